@@ -86,9 +86,7 @@ end
 ---@param warning table `{ text, peer }`
 function Dispatcher:on_warning(warning)
   local world, handler = self.world, self.handlers.warning
-  self.private.last_warning = warning
-  if world.collector then world.collector:on_warning(self.channel, warning.text) end
-  if world.repl_server then world.repl_server:warning(self.channel, warning.text) end
+  world:notify("on_warning", self.channel, warning.text)
   if handler then world:start(function() self:call(handler, warning) end) end
 end
 
@@ -190,7 +188,7 @@ local function deliver_one(self, worker, handler)
     deliver_rpc(self, m)
     return end_delivery(self, worker, token, true)
   end
-  if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
+  if self.world.observers.on_deliver then self.world:notify("on_deliver", self.channel, m) end
   local box = new_box(m, 0)
   local ok, text = xpcall(handler, traceback, box)
   box.m = nil
@@ -208,7 +206,7 @@ local function deliver_batch(self, worker, handler)
       rpc = m -- An RPC message ends the batch and is handled after it, to preserve the order.
       break
     end
-    if self.world.collector then self.world.collector:on_deliver(self.channel, m) end
+    if self.world.observers.on_deliver then self.world:notify("on_deliver", self.channel, m) end
     count = count + 1
     boxes[count] = new_box(m, 0)
   end

@@ -20,7 +20,7 @@ local OPTIONS = { timeout = "any" }
 ---@return string? reason
 function flush.start(private, limit)
   if private.closed or private.layer_error then return C.NEAP_CLOSED, private.layer_error end
-  if private.world.tracks_input then private.world:input { "flush", private.label, limit } end
+  private.world:input { "flush", private.label, limit }
   local reason = ffi.new "const char *[1]"
   local id = C.neap_bind_request_flush(private.pointer, limit, reason)
   return id, reason[0] ~= nil and ffi.string(reason[0]) or nil

@@ -155,8 +155,7 @@ function Channel.open(world, group, options)
   end
   if prepared.description.hidden then world:hide_layers(prepared.description.hidden) end
   local name = options.name or world:default_name()
-  local recorded = world.tracks_input
-    and world:input { "join", name, group, prepared.description }
+  local recorded = world:input { "join", name, group, prepared.description }
   local pointer, id = core.open(world.handle, prepared.spec, group, name)
   if not pointer then return nil, "system", id end
 
@@ -183,7 +182,7 @@ function Channel.open(world, group, options)
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.is_sim then world.descriptions[id] = prepared.description end
-  if world.collector then world.collector:on_open(channel) end
+  world:notify("on_open", channel)
   if buffer_setting then packet_buffer.set(channel, buffer_setting) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
   if not world.is_sim and stacks.ignores_key_file(prepared.description) then
@@ -250,12 +249,12 @@ function methods:on(event, handler)
       errors.raise("on: 'message' and 'batch' are mutually exclusive; '%s' is already set", other)
     end
     private.world:defer(function()
-      if private.world.tracks_input then private.world:input { "serve", private.label } end
+      private.world:input { "serve", private.label }
       private.dispatcher:deliver_waiting()
     end)
   end
   private.handlers[event] = handler or nil
-  if private.world.tracks_input then record_handler(private, event, handler ~= nil) end
+  record_handler(private, event, handler ~= nil)
   if event == "membership" and private.pointer then
     C.neap_bind_set_policy(private.pointer, handler ~= nil)
   end
@@ -432,7 +431,7 @@ local function leave(channel)
   private.is_leaving = true
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
   if private.closed then return true, private.unconfirmed end
-  if private.world.tracks_input then private.world:input { "leave", private.label, waited } end
+  private.world:input { "leave", private.label, waited }
   core.leave(private.world.handle, private.id, waited)
   local waiter = private.world:waiter()
   table.insert(private.leavers, waiter)
@@ -471,7 +470,7 @@ end
 function methods:close()
   local private = private_of(self, "close")
   if private.closed then return true end
-  if private.world.tracks_input then private.world:input { "close", private.label } end
+  private.world:input { "close", private.label }
   core.close(private.world.handle, private.id)
   if private.pointer.state == C.NEAP_CHANNEL_CLOSED then Channel.mark_closed(self) end
   return true
@@ -555,8 +554,7 @@ function on_event.view(channel, payload, event)
   wake_all(private.joiners, true)
   private.sender:view_changed()
   if not deferred then private.rpc:view_changed(payload.view) end
-  if private.world.collector then private.world.collector:on_view(channel, view) end
-  if private.world.repl_server then private.world.repl_server:view(channel, view) end
+  private.world:notify("on_view", channel, view)
   private.dispatcher:on_event("view", view)
   return not deferred
 end
@@ -643,9 +641,7 @@ function on_event.order_view(channel, payload)
   if not handler then return end
   local ranks = policy.run(payload, handler, function(text) private.dispatcher:report(text) end)
   local proposal_id = tonumber(payload.proposal_id)
-  if private.world.tracks_input then
-    private.world:input { "ordered", private.label, proposal_id, ranks }
-  end
+  private.world:input { "ordered", private.label, proposal_id, ranks }
   policy.order(private.pointer, proposal_id, ranks)
 end
 
@@ -729,7 +725,7 @@ end
 function Channel:mark_closed()
   local private = self[PRIVATE]
   if private.closed then return end
-  if private.world.collector then private.world.collector:on_close(self) end
+  private.world:notify("on_close", self)
   private.closed = true
   private.by_address, private.addresses = {}, {} -- The peers were freed with the stack.
   private.world.open_channels = private.world.open_channels - 1

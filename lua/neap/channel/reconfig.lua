@@ -247,9 +247,7 @@ end
 -- Marks a parameter change as reverted in the journal. `set` is the number of that change.
 local function mark_undone(channel, set)
   local private = channel[PRIVATE]
-  if private.world.tracks_input then
-    private.world:input { "undone", private.label, tonumber(set) }
-  end
+  private.world:input { "undone", private.label, tonumber(set) }
   C.neap_bind_journal_undone(private.pointer, set)
 end
 
@@ -430,7 +428,7 @@ local function apply(channel, plans, options)
 end
 
 --- Implements `channel.layer.name = value`. Never yields; raises an error on failure. An assignment
---- has no result, so the journal entry goes to world.on_assign, which a REPL uses to print it.
+--- has no result, so the journal entry goes to the world's observers, such as a REPL.
 ---@param channel neap.Channel
 ---@param layer string
 ---@param name string
@@ -441,8 +439,10 @@ function reconfig.assign(channel, layer, name, given)
   local code
   code, problem = submit(channel, { item }, {})
   if code < 0 then errors.raise("%s", problem ~= "" and problem or errors.code_name(code)) end
-  local on_assign = channel[PRIVATE].world.on_assign
-  if on_assign then on_assign(last_entry(channel, function() return true end)) end
+  local world = channel[PRIVATE].world
+  if world.observers.on_assign then
+    world:notify("on_assign", channel, last_entry(channel, function() return true end))
+  end
 end
 
 --- Repeats a parameter change while a recorded simulation is replayed.

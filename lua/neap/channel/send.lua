@@ -282,11 +282,8 @@ function Sender:try(entry)
     send.timeout = timeout
   end
   local code = C.neap_bind_send(self.private.pointer, send)
-  if code >= 0 and self.world.collector then
-    self.world.collector:on_send(self.channel, send.len)
-  end
-  if code >= 0 and self.world.on_send then -- See debug/follow.lua.
-    self.world.on_send(self.channel, entry.to and message.name(entry.to), entry.body or "")
+  if code >= 0 and self.world.observers.on_send then
+    self.world:notify("on_send", self.channel, send.len, entry.to, entry.body)
   end
   return code
 end

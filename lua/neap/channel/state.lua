@@ -65,10 +65,8 @@ end
 ---@return integer code 0 or a negative error code
 function State:send_event(name, request_id, reason, bytes)
   if self.private.closed then return C.NEAP_CLOSED end
-  if self.world.tracks_input then
-    -- The recording format stores the number in every "state" entry under the key `time`.
-    self.world:input { "state", self.private.label, name, request_id, bytes = reason, time = bytes }
-  end
+  -- The recording format stores the number in every "state" entry under the key `time`.
+  self.world:input { "state", self.private.label, name, request_id, bytes = reason, time = bytes }
   local args = self.args
   args.request_id, args.consumed_bytes = request_id, bytes or 0
   args.data, args.len = reason, reason and #reason or 0
@@ -124,9 +122,7 @@ local function new_writer(self, session)
 end
 
 local function digest(self, kind, request_id)
-  if self.world.tracks_input then
-    self.world:input { "digest", self.private.label, kind, request_id }
-  end
+  self.world:input { "digest", self.private.label, kind, request_id }
   return core.state_digest(self.world.handle, self.private.id, events.describe(kind).kind,
     request_id)
 end
@@ -334,9 +330,7 @@ function State:on_drain(barrier_id)
     local ok = self.private.dispatcher:drain()
     if self.private.closed then return end
     local code = ok and 0 or C.NEAP_TIMEOUT
-    if self.world.tracks_input then
-      self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
-    end
+    self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
     C.neap_bind_drained(self.private.pointer, barrier_id, code)
   end)
 end
@@ -362,7 +356,7 @@ end
 function State:start(provider, limit)
   local reason = ffi.new "const char *[1]"
   local id = C.neap_bind_get_state(self.private.pointer, provider, limit, reason)
-  if id > 0 and self.world.tracks_input then
+  if id > 0 then
     self.world:input { "state", self.private.label, "get_state", id, time = limit,
       to = provider and message.address(provider) }
   end

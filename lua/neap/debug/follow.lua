@@ -25,6 +25,7 @@ local ffi = require "ffi"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local new_box = require("neap.runtime.message").box
+local peer_name = require("neap.runtime.message").name
 local time_slice = require "neap.base.time_slice"
 
 local follow = {}
@@ -49,17 +50,19 @@ end
 local function remember_sends(world)
   local sends, count = {}, 0
   sends_of[world] = sends
-  function world.on_send(channel, to, body)
-    sends[count % MAX_SENDS + 1] = { time = world:now(), key = send_key(channel.name, to, body) }
-    count = count + 1
+  local observer = {}
+  function observer.on_send(_, channel, _, to, body)
+    local key = send_key(channel.name, to and peer_name(to), body or "")
+    sends[count % MAX_SENDS + 1], count = { time = world:now(), key = key }, count + 1
   end
+  world:add_observer(observer)
 end
 
 --- Starts retaining trace events, so that sim:follow can show what happened inside the stacks.
 ---@param sim neap.Sim
 function follow.prepare(sim)
   core.trace_ring(sim.handle, RING_SIZE)
-  remember_sends(sim.world)
+  if not sends_of[sim.world] then remember_sends(sim.world) end
 end
 
 -- ---- Input --------------------------------------------------------------------------------------

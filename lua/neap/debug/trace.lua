@@ -181,7 +181,7 @@ function trace.new(world, options)
   local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
     max_events, quantity.ns(time), not options.internal)
   if not tap then errors.raise("trace: %s", problem) end
-  world.last_trace = (world.last_trace or 0) + 1
+  world.last_trace = world.last_trace + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,
     limit = tostring(time), show = options.print or to_stdout, shown = 0, suppressed = 0 }, Trace)
   if not world.is_sim then t.start_time = world:now() end

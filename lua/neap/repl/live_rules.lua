@@ -249,7 +249,7 @@ end
 ---@param world table
 ---@return string|nil text
 function live_rules.reminder(world)
-  local rules, count = world.rules or {}, 0
+  local rules, count = world.rules, 0
   live_rules.prune(rules)
   for _, rule in ipairs(rules) do count = count + (rule.cleared and 0 or 1) end
   if count == 0 then return nil end

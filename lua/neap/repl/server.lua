@@ -38,6 +38,7 @@ function Server.open(world, limit)
     limit = type(limit) == "number" and limit / 1e9 or DEFAULT_TIME_LIMIT }, Server)
   server.watch = core.unix_watch(world.handle, fd)
   world.repl_server = server
+  world:add_observer(server)
   world.logger:write("info", "repl", "accepting REPL connections", nil, { socket = path })
   return server
 end
@@ -181,14 +182,14 @@ end
 --- Notifies the clients that a channel has installed a view.
 ---@param channel table
 ---@param view neap.View
-function Server:view(channel, view)
+function Server:on_view(channel, view)
   broadcast(self, show.view(channel.name, view))
 end
 
 --- Forwards a channel's warning to the clients.
 ---@param channel table
 ---@param text string
-function Server:warning(channel, text)
+function Server:on_warning(channel, text)
   broadcast(self, show.warning(channel.name, text))
 end
 
@@ -222,6 +223,7 @@ function Server:close()
   core.unix_unwatch(self.watch)
   core.unix_close(self.fd, self.path)
   self.world.repl_server = nil
+  self.world:remove_observer(self)
 end
 
 return Server

@@ -176,6 +176,8 @@ function session.new(options)
   -- In a read-only session, user code gets proxies for channels, and commands unwrap them.
   self.wrap, self.unwrap = readonly.wrap, readonly.unwrap
   if not self.readonly then self.wrap, self.unwrap = identity, identity end
+  -- The session observes its world while an input runs, to print the effect of an assignment.
+  self.on_assign = function(_, _, entry) self.print(tostring(entry)) end
   self.env = environment(self)
   self.drive = function(f) return drive(self, f) end
   self.enter_foreground = function() return enter_foreground(self) end
@@ -353,7 +355,6 @@ local function stopped_text(self, reason) return STOPPED[reason]:format(tostring
 -- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it.
 function guard_coroutine(self, co)
   local world = self.world
-  world.guards = world.guards or setmetatable({}, { __mode = "k" })
   world.guards[co] = function(...)
     if core.guard_active() then return coroutine.resume(...) end -- A time limit is already active.
     local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
@@ -472,7 +473,7 @@ end
 -- printing parameter assignments, and discards any pending request to advance the simulation.
 local function reset(self)
   collectgarbage "restart"
-  if self.world then self.world.on_assign = nil end
+  if self.world then self.world:remove_observer(self) end
   self.request, self.request_error, self.driving = nil, nil, nil
 end
 
@@ -493,7 +494,7 @@ function session.run(self, text)
   end
   self.failed = false
   if self.before_run then self.before_run(text) end
-  if self.world then self.world.on_assign = function(entry) self.print(tostring(entry)) end end
+  if self.world then self.world:add_observer(self) end
   local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
   reset(self)

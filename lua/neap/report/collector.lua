@@ -430,6 +430,7 @@ function Collector.new(sim, names)
     addresses = {}, address_list = {},
   }, Collector)
   sim.world.collector = collector
+  sim.world:add_observer(collector)
   return collector
 end
 

@@ -26,6 +26,29 @@ local ffi = require "ffi"
 local heap = require "neap.base.heap"
 local keys = require "neap.base.keys"
 
+--- World.new describes the fields that every world starts with. These are set later:
+---@class World
+---@field driving? boolean the event loop is running
+---@field stopping? boolean World:stop was called during this World:drive
+---@field between_steps? boolean the callback `again` of World:drive is running
+---@field finished? boolean
+---@field ended_at? number the time at which the world was finished
+---@field first_error_time? number when the first of `unhandled` was reported
+---@field has_failed_layer? boolean a Lua layer has stopped its stack
+---@field hidden_layers? string see World:hide_layers
+---@field default_name fun(self: World): string names a member; set by real.lua and sim/init.lua
+---@field generated_names? integer the number of results of default_name
+---@field wall_clock? fun(): number real worlds: the time of day
+---@field uses_luv? boolean real worlds: luv runs the event loop (luv.lua)
+---@field stdin? table real worlds: buffered standard input (stdin.lua)
+---@field is_sim? boolean
+---@field sim? neap.Sim
+---@field seed? integer simulations
+---@field log_size? integer simulations: the capacity of the packet log
+---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
+---@field collector? table simulations: samples metrics for a report (report/collector.lua)
+---@field repl_server? table serves attached REPLs (repl/server.lua)
+---@field poll_repl? function checks for the input of neap.repl (repl/here.lua)
 local World = {}
 World.__index = World
 
@@ -145,7 +168,11 @@ function World.new(handle, env, is_sim)
     halted = false, -- World:drive last returned at a breakpoint or after a single step
     -- True if a breakpoint has stopped the simulator partway through a step.
     suspended = false,
-    traces = {}, -- active traces (debug/trace.lua)
+    observers = {}, -- by method name, the list of observers that have it; nil if there is none
+    traces = {}, last_trace = 0, -- active traces and the id of the newest (debug/trace.lua)
+    rules = {}, -- on a real network, the fault rules by id (repl/live_rules.lua)
+    -- By coroutine of REPL input, the function that resumes it with a time limit.
+    guards = setmetatable({}, { __mode = "k" }),
   }, World)
   world.finalizer = new_finalizer(world)
   worlds[address_of(world.pointer)] = world
@@ -204,6 +231,53 @@ function World:now()
   return self.ended_at or C.neap_bind_now(self.pointer)
 end
 
+-- ---- Observers ----------------------------------------------------------------------------------
+
+--- A tool that is told what happens at the channels of a world. Each method is optional, gets the
+--- channel after `self`, and must neither yield nor change anything.
+---@class Observer
+---@field on_open? fun(self, channel: neap.Channel)
+---@field on_close? fun(self, channel: neap.Channel)
+---@field on_view? fun(self, channel: neap.Channel, view: neap.View)
+---@field on_warning? fun(self, channel: neap.Channel, text: string)
+---@field on_assign? fun(self, channel: neap.Channel, entry: neap.JournalEntry)
+---@field on_send? fun(self, channel: neap.Channel, bytes: integer, to: ffi.cdata*?, body: string?)
+---@field on_deliver? fun(self, channel: neap.Channel, m: ffi.cdata*)
+local OBSERVER_METHODS = { "on_open", "on_close", "on_view", "on_warning", "on_assign", "on_send",
+  "on_deliver" }
+
+--- Adds an observer, which is called after those that were added earlier.
+---@param observer Observer
+function World:add_observer(observer)
+  for _, method in ipairs(OBSERVER_METHODS) do
+    if observer[method] then
+      self.observers[method] = self.observers[method] or {}
+      table.insert(self.observers[method], observer)
+    end
+  end
+end
+
+--- Removes an observer. Does nothing if it has not been added.
+---@param observer Observer
+function World:remove_observer(observer)
+  for _, method in ipairs(OBSERVER_METHODS) do
+    local others = {}
+    for _, other in ipairs(self.observers[method] or {}) do
+      if other ~= observer then others[#others + 1] = other end
+    end
+    self.observers[method] = others[1] and others
+  end
+end
+
+--- Calls a method of the observers that have it. The data path tests `observers[method]` first.
+---@param method string
+---@param channel neap.Channel
+function World:notify(method, channel, a, b, c)
+  local observers = self.observers[method]
+  if not observers then return end
+  for _, observer in ipairs(observers) do observer[method](observer, channel, a, b, c) end
+end
+
 -- ---- Coroutines ---------------------------------------------------------------------------------
 
 local function push(world, entry)
@@ -223,8 +297,7 @@ function World:resume(co, ...)
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
   current, current_coroutine = self, co
-  -- For a coroutine that evaluates REPL input, `guard` resumes it with a time limit.
-  local guard = self.guards and self.guards[co]
+  local guard = self.guards[co]
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
   current, current_coroutine = outer_world, outer_coroutine
@@ -651,7 +724,7 @@ end
 
 --- Makes the running event loop (World:drive) return before its next iteration.
 function World:stop()
-  if self.tracks_input then self:input { "stop" } end
+  self:input { "stop" }
   self.stopping = true
 end
 
@@ -664,10 +737,12 @@ function World:check_not_in_turn()
 end
 
 --- Records an application call that affects the simulation, such as a send. If a recording is being
---- replayed, a new call from the user ends the replay. Call this only if self.tracks_input is set.
+--- replayed, a new call from the user ends the replay. Does nothing unless self.tracks_input is
+--- set, which callers test first only if the entry is costly to build.
 ---@param entry table describes the call
 ---@return table|nil entry as recorded; nil if recording is off or the replay itself made the call
 function World:input(entry)
+  if not self.tracks_input then return nil end
   self:check_not_in_turn()
   local player = self.player
   -- Ignore a call that comes from the recording being replayed rather than from the user. The

@@ -274,7 +274,7 @@ end
 --- Returns the id of the live fault rule (repl/live_rules.lua) that inserted a layer, or nil.
 ---@param layer table an element of Snapshot:instances
 function Snapshot:live_rule(channel, layer)
-  for id, rule in ipairs(self.world.rules or {}) do
+  for id, rule in ipairs(self.world.rules) do
     for _, site in ipairs(rule.sites) do
       if site.member == channel and site.layer == layer.name and site.when == layer.read "when" then
         return id

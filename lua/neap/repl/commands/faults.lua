@@ -44,10 +44,10 @@ faults.usage = {
 -- Returns the drop, delay and dupl rules by id. They are stored outside the REPL session, so they
 -- persist when a client detaches.
 local function rules_of(session)
-  local owner = session.sim or session.world or session
-  owner.rules = owner.rules or {}
-  if not session.sim then live_rules.prune(owner.rules) end
-  return owner.rules
+  if session.sim then return session.sim.rules end
+  local rules = session.world and session.world.rules or {}
+  live_rules.prune(rules)
+  return rules
 end
 
 local function each_rule(session, f)
