@@ -82,14 +82,9 @@ end
 
 -- Calls f(name) for all names concurrently. Returns `{ name, value }` or `{ name, problem }` each.
 local function for_each_member(world, names, f)
-  local results, pending, done = {}, #names, world:waiter()
-  for index, name in ipairs(names) do
-    world:spawn(function()
-      results[index], pending = attempt(f, name), pending - 1
-      if pending == 0 then done.wake() end
-    end)
-  end
-  if pending > 0 then time_slice.wait(world, done) end
+  local results = {}
+  local done = world:spawn_each(names, function(name, index) results[index] = attempt(f, name) end)
+  time_slice.wait(world, done)
   return results
 end
 

@@ -31,6 +31,7 @@ local keys = require "neap.base.keys"
 ---@field driving? boolean the event loop is running
 ---@field stopping? boolean World:stop was called during this World:drive
 ---@field between_steps? boolean the callback `again` of World:drive is running
+---@field finalizer userdata see new_finalizer
 ---@field finished? boolean
 ---@field ended_at? number the time at which the world was finished
 ---@field first_error_time? number when the first of `unhandled` was reported
@@ -462,6 +463,24 @@ function World:wait(w, limit)
   if w.detail ~= nil then return w.result, w.code, w.detail end
   if w.code ~= nil then return w.result, w.code end
   return w.result
+end
+
+--- Calls f(item, index) for each item of a list, each in a coroutine of its own.
+---@param items any[]
+---@param f function must not raise an error
+---@return table waiter is woken when all calls have returned
+---@return thread[] coroutines
+function World:spawn_each(items, f)
+  local done, pending, coroutines = self:waiter(), #items, {}
+  for index, item in ipairs(items) do
+    coroutines[index] = self:spawn(function()
+      f(item, index)
+      pending = pending - 1
+      if pending == 0 then done.wake() end
+    end)
+  end
+  if pending == 0 then done.wake() end
+  return done, coroutines
 end
 
 -- ---- Errors -------------------------------------------------------------------------------------

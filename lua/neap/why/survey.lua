@@ -161,16 +161,11 @@ function Survey.take(snapshot)
   for _, channel in ipairs(snapshot.channels) do
     survey.earlier[channel.address] = delivery.report(snapshot, channel)
   end
-  local others, done = Survey.remote_members(snapshot), world:waiter()
-  local pending = #others
-  for _, other in ipairs(others) do
-    world:spawn(function()
-      other.report, other.code, other.detail = query(other)
-      pending = pending - 1
-      if pending == 0 then done.wake() end
-    end)
-  end
-  if pending > 0 then world:wait(done) end
+  local others = Survey.remote_members(snapshot)
+  local done = world:spawn_each(others, function(other)
+    other.report, other.code, other.detail = query(other)
+  end)
+  world:wait(done)
   for _, other in ipairs(others) do
     if other.report then
       table.insert(survey.reports, other.report)

@@ -92,8 +92,7 @@ end
 local function gather(session, names, f, timeout)
   local is_path, is_why = type(f) == "string", f == "why"
   f = to_query(f)
-  local results, pending, world = {}, 0, session.world
-  local done = world:waiter()
+  local results, remotes, world = {}, {}, session.world
   for index, name in ipairs(names) do
     local result = { name = name }
     results[index] = result
@@ -105,22 +104,21 @@ local function gather(session, names, f, timeout)
       if is_path and not session.readonly then member = readonly.wrap(channel, PATH_IS_READONLY) end
       result.ok, result.value = pcall(f, member)
     else
-      pending = pending + 1
-      local co = world:spawn(function()
-        result.ok, result.value = pcall(f, inspector.member(via, name, { timeout = timeout }))
-        pending = pending - 1
-        if pending == 0 then done.wake() end
-      end)
-      session.guard_coroutine(co)
+      table.insert(remotes, { result = result, via = via })
     end
   end
-  if pending > 0 and world.driving then -- The application is already running the event loop.
+  local done, coroutines = world:spawn_each(remotes, function(query)
+    local member = inspector.member(query.via, query.result.name, { timeout = timeout })
+    query.result.ok, query.result.value = pcall(f, member)
+  end)
+  for _, co in ipairs(coroutines) do session.guard_coroutine(co) end
+  local limit = tonumber(quantity.ns(timeout)) * 2
+  if remotes[1] and world.driving then -- The application is already running the event loop.
     world:check_can_wait "a remote query"
-    world:wait(done, tonumber(quantity.ns(timeout)) * 2)
-  elseif pending > 0 then
+    world:wait(done, limit)
+  elseif remotes[1] then
     session.drive(function()
-      local limit = world:now() + tonumber(quantity.ns(timeout)) * 2
-      world:drive(limit, false, function() return pending == 0 end)
+      world:drive(world:now() + limit, false, function() return done.done end)
     end)
   end
   for _, result in ipairs(results) do
