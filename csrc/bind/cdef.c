@@ -239,6 +239,7 @@ static const struct layout layouts[] = {
   FIELD(neap_attr, max, "uint64_t max")
   FIELD(neap_attr, type, "uint8_t type")
   FIELD(neap_attr, live, "uint8_t live")
+  FIELD(neap_attr, visibility, "uint8_t visibility")
   FIELD(neap_attr, choices, "const char *choices")
   FIELD(neap_attr, words, "const char *words")
   FIELD(neap_attr, text, "const char *text")

@@ -60,7 +60,8 @@ const char *neap_attr_nearest(const struct neap_class *class, const char *name)
       return jgroups_names[i].name;
   struct neap_suggestion nearest = neap_suggestion_for(name);
   for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
-    if (a->kind == NEAP_PARAM) neap_suggestion_consider(&nearest, a->name);
+    if (a->kind == NEAP_PARAM && a->visibility != NEAP_HIDDEN)
+      neap_suggestion_consider(&nearest, a->name);
   return nearest.word;
 }
 

@@ -37,6 +37,13 @@ enum neap_live {
   NEAP_TIMER,
 };
 
+/* Where help and the reference list a parameter. All parameters are set in the same way. */
+enum neap_visibility {
+  NEAP_ADVANCED, /* After the common parameters of its layer. */
+  NEAP_COMMON,   /* First, and in the overview: many users need to set it. */
+  NEAP_HIDDEN,   /* Nowhere: it exists only so that tests can reach a rare case. */
+};
+
 struct neap_attr {
   uint8_t kind; /* enum neap_attr_kind; NEAP_END terminates the table. */
   const char *name;
@@ -47,6 +54,7 @@ struct neap_attr {
   uint64_t value, min, max;
   uint8_t type;        /* enum neap_attr_type */
   uint8_t live;        /* enum neap_live */
+  uint8_t visibility;  /* enum neap_visibility */
   const char *choices; /* NEAP_CHOICE: space-separated names of the alternatives. */
   /* NEAP_NUMBER: space-separated names for special values, such as "auto=0". A named value may be
    * below `min` or above `max`. */

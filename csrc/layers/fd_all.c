@@ -126,7 +126,7 @@ struct fd_all {
 #define AT(member) offsetof(struct fd_all, member)
 static const struct neap_attr fd_all_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(40), NEAP_MS(1), NEAP_S(86400),
-    .live = NEAP_TIMER,
+    .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Time without traffic from a member after which it is suspected. Extended by a factor "
            "of up to 2.5 while most members are silent, since this member may be the isolated "
            "one."},

@@ -167,8 +167,10 @@ static const struct neap_attr frag_attrs[] = {
     .doc = "Maximum fragment size. Fragments are smaller if the transport's packets are; see "
            "`effective_frag_size`. A change applies to subsequent sends."},
   {NEAP_PARAM, "max_message", AT(max_message), "bytes", 16u << 20, 1, MESSAGE_MAX, .live = NEAP_NOW,
+    .visibility = NEAP_COMMON,
     .doc = "Maximum payload size. A larger send fails with a 'too big' error."},
   {NEAP_PARAM, "max_partials", AT(max_partials), "messages", 1024, 1, 65536,
+    .visibility = NEAP_HIDDEN,
     .doc = "Maximum number of partially reassembled messages. Beyond it, the oldest "
            "that is unreliable or from a non-member is discarded."},
   {NEAP_PARAM, "max_partial_bytes", AT(max_partial_bytes), "bytes", 256u << 20, 1, UINT32_MAX,

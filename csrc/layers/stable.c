@@ -206,7 +206,7 @@ struct stable {
 #define AT(member) offsetof(struct stable, member)
 static const struct neap_attr stable_attrs[] = {
   {NEAP_PARAM, "interval", AT(interval), "ns", NEAP_S(20), NEAP_MS(1), NEAP_S(86400),
-    .or_zero = true, .live = NEAP_TIMER,
+    .or_zero = true, .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Average interval between this member's stability votes, which tell the coordinator "
            "what multicasts it has processed (desired_avg_gossip in JGroups). 0 disables "
            "periodic votes. A change restarts the timer."},

@@ -84,6 +84,7 @@ struct verify_suspect {
 #define AT(member) offsetof(struct verify_suspect, member)
 static const struct neap_attr verify_suspect_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
+    .visibility = NEAP_COMMON,
     .doc = "Minimum time that a suspected member has to respond. Suspects share one timer, so "
            "a suspicion can take twice this long to be confirmed. Changing this parameter does "
            "not restart a running timer."},

@@ -153,7 +153,7 @@ struct discovery {
 /* The attributes of every discovery layer. */
 #define DISCOVERY_ATTRS                                                                            \
   {NEAP_PARAM, "num_discovery_runs", DISCOVERY_AT(num_runs), "requests", 8, 1, 100,                \
-    .live = NEAP_NOW,                                                                              \
+    .live = NEAP_NOW, .visibility = NEAP_HIDDEN,                                                   \
     .doc = "Number of discovery requests sent, at even intervals, during one search for members "  \
            "(JGroups sends one by default). A change applies to the next search."},                \
     {NEAP_PARAM, "break_on_coord_rsp", DISCOVERY_AT(break_on_coord), "", 1, .type = NEAP_BOOL,     \

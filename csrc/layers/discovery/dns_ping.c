@@ -41,7 +41,7 @@ static const char *validate_server(const char *text)
 #define AT(member) offsetof(struct dns_ping, member)
 static const struct neap_attr dns_ping_attrs[] = {
   {NEAP_PARAM, "dns_query", AT(h.list), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = discovery_validate_hosts, .required = true,
+    .validate_text = discovery_validate_hosts, .required = true, .visibility = NEAP_COMMON,
     .doc = "Comma-separated names to look up. Required."},
   {NEAP_PARAM, "dns_record_type", AT(record_type), "", RECORD_A, .type = NEAP_CHOICE,
     .choices = "A AAAA SRV",

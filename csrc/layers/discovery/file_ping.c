@@ -46,7 +46,7 @@ struct file_ping {
 #define AT(member) offsetof(struct file_ping, member)
 static const struct neap_attr file_ping_attrs[] = {
   {NEAP_PARAM, "location", AT(location), "", .type = NEAP_TEXT, .text = "", .required = true,
-    .is_path = true,
+    .is_path = true, .visibility = NEAP_COMMON,
     .doc = "Directory that all members can read and write. It is created if necessary. Required."},
   {NEAP_PARAM, "remove_old_coords_on_view_change", AT(remove_old_coords), "", 0, .type = NEAP_BOOL,
     .live = NEAP_NOW,

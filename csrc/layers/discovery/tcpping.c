@@ -14,7 +14,7 @@ static const struct neap_header tcpping_headers[] = {
 #define AT(member) offsetof(struct discovery_hosts, member)
 static const struct neap_attr tcpping_attrs[] = {
   {NEAP_PARAM, "initial_hosts", AT(list), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = discovery_validate_hosts,
+    .validate_text = discovery_validate_hosts, .visibility = NEAP_COMMON,
     .doc = "Comma-separated names or addresses of hosts that may run members, each as `host`, "
            "`host:port` or `host[port]`. The default port is the transport's `bind_port`."},
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 1, 0, DISCOVERY_MAX_PORT_RANGE,

@@ -29,6 +29,7 @@ static const char *validate_key_id(const char *text)
 #define DROPPED(fault) (AT(dropped) + sizeof(uint64_t) * (fault))
 static const struct neap_attr encrypt_attrs[] = {
   {NEAP_PARAM, "key_file", AT(key_file), "", .type = NEAP_TEXT, .text = "", .is_path = true,
+    .visibility = NEAP_COMMON,
     .doc = "Path of the file with the group's keys, as written by `neap keygen`. It is read at "
            "each join and by the `reload` operation. Only a simulation can run without one."},
   {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,

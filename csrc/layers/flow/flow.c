@@ -18,6 +18,7 @@ enum { MAX_PROBES = 3 };
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
+    .visibility = NEAP_COMMON,
     .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
            "does not affect messages in flight. Use the same value at all members. A sender with "
            "a much lower value runs out of credits before its receivers replenish them; the first "

@@ -70,7 +70,7 @@ static const struct neap_header flush_headers[] = {
 #define AT(member) offsetof(struct flush, member)
 static const struct neap_attr flush_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
-    .live = NEAP_NOW,
+    .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which the members that hold up a flush are suspected, and "
            "so excluded. A member that has reported may be waiting for another; if it still "
            "responds, it gets three times as long. Senders stay blocked until a flush succeeds. A "

@@ -49,7 +49,7 @@ static const struct neap_header gms_headers[] = {
 #define AT(member) offsetof(struct gms, member)
 static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "join_timeout", AT(params.join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
-    .live = NEAP_NOW,
+    .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Maximum duration of a discovery round, and time to wait for the coordinator's join "
            "response. A change does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
@@ -86,7 +86,7 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Time a view change waits for the application's membership policy, a callback that "
            "orders the members of a new view. On timeout, the existing member order is kept."},
   {NEAP_PARAM, "name_timeout", AT(params.name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
-    .live = NEAP_NOW,
+    .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum time that a new view is withheld from the application while the names and "
            "physical addresses of its new members are looked up. 0 delivers the view "
            "immediately."},
@@ -187,7 +187,7 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Number of notices sent to former members to inform them of their exclusion."},
   {NEAP_COUNTER, "name_timeouts", AT(metrics.name_timeouts), "members",
     .doc = "Number of new members reported to the application by address because their name was "
-           "not resolved within `name_timeout`."},
+           "not resolved in time."},
   {NEAP_COUNTER, "dropped_sender_left", AT(metrics.dropped_sender_left), "messages",
     .doc = "Number of multicasts dropped because their sender was not in the view, usually "
            "because it had just been removed."},

@@ -59,11 +59,11 @@ NEAP_HEADER_ACCESSORS(neap_merge_ext_hdr, 1);
 #define AT(member) offsetof(struct merge, member)
 static const struct neap_attr merge_attrs[] = {
   {NEAP_PARAM, "min_interval", AT(min_interval), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(86400),
-    .live = NEAP_TIMER,
+    .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Interval between announcements of the view id (INFO), and between attempts to merge, "
            "while other members announce a different view id."},
   {NEAP_PARAM, "max_interval", AT(max_interval), "ns", NEAP_S(10), NEAP_MS(1), NEAP_S(86400),
-    .live = NEAP_TIMER,
+    .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Maximum interval between announcements of the view id, and thus the maximum time to "
            "notice that a partition has healed. A change never delays the next announcement."},
   {NEAP_PARAM, "max_backoff", AT(max_backoff), "ns", NEAP_S(120), 0, NEAP_S(86400),

@@ -59,7 +59,7 @@ static const struct neap_header nakack_headers[] = {
 #define AT(member) offsetof(struct nakack, member)
 static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(config.retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
-    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack",
+    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack", .visibility = NEAP_COMMON,
     .doc = "Reliability mode for this member's multicasts. `nak`: receivers request missing "
            "messages, and the sender keeps each message until the `stable` layer reports that "
            "all members have it. `ack`: receivers also send acks, and the sender keeps each "
@@ -113,7 +113,7 @@ static const struct neap_attr nakack_attrs[] = {
            "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
            "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
   {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
-    .live = NEAP_NOW, .words = "auto=0",
+    .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
            "this limit. Lowering it discards nothing. The value `auto` (0) means 12MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
@@ -133,7 +133,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
            "In ack mode, also the number of fragments that JGroups members have room for."},
   {NEAP_PARAM, "max_xmit_req_size", AT(config.max_xmit_req_size), "seqnos", 1024, 64,
-    NEAP_SEQNOS_MAX, .live = NEAP_NOW,
+    NEAP_SEQNOS_MAX, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},
   {NEAP_PARAM, "use_mcast_xmit", AT(config.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
@@ -146,10 +146,11 @@ static const struct neap_attr nakack_attrs[] = {
            "theirs. The value `auto` enables this in views of 32 or more Neap members that "
            "use IP multicast."},
   {NEAP_PARAM, "first_seqno", AT(config.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
+    .visibility = NEAP_HIDDEN,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
            "at all members."},
   {NEAP_PARAM, "become_server_queue_size", AT(config.become_server_queue_size), "messages", 50, 0,
-    1024, .live = NEAP_NOW,
+    1024, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum number of incoming multicasts queued until a view with their sender is "
            "installed: the first view, or one that follows within 10 ms. Further messages are "
            "dropped and retransmitted later. 0 disables the queue."},
@@ -244,8 +245,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of multicasts dropped because they were ahead of the next expected message by "
            "more than twice the window size. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(stats.dropped_early), "messages",
-    .doc = "Number of messages dropped before the first view because `become_server_queue_size` "
-           "was reached."},
+    .doc = "Number of messages dropped before the first view because too many were queued."},
   {NEAP_COUNTER, "dropped_non_member", AT(stats.dropped_non_member), "messages",
     .doc = "Number of messages dropped because their sender is not in the view."},
   {NEAP_COUNTER, "malformed", AT(stats.malformed), "messages",

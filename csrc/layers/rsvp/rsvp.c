@@ -42,10 +42,11 @@ static const struct neap_header rsvp_headers[] = {
 #define AT(member) offsetof(struct rsvp, member)
 static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
+    .visibility = NEAP_COMMON,
     .doc = "Default time that a synchronous send waits for acks. 0 means no limit. A change "
            "applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
-    .live = NEAP_NOW, .choices = "reception completion delivery",
+    .live = NEAP_NOW, .choices = "reception completion delivery", .visibility = NEAP_COMMON,
     .doc = "Default point at which a receiver acks a synchronous send. With the value "
            "`reception`, it acks when the message has arrived. With `completion`, it acks when "
            "all earlier messages from the sender have arrived too. With `delivery`, it acks when "
@@ -70,7 +71,7 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "max_pending", AT(max_pending), "requests", 4096, 1, RSVP_IDS, .live = NEAP_NOW,
     .doc = "Maximum number of outstanding RSVP requests, including non-blocking ones; further "
            "sends block. Lowering it does not cancel any."},
-  {NEAP_PARAM, "num_ids", AT(num_ids), "ids", RSVP_IDS, 2, RSVP_IDS,
+  {NEAP_PARAM, "num_ids", AT(num_ids), "ids", RSVP_IDS, 2, RSVP_IDS, .visibility = NEAP_HIDDEN,
     .doc = "Number of distinct ids available for RSVP requests. Lower it only to test the reuse "
            "of ids."},
   {NEAP_GAUGE, "pending", AT(pending), "requests",

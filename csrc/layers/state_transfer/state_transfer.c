@@ -88,7 +88,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Time to wait for the application's running message callbacks to return before the "
            "transfer fails. Used after a merge, and if the `mode` parameter is `barrier`."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
-    .live = NEAP_TICK,
+    .live = NEAP_TICK, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
            "if none is left. A provider aborts a stalled transfer after this time if other "
            "requesters are waiting. A JGroups provider shows no progress, so its whole state "

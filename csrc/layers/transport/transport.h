@@ -277,22 +277,23 @@ extern const struct neap_header neap_transport_headers[];
   }
 #define NEAP_TRANSPORT_ENDPOINT_ATTRS(default_port)                                                \
   {NEAP_PARAM, "bind_addr", NEAP_TRANSPORT_AT(bind_addr), "", .type = NEAP_TEXT, .text = "auto",   \
-    .validate_text = neap_transport_validate_bind_addr,                                            \
+    .validate_text = neap_transport_validate_bind_addr, .visibility = NEAP_COMMON,                 \
     .doc = "Local IP address. `auto` selects an address of the network interface named by the "    \
            "`interface` parameter, preferably a routable one. Without an interface, it selects "   \
            "127.0.0.1. \"0.0.0.0\" and \"::\" select one address of that IP version, on any "      \
            "interface that leads to other hosts."},                                                \
     {NEAP_PARAM, "interface", NEAP_TRANSPORT_AT(interface), "", .type = NEAP_TEXT, .text = "",     \
-      .validate_text = neap_transport_validate_interface,                                          \
+      .validate_text = neap_transport_validate_interface, .visibility = NEAP_COMMON,               \
       .doc = "Network interface, for example eth0. Empty selects the interface whose address is "  \
              "the `bind_addr` parameter."},                                                        \
     {NEAP_PARAM, "bind_port", NEAP_TRANSPORT_AT(bind_port), "port", default_port, 0, 65535,        \
-      .doc = "Local port. 0 selects any free port."},                                              \
+      .visibility = NEAP_COMMON, .doc = "Local port. 0 selects any free port."},                   \
     {NEAP_PARAM, "port_range", NEAP_TRANSPORT_AT(port_range), "ports", 10, 0, 1000,                \
       .doc = "Number of following ports to try if `bind_port` is in use. Ignored if `bind_port` "  \
              "is 0."},                                                                             \
     {NEAP_PARAM, "external_addr", NEAP_TRANSPORT_AT(external_addr), "", .type = NEAP_TEXT,         \
       .text = "", .validate_text = neap_transport_validate_external_addr,                          \
+      .visibility = NEAP_COMMON,                                                                   \
       .doc = "IP address at which other members reach this one through NAT. Empty advertises the " \
              "local address."},                                                                    \
     {NEAP_PARAM, "external_port", NEAP_TRANSPORT_AT(external_port), "port", 0, 0, 65535,           \

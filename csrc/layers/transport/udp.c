@@ -63,10 +63,10 @@ static const char *validate_group(const char *text)
 #define AT(member) offsetof(struct udp, member)
 static const struct neap_attr udp_attrs[] = {
   {NEAP_PARAM, "group", AT(group), "", .type = NEAP_TEXT, .text = "239.7.7.7:7600",
-    .validate_text = validate_group,
+    .validate_text = validate_group, .visibility = NEAP_COMMON,
     .doc = "IP multicast address and port shared by all members (mcast_addr and mcast_port in "
            "JGroups)."},
-  {NEAP_PARAM, "multicast", AT(multicast), "", 1, .type = NEAP_BOOL,
+  {NEAP_PARAM, "multicast", AT(multicast), "", 1, .type = NEAP_BOOL, .visibility = NEAP_COMMON,
     .doc = "Use IP multicast (ip_mcast in JGroups). Otherwise a multicast is sent to each member "
            "in turn, and discovery needs a source of addresses such as tcpping."},
   NEAP_TRANSPORT_ENDPOINT_ATTRS(0),

@@ -63,7 +63,7 @@ static const struct neap_header unicast_headers[] = {
 static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NEAP_UNI_ACK_MODE,
     NEAP_UNI_ACK_MODE, NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW,
-    .choices = "ack nak",
+    .choices = "ack nak", .visibility = NEAP_COMMON,
     .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers "
            "ack promptly. With `nak`, they ack only when the sender pauses, once per "
            "`stable_interval`, or when a quarter of the send window is unacked. A change "
@@ -89,7 +89,7 @@ static const struct neap_attr unicast_attrs[] = {
            "not affect messages in flight. With UNICAST4, also the number of fragments that a "
            "JGroups member has room for."},
   {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
-    .live = NEAP_NOW, .words = "auto=0",
+    .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
            "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},
@@ -108,7 +108,7 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
   {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
-    .live = NEAP_TICK,
+    .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
     .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
            "timeout grows with the round-trip time; see `xmit_interval` for its maximum. For "
            "a JGroups member, which acks once per interval, it is 1.25 times `xmit_interval`."},
@@ -121,7 +121,7 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Interval between the acks for a continuous stream from a sender whose `retransmission` "
            "parameter is `nak`. A higher value saves acks, but the sender retains more messages."},
   {NEAP_PARAM, "ack_threshold", AT(params.ack_threshold), "messages", 100, 1, 65536,
-    .live = NEAP_NOW,
+    .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
            "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
            "instead."},
@@ -131,12 +131,13 @@ static const struct neap_attr unicast_attrs[] = {
            "sends such a request when it does not know at which seqno the peer's connection "
            "starts."},
   {NEAP_PARAM, "first_seqno", AT(params.first_seqno), "seqno", 1, 1, UINT64_MAX / 4 * 3,
-    .live = NEAP_TICK,
+    .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
     .doc = "Seqno of the first message of a connection, for testing large seqnos."},
   {NEAP_PARAM, "first_conn_id", AT(params.first_conn_id), "id", 0, 0, NEAP_UNI_CONNS - 1,
-    .live = NEAP_TICK, .doc = "Id of the first connection to a peer, for testing id wraparound."},
+    .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
+    .doc = "Id of the first connection to a peer, for testing id wraparound."},
   {NEAP_PARAM, "first_timestamp", AT(params.first_timestamp), "timestamp", 1, 0, UINT32_MAX,
-    .live = NEAP_NEVER,
+    .live = NEAP_NEVER, .visibility = NEAP_HIDDEN,
     .doc = "Initial value of the counter that timestamps acks and resynchronization requests. "
            "Set it only to test wraparound."},
   {NEAP_PARAM, "conn_expiry_timeout", AT(params.conn_expiry_timeout), "ns", NEAP_S(120), 0,

@@ -9,8 +9,8 @@ local show = {}
 local function print_layer(layer)
   local rows = {}
   for _, attr in ipairs(reference.layer(layer.class.name).attrs) do
-    if attr.kind == "param" then
-      local value, location = reference.setting(layer, attr.name)
+    local value, location = reference.setting(layer, attr.name)
+    if attr.kind == "param" and (value or attr.visibility ~= "hidden") then
       rows[#rows + 1] = { attr.name, value or attr.default, location or "default" }
     end
   end

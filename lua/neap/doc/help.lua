@@ -21,21 +21,33 @@ local function all_layers()
   return layers
 end
 
-local function attribute_cells(attr)
-  if attr.kind ~= "param" then return { attr.name, attr.kind, "", attr.doc } end
-  local live = attr.live == "no" and "" or ("[live: %s]"):format(attr.live)
-  return { attr.name, ("%s (%s)"):format(attr.default, attr.range), live, attr.doc }
+local function parameter_rows(attrs)
+  local rows = {}
+  for index, attr in ipairs(attrs) do
+    local live = attr.live == "no" and "" or ("[live: %s]"):format(attr.live)
+    rows[index] = { attr.name, ("%s (%s)"):format(attr.default, attr.range), live, attr.doc }
+  end
+  return rows
 end
 
 local function describe_layer(layer, width)
-  local lines, rows = { ("%s - %s"):format(layer.name, layer.doc) }, {}
+  local lines, metrics, operations = { ("%s - %s"):format(layer.name, layer.doc) }, {}, {}
+  local function add_section(title, rows)
+    if rows[1] then lines[#lines + 1] = ("\n%s:\n%s"):format(title, format.columns(rows, width)) end
+  end
   for _, relation in ipairs(reference.RELATIONS) do
     local guarantees = reference.format_guarantees(layer[relation.field])
     if guarantees ~= "" then lines[#lines + 1] = relation.label .. ": " .. guarantees end
   end
-  for _, attr in ipairs(layer.attrs) do rows[#rows + 1] = attribute_cells(attr) end
-  for _, op in ipairs(layer.ops) do rows[#rows + 1] = { op.name .. "()", "", "", op.doc } end
-  if #rows > 0 then lines[#lines + 1] = "\n" .. format.columns(rows, width) end
+  for _, attr in ipairs(layer.attrs) do
+    if attr.kind ~= "param" then table.insert(metrics, { attr.name, attr.kind, attr.doc }) end
+  end
+  for index, op in ipairs(layer.ops) do operations[index] = { op.name .. "()", op.doc } end
+  local common, advanced = reference.parameters(layer)
+  add_section("Common parameters", parameter_rows(common))
+  add_section(common[1] and "Advanced parameters" or "Parameters", parameter_rows(advanced))
+  add_section("Metrics", metrics)
+  add_section("Operations", operations)
   return table.concat(lines, "\n")
 end
 
@@ -106,7 +118,12 @@ local function overview(width)
     for index, item in ipairs(items) do rows[index] = { item.name, item.doc } end
     return format.columns(rows, width)
   end
+  local common = {}
+  for index, param in ipairs(reference.common_parameters(reference.layer_names())) do
+    common[index] = { param.layer .. "." .. param.name, param.default, param.summary }
+  end
   return table.concat({
+    "Common parameters (neap help LAYER.PARAMETER):", format.columns(common, width),
     "Layers (neap help LAYER, neap help LAYER.ATTRIBUTE):", list(all_layers()),
     "Guarantees:", list(reference.guarantees()),
     "For a Lua function, give its name, as in `neap help send`. lua/API.md lists them all.",

@@ -44,17 +44,25 @@ local function event_names(name, path)
   return keys.sorted(found)
 end
 
+local function add_parameters(out, heading, attrs)
+  local rows = {}
+  for index, attr in ipairs(attrs) do
+    rows[index] = { code(attr.name), code(attr.default), attr.range, attr.live, attr.doc }
+  end
+  add_table(out, { heading, "Default", "Values", "Live", "Description" }, rows)
+end
+
 local function add_members(out, layer)
-  local params, metrics, operations = {}, {}, {}
+  local metrics, operations = {}, {}
   for _, attr in ipairs(layer.attrs) do
-    if attr.kind == "param" then
-      params[#params + 1] = { code(attr.name), code(attr.default), attr.range, attr.live, attr.doc }
-    else
+    if attr.kind ~= "param" then
       metrics[#metrics + 1] = { code(attr.name), attr.kind, attr.unit, attr.doc }
     end
   end
   for index, op in ipairs(layer.ops) do operations[index] = { code(op.name .. "()"), op.doc } end
-  add_table(out, { "Parameter", "Default", "Values", "Live", "Description" }, params)
+  local common, advanced = reference.parameters(layer)
+  add_parameters(out, "Common parameter", common)
+  add_parameters(out, common[1] and "Advanced parameter" or "Parameter", advanced)
   add_table(out, { "Metric", "Kind", "Unit", "Description" }, metrics)
   add_table(out, { "Operation", "Description" }, operations)
 end
@@ -85,7 +93,11 @@ local function layer_reference()
   for _, path in ipairs(fs.find("lua/neap/layers", "%.lua$")) do
     sources[path:match "([%w_]+)%.lua$"] = path
   end
-  local out, names, index, guarantees, modes = {}, keys.sorted(sources), {}, {}, {}
+  local out, names, common, index, guarantees, modes = {}, keys.sorted(sources), {}, {}, {}, {}
+  for n, param in ipairs(reference.common_parameters(names)) do
+    common[n] = { ("[`%s.%s`](#%s)"):format(param.layer, param.name, param.layer),
+      code(param.default), param.summary }
+  end
   for n, name in ipairs(names) do
     index[n] = { ("[%s](#%s)"):format(name, name), reference.layer(name).doc }
   end
@@ -95,6 +107,9 @@ local function layer_reference()
   for n, mode in ipairs(keys.sorted(attribute.TAKES_EFFECT)) do
     modes[n] = { mode, attribute.TAKES_EFFECT[mode] }
   end
+  out[#out + 1] = "Most applications need no other parameters than these:"
+  add_table(out, { "Common parameter", "Default", "Description" }, common)
+  out[#out + 1] = "The section on each layer has all its parameters, metrics and operations:"
   add_table(out, { "Layer", "Description" }, index)
   out[#out + 1] = "Layers declare which of these guarantees they require, provide and break:"
   add_table(out, { "Guarantee", "Meaning" }, guarantees)

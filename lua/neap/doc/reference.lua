@@ -23,6 +23,8 @@ reference.RELATIONS = {
 local KINDS = { [C.NEAP_PARAM] = "param", [C.NEAP_GAUGE] = "gauge", [C.NEAP_COUNTER] = "counter" }
 local TYPES = { [C.NEAP_NUMBER] = "number", [C.NEAP_BOOL] = "bool", [C.NEAP_CHOICE] = "choice",
   [C.NEAP_TEXT] = "text", [C.NEAP_REAL] = "real" }
+local VISIBILITY = { [C.NEAP_COMMON] = "common", [C.NEAP_ADVANCED] = "advanced",
+  [C.NEAP_HIDDEN] = "hidden" }
 local UINT64_MAX = 18446744073709551615ULL
 
 local text = ffi.new "char[128]"
@@ -115,7 +117,10 @@ function reference.attributes(class)
     local attr = { name = str(decl.name), kind = KINDS[decl.kind], type = TYPES[decl.type],
       unit = str(decl.unit) or "", doc = str(decl.doc) or "",
       live = ffi.string(C.neap_bind_live_text(decl.live)) }
-    if attr.kind == "param" then attr.default, attr.range = default_of(decl), range_of(decl) end
+    if attr.kind == "param" then
+      attr.default, attr.range = default_of(decl), range_of(decl)
+      attr.visibility = VISIBILITY[decl.visibility]
+    end
     attr.doc = attr.doc .. constraints_text(constraints, attr.name)
     result[#result + 1] = attr
     index = index + 1
@@ -145,7 +150,7 @@ end
 ---@field provides string The guarantees that the layer provides, separated by spaces. The fields
 ---  `requires`, `requires_above`, `conflicts` and `breaks` have the same format.
 ---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
----  parameters also have `default` and `range`
+---  parameters also have `default`, `range` and `visibility`, as in neap.param
 ---@field ops { name: string, doc: string, readonly: boolean }[]
 
 --- Describes a layer, loading it from the layer search path if necessary.
@@ -165,6 +170,32 @@ end
 --- Returns the names of the built-in layers and of all layers loaded so far.
 ---@return string[]
 function reference.layer_names() return classes.names() end
+
+--- Returns the parameters that a layer shows to users: the common ones, then the advanced ones.
+---@param layer doc.Layer
+---@return table[] common elements of `layer.attrs`
+---@return table[] advanced
+function reference.parameters(layer)
+  local lists = { common = {}, advanced = {}, hidden = {} }
+  for _, attr in ipairs(layer.attrs) do
+    if attr.kind == "param" then table.insert(lists[attr.visibility], attr) end
+  end
+  return lists.common, lists.advanced
+end
+
+--- Lists the common parameters of several layers, each with the first sentence of its description.
+---@param names string[] layer names
+---@return { layer: string, name: string, default: string, summary: string }[]
+function reference.common_parameters(names)
+  local result = {}
+  for _, name in ipairs(names) do
+    for _, attr in ipairs((reference.parameters(reference.layer(name)))) do
+      result[#result + 1] = { layer = name, name = attr.name, default = attr.default,
+        summary = attr.doc:match "^(.-%.) " or attr.doc }
+    end
+  end
+  return result
+end
 
 --- Returns the value that a stack definition gives to a layer's parameter. The last setting wins.
 ---@param layer table an element of `layers` in a stack description

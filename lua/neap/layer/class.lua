@@ -143,6 +143,7 @@ local suggest = require "neap.base.suggest"
 
 local KINDS = { param = C.NEAP_PARAM, gauge = C.NEAP_GAUGE, counter = C.NEAP_COUNTER }
 local LIVE = { no = C.NEAP_NEVER, now = C.NEAP_NOW, tick = C.NEAP_TICK, timer = C.NEAP_TIMER }
+local VISIBILITY = { common = C.NEAP_COMMON, advanced = C.NEAP_ADVANCED, hidden = C.NEAP_HIDDEN }
 local MAX_ATTRS = C.NEAP_BIND_ATTRS
 local VALUE_SIZE = ffi.sizeof "uint64_t" -- Size of an element of neap_bind_layer.values.
 local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional parameter in millionths.
@@ -209,6 +210,10 @@ local function fill_attr(layer, def, index, c, methods)
     errors.raise("%s.%s: 'live' must be no, now, tick or timer, got %s", layer, def.name,
       tostring(def.live))
   end
+  if def.visibility and not VISIBILITY[def.visibility] then
+    errors.raise("%s.%s: 'visibility' must be common, advanced or hidden, got %s", layer, def.name,
+      tostring(def.visibility))
+  end
   for _, field in ipairs { "unit", "words", "choices" } do
     if def[field] ~= nil and type(def[field]) ~= "string" then
       errors.raise("%s.%s: '%s' must be a string, got %s", layer, def.name, field, type(def[field]))
@@ -218,6 +223,7 @@ local function fill_attr(layer, def, index, c, methods)
   local scale = def.type == C.NEAP_REAL and REAL_SCALE or 1
   c.kind, c.name, c.doc, c.unit = KINDS[def.kind], def.name, def.doc, def.unit or ""
   c.type, c.live = def.type, LIVE[def.live or "no"]
+  c.visibility = VISIBILITY[def.visibility or "advanced"]
   c.at = ffi.offsetof("struct neap_bind_layer", "values") + VALUE_SIZE * index
   if def.choices then c.choices = def.choices end
   if def.words then c.words = def.words end

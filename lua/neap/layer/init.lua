@@ -50,7 +50,8 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 
 local METRIC_OPTIONS = { "string", doc = "any", unit = "any" }
 local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
-  max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any" }
+  max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
+  visibility = "any" }
 
 local function attr_constructor(kind)
   return function(t)
@@ -80,6 +81,8 @@ end
 ---@field live? string When a run-time change takes effect: "now" (at the next use), "tick" (in the
 ---  next periodic round) or "timer" (the layer adjusts its timer in `changed`). With "no", the
 ---  default, the parameter cannot be changed at run time.
+---@field visibility? "common"|"advanced"|"hidden" Help lists "common" parameters first, and omits
+---  "hidden" ones, which are for tests. Default: "advanced".
 
 --- Declares a parameter in a layer's `attrs`. The layer reads its value as `self.NAME`.
 ---

@@ -97,7 +97,9 @@ local function add_attributes(found, class, methods)
   local layer = reference.layer(class)
   if not layer then return end
   for _, attr in ipairs(methods and {} or layer.attrs) do
-    found:add(attr.name, ("%s%s"):format(attr.kind, attr.unit ~= "" and ", " .. attr.unit or ""))
+    if attr.visibility ~= "hidden" then
+      found:add(attr.name, ("%s%s"):format(attr.kind, attr.unit ~= "" and ", " .. attr.unit or ""))
+    end
   end
   for _, op in ipairs(layer.ops) do found:add(op.name, "operation") end
 end

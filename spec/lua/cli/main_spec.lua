@@ -26,6 +26,21 @@ describe("neap help", function()
     has(text, "nak (nak | ack)")
   end)
 
+  it("lists about 30 common parameters first, and those of a layer before its others", function()
+    local common = neap("help"):match "^Common parameters.-\nLayers "
+    local _, count = common:gsub("\n  [%w_]+%.[%w_]+ ", "")
+    assert(count >= 25 and count <= 35, count)
+    assert.matches("fd_all%.timeout +40s ", common)
+    assert.matches("Common parameters:.- window_bytes .-Advanced parameters:.- gap_delay ",
+      (neap "help nakack"))
+  end)
+
+  it("describes a hidden parameter only when asked for it", function()
+    assert.not_matches("first_seqno", (neap "help nakack"))
+    assert.not_matches("first_seqno", (neap "show lan"))
+    has(neap "help nakack.first_seqno", "nakack.first_seqno - ")
+  end)
+
   it("describes an attribute, an operation and a guarantee", function()
     has(neap "help stable.interval", "Default: 20s")
     has(neap "help nakack.trigger_xmit", "nakack.trigger_xmit() - ")

@@ -393,6 +393,18 @@ describe("a Lua layer", function()
     assert.same({ last }, gone)
   end)
 
+  it("has its parameters listed in help according to their visibility", function()
+    local shown = layer { attrs = {
+      param { "rare", doc = "Advanced." },
+      param { "seed", visibility = "hidden", doc = "Hidden." },
+      param { "usual", visibility = "common", doc = "Common." } } }
+    local text = require("neap.doc.help").text(shown.name, 100)
+    assert.matches("Common parameters:\n  usual .*Advanced parameters:\n  rare ", text)
+    assert.not_matches("seed", text)
+    fails("'visibility' must be common, advanced or hidden",
+      function() layer { attrs = { param { "n", visibility = "rare", doc = "N." } } } end)
+  end)
+
   it("validates parameters that are set together with pending_value", function()
     local pair = layer {
       attrs = { param { "low", default = 1, max = 100, live = "now", doc = "Not above high." },
