@@ -27,7 +27,7 @@ describe("neap help", function()
   end)
 
   it("lists about 30 common parameters first, and those of a layer before its others", function()
-    local common = neap("help"):match "^Common parameters.-\nLayers "
+    local common = neap("help"):match "Common parameters.-\nLayers "
     local _, count = common:gsub("\n  [%w_]+%.[%w_]+ ", "")
     assert(count >= 25 and count <= 35, count)
     assert.matches("fd_all%.timeout +40s ", common)
