@@ -348,19 +348,17 @@ return {
       from = "for (; i > 1 && before(",
       to = "for (; i > 2 && before(" },
   },
-  ["csrc/layers/fault/drop.c"] = {
+  ["csrc/layers/fault/rules.c"] = {
     { id = 1136, specs = { "layers/fault/drop_spec" }, asserts = true,
-      from = "entry->id = ++d->last_id;",
-      to = "entry->id = d->last_id;" },
-  },
-  ["csrc/layers/fault/dupl.c"] = {
+      from = "entry->id = ++f->last_id;",
+      to = "entry->id = f->last_id;" },
     { id = 1112, specs = { "layers/fault/dupl_spec" },
       from = "struct neap_msg *copy = neap_msg_clone(m); copy->request_id = 0;",
       to = "struct neap_msg *copy = neap_msg_clone(m);" },
   },
   ["csrc/layers/fault/selector.c"] = {
     { id = 1103, specs = { "layers/fault/dupl_spec" },
-      from = "if (rule->from && !has_name_or_addr(m->from, rule->from)) return false;",
+      from = "if (rule->from && !neap_selector_is_peer(m->from, rule->from)) return false;",
       to = "" },
     { id = 1104, specs = { "layers/fault/drop_spec" },
       from = "selector->down = !up;",

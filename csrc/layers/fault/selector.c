@@ -9,7 +9,7 @@ enum { REASON_MAX = 256 };
 
 /* ---- Matching ---- */
 
-static bool has_name_or_addr(const struct neap_peer *peer, const char *name)
+bool neap_selector_is_peer(const struct neap_peer *peer, const char *name)
 {
   char text[NEAP_ADDR_TEXT];
   return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
@@ -22,9 +22,9 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
   const struct neap_layer *layer = context;
   const struct neap_view *view = layer->stack->view;
   const struct neap_peer *found =
-    has_name_or_addr(neap_self(layer), name) ? neap_self(layer) : NULL;
+    neap_selector_is_peer(neap_self(layer), name) ? neap_self(layer) : NULL;
   for (uint32_t i = 0; view && i < view->count && !found; i++)
-    if (has_name_or_addr(view->members[i], name)) found = view->members[i];
+    if (neap_selector_is_peer(view->members[i], name)) found = view->members[i];
   if (found) *addr = found->addr;
   return found != NULL;
 }
@@ -32,10 +32,10 @@ static bool address_of(const void *context, const char *name, struct neap_addr *
 static bool endpoints_match(
   const struct neap_layer *layer, const struct neap_rule *rule, const struct neap_msg *m, bool up)
 {
-  if (rule->from && !has_name_or_addr(m->from, rule->from)) return false;
+  if (rule->from && !neap_selector_is_peer(m->from, rule->from)) return false;
   if (!rule->to) return true;
   const struct neap_peer *to = m->to ? m->to : up ? neap_self(layer) : NULL;
-  return to && has_name_or_addr(to, rule->to);
+  return to && neap_selector_is_peer(to, rule->to);
 }
 
 bool neap_selector_match(

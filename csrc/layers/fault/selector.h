@@ -1,4 +1,4 @@
-/* Helpers for the fault injection layers drop, dupl, delay and shuffle.
+/* Helpers for the fault injection layers.
  *
  * A selector decides which messages a layer affects. It is a match rule (debug/match.h) with the
  * syntax of sim:drop and one more key, `direction`, which is up or down. An outgoing message has
@@ -33,6 +33,9 @@ int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector
 
 /* Frees the memory owned by a selector, but not the struct itself. */
 void neap_selector_free(struct neap_selector *selector);
+
+/* Returns true if `name` is the name of `peer`, or its address as text. */
+bool neap_selector_is_peer(const struct neap_peer *peer, const char *name);
 
 /* Returns true if `m` matches the selector's rule. `up` is true for an incoming message. Each match
  * is counted, because a rule with the term `times=N` matches only N messages. */

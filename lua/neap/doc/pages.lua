@@ -87,8 +87,10 @@ end
 local function layer_reference()
   -- Maps layer names to source files. Layers defined at run time have no file and are left out.
   local sources = {}
-  for _, name in ipairs(reference.layer_names()) do
-    sources[name] = fs.find("csrc/layers", "^" .. name .. "%.c$")[1]
+  for _, path in ipairs(fs.find("csrc/layers", "%.c$")) do
+    for name in fs.read_file(path):gmatch "\nconst struct neap_class neap_([%w_]+) = {" do
+      sources[name] = path
+    end
   end
   for _, path in ipairs(fs.find("lua/neap/layers", "%.lua$")) do
     sources[path:match "([%w_]+)%.lua$"] = path
