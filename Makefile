@@ -4,6 +4,7 @@ BUILD ?= build
 PREFIX ?= /usr/local
 OPT ?= -O2 -g
 PKG_CONFIG ?= pkg-config
+LUAJIT ?= luajit
 JOBS ?= $(shell nproc 2>/dev/null || echo 2)
 VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | paste -sd.)
 
@@ -13,9 +14,12 @@ LIBRARIES = libuv libedit libsodium libcares
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
 WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
 LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
-ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -pthread $(if $(SAN),$(SANITIZE)) $(CFLAGS)
+ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -fno-semantic-interposition -pthread \
+  $(if $(SAN),$(SANITIZE)) $(CFLAGS)
 COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)
 LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
+# Calls between exported functions stay direct, and within the library.
+SHARED = -shared -Wl,-Bsymbolic-functions
 LIBS = $(call pkg,--libs $(LIBRARIES)) -ldl -lm $(LDLIBS)
 
 # The version that the metric neap_build_info reports.
@@ -35,7 +39,9 @@ WITH_BUILD = NEAP_LIB=$(BUILD)/lib
 # ---- Building ----
 
 SRC = $(filter-out csrc/api/%,$(wildcard csrc/*/*.c csrc/layers/*/*.c))
-OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o)
+OBJ = $(SRC:csrc/%.c=$(BUILD)/obj/%.o) $(CDEF).o
+CDEF = $(BUILD)/obj/bind/declarations
+BIND_SRC = $(wildcard csrc/bind/*.c)
 API_SRC = $(filter-out csrc/api/root.c,$(wildcard csrc/api/*.c))
 API_OBJ = $(API_SRC:csrc/%.c=$(BUILD)/obj/%.o)
 ENGINE_OBJ = $(filter-out $(BUILD)/obj/bind/%,$(OBJ))
@@ -50,6 +56,14 @@ $(BUILD)/obj/%.o: csrc/%.c | check-libraries
 
 $(BUILD)/obj/channel/metrics.o: csrc/neap.h # For NEAP_BUILD_VERSION.
 
+# The declarations for LuaJIT's FFI, which are extracted from the sources of bind/ and their headers.
+$(CDEF).o: csrc/bind/cdef.lua $(BIND_SRC) | check-libraries
+	@mkdir -p $(@D)
+	$(call brief,GEN $(CDEF).c)printf '#include "%s"\n' $(BIND_SRC:csrc/%=%) \
+	  | $(COMPILE) -w -E -MMD -MP -MF $(CDEF).d -MT $@ -o $(CDEF).i -x c -
+	@$(LUAJIT) $< <$(CDEF).i >$(CDEF).c
+	@$(COMPILE) -c -o $@ $(CDEF).c
+
 $(BUILD)/obj/spec/%.o: spec/%.c
 	@mkdir -p $(@D)
 	$(call brief,CC $<)$(COMPILE) -Ispec -MMD -MP -c -o $@ $<
@@ -57,7 +71,7 @@ $(BUILD)/obj/spec/%.o: spec/%.c
 # The module links no Lua library: it uses the interpreter that loads it.
 $(BUILD)/lib/neap/core.so: $(OBJ)
 	@mkdir -p $(@D)
-	$(call brief,LD $@)$(LINK) -shared -o $@.new $^ $(LIBS) && mv $@.new $@
+	$(call brief,LD $@)$(LINK) $(SHARED) -o $@.new $^ $(LIBS) && mv $@.new $@
 
 # Before version 1, each minor version may change the ABI.
 SONAME = libneap.so.$(basename $(VERSION))
@@ -66,8 +80,8 @@ LIBNEAP = libneap.so.$(VERSION)
 # libneap contains the objects of the Lua module, and loads LuaJIT at run time. Only api/root.c
 # depends on where the Lua modules are.
 # Takes the output directory, and the directory that contains neap/init.lua.
-build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' -shared -Wl,-soname,$(SONAME) \
-  -Wl,-Bsymbolic-functions -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
+build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' $(SHARED) \
+  -Wl,-soname,$(SONAME) -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
   $(if $(SAN),,-z defs) $(LIBS) && cd "$(1)" && chmod 755 $(LIBNEAP).new \
   && mv $(LIBNEAP).new $(LIBNEAP) && ln -sf $(LIBNEAP) $(SONAME) && ln -sf $(SONAME) libneap.so
 
@@ -126,7 +140,7 @@ FINAL_LUALIBDIR = $(LUALIBDIR)
 LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '*.css' \
   -o -name '*.html')
 PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def config/*.h \
-  reliable/*.h wire/*.h debug/*.h api/plugin.*)
+  reliable/*.h wire/*.h debug/*.h plugin/*.h)
 PC_FILES = neap.pc neap-plugin.pc
 
 # The files that are installed unchanged. Each list calls the function $(1) with a source directory,
@@ -210,10 +224,10 @@ test-full: lint built-with-sanitizers
 
 ## lint: check compiler warnings, C formatting and Lua style
 lint: built-for-tests
-	+@$(SUBMAKE) lint-lua lint-c $(patsubst %.o,%.checked,$(OBJ) $(API_OBJ))
+	+@$(SUBMAKE) lint-lua lint-c $(patsubst csrc/%.c,$(BUILD)/obj/%.checked,$(SRC) $(API_SRC))
 
 lint-lua:
-	@luacheck -q lua spec stacks examples
+	@luacheck -q csrc lua spec stacks examples
 
 lint-c:
 	@$(COMPILE) -Werror -fsyntax-only -Ispec $(shell find spec/bench -name '*.c')
@@ -277,7 +291,7 @@ mutant:
 	@mkdir -p $(MUTANT_DIR)/lib/neap
 	@cp -al $(BUILD)/obj $(MUTANT_DIR)/ && rm $(MUTANT_DIR)/obj/$(WHERE:.c=.o)
 	@$(COMPILE) -w -c -o $(MUTANT_DIR)/obj/$(WHERE:.c=.o) $(FROM)
-	@$(LINK) -shared -o $(MUTANT_DIR)/lib/neap/core.so $(OBJ:$(BUILD)/%=$(MUTANT_DIR)/%) $(LIBS)
+	@$(LINK) $(SHARED) -o $(MUTANT_DIR)/lib/neap/core.so $(OBJ:$(BUILD)/%=$(MUTANT_DIR)/%) $(LIBS)
 	@$(call write_launcher,$(MUTANT_DIR)/neap,$(MUTANT_DIR),lua,$(MUTANT_DIR)/lib)
 
 # ---- Fuzzing ----

@@ -45,7 +45,7 @@
  * any version of Lua itself. Layers written in Lua cannot load modules that are written in C.
  *
  * **Plug-ins.** To write a protocol layer instead of an application, define `NEAP_LAYER` before
- * including this header. It then provides the layer API described in `api/plugin.h`. */
+ * including this header. It then provides the layer API described in `plugin/plugin.h`. */
 
 #ifndef NEAP_H
 #define NEAP_H
@@ -64,8 +64,7 @@
 #define NEAP_VERSION NEAP_DOTTED_(NEAP_VERSION_MAJOR, NEAP_VERSION_MINOR, NEAP_VERSION_PATCH)
 
 #ifdef NEAP_LAYER
-#include "api/plugin.h"
-#include "config/reconfig.h"
+#include "plugin/plugin.h"
 #else
 
 #include <stddef.h>

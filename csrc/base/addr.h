@@ -82,7 +82,7 @@ static inline bool neap_addr_is_group(const struct neap_addr *a)
 
 /* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
-int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
+NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
  * extension version NEAP_GENERATION, and records whether its stack has the flush layer. */
@@ -93,15 +93,15 @@ bool neap_addr_has_flush(const struct neap_addr *a);
 
 /* Returns the protocol extension version (generation) embedded in a Neap member's address, or 0 for
  * any other address. */
-unsigned neap_addr_generation(const struct neap_addr *a);
+NEAP_EXPORT unsigned neap_addr_generation(const struct neap_addr *a);
 
 /* Formats an address into `text`, a buffer of NEAP_ADDR_TEXT bytes, and returns `text`. Examples:
  * "01020304-0506-0708-1112-131415161718", "127.0.0.1:7600", "[::1]:7600", "none". */
-const char *neap_addr_text(const struct neap_addr *a, char *text);
+NEAP_EXPORT const char *neap_addr_text(const struct neap_addr *a, char *text);
 
 /* Parses a UUID or a numeric physical address such as "239.7.7.7:7600" or "[fe80::1%2]:7600".
  * Returns false and leaves `*a` unchanged if the text is neither. */
-bool neap_addr_parse(const char *text, struct neap_addr *a);
+NEAP_EXPORT bool neap_addr_parse(const char *text, struct neap_addr *a);
 
 /* Splits "host", "host:port" or JGroups' "host[port]" into the host, which is copied to a buffer of
  * `size` bytes, and the port, which is 0 if absent. An IPv6 address needs brackets only before a
@@ -112,10 +112,10 @@ bool neap_addr_split(const char *text, size_t len, char *host, size_t size, uint
 bool neap_addr_parse_host(const char *text, struct neap_addr *a);
 
 /* Decodes an address of any kind. If the input is malformed, `*a` is the null address. */
-void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
+NEAP_EXPORT void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
 
 /* Encodes an address of any kind, starting with its kind byte. */
-void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
+NEAP_EXPORT void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
 
 /* Skips an address object with the JGroups class id `class`. Sets NEAP_FAULT_ADDRESS if that is
  * not an address class. */
@@ -123,9 +123,9 @@ void neap_skip_addr_class(struct neap_reader *r, uint16_t class);
 
 /* Decodes an IP address and port that are not preceded by an address kind byte. If the input is
  * malformed, `*a` is the null address. */
-void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
+NEAP_EXPORT void neap_read_ip(struct neap_reader *r, struct neap_addr *a);
 
 /* Encodes an IP address and port without the address kind byte that usually precedes them. */
-void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
+NEAP_EXPORT void neap_write_ip(struct neap_writer *w, const struct neap_addr *a);
 
 #endif

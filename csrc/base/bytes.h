@@ -14,6 +14,8 @@
 #ifndef NEAP_BASE_BYTES_H
 #define NEAP_BASE_BYTES_H
 
+#include "base/export.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -170,7 +172,7 @@ static inline uint64_t neap_read_clong(struct neap_reader *r)
 /* Reads a pair of seqnos; sets NEAP_FAULT_VALUE unless *a <= *b. The values may still be large
  * enough to wrap around, so check them with neap_seqno_range_valid before using them as window
  * bounds. */
-void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
+NEAP_EXPORT void neap_read_seq2(struct neap_reader *r, uint64_t *a, uint64_t *b);
 
 /* Reserves `len` bytes for the caller to fill. Returns NULL and sets `full` if they do not fit. */
 static inline uint8_t *neap_writer_reserve(struct neap_writer *w, size_t len)
@@ -231,12 +233,12 @@ static inline unsigned neap_compressed_width(uint64_t value)
 }
 
 /* Writes a variable-length 32-bit integer. */
-void neap_write_cint(struct neap_writer *w, uint32_t value);
+NEAP_EXPORT void neap_write_cint(struct neap_writer *w, uint32_t value);
 
 /* Writes a variable-length 64-bit integer. */
-void neap_write_clong(struct neap_writer *w, uint64_t value);
+NEAP_EXPORT void neap_write_clong(struct neap_writer *w, uint64_t value);
 
 /* Writes a pair of seqnos. Asserts that a <= b. */
-void neap_write_seq2(struct neap_writer *w, uint64_t a, uint64_t b);
+NEAP_EXPORT void neap_write_seq2(struct neap_writer *w, uint64_t a, uint64_t b);
 
 #endif

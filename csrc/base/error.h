@@ -6,6 +6,8 @@
 #ifndef NEAP_BASE_ERROR_H
 #define NEAP_BASE_ERROR_H
 
+#include "base/export.h"
+
 /* The error codes, as X(name, value, string returned to Lua). */
 #define NEAP_CODES(X)                                                                              \
   X(TIMEOUT, -1, "timeout")                                                                        \
@@ -32,7 +34,7 @@ enum neap_code {
 };
 
 /* Returns the static string for an error code: "ok" for 0, "unknown" for an undefined code. */
-const char *neap_code_text(int code);
+NEAP_EXPORT const char *neap_code_text(int code);
 
 enum { NEAP_ERROR_MAX = 512 };
 
@@ -43,7 +45,7 @@ struct neap_error {
 
 /* Prepends printf-style context to the message in `err`, separated by ": ". The end of the message
  * is truncated if necessary. Returns `code`. */
-int neap_error(struct neap_error *err, int code, const char *format, ...)
+NEAP_EXPORT int neap_error(struct neap_error *err, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
 
 #endif

@@ -4,6 +4,8 @@
 #ifndef NEAP_BASE_RANDOM_H
 #define NEAP_BASE_RANDOM_H
 
+#include "base/export.h"
+
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -15,12 +17,12 @@ struct neap_random {
 void neap_random_seed(struct neap_random *random, uint64_t seed);
 
 /* Returns the next 64 random bits. */
-uint64_t neap_random_next(struct neap_random *random);
+NEAP_EXPORT uint64_t neap_random_next(struct neap_random *random);
 
 /* Returns a uniform value in [0, bound). If bound < 2, returns 0 without advancing the state. */
-uint64_t neap_random_below(struct neap_random *random, uint64_t bound);
+NEAP_EXPORT uint64_t neap_random_below(struct neap_random *random, uint64_t bound);
 
 /* Returns true with the given probability. Probabilities 0 and 1 do not advance the state. */
-bool neap_random_bool(struct neap_random *random, double probability);
+NEAP_EXPORT bool neap_random_bool(struct neap_random *random, double probability);
 
 #endif

@@ -6,6 +6,8 @@
 #ifndef NEAP_BASE_TEXT_H
 #define NEAP_BASE_TEXT_H
 
+#include "base/export.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -17,10 +19,10 @@ struct neap_text {
 };
 
 /* Returns an empty builder for the buffer `at`. `size` must be at least 1. */
-struct neap_text neap_text_of(char *at, size_t size);
+NEAP_EXPORT struct neap_text neap_text_of(char *at, size_t size);
 
 /* Appends printf-style output. */
-void neap_text_add(struct neap_text *text, const char *format, ...)
+NEAP_EXPORT void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
 /* Decodes the first character of a NUL-terminated string (RFC 3629) into *code. Returns its length

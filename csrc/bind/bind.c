@@ -2,10 +2,14 @@
 
 #include "bind/bind.h"
 
-#include <dlfcn.h>
 #include "neap.h"
 #include "real/real.h"
 
+/* Only so that cdef.lua sees their constants. */
+#include "schema/items.h"
+#include "wire/sealed.h"
+
+#include <dlfcn.h>
 #include <stdlib.h>
 
 int neap_bind_raise(lua_State *L, const char *message)
@@ -80,14 +84,25 @@ static int in_layer(lua_State *L)
   return 1;
 }
 
-/* core.library_path() -> path
- * Returns the shared object that contains this module, for ffi.load: neap/core.so or libneap. */
-static int library_path(lua_State *L)
+const char *neap_bind_library_path(void)
 {
   static const char anchor = 0;
   Dl_info object;
   NEAP_ASSERT(dladdr(&anchor, &object));
-  lua_pushstring(L, object.dli_fname);
+  return object.dli_fname;
+}
+
+/* core.library_path() -> path: returns neap_bind_library_path(), for ffi.load. */
+static int library_path(lua_State *L)
+{
+  lua_pushstring(L, neap_bind_library_path());
+  return 1;
+}
+
+/* core.cdef() -> declarations: returns the structs, constants and functions for ffi.cdef. */
+static int cdef(lua_State *L)
+{
+  lua_pushstring(L, neap_bind_declarations);
   return 1;
 }
 
@@ -105,8 +120,7 @@ static int member_traits(lua_State *L)
 static const luaL_Reg functions[] = {
   {"library_path", library_path},
   {"in_layer", in_layer},
-  {"cdef", neap_bind_cdef},
-  {"struct_layouts", neap_bind_struct_layouts},
+  {"cdef", cdef},
   {"pointer", pointer_of},
   {"member_traits", member_traits},
   {NULL, NULL},

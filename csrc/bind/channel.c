@@ -1,8 +1,8 @@
 /* FFI functions for channels, message delivery and attributes.
  *
  * They never run a layer, so JIT-compiled code may call them. The two digest queries at the end do
- * run layers, and are lua_CFunctions for that reason. A function without a comment only exports the
- * function that it calls. */
+ * run layers, and are lua_CFunctions for that reason. A function without a comment has the
+ * contract of the function that it calls. */
 
 #include "bind/bind.h"
 
@@ -21,7 +21,7 @@
 /* Dequeues the next notification for the application (such as messages or a view) from any channel
  * into `delivery`. Returns that channel, or NULL if nothing is pending or the time slice has
  * expired. */
-struct neap_channel *neap_bind_next_delivery(
+NEAP_EXPORT struct neap_channel *neap_bind_next_delivery(
   struct neap_world *world, struct neap_delivery *delivery)
 {
   while (!neap_list_empty(&world->busy)) {
@@ -41,7 +41,7 @@ struct neap_channel *neap_bind_next_delivery(
 
 /* Creates an empty list for the messages that an application callback is processing. If the caller
  * does not free the list, it is freed with the channel. */
-struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
+NEAP_EXPORT struct neap_in_flight *neap_bind_in_flight_new(struct neap_channel *channel)
 {
   struct neap_in_flight *in_flight = calloc(1, sizeof *in_flight);
   NEAP_ASSERT(in_flight);
@@ -61,7 +61,7 @@ static struct neap_inbox *inbox_at(struct neap_channel *channel, int slot)
  * or the time slice has expired. `in_flight` owns the message while the application's callback
  * processes it. `slot` is the sender's index in the peer table. A pointer to the queue would be
  * unsafe, because the stack can close while a callback is suspended. */
-struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
+NEAP_EXPORT struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int slot)
 {
   struct neap_inbox *inbox = inbox_at(in_flight->channel, slot);
   struct neap_msg *m = inbox ? neap_inbox_take_in_slice(in_flight->channel, inbox) : NULL;
@@ -73,7 +73,7 @@ struct neap_msg *neap_bind_in_flight_take(struct neap_in_flight *in_flight, int 
 
 /* Returns the next message that is ready for delivery from one sender, or NULL. The message stays
  * queued. `slot` is the sender's index in the peer table. */
-const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
+NEAP_EXPORT const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int slot)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
   return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
@@ -81,7 +81,7 @@ const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *channel, int sl
 
 /* Removes and returns the first message in a sender's delivery queue whose payload starts with
  * `bytes`, even if others precede it. The caller frees it. Returns NULL if there is none. */
-struct neap_msg *neap_bind_inbox_take_matching(
+NEAP_EXPORT struct neap_msg *neap_bind_inbox_take_matching(
   struct neap_channel *channel, int slot, const char *bytes, int len)
 {
   struct neap_inbox *inbox = inbox_at(channel, slot);
@@ -90,7 +90,7 @@ struct neap_msg *neap_bind_inbox_take_matching(
 
 /* Returns the newest message from one sender that is queued for the application, or NULL. The
  * message stays queued. `slot` is the sender's index in the peer table. */
-const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int slot)
+NEAP_EXPORT const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int slot)
 {
   const struct neap_inbox *inbox = inbox_at(channel, slot);
   return inbox ? inbox->last : NULL;
@@ -98,13 +98,13 @@ const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int 
 
 /* Frees the messages that an application callback has finished processing. This tells the layers
  * that track those messages that the application is done with them. */
-void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
+NEAP_EXPORT void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
 {
   neap_batch_free(&in_flight->batch);
 }
 
 /* Frees `in_flight` and any messages that it still owns. */
-void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
+NEAP_EXPORT void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
 {
   struct neap_in_flight **link = &in_flight->bind->in_flight;
   while (*link != in_flight) link = &(*link)->next;
@@ -113,37 +113,22 @@ void neap_bind_in_flight_free(struct neap_in_flight *in_flight)
   free(in_flight);
 }
 
-struct neap_inbox *neap_bind_next_inbox(struct neap_channel *channel, uint32_t *slot)
-{
-  return neap_channel_next_inbox(channel, slot);
-}
-
-void neap_bind_set_running(struct neap_channel *channel, int callbacks)
-{
-  neap_channel_set_running(channel, (uint32_t)callbacks);
-}
-
-void neap_bind_free_event(struct neap_event *event)
-{
-  neap_channel_free_event(event);
-}
-
 /* Returns a record from the channel's history of setting changes, or NULL. `back` is 0 for the
  * newest change, 1 for the one before, and so on. */
-struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
+NEAP_EXPORT struct neap_journal_entry *neap_bind_journal(struct neap_channel *channel, int back)
 {
   struct neap_journal *journal = &channel->journal;
   return neap_journal_at(journal, journal->written - 1 - (uint64_t)back);
 }
 
-void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
+NEAP_EXPORT void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
 {
   neap_journal_mark_undone(&channel->journal, set);
 }
 
 /* Stores the latest view event, so that Lua's pointers to the view's members stay valid. Takes
  * ownership of `event`, which may be NULL, and frees the event stored before. */
-void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)
+NEAP_EXPORT void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)
 {
   struct neap_bind_channel *c = channel->host;
   struct neap_event *previous = c->view;
@@ -151,117 +136,74 @@ void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *even
   if (previous) neap_channel_free_event(previous);
 }
 
-struct neap_peer *neap_bind_find_member(struct neap_channel *channel, const char *name)
-{
-  return neap_channel_find_member(channel, name);
-}
-
-bool neap_bind_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
-{
-  return neap_peer_is_newer(a, b);
-}
-
-double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
+NEAP_EXPORT double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
 {
   return (double)neap_channel_send(channel, send);
 }
 
-const char *neap_bind_refusal(struct neap_channel *channel, const struct neap_send *send)
+NEAP_EXPORT const char *neap_bind_refusal(
+  struct neap_channel *channel, const struct neap_send *send)
 {
   return channel->stack ? neap_channel_refusal(channel, send) : NULL;
 }
 
-bool neap_bind_is_rpc(const struct neap_msg *m)
+NEAP_EXPORT bool neap_bind_is_rpc(const struct neap_msg *m)
 {
   return neap_channel_is_rpc(m->body, m->len);
 }
 
-const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t *len)
+NEAP_EXPORT const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t *len)
 {
   struct neap_slice payload = neap_msg_payload(m);
   *len = payload.len;
   return payload.at;
 }
 
-const char *neap_bind_rpc_prefix(void)
+NEAP_EXPORT const char *neap_bind_rpc_prefix(void)
 {
   return NEAP_RPC_PREFIX;
 }
 
 /* Flushes the unicasts to `to`, or all messages if `to` is NULL. */
-double neap_bind_flush_sent(struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
+NEAP_EXPORT double neap_bind_flush_sent(
+  struct neap_channel *channel, struct neap_peer *to, uint64_t timeout)
 {
   return (double)(to ? neap_channel_flush_sent(channel, to, timeout)
                      : neap_channel_flush_sent_all(channel, timeout));
 }
 
-double neap_bind_request_flush(struct neap_channel *channel, uint64_t timeout, const char **reason)
+NEAP_EXPORT double neap_bind_request_flush(
+  struct neap_channel *channel, uint64_t timeout, const char **reason)
 {
   return (double)neap_channel_flush(channel, timeout, reason);
 }
 
-void neap_bind_msg_free(struct neap_msg *m)
+NEAP_EXPORT void neap_bind_msg_free(struct neap_msg *m)
 {
   neap_msg_free(m);
 }
 
-struct neap_msg *neap_bind_msg_clone(struct neap_msg *m)
-{
-  return neap_msg_clone(m);
-}
-
-struct neap_msg *neap_bind_msg_new_internal(
-  struct neap_layer *layer, struct neap_peer *to, int flags)
-{
-  return neap_msg_new_internal(layer, to, (unsigned)flags);
-}
-
-void neap_bind_msg_init_body(struct neap_msg *m, const char *bytes, int len)
-{
-  neap_msg_init_body(m, bytes, (uint32_t)len);
-}
-
-void neap_bind_batch_push(struct neap_batch *batch, struct neap_msg *m)
+NEAP_EXPORT void neap_bind_batch_push(struct neap_batch *batch, struct neap_msg *m)
 {
   neap_batch_push(batch, m);
 }
 
 /* ---- Formatting and references ---- */
 
-void neap_bind_view_text(struct neap_view *view, char *text, int size)
-{
-  neap_view_text(view, text, (size_t)size);
-}
-
-struct neap_peer *neap_bind_peer_ref(struct neap_peer *peer)
+NEAP_EXPORT struct neap_peer *neap_bind_peer_ref(struct neap_peer *peer)
 {
   return neap_peer_ref(peer);
 }
 
-void neap_bind_addr_text(const struct neap_addr *addr, char *text)
-{
-  neap_addr_text(addr, text);
-}
-
-const char *neap_bind_code_text(int code)
-{
-  return neap_code_text(code);
-}
-
 /* Adds a reference to `m` and returns it. */
-struct neap_msg *neap_bind_msg_ref(struct neap_msg *m)
+NEAP_EXPORT struct neap_msg *neap_bind_msg_ref(struct neap_msg *m)
 {
   m->refs++;
   return m;
 }
 
-const char *neap_bind_live_text(int live)
-{
-  return neap_live_text((unsigned)live);
-}
-
 /* Writes to `text` the closest match for `wanted` among the space-separated `words`, or "". */
-void neap_bind_suggest(const char *wanted, const char *words, char *text, int size)
+NEAP_EXPORT void neap_bind_suggest(const char *wanted, const char *words, char *text, int size)
 {
   struct neap_suggestion suggestion = neap_suggestion_for(wanted);
   char word[NEAP_WORD_MAX + 1], best[NEAP_WORD_MAX + 1] = "";
@@ -284,7 +226,7 @@ void neap_bind_suggest(const char *wanted, const char *words, char *text, int si
 
 /* Returns the layer at index `position` of the channel's stack (0 is the top). Returns NULL if the
  * index is out of range or the channel is closed. */
-struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position)
+NEAP_EXPORT struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position)
 {
   struct neap_stack *stack = channel->stack;
   return stack && position >= 0 && (uint32_t)position < stack->count ? stack->layers[position]
@@ -292,18 +234,13 @@ struct neap_layer *neap_bind_layer_at(struct neap_channel *channel, int position
 }
 
 /* Returns the layer with this name, or NULL if there is none or the channel is closed. */
-struct neap_layer *neap_bind_layer_of(struct neap_channel *channel, const char *name)
+NEAP_EXPORT struct neap_layer *neap_bind_layer_of(struct neap_channel *channel, const char *name)
 {
   return channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
 }
 
-const struct neap_attr *neap_bind_attr_find(const struct neap_class *class, const char *name)
-{
-  return neap_attr_find(class, name);
-}
-
 /* Converts `value`, a value of attribute `attr`, to the struct that Lua reads through FFI. */
-void neap_bind_attr_value(
+NEAP_EXPORT void neap_bind_attr_value(
   const struct neap_attr *attr, const struct neap_value *value, struct neap_reading *reading)
 {
   reading->kind = attr->kind;
@@ -320,102 +257,45 @@ void neap_bind_attr_value(
 }
 
 /* Stores the current value of a layer's attribute, with its type and unit, in `reading`. */
-void neap_bind_attr_read(
+NEAP_EXPORT void neap_bind_attr_read(
   const struct neap_layer *layer, const struct neap_attr *attr, struct neap_reading *reading)
 {
   struct neap_value value = neap_attr_get(layer, attr);
   neap_bind_attr_value(attr, &value, reading);
 }
 
-void neap_bind_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *error, int size)
-{
-  neap_attr_unknown(class, layer, name, error, (size_t)size);
-}
-
-int neap_bind_attr_parse(
-  const struct neap_attr *attr, const char *text, struct neap_value *value, char *error, int size)
-{
-  return neap_attr_parse(attr, text, value, error, (size_t)size);
-}
-
-int neap_bind_attr_number(
-  const struct neap_attr *attr, double number, struct neap_value *value, char *error, int size)
-{
-  return neap_attr_number(attr, number, value, error, (size_t)size);
-}
-
-int neap_bind_quantity_parse(
-  const char *text, const char *unit, uint64_t *number, char *error, int size)
-{
-  return neap_quantity_parse(text, unit, number, error, (size_t)size);
-}
-
-void neap_bind_quantity_text(uint64_t number, const char *unit, char *text, int size)
-{
-  neap_quantity_text(number, unit, text, (size_t)size);
-}
-
 /* Returns the built-in layer class with this 0-based index, or NULL just after the last one. */
-const struct neap_class *neap_bind_class(int index)
+NEAP_EXPORT const struct neap_class *neap_bind_class(int index)
 {
   return neap_classes[index];
 }
 
 /* Returns the name of the delivery guarantee (such as "mcast_fifo") with this 0-based index, and
  * stores its description in `*doc`. Returns NULL just after the last one. */
-const char *neap_bind_guarantee(int index, const char **doc)
+NEAP_EXPORT const char *neap_bind_guarantee(int index, const char **doc)
 {
   if (neap_guarantees[index].name) *doc = neap_guarantees[index].doc;
   return neap_guarantees[index].name;
 }
 
-bool neap_bind_guarantee_define(const char *name, const char *doc)
-{
-  return neap_guarantee_define(name, doc);
-}
-
 /* Returns true if the stack of `layer` provides `guarantee` to the application. */
-bool neap_bind_provides(const struct neap_layer *layer, const char *guarantee)
+NEAP_EXPORT bool neap_bind_provides(const struct neap_layer *layer, const char *guarantee)
 {
   return neap_stack_provides(layer->stack, guarantee);
 }
 
 /* ---- State transfer and view policy ---- */
 
-double neap_bind_get_state(
+NEAP_EXPORT double neap_bind_get_state(
   struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason)
 {
   return (double)neap_channel_get_state(channel, provider, timeout, reason);
 }
 
-double neap_bind_write_state(struct neap_channel *channel, uint32_t request_id, const char *data,
-  size_t len, uint64_t total_bytes)
+NEAP_EXPORT double neap_bind_write_state(struct neap_channel *channel, uint32_t request_id,
+  const char *data, size_t len, uint64_t total_bytes)
 {
   return (double)neap_channel_write_state(channel, request_id, data, len, total_bytes);
-}
-
-/* Sends a state transfer event from the application down the stack. For events that carry a digest,
- * use core.state_digest instead: getting the digest runs layers, which an FFI call must not do. */
-int neap_bind_send_state(struct neap_channel *channel, int kind, const struct neap_state_args *args)
-{
-  return neap_channel_send_state(channel, (unsigned)kind, args);
-}
-
-void neap_bind_drained(struct neap_channel *channel, uint64_t number, int code)
-{
-  neap_channel_drained(channel, number, code);
-}
-
-void neap_bind_set_policy(struct neap_channel *channel, bool on)
-{
-  neap_channel_set_policy(channel, on);
-}
-
-int neap_bind_order_view(
-  struct neap_channel *channel, uint64_t number, const uint16_t *ranks, int count)
-{
-  return neap_channel_order_view(channel, number, ranks, (uint32_t)count);
 }
 
 /* core.state_digest(world, channel_id, event_kind, request_id) -> code

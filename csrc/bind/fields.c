@@ -7,7 +7,21 @@
 #include "schema/protocols.h"
 #include "layers/builtin.h"
 
+#include <stdio.h>
+
 /* ---- Header fields ---- */
+
+/* Like neap_addr_parse(), but also accepts "*:PORT", the text of an IP address without a host. A
+ * header field can have that value, although nothing can be sent to it. */
+NEAP_EXPORT bool neap_bind_field_addr_parse(const char *text, struct neap_addr *addr)
+{
+  if (text[0] != '*') return neap_addr_parse(text, addr);
+  char any[NEAP_ADDR_TEXT];
+  snprintf(any, sizeof any, "0.0.0.0%s", text + 1);
+  if (text[1] != ':' || !neap_addr_parse(any, addr)) return false;
+  addr->size = 0;
+  return true;
+}
 
 /* Returns true if Lua should read a field of this type as a signed number, as JGroups does. */
 static bool is_signed(enum neap_field_type type)
@@ -133,7 +147,8 @@ static const struct neap_field *field_at(const struct neap_wire_hdr *hdr, int n)
 }
 
 /* Stores the name, type and value of field `n` (0-based) of the header `hdr` in `value`. */
-void neap_wire_field(const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value)
+NEAP_EXPORT void neap_wire_field(
+  const struct neap_wire_hdr *hdr, int n, struct neap_wire_value *value)
 {
   const struct neap_field *field = field_at(hdr, n);
   export_value(value, field->type, (const uint8_t *)hdr->data + field->at);
@@ -149,7 +164,7 @@ void neap_wire_field(const struct neap_wire_hdr *hdr, int n, struct neap_wire_va
 
 /* Sets field `n` of a header. Bytes are copied, because Lua may collect the string before the
  * message is written. Returns 1, or 0 if the value is invalid or too long. */
-int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n,
+NEAP_EXPORT int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n,
   const struct neap_wire_value *value)
 {
   const struct neap_field *field = field_at(hdr, n);
@@ -166,7 +181,7 @@ int neap_wire_set(struct neap_wire *wire, const struct neap_wire_hdr *hdr, int n
 /* Fills in `hdr`, through which Lua accesses a protocol header. The name, ids and size come from
  * the definition `header`. `memory` holds the field values; it is NULL if only the definition is
  * needed. */
-void neap_wire_describe_header(
+NEAP_EXPORT void neap_wire_describe_header(
   struct neap_wire_hdr *hdr, const struct neap_header *header, void *memory)
 {
   unsigned fields;
@@ -191,7 +206,7 @@ static const struct neap_header tables[] = {
 
 /* Fills in `hdr` with the definition of the `n`th header in schema/protocols.h. Returns 1, or 0 if
  * `n` is past the end. */
-int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
+NEAP_EXPORT int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *header = neap_known_headers;
   for (; header->name && n; n--) header++;
@@ -202,7 +217,7 @@ int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
 
 /* Fills in `hdr` with the definition of the `n`th header, counting across all built-in layer
  * classes. Returns 1, or 0 if `n` is past the end. */
-int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
+NEAP_EXPORT int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
 {
   for (const struct neap_class *const *class = neap_classes; *class; class ++)
     for (const struct neap_header *header = (*class)->headers; header && header->name; header++)
@@ -214,7 +229,7 @@ int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
 }
 
 /* Returns the name of a message type, such as "msg" for nakack's type 1, or NULL. */
-const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
+NEAP_EXPORT const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
 {
   return neap_header_type_name(hdr->header, type);
 }
@@ -222,7 +237,7 @@ const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
 /* Fills in `hdr` with the definition of a structure that is sent in message payloads, such as
  * "view" or "join_rsp". Returns 1, or 0 if `name` is unknown. Before encoding or decoding, the
  * caller must point hdr->data at hdr->size zeroed bytes. */
-int neap_wire_table(const char *name, struct neap_wire_hdr *hdr)
+NEAP_EXPORT int neap_wire_table(const char *name, struct neap_wire_hdr *hdr)
 {
   const struct neap_header *table = tables;
   while (table->name && strcmp(table->name, name)) table++;
@@ -244,7 +259,8 @@ static void update_cursor(struct neap_wire_cursor *cursor, const struct neap_rea
 
 /* Decodes a payload structure, such as a view, into hdr->data and advances the cursor. Errors are
  * reported in cursor->fault. */
-void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wire_hdr *hdr)
+NEAP_EXPORT void neap_wire_table_read(
+  struct neap_wire_cursor *cursor, const struct neap_wire_hdr *hdr)
 {
   struct neap_reader r = reader_of(cursor);
   neap_header_read(&r, hdr->header, hdr->data);
@@ -252,7 +268,7 @@ void neap_wire_table_read(struct neap_wire_cursor *cursor, const struct neap_wir
 }
 
 /* Encodes the payload structure in hdr->data, such as a view, into the output buffer. */
-void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *hdr)
+NEAP_EXPORT void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *hdr)
 {
   neap_header_write(&wire->w, hdr->header, hdr->data);
 }
@@ -260,7 +276,7 @@ void neap_wire_table_write(struct neap_wire *wire, const struct neap_wire_hdr *h
 /* ---- Single values ---- */
 
 /* Returns the enum neap_field_type with this name, or -1. */
-int neap_wire_find_field_type(const char *name)
+NEAP_EXPORT int neap_wire_find_field_type(const char *name)
 {
   for (int type = 0; type < NEAP_FIELD_TYPE_COUNT; type++)
     if (!strcmp(type_names[type], name)) return type;
@@ -268,7 +284,8 @@ int neap_wire_find_field_type(const char *name)
 }
 
 /* Decodes one value and advances the cursor. Errors are reported in cursor->fault. */
-void neap_wire_value_read(struct neap_wire_cursor *cursor, int type, struct neap_wire_value *value)
+NEAP_EXPORT void neap_wire_value_read(
+  struct neap_wire_cursor *cursor, int type, struct neap_wire_value *value)
 {
   union neap_field_value read = {0};
   struct neap_reader r = reader_of(cursor);
@@ -278,7 +295,8 @@ void neap_wire_value_read(struct neap_wire_cursor *cursor, int type, struct neap
 }
 
 /* Appends one value to the output. Returns 1, or 0 if it is invalid for the type. */
-int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wire_value *value)
+NEAP_EXPORT int neap_wire_value_write(
+  struct neap_wire *wire, int type, const struct neap_wire_value *value)
 {
   union neap_field_value imported = {0};
   if (!import_value(value, (enum neap_field_type)type, &imported)) return 0;
@@ -292,7 +310,7 @@ int neap_wire_value_write(struct neap_wire *wire, int type, const struct neap_wi
  * neap_dialect. Stores the object's type in *type, a floating-point value in *real, and an integer
  * or bytes in `value`. value->kind gets the class id, if any, and value->second is 1 for an ASCII
  * string. */
-void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,
+NEAP_EXPORT void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t *type,
   struct neap_wire_value *value, double *real)
 {
   struct neap_object object;
@@ -309,7 +327,7 @@ void neap_wire_object_read(struct neap_wire_cursor *cursor, int dialect, int32_t
 }
 
 /* Serializes a JGroups object into the output buffer. The inverse of neap_wire_object_read(). */
-void neap_wire_object_write(
+NEAP_EXPORT void neap_wire_object_write(
   struct neap_wire *wire, int dialect, int type, const struct neap_wire_value *value)
 {
   struct neap_object object = {

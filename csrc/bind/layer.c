@@ -8,7 +8,7 @@
  * Most layers pass messages on in arrival order. For speed, such a run of messages stays in the
  * input batch, is only counted in `up_run` or `down_run`, and is later moved in one operation:
  *
- *     in: [1 2 3] 4 5 6      up_run is 3, the layer is processing 4, and `at` points to 5
+ *     input: [1 2 3] 4 5 6      up_run is 3, the layer is processing 4, and `at` points to 5
  *
  * A Lua error marks the layer as failed and pauses its stack. The messages stay where they are, so
  * that they can be inspected. Other stacks keep running. */
@@ -32,6 +32,10 @@ struct neap_bind_timer {
   uint32_t number; /* Index in neap_bind_layer.timers. */
 };
 
+NEAP_EXPORT int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err);
+NEAP_EXPORT void neap_bind_layer_close(struct neap_layer *layer);
+NEAP_EXPORT void neap_bind_move_runs(struct neap_bind_layer *l);
+
 static struct neap_bind_layer *lua_layer(const struct neap_layer *layer)
 {
   return (struct neap_bind_layer *)(uintptr_t)layer;
@@ -51,7 +55,7 @@ static void flush(struct neap_bind_layer *l)
 
 /* Returns true if the layer's output could overflow the stack's mailboxes. Half of their capacity
  * is left for what the other layers make of it. */
-bool neap_bind_layer_floods(const struct neap_bind_layer *l)
+NEAP_EXPORT bool neap_bind_layer_floods(const struct neap_bind_layer *l)
 {
   return l->layer.stack->items_in_use + l->out_up.count + l->out_down.count > NEAP_ITEMS_MAX / 2;
 }
@@ -201,7 +205,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* Opens a Lua layer by calling the factory function registered for its class. The factory returns
  * three functions: `up` (or nil), `down` (or nil), and a dispatcher for all other handlers. */
-int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
+NEAP_EXPORT int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   struct neap_bind *bind = layer->stack->world->host;
@@ -234,12 +238,12 @@ int neap_bind_layer_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-void neap_bind_layer_removing(struct neap_layer *layer)
+NEAP_EXPORT void neap_bind_layer_removing(struct neap_layer *layer)
 {
   dispatch(lua_layer(layer), NEAP_CALLBACK_REMOVING);
 }
 
-void neap_bind_layer_close(struct neap_layer *layer)
+NEAP_EXPORT void neap_bind_layer_close(struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   if (call(l, l->call, NEAP_CALLBACK_CLOSE)) lua_pop(l->bind->L, 1);
@@ -251,7 +255,7 @@ void neap_bind_layer_close(struct neap_layer *layer)
   free(l->timers);
   l->timers = NULL;
   l->timers_capacity = 0;
-  neap_batch_free(&l->in);
+  neap_batch_free(&l->input);
   neap_batch_free(&l->out_up);
   neap_batch_free(&l->out_down);
   neap_batch_free(&l->discarded);
@@ -277,34 +281,34 @@ static void process_batch(
   struct neap_layer *layer, struct neap_batch *in, int function, unsigned callback)
 {
   struct neap_bind_layer *l = lua_layer(layer);
-  /* l->in is normally empty. After a Lua error, it keeps the unprocessed messages for
+  /* l->input is normally empty. After a Lua error, it keeps the unprocessed messages for
    * inspection. */
-  neap_batch_append(&l->in, in);
+  neap_batch_append(&l->input, in);
   l->in_is_up = callback == NEAP_CALLBACK_UP;
-  l->at = l->in.first;
+  l->at = l->input.first;
   if (call(l, function, callback)) lua_pop(l->bind->L, 1);
   l->at = NULL; /* The layer may have kept the iterator. */
   if (l->failed) return;
   neap_bind_move_runs(l);
   discard(l, &l->discarded);
-  if (l->in.first) { /* The last message, and those that the handler did not iterate over. */
-    neap_custody_take_batch(layer, &l->in, l->in_is_up);
-    discard(l, &l->in);
+  if (l->input.first) { /* The last message, and those that the handler did not iterate over. */
+    neap_custody_take_batch(layer, &l->input, l->in_is_up);
+    discard(l, &l->input);
   }
   flush(l);
 }
 
-void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch *in)
+NEAP_EXPORT void neap_bind_layer_up(struct neap_layer *layer, struct neap_batch *in)
 {
   process_batch(layer, in, lua_layer(layer)->up, NEAP_CALLBACK_UP);
 }
 
-void neap_bind_layer_down(struct neap_layer *layer, struct neap_batch *in)
+NEAP_EXPORT void neap_bind_layer_down(struct neap_layer *layer, struct neap_batch *in)
 {
   process_batch(layer, in, lua_layer(layer)->down, NEAP_CALLBACK_DOWN);
 }
 
-int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bool up)
+NEAP_EXPORT int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   int verdict = NEAP_PASS;
@@ -319,7 +323,7 @@ int neap_bind_layer_event(struct neap_layer *layer, struct neap_event *event, bo
   return verdict;
 }
 
-void neap_bind_layer_end_turn(struct neap_layer *layer)
+NEAP_EXPORT void neap_bind_layer_end_turn(struct neap_layer *layer)
 {
   dispatch(lua_layer(layer), NEAP_CALLBACK_END_TURN);
 }
@@ -329,8 +333,8 @@ static uint32_t attr_index(const struct neap_layer *layer, const struct neap_att
   return (uint32_t)(attr - layer->class->attrs);
 }
 
-int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_attr *attr,
-  const struct neap_value *value, char *error, size_t size)
+NEAP_EXPORT int neap_bind_layer_validate(const struct neap_layer *layer,
+  const struct neap_attr *attr, const struct neap_value *value, char *error, size_t size)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   l->number = attr_index(layer, attr);
@@ -348,13 +352,13 @@ int neap_bind_layer_validate(const struct neap_layer *layer, const struct neap_a
   return code;
 }
 
-void neap_bind_layer_changed(struct neap_layer *layer, const struct neap_attr *attr)
+NEAP_EXPORT void neap_bind_layer_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   lua_layer(layer)->number = attr_index(layer, attr);
   dispatch(lua_layer(layer), NEAP_CALLBACK_CHANGED);
 }
 
-void neap_bind_layer_check(const struct neap_layer *layer)
+NEAP_EXPORT void neap_bind_layer_check(const struct neap_layer *layer)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   struct neap_assert_trap *trap = neap_assert_set_trap(NULL); /* Never jump across Lua frames. */
@@ -362,7 +366,8 @@ void neap_bind_layer_check(const struct neap_layer *layer)
   neap_assert_set_trap(trap);
 }
 
-void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
+NEAP_EXPORT void neap_bind_layer_peer_gone(
+  struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct neap_bind_layer *l = lua_layer(layer);
   /* `state` is unused: a Lua layer keeps its per-peer state in Lua. */
@@ -372,14 +377,15 @@ void neap_bind_layer_peer_gone(struct neap_layer *layer, struct neap_peer *peer,
 }
 
 /* Always fails: Lua calls the operations of a Lua layer directly, without going through C. */
-int neap_bind_layer_op(struct neap_layer *layer, const char *argument, struct neap_result *result)
+NEAP_EXPORT int neap_bind_layer_op(
+  struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   snprintf(result->error, sizeof result->error,
     "the operations of the Lua layer %s can only be called from Lua", layer->name);
   return NEAP_REFUSED;
 }
 
-void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
+NEAP_EXPORT void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
 {
   lua_layer(layer)->number = (uint32_t)(op - layer->class->ops);
   dispatch(lua_layer(layer), NEAP_CALLBACK_PREPARE_OP);
@@ -405,30 +411,30 @@ static void move_run(struct neap_batch *in, uint32_t count, struct neap_batch *t
 /* Carries out a Lua layer's deferred pass_up and pass_down calls. For messages at the head of the
  * input batch, those calls only increment `up_run` or `down_run`. This function moves that many
  * messages to the matching output batch. */
-void neap_bind_move_runs(struct neap_bind_layer *l)
+NEAP_EXPORT void neap_bind_move_runs(struct neap_bind_layer *l)
 {
   uint32_t count = l->up_run + l->down_run;
   struct neap_batch *out = l->up_run ? &l->out_up : &l->out_down;
   /* The engine needs records of messages that turn around, or that may overtake outgoing ones. */
   if (count && (l->in_is_up ? l->up_run : l->down_run && !l->layer.trackers))
-    move_run(&l->in, count, out);
+    move_run(&l->input, count, out);
   else
     while (count--)
-      neap_batch_push(out, neap_custody_take(&l->layer, neap_batch_pop(&l->in), l->in_is_up));
+      neap_batch_push(out, neap_custody_take(&l->layer, neap_batch_pop(&l->input), l->in_is_up));
   l->up_run = l->down_run = 0;
 }
 
 /* Removes the current message from the input batch, and returns the message that the Lua layer owns
  * in its place. */
-struct neap_msg *neap_bind_detach_current(struct neap_bind_layer *l)
+NEAP_EXPORT struct neap_msg *neap_bind_detach_current(struct neap_bind_layer *l)
 {
   neap_bind_move_runs(l);
   l->detached_before = l->at;
-  return neap_custody_take(&l->layer, neap_batch_pop(&l->in), l->in_is_up);
+  return neap_custody_take(&l->layer, neap_batch_pop(&l->input), l->in_is_up);
 }
 
 /* Queues a message that a Lua layer owns as its output. Takes ownership of `m`. */
-void neap_bind_output(struct neap_bind_layer *l, struct neap_msg *m, bool up)
+NEAP_EXPORT void neap_bind_output(struct neap_bind_layer *l, struct neap_msg *m, bool up)
 {
   neap_bind_move_runs(l);
   if (!m->custody) neap_custody_release(&l->layer, m, up);
@@ -438,7 +444,7 @@ void neap_bind_output(struct neap_bind_layer *l, struct neap_msg *m, bool up)
 /* Forwards the messages that a Lua layer has sent, and schedules the stack to process them. Lua
  * must call this after running one of the layer's management operations, or the messages stay
  * queued. Handlers such as `up` do not need it, because C forwards their output. */
-void neap_bind_flush(struct neap_bind_layer *l)
+NEAP_EXPORT void neap_bind_flush(struct neap_bind_layer *l)
 {
   flush(l);
   neap_stack_ready(l->layer.stack);
@@ -446,7 +452,7 @@ void neap_bind_flush(struct neap_bind_layer *l)
 
 /* Sends an event up or down from a Lua layer. The layer's queued output is forwarded first, so that
  * the event does not overtake earlier messages. */
-void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
+NEAP_EXPORT void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, bool up)
 {
   neap_bind_move_runs(l);
   flush(l);
@@ -456,7 +462,7 @@ void neap_bind_event_send(struct neap_bind_layer *l, struct neap_event *event, b
 /* Forwards a copy of the event that a Lua layer is handling, without waiting for the handler to
  * return. The event thus precedes whatever the handler sends next. The handler must consume the
  * original, or the next layer receives the event twice. */
-void neap_bind_event_pass(struct neap_bind_layer *l)
+NEAP_EXPORT void neap_bind_event_pass(struct neap_bind_layer *l)
 {
   /* A local event is for this layer only. Its neighbours would take the tracker for their own. */
   if (neap_event_describe(l->event->kind)->flags & NEAP_EVF_LOCAL) return;
@@ -467,7 +473,8 @@ void neap_bind_event_pass(struct neap_bind_layer *l)
 
 /* Starts the layer's timer with index `number`, to fire after `delay` ns, and returns its expiry
  * time. The index after the highest one so far creates a timer. */
-double neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t delay, bool background)
+NEAP_EXPORT double neap_bind_timer_start(
+  struct neap_bind_layer *l, int number, uint64_t delay, bool background)
 {
   NEAP_ASSERT((uint32_t)number <= l->timer_count);
   if ((uint32_t)number == l->timer_count) {
@@ -485,29 +492,19 @@ double neap_bind_timer_start(struct neap_bind_layer *l, int number, uint64_t del
   return (double)timer->at;
 }
 
-void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
+NEAP_EXPORT void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
 {
   NEAP_ASSERT((uint32_t)number < l->timer_count);
   neap_timer_stop(&l->timers[number]->timer);
 }
 
 /* Records that the layer has Lua state for `peer`, so that its peer_gone handler is called. */
-void neap_bind_peer_track(struct neap_layer *layer, struct neap_peer *peer)
+NEAP_EXPORT void neap_bind_peer_track(struct neap_layer *layer, struct neap_peer *peer)
 {
   neap_peer_state(layer, peer);
 }
 
-void neap_bind_peer_hold(struct neap_layer *layer, struct neap_peer *peer)
-{
-  neap_peer_hold(layer, peer);
-}
-
-void neap_bind_peer_release(struct neap_layer *layer, struct neap_peer *peer)
-{
-  neap_peer_release(layer, peer);
-}
-
-double neap_bind_layer_random(struct neap_layer *layer, double bound)
+NEAP_EXPORT double neap_bind_layer_random(struct neap_layer *layer, double bound)
 {
   return (double)neap_layer_random(layer, (uint64_t)bound);
 }

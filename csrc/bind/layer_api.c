@@ -1,8 +1,8 @@
 /* FFI functions that give Lua layers the services that C layers get from core/layer.h: messages,
  * peers, events, receipts (notifications that a message was processed) and send limits.
  *
- * They never run a layer or raise a Lua error. A function without a comment only exports the
- * function that it calls. */
+ * They never run a layer or raise a Lua error. A function without a comment has the
+ * contract of the function that it calls. */
 
 #include "bind/bind.h"
 
@@ -12,87 +12,40 @@
 #include "schema/protocols.h"
 #include "wire/nested.h"
 
-#include <stdio.h>
 #include <string.h>
 
 /* ---- Messages ---- */
 
 /* Returns a copy of `bytes` that lives as long as `m`; see neap_msg_store(). */
-const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
+NEAP_EXPORT const char *neap_bind_msg_store_bytes(struct neap_msg *m, const char *bytes, int len)
 {
   return (const char *)neap_msg_store(m, bytes, (uint32_t)len).at;
 }
 
 /* Prepares a received message for sending: removes the headers of all lower layers, and addresses
  * it from this member to `to`. */
-void neap_bind_msg_redirect(struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
+NEAP_EXPORT void neap_bind_msg_redirect(
+  struct neap_layer *layer, struct neap_msg *m, struct neap_peer *to)
 {
   neap_custody_strip_lower_headers(layer, m);
   neap_msg_set_from(m, neap_self(layer));
   neap_msg_set_to(m, to);
 }
 
-void neap_bind_msg_set_from(struct neap_msg *m, struct neap_peer *from)
-{
-  neap_msg_set_from(m, from);
-}
-
-void neap_bind_msg_set_to(struct neap_msg *m, struct neap_peer *to)
-{
-  neap_msg_set_to(m, to);
-}
-
-void neap_bind_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
-{
-  neap_msg_inherit(m, original);
-}
-
-double neap_bind_pending_arrival(const struct neap_msg *m)
+NEAP_EXPORT double neap_bind_pending_arrival(const struct neap_msg *m)
 {
   return (double)neap_custody_pending_arrival(m);
 }
 
-const char *neap_bind_numbered_by(struct neap_layer *layer, const struct neap_msg *m)
-{
-  return neap_custody_reliable_below(layer, m);
-}
-
-struct neap_msg *neap_bind_msg_unshare(struct neap_msg *m)
-{
-  return neap_msg_unshare(m);
-}
-
-void neap_bind_msg_set_body(struct neap_msg *m, const char *bytes, int len)
-{
-  neap_msg_set_body(m, bytes, (uint32_t)len);
-}
-
-void neap_bind_msg_wrap(struct neap_layer *layer, struct neap_msg *m)
-{
-  neap_nested_wrap(layer, m);
-}
-
-bool neap_bind_msg_unwrap(struct neap_layer *layer, struct neap_msg *m)
-{
-  return neap_nested_unwrap(layer, m);
-}
-
-struct neap_msg *neap_bind_msg_unpack(struct neap_layer *layer, const char *bytes, int len)
+NEAP_EXPORT struct neap_msg *neap_bind_msg_unpack(
+  struct neap_layer *layer, const char *bytes, int len)
 {
   return neap_nested_unpack(layer, (struct neap_slice){(const uint8_t *)bytes, (uint32_t)len});
 }
 
-/* Asks for a msg_consumed event to be sent to `layer` when the application or another layer has
- * finished with `m`. The event carries `tag` and `seqno`. */
-void neap_bind_done_attach(
-  struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno)
-{
-  neap_msg_watch(layer, m, tag, seqno);
-}
-
 /* Returns the built-in header with this protocol id and class id, or NULL. Stores its field
  * definitions in `*fields` and their number in `*count`. */
-const struct neap_header *neap_bind_known_header(
+NEAP_EXPORT const struct neap_header *neap_bind_known_header(
   int protocol, int class, const struct neap_field **fields, unsigned *count)
 {
   for (const struct neap_header *h = neap_known_headers; h->name; h++) {
@@ -103,69 +56,52 @@ const struct neap_header *neap_bind_known_header(
   return NULL;
 }
 
-bool neap_bind_field_present(const struct neap_field *field, const void *hdr)
+static const struct {
+  const char *name, *ctype;
+} field_types[] = {
+#define X(name, ctype) {#name, #ctype},
+  NEAP_FIELD_TYPES(X)
+#undef X
+};
+
+/* Returns the name of an enum neap_field_type, as written in header declarations. */
+NEAP_EXPORT const char *neap_bind_field_type_name(unsigned type)
 {
-  return neap_field_present(field, hdr);
+  return field_types[type].name;
+}
+
+/* Returns the C type that stores a field of the given enum neap_field_type. */
+NEAP_EXPORT const char *neap_bind_field_ctype(unsigned type)
+{
+  return field_types[type].ctype;
 }
 
 /* ---- Peers ---- */
 
 /* Returns the peer (borrowed) with the address `text`, or NULL if it is malformed or unknown. */
-struct neap_peer *neap_bind_peer_find(struct neap_layer *layer, const char *text)
+NEAP_EXPORT struct neap_peer *neap_bind_peer_find(struct neap_layer *layer, const char *text)
 {
   struct neap_addr addr;
   return neap_addr_parse(text, &addr) ? neap_peer_find(layer->stack, &addr) : NULL;
 }
 
 /* Like neap_bind_peer_find(), but creates an unknown peer if there is space for it. */
-struct neap_peer *neap_bind_peer_intern(struct neap_layer *layer, const char *text)
+NEAP_EXPORT struct neap_peer *neap_bind_peer_intern(struct neap_layer *layer, const char *text)
 {
   struct neap_addr addr;
   return neap_addr_parse(text, &addr) ? neap_peer_intern(layer->stack, &addr) : NULL;
 }
 
-bool neap_bind_addr_parse(const char *text, struct neap_addr *addr)
-{
-  return neap_addr_parse(text, addr);
-}
-
-/* Like neap_addr_parse(), but also accepts "*:PORT", the text of an IP address without a host. A
- * header field can have that value, although nothing can be sent to it. */
-bool neap_bind_field_addr_parse(const char *text, struct neap_addr *addr)
-{
-  if (text[0] != '*') return neap_addr_parse(text, addr);
-  char any[NEAP_ADDR_TEXT];
-  snprintf(any, sizeof any, "0.0.0.0%s", text + 1);
-  if (text[1] != ':' || !neap_addr_parse(any, addr)) return false;
-  addr->size = 0;
-  return true;
-}
-
 /* Returns the 0-based rank of `peer` in the layer's view, or -1 if it is not a member. */
-int neap_bind_rank(const struct neap_layer *layer, const struct neap_peer *peer)
+NEAP_EXPORT int neap_bind_rank(const struct neap_layer *layer, const struct neap_peer *peer)
 {
   return neap_rank(layer->view, peer);
 }
 
 /* ---- Events and their fields ---- */
 
-const struct neap_event_def *neap_bind_event_describe(int kind)
-{
-  return neap_event_describe((unsigned)kind);
-}
-
-int neap_bind_event_find(const char *name)
-{
-  return neap_event_find(name);
-}
-
-const char *neap_bind_event_type_name(unsigned type)
-{
-  return neap_event_type_name(type);
-}
-
 /* Returns the C declaration of a field type, for ffi.typeof. */
-const char *neap_bind_event_ctype(unsigned type)
+NEAP_EXPORT const char *neap_bind_event_ctype(unsigned type)
 {
 #define X(TYPE, name, ctype) #ctype,
   static const char *const ctypes[] = {NEAP_EVENT_FIELD_TYPES(X)};
@@ -175,7 +111,7 @@ const char *neap_bind_event_ctype(unsigned type)
 
 /* Registers an event type that is declared in Lua. Returns NULL on success, or an error message
  * that is valid until the next call. */
-const char *neap_bind_event_register(
+NEAP_EXPORT const char *neap_bind_event_register(
   const char *name, unsigned flags, const char *doc, const struct neap_event_field *fields)
 {
   static _Thread_local struct neap_error error;
@@ -184,88 +120,60 @@ const char *neap_bind_event_register(
   return neap_event_register(&def, &error) < 0 ? error.text : NULL;
 }
 
-struct neap_digest *neap_bind_digest(int capacity)
-{
-  return neap_digest_new((uint32_t)capacity);
-}
-
-void neap_bind_digest_add(
+NEAP_EXPORT void neap_bind_digest_add(
   struct neap_digest *digest, struct neap_peer *peer, uint64_t delivered, uint64_t received)
 {
   neap_digest_add(
     digest, (struct neap_digest_entry){.peer = peer, .delivered = delivered, .received = received});
 }
 
-struct neap_member_list *neap_bind_member_list(int capacity)
-{
-  return neap_member_list_new((uint32_t)capacity);
-}
-
-void neap_bind_member_list_add(struct neap_member_list *list, const struct neap_member_info *entry)
+NEAP_EXPORT void neap_bind_member_list_add(
+  struct neap_member_list *list, const struct neap_member_info *entry)
 {
   neap_member_list_add(list, *entry);
 }
 
 /* ---- Tracking which messages, and how many bytes, have been processed ---- */
 
-struct neap_receipts *neap_bind_receipts(
-  struct neap_layer *layer, struct neap_peer *peer, uint64_t applied)
-{
-  return neap_receipts_new(layer, peer, applied);
-}
-
-void neap_bind_receipts_close(struct neap_receipts *receipts)
-{
-  neap_receipts_close(receipts);
-}
-
 /* Tags `m` so that `seqno` is reported to `receipts` when the application has finished with the
  * message. Returns false, and does nothing, if `m` already has such a tag. */
-bool neap_bind_receipt_attach(struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
+NEAP_EXPORT bool neap_bind_receipt_attach(
+  struct neap_receipts *receipts, struct neap_msg *m, uint64_t seqno)
 {
   if (m->receipts) return false;
   neap_receipt_attach(receipts, m, seqno);
   return true;
 }
 
-void neap_bind_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
+NEAP_EXPORT void neap_bind_receipt_done(struct neap_receipts *receipts, uint64_t seqno)
 {
   neap_receipt_release(receipts, seqno);
 }
 
 /* Restarts the tracking of processed messages, with `applied` as the highest processed seqno.
  * Returns false, and does nothing, if a tracked message is still being processed. */
-bool neap_bind_receipts_reset(struct neap_receipts *receipts, uint64_t applied)
+NEAP_EXPORT bool neap_bind_receipts_reset(struct neap_receipts *receipts, uint64_t applied)
 {
   if (receipts->completion.outstanding) return false;
   neap_receipts_reset(receipts, applied);
   return true;
 }
 
-struct neap_byte_counter *neap_bind_byte_counter(struct neap_layer *layer, struct neap_peer *peer)
-{
-  return neap_byte_counter_new(layer, peer);
-}
-
 /* Tags `m` so that its size is added to `counter` when the message has been consumed. Returns
  * false, and does nothing, if `m` already has a byte counter. */
-bool neap_bind_byte_counter_attach(struct neap_byte_counter *counter, struct neap_msg *m)
+NEAP_EXPORT bool neap_bind_byte_counter_attach(
+  struct neap_byte_counter *counter, struct neap_msg *m)
 {
   if (m->byte_counter) return false;
   neap_byte_counter_attach(counter, m);
   return true;
 }
 
-void neap_bind_byte_counter_close(struct neap_byte_counter *counter)
-{
-  neap_byte_counter_close(counter);
-}
-
 /* ---- Flow control limits on sending ---- */
 
 /* Returns false, and does nothing, if the layer would take the place of a built-in layer in
  * stack->gate_owners. Those may set their first limit later, and assert that there is a place. */
-bool neap_bind_gate_set_limit(
+NEAP_EXPORT bool neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
   unsigned lua_owners = 0;
@@ -280,7 +188,8 @@ bool neap_bind_gate_set_limit(
 
 /* Returns how many more bytes flow control allows to be sent to `peer` (NULL: multicast). Stores
  * the number of messages allowed in `*messages`. */
-uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
+NEAP_EXPORT uint64_t neap_bind_gate_space(
+  struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
   struct neap_gate_position space = neap_gate_space(layer->stack, peer);
   *messages = space.messages;
@@ -289,7 +198,7 @@ uint64_t neap_bind_gate_space(struct neap_layer *layer, struct neap_peer *peer, 
 
 /* Returns the total bytes that flow control has admitted for sending to `peer` (NULL: multicast).
  * Stores the total number of messages in `*messages`. */
-uint64_t neap_bind_gate_admitted(
+NEAP_EXPORT uint64_t neap_bind_gate_admitted(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t *messages)
 {
   struct neap_gate_position admitted = neap_gate_admitted(layer, peer);
@@ -297,29 +206,20 @@ uint64_t neap_bind_gate_admitted(
   return admitted.bytes;
 }
 
-bool neap_bind_gate_admit(struct neap_layer *layer, struct neap_msg *m)
-{
-  return neap_gate_charge(layer, m);
-}
-
-void neap_bind_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
-{
-  neap_gate_set_rsvp_limit(layer, limit);
-}
-
 /* ---- Other services ---- */
 
-uint64_t neap_bind_rx_space(const struct neap_layer *layer)
+NEAP_EXPORT uint64_t neap_bind_rx_space(const struct neap_layer *layer)
 {
   return neap_rx_space(layer);
 }
 
-uint64_t neap_bind_pending_value(const struct neap_layer *layer, const struct neap_attr *attr)
+NEAP_EXPORT uint64_t neap_bind_pending_value(
+  const struct neap_layer *layer, const struct neap_attr *attr)
 {
   return neap_pending_value(layer, attr->at, neap_attr_get(layer, attr).number);
 }
 
-void neap_bind_violation(const struct neap_layer *layer, const char *text)
+NEAP_EXPORT void neap_bind_violation(const struct neap_layer *layer, const char *text)
 {
   neap_checker_violation(layer, "%s", text);
 }

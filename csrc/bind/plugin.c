@@ -1,30 +1,17 @@
-/* The plug-in loader; see api/plugin.h.
+/* The plug-in loader; see plugin/plugin.h.
  *
  * The loader checks the ABI version and validates the layer class before any handler runs. An
  * accepted plug-in is never unloaded, because stacks may still contain instances of its layer. */
 
 #include "bind/bind.h"
 
-#include "api/plugin.h"
+#include "plugin/plugin.h"
 #include "core/custody.h"
 
 #include <dlfcn.h>
 #include <pthread.h>
 #include <stdio.h>
 #include <string.h>
-
-static const struct neap_core core = {
-  .neap_assert_failed = neap_assert_failed,
-  .neap_warn = neap_warn,
-  .neap_error = neap_error,
-  .neap_text_add = neap_text_add,
-  .neap_checker_violation = neap_checker_violation,
-#define CALL(type, name, parameters, arguments) .name = name,
-#define VOID(name, parameters, arguments) .name = name,
-#include "api/plugin.def"
-#undef CALL
-#undef VOID
-};
 
 /* Writes a message to `error` for the first invalid attribute or operation, if any. */
 static void validate_attrs_and_ops(const struct neap_class *class, struct neap_text *error)
@@ -151,9 +138,12 @@ static const struct neap_class *wrap_class(const struct neap_class *original)
 
 /* Loads the plug-in at `path` and returns its layer class, or NULL with a message in `error`.
  * Loading the same file again returns the same class. */
-const struct neap_class *neap_bind_plugin(const char *path, char *error, int size)
+NEAP_EXPORT const struct neap_class *neap_bind_plugin(const char *path, char *error, int size)
 {
   struct neap_text text = neap_text_of(error, (size_t)size);
+  /* The plug-in needs Neap's functions in the global scope, where `require` does not put them. */
+  void *library = dlopen(neap_bind_library_path(), RTLD_NOW | RTLD_NOLOAD | RTLD_GLOBAL);
+  if (library) dlclose(library);
   void *object = dlopen(path, RTLD_NOW | RTLD_LOCAL);
   if (!object) {
     neap_text_add(&text, "%s", dlerror());
@@ -167,14 +157,13 @@ const struct neap_class *neap_bind_plugin(const char *path, char *error, int siz
       &text, "plug-in has ABI version %u, expected %u; rebuild it", plugin->abi, NEAP_ABI);
   else if (plugin->layout_hash != (uint32_t)NEAP_LAYOUT_HASH)
     neap_text_add(&text, "plug-in was built against incompatible Neap headers; rebuild it");
-  else if (!plugin->core)
-    neap_text_add(&text, "neap_plugin.core is NULL; export the layer with NEAP_PLUGIN(class)");
+  else if (plugin->pass_up != neap_pass_up)
+    neap_text_add(&text, "plug-in was linked to another copy of Neap in this process");
   else
     validate_class(plugin->class, &text);
   if (text.len) {
     dlclose(object);
     return NULL;
   }
-  *plugin->core = &core;
   return wrap_class(plugin->class);
 }

@@ -113,7 +113,7 @@ static int signal_release(lua_State *L)
 }
 
 /* Returns the number of the first signal since core.signal_catch, or 0. */
-int neap_bind_signal_caught(void)
+NEAP_EXPORT int neap_bind_signal_caught(void)
 {
   return caught;
 }

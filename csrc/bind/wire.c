@@ -7,9 +7,9 @@
 
 #include <stdlib.h>
 
-#define TEXT_OF(...) #__VA_ARGS__
-#define TEXT(...) TEXT_OF(__VA_ARGS__)
-const char neap_wire_declarations[] = TEXT(NEAP_WIRE);
+NEAP_EXPORT void neap_wire_begin(struct neap_wire *wire);
+NEAP_EXPORT void neap_wire_fill(
+  struct neap_wire *wire, int type, int flags, int marks, const char *body, int len);
 
 static struct neap_wire *allocate_buffers(struct neap_wire *wire)
 {
@@ -23,7 +23,7 @@ static struct neap_wire *allocate_buffers(struct neap_wire *wire)
 }
 
 /* Creates a codec for all built-in headers. Free it with neap_wire_free(). */
-struct neap_wire *neap_wire_new(void)
+NEAP_EXPORT struct neap_wire *neap_wire_new(void)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
   char error[128];
@@ -46,7 +46,7 @@ static unsigned copy_headers(const char *owner, size_t len, struct neap_header *
 
 /* Creates a codec for the headers of a stack. `owners` lists the layer names from top to bottom,
  * separated by spaces. Returns NULL with a message in `error` if header ids conflict. */
-struct neap_wire *neap_wire_stack(const char *owners, char *error, int size)
+NEAP_EXPORT struct neap_wire *neap_wire_stack(const char *owners, char *error, int size)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
   NEAP_ASSERT(wire);
@@ -71,7 +71,7 @@ struct neap_wire *neap_wire_stack(const char *owners, char *error, int size)
 
 /* Creates a codec for all headers of a simulated world, including those of Lua layers. It must not
  * be used after the world is freed. */
-struct neap_wire *neap_wire_world(const struct neap_world *world)
+NEAP_EXPORT struct neap_wire *neap_wire_world(const struct neap_world *world)
 {
   struct neap_wire *wire = calloc(1, sizeof *wire);
   NEAP_ASSERT(wire);
@@ -80,7 +80,7 @@ struct neap_wire *neap_wire_world(const struct neap_world *world)
 }
 
 /* Frees a codec. */
-void neap_wire_free(struct neap_wire *wire)
+NEAP_EXPORT void neap_wire_free(struct neap_wire *wire)
 {
   free(wire->headers);
   free(wire->msg);
@@ -90,7 +90,7 @@ void neap_wire_free(struct neap_wire *wire)
 }
 
 /* Returns the description of an enum neap_fault. */
-const char *neap_wire_fault(int fault)
+NEAP_EXPORT const char *neap_wire_fault(int fault)
 {
   return neap_fault_text((enum neap_fault)fault);
 }
@@ -99,7 +99,7 @@ const char *neap_wire_fault(int fault)
 
 /* Decodes the header of a packet; neap_wire_next() then decodes its messages. `bytes` is not copied
  * and must stay valid meanwhile. Returns 0, or an enum neap_fault for an invalid header. */
-int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version)
+NEAP_EXPORT int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version)
 {
   neap_packet_open(
     &wire->packet, &wire->registry, (const uint8_t *)bytes, (size_t)len, (uint16_t)version);
@@ -108,14 +108,14 @@ int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int versi
 
 /* Starts decoding a single message that is not preceded by a packet header. `type` is its enum
  * neap_msg_type. */
-void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type)
+NEAP_EXPORT void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   neap_packet_open_bare(
     &wire->packet, &wire->registry, (const uint8_t *)bytes, (size_t)len, (enum neap_msg_type)type);
 }
 
 /* Decodes the next message. Returns 1, or 0 at the end, or a negated enum neap_fault. */
-int neap_wire_next(struct neap_wire *wire)
+NEAP_EXPORT int neap_wire_next(struct neap_wire *wire)
 {
   if (neap_packet_next(&wire->packet, wire->msg, &wire->arrival)) return 1;
   return -(int)wire->packet.r.fault;
@@ -124,7 +124,7 @@ int neap_wire_next(struct neap_wire *wire)
 /* For tests: decodes a packet, or a bare message if `type` >= 0, and re-encodes each message. All
  * buffers have exactly the required size, so sanitizers detect any overrun. Returns 0 or an enum
  * neap_fault. */
-int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type)
+NEAP_EXPORT int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type)
 {
   char *exact = malloc((size_t)len);
   NEAP_ASSERT(exact || !len);
@@ -149,7 +149,7 @@ int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, i
 /* For tests: decodes and re-encodes a message list through the fast path (wire/fastpath.h), as the
  * transport does. Returns the number of messages that the fast path decoded, and stores the number
  * it encoded in `*written`. neap_wire_out() returns the output, without the list header. */
-int neap_wire_fastpath_roundtrip(
+NEAP_EXPORT int neap_wire_fastpath_roundtrip(
   struct neap_wire *wire, const char *bytes, int len, int32_t *written)
 {
   static struct neap_fastpath in, out;
@@ -183,7 +183,7 @@ int neap_wire_fastpath_roundtrip(
 }
 
 /* Describes the last decoded message; see struct neap_summary. */
-void neap_wire_summarize(struct neap_wire *wire, struct neap_wire_summary *out)
+NEAP_EXPORT void neap_wire_summarize(struct neap_wire *wire, struct neap_wire_summary *out)
 {
   struct neap_text text = neap_text_of(out->text, sizeof out->text);
   struct neap_summary summary = {0};
@@ -195,7 +195,7 @@ void neap_wire_summarize(struct neap_wire *wire, struct neap_wire_summary *out)
 
 /* Fills in `message` with the fields of the last decoded message and of its packet header. The
  * payload and cluster name are not copied; they point into the packet. */
-void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
+NEAP_EXPORT void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
 {
   const struct neap_packet *p = &wire->packet;
   const struct neap_msg *m = wire->msg;
@@ -224,7 +224,7 @@ void neap_wire_read(struct neap_wire *wire, struct neap_wire_message *message)
 }
 
 /* Fills in `hdr` with header `n` (from 0, in wire order) of the message that was last decoded. */
-void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
+NEAP_EXPORT void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
@@ -234,7 +234,7 @@ void neap_wire_header(struct neap_wire *wire, int n, struct neap_wire_hdr *hdr)
 
 /* Points `cursor` at the encoded headers of the message that was last decoded, which must have an
  * unknown header. Returns their number. */
-int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *cursor)
+NEAP_EXPORT int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *cursor)
 {
   NEAP_ASSERT(wire->arrival.skipped);
   struct neap_reader r = {wire->arrival.headers, wire->packet.r.at, NEAP_FAULT_NONE};
@@ -245,7 +245,8 @@ int neap_wire_raw_headers(struct neap_wire *wire, struct neap_wire_cursor *curso
 
 /* Skips the next of those headers. Stores its protocol id in value->number, its class id in
  * value->second and, if it is an extension header, its contents in value->at and value->len. */
-void neap_wire_raw_header(struct neap_wire_cursor *cursor, struct neap_wire_value *value)
+NEAP_EXPORT void neap_wire_raw_header(
+  struct neap_wire_cursor *cursor, struct neap_wire_value *value)
 {
   struct neap_reader r = {cursor->at, cursor->end, NEAP_FAULT_NONE};
   uint16_t protocol = neap_read_u16(&r), class = neap_read_u16(&r);
@@ -262,7 +263,7 @@ void neap_wire_raw_header(struct neap_wire_cursor *cursor, struct neap_wire_valu
 /* ---- Encoding ---- */
 
 /* Clears the output buffer and the current message. */
-void neap_wire_begin(struct neap_wire *wire)
+NEAP_EXPORT void neap_wire_begin(struct neap_wire *wire)
 {
   wire->w = (struct neap_writer){wire->out, wire->out + NEAP_WIRE_OUT, false};
   wire->count_at = NULL;
@@ -272,7 +273,7 @@ void neap_wire_begin(struct neap_wire *wire)
 
 /* Starts a new message without headers. `type`, `flags` and `marks` set the fields of those names
  * in struct neap_msg. `body` is borrowed until the message is written. */
-void neap_wire_fill(
+NEAP_EXPORT void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len)
 {
   struct neap_msg *m = wire->msg;
@@ -288,7 +289,8 @@ void neap_wire_fill(
 
 /* Adds a zeroed header to the current message and describes it in `hdr`. Headers are written in the
  * order in which they are added. Returns 1, or 0 if the header is unknown or already present. */
-int neap_wire_put(struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *hdr)
+NEAP_EXPORT int neap_wire_put(
+  struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *hdr)
 {
   unsigned number, variant;
   if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t) class, &number, &variant))
@@ -310,8 +312,9 @@ static const struct neap_addr *addr_of(const struct neap_wire_value *value, stru
 }
 
 /* Writes the packet header of a message list. Add messages with neap_wire_message_out(). */
-void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_value *dest,
-  const struct neap_wire_value *src, const char *cluster, int cluster_len)
+NEAP_EXPORT void neap_wire_list(struct neap_wire *wire, int version,
+  const struct neap_wire_value *dest, const struct neap_wire_value *src, const char *cluster,
+  int cluster_len)
 {
   struct neap_addr to, from;
   wire->count_at = neap_packet_begin_list(&wire->w, (uint16_t)version, addr_of(dest, &to),
@@ -320,7 +323,7 @@ void neap_wire_list(struct neap_wire *wire, int version, const struct neap_wire_
 
 /* Appends the current message to the bundle begun by neap_wire_list(). If `src` is NULL, the
  * message has the bundle's source address. */
-void neap_wire_message_out(struct neap_wire *wire, const struct neap_wire_value *src)
+NEAP_EXPORT void neap_wire_message_out(struct neap_wire *wire, const struct neap_wire_value *src)
 {
   struct neap_addr from;
   neap_packet_write_message(&wire->w, &wire->registry, wire->msg, addr_of(src, &from),
@@ -336,8 +339,8 @@ static const struct neap_registry *in_order(struct neap_wire *wire)
 }
 
 /* Writes the current message as a single-message packet. */
-void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wire_value *dest,
-  const struct neap_wire_value *src)
+NEAP_EXPORT void neap_wire_single(struct neap_wire *wire, int version,
+  const struct neap_wire_value *dest, const struct neap_wire_value *src)
 {
   struct neap_addr to, from;
   neap_packet_write_single(&wire->w, (uint16_t)version, in_order(wire), wire->msg,
@@ -345,7 +348,7 @@ void neap_wire_single(struct neap_wire *wire, int version, const struct neap_wir
 }
 
 /* Appends wire->msg to the output buffer, with the given addresses but without a packet header. */
-void neap_wire_bare(
+NEAP_EXPORT void neap_wire_bare(
   struct neap_wire *wire, const struct neap_wire_value *dest, const struct neap_wire_value *src)
 {
   struct neap_addr to, from;
@@ -355,14 +358,14 @@ void neap_wire_bare(
 
 /* Encodes the current message as the transport does inside a bundle: its headers are ordered by
  * layer, not in the order in which they were added. */
-void neap_wire_stack_out(struct neap_wire *wire)
+NEAP_EXPORT void neap_wire_stack_out(struct neap_wire *wire)
 {
   neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
 }
 
 /* Points `out` at the bytes encoded since neap_wire_begin(). If they did not fit in the output
  * buffer, sets out->fault to NEAP_FAULT_LENGTH. */
-void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
+NEAP_EXPORT void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
 {
   if (wire->count_at) neap_packet_end_list(wire->count_at, wire->count);
   out->at = wire->out;
@@ -371,7 +374,7 @@ void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
 }
 
 /* Returns neap_packet_size() of the current message. */
-int neap_wire_size(struct neap_wire *wire)
+NEAP_EXPORT int neap_wire_size(struct neap_wire *wire)
 {
   return (int)neap_packet_size(&wire->registry, wire->msg);
 }

@@ -307,7 +307,7 @@ static int world_real(lua_State *L)
 }
 
 /* Returns the world's time in nanoseconds. On a real network, reads the clock. */
-double neap_bind_now(struct neap_world *world)
+NEAP_EXPORT double neap_bind_now(struct neap_world *world)
 {
   neap_real_update_time(world);
   return (double)world->now;
@@ -463,14 +463,14 @@ static int loop_next(lua_State *L)
 }
 
 /* Calls neap_real_arm(). `deadline` may be infinite. */
-int neap_bind_loop_arm(struct neap_world *world, double deadline)
+NEAP_EXPORT int neap_bind_loop_arm(struct neap_world *world, double deadline)
 {
   return neap_real_arm(world, isinf(deadline) ? UINT64_MAX : (uint64_t)deadline);
 }
 
 /* Makes the descriptor of core.loop_fd readable, if neap_bind_loop_arm() was called since the last
  * step. */
-void neap_bind_loop_wake(struct neap_world *world)
+NEAP_EXPORT void neap_bind_loop_wake(struct neap_world *world)
 {
   world->class->wake(world);
 }

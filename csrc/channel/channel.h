@@ -239,7 +239,7 @@ static inline int neap_channel_check_joined(const struct neap_channel *channel)
 /* Returns the member of the current view that has this name or address, or NULL if there is none or
  * the channel has no view. A name that several members have means the newest; see
  * neap_peer_is_newer. The result is borrowed, and valid until the stack next runs. */
-struct neap_peer *neap_channel_find_member(
+NEAP_EXPORT struct neap_peer *neap_channel_find_member(
   struct neap_channel *channel, const char *name_or_address);
 
 /* ---- Sending ---- */
@@ -320,14 +320,15 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
 
 /* Sets the number of callbacks that have started and not returned, for which ordered delivery
  * waits. Only needed if neap_channel_next can be called in the meantime. */
-void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks);
+NEAP_EXPORT void neap_channel_set_running(struct neap_channel *channel, uint32_t callbacks);
 
 /* Frees an event from neap_channel_next. Until then it stays valid, even if the stack closes. */
-void neap_channel_free_event(struct neap_event *event);
+NEAP_EXPORT void neap_channel_free_event(struct neap_event *event);
 
 /* Iterates over the inboxes that have deliverable or deferred messages. Set *slot to 0 before the
  * first call. Returns NULL at the end, or if delivery is suspended. */
-struct neap_inbox *neap_channel_next_inbox(struct neap_channel *channel, uint32_t *slot);
+NEAP_EXPORT struct neap_inbox *neap_channel_next_inbox(
+  struct neap_channel *channel, uint32_t *slot);
 
 /* Removes and returns the oldest deliverable message, or NULL if there is none or delivery is
  * suspended. The caller frees it after processing it, which tells the layers that the application
@@ -365,12 +366,12 @@ int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_
 
 /* Enables or disables the application's membership policy. While it is enabled and this member is
  * coordinator, an order_view event asks the application to order the members of each new view. */
-void neap_channel_set_policy(struct neap_channel *channel, bool enabled);
+NEAP_EXPORT void neap_channel_set_policy(struct neap_channel *channel, bool enabled);
 
 /* Answers an order_view event. ranks[i] is the index in the proposed view of the member that is to
  * have rank i; a count of 0 accepts the proposed order. Returns 0, NEAP_CLOSED, or NEAP_REFUSED if
  * `ranks` is not a permutation, in which case the proposed order is used. */
-int neap_channel_order_view(
+NEAP_EXPORT int neap_channel_order_view(
   struct neap_channel *channel, uint64_t proposal_id, const uint16_t *ranks, uint32_t count);
 
 /* ---- State transfer ----
@@ -427,12 +428,12 @@ struct neap_state_args {
  * reading its state before it processes another message.
  *
  * Returns 0, NEAP_CLOSED if the transfer has ended, or NEAP_REFUSED for any other `kind`. */
-int neap_channel_send_state(
+NEAP_EXPORT int neap_channel_send_state(
   struct neap_channel *channel, unsigned kind, const struct neap_state_args *args);
 
 /* Tells the barrier layer whether the application has finished processing the messages delivered so
  * far. Call it in reply to a drain event, with that event's `barrier_id`. `code` is 0 on success,
  * or a negative error code. */
-void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code);
+NEAP_EXPORT void neap_channel_drained(struct neap_channel *channel, uint64_t barrier_id, int code);
 
 #endif

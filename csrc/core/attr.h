@@ -82,7 +82,8 @@ struct neap_value {
 };
 
 /* Returns the attribute with the given name, or NULL. */
-const struct neap_attr *neap_attr_find(const struct neap_class *class, const char *name);
+NEAP_EXPORT const struct neap_attr *neap_attr_find(
+  const struct neap_class *class, const char *name);
 
 /* Suggests a parameter for an unknown name: the equivalent of a JGroups property, or else one with
  * a similar spelling. Returns NULL if there is no good candidate. */
@@ -90,7 +91,7 @@ const char *neap_attr_nearest(const struct neap_class *class, const char *name);
 
 /* Writes an error message to `reason` after an attempt to set `name`. The message says either that
  * `name` is a read-only metric, or that the layer has no such parameter. */
-void neap_attr_unknown(
+NEAP_EXPORT void neap_attr_unknown(
   const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size);
 
 /* Returns the attribute's default value. */
@@ -98,20 +99,21 @@ struct neap_value neap_attr_default(const struct neap_attr *attr);
 
 /* Parses `text` as a value of `attr` and checks its range. A NEAP_TEXT value points into `text`.
  * Returns 0, or a negative error code with an explanation in `reason`. */
-int neap_attr_parse(const struct neap_attr *attr, const char *text, struct neap_value *value,
-  char *reason, size_t size);
+NEAP_EXPORT int neap_attr_parse(const struct neap_attr *attr, const char *text,
+  struct neap_value *value, char *reason, size_t size);
 
 /* Converts `number` to a value for `attr` and checks its range. Returns 0, or NEAP_CONFIG with a
  * message in `reason`. For a duration or size, only 0 is accepted: other values need a unit. */
-int neap_attr_number(
+NEAP_EXPORT int neap_attr_number(
   const struct neap_attr *attr, double number, struct neap_value *value, char *reason, size_t size);
 
 /* Formats `value` in the syntax that neap_attr_parse() accepts. Returns `text`. */
-const char *neap_attr_text(
+NEAP_EXPORT const char *neap_attr_text(
   const struct neap_attr *attr, const struct neap_value *value, char *text, size_t size);
 
 /* Returns the attribute's current value. A string is valid until the attribute changes. */
-struct neap_value neap_attr_get(const struct neap_layer *layer, const struct neap_attr *attr);
+NEAP_EXPORT struct neap_value neap_attr_get(
+  const struct neap_layer *layer, const struct neap_attr *attr);
 
 /* Stores a value, copying a string. Does not validate it or call the `changed` callback. */
 void neap_attr_put(
@@ -119,6 +121,6 @@ void neap_attr_put(
 
 /* Returns "no", "now", "tick" or "timer" for an enum neap_live value, which says when a run-time
  * change to a parameter takes effect. */
-const char *neap_live_text(unsigned live);
+NEAP_EXPORT const char *neap_live_text(unsigned live);
 
 #endif

@@ -70,7 +70,8 @@ void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
 void neap_custody_strip_lower_headers(const struct neap_layer *layer, struct neap_msg *m);
 
 /* Returns the name of the layer below `layer` that makes messages like `m` reliable, or NULL. */
-const char *neap_custody_reliable_below(struct neap_layer *layer, const struct neap_msg *m);
+NEAP_EXPORT const char *neap_custody_reliable_below(
+  struct neap_layer *layer, const struct neap_msg *m);
 
 /* ---- Called by the engine ---- */
 

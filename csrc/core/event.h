@@ -64,13 +64,13 @@ struct neap_member_list {
 };
 
 /* Returns an empty list with one reference. */
-struct neap_member_list *neap_member_list_new(uint32_t capacity);
+NEAP_EXPORT struct neap_member_list *neap_member_list_new(uint32_t capacity);
 
 /* Appends an entry and takes new references to its peer and view. The list must not be full. */
-void neap_member_list_add(struct neap_member_list *list, struct neap_member_info entry);
+NEAP_EXPORT void neap_member_list_add(struct neap_member_list *list, struct neap_member_info entry);
 
 /* Drops one reference, and frees the list with the last one. Accepts NULL. */
-void neap_member_list_unref(struct neap_member_list *list);
+NEAP_EXPORT void neap_member_list_unref(struct neap_member_list *list);
 
 /* Returns true if `list` has an entry for `peer`. */
 static inline bool neap_member_list_contains(
@@ -110,6 +110,8 @@ enum neap_event_flags {
                             NEAP_EVF_AFTER_MCASTS_DOWN | NEAP_EVF_AFTER_UCASTS_DOWN,
 };
 
+typedef char neap_event_text[NEAP_EVENT_TEXT];
+
 /* The types that an event field can have, as X(TYPE, name shown to users, C type). An event owns a
  * reference to each PEER, VIEW, DIGEST, MEMBERS and MSG value, and only borrows RECEIPTS and
  * COUNTER pointers. Durations are in nanoseconds. */
@@ -127,7 +129,7 @@ enum neap_event_flags {
   X(U64, "u64", uint64_t)                                                                          \
   X(DURATION, "duration", uint64_t)                                                                \
   X(ADDR, "address", struct neap_addr)                                                             \
-  X(TEXT, "text", char[NEAP_EVENT_TEXT])
+  X(TEXT, "text", neap_event_text)
 
 /* clang-format off */
 enum neap_event_field_type {
@@ -177,7 +179,7 @@ enum neap_replay_phase {
 
 /* Generate from events.def each event's payload struct, and a lower-case alias of its kind for use
  * by NEAP_EVENT(). */
-#define X(TYPE, name, ctype) typedef __typeof__(ctype) neap_evt_##TYPE;
+#define X(TYPE, name, ctype) typedef ctype neap_evt_##TYPE;
 NEAP_EVENT_FIELD_TYPES(X)
 #undef X
 #define FIELD(TYPE, name, doc) neap_evt_##TYPE name;
@@ -230,32 +232,32 @@ enum neap_verdict {
  *
  * Returns the kind, or NEAP_CONFIG with a message in `error` if the definition is invalid, if the
  * name is taken by a different definition, or if the table is full. */
-int neap_event_register(const struct neap_event_def *def, struct neap_error *error);
+NEAP_EXPORT int neap_event_register(const struct neap_event_def *def, struct neap_error *error);
 
 /* Returns the definition of an event kind, or NULL if there is none. Kinds are consecutive from
  * 0. */
-const struct neap_event_def *neap_event_describe(unsigned kind);
+NEAP_EXPORT const struct neap_event_def *neap_event_describe(unsigned kind);
 
 /* Returns the event kind with this name, or -1 if there is none. */
-int neap_event_find(const char *name);
+NEAP_EXPORT int neap_event_find(const char *name);
 
 /* Returns the lower-case name of an event kind, or "unknown". */
-const char *neap_event_name(unsigned kind);
+NEAP_EXPORT const char *neap_event_name(unsigned kind);
 
 /* Returns the name of a field type, such as "peer", or NULL if `type` is out of range. */
-const char *neap_event_type_name(unsigned type);
+NEAP_EXPORT const char *neap_event_type_name(unsigned type);
 
 /* Returns the value of the event's KEY field (a request id or seqno), or 0 if it has none. */
-uint64_t neap_event_key(const struct neap_event *event);
+NEAP_EXPORT uint64_t neap_event_key(const struct neap_event *event);
 
 /* Writes the event's fields as "name=value ...", omitting the one that neap_event_key returns and
  * those that are zero or absent. The output is truncated to `size` bytes. Returns `buffer`. */
 const char *neap_event_format(const struct neap_event *event, char *buffer, size_t size);
 
 /* Returns a copy of the event that owns its own references. */
-struct neap_event neap_event_copy(const struct neap_event *event);
+NEAP_EXPORT struct neap_event neap_event_copy(const struct neap_event *event);
 
 /* Releases the references that the event owns and sets those fields to NULL. */
-void neap_event_release(struct neap_event *event);
+NEAP_EXPORT void neap_event_release(struct neap_event *event);
 
 #endif

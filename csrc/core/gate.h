@@ -75,20 +75,21 @@ struct neap_gate_class {
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
  * multicasts). The limits are cumulative: they include everything sent so far. Wakes a blocked
  * sender if the windows that blocked it are now at least half free. */
-void neap_gate_set_limit(
+NEAP_EXPORT void neap_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages);
 
 /* Removes this layer's limit on sends to `peer` (NULL for multicasts). */
-void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns the total bytes and messages that the application has sent to `peer` (NULL for
  * multicasts). Send limits apply to these totals. For example, to allow 1 MB more, a layer sets its
  * limit to the returned bytes plus 1 MB. */
-struct neap_gate_position neap_gate_admitted(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT struct neap_gate_position neap_gate_admitted(
+  struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL for multicasts) is blocked by a limit.
  * NEAP_EVENT_SEND_BLOCKED is sent down when this becomes true. */
-bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT bool neap_gate_has_waiter(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Returns true if a send to `peer` (NULL: a multicast) is blocked, and this layer's limit has
  * refused it. */
@@ -100,7 +101,7 @@ void neap_gate_set_ample_space(struct neap_layer *layer, uint64_t bytes);
 
 /* Makes RSVP sends block once `limit` of them have been made since the stack opened. Wakes a
  * blocked sender if the new limit lets it proceed. */
-void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
+NEAP_EXPORT void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit);
 
 /* ---- Admission ---- */
 
@@ -123,7 +124,7 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
 
 /* Charges `m`, which `layer` has created, like a message of the application. Returns false if that
  * send would block. The layer still owns `m`. */
-bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m);
 
 /* Undoes neap_gate_admit() for a message that will not reach the layers from index `position` down.
  * Does nothing if none of them limits sends. Wakes a blocked sender if there is enough space. The
@@ -141,14 +142,15 @@ void neap_gate_clear_backlog(struct neap_stack *stack);
 
 /* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a
  * `writable` callback when the limit increases. */
-bool neap_gate_rsvp_available(struct neap_stack *stack);
+NEAP_EXPORT bool neap_gate_rsvp_available(struct neap_stack *stack);
 
 /* Counts one synchronous (RSVP) send against the limit on such sends. Call it only after
  * neap_gate_rsvp_available() returned true. */
-void neap_gate_admit_rsvp(struct neap_stack *stack);
+NEAP_EXPORT void neap_gate_admit_rsvp(struct neap_stack *stack);
 
 /* Returns the bytes and messages that the application may send to `peer` now; UINT64_MAX if there
  * is no limit. */
-struct neap_gate_position neap_gate_space(struct neap_stack *stack, struct neap_peer *peer);
+NEAP_EXPORT struct neap_gate_position neap_gate_space(
+  struct neap_stack *stack, struct neap_peer *peer);
 
 #endif

@@ -29,7 +29,7 @@ extern struct neap_guarantee neap_guarantees[];
 
 /* Adds a guarantee for all threads of the process, unless one of that name exists. Copies `name`,
  * which must be shorter than NEAP_NAME_MAX, and `doc`. Returns false if the table is full. */
-bool neap_guarantee_define(const char *name, const char *doc);
+NEAP_EXPORT bool neap_guarantee_define(const char *name, const char *doc);
 
 /* A layer and its current or proposed parameter values. Arrays of these start at the top layer. */
 struct neap_layer_config {

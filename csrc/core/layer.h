@@ -35,7 +35,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 9 };
+enum { NEAP_ABI = 10 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -208,36 +208,36 @@ struct neap_layer {
 
 /* Queue the messages of `batch`, if any, for the layer above or below. Both take ownership of the
  * messages and leave the batch empty. The bottom layer must not pass messages down. */
-void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch);
-void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
+NEAP_EXPORT void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch);
+NEAP_EXPORT void neap_pass_down(struct neap_layer *layer, struct neap_batch *batch);
 
 /* Queue a single message for the layer above or below. Both take ownership of `m`. */
-void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
-void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
 
 /* Frees `m` and, if tracing is on, records that this layer dropped it. For a message that the
  * layer consumed in the normal course of its protocol, use neap_msg_free(). */
-void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);
 
 /* Queue a copy of `event` for the layer above or below. The copy takes over the event's references
  * to peers, views and other objects. */
-void neap_event_up(struct neap_layer *layer, struct neap_event *event);
-void neap_event_down(struct neap_layer *layer, struct neap_event *event);
+NEAP_EXPORT void neap_event_up(struct neap_layer *layer, struct neap_event *event);
+NEAP_EXPORT void neap_event_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Queues a copy of an event that has reached the layer for the next one, as the verdict NEAP_PASS
  * does. The copy takes over the event's references. A query still returns to its sender. */
-void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
+NEAP_EXPORT void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
 
 /* Send `event` up or down as a query. After the calling handler has returned, the event comes back
  * to this layer's `event` handler with `answered` set. If no layer answered it, `unhandled` is set
  * as well. */
-void neap_query_up(struct neap_layer *layer, struct neap_event *event);
-void neap_query_down(struct neap_layer *layer, struct neap_event *event);
+NEAP_EXPORT void neap_query_up(struct neap_layer *layer, struct neap_event *event);
+NEAP_EXPORT void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 
 /* Sends a warning to the application and the log. The text is prefixed with the layer's name and
  * truncated to NEAP_EVENT_TEXT bytes. `peer` is the member concerned (borrowed), or NULL. */
-void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)
-  __attribute__((format(printf, 3, 4)));
+NEAP_EXPORT void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format,
+  ...) __attribute__((format(printf, 3, 4)));
 
 /* ---- Environment ---- */
 
@@ -275,7 +275,7 @@ void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct ne
 
 /* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
  * from the local socket receive buffer, assuming that other members have buffers of that size. */
-uint64_t neap_window_auto(const struct neap_layer *layer);
+NEAP_EXPORT uint64_t neap_window_auto(const struct neap_layer *layer);
 
 /* Returns the local member (borrowed). */
 static inline struct neap_peer *neap_self(const struct neap_layer *layer)
@@ -303,7 +303,7 @@ static inline void *neap_peer_state_find(
 
 /* Finds the first peer with peer->slot >= *slot for which the layer has state. Stores its slot
  * number in *slot and returns the state, or returns NULL if there is no such peer. */
-void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
+NEAP_EXPORT void *neap_peer_next(const struct neap_layer *layer, uint32_t *slot);
 
 /* Iterates over the layer's per-peer states in slot order:
  *

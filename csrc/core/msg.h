@@ -187,15 +187,16 @@ static inline void neap_msg_prefetch(const struct neap_msg *m)
 }
 
 /* Creates a multicast from the local member, with no body and no headers. The caller owns it. */
-struct neap_msg *neap_msg_new(struct neap_stack *stack);
+NEAP_EXPORT struct neap_msg *neap_msg_new(struct neap_stack *stack);
 
 /* Creates a protocol message, marked NEAP_INTERNAL, with no body. `to` is the destination, or NULL
  * to multicast. `flags` is a bitwise OR of enum neap_flag. */
-struct neap_msg *neap_msg_new_internal(
+NEAP_EXPORT struct neap_msg *neap_msg_new_internal(
   struct neap_layer *layer, struct neap_peer *to, unsigned flags);
 
 /* Creates a multicast from the local member whose body is a copy of `bytes`. */
-struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len);
+NEAP_EXPORT struct neap_msg *neap_msg_new_bytes(
+  struct neap_stack *stack, const void *bytes, uint32_t len);
 
 /* Creates a message for data received in the buffer `slab`, adding references to the slab and to
  * both peers. `to` is NULL for a multicast. The decoder then fills in the type, flags, body and
@@ -204,7 +205,7 @@ struct neap_msg *neap_msg_new_received(
   struct neap_peer *from, struct neap_peer *to, struct neap_slab *slab);
 
 /* Destroys a message that has no references left. Only neap_msg_free() calls this. */
-void neap_msg_destroy(struct neap_msg *m);
+NEAP_EXPORT void neap_msg_destroy(struct neap_msg *m);
 
 /* Releases one reference. The last one frees the message and reports it as processed to the layers
  * that track it (core/receipt.h). */
@@ -218,33 +219,33 @@ static inline void neap_msg_free(struct neap_msg *m)
  *
  * A Lua layer or plug-in may pass on clones instead of a message that it has received, even later.
  * The accounting then follows them (core/custody.h). In a built-in layer it stays with `m`. */
-struct neap_msg *neap_msg_clone(const struct neap_msg *m);
+NEAP_EXPORT struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Makes `m`, which a Lua layer or plug-in has created, count as a clone of `original`, which it has
  * received and still holds. Use it for a message that is unpacked from another, or replaces it. */
-void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
+NEAP_EXPORT void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
 
 /* Returns a message that the caller can send while it keeps `m` stored, for example for
  * retransmission. Normally this is `m` with an added reference. If `m` is already shared, returns a
  * clone, because a message can be linked into only one batch at a time. */
-struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
+NEAP_EXPORT struct neap_msg *neap_msg_ref_or_clone(struct neap_msg *m);
 
 /* Takes ownership of `m` and returns a message whose body and addresses the caller may change. That
  * is `m`, unless a send window above the caller also holds it; then it is a clone. `m` must not be
  * in a batch. */
-struct neap_msg *neap_msg_unshare(struct neap_msg *m);
+NEAP_EXPORT struct neap_msg *neap_msg_unshare(struct neap_msg *m);
 
 /* Replaces the body of a passing message with a copy of `bytes`, for example to compress it. Keeps
  * the headers, the flags and all accounting, which continues to use the original length. A Java
  * object becomes plain bytes. `m` must come from neap_msg_unshare(). */
-void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
+NEAP_EXPORT void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Sets the body of a new message to a copy of `bytes`, and the type to NEAP_TYPE_BYTES. The data of
  * variable-length header fields may be freed with the old body. */
-void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len);
+NEAP_EXPORT void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */
-struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
+NEAP_EXPORT struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
 
 /* Shortens the body to `len` bytes and returns the rest, which stays valid until the body is freed
  * or replaced. Headers do not own the data of their variable-length fields, so a layer appends that
@@ -258,12 +259,12 @@ static inline struct neap_slice neap_msg_split_body(struct neap_msg *m, uint32_t
 
 /* Replaces the body with `len` bytes at `at` in `slab`, without copying, and sets the type to
  * NEAP_TYPE_BYTES. Adds a reference to the slab. */
-void neap_msg_set_slice(
+NEAP_EXPORT void neap_msg_set_slice(
   struct neap_msg *m, struct neap_slab *slab, const uint8_t *at, uint32_t len);
 
 /* Replace the sender or the destination (NULL to multicast). Both add a reference to the peer. */
-void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from);
-void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to);
+NEAP_EXPORT void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from);
+NEAP_EXPORT void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to);
 
 /* Returns true if the message is out-of-band, that is, exempt from ordering. */
 static inline bool neap_oob(const struct neap_msg *m)
@@ -303,13 +304,13 @@ static inline uint64_t neap_msg_last_seqno(const struct neap_msg *m)
 /* ---- Slabs ---- */
 
 /* Returns an empty buffer (slab) of at least `size` bytes, with one reference. */
-struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
+NEAP_EXPORT struct neap_slab *neap_slab_new(struct neap_world *world, uint32_t size);
 
 /* Like neap_slab_new, but does not round `size` up. For little data that is kept for long. */
 struct neap_slab *neap_slab_new_exact(struct neap_world *world, uint32_t size);
 
 /* Releases one reference. The last one frees the slab or returns it to the world's pool. */
-void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
+NEAP_EXPORT void neap_slab_free(struct neap_world *world, struct neap_slab *slab);
 
 /* Adds a reference and returns `slab`. */
 static inline struct neap_slab *neap_slab_ref(struct neap_slab *slab)
@@ -401,9 +402,9 @@ static inline void neap_batch_move_first(struct neap_batch *batch, struct neap_m
 }
 
 /* Moves all messages of `more` to the end of `batch`, leaving `more` empty. */
-void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
+NEAP_EXPORT void neap_batch_append(struct neap_batch *batch, struct neap_batch *more);
 
 /* Frees all messages in the batch and leaves it empty. */
-void neap_batch_free(struct neap_batch *batch);
+NEAP_EXPORT void neap_batch_free(struct neap_batch *batch);
 
 #endif

@@ -79,15 +79,17 @@ static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
  *      a joiner recognizes a crashed predecessor in its first view.
  *   3. In the first view, a later rank is newer. A member that came with a merge is older.
  *   4. The higher address is newer. */
-bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b);
+NEAP_EXPORT bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b);
 
 /* Returns the peer with this address, creating it if necessary. Returns NULL if the table is full
  * or the address is not a UUID. The result is borrowed: take a reference to keep it after the stack
  * returns to the event loop. */
-struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr);
+NEAP_EXPORT struct neap_peer *neap_peer_intern(
+  struct neap_stack *stack, const struct neap_addr *addr);
 
 /* Returns the peer with this address (borrowed), or NULL if there is none. */
-struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_addr *addr);
+NEAP_EXPORT struct neap_peer *neap_peer_find(
+  struct neap_stack *stack, const struct neap_addr *addr);
 
 /* Records that a packet from a JGroups member has arrived. */
 void neap_peers_note_jgroups(struct neap_stack *stack);
@@ -106,23 +108,23 @@ static inline struct neap_peer *neap_peer_ref(struct neap_peer *peer)
 
 /* Releases a reference. Accepts NULL. An unreferenced peer is freed later, never during a layer's
  * handler. */
-void neap_peer_unref(struct neap_peer *peer);
+NEAP_EXPORT void neap_peer_unref(struct neap_peer *peer);
 
 /* The slow path of neap_peer_state(): allocates the layer's zeroed state if it does not exist. */
-void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Keeps the peer and this layer's state for it allocated after it leaves the view. Calls are not
  * counted: one neap_peer_release() undoes them all. */
-void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT void neap_peer_hold(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Lets the core free the layer's state for `peer` again, undoing neap_peer_hold(). If the peer has
  * already left the view or timed out, the layer's `peer_gone` callback runs once the stack has
  * processed its queued work. */
-void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer);
 
 /* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The
  * buffer must hold NEAP_ADDR_TEXT bytes. */
-const char *neap_peer_text(const struct neap_peer *peer, char *text);
+NEAP_EXPORT const char *neap_peer_text(const struct neap_peer *peer, char *text);
 
 /* Sets the logical name. A name that is too long is truncated at a UTF-8 character boundary. */
 void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len);

@@ -58,7 +58,7 @@ struct neap_receipts {
 
 /* Creates a tracker that records which messages from `peer` the application has finished
  * processing. Seqnos up to and including `applied` count as already processed. */
-struct neap_receipts *neap_receipts_new(
+NEAP_EXPORT struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
 /* Limit on how far a seqno may be ahead of the highest contiguously processed seqno. It bounds the
@@ -75,7 +75,7 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
 
 /* Closes the tracker. Its layer gets no further events, and the tracker is freed once all messages
  * attached to it are freed. */
-void neap_receipts_close(struct neap_receipts *receipts);
+NEAP_EXPORT void neap_receipts_close(struct neap_receipts *receipts);
 
 /* Closes the tracker of a multicast stream that ends or skips ahead. No digest can describe its
  * unprocessed messages, so it counts in stack->abandoned_receipts until they have been freed. */
@@ -84,7 +84,7 @@ void neap_receipts_abandon(struct neap_receipts *receipts);
 /* Resets the tracker so that exactly the seqnos up to `applied` count as processed, even if that
  * moves it backwards. Asserts that all tracked messages have been freed. If some are still in use,
  * close the tracker and create a new one instead. */
-void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
+NEAP_EXPORT void neap_receipts_reset(struct neap_receipts *receipts, uint64_t applied);
 
 /* Arranges for `seqno` to be marked as processed in `receipts` when `m` is freed, and marks `m` as
  * reliable. m->receipts must not be set yet. */
@@ -108,7 +108,7 @@ static inline const struct neap_receipts *neap_msg_receipts(const struct neap_ms
 
 /* Slow path of neap_receipt_release(). Records `seqno` as processed. If that advances the highest
  * contiguously processed seqno, queues NEAP_EVENT_APPLIED for the layer that owns `receipts`. */
-void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
+NEAP_EXPORT void neap_receipt_release_slow(struct neap_receipts *receipts, uint64_t seqno);
 
 /* Records `seqno` as processed at once, so that it leaves no gap in the processed seqnos. Use this
  * for a message that never reaches the application, such as one that the layer consumed. `seqno`
@@ -135,11 +135,12 @@ struct neap_byte_counter {
 
 /* Creates a counter of the bytes from `peer` that the application has finished processing. Attach
  * it to each message with neap_byte_counter_attach(). */
-struct neap_byte_counter *neap_byte_counter_new(struct neap_layer *layer, struct neap_peer *peer);
+NEAP_EXPORT struct neap_byte_counter *neap_byte_counter_new(
+  struct neap_layer *layer, struct neap_peer *peer);
 
 /* Closes the counter. Its layer gets no further events, and the counter is freed once all messages
  * attached to it are freed. */
-void neap_byte_counter_close(struct neap_byte_counter *counter);
+NEAP_EXPORT void neap_byte_counter_close(struct neap_byte_counter *counter);
 
 /* Arranges for the current m->len to be counted when `m` is freed. `m` must not already have a
  * counter. */
@@ -167,7 +168,8 @@ struct neap_msg_watch {
 
 /* Arranges for `layer` to get NEAP_EVENT_MSG_CONSUMED, with the sender of `m`, `tag` and
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
-void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
+NEAP_EXPORT void neap_msg_watch(
+  struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
 
 /* Updates the trackers that layers attached to `m`, and queues the events that tell those layers
  * that `m` has been processed. Called when the message is destroyed. */

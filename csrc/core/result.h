@@ -18,6 +18,8 @@
 #ifndef NEAP_CORE_RESULT_H
 #define NEAP_CORE_RESULT_H
 
+#include "base/export.h"
+
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
@@ -59,37 +61,40 @@ struct neap_result {
 };
 
 /* Opens a record. The following items are its fields, up to the matching neap_result_end. */
-void neap_result_record(struct neap_result *result, const char *name);
+NEAP_EXPORT void neap_result_record(struct neap_result *result, const char *name);
 
 /* Opens a list. The following items are its elements, up to the matching neap_result_end. */
-void neap_result_list(struct neap_result *result, const char *name);
+NEAP_EXPORT void neap_result_list(struct neap_result *result, const char *name);
 
 /* Closes the innermost open record or list. */
-void neap_result_end(struct neap_result *result);
+NEAP_EXPORT void neap_result_end(struct neap_result *result);
 
 /* Appends a boolean. */
-void neap_result_bool(struct neap_result *result, const char *name, bool value);
+NEAP_EXPORT void neap_result_bool(struct neap_result *result, const char *name, bool value);
 
 /* Appends a signed integer. Lua receives a number, or a 64-bit integer beyond 2^53. */
-void neap_result_int(struct neap_result *result, const char *name, int64_t value);
+NEAP_EXPORT void neap_result_int(struct neap_result *result, const char *name, int64_t value);
 
 /* Appends an unsigned integer. Lua receives a number, or a uint64_t if it exceeds 2^53. */
-void neap_result_uint(struct neap_result *result, const char *name, uint64_t value);
+NEAP_EXPORT void neap_result_uint(struct neap_result *result, const char *name, uint64_t value);
 
 /* Appends a duration in nanoseconds. */
-void neap_result_duration(struct neap_result *result, const char *name, uint64_t ns);
+NEAP_EXPORT void neap_result_duration(struct neap_result *result, const char *name, uint64_t ns);
 
 /* Appends a copy of `len` bytes as a string. */
-void neap_result_bytes(struct neap_result *result, const char *name, const void *bytes, size_t len);
+NEAP_EXPORT void neap_result_bytes(
+  struct neap_result *result, const char *name, const void *bytes, size_t len);
 
 /* Appends a copy of a NUL-terminated string. */
-void neap_result_string(struct neap_result *result, const char *name, const char *string);
+NEAP_EXPORT void neap_result_string(
+  struct neap_result *result, const char *name, const char *string);
 
 /* Appends the name of a peer, or its address if the name is unknown. */
-void neap_result_peer(struct neap_result *result, const char *name, const struct neap_peer *peer);
+NEAP_EXPORT void neap_result_peer(
+  struct neap_result *result, const char *name, const struct neap_peer *peer);
 
 /* Appends the logical address of a peer. Unlike its name, the address is unique. */
-void neap_result_address(
+NEAP_EXPORT void neap_result_address(
   struct neap_result *result, const char *name, const struct neap_peer *peer);
 
 /* Frees all items and leaves the result empty. */

@@ -6,6 +6,8 @@
 #ifndef NEAP_CORE_TIMER_H
 #define NEAP_CORE_TIMER_H
 
+#include "base/export.h"
+
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -42,25 +44,28 @@ struct neap_timer {
 };
 
 /* Initializes a timer, which must be zeroed or stopped. */
-void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
+NEAP_EXPORT void neap_timer_init(
+  struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
 /* Initializes a timer for periodic work that never ends, such as heartbeats. The simulator ignores
  * such timers when it decides whether a group is idle. */
-void neap_timer_init_background(
+NEAP_EXPORT void neap_timer_init_background(
   struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire);
 
 /* Starts or restarts the timer to expire in `delay` ns. Even with a delay of 0, it fires only after
  * the stack has returned to the event loop. */
-void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+NEAP_EXPORT void neap_timer_start(
+  struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Like neap_timer_start(), but does not postpone a timer that is already running. */
-void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
+NEAP_EXPORT void neap_timer_reduce(
+  struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Makes a running timer count as foreground work until it expires. */
 void neap_timer_promote(struct neap_timer *timer);
 
 /* Stops the timer if it is running. */
-void neap_timer_stop(struct neap_timer *timer);
+NEAP_EXPORT void neap_timer_stop(struct neap_timer *timer);
 
 /* The timer queue of a world. Layers do not use it directly. */
 struct neap_timers {

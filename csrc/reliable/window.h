@@ -44,13 +44,14 @@ enum neap_add_result {
 };
 
 /* Initializes an empty window whose first seqno is `at` + 1. `max` must be a power of two. */
-void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max);
+NEAP_EXPORT void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max);
 
 /* Frees the stored messages and the ring. */
-void neap_window_deinit(struct neap_window *w);
+NEAP_EXPORT void neap_window_deinit(struct neap_window *w);
 
 /* Stores `m` under `seqno`. Takes ownership of `m` only if the result is NEAP_ADDED. */
-enum neap_add_result neap_window_add(struct neap_window *w, uint64_t seqno, struct neap_msg *m);
+NEAP_EXPORT enum neap_add_result neap_window_add(
+  struct neap_window *w, uint64_t seqno, struct neap_msg *m);
 
 /* Returns the message stored under `seqno` (borrowed), or NULL if there is none. */
 static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint64_t seqno)
@@ -62,7 +63,7 @@ static inline struct neap_msg *neap_window_get(const struct neap_window *w, uint
 /* Returns the next message in seqno order and counts it as delivered, or returns NULL if it is
  * missing. If `keep` is true, the window retains the message for retransmission. Otherwise the
  * caller owns the message, and the window must not be retaining any earlier ones. */
-struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
+NEAP_EXPORT struct neap_msg *neap_window_next(struct neap_window *w, bool keep);
 
 /* Removes and returns the next message to deliver, or NULL. This is a faster form of
  * neap_window_next(w, false) for loops; call neap_window_end_pop() after the loop. */
@@ -82,10 +83,10 @@ static inline struct neap_msg *neap_window_pop(struct neap_window *w)
 
 /* Call this after removing `count` messages with neap_window_pop(). It shrinks the window's ring
  * buffer if the buffer has stayed mostly empty. */
-void neap_window_end_pop(struct neap_window *w, uint64_t count);
+NEAP_EXPORT void neap_window_end_pop(struct neap_window *w, uint64_t count);
 
 /* Grows the ring to hold the seqnos up to `last`, which must be in (high, low + max]. */
-void neap_window_extend(struct neap_window *w, uint64_t last);
+NEAP_EXPORT void neap_window_extend(struct neap_window *w, uint64_t last);
 
 /* Stores `m` under `seqno`, which must be above w->high, in space reserved by neap_window_extend().
  * Takes ownership of `m`. */
@@ -119,28 +120,28 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
 }
 
 /* Advances an empty window past `count` messages that were delivered without being stored. */
-void neap_window_skip(struct neap_window *w, uint64_t count);
+NEAP_EXPORT void neap_window_skip(struct neap_window *w, uint64_t count);
 
 /* Frees the messages up to and including `seqno`, but not past hd (the highest delivered seqno).
  * With `force`, also frees undelivered messages and raises hd and high to at least `seqno`. */
-void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
+NEAP_EXPORT void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
 
 /* Frees the messages of a send window up to and including `seqno`; all must be present and
  * delivered. Adds their flow control charges to *bytes and *messages, so that the caller can raise
  * the application's send limit by those amounts. */
-void neap_window_release(
+NEAP_EXPORT void neap_window_release(
   struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages);
 
 /* Returns the highest seqno up to which every message is either delivered or stored in the
  * window. */
-uint64_t neap_window_contiguous(const struct neap_window *w);
+NEAP_EXPORT uint64_t neap_window_contiguous(const struct neap_window *w);
 
 /* Returns the first seqno in [from, to] that is neither delivered nor stored, or 0 if there is
  * none. Seqnos after `high` count as missing, which detects the loss of the last messages of a
  * burst. */
-uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to);
+NEAP_EXPORT uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to);
 
 /* Asserts the window's invariants. Takes time proportional to the size of the ring. */
-void neap_window_check(const struct neap_window *w);
+NEAP_EXPORT void neap_window_check(const struct neap_window *w);
 
 #endif

@@ -257,7 +257,7 @@ void neap_header_write(struct neap_writer *w, const struct neap_header *header, 
 
 /* Returns true if `field` is part of the encoding of the header `hdr`. A field declared with WHEN
  * is present only for certain values of an earlier field; other fields are always present. */
-bool neap_field_present(const struct neap_field *field, const void *hdr);
+NEAP_EXPORT bool neap_field_present(const struct neap_field *field, const void *hdr);
 
 /* Returns true if `type`, an enum neap_field_type, is an integer type or `flag`. */
 bool neap_field_is_number(unsigned type);

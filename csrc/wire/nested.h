@@ -18,17 +18,18 @@ struct neap_msg *neap_nested_decode(
  * so a message has the same encoding at its sender and at its receivers. */
 
 /* Like neap_nested_encode(). The caller owns the slab, and still owns `m`. */
-struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT struct neap_slab *neap_nested_pack(const struct neap_layer *layer, struct neap_msg *m);
 
 /* Like neap_nested_decode(), but copies `bytes`. The caller owns the message. */
-struct neap_msg *neap_nested_unpack(const struct neap_layer *layer, struct neap_slice bytes);
+NEAP_EXPORT struct neap_msg *neap_nested_unpack(
+  const struct neap_layer *layer, struct neap_slice bytes);
 
 /* Moves the headers into the body, which becomes the encoding of `m`. The addresses, the flags and
  * the accounting do not change. `m` must come from neap_msg_unshare(). */
-void neap_nested_wrap(const struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT void neap_nested_wrap(const struct neap_layer *layer, struct neap_msg *m);
 
 /* Undoes neap_nested_wrap(), which includes restoring the flags. Returns false, and does nothing,
  * if the body is malformed. `m` must come from neap_msg_unshare(). */
-bool neap_nested_unwrap(const struct neap_layer *layer, struct neap_msg *m);
+NEAP_EXPORT bool neap_nested_unwrap(const struct neap_layer *layer, struct neap_msg *m);
 
 #endif

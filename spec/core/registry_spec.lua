@@ -1,19 +1,19 @@
 -- The header registry of a stack: encoding order, uniqueness of header ids, and the handling of
 -- received headers that belong to no layer of the stack.
 
+local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local unit = require "support.unit"
 
 local ffi = require "ffi"
 
-local lib = Field.lib
 
 local function stack(owners)
   local reason = ffi.new "char[200]"
-  local wire = lib.neap_wire_stack(owners, reason, 200)
+  local wire = C.neap_wire_stack(owners, reason, 200)
   if wire == nil then return nil, ffi.string(reason) end
-  return ffi.gc(wire, lib.neap_wire_free)
+  return ffi.gc(wire, C.neap_wire_free)
 end
 
 local function header(protocol, class, fields)
@@ -38,15 +38,15 @@ end
 -- Decodes the first message of a packet with a stack's registry. Returns the message and the
 -- protocol ids of its headers in order, or nil and the decoding error.
 local function receive(wire, bytes)
-  assert.equal(0, lib.neap_wire_open(wire, bytes, #bytes, 0x2946))
-  local step = lib.neap_wire_next(wire)
+  assert.equal(0, C.neap_wire_open(wire, bytes, #bytes, 0x2946))
+  local step = C.neap_wire_next(wire)
   if step < 0 then return nil, Field.fault(-step) end
   local decoded = ffi.new "struct neap_wire_message"
-  lib.neap_wire_read(wire, decoded)
+  C.neap_wire_read(wire, decoded)
   local ids = {}
   for n = 1, decoded.headers do
     local hdr = ffi.new "struct neap_wire_hdr"
-    lib.neap_wire_header(wire, n - 1, hdr)
+    C.neap_wire_header(wire, n - 1, hdr)
     ids[n] = hdr.protocol
   end
   return decoded, ids
@@ -61,13 +61,13 @@ describe("header registry", function()
 
   it("encodes the headers of upper layers first, regardless of insertion order", function()
     local wire = stack "rsvp frag nakack tp"
-    lib.neap_wire_begin(wire)
+    C.neap_wire_begin(wire)
     local hdr = ffi.new "struct neap_wire_hdr"
     for _, name in ipairs { "tp", "nakack", "rsvp" } do
-      assert.equal(1, lib.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
+      assert.equal(1, C.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
       Field.fill(wire, hdr, HEADERS[name].fields)
     end
-    lib.neap_wire_stack_out(wire)
+    C.neap_wire_stack_out(wire)
     local read = dissect.packet("\41\70\2" .. Field.written(wire))
     assert.is_nil(read.fault)
     local names = {}
@@ -114,10 +114,10 @@ describe("header registry", function()
     local wire = stack "tp"
     local first = receive(wire, bytes)
     assert.equal(STRAY, first.marks)
-    assert.equal(1, lib.neap_wire_next(wire))
-    lib.neap_wire_read(wire, first)
+    assert.equal(1, C.neap_wire_next(wire))
+    C.neap_wire_read(wire, first)
     assert.equal(0, first.marks)
-    assert.equal(0, lib.neap_wire_next(wire))
+    assert.equal(0, C.neap_wire_next(wire))
   end)
 
   it("skips unknown extension headers", function()

@@ -5,7 +5,7 @@ local source = require "lint.source"
 
 -- A directory may use itself and the directories on lower levels.
 local LEVEL = { base = 1, schema = 2, core = 3, config = 4, reliable = 4, wire = 5, channel = 6,
-  debug = 7, layers = 8, real = 8, sim = 8, public = 9, bind = 10, api = 11 }
+  debug = 7, layers = 8, real = 8, sim = 8, plugin = 9, public = 10, bind = 11, api = 12 }
 local LAYERS_USING_DEBUG = { check = true, fault = true, transport = true }
 
 -- The directories that may include each system header.
@@ -27,10 +27,9 @@ local function may_use(user, used)
   return user_dir == used_dir or LEVEL[used_dir] < LEVEL[user_dir]
 end
 
--- The public headers have a level of their own: bind/ uses them, and libneap (api/) uses bind/.
+-- neap.h has a level of its own: it includes plugin/, and bind/ takes the version from it.
 local function module_path(path)
-  return (path:gsub("^csrc/", ""):gsub("^neap%.h$", "public/%0")
-    :gsub("^api/plugin%.", "public/plugin."))
+  return (path:gsub("^csrc/", ""):gsub("^neap%.h$", "public/%0"))
 end
 
 describe("C dependencies #once", function()

@@ -91,8 +91,8 @@ describe("the Lua binding under the JIT compiler", function()
         assert.is_true(name ~= forbidden, name)
       end
     end
-    assert.is_nil(declared:match "uint32_t neap_bind_[%w_]+ ?%(")
-    assert.is_nil(declared:match "unsigned neap_bind_[%w_]+ ?%(")
+    assert.is_nil(declared:match "uint32_t neap_[%w_]+ ?%(")
+    assert.is_nil(declared:match "unsigned neap_[%w_]+ ?%(")
   end)
 
   it("aborts if an FFI call would re-enter Lua", function()

@@ -2,6 +2,7 @@
 -- to the same bytes. Damaged packets must give messages or a fault. They are passed in buffers of
 -- the exact size, so that sanitizer builds detect reads past the end.
 
+local C = require "neap.base.cdef"
 local capture_reader = require "neap.wire.capture_reader"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
@@ -9,7 +10,6 @@ local golden = require "support.golden"
 local payload = require "neap.wire.payload"
 local random = require "support.random"
 
-local lib = Field.lib
 
 local types = { [0] = "bytes", "nio", "empty", "object", "long", "composite", "fragment" }
 
@@ -239,7 +239,7 @@ describe("the packet codec", function()
     for n, packet in ipairs(all_packets()) do
       local bytes, step = packet.bytes, n % 8 == 0 and 1 or 13
       for len = #bytes - 1, 0, -step do
-        local fault = lib.neap_wire_check_bounds(wire, bytes, len, packet.bare and 2 or -1)
+        local fault = C.neap_wire_check_bounds(wire, bytes, len, packet.bare and 2 or -1)
         assert(fault ~= 0, len)
       end
     end
@@ -252,7 +252,7 @@ describe("the packet codec", function()
       local rng = random.new(seed)
       for _, packet in ipairs(packets) do
         local bytes = rng:mutated(packet.bytes)
-        local fault = lib.neap_wire_check_bounds(wire, bytes, #bytes, packet.bare and 2 or -1)
+        local fault = C.neap_wire_check_bounds(wire, bytes, #bytes, packet.bare and 2 or -1)
         reasons[Field.fault(fault)] = true
       end
     end

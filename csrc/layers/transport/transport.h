@@ -490,8 +490,8 @@ void neap_transport_bundler_open(struct neap_transport *t);
 /* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t);
 
-/* Asserts that the packets being filled agree with the t->bundler.open bit mask and with the address cache
- * entries of their destinations. */
+/* Asserts that the packets being filled agree with the t->bundler.open bit mask and with the
+ * address cache entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t);
 
 /* ---- path.c ---- */

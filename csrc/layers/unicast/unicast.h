@@ -562,8 +562,8 @@ neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_u
  * mode is always used for the local member and for JGroups members. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
 /* Counts the members that have not yet acked a switch between ack and nak mode, and stores the
- * count in u->metrics.mode_pending. If all have acked, reports to the channel that the pending change of
- * the `retransmission` parameter is complete. */
+ * count in u->metrics.mode_pending. If all have acked, reports to the channel that the pending
+ * change of the `retransmission` parameter is complete. */
 void neap_unicast_update_mode_pending(struct unicast *u);
 /* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
  * header carries the connection's original id, its mode (ack or nak) and its number of mode changes

@@ -1,6 +1,6 @@
 -- Returns the FFI namespace of Neap's C library.
 --
--- The C library generates the declarations (csrc/bind/cdef.c), so Lua has no copy to maintain. FFI
+-- The build generates the declarations (csrc/bind/cdef.lua), so Lua has no copy to maintain. FFI
 -- types cannot be declared twice; the typedef neap_is_declared detects a second load of this file.
 
 local core = require "neap.core"

@@ -70,7 +70,7 @@ end
 --- Returns the name under which the Lua API reports an error code from C, such as "timeout".
 ---@param code integer negative
 ---@return string
-function errors.code_name(code) return ffi.string(C.neap_bind_code_text(code)) end
+function errors.code_name(code) return ffi.string(C.neap_code_text(code)) end
 
 --- Removes C frames and Neap's own frames from a traceback, unless no frame would remain.
 ---@param text string an error message, optionally followed by a traceback

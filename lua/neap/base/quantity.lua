@@ -83,7 +83,7 @@ end
 -- for any other value.
 local function read(kind, value)
   if type(value) == "string" then
-    if C.neap_bind_quantity_parse(value, kind.unit, out, message, ffi.sizeof(message)) < 0 then
+    if C.neap_quantity_parse(value, kind.unit, out, message, ffi.sizeof(message)) < 0 then
       return nil, ffi.string(message)
     end
     return out[0]
@@ -140,7 +140,7 @@ function methods.__index(q, key)
 end
 
 function methods.__tostring(q)
-  C.neap_bind_quantity_text(q.number, kind_of(q).unit, text, ffi.sizeof(text))
+  C.neap_quantity_text(q.number, kind_of(q).unit, text, ffi.sizeof(text))
   return ffi.string(text)
 end
 

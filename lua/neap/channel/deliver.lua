@@ -97,7 +97,7 @@ local EVENT_WORKER = { delivery = 0 }
 
 local function update_running(self)
   local pointer = self.private.pointer
-  if pointer then C.neap_bind_set_running(pointer, self.busy + (self.event_waits and 1 or 0)) end
+  if pointer then C.neap_channel_set_running(pointer, self.busy + (self.event_waits and 1 or 0)) end
 end
 
 local function wake_order_waiters(self)
@@ -297,7 +297,7 @@ function Dispatcher:deliver_waiting()
   if self.private.closed then return end
   local slot = ffi.new "uint32_t[1]"
   while true do
-    local inbox = C.neap_bind_next_inbox(self.private.pointer, slot)
+    local inbox = C.neap_channel_next_inbox(self.private.pointer, slot)
     if inbox == nil then break end
     self:on_messages(inbox.peer.slot)
     if self.private.closed then break end -- The callback closed the channel.
@@ -315,7 +315,7 @@ local function drain_targets(self)
     if worker and worker.busy then targets[at] = worker.taken end
   end
   while true do
-    local inbox = C.neap_bind_next_inbox(self.private.pointer, slot)
+    local inbox = C.neap_channel_next_inbox(self.private.pointer, slot)
     if inbox == nil then return targets end
     if not (self.handlers.message or self.handlers.batch) then return end
     local worker = worker_of(self, inbox.peer.slot)

@@ -256,7 +256,7 @@ function methods:on(event, handler)
   private.handlers[event] = handler or nil
   record_handler(private, event, handler ~= nil)
   if event == "membership" and private.pointer then
-    C.neap_bind_set_policy(private.pointer, handler ~= nil)
+    C.neap_channel_set_policy(private.pointer, handler ~= nil)
   end
 end
 
@@ -580,7 +580,7 @@ function on_event.rsvp_ack(channel, payload)
   local handle = channel[PRIVATE].pending_sends[payload.request_id]
   if not handle then return end
   local peer, name = payload.peer, message.name(payload.peer)
-  local newest = C.neap_bind_find_member(channel[PRIVATE].pointer, name)
+  local newest = C.neap_channel_find_member(channel[PRIVATE].pointer, name)
   local is_newest = newest == nil or newest == peer
   handle:on_acked(name, tonumber(payload.elapsed), is_newest and name or message.address(peer))
 end
@@ -696,7 +696,7 @@ function Channel:on_event(event)
   local payload, definition = events.payload(event)
   local handler = on_event[definition.name]
   local retained = handler and handler(self, payload, event)
-  if not retained then C.neap_bind_free_event(event) end
+  if not retained then C.neap_channel_free_event(event) end
 end
 
 --- Called by the world after a Lua layer has raised an error. Pending requests fail. The stack has

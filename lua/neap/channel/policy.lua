@@ -83,7 +83,7 @@ end
 function policy.order(pointer, number, ranks)
   local list = ffi.new("uint16_t[?]", math.max(#ranks, 1))
   for index = 1, #ranks do list[index - 1] = ranks[index] end
-  C.neap_bind_order_view(pointer, number, list, #ranks)
+  C.neap_channel_order_view(pointer, number, list, #ranks)
 end
 
 return policy

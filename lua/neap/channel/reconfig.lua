@@ -37,7 +37,7 @@ local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
-    C.neap_bind_attr_unknown(layer.class, layer_name, tostring(name), error_text,
+    C.neap_attr_unknown(layer.class, layer_name, tostring(name), error_text,
       ffi.sizeof(error_text))
     return nil, ffi.string(error_text)
   end
@@ -186,7 +186,7 @@ end
 local function parameter_line(channel, item)
   local layer, name = ffi.string(item.layer), ffi.string(item.attr)
   local line = { layer = layer, name = name, from_text = ffi.string(item.from),
-    to_text = ffi.string(item.to), live = ffi.string(C.neap_bind_live_text(item.live)),
+    to_text = ffi.string(item.to), live = ffi.string(C.neap_live_text(item.live)),
     was_local = item.was_local }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
@@ -200,7 +200,7 @@ local EDIT_OPS = { [C.NEAP_EDIT_INSERT] = "insert", [C.NEAP_EDIT_REMOVE] = "remo
 -- Copies the inverse of an edit. Its parameter values are all text. The layer becomes a table such
 -- as { "discard", up = "0.1" }.
 local function read_inverse(c)
-  local inverse = { op = EDIT_OPS[c.op], target = ffi.string(c.target), below = c.below }
+  local inverse = { op = EDIT_OPS[tonumber(c.op)], target = ffi.string(c.target), below = c.below }
   if inverse.op == "remove" then return inverse end
   local spec = c.layer
   inverse.layer = { ffi.string(spec.class.name) }
@@ -212,7 +212,8 @@ local function read_inverse(c)
 end
 
 local function edit_line(item)
-  return { layer = ffi.string(item.layer), op = EDIT_OPS[item.edit.op], text = ffi.string(item.to),
+  return { layer = ffi.string(item.layer), op = EDIT_OPS[tonumber(item.edit.op)],
+    text = ffi.string(item.to),
     inverse = read_inverse(item.inverse) }
 end
 
@@ -262,7 +263,7 @@ local function switching_layer(channel, plans)
     if item.name == "retransmission" then
       if not pointer or pointer.stack == nil then return nil, "closed" end
       local layer = attribute.layer(channel, item.layer)
-      local gauge = C.neap_bind_attr_find(layer.class, "mode_pending")
+      local gauge = C.neap_attr_find(layer.class, "mode_pending")
       if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return item.layer end
     end
   end

@@ -108,7 +108,7 @@ function Sender:peer(to)
   local private = self.private
   if private.closed then return nil, "closed" end
   if not private.view then return nil, "not joined" end
-  local peer = private.by_address[to] or C.neap_bind_find_member(private.pointer, to)
+  local peer = private.by_address[to] or C.neap_channel_find_member(private.pointer, to)
   -- Prefer the stored pointer object: keeping a new one would cost an allocation.
   if peer ~= nil then return private.by_address[private.addresses[peer.slot]] or peer end
   return nil, "not a member", ("'%s' is not in view %s"):format(to, private.view.id)

@@ -70,7 +70,7 @@ function State:send_event(name, request_id, reason, bytes)
   local args = self.args
   args.request_id, args.consumed_bytes = request_id, bytes or 0
   args.data, args.len = reason, reason and #reason or 0
-  return C.neap_bind_send_state(self.private.pointer, events.describe(name).kind, args)
+  return C.neap_channel_send_state(self.private.pointer, events.describe(name).kind, args)
 end
 
 -- ---- Provider -----------------------------------------------------------------------------------
@@ -331,7 +331,7 @@ function State:on_drain(barrier_id)
     if self.private.closed then return end
     local code = ok and 0 or C.NEAP_TIMEOUT
     self.world:input { "drained", self.private.label, tonumber(barrier_id), code }
-    C.neap_bind_drained(self.private.pointer, barrier_id, code)
+    C.neap_channel_drained(self.private.pointer, barrier_id, code)
   end)
 end
 
@@ -392,7 +392,7 @@ function State:applied()
   local positions, seqno = {}, ffi.new "uint64_t[1]"
   for at = 1, #triples, 3 do
     local address, name, bytes = unpack(triples, at, at + 2)
-    local newest = C.neap_bind_find_member(self.private.pointer, name)
+    local newest = C.neap_channel_find_member(self.private.pointer, name)
     local has_name = newest ~= nil and message.address(newest) == address
     ffi.copy(seqno, bytes, ffi.sizeof(seqno))
     positions[has_name and name or address] = quantity.exact(seqno[0])

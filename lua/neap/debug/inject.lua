@@ -133,7 +133,7 @@ function inject.packet(world, from, to, options)
   end
   headers[#headers + 1] =
     build_header("tp", options.tp or { cluster = channels[from].group }, addresses)
-  local wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free)
+  local wire = ffi.gc(C.neap_wire_world(world.pointer), C.neap_wire_free)
   local ok, result = pcall(dissect.encode, { version = C.NEAP_WIRE_VERSION, messages = { {
     type = options.body and "bytes" or "empty", flags = 0, src = addresses[from],
     dest = addresses[to], body = options.body, headers = headers } } }, wire)

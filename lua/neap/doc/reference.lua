@@ -34,7 +34,7 @@ local function str(pointer)
 end
 
 local function quantity(number, unit)
-  C.neap_bind_quantity_text(number, unit, text, ffi.sizeof(text))
+  C.neap_quantity_text(number, unit, text, ffi.sizeof(text))
   return ffi.string(text)
 end
 
@@ -116,7 +116,7 @@ function reference.attributes(class)
     local decl = class.attrs[index]
     local attr = { name = str(decl.name), kind = KINDS[decl.kind], type = TYPES[decl.type],
       unit = str(decl.unit) or "", doc = str(decl.doc) or "",
-      live = ffi.string(C.neap_bind_live_text(decl.live)) }
+      live = ffi.string(C.neap_live_text(decl.live)) }
     if attr.kind == "param" then
       attr.default, attr.range = default_of(decl), range_of(decl)
       attr.visibility = VISIBILITY[decl.visibility]

@@ -82,7 +82,7 @@ local address_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
 function readers.address(addr)
   if addr.kind == C.NEAP_ADDR_NONE then return nil end
-  C.neap_bind_addr_text(addr, address_buffer)
+  C.neap_addr_text(addr, address_buffer)
   return ffi.string(address_buffer)
 end
 
@@ -167,7 +167,7 @@ end
 
 function parsers.address(value)
   local addr = ffi.new "struct neap_addr"
-  if type(value) == "string" and C.neap_bind_addr_parse(value, addr) then return addr end
+  if type(value) == "string" and C.neap_addr_parse(value, addr) then return addr end
   return nil, "an address such as 127.0.0.1:7800"
 end
 
@@ -231,13 +231,13 @@ end
 local acquire = { peer = C.neap_bind_peer_ref, message = C.neap_bind_msg_ref }
 
 function acquire.digest(entries)
-  local digest = C.neap_bind_digest(#entries)
+  local digest = C.neap_digest_new(#entries)
   for _, entry in ipairs(entries) do C.neap_bind_digest_add(digest, unpack(entry)) end
   return digest
 end
 
 function acquire.members(entries)
-  local list = C.neap_bind_member_list(#entries)
+  local list = C.neap_member_list_new(#entries)
   for _, entry in ipairs(entries) do C.neap_bind_member_list_add(list, entry) end
   return list
 end

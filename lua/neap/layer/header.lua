@@ -127,7 +127,7 @@ local addr_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 local function address_to_lua(addr)
   if addr.kind == C.NEAP_ADDR_NONE then return nil end
   if addr.kind == C.NEAP_ADDR_UUID or addr.kind == C.NEAP_ADDR_IP then
-    C.neap_bind_addr_text(addr, addr_buffer)
+    C.neap_addr_text(addr, addr_buffer)
     return ffi.string(addr_buffer)
   end
   local raw = raw_slice(addr)
@@ -216,7 +216,7 @@ local function build_accessors(layer, fields, struct, c_fields)
       if values[name] ~= nil then
         contents[name] = write_field(hdr, members[name], fields[index], values[name])
         total = total + #(contents[name] or "")
-      elseif NOT_NULLABLE[types[name]] and C.neap_bind_field_present(c_fields + index - 1, hdr) then
+      elseif NOT_NULLABLE[types[name]] and C.neap_field_present(c_fields + index - 1, hdr) then
         errors.raise("put: header field '%s' is required, because a %s cannot be null", name,
           types[name])
       end

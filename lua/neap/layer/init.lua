@@ -5,7 +5,7 @@
 -- one each for upward and downward batches, and one for all other callbacks. Their arguments and
 -- output are exchanged through the instance's struct neap_bind_layer:
 --
---     c.batch --> batch:each() --+-- self:pass_up ----> c.out_up
+--     c.input --> batch:each() --+-- self:pass_up ----> c.out_up
 --                                +-- self:pass_down --> c.out_down
 --                                +-- self:hold -------> instance.held
 --                                +-- otherwise -------> c.discarded
@@ -115,7 +115,7 @@ layer.instance, layer.instances = running.find, running.of_class
 -- Copies a parameter's value from the C struct to `self`.
 local function load_param(instance, name)
   local pointer = ffi.cast("struct neap_layer *", instance.c)
-  local attr = C.neap_bind_attr_find(pointer.class, name)
+  local attr = C.neap_attr_find(pointer.class, name)
   instance.object[name] = attribute.read(pointer, attr)
 end
 
@@ -189,7 +189,7 @@ function Batch:each() return next_message, instance_of_batch(self) end
 --- have been handled may no longer be counted.
 ---@api batch:count
 ---@return integer count
-function Batch:count() return instance_of_batch(self).c.batch.count end
+function Batch:count() return instance_of_batch(self).c.input.count end
 
 local function batch_entry(instance, direction)
   local object, batch = instance.object, instance.batch

@@ -182,7 +182,7 @@ local function inherit(instance, m, up)
   if (instance.direction > 0) ~= up then return end
   local box = current_message(instance)
   if not box or box.m.from ~= m.from or box.m.to ~= m.to then return end
-  if up or instance.packed == box.arrival then C.neap_bind_msg_inherit(m, box.m) end
+  if up or instance.packed == box.arrival then C.neap_msg_inherit(m, box.m) end
 end
 
 --- Passes a message to the layer above. The message must not be used afterwards.
@@ -209,7 +209,7 @@ end
 
 -- Receivers would take the seqno that a reliable layer assigns here for one of the original sender.
 local function check_foreign_sender(instance, m)
-  local reliable = C.neap_bind_numbered_by(pointer(instance), m)
+  local reliable = C.neap_custody_reliable_below(pointer(instance), m)
   if reliable == nil then return end
   errors.raise("pass_down: the message is from %s, but %s sends only the local member's messages; "
     .. "send a clone with the option 'to', and put the original sender in a header",
@@ -448,7 +448,7 @@ local function edit_message(instance, box, operation)
     errors.raise("%s: cannot change a message that belongs to an event; use self:clone(m)",
       operation)
   end
-  box.m = C.neap_bind_msg_unshare(box.m)
+  box.m = C.neap_msg_unshare(box.m)
   return box.m
 end
 
@@ -464,8 +464,8 @@ function Layer:mark(box, options)
   options = check_message_options("mark", options)
   local to, from = find_addresses(instance, options)
   local m = edit_message(instance, box, "mark")
-  if options.to ~= nil then C.neap_bind_msg_set_to(m, to) end
-  if from then C.neap_bind_msg_set_from(m, from) end
+  if options.to ~= nil then C.neap_msg_set_to(m, to) end
+  if from then C.neap_msg_set_from(m, from) end
   apply_options(m, options)
   return box
 end
@@ -483,13 +483,13 @@ end
 function Layer:clone(box, options)
   local instance = instance_of(self)
   local original = unbatch(instance, box)
-  if options == nil then return wrap_message(instance, C.neap_bind_msg_clone(original)) end
+  if options == nil then return wrap_message(instance, C.neap_msg_clone(original)) end
   options = check_message_options("clone", options)
   local to, from = find_addresses(instance, options)
-  local m = C.neap_bind_msg_clone(original)
+  local m = C.neap_msg_clone(original)
   if options.to ~= nil then C.neap_bind_msg_redirect(pointer(instance), m, to) end
-  if from then C.neap_bind_msg_set_from(m, from) end
-  if options.body then C.neap_bind_msg_set_body(m, options.body, #options.body) end
+  if from then C.neap_msg_set_from(m, from) end
+  if options.body then C.neap_msg_set_body(m, options.body, #options.body) end
   apply_options(m, options)
   return wrap_message(instance, m)
 end
@@ -507,9 +507,9 @@ function Layer:new(options)
   local instance = instance_of(self)
   options = check_message_options("new", options)
   local to, from = find_addresses(instance, options)
-  local m = C.neap_bind_msg_new_internal(pointer(instance), to, 0)
-  if from then C.neap_bind_msg_set_from(m, from) end
-  if options.body then C.neap_bind_msg_init_body(m, options.body, #options.body) end
+  local m = C.neap_msg_new_internal(pointer(instance), to, 0)
+  if from then C.neap_msg_set_from(m, from) end
+  if options.body then C.neap_msg_init_body(m, options.body, #options.body) end
   if from then inherit(instance, m, true) end
   apply_options(m, options)
   return wrap_message(instance, m)
@@ -526,7 +526,7 @@ end
 function Layer:set_body(box, body)
   local instance = instance_of(self)
   argument.typed("set_body", "the body", body, "string")
-  C.neap_bind_msg_set_body(edit_message(instance, box, "set_body"), body, #body)
+  C.neap_msg_set_body(edit_message(instance, box, "set_body"), body, #body)
   return box
 end
 
@@ -537,9 +537,9 @@ end
 ---@return string bytes
 function Layer:pack(box)
   local instance = instance_of(self)
-  local layer, copy = pointer(instance), C.neap_bind_msg_clone(unbatch(instance, box))
+  local layer, copy = pointer(instance), C.neap_msg_clone(unbatch(instance, box))
   instance.packed = box.arrival
-  C.neap_bind_msg_wrap(layer, copy)
+  C.neap_nested_wrap(layer, copy)
   local bytes = ffi.string(copy.body, copy.len)
   C.neap_bind_msg_free(copy)
   return bytes
@@ -559,8 +559,8 @@ function Layer:unpack(bytes, options)
   local to, from = find_addresses(instance, options)
   local m = C.neap_bind_msg_unpack(pointer(instance), bytes, #bytes)
   if m == nil then return nil end
-  C.neap_bind_msg_set_to(m, to)
-  if from then C.neap_bind_msg_set_from(m, from) end
+  C.neap_msg_set_to(m, to)
+  if from then C.neap_msg_set_from(m, from) end
   inherit(instance, m, true)
   apply_options(m, options)
   return wrap_message(instance, m)
@@ -573,7 +573,7 @@ end
 ---@return neap.Message m The same message.
 function Layer:wrap(box)
   local instance = instance_of(self)
-  C.neap_bind_msg_wrap(pointer(instance), edit_message(instance, box, "wrap"))
+  C.neap_nested_wrap(pointer(instance), edit_message(instance, box, "wrap"))
   return box
 end
 
@@ -584,7 +584,7 @@ end
 function Layer:unwrap(box)
   local instance = instance_of(self)
   local m = edit_message(instance, box, "unwrap")
-  return C.neap_bind_msg_unwrap(pointer(instance), m) and box or nil
+  return C.neap_nested_unwrap(pointer(instance), m) and box or nil
 end
 
 -- ---- Headers ----
@@ -612,7 +612,7 @@ function Layer:put(box, fields, name)
   hdr.put(unbox(instance, box), layer.slots[hdr.index], layer.at[hdr.index], fields)
   if box.index ~= IN_BATCH then return box end
   -- The message is still in the input batch, so add the new header to the batch's set of headers.
-  local batch = instance.c.batch
+  local batch = instance.c.input
   batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[hdr.index]))
   return box
 end
@@ -802,7 +802,7 @@ end
 ---@param member string|neap.Message
 function Layer:hold_member(member)
   local instance = instance_of(self)
-  C.neap_bind_peer_hold(pointer(instance), find_peer(instance, member))
+  C.neap_peer_hold(pointer(instance), find_peer(instance, member))
 end
 
 --- Undoes self:hold_member, so that the layer's state for the member can be freed once the member
@@ -811,7 +811,7 @@ end
 ---@param member string|neap.Message
 function Layer:release_member(member)
   local instance = instance_of(self)
-  C.neap_bind_peer_release(pointer(instance), find_peer(instance, member))
+  C.neap_peer_release(pointer(instance), find_peer(instance, member))
 end
 
 --- Tests whether a member runs Neap. JGroups members cannot parse custom headers.
@@ -862,7 +862,7 @@ end
 ---@param seqno? integer Also returned in the event. Default: 0.
 function Layer:done(box, tag, seqno)
   local instance = instance_of(self)
-  C.neap_bind_done_attach(pointer(instance), unbox(instance, box),
+  C.neap_msg_watch(pointer(instance), unbox(instance, box),
     argument.integer("done", "the tag", tag), argument.integer("done", "the seqno", seqno or 0))
 end
 
@@ -957,7 +957,7 @@ end
 --- `peer_gone` callback for its sender.
 ---@api receipts:close
 function Receipts:close()
-  close_tracker(self, Receipts, "receipts:close", C.neap_bind_receipts_close)
+  close_tracker(self, Receipts, "receipts:close", C.neap_receipts_close)
 end
 
 --- Sums the body lengths of messages that the application has processed; see self:byte_counter.
@@ -987,7 +987,7 @@ end
 --- `peer_gone` callback for its sender.
 ---@api byte_counter:close
 function ByteCounter:close()
-  close_tracker(self, ByteCounter, "byte_counter:close", C.neap_bind_byte_counter_close)
+  close_tracker(self, ByteCounter, "byte_counter:close", C.neap_byte_counter_close)
 end
 
 -- Creates the Lua wrapper for `c`, a C object that tracks the seqnos or bytes that the application
@@ -1017,7 +1017,7 @@ function Layer:receipts(member, applied)
   local instance = instance_of(self)
   local peer = find_peer(instance, member)
   applied = check_applied("receipts", applied or 0)
-  local c = C.neap_bind_receipts(pointer(instance), peer, applied)
+  local c = C.neap_receipts_new(pointer(instance), peer, applied)
   local tracker = new_tracker(instance, c, peer, Receipts)
   tracker.prune_from, tracker.claimed = applied + 1, {}
   return tracker
@@ -1031,7 +1031,7 @@ end
 function Layer:byte_counter(member)
   local instance = instance_of(self)
   local peer = find_peer(instance, member)
-  local c = C.neap_bind_byte_counter(pointer(instance), peer)
+  local c = C.neap_byte_counter_new(pointer(instance), peer)
   return new_tracker(instance, c, peer, ByteCounter)
 end
 
@@ -1090,7 +1090,7 @@ function Layer:admit(box)
   local instance = instance_of(self)
   local m = unbatch(instance, box)
   if m.charge_count ~= 0 then errors.raise "admit: the message has already been admitted" end
-  return C.neap_bind_gate_admit(pointer(instance), m)
+  return C.neap_gate_charge(pointer(instance), m)
 end
 
 --- Limits the total number of synchronous (RSVP) sends since the stack was opened. Further ones
@@ -1100,7 +1100,7 @@ end
 ---@param count integer
 function Layer:set_rsvp_limit(count)
   argument.integer("set_rsvp_limit", "the limit", count)
-  C.neap_bind_gate_set_rsvp_limit(pointer(instance_of(self)), count)
+  C.neap_gate_set_rsvp_limit(pointer(instance_of(self)), count)
 end
 
 --- Returns the free space in the application's receive queues. If there is none, a reliable layer
@@ -1121,7 +1121,7 @@ end
 function Layer:pending_value(name)
   local instance = instance_of(self)
   argument.typed("pending_value", "the name", name, "string")
-  local attr = C.neap_bind_attr_find(instance.c.layer.class, name)
+  local attr = C.neap_attr_find(instance.c.layer.class, name)
   if attr == nil or attr.kind ~= C.NEAP_PARAM then
     errors.raise("pending_value: %s has no parameter '%s'", instance.class.name, name)
   elseif attr.type == C.NEAP_REAL or attr.type == C.NEAP_TEXT then

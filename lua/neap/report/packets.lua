@@ -13,6 +13,7 @@
 -- is a member's column in the diagram. A key identifies one seqno of one stream, which links a
 -- message with its NAKs, retransmissions and deliveries.
 
+local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
@@ -430,7 +431,7 @@ function packets.world_source(world, lanes)
   local names = {}
   for _, channel in ipairs(world:list_channels()) do names[channel.address] = channel.name end
   return { lanes = lanes, names = names,
-    wire = ffi.gc(Field.lib.neap_wire_world(world.pointer), Field.lib.neap_wire_free) }
+    wire = ffi.gc(C.neap_wire_world(world.pointer), C.neap_wire_free) }
 end
 
 --- Like packets.decode, for the log of a simulation with this world and these hosts.

@@ -52,7 +52,7 @@ end
 ---@return ffi.cdata*|nil attr its struct neap_attr, or nil if there is no such attribute
 function attribute.find(layer, name)
   if type(name) ~= "string" then return nil end
-  local attr = C.neap_bind_attr_find(layer.class, name)
+  local attr = C.neap_attr_find(layer.class, name)
   return attr ~= nil and attr or nil
 end
 
@@ -73,7 +73,7 @@ end
 ---@return string text the same value, formatted for display
 function attribute.read_text(channel, layer_name, name)
   local layer = attribute.layer(channel, layer_name)
-  C.neap_bind_attr_read(layer, C.neap_bind_attr_find(layer.class, name), reading)
+  C.neap_bind_attr_read(layer, C.neap_attr_find(layer.class, name), reading)
   return convert_reading()
 end
 
@@ -87,14 +87,14 @@ function attribute.parse(attr, given, into)
   if quantity.is(given) then given = tostring(given) end
   local code
   if type(given) == "number" then
-    code = C.neap_bind_attr_number(attr, given, into, error_text, ffi.sizeof(error_text))
+    code = C.neap_attr_number(attr, given, into, error_text, ffi.sizeof(error_text))
   elseif type(given) == "string" then
     if given:find "%${" then
       return ("%q is not expanded; use env(\"NAME\", default) in a stack file"):format(given)
     elseif given:find "%z" then
       return ("%q must not contain a zero byte"):format(given)
     end
-    code = C.neap_bind_attr_parse(attr, given, into, error_text, ffi.sizeof(error_text))
+    code = C.neap_attr_parse(attr, given, into, error_text, ffi.sizeof(error_text))
   else
     return ("expected a string, number or boolean, got %s"):format(type(given))
   end
@@ -111,7 +111,7 @@ local parsed = ffi.new "struct neap_value"
 ---@return any value `text` itself if the layer no longer exists or the text cannot be parsed
 function attribute.from_text(channel, layer_name, name, text)
   local layer = introspect.layer(channel, layer_name)
-  local attr = layer and C.neap_bind_attr_find(layer.class, name)
+  local attr = layer and C.neap_attr_find(layer.class, name)
   if attr == nil or attribute.parse(attr, text, parsed) then return text end
   C.neap_bind_attr_value(attr, parsed, reading)
   return (convert_reading())

@@ -11,7 +11,7 @@ local events = {}
 -- The types that an event field can have, each { id, name, ctype }, indexed by id and by name.
 events.types = {}
 for id = 0, C.NEAP_EVT_COUNT - 1 do
-  local name = ffi.string(C.neap_bind_event_type_name(id))
+  local name = ffi.string(C.neap_event_type_name(id))
   local info = { id = id, name = name, ctype = ffi.typeof(ffi.string(C.neap_bind_event_ctype(id))) }
   events.types[id], events.types[name] = info, info
 end
@@ -60,8 +60,8 @@ local definitions = {} -- Cache of the immutable event definitions, by event num
 ---  if unknown
 function events.describe(key)
   if definitions[key] then return definitions[key] end
-  local kind = type(key) == "string" and C.neap_bind_event_find(key) or key
-  local c = C.neap_bind_event_describe(kind)
+  local kind = type(key) == "string" and C.neap_event_find(key) or key
+  local c = C.neap_event_describe(kind)
   if c == nil then return nil end
   local definition = read_definition(kind, c)
   definitions[kind], definitions[definition.name] = definition, definition

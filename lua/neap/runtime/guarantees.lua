@@ -68,7 +68,7 @@ function guarantees.define(name)
     definition = Options.check(operation, definition, { doc = "string", checker = "string|table" })
     if not definition.doc then errors.raise("%s: the definition must have a 'doc'", operation) end
     local checker = checker_name(name, definition.checker)
-    if not C.neap_bind_guarantee_define(name, definition.doc) then
+    if not C.neap_guarantee_define(name, definition.doc) then
       errors.raise("%s: the process already has the maximum number of guarantees", operation)
     end
     local defined = guarantees.defined

@@ -23,7 +23,7 @@ local exact = quantity.exact
 ---@param peer ffi.cdata* struct neap_peer
 ---@return string address
 function message.address(peer)
-  C.neap_bind_addr_text(peer.addr, text)
+  C.neap_addr_text(peer.addr, text)
   return ffi.string(text)
 end
 
@@ -41,7 +41,7 @@ end
 function message.newest(peers)
   local newest = peers[1]
   for index = 2, #peers do
-    if C.neap_bind_peer_is_newer(peers[index], newest) then newest = peers[index] end
+    if C.neap_peer_is_newer(peers[index], newest) then newest = peers[index] end
   end
   return newest
 end

@@ -47,7 +47,7 @@ end
 ---@param pointer ffi.cdata* struct neap_view
 ---@return neap.View view
 return function(pointer)
-  C.neap_bind_view_text(pointer, text, ffi.sizeof(text))
+  C.neap_view_text(pointer, text, ffi.sizeof(text))
   local view = {
     id = ffi.string(text),
     members = names(pointer.members, pointer.count),
@@ -59,7 +59,7 @@ return function(pointer)
     addresses = addresses(pointer.members, pointer.count),
     number = quantity.exact(pointer.number),
   }
-  C.neap_bind_addr_text(pointer.creator, text)
+  C.neap_addr_text(pointer.creator, text)
   view.creator = ffi.string(text)
   for index = 1, pointer.part_count do
     local part = pointer.parts[index - 1]

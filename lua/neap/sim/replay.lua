@@ -173,7 +173,7 @@ end
 -- That handler chooses the order of the members in a new view.
 function actions.policy(self, entry)
   local _, private = channel_of(self, entry)
-  if private.pointer then C.neap_bind_set_policy(private.pointer, entry[3]) end
+  if private.pointer then C.neap_channel_set_policy(private.pointer, entry[3]) end
 end
 
 -- Replays the member order that the application's "membership" handler chose for a new view.
@@ -252,7 +252,7 @@ end
 
 function actions.drained(self, entry)
   local _, private = channel_of(self, entry)
-  C.neap_bind_drained(private.pointer, entry[3], entry[4])
+  C.neap_channel_drained(private.pointer, entry[3], entry[4])
 end
 
 -- Removes an RPC message from a receive queue. At this point, the recorded run handled that message

@@ -219,7 +219,7 @@ local function apply_over_tcp(layers, edit, problems)
   local tcp = copy_layer(edit.layer)
   tcp.settings = {}
   for _, setting in ipairs(udp.settings) do
-    if C.neap_bind_attr_find(tcp.class.class, setting.name) ~= nil then
+    if C.neap_attr_find(tcp.class.class, setting.name) ~= nil then
       table.insert(tcp.settings, setting)
     end
   end

@@ -38,7 +38,7 @@ end
 local function has_evidence(checker, layer)
   if not checker.evidence then return true end
   return layer.pointer ~= nil and attribute.read(layer.pointer,
-    C.neap_bind_attr_find(layer.pointer.class, checker.evidence)) > 0
+    C.neap_attr_find(layer.pointer.class, checker.evidence)) > 0
 end
 
 -- Updates the result for one guarantee with a member whose stack has `layers`.

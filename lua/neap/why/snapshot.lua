@@ -54,7 +54,7 @@ end
 --- Returns the address that a name means in the channel's view, or nil if no member has it.
 function Snapshot.address_of(_, channel, name)
   local pointer = channel[PRIVATE].pointer
-  local peer = pointer and C.neap_bind_find_member(pointer, name)
+  local peer = pointer and C.neap_channel_find_member(pointer, name)
   return peer ~= nil and message.address(peer) or nil
 end
 
@@ -99,7 +99,7 @@ end
 function Snapshot.read(_, channel, class, name)
   local layer = find_layer(channel, class)
   if not layer then return nil end
-  local attr = C.neap_bind_attr_find(layer.class, name)
+  local attr = C.neap_attr_find(layer.class, name)
   if attr == nil then error(("why: layer %s has no attribute '%s'"):format(class, name)) end
   return attribute.read(layer, attr)
 end
@@ -115,7 +115,7 @@ function Snapshot.instances(_, channel, class)
     if name == class and not lua_layer.instance(layer) then
       list[#list + 1] = { name = ffi.string(layer.name), is_repaired = is_repaired,
         read = function(key)
-          return (attribute.read(layer, C.neap_bind_attr_find(layer.class, key)))
+          return (attribute.read(layer, C.neap_attr_find(layer.class, key)))
         end }
     end
   end

@@ -46,7 +46,6 @@ local user_headers = require "neap.wire.user_headers"
 
 local dissect = {}
 
-local lib = Field.lib
 local cursor_t = ffi.typeof "struct neap_wire_cursor"
 local header_t = ffi.typeof "struct neap_wire_hdr"
 local message_t = ffi.typeof "struct neap_wire_message"
@@ -78,7 +77,7 @@ local function label_of(hdr) return hdr.label ~= nil and ffi.string(hdr.label) o
 
 local function to_header(hdr)
   local fields, order = Field.fields(hdr)
-  local type_name = type(fields.type) == "number" and lib.neap_wire_type_name(hdr, fields.type)
+  local type_name = type(fields.type) == "number" and C.neap_wire_type_name(hdr, fields.type)
   return {
     name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_, label = label_of(hdr),
     type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
@@ -92,7 +91,7 @@ end
 ---@return wire.Header
 function dissect.header(declaration, memory)
   local hdr = header_t()
-  lib.neap_wire_describe_header(hdr, declaration, memory)
+  C.neap_wire_describe_header(hdr, declaration, memory)
   return to_header(hdr)
 end
 
@@ -104,8 +103,8 @@ local function read_user_header(protocol, class, at, len)
   local declaration = user_headers.find(protocol, class)
   if declaration and declaration.size <= C.NEAP_HEADER_MAX then
     local hdr, cursor = header_t(), Field.cursor(at, len)
-    lib.neap_wire_describe_header(hdr, declaration, user_struct)
-    lib.neap_wire_table_read(cursor, hdr)
+    C.neap_wire_describe_header(hdr, declaration, user_struct)
+    C.neap_wire_table_read(cursor, hdr)
     if cursor.fault == 0 then return to_header(hdr) end
   end
   return format.unknown_header(protocol, class, ffi.string(at, len))
@@ -114,8 +113,8 @@ end
 -- Inserts the headers that the codec has skipped into the list of those it has decoded.
 local function add_skipped_headers(wire, headers)
   local cursor, raw, index = cursor_t(), value_t(), 1
-  for _ = 1, lib.neap_wire_raw_headers(wire, cursor) do
-    lib.neap_wire_raw_header(cursor, raw)
+  for _ = 1, C.neap_wire_raw_headers(wire, cursor) do
+    C.neap_wire_raw_header(cursor, raw)
     local protocol, class, known = tonumber(raw.number), tonumber(raw.second), headers[index]
     if known and known.protocol == protocol and known.class == class then
       index = index + 1
@@ -129,7 +128,7 @@ end
 local function read_headers(wire, decoded)
   local headers, hdr = {}, header_t()
   for n = 1, decoded.headers do
-    lib.neap_wire_header(wire, n - 1, hdr)
+    C.neap_wire_header(wire, n - 1, hdr)
     headers[n] = to_header(hdr)
   end
   if decoded.skipped > 0 then add_skipped_headers(wire, headers) end
@@ -140,7 +139,7 @@ local read_nested, read_forwarded -- Mutually recursive with read_message.
 
 local function read_message(wire, depth)
   local decoded = message_t()
-  lib.neap_wire_read(wire, decoded)
+  C.neap_wire_read(wire, decoded)
   local null = has_bit(decoded.marks, C.NEAP_NULL_BODY) or decoded.type == type_ids.empty
   local message = {
     type = message_types[decoded.type],
@@ -167,8 +166,8 @@ end
 
 local function read_bare(bytes, type_name, depth)
   local wire = wire_at(depth)
-  lib.neap_wire_open_bare(wire, bytes, #bytes, type_ids[type_name])
-  local step = lib.neap_wire_next(wire)
+  C.neap_wire_open_bare(wire, bytes, #bytes, type_ids[type_name])
+  local step = C.neap_wire_next(wire)
   if step ~= 1 then return nil, Field.fault(-step) end
   return read_message(wire, depth)
 end
@@ -211,8 +210,8 @@ function dissect.packet(bytes, version, wire)
   local decoded = message_t()
   wire = wire or wire_at(0)
   version = version or #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
-  local fault = lib.neap_wire_open(wire, bytes, #bytes, version)
-  lib.neap_wire_read(wire, decoded)
+  local fault = C.neap_wire_open(wire, bytes, #bytes, version)
+  C.neap_wire_read(wire, decoded)
   local packet = {
     version = decoded.version,
     list = has_bit(decoded.bits, C.NEAP_PACKET_LIST),
@@ -228,10 +227,10 @@ function dissect.packet(bytes, version, wire)
     packet.cluster = decoded.cluster ~= nil and ffi.string(decoded.cluster, decoded.cluster_len)
       or nil
   end
-  local step, rest = lib.neap_wire_next(wire), decoded.rest
+  local step, rest = C.neap_wire_next(wire), decoded.rest
   while step == 1 do
     packet.messages[#packet.messages + 1], rest = read_message(wire, 0)
-    step = lib.neap_wire_next(wire)
+    step = C.neap_wire_next(wire)
   end
   if step < 0 then packet.fault = Field.fault(-step) end
   if packet.fault == "trailing" then packet.trailing = rest end
@@ -257,9 +256,9 @@ end
 function dissect.summaries(bytes)
   local list, out, wire = {}, ffi.new "struct neap_wire_summary", wire_at(0)
   local version = #bytes >= 2 and bytes:byte(1) * 256 + bytes:byte(2) or 0
-  if lib.neap_wire_open(wire, bytes, #bytes, version) ~= 0 then return list end
-  while lib.neap_wire_next(wire) == 1 do
-    lib.neap_wire_summarize(wire, out)
+  if C.neap_wire_open(wire, bytes, #bytes, version) ~= 0 then return list end
+  while C.neap_wire_next(wire) == 1 do
+    C.neap_wire_summarize(wire, out)
     local message, types, has_seqno = read_message(wire, 0), {}, out.prefix_len > 0
     local lead = "" -- The headers that the codec does not know.
     for _, header in ipairs(message.headers) do
@@ -314,10 +313,10 @@ end
 local function fill(wire, message, anchors)
   local marks = (not message.body and C.NEAP_NULL_BODY or 0) + (message.direct and DIRECT_BODY or 0)
   local body = message.body or ""
-  lib.neap_wire_fill(wire, type_ids[message.type], message.flags, marks, body, #body)
+  C.neap_wire_fill(wire, type_ids[message.type], message.flags, marks, body, #body)
   for _, header in ipairs(message.headers) do
     local hdr = header_t()
-    if lib.neap_wire_put(wire, header.protocol, header.class, hdr) == 0 then
+    if C.neap_wire_put(wire, header.protocol, header.class, hdr) == 0 then
       error(("cannot encode header: unknown protocol id %d and class id %d")
         :format(header.protocol, header.class), 3)
     end
@@ -333,19 +332,19 @@ end
 function dissect.encode(packet, wire)
   local anchors = {}
   wire = wire or wire_at(0)
-  lib.neap_wire_begin(wire)
+  C.neap_wire_begin(wire)
   if not packet.list then
     local message = packet.messages[1]
     fill(wire, message, anchors)
-    lib.neap_wire_single(
+    C.neap_wire_single(
       wire, packet.version, address(message.dest, anchors), address(message.src, anchors))
     return Field.written(wire), anchors
   end
-  lib.neap_wire_list(wire, packet.version, address(packet.dest, anchors),
+  C.neap_wire_list(wire, packet.version, address(packet.dest, anchors),
     address(packet.src, anchors), packet.cluster, packet.cluster and #packet.cluster or 0)
   for _, message in ipairs(packet.messages) do
     fill(wire, message, anchors)
-    lib.neap_wire_message_out(wire, message.own_src and address(message.src, anchors) or nil)
+    C.neap_wire_message_out(wire, message.own_src and address(message.src, anchors) or nil)
   end
   return Field.written(wire), anchors
 end
@@ -355,9 +354,9 @@ end
 ---@return string bytes
 function dissect.encode_bare(message)
   local wire, anchors = wire_at(0), {}
-  lib.neap_wire_begin(wire)
+  C.neap_wire_begin(wire)
   fill(wire, message, anchors)
-  lib.neap_wire_bare(wire, address(message.dest, anchors), address(message.src, anchors))
+  C.neap_wire_bare(wire, address(message.dest, anchors), address(message.src, anchors))
   return Field.written(wire), anchors
 end
 
@@ -366,9 +365,9 @@ end
 ---@return integer bytes
 function dissect.size(message)
   local wire, anchors = wire_at(0), {}
-  lib.neap_wire_begin(wire)
+  C.neap_wire_begin(wire)
   fill(wire, message, anchors)
-  return lib.neap_wire_size(wire), anchors
+  return C.neap_wire_size(wire), anchors
 end
 
 -- Declarations.
@@ -401,12 +400,12 @@ local function read_declaration(hdr)
   local memory = ffi.new("uint64_t[?]", math.floor(hdr.size / 8) + 1)
   hdr.data = memory
   for n = 1, hdr.fields do
-    lib.neap_wire_field(hdr, n - 1, value)
+    C.neap_wire_field(hdr, n - 1, value)
     fields[n] = add_condition({ name = ffi.string(value.name), type = Field.type_of(value),
       doc = ffi.string(value.doc) }, value, fields)
   end
   for type = 0, HEADER_TYPE_MAX do
-    local type_name = hdr.protocol > 0 and lib.neap_wire_type_name(hdr, type) or nil
+    local type_name = hdr.protocol > 0 and C.neap_wire_type_name(hdr, type) or nil
     if type_name ~= nil then
       type_names = type_names or {}
       type_names[type] = ffi.string(type_name)
@@ -430,14 +429,14 @@ end
 ---@return wire.FieldDeclaration[]? fields nil if no structure has this name
 function dissect.table_fields(name)
   local hdr = header_t()
-  if lib.neap_wire_table(name, hdr) == 0 then return nil end
+  if C.neap_wire_table(name, hdr) == 0 then return nil end
   return read_declaration(hdr).fields
 end
 
 --- Returns the declarations of all built-in headers.
 ---@return table[] headers each has `name`, `doc`, `protocol`, `class`, `fields` (a list of
 ---  wire.FieldDeclaration) and optionally `type_names` (by number)
-function dissect.headers() return list_declarations(lib.neap_wire_known_header) end
+function dissect.headers() return list_declarations(C.neap_wire_known_header) end
 
 --- Like dissect.headers(), but returns the headers of the user-defined layers that are loaded.
 ---@return table[] headers each may also have a `label`
@@ -445,13 +444,13 @@ function dissect.user_headers()
   local headers = user_headers.list()
   return list_declarations(function(index, hdr)
     if index == #headers then return 0 end
-    lib.neap_wire_describe_header(hdr, headers[index + 1], nil)
+    C.neap_wire_describe_header(hdr, headers[index + 1], nil)
     return 1
   end)
 end
 
 --- Like dissect.headers(), but returns only the headers that built-in layers declare.
 ---@return table[] headers
-function dissect.layer_headers() return list_declarations(lib.neap_wire_builtin_header) end
+function dissect.layer_headers() return list_declarations(C.neap_wire_builtin_header) end
 
 return dissect

@@ -25,13 +25,7 @@ local mutf8 = require "neap.wire.mutf8"
 local quantity = require "neap.base.quantity"
 local slice = require "neap.wire.slice"
 
-local lib = ffi.load(require("neap.core").library_path())
-if not pcall(ffi.typeof, "neap_wire_is_declared") then
-  ffi.cdef "extern const char neap_wire_declarations[];"
-  ffi.cdef(ffi.string(lib.neap_wire_declarations) .. "typedef int neap_wire_is_declared;")
-end
-
-local Field = { lib = lib }
+local Field = {}
 local from_java, to_java = mutf8.read, mutf8.write
 
 local IP = C.NEAP_ADDR_IP
@@ -45,7 +39,7 @@ local byte_t = ffi.typeof "const uint8_t *"
 --- Creates a C codec context, which is freed by the garbage collector.
 ---@return ffi.cdata* wire
 function Field.wire()
-  return ffi.gc(lib.neap_wire_new(), lib.neap_wire_free)
+  return ffi.gc(C.neap_wire_new(), C.neap_wire_free)
 end
 
 -- One codec context for all encoders. Each copies its output from it before returning.
@@ -56,7 +50,7 @@ Field.scratch = scratch
 ---@param number integer error code of the C codec
 ---@return string
 function Field.fault(number)
-  return ffi.string(lib.neap_wire_fault(number))
+  return ffi.string(C.neap_wire_fault(number))
 end
 
 --- Converts bytes to hexadecimal.
@@ -85,7 +79,7 @@ Field.exact = exact
 
 local ids = {}
 local function id_of(name)
-  ids[name] = ids[name] or lib.neap_wire_find_field_type(name)
+  ids[name] = ids[name] or C.neap_wire_find_field_type(name)
   if ids[name] < 0 then error(("unknown field type '%s'"):format(name)) end
   return ids[name]
 end
@@ -165,7 +159,7 @@ end
 function Field.fields(header)
   local fields, order, value = {}, {}, value_t()
   for n = 0, header.fields - 1 do
-    lib.neap_wire_field(header, n, value)
+    C.neap_wire_field(header, n, value)
     if value.present ~= 0 then
       local name = ffi.string(value.name)
       order[#order + 1] = name
@@ -179,7 +173,7 @@ end
 -- must keep alive, or nil if no structure has this name.
 local function new_struct(name)
   local header = header_t()
-  if lib.neap_wire_table(name, header) == 0 then return nil end
+  if C.neap_wire_table(name, header) == 0 then return nil end
   local memory = ffi.new("uint64_t[?]", math.floor(header.size / 8) + 1)
   header.data = memory
   return header, memory
@@ -190,12 +184,12 @@ end
 local function read_value(cursor, name, as_struct)
   local header, memory = new_struct(name)
   if header and (as_struct or not slices[name]) then
-    lib.neap_wire_table_read(cursor, header)
+    C.neap_wire_table_read(cursor, header)
     local fields = cursor.fault == 0 and Field.fields(header) or nil
     return fields, memory
   end
   local value = value_t()
-  lib.neap_wire_value_read(cursor, id_of(name), value)
+  C.neap_wire_value_read(cursor, id_of(name), value)
   if cursor.fault == 0 then return (to_lua(name, value)) end
 end
 
@@ -225,7 +219,7 @@ local builders = {} -- Encoders of the contents of compound fields, by type name
 ---@return string
 local function written(wire)
   local out = cursor_t()
-  lib.neap_wire_out(wire, out)
+  C.neap_wire_out(wire, out)
   assert(out.fault == 0, "cannot encode: the output exceeds the codec's buffer")
   return ffi.string(out.at, out["end"] - out.at)
 end
@@ -266,21 +260,21 @@ function Field.fill(wire, header, fields)
   -- Convert all values before setting any field. Converting a view or digest resets the shared
   -- codec context `scratch`, which may be the same object as `wire`.
   for n = 0, header.fields - 1 do
-    lib.neap_wire_field(header, n, value)
+    C.neap_wire_field(header, n, value)
     local input = fields[ffi.string(value.name)]
     if input ~= nil then values[n] = to_c(value_t(), Field.type_of(value), input, anchors) end
   end
-  if wire == scratch then lib.neap_wire_begin(wire) end
+  if wire == scratch then C.neap_wire_begin(wire) end
   for n = 0, header.fields - 1 do
     if values[n] then
-      lib.neap_wire_field(header, n, value)
-      if lib.neap_wire_set(wire, header, n, values[n]) == 0 then
+      C.neap_wire_field(header, n, value)
+      if C.neap_wire_set(wire, header, n, values[n]) == 0 then
         error(("cannot encode field '%s': invalid value"):format(ffi.string(value.name)), 3)
       end
     end
   end
   for n = 0, header.fields - 1 do
-    lib.neap_wire_field(header, n, value)
+    C.neap_wire_field(header, n, value)
     local name = ffi.string(value.type)
     if value.present ~= 0 and builders[name] and not nullable[name] and value.at == nil then
       error(("cannot encode field '%s': a value is required"):format(ffi.string(value.name)), 3)
@@ -292,7 +286,7 @@ end
 local function write_struct(name, fields)
   local header, memory = new_struct(name)
   Field.fill(scratch, header, fields)
-  lib.neap_wire_table_write(scratch, header)
+  C.neap_wire_table_write(scratch, header)
   return written(scratch), memory
 end
 
@@ -324,8 +318,8 @@ function Field.write(name, input)
   if not builders[name] and new_struct(name) then return (write_struct(name, input)) end
   local anchors = {}
   local value = to_c(value_t(), name, input, anchors)
-  lib.neap_wire_begin(scratch)
-  if lib.neap_wire_value_write(scratch, id_of(name), value) == 0 then
+  C.neap_wire_begin(scratch)
+  if C.neap_wire_value_write(scratch, id_of(name), value) == 0 then
     error(("cannot encode %s as a field of type %s"):format(tostring(input), name), 2)
   end
   return written(scratch), anchors

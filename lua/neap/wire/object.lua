@@ -15,7 +15,6 @@ local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
 local ffi = require "ffi"
 
-local lib = Field.lib
 local value_t = ffi.typeof "struct neap_wire_value"
 local byte_t = ffi.typeof "const uint8_t *"
 
@@ -43,7 +42,7 @@ function object.read(bytes, dialect)
   local at = ffi.cast(byte_t, bytes)
   local cursor, value = Field.cursor(at, #bytes), value_t()
   local code, real = ffi.new "int32_t[1]", ffi.new "double[1]"
-  lib.neap_wire_object_read(cursor, dialects[dialect], code, value, real)
+  C.neap_wire_object_read(cursor, dialects[dialect], code, value, real)
   if cursor.fault ~= 0 then return nil, Field.fault(cursor.fault) end
   local result = { code = code[0], kind = kind_of(code[0]) }
   if result.kind == "bool" then
@@ -85,8 +84,8 @@ function object.write(input, dialect)
   elseif input.value ~= nil then
     value.number = input.value
   end
-  lib.neap_wire_begin(Field.scratch)
-  lib.neap_wire_object_write(Field.scratch, dialects[dialect], input.code, value)
+  C.neap_wire_begin(Field.scratch)
+  C.neap_wire_object_write(Field.scratch, dialects[dialect], input.code, value)
   return Field.written(Field.scratch), bytes
 end
 

@@ -1,28 +1,46 @@
 -- The generated FFI declarations have the same memory layout as the C structs.
 
+local build = require "support.build"
 local core = require "neap.core"
 local ffi = require "ffi"
 
-require "neap.base.cdef"
+local C = require "neap.base.cdef"
 
--- Extracts the field name from a declaration such as "struct neap_peer *to" or "char name[64]".
-local function name_of(field)
-  return field:gsub("%b{}", ""):gsub("%[.*$", ""):match "([%w_]+)$"
+-- Lists C conditions that state each size, offset and constant as LuaJIT has computed it.
+local function conditions()
+  local list = {}
+  local function add(format, ...) list[#list + 1] = format:format(...) end
+  for struct, body in core.cdef():gmatch "%f[^\n%z](struct [%w_]+) ?(%b{})" do
+    add("sizeof(%s) == %d", struct, ffi.sizeof(struct))
+    add("_Alignof(%s) == %d", struct, ffi.alignof(struct))
+    for word in body:gmatch "[%a_][%w_]*" do
+      local offset, bit = ffi.offsetof(struct, word)
+      if offset and not bit then add("offsetof(%s, %s) == %d", struct, word, offset) end
+    end
+  end
+  for body in core.cdef():gmatch "%f[%w_]enum [%w_]* ?(%b{})" do
+    for name in body:gmatch "[{,] ?([%a_][%w_]*)" do add("%s == %d", name, C[name]) end
+  end
+  return list
 end
 
 describe("the FFI declarations", function()
-  it("match the field offsets and struct sizes of the C compiler", function()
-    local layouts = core.struct_layouts()
-    assert.is_true(#layouts > 800)
-    for index = 1, #layouts, 4 do
-      local struct, field = "struct " .. layouts[index], layouts[index + 1]
-      local offset, size = layouts[index + 2], layouts[index + 3]
-      if field == "" then
-        assert.equal(size, ffi.sizeof(struct), struct)
-      else
-        assert.equal(offset, (ffi.offsetof(struct, name_of(field))), struct .. " " .. field)
-      end
-    end
+  it("match the field offsets, struct sizes and constants of the C compiler", function()
+    local list = conditions()
+    assert.is_true(#list > 800)
+    local headers = build.run(("grep -o 'csrc/[a-z_/]*\\.h' %s/obj/bind/declarations.d | sort -u")
+      :format(build.dir))
+    local path = build.write("cdef.c", headers:gsub("csrc/(%S+)", '#include "%1"')
+      .. table.concat(list, "\n"):gsub("[^\n]+", '_Static_assert(%0, "%0");'))
+    local text, code = build.run("env -u LD_PRELOAD ${CC:-cc} -std=c11 -D_GNU_SOURCE -Icsrc "
+      .. "$(pkg-config --cflags luajit libuv) -fsyntax-only " .. path)
+    assert(code == 0, text)
+  end)
+
+  it("include every function and constant that the library uses", function()
+    local names = build.run "grep -rhoE '[^.]\\bC\\.(neap|NEAP)_\\w+' lua | sort -u"
+    assert.matches("C.neap_bind_send", names, 1, true)
+    for name in names:gmatch "C%.(%S+)" do assert.truthy(C[name]) end
   end)
 
   it("are not declared again when the module is reloaded", function()

@@ -7,7 +7,7 @@ local message = require "neap.runtime.message"
 local neap = require "neap"
 
 local function find_member(channel, name)
-  local peer = C.neap_bind_find_member(channel[PRIVATE].pointer, name)
+  local peer = C.neap_channel_find_member(channel[PRIVATE].pointer, name)
   return peer ~= nil and message.address(peer) or nil
 end
 
@@ -146,7 +146,7 @@ describe("two live members with one name", function()
   it("cause a warning if one of the names arrives after the view", function()
     local g = group.new {}
     local warnings = collect_warnings(g.ann)
-    local peer = C.neap_bind_find_member(g.ann[PRIVATE].pointer, "bob")
+    local peer = C.neap_channel_find_member(g.ann[PRIVATE].pointer, "bob")
     g.ann:on("membership", function(change)
       peer.name[0] = 0
       return change.addresses

@@ -112,11 +112,11 @@ NEAP_PLUGIN(class);
 #elif VERSION
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
 const struct neap_plugin neap_plugin = {
-  NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, &neap_core_table};
+  NEAP_ABI, (uint32_t)NEAP_LAYOUT_HASH + 8, &class, neap_pass_up};
 #else
 __attribute__((visibility("default"))) extern const struct neap_plugin neap_plugin;
 const struct neap_plugin neap_plugin = {
-  NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, &neap_core_table};
+  NEAP_ABI + 1, (uint32_t)NEAP_LAYOUT_HASH, &class, neap_pass_up};
 #endif
 ]]
 
