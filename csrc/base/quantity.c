@@ -1,8 +1,8 @@
-/* Exact conversion between text and durations or sizes.
+/* Conversion between text and durations or sizes.
  *
- * The parser reads a decimal mantissa and exponent, multiplies by the unit in 128-bit arithmetic,
- * and rejects results that are not a whole number of nanoseconds or bytes. The formatter tries
- * every unit and chooses the shortest exact text. */
+ * The parser reads a decimal mantissa and exponent and multiplies by the unit in 128-bit
+ * arithmetic. It rounds a duration to whole nanoseconds, and rejects any other fractional result.
+ * The formatter tries every unit and chooses the shortest exact text. */
 
 #include "base/quantity.h"
 
@@ -69,8 +69,9 @@ static const char *unit_list(const struct unit *units)
 
 /* ---- parsing ---- */
 
-/* Limits on mantissa and exponent. A mantissa of 24 digits times any unit fits in 128 bits. */
-enum { DIGITS_MAX = 24, POWER_MAX = 40 };
+/* Limits on mantissa and exponent. A mantissa of 24 digits times any unit fits in 128 bits. The
+ * exponent covers the range of a double. */
+enum { DIGITS_MAX = 24, POWER_MAX = 400 };
 
 struct decimal {
   uint128 digits;
@@ -107,6 +108,8 @@ static bool read_decimal(const char **text, struct decimal *d)
 
 enum scaled { EXACT, TOO_LARGE, FRACTIONAL };
 
+/* Stores `d` times `unit` in `*number`, unless it is TOO_LARGE. A FRACTIONAL result is rounded to
+ * the nearest integer, but not to 0, which often means "no limit" or "off". */
 static enum scaled scale(struct decimal d, uint64_t unit, uint64_t *number)
 {
   uint128 product = d.digits * unit;
@@ -114,13 +117,16 @@ static enum scaled scale(struct decimal d, uint64_t unit, uint64_t *number)
     if (product > UINT64_MAX) return TOO_LARGE;
     product *= 10;
   }
-  for (; d.power < 0 && product; d.power++) {
-    if (product % 10) return FRACTIONAL;
+  bool is_exact = true, rounds_up = false;
+  for (; d.power < 0; d.power++) {
+    is_exact = is_exact && product % 10 == 0;
+    rounds_up = product % 10 >= 5;
     product /= 10;
   }
+  if (rounds_up || (!is_exact && product == 0)) product++;
   if (product > UINT64_MAX) return TOO_LARGE;
   *number = (uint64_t)product;
-  return EXACT;
+  return is_exact ? EXACT : FRACTIONAL;
 }
 
 /* Writes the start of the error message for an unparsable `input` to `error`. The caller may append
@@ -183,8 +189,12 @@ int neap_quantity_parse(
     parse_error(text, unit, error, size);
     return NEAP_CONFIG;
   }
-  enum scaled scaled = scale(d, factor, number);
-  if (scaled == EXACT) return 0;
+  uint64_t result = 0;
+  enum scaled scaled = scale(d, factor, &result);
+  if (scaled == EXACT || (scaled == FRACTIONAL && units_of(unit) == times)) {
+    *number = result;
+    return 0;
+  }
   struct neap_text message = parse_error(text, unit, error, size);
   if (scaled == TOO_LARGE)
     neap_text_add(&message, ": too large");

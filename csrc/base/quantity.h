@@ -15,6 +15,7 @@ NEAP_EXPORT const char *neap_quantity_text(
 
 /* Parses `text` into `*number`. The accepted suffixes, in any case, are ns, us, ms, s, min and h if
  * `unit` is "ns"; B, KB, MB, GB, KiB, MiB and GiB if it is "bytes"; and none otherwise.
+ * A duration is rounded to whole nanoseconds, but not to 0.
  * Returns 0, or NEAP_CONFIG with a message in the buffer `error` of `size` bytes. */
 NEAP_EXPORT int neap_quantity_parse(
   const char *text, const char *unit, uint64_t *number, char *error, size_t size);

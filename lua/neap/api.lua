@@ -210,6 +210,7 @@ function neap.metrics.serve(options)
   return metrics.serve(world_for "metrics.serve", options)
 end
 
+neap.duration = quantity.duration
 neap.log = log
 neap.sim = Sim.new
 neap.stack = stack.describe

@@ -50,7 +50,16 @@ void test_quantity(void)
   assert_rejects("10 parsecs", "ns", "cannot read \"10 parsecs\" as a time such as \"50ms\"");
   assert_rejects("-1", "messages", "it cannot be negative");
   assert_rejects("", "messages", "a number such as 100");
-  assert_rejects("0.5ns", "ns", "not a whole number of ns");
+  assert_parses("33.333333333333ms", "ns", 33333333);
+  assert_parses("2.5ns", "ns", 3);
+  assert_parses("2.49ns", "ns", 2);
+  assert_parses("1e-05ms", "ns", 10);
+  assert_parses("4.9406564584125e-324s", "ns", 1);
+  assert_parses("0.0e-9s", "ns", 0);
+  assert_rejects("1e+308s", "ns", "too large");
+  assert_rejects("18446744073709551615.5ns", "ns", "too large");
+  assert_rejects("0.5B", "bytes", "not a whole number of bytes");
+  assert_rejects("0.5", "messages", "it must be an integer");
   assert_rejects("1e30", "messages", "too large");
   assert_rejects("18446744073709551616", "messages", "too large");
   assert_rejects("${TIMEOUT}", "ns", "env(");

@@ -8,6 +8,7 @@
 
 --- A length of time. Wherever one is expected, a string such as "50ms" or the number 0 is also
 --- accepted. Durations can be compared, added, subtracted, and multiplied or divided by a number.
+--- They are rounded to whole nanoseconds, but never to 0. neap.duration makes one from a number.
 ---
 ---     local interval = channel.stack.stable.interval
 ---     print(interval, interval * 2, interval + "500ms", interval > "1s")  --> 20s 40s 20.5s true
@@ -92,7 +93,8 @@ local function read(kind, value)
   if actual == kind then return value.number end
   if value == 0 then return 0ULL end
   if type(value) == "number" then
-    return nil, ("%s %s needs a unit, as in \"%s\""):format(kind.name, value, kind.example)
+    return nil, ("%s %s needs a unit, as in \"%s\"%s"):format(kind.name, value, kind.example,
+      kind == kinds.ns and "; neap.duration converts a number" or "")
   end
   return nil, ("expected a %s such as \"%s\", got %s"):format(kind.name, kind.example,
     actual and actual.name .. " " .. tostring(value) or type(value))
@@ -118,12 +120,14 @@ local function operands(a, b)
   return kind, operand(kind, a), operand(kind, b)
 end
 
+-- A positive number is never rounded to 0, which often means "no limit" or "off".
 local function new_rounded(kind, number)
   if not (number >= 0 and number < 2 ^ 63) then
-    errors.raise("resulting %s is %s: %g %s", kind.name, number < 0 and "negative" or "too large",
-      number, kind.unit)
+    errors.raise("resulting %s is %s: %g %s", kind.name,
+      number < 0 and "negative" or number > 0 and "too large" or "not a number", number, kind.unit)
   end
-  return kind.type(math.floor(number + 0.5))
+  if number > 0 and number < 1 then return kind.type(1) end
+  return kind.type(math.floor(number) + (number % 1 >= 0.5 and 1 or 0))
 end
 
 local function less(a, b)
@@ -156,6 +160,7 @@ end
 
 function methods.__add(a, b)
   local kind, x, y = operands(a, b)
+  if x + y < x then errors.raise("resulting %s is too large: %s + %s", kind.name, a, b) end
   return kind.type(x + y)
 end
 
@@ -205,6 +210,27 @@ end
 ---@param ns number|ffi.cdata* nanoseconds
 ---@return neap.Duration
 function quantity.time(ns) return kinds.ns.type(ns) end
+
+--- Converts a number to a duration, rounded to whole nanoseconds. Raises an error if it is
+--- negative, too large or NaN. Works anywhere, also in a layer callback.
+---
+---     neap.sleep(neap.duration(math.max(deadline - neap.now(), 0)))
+---     local backoff = neap.duration(math.random() * 100, "ms")
+---@api neap.duration
+---@param amount number|string|neap.Duration a number of `unit`, or a duration such as "50ms"
+---@param unit? "ns"|"us"|"ms"|"s"|"min"|"h" for a number (default "ns", the unit of neap.now)
+---@return neap.Duration duration
+function quantity.duration(amount, unit)
+  if ffi.istype(signed, amount) or ffi.istype(unsigned, amount) then amount = tonumber(amount) end
+  if type(amount) ~= "number" then
+    if unit ~= nil then errors.raise("duration: a unit needs a number, got %s", type(amount)) end
+    return quantity.time(read_or_raise(kinds.ns, amount))
+  end
+  local one = unit == nil and 1
+    or type(unit) == "string" and unit:find "^%a+$" and read(kinds.ns, "1" .. unit)
+  if not one then errors.raise("duration: expected a unit such as \"ms\", got '%s'", unit) end
+  return new_rounded(kinds.ns, amount * tonumber(one))
+end
 
 --- Creates a size.
 ---@param bytes number|ffi.cdata*

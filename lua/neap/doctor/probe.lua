@@ -72,7 +72,7 @@ end
 function probe.await(timeout, condition)
   for _ = 1, timeout / POLL_INTERVAL do
     if condition() then break end
-    neap.sleep(POLL_INTERVAL .. "ns")
+    neap.sleep(neap.duration(POLL_INTERVAL))
   end
   return condition()
 end

@@ -94,7 +94,7 @@ function traffic.listen(listeners, duration)
   local path = "/proc/self/fd/" .. fd
   repeat
     assert(neap.capture(path, { bytes = SLICE_BYTES }))
-    neap.sleep(SLICE .. "ns")
+    neap.sleep(neap.duration(SLICE))
     assert(neap.capture(false))
     capture_reader.read(assert(fs.read_file(path)), function(item)
       local note = item.sealed and note_sealed or note_packet

@@ -85,6 +85,7 @@ application.calls = {
   ["neap.assert"] = function() return nil, "timeout", { missing = { "ann" } } end,
   ["neap.await"] = function() return function(resume) resume(1) end end,
   ["neap.counter"] = function() return { "count", unit = "messages", doc = "." } end,
+  ["neap.duration"] = function(f) return 100 / 3, maybe(f, "ms") end,
   ["neap.gauge"] = function() return { "level", unit = "messages", doc = "." } end,
   ["neap.guarantee"] = function(f)
     return f.random:pick { "fuzzed", "fuzzed_too" },

@@ -7,6 +7,70 @@ local quantity = require "neap.base.quantity"
 local function time(text) return quantity.time(quantity.ns(text)) end
 local function size(text) return quantity.size(quantity.bytes(text)) end
 
+describe("a computed duration", function()
+  it("is made from a number and a unit", function()
+    assert.equal(1500, neap.duration(1499.5).ns)
+    assert.equal(33333333, neap.duration(100 / 3, "ms").ns)
+    assert.equal(2 ^ 53 - 1, neap.duration(2 ^ 53 - 1).ns)
+    assert.equal(7, neap.duration(7ULL).ns)
+    assert.equal("100ms", tostring(neap.duration(neap.duration "50ms") * 2))
+  end)
+
+  it("is 0 only if the number is", function()
+    assert.same({ 0, 0 }, { neap.duration(0).ns, neap.duration(-1 / math.huge).ns })
+    assert.same({ 1, 1, 1 },
+      { neap.duration(1e-9).ns, (time "1s" * 1e-30).ns, quantity.ns(1e-300 .. "ms") })
+  end)
+
+  it("is rejected if it is negative, too large or not a number", function()
+    fails("duration is negative", neap.duration, -1)
+    fails("duration is too large", neap.duration, math.huge, "s")
+    fails("duration is not a number", neap.duration, 0 / 0)
+    fails("duration is too large", function() return neap.duration "1e19ns" + "1e19ns" end)
+    fails("expected a unit such as \"ms\", got 'm'", neap.duration, 1, "m")
+    fails("expected a unit", neap.duration, 1, "0ms")
+    fails("a unit needs a number", neap.duration, "1s", "ms")
+    fails("expected a duration", neap.duration)
+    fails("neap.duration converts a number", quantity.ns, 5e6)
+    fails("it cannot be negative", quantity.ns, -0.5 .. "ms")
+    fails("cannot read \"infms\"", quantity.ns, math.huge .. "ms")
+  end)
+
+  for _, given in ipairs { 1000 / 3 .. "ms", neap.duration(1000 / 3, "ms") } do
+    it("is accepted as a " .. type(given) .. " wherever a duration is", function()
+      local NS, fired = 333333333, nil
+      local probe = neap.layer "duration_probe" { doc = "Starts a timer.",
+        attrs = { neap.param { "pause", unit = "ns", default = given, live = "now", doc = "." } },
+        open = function(self) self:after(given, function() fired = self:now() end) end }
+      local stack = neap.stack(function(s)
+        return s.extend("lan", { s.before("udp", probe {}), s.stable { interval = given } })
+      end)
+      local sim, slept = neap.sim { jitter = given, record = true }, nil
+      local ann = sim:join("g", { stack = stack, with = { gms = { leave_timeout = given } } })
+      ann:on("message", function() end)
+      sim:delay { to = ann, by = given }
+      sim:dns { name = "a.test", delay = given }
+      sim:spawn(function()
+        neap.sleep(given)
+        slept = neap.now()
+      end)
+      sim:run(given)
+      assert.same({ NS, NS, NS }, { sim:now(), slept, fired })
+      sim:run "5s"
+      ann.rsvp.timeout = given
+      assert.same({ NS, NS, NS, NS }, { ann.duration_probe.pause.ns, ann.stable.interval.ns,
+        ann.gms.leave_timeout.ns, ann.rsvp.timeout.ns })
+      local handle = ann:send("x", { rsvp = true, wait = false, timeout = given })
+      assert(sim:run_until(function() return #handle.missing == 0 end, given))
+      assert(ann.stack:set({ stable = { interval = given } },
+        { all = true, wait = false, timeout = given }))
+      assert(ann.stable:suspend(given))
+      assert.equal(NS, require("neap.scenario").at(given) { "heal" }.at)
+      sim:close()
+    end)
+  end
+end)
+
 describe("quantity", function()
   it("formats values so that they parse back exactly", function()
     for _, text in ipairs { "20s", "500ms", "1.5s", "7us", "3ns", "2min", "1h" } do
