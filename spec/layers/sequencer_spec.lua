@@ -1,6 +1,6 @@
 -- Total order with agreed delivery.
 
-local form = require("support.synchronous_group").form
+local form = require("support.group").synchronous
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -43,7 +43,7 @@ describe("sequencer", function()
     g:run "10ms"
     assert.same({ "", "c1 b1" }, { g:log "bob", g:log "cho" })
     g.sim:kill "ann"
-    g:agree { "bob", "cho" }
+    g:wait_idle { "bob", "cho" }
     assert.equal("c1 b1 {bob cho}", g:log "bob")
   end)
 
@@ -57,7 +57,7 @@ describe("sequencer", function()
     g.bob:send "b2"
     g:run "10ms"
     g.sim:kill "ann"
-    g:agree { "bob", "cho" }
+    g:wait_idle { "bob", "cho" }
     assert.equal("b1 b2 c1 c2 {bob cho}", g:log "bob")
     assert.equal("b1 b2 c1 c2 {bob cho}", g:log "cho")
     assert.equal(4, g.cho.stack.sequencer.unordered_at_view_end)
@@ -74,7 +74,7 @@ describe("sequencer", function()
     assert.same({ "d1 c1 b1", "" }, { g:log "ann", g:log "bob" })
     g.sim:kill "ann"
     g.sim:kill "dan"
-    g:agree { "bob", "cho" }
+    g:wait_idle { "bob", "cho" }
     assert.equal("c1 b1 {bob cho}", g:log "bob")
     assert.equal("c1 b1 {bob cho}", g:log "cho")
     assert.equal(1, g.bob.stack.sequencer.skipped)
@@ -138,7 +138,7 @@ describe("sequencer", function()
       end
       g:run(("%dus"):format(seed * 1931))
       g.sim:kill "ann"
-      g:agree { "bob", "cho" }
+      g:wait_idle { "bob", "cho" }
       g:run "10s"
 
       assert.same(g.logs.bob, g.logs.cho)

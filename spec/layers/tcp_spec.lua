@@ -2,8 +2,8 @@
 
 local build = require "support.build"
 local expect = require "support.expect"
+local group = require "support.group"
 local ladder = require "neap.debug.ladder"
-local membership = require "support.membership"
 local neap = require "neap"
 local tcp_peer = require "support.tcp_peer"
 local why = require "neap.why"
@@ -17,287 +17,270 @@ local TRANSPORT_ONLY = neap.stack(function(s) return s.stack "only" { "Only tcp.
 local NO_FD_SOCK = neap.stack(function(s) return s.extend("tcp", { s.remove "fd_sock" }) end)
 local SEALED = neap.stack(function(s) return s.extend("tcp", { s.before("tcp", s.encrypt {}) }) end)
 
--- Returns a test body that calls f(group) for several seeds, after `names` have joined. Each
--- member's messages are in group.bodies[name], and all warnings in group.texts.
+-- Returns a test body that calls f(g) for several seeds, after `names` have joined.
 local function with_group(names, options, f)
   return function()
-    membership.each_seed(options.seeds or 5, function(seed)
-      local group = membership.group { seed = seed, stack = options.stack or "tcp", latency = "1ms",
+    group.each_seed(options.seeds or 5, function(seed)
+      local g = group.empty { seed = seed, stack = options.stack or "tcp",
         jitter = "500us", with = options.with, log = options.log }
-      group.bodies, group.texts = {}, {}
-      for _, name in ipairs(names) do
-        local bodies = {}
-        group.bodies[name] = bodies
-        group:form { name }
-        group.channels[name]:on("message", function(m) bodies[#bodies + 1] = m.body end)
-        group.channels[name]:on("warning", function(w) table.insert(group.texts, w.text) end)
-      end
-      f(group:agree(names))
-      assert.same({}, group.sim:violations())
-      group:close()
+      for _, name in ipairs(names) do g:form { name } end
+      f(g:agree(names))
+      assert.same({}, g.sim:violations())
     end)
   end
 end
 
-local function tcp(group, name) return group.channels[name].stack.tcp end
+local function tcp(g, name) return g[name].stack.tcp end
 
 local function number(value) return type(value) == "number" and value or value.bytes end
 
-local function total(group, counter)
-  local sum = 0
-  for _, channel in pairs(group.channels) do
-    if channel:is_open() then sum = sum + channel.stack.tcp[counter] end
-  end
-  return sum
-end
-
-local function route(group, name, address)
-  for _, entry in ipairs(tcp(group, name):list_connections()) do
+local function route(g, name, address)
+  for _, entry in ipairs(tcp(g, name):list_connections()) do
     if entry.address == address then return entry end
   end
 end
 
-local function reset_all(group, names)
+local function reset_all(g, names)
   for _, from in ipairs(names) do
-    for _, to in ipairs(names) do group.sim:reset { from = from, to = to } end
+    for _, to in ipairs(names) do g.sim:reset { from = from, to = to } end
   end
 end
 
 local function body(n, size) return ("%08d"):format(n):rep(size / 8) end
 
-local function flood(group, name, count, size, to)
-  group.sim:spawn(function()
-    for n = 1, count do assert(group.channels[name]:send(body(n, size), { to = to })) end
+local function flood(g, name, count, size, to)
+  g.sim:spawn(function()
+    for n = 1, count do assert(g[name]:send(body(n, size), { to = to })) end
   end)
 end
 
-local function assert_received(group, name, count, size)
-  assert.equal(count, #group.bodies[name])
-  for n, received in ipairs(group.bodies[name]) do assert(received == body(n, size), n) end
+local function assert_received(g, name, count, size)
+  assert.equal(count, #g.bodies[name])
+  for n, received in ipairs(g.bodies[name]) do assert(received == body(n, size), n) end
 end
 
 describe("tcp", function()
-  it("uses one connection per pair, and settles", with_group(THREE, {}, function(group)
-    group:run "5s"
-    flood(group, "ann", 100, 1000)
-    group.sim:settle()
+  it("uses one connection per pair, and settles", with_group(THREE, {}, function(g)
+    g:run "5s"
+    flood(g, "ann", 100, 1000)
+    g.sim:settle()
     for _, name in ipairs(THREE) do
-      assert_received(group, name, 100, 1000)
-      assert.equal(2, tcp(group, name).open_connections)
+      assert_received(g, name, 100, 1000)
+      assert.equal(2, tcp(g, name).open_connections)
     end
-    group:run("2min"):agree(THREE)
-    assert.equal(0, total(group, "disconnects") + total(group, "path_checks") + group.warnings)
+    g:run("2min"):agree(THREE)
+    assert.equal(0, g:total("tcp", "disconnects") + g:total("tcp", "path_checks") + #g.warnings)
   end))
 
   it("works over IPv6", with_group(THREE, { with = { tcp = { bind_addr = "::1" } } },
-    function(group)
-      assert.equal("[fd00::2]:7800", tcp(group, "bob"):status().physical_address)
-      flood(group, "bob", 3, 200000)
-      assert_received(group:run "1s", "cho", 3, 200000)
+    function(g)
+      assert.equal("[fd00::2]:7800", tcp(g, "bob"):status().physical_address)
+      flood(g, "bob", 3, 200000)
+      assert_received(g:run "1s", "cho", 3, 200000)
     end))
 
   for _, send_queue in ipairs { "8MB", "256kB" } do
     it("drops nothing in a flood with a send_queue of " .. send_queue,
-      with_group(THREE, { seeds = 2, with = { tcp = { send_queue = send_queue } } }, function(group)
-        flood(group, "ann", 6000, 1000)
-        flood(group, "ann", 6000, 1000, "bob")
-        group:run "20s"
-        assert.equal(12000, #group.bodies.bob)
-        assert.is_true(tcp(group, "ann").send_blocked > 0)
-        assert.equal(0, total(group, "send_dropped"))
+      with_group(THREE, { seeds = 2, with = { tcp = { send_queue = send_queue } } }, function(g)
+        flood(g, "ann", 6000, 1000)
+        flood(g, "ann", 6000, 1000, "bob")
+        g:run "20s"
+        assert.equal(12000, #g.bodies.bob)
+        assert.is_true(tcp(g, "ann").send_blocked > 0)
+        assert.equal(0, g:total("tcp", "send_dropped"))
       end))
   end
 
   it("loses and repeats nothing when connections reset at any byte (N1)",
-    with_group(THREE, { seeds = 20 }, function(group)
-      group.sim:set { capacity = "5MB" }
-      flood(group, "ann", 150, 20000)
-      flood(group, "bob", 300, 8000, "ann")
+    with_group(THREE, { seeds = 20 }, function(g)
+      g.sim:set { capacity = "5MB" }
+      flood(g, "ann", 150, 20000)
+      flood(g, "bob", 300, 8000, "ann")
       for round = 1, 100 do
-        group:run(("%dus"):format(3000 + round * 7919 % 20000))
-        reset_all(group, THREE)
+        g:run(("%dus"):format(3000 + round * 7919 % 20000))
+        reset_all(g, THREE)
       end
-      group:run("30s"):agree(THREE)
-      assert.equal("ann|2 {ann bob cho}", group:view "cho")
-      assert_received(group, "cho", 150, 20000)
-      assert.equal(450, #group.bodies.ann)
-      assert.is_true(total(group, "disconnects") > 100)
+      g:run("30s"):agree(THREE)
+      assert.equal("ann|2 {ann bob cho}", g:view "cho")
+      assert_received(g, "cho", 150, 20000)
+      assert.equal(450, #g.bodies.ann)
+      assert.is_true(g:total("tcp", "disconnects") > 100)
       for _, counter in ipairs { "rejected_length", "rejected_greeting", "bad_version" } do
-        assert.equal(0, total(group, counter))
+        assert.equal(0, g:total("tcp", counter))
       end
     end))
 
-  it("keeps a suspect whose answer waits behind a backlog (N3)", with_group(TWO, {}, function(group)
-    group.sim:set { capacity = "300kB" }
-    flood(group, "bob", 100, 20000)
-    reset_all(group:run "100ms", TWO)
-    assert.equal("ann|1 {ann bob}", group:run("30s"):view "bob")
-    assert.is_true(group.channels.ann.stack.verify_suspect.unsuspected > 0)
+  it("keeps a suspect whose answer waits behind a backlog (N3)", with_group(TWO, {}, function(g)
+    g.sim:set { capacity = "300kB" }
+    flood(g, "bob", 100, 20000)
+    reset_all(g:run "100ms", TWO)
+    assert.equal("ann|1 {ann bob}", g:run("30s"):view "bob")
+    assert.is_true(g.ann.stack.verify_suspect.unsuspected > 0)
   end))
 
   for _, failure in ipairs { "lost power", "crashed in a partition" } do
     it(("reconnects to a member that %s while it was not reading"):format(failure),
-      with_group(TWO, { seeds = 2 }, function(group)
-        group.sim:pause "bob"
-        for n = 1, 100 do assert(group.channels.ann:send(body(n, 4000), { reliable = false })) end
-        group:run "1s"
-        assert.is_not_nil(route(group, "ann", BOB).blocked_for)
-        group.sim:partition({ "ann" }, { "bob" })
-        group.sim:kill("bob", { silent = failure == "lost power" })
-        group:run "15s"
-        assert.is_nil(route(group, "ann", BOB).blocked_for)
-        group.sim:heal()
-        group:form { "bob" }
-        group:run("60s"):agree(TWO)
+      with_group(TWO, { seeds = 2 }, function(g)
+        g.sim:pause "bob"
+        for n = 1, 100 do assert(g.ann:send(body(n, 4000), { reliable = false })) end
+        g:run "1s"
+        assert.is_not_nil(route(g, "ann", BOB).blocked_for)
+        g.sim:partition({ "ann" }, { "bob" })
+        g.sim:kill("bob", { silent = failure == "lost power" })
+        g:run "15s"
+        assert.is_nil(route(g, "ann", BOB).blocked_for)
+        g.sim:heal()
+        g:form { "bob" }
+        g:run("60s"):agree(TWO)
       end))
   end
 
   it("bounds the queue of a member that stops reading, and delays no other (N2)",
     with_group(THREE, { seeds = 2, with = { tcp = { send_queue = "1MB" },
-      mfc = { max_credits = "8MB" } } }, function(group)
-      local ann = group.channels.ann
-      group.sim:pause "bob"
+      mfc = { max_credits = "8MB" } } }, function(g)
+      local ann = g.ann
+      g.sim:pause "bob"
       for n = 1, 1000 do
         assert(ann:send(body(n, 4000), { reliable = false }))
-        group:run "5ms"
-        assert.equal(n, #group.bodies.cho)
+        g:run "5ms"
+        assert.equal(n, #g.bodies.cho)
       end
-      local stuck = route(group, "ann", BOB)
+      local stuck = route(g, "ann", BOB)
       assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6)
       expect.has(tostring(why.suspected("bob", ann)), "the connection from ann to bob is backed up")
 
       -- Fill the last bytes with small packets. Heartbeats must still get in.
       for _ = 1, 100 do
         ann:send("x", { reliable = false })
-        group:run "1ms"
+        g:run "1ms"
       end
-      stuck = route(group, "ann", BOB)
-      group:run "20s"
-      assert.is_true(route(group, "ann", BOB).queued_bytes > math.max(stuck.queued_bytes, 1e6))
-      group.sim:resume "bob"
-      group:run("5s"):agree(THREE)
-      assert.equal(0, number(tcp(group, "ann").queued_bytes))
-      for n = 1, 200 do assert(group.bodies.bob[n] == body(n, 4000)) end
+      stuck = route(g, "ann", BOB)
+      g:run "20s"
+      assert.is_true(route(g, "ann", BOB).queued_bytes > math.max(stuck.queued_bytes, 1e6))
+      g.sim:resume "bob"
+      g:run("5s"):agree(THREE)
+      assert.equal(0, number(tcp(g, "ann").queued_bytes))
+      for n = 1, 200 do assert(g.bodies.bob[n] == body(n, 4000)) end
     end))
 
-  it("closes one of two simultaneous connections without loss", with_group(TWO, {}, function(group)
-    reset_all(group:run "3s", TWO)
-    group:run "1ms"
-    local before = total(group, "connects")
+  it("closes one of two simultaneous connections without loss", with_group(TWO, {}, function(g)
+    reset_all(g:run "3s", TWO)
+    g:run "1ms"
+    local before = g:total("tcp", "connects")
     for n = 1, 400 do
       for _, name in ipairs(TWO) do
-        group.channels[name]:send(body(n, 8), { reliable = false, loopback = false })
+        g[name]:send(body(n, 8), { reliable = false, loopback = false })
       end
-      group:run "10ms"
+      g:run "10ms"
     end
-    assert.equal(before + 2, total(group, "connects"))
-    group:run "2s"
+    assert.equal(before + 2, g:total("tcp", "connects"))
+    g:run "2s"
     for _, name in ipairs(TWO) do
-      assert_received(group, name, 400, 8)
-      assert.equal(1, tcp(group, name).open_connections)
+      assert_received(g, name, 400, 8)
+      assert.equal(1, tcp(g, name).open_connections)
     end
-    assert.is_true(route(group, "bob", ANN).outgoing) -- bob has the higher address.
+    assert.is_true(route(g, "bob", ANN).outgoing) -- bob has the higher address.
   end))
 
   it("tells 50 leaves from 50 crashes while connections are closed",
-    with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "1s" } } }, function(group)
+    with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "1s" } } }, function(g)
       for round = 1, 100 do
-        reset_all(group, TWO) -- ann and bob then connect to each other at the same moment.
-        for _, name in ipairs(TWO) do group.channels[name]:send "hello" end
-        group:run("1500ms"):form { "cho" }
-        reset_all(group, THREE)
-        group:run("1500ms"):agree(THREE)
-        if round % 2 == 1 then group:leave "cho" else group.sim:kill "cho" end
-        group:wait(TWO, FAST)
-        group:run "1s"
-        assert.equal(("ann|%d {ann bob}"):format(1 + 2 * round), group:view "ann")
-        assert.equal(math.ceil(round / 2), group:gms("ann").leaves)
-        assert.equal(math.floor(round / 2), group:gms("ann").exclusions)
+        reset_all(g, TWO) -- ann and bob then connect to each other at the same moment.
+        for _, name in ipairs(TWO) do g[name]:send "hello" end
+        g:run("1500ms"):form { "cho" }
+        reset_all(g, THREE)
+        g:run("1500ms"):agree(THREE)
+        if round % 2 == 1 then g:leave "cho" else g.sim:kill "cho" end
+        g:wait(TWO, FAST)
+        g:run "1s"
+        assert.equal(("ann|%d {ann bob}"):format(1 + 2 * round), g:view "ann")
+        assert.equal(math.ceil(round / 2), g:gms("ann").leaves)
+        assert.equal(math.floor(round / 2), g:gms("ann").exclusions)
       end
-      assert.same({}, group.texts)
+      assert.same({}, g.warnings)
     end))
 
   it("reaps idle connections of non-members only",
-    with_group(TWO, { with = { tcp = { idle_timeout = "1s" } } }, function(group)
-      local guest = tcp_peer.new(group.sim, "eve"):connect(ANN, greeting(NOBODY) .. multicast "hi")
-      group:run "900ms"
+    with_group(TWO, { with = { tcp = { idle_timeout = "1s" } } }, function(g)
+      local guest = tcp_peer.new(g.sim, "eve"):connect(ANN, greeting(NOBODY) .. multicast "hi")
+      g:run "900ms"
       assert.is_true(guest:is_open())
-      group:run "1min"
+      g:run "1min"
       assert.is_false(guest:is_open())
       assert.equal(tcp_peer.CLOSE, guest:input():sub(-4))
-      assert.equal(1, total(group, "reaped"))
+      assert.equal(1, g:total("tcp", "reaped"))
     end))
 
   for kind, stack in pairs { plain = "tcp", encrypted = SEALED } do
     it("admits a member that restarts after a power loss: " .. kind,
-      with_group(THREE, { stack = stack }, function(group)
-        group:run("3s"):kill("cho"):form { "cho" }
-        assert.equal("ann", group.channels.cho:view().members[1])
-        group:wait(THREE, 60e9)
+      with_group(THREE, { stack = stack }, function(g)
+        g:run("3s"):kill("cho"):form { "cho" }
+        assert.equal("ann", g.cho:view().members[1])
+        g:wait(THREE, 60e9)
       end))
 
     it("delivers everything at 15 % loss: " .. kind,
-      with_group(THREE, { stack = stack }, function(group)
-        group.sim:set { loss = 0.15 }
-        flood(group, "bob", 1000, 1000)
-        assert_received(group:run "1min", "cho", 1000, 1000)
-        assert.equal("ann|2 {ann bob cho}", group:view "cho")
+      with_group(THREE, { stack = stack }, function(g)
+        g.sim:set { loss = 0.15 }
+        flood(g, "bob", 1000, 1000)
+        assert_received(g:run "1min", "cho", 1000, 1000)
+        assert.equal("ann|2 {ann bob cho}", g:view "cho")
       end))
   end
 
   it("forms one group of 80 members that start at once #slow", function()
-    local group, names = membership.group { stack = SEALED, latency = "1ms",
+    local g, names = group.empty { stack = SEALED,
       with = { tcpping = { port_range = 0 } } }, {}
     for n = 1, 80 do
       names[n] = "m" .. n
-      group:join(names[n])
+      g:join(names[n])
     end
-    group:wait(names, 30e9)
-    group:close()
+    g:wait(names, 30e9)
+    g:close()
   end)
 
-  it("resumes soon after a long cut", with_group(TWO, {}, function(group)
-    group.sim:partition({ "ann" }, { "bob" })
-    flood(group, "ann", 10, 1000)
-    group:run "27s" -- TCP alone would next retransmit after 51 s.
-    expect.has(table.concat(group.texts), "cannot connect to bob at " .. BOB .. ": ")
-    assert.is_true(#group.texts <= 2)
-    expect.has(tostring(why.suspected("bob", group.channels.ann)), "ann cannot connect to bob at")
-    group.sim:heal()
-    assert.equal("connected", route(group:run "3s", "ann", BOB).state)
-    assert_received(group:run "30s", "bob", 10, 1000)
-    assert.equal("ann|1 {ann bob}", group:view "bob")
+  it("resumes soon after a long cut", with_group(TWO, {}, function(g)
+    g.sim:partition({ "ann" }, { "bob" })
+    flood(g, "ann", 10, 1000)
+    g:run "27s" -- TCP alone would next retransmit after 51 s.
+    expect.has(table.concat(g.warnings), "cannot connect to bob at " .. BOB .. ": ")
+    assert.is_true(#g.warnings <= 2)
+    expect.has(tostring(why.suspected("bob", g.ann)), "ann cannot connect to bob at")
+    g.sim:heal()
+    assert.equal("connected", route(g:run "3s", "ann", BOB).state)
+    assert_received(g:run "30s", "bob", 10, 1000)
+    assert.equal("ann|1 {ann bob}", g:view "bob")
   end))
 
-  it("merges after a partition", with_group(THREE, {}, function(group)
-    group.sim:partition({ "ann" }, { "bob", "cho" })
-    group:run("3min"):agree({ "bob", "cho" }).sim:heal()
-    group:wait(THREE, 30e9)
+  it("merges after a partition", with_group(THREE, {}, function(g)
+    g.sim:partition({ "ann" }, { "bob", "cho" })
+    g:run("3min"):agree({ "bob", "cho" }).sim:heal()
+    g:wait(THREE, 30e9)
   end))
 
-  it("backs off from a port that refuses connections", with_group(TWO, {}, function(group)
-    group.sim:set { firewall = "reject_tcp" }
-    reset_all(group, TWO)
-    local before = tcp(group, "ann").connect_failures
+  it("backs off from a port that refuses connections", with_group(TWO, {}, function(g)
+    g.sim:set { firewall = "reject_tcp" }
+    reset_all(g, TWO)
+    local before = tcp(g, "ann").connect_failures
     for _ = 1, 100 do
-      group.channels.ann:send("x", { reliable = false })
-      group:run "1ms"
+      g.ann:send("x", { reliable = false })
+      g:run "1ms"
     end
-    assert.is_true(tcp(group, "ann").connect_failures - before <= 4)
+    assert.is_true(tcp(g, "ann").connect_failures - before <= 4)
   end))
 
-  it("follows a member to its new address", with_group(THREE, {}, function(group)
-    group.sim:interface("bob", { address = "10.0.7.7" })
-    flood(group, "ann", 10, 1000)
-    assert_received(group:run "15s", "bob", 10, 1000)
-    assert.equal("connected", route(group, "ann", "10.0.7.7:7800").state)
-    assert.equal("ann|2 {ann bob cho}", group:run("2min"):view "bob")
+  it("follows a member to its new address", with_group(THREE, {}, function(g)
+    g.sim:interface("bob", { address = "10.0.7.7" })
+    flood(g, "ann", 10, 1000)
+    assert_received(g:run "15s", "bob", 10, 1000)
+    assert.equal("connected", route(g, "ann", "10.0.7.7:7800").state)
+    assert.equal("ann|2 {ann bob cho}", g:run("2min"):view "bob")
   end))
 
   it("takes the next port, and names the port if none is free", function()
     local sim = neap.sim {}
-    local function join(group, port_range)
-      return sim:join(group, { stack = TRANSPORT_ONLY, name = "ann",
+    local function join(g, port_range)
+      return sim:join(g, { stack = TRANSPORT_ONLY, name = "ann",
         with = { tcp = { port_range = port_range } } })
     end
     assert.equal(7800, join("a", 0).tcp.local_port)
@@ -311,113 +294,113 @@ end)
 describe("tcp with 100 silent hosts as seeds", function()
   -- Seeds are tried in the order of their addresses. `before` silent hosts precede the live one.
   local function new_group(latency, before)
-    local group = membership.group { stack = "tcp", latency = latency,
+    local g = group.empty { stack = "tcp", latency = latency,
       with = { tcpping = { initial_hosts = "10.0.0.1" } } } -- ann has no seed for bob.
     local hosts = {}
     for n = 1, 100 do hosts[n] = (n <= before and "9.0.0." or "11.0.0.") .. n end
-    group:form { "ann" }
-    group.with = { tcpping = { initial_hosts = table.concat(hosts, ",") .. ",10.0.0.1" } }
-    return group
+    g:form { "ann" }
+    g.with = { tcpping = { initial_hosts = table.concat(hosts, ",") .. ",10.0.0.1" } }
+    return g
   end
 
   it("finds the live one in its first round, with a bounded number of connects", function()
-    local group, most = new_group("1ms", 100):join "bob", 0
-    for _ = 1, 2000 do most = math.max(most, tcp(group:run "10ms", "bob").open_connections) end
-    assert.equal("ann|1 {ann bob}", group:view "bob")
-    assert.equal(0, group.warnings)
+    local g, most = new_group("1ms", 100):join "bob", 0
+    for _ = 1, 2000 do most = math.max(most, tcp(g:run "10ms", "bob").open_connections) end
+    assert.equal("ann|1 {ann bob}", g:view "bob")
+    assert.equal(0, #g.warnings)
     assert.is_true(most >= 128 and most <= 130, most)
 
     -- A member does not wait for the seeds.
     for _ = 1, 50 do
-      reset_all(group, TWO)
-      group:run("5ms").channels.bob:send "hello"
-      assert.equal("connected", route(group:run "10ms", "bob", ANN).state)
-      group:run "200ms"
+      reset_all(g, TWO)
+      g:run("5ms").bob:send "hello"
+      assert.equal("connected", route(g:run "10ms", "bob", ANN).state)
+      g:run "200ms"
     end
-    group:close()
+    g:close()
   end)
 
   it("reaches a distant one in the end", function()
-    local group = new_group("150ms", 50):form { "bob" }
-    group:wait(TWO, 60e9)
-    group:close()
+    local g = new_group("150ms", 50):form { "bob" }
+    g:wait(TWO, 60e9)
+    g:close()
   end)
 end)
 
 describe("a tcp connection that is identified by a relayed packet", function()
   it("gets no output if it names another member than the sender",
     with_group(THREE, { stack = SEALED, seeds = 2, with = { tcpping = { port_range = 0,
-      initial_hosts = "10.0.0.1,10.0.0.4" } } }, function(group)
-      local eve, cho = tcp_peer.new(group.sim, "eve"), "10.0.0.3:7800"
-      group.sim:set { from = "ann", to = "bob", latency = "500ms" } -- Lets the copy arrive first.
-      group:run "3s" -- Older packets for the seed are dropped.
+      initial_hosts = "10.0.0.1,10.0.0.4" } } }, function(g)
+      local eve, cho = tcp_peer.new(g.sim, "eve"), "10.0.0.3:7800"
+      g.sim:set { from = "ann", to = "bob", latency = "500ms" } -- Lets the copy arrive first.
+      g:run "3s" -- Older packets for the seed are dropped.
       local copy = eve:accept("10.0.0.4:7800", ANN):input():sub(#greeting(ANN) + 1)
-      local accepted = group.channels.bob.stack.encrypt.accepted
+      local accepted = g.bob.stack.encrypt.accepted
       local impostor = eve:connect(BOB, greeting(cho) .. copy)
-      assert.is_true(group.channels.bob.stack.encrypt.accepted > accepted)
-      group.channels.bob:send "hello"
-      assert.same({ "hello" }, group:run("20ms").bodies.cho)
+      assert.is_true(g.bob.stack.encrypt.accepted > accepted)
+      g.bob:send "hello"
+      assert.same({ "hello" }, g:run("20ms").bodies.cho)
       assert.equal("", impostor:input())
     end))
 
-  it("is closed if the member keeps using its own", with_group(TWO, {}, function(group)
-    local eve = tcp_peer.new(group:run("3s").sim, "eve")
+  it("is closed if the member keeps using its own", with_group(TWO, {}, function(g)
+    local eve = tcp_peer.new(g:run("3s").sim, "eve")
     local impostor = eve:connect(ANN, greeting(BOB) .. multicast "hi")
-    flood(group, "ann", 10, 1000)
-    for _ = 1, 50 do group:run("100ms").channels.bob:send "hello" end
+    flood(g, "ann", 10, 1000)
+    for _ = 1, 50 do g:run("100ms").bob:send "hello" end
     assert.is_false(impostor:is_open())
-    assert.equal(60, #group:run("10ms").bodies.bob)
+    assert.equal(60, #g:run("10ms").bodies.bob)
   end))
 end)
 
 describe("an unidentified tcp connection", function()
   local ONLY_GREETS = greeting(BOB) .. tcp_peer.frame "garbage"
 
-  it("gets no output while there is a working one", with_group(TWO, {}, function(group)
-    local impostor = tcp_peer.new(group:run("3s").sim, "eve"):connect(ANN, ONLY_GREETS)
-    flood(group, "ann", 10, 1000)
-    assert_received(group:run "20ms", "bob", 10, 1000)
-    group:run "3s"
+  it("gets no output while there is a working one", with_group(TWO, {}, function(g)
+    local impostor = tcp_peer.new(g:run("3s").sim, "eve"):connect(ANN, ONLY_GREETS)
+    flood(g, "ann", 10, 1000)
+    assert_received(g:run "20ms", "bob", 10, 1000)
+    g:run "3s"
     assert.equal(tcp_peer.CLOSE, impostor:input())
-    assert.equal(1, tcp(group, "ann").rejected_timeout)
-    assert.equal(1, total(group, "connects"))
+    assert.equal(1, tcp(g, "ann").rejected_timeout)
+    assert.equal(1, g:total("tcp", "connects"))
   end))
 
   it("gets no output while the member cannot be reached",
-    with_group(TWO, { stack = NO_FD_SOCK }, function(group)
-      local eve, connections = tcp_peer.new(group:run("3s").sim, "eve"), {}
-      group.sim:pause "bob" -- Keeps bob from connecting to ann.
-      group.sim:set { from = "ann", to = "bob", firewall = "reject_tcp" }
-      reset_all(group, TWO)
+    with_group(TWO, { stack = NO_FD_SOCK }, function(g)
+      local eve, connections = tcp_peer.new(g:run("3s").sim, "eve"), {}
+      g.sim:pause "bob" -- Keeps bob from connecting to ann.
+      g.sim:set { from = "ann", to = "bob", firewall = "reject_tcp" }
+      reset_all(g, TWO)
       for n = 1, 8 do
         connections[n] = eve:connect(ANN, ONLY_GREETS)
-        group.channels.ann:send "secret"
-        group:run "500ms"
+        g.ann:send "secret"
+        g:run "500ms"
       end
       for _, impostor in ipairs(connections) do assert.not_matches("secret", impostor:input()) end
-      group.sim:set { from = "ann", to = "bob", firewall = "none" }
-      group.channels.ann:send "again"
-      assert.equal("connected", route(group:run "1s", "ann", BOB).state)
+      g.sim:set { from = "ann", to = "bob", firewall = "none" }
+      g.ann:send "again"
+      assert.equal("connected", route(g:run "1s", "ann", BOB).state)
     end))
 
   it("cannot prevent a merge by greeting with the addresses of the other side",
-    with_group(TWO, { stack = SEALED, seeds = 2 }, function(group)
-      local eve, connections = tcp_peer.new(group.sim, "eve"), {}
-      group.sim:partition({ "ann" }, { "bob" })
-      group:run("3min"):agree { "ann" }
+    with_group(TWO, { stack = SEALED, seeds = 2 }, function(g)
+      local eve, connections = tcp_peer.new(g.sim, "eve"), {}
+      g.sim:partition({ "ann" }, { "bob" })
+      g:run("3min"):agree { "ann" }
       for round = 1, 70 do
-        if round == 10 then group.sim:heal() end
+        if round == 10 then g.sim:heal() end
         table.insert(connections, eve:connect(ANN, greeting(BOB)))
         table.insert(connections, eve:connect(BOB, greeting(ANN)))
-        group:run "500ms"
+        g:run "500ms"
       end
-      group:agree(TWO)
+      g:agree(TWO)
       for _, connection in ipairs(connections) do assert.is_true(#connection:input() <= 4) end
     end))
 
   it("is closed if it sends garbage, with one log record per cause",
-    with_group(TWO, {}, function(group)
-      local eve, ann, reasons = tcp_peer.new(group.sim, "eve"), tcp(group, "ann"), {}
+    with_group(TWO, {}, function(g)
+      local eve, ann, reasons = tcp_peer.new(g.sim, "eve"), tcp(g, "ann"), {}
       neap.log.configure { level = "warning", sink = function(line)
         reasons[#reasons + 1] = line:find "closed a connection" and line or nil
       end }
@@ -437,16 +420,16 @@ describe("an unidentified tcp connection", function()
         { ann.rejected_greeting, ann.rejected_length, ann.rejected_timeout, ann.open_connections })
       assert.equal(3, #reasons)
       expect.has(reasons[1], "10.0.0.3")
-      assert.equal("ann|1 {ann bob}", group:run("1min"):view "bob")
+      assert.equal("ann|1 {ann bob}", g:run("1min"):view "bob")
     end))
 
   it("gives way to newer ones, so that a flood keeps no member out",
-    with_group(TWO, { with = { tcp = { connect_timeout = "1min" } } }, function(group)
-      local eve = tcp_peer.new(group.sim, "eve")
+    with_group(TWO, { with = { tcp = { connect_timeout = "1min" } } }, function(g)
+      local eve = tcp_peer.new(g.sim, "eve")
       for n = 1, 200 do eve:connect(ANN, n % 2 == 0 and ONLY_GREETS or nil) end
-      assert.equal(64, tcp(group, "ann").unidentified_connections)
-      group:form({ "cho" }):agree(THREE)
-      assert.equal(0, total(group, "disconnects"))
+      assert.equal(64, tcp(g, "ann").unidentified_connections)
+      g:form({ "cho" }):agree(THREE)
+      assert.equal(0, g:total("tcp", "disconnects"))
     end))
 end)
 
@@ -471,11 +454,11 @@ describe("tcp input", function()
 
   it("from a seed that is no member is limited to small frames",
     with_group({ "ann" }, { with = { tcpping = { initial_hosts = BOB, port_range = 0 } } },
-      function(group)
-        local connection = tcp_peer.new(group.sim, "eve"):accept(BOB, ANN)
+      function(g)
+        local connection = tcp_peer.new(g.sim, "eve"):accept(BOB, ANN)
         assert.is_true(connection:is_open())
         assert.is_false(connection:write(tcp_peer.u32(200e3)):is_open())
-        assert.equal(1, tcp(group, "ann").rejected_length)
+        assert.equal(1, tcp(g, "ann").rejected_length)
       end))
 
   it("ends at a close frame", function()
@@ -496,12 +479,12 @@ describe("tcp input", function()
 end)
 
 describe("the simulator's tools over tcp", function()
-  it("drop, delay and duplicate messages by rule", with_group(TWO, {}, function(group)
-    group.sim:drop { from = "ann", to = "bob", body = "b" }
-    group.sim:delay { from = "ann", to = "bob", body = "a", by = "10ms" }
-    group.sim:duplicate { from = "ann", to = "bob", body = "c" }
-    for text in ("abc"):gmatch "." do group.channels.ann:send(text, { reliable = false }) end
-    assert.same({ "c", "c", "a" }, group:run("1s").bodies.bob)
+  it("drop, delay and duplicate messages by rule", with_group(TWO, {}, function(g)
+    g.sim:drop { from = "ann", to = "bob", body = "b" }
+    g.sim:delay { from = "ann", to = "bob", body = "a", by = "10ms" }
+    g.sim:duplicate { from = "ann", to = "bob", body = "c" }
+    for text in ("abc"):gmatch "." do g.ann:send(text, { reliable = false }) end
+    assert.same({ "c", "c", "a" }, g:run("1s").bodies.bob)
   end))
 
   it("show frames in a ladder and in a capture", function()

@@ -1,129 +1,123 @@
 -- Verification of suspicions: live suspects are cleared, and crashed ones are confirmed in batches.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 
-local function verify(group, name) return group.channels[name].stack.verify_suspect end
+local function verify(g, name) return g[name].stack.verify_suspect end
 
 -- Returns the nanoseconds from the first suspicion at ann until the survivors share a view.
-local function time_to_exclude(group, survivors)
+local function time_to_exclude(g, survivors)
   local since
   repeat
-    group:run "1ms"
-    if verify(group, "ann").pending_verifications > 0 then since = since or group.sim:now() end
-  until group:agrees(survivors)
-  return group.sim:now() - since
+    g:run "1ms"
+    if verify(g, "ann").pending_verifications > 0 then since = since or g.sim:now() end
+  until g:agrees(survivors)
+  return g.sim:now() - since
 end
 
 describe("verify_suspect", function()
   it("confirms a suspicion after one to two timeouts (JGRP-1429)", function()
     for _, timeout in ipairs { "500ms", "1s", "3s" } do
-      local group = membership.group {
+      local g = group.empty {
         latency = "1ms", with = { verify_suspect = { timeout = timeout } },
       }
       local ns = timeout == "500ms" and 5e8 or timeout == "1s" and 1e9 or 3e9
-      group:form { "ann", "bob", "cho" }:kill "bob"
-      local time = time_to_exclude(group, { "ann", "cho" })
+      g:form { "ann", "bob", "cho" }:kill "bob"
+      local time = time_to_exclude(g, { "ann", "cho" })
       assert.is_true(time >= ns and time <= 2 * ns + 1e7, ("%d ms"):format(time / 1e6))
-      assert.equal(1, verify(group, "ann").confirmed)
-      group:close()
+      assert.equal(1, verify(g, "ann").confirmed)
+      g:close()
     end
   end)
 
   it("clears a suspect that answers", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
+    local g = group.empty():form { "ann", "bob", "cho" }
     -- Drop all traffic from bob to ann except verification responses. Without link messages,
     -- nobody vouches for bob or reports the link.
-    group.sim:drop { layer = "fd_all", type = "report" }
+    g.sim:drop { layer = "fd_all", type = "report" }
     for _, layer in ipairs { "fd_all", "nakack", "stable", "ping" } do
-      group.sim:drop { layer = layer, from = "bob", to = "ann" }
+      g.sim:drop { layer = layer, from = "bob", to = "ann" }
     end
-    group:run "30s"
-    assert.is_true(verify(group, "ann").unsuspected >= 3)
-    assert.equal(0, verify(group, "ann").confirmed)
-    assert.equal(verify(group, "ann").requests_sent, verify(group, "bob").responses_sent)
-    assert.equal("ann|2 {ann bob cho}", group:view "ann")
-    group:close()
+    g:run "30s"
+    assert.is_true(verify(g, "ann").unsuspected >= 3)
+    assert.equal(0, verify(g, "ann").confirmed)
+    assert.equal(verify(g, "ann").requests_sent, verify(g, "bob").responses_sent)
+    assert.equal("ann|2 {ann bob cho}", g:view "ann")
+    g:close()
   end)
 
   it("removes members that crash together in one view (JGRP-2556)", function()
     for _, interval in ipairs { "0ms", "300ms" } do
-      local group = membership.group { latency = "1ms" }
-      group:form { "ann", "bob", "cho", "dee", "eve" }
-      for _, name in ipairs { "bob", "cho", "dee" } do group:kill(name):run(interval) end
-      group:wait({ "ann", "eve" }, 10e9)
-      assert.equal(6, group:gms("ann").views)
-      assert.equal(3, group:gms("ann").exclusions)
-      group:close()
+      local g = group.empty():form { "ann", "bob", "cho", "dee", "eve" }
+      for _, name in ipairs { "bob", "cho", "dee" } do g:kill(name):run(interval) end
+      g:wait({ "ann", "eve" }, 10e9)
+      assert.equal(6, g:gms("ann").views)
+      assert.equal(3, g:gms("ann").exclusions)
+      g:close()
     end
   end)
 
   it("removes a member that crashes later in a separate view", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho", "dee" }
-    group:kill("bob"):run("3s"):kill "cho"
-    group:wait({ "ann", "dee" }, 12e9)
-    assert.equal(6, group:gms("ann").views)
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho", "dee" }
+    g:kill("bob"):run("3s"):kill "cho"
+    g:wait({ "ann", "dee" }, 12e9)
+    assert.equal(6, g:gms("ann").views)
+    g:close()
   end)
 
   it("stops verifying a suspect that is removed from the view", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    verify(group, "bob").timeout = "1min"
-    group:kill "cho"
-    repeat group:run "10ms" until verify(group, "bob").pending_verifications == 1
-    group:wait({ "ann", "bob" }, 5e9)
-    assert.equal(0, verify(group, "bob").pending_verifications)
-    group:run "2min"
-    assert.equal(0, verify(group, "bob").confirmed)
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    verify(g, "bob").timeout = "1min"
+    g:kill "cho"
+    repeat g:run "10ms" until verify(g, "bob").pending_verifications == 1
+    g:wait({ "ann", "bob" }, 5e9)
+    assert.equal(0, verify(g, "bob").pending_verifications)
+    g:run "2min"
+    assert.equal(0, verify(g, "bob").confirmed)
+    g:close()
   end)
 
   it("does not confirm a suspect that responded during a local pause", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
-    group.sim:pause "bob"
-    repeat group:run "1ms" until verify(group, "ann").pending_verifications == 1
-    group.sim:pause "ann"
-    group.sim:resume "bob"
-    group:run "20s" -- The timeout expires while bob's response waits in ann's receive buffer.
-    group.sim:resume "ann"
-    group:run("5s"):agree { "ann", "bob" }
-    assert.equal(0, verify(group, "ann").confirmed)
-    group:close()
+    local g = group.empty():form { "ann", "bob" }
+    g.sim:pause "bob"
+    repeat g:run "1ms" until verify(g, "ann").pending_verifications == 1
+    g.sim:pause "ann"
+    g.sim:resume "bob"
+    g:run "20s" -- The timeout expires while bob's response waits in ann's receive buffer.
+    g.sim:resume "ann"
+    g:run("5s"):agree { "ann", "bob" }
+    assert.equal(0, verify(g, "ann").confirmed)
+    g:close()
   end)
 
   it("restarts verification after a local pause", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
-    group.sim:pause "bob"
-    repeat group:run "1ms" until verify(group, "ann").pending_verifications == 1
-    group.sim:pause "ann"
-    group:run "20s"
-    group.sim:resume "ann"
-    group.sim:resume "bob"
-    group:run("5s"):agree { "ann", "bob" }
-    assert.equal(1, verify(group, "ann").local_pauses)
-    assert.equal(0, verify(group, "ann").confirmed)
-    group:close()
+    local g = group.empty():form { "ann", "bob" }
+    g.sim:pause "bob"
+    repeat g:run "1ms" until verify(g, "ann").pending_verifications == 1
+    g.sim:pause "ann"
+    g:run "20s"
+    g.sim:resume "ann"
+    g.sim:resume "bob"
+    g:run("5s"):agree { "ann", "bob" }
+    assert.equal(1, verify(g, "ann").local_pauses)
+    assert.equal(0, verify(g, "ann").confirmed)
+    g:close()
   end)
 
   it("gives each suspect a full timeout and batches those of one timer period", function()
-    local group = membership.group { latency = "1ms", with = { fd_all = { interval = "100ms" } } }
-    group:form { "ann", "bob", "cho", "dee", "eve", "fay" }
+    local g = group.empty { with = { fd_all = { interval = "100ms" } } }
+    g:form { "ann", "bob", "cho", "dee", "eve", "fay" }
     -- The suspicion of bob starts the verification timer. cho and dee are suspected during the
     -- timer's first period, and confirmed dead together at the end of its second.
-    group:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
+    g:kill("bob"):run("300ms"):kill("cho"):run("400ms"):kill "dee"
     local since
     repeat
-      group:run "1ms"
-      if verify(group, "ann").pending_verifications == 3 then since = since or group.sim:now() end
-    until group:gms("ann").exclusions == 3
-    assert.is_true(group.sim:now() - since >= 1e9)
-    assert.equal(8, group:gms("ann").views)
-    group:close()
+      g:run "1ms"
+      if verify(g, "ann").pending_verifications == 3 then since = since or g.sim:now() end
+    until g:gms("ann").exclusions == 3
+    assert.is_true(g.sim:now() - since >= 1e9)
+    assert.equal(8, g:gms("ann").views)
+    g:close()
   end)
 
   it("ignores repeated suspicions and suspicions of the local member", function()
@@ -136,55 +130,50 @@ describe("verify_suspect", function()
         end },
       },
     }
-    local group = membership.group { latency = "1ms", stack = neap.stack(function(s)
-      return s.extend(membership.stack, { s.after("verify_suspect", accuser {}) })
+    local g = group.empty { stack = neap.stack(function(s)
+      return s.extend(group.MINIMAL, { s.after("verify_suspect", accuser {}) })
     end) }
-    group:form { "ann", "bob" }
-    group.sim:cut { from = "bob", to = "ann" }
-    for _ = 1, 3 do group.channels.ann.stack.accuser:accuse "bob" end
-    group.channels.ann.stack.accuser:accuse "ann"
-    group:run "40ms"
-    assert.equal(1, verify(group, "ann").pending_verifications)
-    assert.equal(1, verify(group, "ann").requests_sent)
-    group:wait({ "ann" }, 3e9)
-    group:close()
+    g:form { "ann", "bob" }
+    g.sim:cut { from = "bob", to = "ann" }
+    for _ = 1, 3 do g.ann.stack.accuser:accuse "bob" end
+    g.ann.stack.accuser:accuse "ann"
+    g:run "40ms"
+    assert.equal(1, verify(g, "ann").pending_verifications)
+    assert.equal(1, verify(g, "ann").requests_sent)
+    g:wait({ "ann" }, 3e9)
+    g:close()
   end)
 
   it("sends 20 requests to a suspect", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
-    group:kill "bob"
-    group:wait({ "ann" }, 10e9)
-    assert.equal(20, verify(group, "ann").requests_sent)
-    group:close()
+    local g = group.empty():form { "ann", "bob" }
+    g:kill "bob"
+    g:wait({ "ann" }, 10e9)
+    assert.equal(20, verify(g, "ann").requests_sent)
+    g:close()
   end)
 
   it("prevents false exclusions at 20% packet loss", function()
-    membership.each_seed(20, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", loss = 0.2 }
-      group:form { "ann", "bob", "cho" }
-      group:run "60s"
+    group.each_seed(20, function(seed)
+      local g = group.empty { seed = seed, loss = 0.2 }:form { "ann", "bob", "cho" }
+      g:run "60s"
       for _, name in ipairs { "ann", "bob", "cho" } do
-        assert.equal(0, group:gms(name).exclusions)
+        assert.equal(0, g:gms(name).exclusions)
       end
-      group:close()
     end)
   end)
 
   it("clears the suspects if the network recovers just before the timeout", function()
-    membership.each_seed(20, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group:form { "ann", "bob", "cho" }
-      local rule = group.sim:drop { to = "bob" }
-      repeat group:run "10ms" until verify(group, "bob").pending_verifications == 2
-      group:run "900ms"
-      group.sim:clear(rule)
-      group.sim:drop { from = "ann", to = "bob", layer = "fd_all", times = 1 }
-      assert(group.channels.cho:send "hello")
-      group:run "3s"
-      assert.equal(0, verify(group, "bob").confirmed)
-      assert.equal("ann|2 {ann bob cho}", group:view "bob")
-      group:close()
+    group.each_seed(20, function(seed)
+      local g = group.empty { seed = seed }:form { "ann", "bob", "cho" }
+      local rule = g.sim:drop { to = "bob" }
+      repeat g:run "10ms" until verify(g, "bob").pending_verifications == 2
+      g:run "900ms"
+      g.sim:clear(rule)
+      g.sim:drop { from = "ann", to = "bob", layer = "fd_all", times = 1 }
+      assert(g.cho:send "hello")
+      g:run "3s"
+      assert.equal(0, verify(g, "bob").confirmed)
+      assert.equal("ann|2 {ann bob cho}", g:view "bob")
     end)
   end)
 end)

@@ -1,14 +1,14 @@
 -- One VIEW_RSP from a non-member used to fill the peer table, so that joiners were ignored.
 
 local foreign = require "fixtures.jgroups_member"
-local membership = require "support.membership"
+local group = require "support.group"
 local payload = require "neap.wire.payload"
 
 local INFO, VIEW_RSP, LINKS = 0, 2, 2
 local MERGE_EXT = { 1033, 1033 } -- Protocol id and class id.
 
 describe("a view response that lists unknown addresses", function()
-  local group, eve, invented
+  local g, eve, invented
 
   -- Returns eve's address and 1023 that have not been used before.
   local function addresses()
@@ -22,25 +22,25 @@ describe("a view response that lists unknown addresses", function()
 
   local function respond(members, acked_by)
     local ext = foreign.header(MERGE_EXT, { type = LINKS, acked_by = acked_by })
-    eve:unreliable(group.channels.ann.address,
+    eve:unreliable(g.ann.address,
       { ext, foreign.header("merge", { type = VIEW_RSP }) },
       payload.write("view_rsp", { creator = eve.address, number = 1, members = members }))
-    group:run "10ms"
+    g:run "10ms"
   end
 
   local function assert_bob_joins()
-    group:join("bob"):wait({ "ann", "bob" }, 2e9)
+    g:join("bob"):wait({ "ann", "bob" }, 2e9)
   end
 
   before_each(function()
-    group = membership.group { latency = "1ms" }:form { "ann" }
-    eve, invented = foreign.new(group.sim, "eve", "chat"), 0
+    g = group.empty():form { "ann" }
+    eve, invented = foreign.new(g.sim, "eve", "chat"), 0
     eve:unreliable(nil,
       { foreign.header("merge", { type = INFO, view = { creator = eve.address, number = 1 } }) })
-    group:run "10ms"
+    g:run "10ms"
   end)
 
-  after_each(function() group:close() end)
+  after_each(function() g:close() end)
 
   it("is ignored unless it was requested", function()
     for _ = 1, 3 do respond(addresses(), {}) end
@@ -48,9 +48,9 @@ describe("a view response that lists unknown addresses", function()
   end)
 
   it("does not create peers for the senders of acks", function()
-    group:run "300ms"
+    g:run "300ms"
     for _ = 1, 3 do respond({ eve.address }, addresses()) end
-    assert.not_equal("no_response", group.channels.ann.stack.merge:subgroups()[1].obstacle)
+    assert.not_equal("no_response", g.ann.stack.merge:subgroups()[1].obstacle)
     assert_bob_joins()
   end)
 end)

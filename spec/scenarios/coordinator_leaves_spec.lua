@@ -4,7 +4,7 @@
 -- view. Either the request or the view is dropped. The leave must still return, and the group must
 -- converge and admit a new member long before failure detection would notice that ann is gone.
 
-local membership = require "support.membership"
+local group = require "support.group"
 
 local LOST = {
   { "ann's leave request", { type = "leave_req", from = "ann", to = "bob" }, permanent = true },
@@ -12,44 +12,42 @@ local LOST = {
 }
 
 local function run_scenario(seed, mode, lost)
-  local group = membership.group {
+  local g = group.empty {
     seed = seed, latency = "1ms", jitter = "1ms",
     with = { nakack = { retransmission = mode }, fd_all = { timeout = "40s", interval = "8s" } },
   }
-  group:form { "ann", "bob", "cho" }
+  g:form { "ann", "bob", "cho" }
   local rule = { layer = "gms" }
   for key, value in pairs(lost[2]) do rule[key] = value end
-  rule = group.sim:drop(rule)
-  group:leave("ann"):run "1s"
-  assert(group.sim:hits(rule) > 0)
-  assert.is_true(group.left.ann.ok and group.left.ann.time <= 1e9)
-  if not lost.permanent then group.sim:clear(rule) end
-  group:join "dee":wait({ "bob", "cho", "dee" }, 2e9)
-  assert.equal("bob", group.channels.cho:view().coordinator)
+  rule = g.sim:drop(rule)
+  g:leave("ann"):run "1s"
+  assert(g.sim:hits(rule) > 0)
+  assert.is_true(g.left.ann.ok and g.left.ann.time <= 1e9)
+  if not lost.permanent then g.sim:clear(rule) end
+  g:join "dee":wait({ "bob", "cho", "dee" }, 2e9)
+  assert.equal("bob", g.cho:view().coordinator)
   local suspicions = 0
   for _, name in ipairs { "bob", "cho", "dee" } do
-    suspicions = suspicions + group.channels[name].stack.fd_all.suspected
+    suspicions = suspicions + g[name].stack.fd_all.suspected
   end
   assert.is_true(suspicions <= 3)
-  group:close()
+  g:close()
 end
 
 describe("a leave with lost messages", function()
   for _, lost in ipairs(LOST) do
     for _, mode in ipairs { "nak", "ack" } do
       it(("ends in one view when %s is lost, in %s mode"):format(lost[1], mode), function()
-        membership.each_seed(20, function(seed) run_scenario(seed, mode, lost) end)
+        group.each_seed(20, function(seed) run_scenario(seed, mode, lost) end)
       end)
     end
   end
 
   it("does not wait for a view ack from a member whose leave request was relayed", function()
-    membership.each_seed(20, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
-      group:form { "ann", "bob", "cho" }
-      group.sim:cut { from = "cho", to = "ann" }
-      group:leave("cho"):join("dee"):wait({ "ann", "bob", "dee" }, 600e6)
-      group:close()
+    group.each_seed(20, function(seed)
+      local g = group.empty { seed = seed, jitter = "1ms" }:form { "ann", "bob", "cho" }
+      g.sim:cut { from = "cho", to = "ann" }
+      g:leave("cho"):join("dee"):wait({ "ann", "bob", "dee" }, 600e6)
     end)
   end)
 end)

@@ -3,46 +3,44 @@
 -- The coordinator has crashed, the only responder is itself joining, or the responses are truncated
 -- or duplicated. The joiner must become a member in bounded time instead of retrying forever.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 
 local JOIN_LIMIT_MS = 4 * 1000 -- max_join_attempts * join_timeout
 
 local function new_group(seed, stack)
-  return membership.group { seed = seed, latency = "1ms", jitter = "1ms", stack = stack,
+  return group.empty { seed = seed, jitter = "1ms", stack = stack,
     with = { gms = { join_timeout = "1s", max_join_attempts = 4 } } }
 end
 
 describe("a joiner that discovers no coordinator", function()
   it("joins the surviving member after the coordinator has crashed", function()
-    membership.each_seed(20, function(seed)
-      local group = new_group(seed)
-      group:form { "ann", "eve" }
-      group.sim:cut { from = "ann", to = "bob" }
-      group:kill "ann"
+    group.each_seed(20, function(seed)
+      local g = new_group(seed)
+      g:form { "ann", "eve" }
+      g.sim:cut { from = "ann", to = "bob" }
+      g:kill "ann"
       -- bob finds no live coordinator until eve has detected ann's crash.
-      group:join "bob"
-      assert.is_true(group:wait({ "eve", "bob" }, 20e9) < 10e9)
-      group:join "cho"
-      group:wait({ "eve", "bob", "cho" }, 5e9)
-      group:close()
+      g:join "bob"
+      assert.is_true(g:wait({ "eve", "bob" }, 20e9) < 10e9)
+      g:join "cho"
+      g:wait({ "eve", "bob", "cho" }, 5e9)
     end)
   end)
 
   it("founds a group within its join attempts if the only responder crashes", function()
-    membership.each_seed(20, function(seed)
-      local group = new_group(seed)
-      group:join "ann" -- bob discovers ann, but ann crashes before it has a view.
-      group:run "10ms"
-      group:join "bob"
-      group:run "500ms"
-      group:kill "ann"
-      group:run(JOIN_LIMIT_MS .. "ms"):agree { "bob" }
-      assert(group.channels.bob.stack.udp.packets_sent < 50) -- No busy retry loop.
-      group:join "cho"
-      group:wait({ "bob", "cho" }, 3e9)
-      assert.equal("bob", group.channels.cho:view().coordinator)
-      group:close()
+    group.each_seed(20, function(seed)
+      local g = new_group(seed)
+      g:join "ann" -- bob discovers ann, but ann crashes before it has a view.
+      g:run "10ms"
+      g:join "bob"
+      g:run "500ms"
+      g:kill "ann"
+      g:run(JOIN_LIMIT_MS .. "ms"):agree { "bob" }
+      assert(g.bob.stack.udp.packets_sent < 50) -- No busy retry loop.
+      g:join "cho"
+      g:wait({ "bob", "cho" }, 3e9)
+      assert.equal("bob", g.cho:view().coordinator)
     end)
   end)
 
@@ -58,28 +56,26 @@ describe("a joiner that discovers no coordinator", function()
       end,
       peer = function() return { cut = 0 } end,
     }
-    membership.each_seed(20, function(seed)
-      local group = new_group(seed, membership.stack_with(cut {}, "ping"))
-      group:form { "ann" }
-      group:join "bob"
-      group:wait({ "ann", "bob" }, JOIN_LIMIT_MS * 1e6)
-      local function malformed(name) return group.channels[name].stack.ping.malformed end
+    group.each_seed(20, function(seed)
+      local g = new_group(seed, group.stack_with(cut {}, "ping"))
+      g:form { "ann" }
+      g:join "bob"
+      g:wait({ "ann", "bob" }, JOIN_LIMIT_MS * 1e6)
+      local function malformed(name) return g[name].stack.ping.malformed end
       assert.equal(2, malformed "ann") -- ann received two truncated discovery requests.
       assert.equal(2, malformed "bob") -- bob received two truncated discovery responses.
-      group:join "cho":wait({ "ann", "bob", "cho" }, JOIN_LIMIT_MS * 1e6)
-      group:close()
+      g:join "cho":wait({ "ann", "bob", "cho" }, JOIN_LIMIT_MS * 1e6)
     end)
   end)
 
   it("tolerates duplicated discovery responses", function()
-    membership.each_seed(20, function(seed)
-      local group = new_group(seed)
-      group:form { "ann" }
-      local rule = group.sim:duplicate { layer = "ping", from = "ann" }
-      group:join "bob"
-      group:wait({ "ann", "bob" }, 3e9)
-      group.sim:clear(rule)
-      group:close()
+    group.each_seed(20, function(seed)
+      local g = new_group(seed)
+      g:form { "ann" }
+      local rule = g.sim:duplicate { layer = "ping", from = "ann" }
+      g:join "bob"
+      g:wait({ "ann", "bob" }, 3e9)
+      g.sim:clear(rule)
     end)
   end)
 end)

@@ -8,12 +8,12 @@ local neap = require "neap"
 local seeds = require "support.seeds"
 
 local function run_scenario(seed, mode)
-  local group = merging.group { "ann", "bob", "cho", seed = seed, mode = mode }
+  local g = merging.group { "ann", "bob", "cho", seed = seed, mode = mode }
   local after_merge, stopped = {}, false
-  for _, name in ipairs(group.names) do
-    local channel, sent = group.channels[name], 0
+  for _, name in ipairs(g.names) do
+    local channel, sent = g[name], 0
     after_merge[name] = {}
-    group.sim:spawn(function()
+    g.sim:spawn(function()
       while not stopped do
         sent = sent + 1
         if channel:view().merged then table.insert(after_merge[name], tostring(sent)) end
@@ -22,22 +22,22 @@ local function run_scenario(seed, mode)
       end
     end)
   end
-  group.sim:partition({ "ann", "bob" }, { "cho" })
-  group:run("30s"):agree({ "ann", "bob" }):agree { "cho" }
-  group.sim:heal()
-  group:wait(group.names, 3 * merging.INTERVAL)
-  group:run "1s"
+  g.sim:partition({ "ann", "bob" }, { "cho" })
+  g:run("30s"):agree({ "ann", "bob" }):agree { "cho" }
+  g.sim:heal()
+  g:wait(g.names, 3 * merging.INTERVAL)
+  g:run "1s"
   stopped = true
-  group:run "1s"
-  for _, from in ipairs(group.names) do
+  g:run "1s"
+  for _, from in ipairs(g.names) do
     local expected = after_merge[from]
     assert.is_true(#expected >= 190)
-    for _, to in ipairs(group.names) do
-      local received = group.received[to][from]
+    for _, to in ipairs(g.names) do
+      local received = g.by_sender[to][from]
       assert.same(expected, { unpack(received, #received - #expected + 1) })
     end
   end
-  merging.finish(group)
+  merging.finish(g)
 end
 
 describe("a partition that heals under load", function()

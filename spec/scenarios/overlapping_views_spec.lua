@@ -7,23 +7,23 @@ local merging = require "support.merging"
 local seeds = require "support.seeds"
 
 local function run_scenario(seed, mode)
-  local group = merging.group { "ann", "bob", "cho", seed = seed, mode = mode }
-  local no_merge = group.sim:drop { layer = "merge" }
-  group.sim:drop { layer = "gms", type = "excluded" } -- ann must not learn of her exclusion.
-  merging.send(group, group.names, "before", 5)
-  for _, name in ipairs { "bob", "cho" } do group.sim:inject_view(name, { "bob", "cho" }) end
-  group:run "1ms"
-  merging.send(group, group.names, "apart", 5)
-  assert.same(group.names, group.channels.ann:view().members)
-  group.sim:clear(no_merge)
-  group:wait(group.names, 2 * merging.INTERVAL)
-  for _, name in ipairs(group.names) do
-    assert.equal("bob cho | ann", merging.parts(group, name))
+  local g = merging.group { "ann", "bob", "cho", seed = seed, mode = mode }
+  local no_merge = g.sim:drop { layer = "merge" }
+  g.sim:drop { layer = "gms", type = "excluded" } -- ann must not learn of her exclusion.
+  merging.send(g, g.names, "before", 5)
+  for _, name in ipairs { "bob", "cho" } do g.sim:inject_view(name, { "bob", "cho" }) end
+  g:run "1ms"
+  merging.send(g, g.names, "apart", 5)
+  assert.same(g.names, g.ann:view().members)
+  g.sim:clear(no_merge)
+  g:wait(g.names, 2 * merging.INTERVAL)
+  for _, name in ipairs(g.names) do
+    assert.equal("bob cho | ann", merging.parts(g, name))
   end
-  assert.equal("", table.concat(group.sim:violations(), "\n"))
-  assert.same({ "bob", "cho" }, group.channels.ann:view().reunited)
-  assert.same({}, group.channels.ann:view().joined)
-  merging.finish(group)
+  assert.equal("", table.concat(g.sim:violations(), "\n"))
+  assert.same({ "bob", "cho" }, g.ann:view().reunited)
+  assert.same({}, g.ann:view().joined)
+  merging.finish(g)
 end
 
 describe("overlapping views", function()

@@ -4,7 +4,7 @@
 -- no union of two is fully connected, and no sender stays blocked.
 
 local Random = require "neap.sim.random"
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 local why = require "neap.why"
@@ -27,29 +27,29 @@ local STACK = neap.stack(function(s) return s.extend("lan", { s.before("udp", fi
 
 local function new_group(seed, names)
   cuts = {}
-  local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", stack = STACK,
+  local g = group.empty { seed = seed, jitter = "1ms", stack = STACK,
     with = { fd_all = { timeout = "4s", interval = "1s" }, mfc = { max_credits = "128kB" },
       merge = { max_interval = "3s", max_backoff = "6s" } } }
   for _, name in ipairs(names or NAMES) do
-    group:form { name }:run(seed * 137 % 1000 .. "ms") -- Puts the members' timers out of phase.
-    group.channels[name]:on("message", function() end)
+    g:form { name }:run(seed * 137 % 1000 .. "ms") -- Puts the members' timers out of phase.
+    g[name]:on("message", function() end)
   end
-  return group
+  return g
 end
 
 -- Cuts the links from each member in the string `senders` to each in `receivers`.
-local function cut(group, senders, receivers, kind)
+local function cut(g, senders, receivers, kind)
   for from in senders:gmatch "%S+" do
     for to in receivers:gmatch "%S+" do
       cuts[from .. " " .. to] = kind or "all"
-      if not kind then group.sim:cut { from = from, to = to } end
+      if not kind then g.sim:cut { from = from, to = to } end
     end
   end
 end
 
-local function heal(group)
+local function heal(g)
   cuts = {}
-  group.sim:heal()
+  g.sim:heal()
 end
 
 local function all_but(name)
@@ -59,12 +59,12 @@ local function all_but(name)
 end
 
 -- Makes every member multicast. Returns the set of those that have not finished.
-local function start_senders(group, names)
+local function start_senders(g, names)
   local blocked = {}
   for _, name in ipairs(names) do
     blocked[name] = true
-    group.sim:spawn(function()
-      for _ = 1, SENDS do assert(group.channels[name]:send(BODY)) end
+    g.sim:spawn(function()
+      for _ = 1, SENDS do assert(g[name]:send(BODY)) end
       blocked[name] = nil
     end)
   end
@@ -90,77 +90,77 @@ describe("a group with bad links", function()
     for _, kind in ipairs { false, "multicast", "unicast" } do
       it(("removes %s (%s)"):format(title, kind or "all traffic"), function()
         seeds.each(5, function(seed)
-          local group, rest = new_group(seed), all_but(victim)
-          local views = group:gms(rest[1]).views
-          cut(group, senders, receivers, kind)
-          local blocked = start_senders(group, NAMES)
-          group:run("3s"):agree(NAMES)
-          group:run("10s"):agree(rest):agree { victim }:run "15s"
-          assert.equal(views + 1, group:gms(rest[1]).views, table.concat(group.history, "\n"))
+          local g, rest = new_group(seed), all_but(victim)
+          local views = g:gms(rest[1]).views
+          cut(g, senders, receivers, kind)
+          local blocked = start_senders(g, NAMES)
+          g:run("3s"):agree(NAMES)
+          g:run("10s"):agree(rest):agree { victim }:run "15s"
+          assert.equal(views + 1, g:gms(rest[1]).views, table.concat(g.history, "\n"))
           assert.same({}, blocked)
-          heal(group)
-          group:wait(NAMES, 6e9)
-          group:close()
+          heal(g)
+          g:wait(NAMES, 6e9)
+          g:close()
         end)
       end)
     end
   end
 
   it("frees a removed member that is never told", function()
-    local group = new_group(1)
-    group.sim:drop { layer = "gms", to = "cho" }
-    cut(group, "cho", "ann bob dee eve")
-    local blocked = start_senders(group, NAMES)
-    group:run("20s"):agree(all_but "cho"):agree { "cho" }
+    local g = new_group(1)
+    g.sim:drop { layer = "gms", to = "cho" }
+    cut(g, "cho", "ann bob dee eve")
+    local blocked = start_senders(g, NAMES)
+    g:run("20s"):agree(all_but "cho"):agree { "cho" }
     assert.same({}, blocked)
-    group:close()
+    g:close()
   end)
 
   it("removes nobody for cuts and pauses shorter than the timeout, or for 30% loss", function()
     seeds.each(5, function(seed)
-      local group = new_group(seed)
-      local views = #group.history
+      local g = new_group(seed)
+      local views = #g.history
       for _, kind in ipairs { false, "multicast", "unicast" } do
-        cut(group, "bob", "ann cho", kind)
-        heal(group:run "3500ms")
-        group:run("1s").sim:pause "dee"
-        group:run("3500ms").sim:resume "dee"
-        group:run "1s"
+        cut(g, "bob", "ann cho", kind)
+        heal(g:run "3500ms")
+        g:run("1s").sim:pause "dee"
+        g:run("3500ms").sim:resume "dee"
+        g:run "1s"
       end
-      group.sim:set { loss = 0.3 }
-      group:run "1min"
-      assert.equal(views, #group.history)
-      group:close()
+      g.sim:set { loss = 0.3 }
+      g:run "1min"
+      assert.equal(views, #g.history)
+      g:close()
     end)
   end)
 
   it("does not add up pauses between which only a few heartbeats were lost", function()
     cuts = {}
     local names = { "ann", "bob", "cho" }
-    local group = membership.group { latency = "1ms", stack = STACK }:form(names)
-    local views = #group:run("10s").history
-    cut(group, "cho", "bob", "multicast")
+    local g = group.empty { stack = STACK }:form(names)
+    local views = #g:run("10s").history
+    cut(g, "cho", "bob", "multicast")
     for round = 1, 3 do
-      group.sim:pause "cho"
-      group:run "22s"
+      g.sim:pause "cho"
+      g:run "22s"
       if round == 3 then cuts = {} end
-      group.sim:resume "cho"
-      group:run "2s"
+      g.sim:resume "cho"
+      g:run "2s"
     end
-    assert.same({ views, 0 }, { #group:run("1min").history, group.warnings })
-    group:close()
+    assert.same({ views, 0 }, { #g:run("1min").history, #g.warnings })
+    g:close()
   end)
 
   it("explains the removal, and why the member does not merge", function()
-    local group = new_group(1)
-    local ann = group.channels.ann
-    cut(group, "dee", "bob", "multicast")
-    group:run "4s"
+    local g = new_group(1)
+    local ann = g.ann
+    cut(g, "dee", "bob", "multicast")
+    g:run "4s"
     assert.matches("bob gets no multicasts from dee", tostring(why.suspected("dee", ann)), 1, true)
-    group:run "15s"
+    g:run "15s"
     assert.matches("its link with bob is bad", why.suspected("dee", ann).summary, 1, true)
     assert.matches("the link between bob and dee fails", tostring(why.not_joined(ann)), 1, true)
-    group:close()
+    g:close()
   end)
 
   local function are_connected(a, b)
@@ -172,13 +172,13 @@ describe("a group with bad links", function()
     return true
   end
 
-  local function cut_at_random(group, names, random)
+  local function cut_at_random(g, names, random)
     local density = random:pick { 0.05, 0.1, 0.2, 0.5 }
-    heal(group)
+    heal(g)
     for _, from in ipairs(names) do
       for _, to in ipairs(names) do
         if from ~= to and random:chance(density) then
-          cut(group, from, to, random:pick { false, false, "multicast", "unicast" })
+          cut(g, from, to, random:pick { false, false, "multicast", "unicast" })
         end
       end
     end
@@ -187,29 +187,29 @@ describe("a group with bad links", function()
   it("settles in fully connected views that cannot merge, for any links", function()
     seeds.each(20, function(seed)
       local names = { unpack({ "a", "b", "c", "d", "e", "f", "g" }, 1, 7 - (seed - 1) % 5) }
-      local group, random = new_group(seed, names), Random.new(seed)
+      local g, random = new_group(seed, names), Random.new(seed)
       for _ = 1, 3 do
         -- The first set of cuts is replaced while the group is still reacting to it.
-        cut_at_random(group, names, random)
-        group:run(random:below(10000) .. "ms")
-        cut_at_random(group, names, random)
-        local blocked = start_senders(group, names)
-        local views = #group:run("60s").history
-        local history = table.concat(group:run("30s").history, "\n")
-        assert.equal(views, #group.history, history)
+        cut_at_random(g, names, random)
+        g:run(random:below(10000) .. "ms")
+        cut_at_random(g, names, random)
+        local blocked = start_senders(g, names)
+        local views = #g:run("60s").history
+        local history = table.concat(g:run("30s").history, "\n")
+        assert.equal(views, #g.history, history)
         assert.same({}, blocked)
         for _, name in ipairs(names) do
-          local view = group.channels[name]:view()
-          group:agree(view.members)
+          local view = g[name]:view()
+          g:agree(view.members)
           for _, other in ipairs(names) do
-            local theirs = group.channels[other]:view()
+            local theirs = g[other]:view()
             assert.equal(view.id == theirs.id, are_connected(view.members, theirs.members),
-              ("%s and %s\n%s"):format(group:view(name), group:view(other), history))
+              ("%s and %s\n%s"):format(g:view(name), g:view(other), history))
           end
         end
       end
-      assert.same({}, group.sim:violations())
-      group:close()
+      assert.same({}, g.sim:violations())
+      g:close()
     end)
   end)
 end)

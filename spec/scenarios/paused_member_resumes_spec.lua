@@ -4,76 +4,76 @@
 -- that reason. It learns of its exclusion from them, and then gets a merge view. bob and
 -- cho must stay in all members' views throughout.
 
-local membership = require "support.membership"
+local group = require "support.group"
 
 local NAMES, REST = { "ann", "bob", "cho" }, { "bob", "cho" }
 
 local function run_scenario(seed, mode)
   local received, misordered = {}, 0
-  local group = membership.group {
+  local g = group.empty {
     seed = seed, latency = "1ms", jitter = "1ms", stack = "lan",
     with = { fd_all = { timeout = "5s", interval = "1s" }, nakack = { retransmission = mode } },
   }
   for _, name in ipairs(NAMES) do
     received[name] = {}
-    group:join(name, { message = function(msg)
+    g:join(name, { message = function(_, _, msg)
       local previous = received[name][#received[name]] or 0
       if tonumber(msg.body) <= previous then misordered = misordered + 1 end
       received[name][#received[name] + 1] = tonumber(msg.body)
     end })
-    repeat group:run "10ms" until group.channels[name]:view()
+    repeat g:run "10ms" until g[name]:view()
   end
-  group:wait(NAMES, 5e9)
-  local old_address, formed = group.channels.ann.address, #group.history
+  g:wait(NAMES, 5e9)
+  local old_address, formed = g.ann.address, #g.history
   local log = {}
-  group.channels.ann:on("decision", function(decision) log[#log + 1] = decision.text end)
-  group.sim:pause "ann"
-  local elapsed = group:wait(REST, 10e9)
-  group.sim:spawn(function()
-    for n = 1, 100 do assert(group.channels.bob:send(tostring(n))) end
+  g.ann:on("decision", function(decision) log[#log + 1] = decision.text end)
+  g.sim:pause "ann"
+  local elapsed = g:wait(REST, 10e9)
+  g.sim:spawn(function()
+    for n = 1, 100 do assert(g.bob:send(tostring(n))) end
   end)
-  group:run(("%dms"):format((20e9 - elapsed) / 1e6))
-  group.sim:resume "ann"
+  g:run(("%dms"):format((20e9 - elapsed) / 1e6))
+  g.sim:resume "ann"
   -- ann must suspect no member for a full fd_all timeout after it resumes.
-  group:run "4900ms"
-  assert.equal(0, group.channels.ann:view() and group.channels.ann.stack.fd_all.suspects or 0)
-  group:wait(NAMES, 20e9)
-  for n = formed + 1, #group.history do -- No member, not even ann, removed bob or cho.
-    local members = group.history[n]:match "{(.*)}"
-    assert(members:find "bob" and members:find "cho", group.history[n])
+  g:run "4900ms"
+  assert.equal(0, g.ann:view() and g.ann.stack.fd_all.suspects or 0)
+  g:wait(NAMES, 20e9)
+  for n = formed + 1, #g.history do -- No member, not even ann, removed bob or cho.
+    local members = g.history[n]:match "{(.*)}"
+    assert(members:find "bob" and members:find "cho", g.history[n])
   end
   for _, name in ipairs(REST) do assert.equal(100, #received[name]) end
-  local view = group.channels.ann:view()
-  assert.equal(old_address, group.channels.ann.address)
+  local view = g.ann:view()
+  assert.equal(old_address, g.ann.address)
   assert.same({ REST, { "ann" } }, { view.parts[1].members, view.parts[2].members })
   assert.same(REST, view.reunited)
   assert.no.matches("suspected", table.concat(log, "\n"))
   assert.equal(0, misordered)
-  group:run("30s"):agree(NAMES)
-  group:close()
+  g:run("30s"):agree(NAMES)
+  g:close()
 end
 
 describe("a member that resumes after a long pause", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("merges without suspecting the others, in " .. mode .. " mode", function()
-      membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
+      group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 
   it("continues alone if no merge follows within merge_timeout", function()
-    local group = membership.group { latency = "1ms", stack = "lan" }
+    local g = group.empty { stack = "lan" }
     for _, name in ipairs(NAMES) do
-      group:join(name)
-      group:run "2s"
+      g:join(name)
+      g:run "2s"
     end
-    group.sim:drop { layer = "merge" }
-    group.sim:pause "ann"
-    group:wait(REST, 60e9)
-    group.sim:resume "ann"
-    group:run "4900ms"
-    assert.same(NAMES, group.channels.ann:view().members)
-    group:run "200ms"
-    assert.same({ "ann" }, group.channels.ann:view().members)
-    group:close()
+    g.sim:drop { layer = "merge" }
+    g.sim:pause "ann"
+    g:wait(REST, 60e9)
+    g.sim:resume "ann"
+    g:run "4900ms"
+    assert.same(NAMES, g.ann:view().members)
+    g:run "200ms"
+    assert.same({ "ann" }, g.ann:view().members)
+    g:close()
   end)
 end)

@@ -3,7 +3,7 @@
 -- Neither may see the other's members or messages. If they share the multicast address too, the
 -- transport filters by cluster name. Otherwise the other group's packets must not arrive at all.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local namespace = require "support.namespace"
 local neap = require "neap"
 
@@ -47,7 +47,7 @@ describe("groups that share a port", function()
   teardown(namespace.leave)
 
   it("drop and count each other's packets if only their names differ", function()
-    membership.each_seed(20, function(seed)
+    group.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
       local one = join_group(sim, "one", "239.1.1.1:7600")
       local two = join_group(sim, "two", "239.1.1.1:7600")
@@ -65,7 +65,7 @@ describe("groups that share a port", function()
   end)
 
   it("receive nothing from each other if only their multicast addresses differ", function()
-    membership.each_seed(20, function(seed)
+    group.each_seed(20, function(seed)
       local sim = neap.sim { seed = seed, latency = "1ms", jitter = "1ms" }
       local first = join_group(sim, "one", "239.1.1.1:7600")
       local second = join_group(sim, "one", "239.1.1.2:7600")

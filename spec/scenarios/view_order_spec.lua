@@ -4,7 +4,7 @@
 -- dee joins and causes the next view. Layers must see increasing view numbers, their member tables
 -- must match the final view, and bulk transfers between all members must complete.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho", "dee" }
@@ -63,45 +63,45 @@ end
 local function run_scenario(seed, mode)
   local count = seed == 1 and 100 or 5 -- The first seed sends 5 MB on every stream.
   local bytes = { ann = {}, bob = {}, cho = {}, dee = {} }
-  local group = membership.group {
+  local g = group.empty {
     seed = seed, latency = "1ms", stack = monitored_stack(),
     with = { gms = { name_timeout = "8s" }, nakack = { retransmission = mode } },
   }
   local function join(name)
-    group:join(name, { message = function(msg)
+    g:join(name, { message = function(_, _, msg)
       bytes[name][msg.from_address] = (bytes[name][msg.from_address] or 0) + #msg.body
     end })
   end
   join "ann"
-  group:run "3s"
+  g:run "3s"
   join "bob"
-  group:run "1s"
-  local rule = group.sim:drop { layer = "ping", from = "cho", to = "bob" }
+  g:run "1s"
+  local rule = g.sim:drop { layer = "ping", from = "cho", to = "bob" }
   join "cho"
-  group:run "1s"
+  g:run "1s"
   -- bob's gms layer has installed the three-member view, but has not passed it to the application.
-  assert.equal(3, group:gms("bob").members)
-  assert.equal(2, #group.channels.bob:view().members)
+  assert.equal(3, g:gms("bob").members)
+  assert.equal(2, #g.bob:view().members)
   join "dee"
-  group:run "20s":agree(NAMES)
-  group.sim:clear(rule) -- bob needs ping to learn cho's physical address.
+  g:run "20s":agree(NAMES)
+  g.sim:clear(rule) -- bob needs ping to learn cho's physical address.
   local address_of = {}
-  for _, name in ipairs(NAMES) do address_of[name] = group.channels[name].address end
+  for _, name in ipairs(NAMES) do address_of[name] = g[name].address end
   for _, name in ipairs(NAMES) do
-    group.sim:spawn(function()
+    g.sim:spawn(function()
       for _ = 1, count do
-        assert(group.channels[name]:send(("x"):rep(BODY_SIZE)))
+        assert(g[name]:send(("x"):rep(BODY_SIZE)))
         for _, to in ipairs(NAMES) do
           if to ~= name then
-            assert(group.channels[name]:send(("x"):rep(BODY_SIZE), { to = address_of[to] }))
+            assert(g[name]:send(("x"):rep(BODY_SIZE), { to = address_of[to] }))
           end
         end
       end
     end)
   end
-  group.sim:settle()
+  g.sim:settle()
   for _, name in ipairs(NAMES) do
-    local stack = group.channels[name].stack
+    local stack = g[name].stack
     for _, from in ipairs(NAMES) do
       assert.equal((from == name and 1 or 2) * count * BODY_SIZE,
         bytes[name][address_of[from]])
@@ -111,13 +111,13 @@ local function run_scenario(seed, mode)
     assert.equal(#NAMES, stack.gms.members)
     assert_tables(stack, name, address_of)
   end
-  group:close()
+  g:close()
 end
 
 describe("a delayed view", function()
   for _, mode in ipairs { "nak", "ack" } do
     it("is never passed up after a newer one, in " .. mode .. " mode", function()
-      membership.each_seed(20, function(seed) run_scenario(seed, mode) end)
+      group.each_seed(20, function(seed) run_scenario(seed, mode) end)
     end)
   end
 end)

@@ -1,6 +1,6 @@
 -- Simulated groups without IP multicast, for the specs of the discovery layers.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 
 local discovery = {}
@@ -13,7 +13,7 @@ function discovery.stack(name, params, options)
   return neap.stack(function(s)
     local transport = { bind_port = 7800, bind_addr = options.bind_addr }
     if options.transport ~= "tcp" then transport.multicast = false end
-    return s.extend(membership.stack, {
+    return s.extend(group.MINIMAL, {
       s.replace("ping", s[name](params)),
       s.replace("udp", s[options.transport or "udp"](transport)),
       options.above and s.after("merge", options.above),
@@ -21,19 +21,19 @@ function discovery.stack(name, params, options)
   end)
 end
 
---- Returns a group of support.membership that runs such a stack. `options` also has those of
---- membership.group.
+--- Returns a group of support.group that runs such a stack. `options` also has those of
+--- group.empty.
 function discovery.group(name, params, options)
   options = setmetatable({ stack = discovery.stack(name, params, options) }, { __index = options })
-  local group = membership.group(options)
-  group.transport = options.transport or "udp"
-  return group
+  local g = group.empty(options)
+  g.transport = options.transport or "udp"
+  return g
 end
 
 --- Returns the number of other members whose physical address `name` has in its transport.
-function discovery.known_addresses(group, name)
-  local stack = group.channels[name].stack
-  return #stack[group.transport]:list_addresses()
+function discovery.known_addresses(g, name)
+  local stack = g[name].stack
+  return #stack[g.transport]:list_addresses()
 end
 
 return discovery

@@ -4,10 +4,10 @@ local discovery = require "support.discovery"
 
 local function seeds_of(params, records, options)
   params.dns_query = "group.test"
-  local group = discovery.group("dns_ping", params, options)
-  group.sim:dns { name = "group.test", records = records }
-  local list = group:form({ "ann" }).channels.ann.stack.udp:list_seeds()
-  group:close()
+  local g = discovery.group("dns_ping", params, options)
+  g.sim:dns { name = "group.test", records = records }
+  local list = g:form({ "ann" }).ann.stack.udp:list_seeds()
+  g:close()
   return list
 end
 
@@ -27,25 +27,25 @@ describe("dns_ping", function()
   end)
 
   it("finds members that enter DNS during its discovery round", function()
-    local group = discovery.group("dns_ping", { dns_query = "group.test" })
-    group.sim:drop { layer = "merge" }
-    group:join("ann"):join("bob"):run "300ms"
-    group.sim:dns { name = "group.test", records = { "ann", "bob" } }
-    group:wait({ "ann", "bob" }, 3e9)
-    group:close()
+    local g = discovery.group("dns_ping", { dns_query = "group.test" })
+    g.sim:drop { layer = "merge" }
+    g:join("ann"):join("bob"):run "300ms"
+    g.sim:dns { name = "group.test", records = { "ann", "bob" } }
+    g:wait({ "ann", "bob" }, 3e9)
+    g:close()
   end)
 
   it("merges with a member whose address has changed during a partition", function()
-    local group = discovery.group("dns_ping", { dns_query = "group.test" })
-    group.sim:dns { name = "group.test", records = { "ann", "bob" } }
-    group:form { "ann", "bob" }
-    group.sim:partition({ "ann" }, { "bob" })
-    group:wait({ "ann" }, 20e9)
-    group.sim:interface("ann", { address = "10.1.0.1" })
-    group.sim:interface("bob", { address = "10.1.0.2" })
-    group.sim:heal()
-    group:wait({ "ann", "bob" }, 60e9)
-    group:close()
+    local g = discovery.group("dns_ping", { dns_query = "group.test" })
+    g.sim:dns { name = "group.test", records = { "ann", "bob" } }
+    g:form { "ann", "bob" }
+    g.sim:partition({ "ann" }, { "bob" })
+    g:wait({ "ann" }, 20e9)
+    g.sim:interface("ann", { address = "10.1.0.1" })
+    g.sim:interface("bob", { address = "10.1.0.2" })
+    g.sim:heal()
+    g:wait({ "ann", "bob" }, 60e9)
+    g:close()
   end)
 
   it("rejects bad parameters", function()

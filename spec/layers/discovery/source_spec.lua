@@ -16,17 +16,17 @@ local LAYERS = {
 -- Starts four members at once under loss, splits and heals them, and replaces the coordinator.
 local function run_scenario(layer, options)
   options.latency, options.loss = "1ms", 0.05
-  local group = discovery.group(layer[1], layer[2], options)
-  group.sim:dns { name = "group.test", records = { "ann", "bob" }, delay = "30ms" }
-  for _, name in ipairs(NAMES) do group:join(name) end
-  group:wait(NAMES, 60e9)
-  group.sim:partition({ "ann", "bob" }, { "cho", "dee" })
-  group:wait({ "cho", "dee" }, 60e9)
-  group.sim:heal()
-  group:wait(NAMES, 60e9)
-  group:kill("ann"):join("eve"):wait({ "bob", "cho", "dee", "eve" }, 60e9)
-  local hash = group.sim:hash()
-  group:close()
+  local g = discovery.group(layer[1], layer[2], options)
+  g.sim:dns { name = "group.test", records = { "ann", "bob" }, delay = "30ms" }
+  for _, name in ipairs(NAMES) do g:join(name) end
+  g:wait(NAMES, 60e9)
+  g.sim:partition({ "ann", "bob" }, { "cho", "dee" })
+  g:wait({ "cho", "dee" }, 60e9)
+  g.sim:heal()
+  g:wait(NAMES, 60e9)
+  g:kill("ann"):join("eve"):wait({ "bob", "cho", "dee", "eve" }, 60e9)
+  local hash = g.sim:hash()
+  g:close()
   return hash
 end
 
@@ -47,24 +47,24 @@ describe("a discovery layer", function()
     it(("mping over %s sends and accepts no plaintext with encrypt"):format(transport), function()
       local options = { transport = transport, latency = "1ms", log = 10000 }
       local plain = discovery.stack("mping", {}, options)
-      local group = discovery.group("mping", {}, options)
-      group.stack = neap.stack(function(s)
+      local g = discovery.group("mping", {}, options)
+      g.stack = neap.stack(function(s)
         return s.extend(plain, { s.before(transport, s.encrypt {}) })
       end)
-      group.sim:partition({ "ann", "bob" }, { "cho" })
-      group:form({ "ann", "bob", "cho" }):agree { "ann", "bob" }
-      group.sim:heal()
-      group:wait({ "ann", "bob", "cho" }, 60e9)
+      g.sim:partition({ "ann", "bob" }, { "cho" })
+      g:form({ "ann", "bob", "cho" }):agree { "ann", "bob" }
+      g.sim:heal()
+      g:wait({ "ann", "bob", "cho" }, 60e9)
       local multicasts = 0
-      for _, packet in ipairs(group.sim:log()) do
+      for _, packet in ipairs(g.sim:log()) do
         assert.is_nil(packet.bytes:find "chat")
         if packet.multicast then multicasts = multicasts + 1 end
       end
       assert.is_true(multicasts > 0)
-      group.stack = plain
-      group:form({ "eve" }):agree { "eve" }
-      assert.equal(2, discovery.known_addresses(group, "ann"))
-      group:close()
+      g.stack = plain
+      g:form({ "eve" }):agree { "eve" }
+      assert.equal(2, discovery.known_addresses(g, "ann"))
+      g:close()
     end)
   end
 
@@ -74,36 +74,36 @@ describe("a discovery layer", function()
       doc = "Supplies a seed in the middle of the first discovery round.",
       open = function(self) self:after("10ms", add_seed) end,
     }
-    local group = discovery.group("tcpping", {}, { above = source {}, latency = "1ms" })
-    group:form({ "ann" }):join("bob"):wait({ "ann", "bob" }, 40e6)
-    group:close()
+    local g = discovery.group("tcpping", {}, { above = source {}, latency = "1ms" })
+    g:form({ "ann" }):join("bob"):wait({ "ann", "bob" }, 40e6)
+    g:close()
   end)
 end)
 
 describe("why, for a member that is alone,", function()
-  local function explain(group, name) return tostring(why.not_joined(group.channels[name])) end
+  local function explain(g, name) return tostring(why.not_joined(g[name])) end
 
   it("lists the seeds that it has tried and the names that have failed", function()
-    local group = discovery.group("tcpping", { initial_hosts = "10.9.9.9,typo", port_range = 0 })
-    local text = explain(group:form { "ann", "bob" }, "bob")
+    local g = discovery.group("tcpping", { initial_hosts = "10.9.9.9,typo", port_range = 0 })
+    local text = explain(g:form { "ann", "bob" }, "bob")
     assert.matches("seed 10.9.9.9:7800 has not answered\n", text, 1, true)
     assert.matches("tcpping: cannot resolve typo: Domain name not found", text, 1, true)
-    group:close()
+    g:close()
   end)
 
   it("says that it is waiting for the name server", function()
-    local group = discovery.group("dns_ping", { dns_query = "group.test" })
-    group.sim:dns { name = "group.test", answer = false }
-    local text = explain(group:join("ann"):run "2s", "ann")
+    local g = discovery.group("dns_ping", { dns_query = "group.test" })
+    g.sim:dns { name = "group.test", answer = false }
+    local text = explain(g:join("ann"):run "2s", "ann")
     assert.matches("dns_ping is still looking up its seeds", text)
     assert.matches("dns_ping has no seeds", text)
-    group:close()
+    g:close()
   end)
 
   it("notices that another member has a different discovery layer", function()
-    local group = discovery.group("mping", {}):form { "ann" }
-    group.stack = discovery.stack("tcpping", {})
-    assert.matches("ann uses mping, but bob uses tcpping", explain(group:form { "bob" }, "bob"))
-    group:close()
+    local g = discovery.group("mping", {}):form { "ann" }
+    g.stack = discovery.stack("tcpping", {})
+    assert.matches("ann uses mping, but bob uses tcpping", explain(g:form { "bob" }, "bob"))
+    g:close()
   end)
 end)

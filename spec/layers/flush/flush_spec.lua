@@ -1,6 +1,6 @@
 -- The flush protocol: the cut, interrupted flushes, merges and the timeout.
 
-local form = require("support.synchronous_group").form
+local form = require("support.group").synchronous
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -26,11 +26,11 @@ describe("flush", function()
     it("forwards a multicast that reached only some members", function()
       g = form(THREE)
       crash_while_sending("cho", "bob", "c1")
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.equal("c1 {ann bob}", g:log "ann")
       assert.equal("c1 {ann bob}", g:log "bob")
       assert.same({ 1, 1 }, { g.ann.stack.flush.forwarded, g.bob.stack.flush.recovered })
-      assert.equal("ann bob", names(g:view("bob").transitional))
+      assert.equal("ann bob", names(g:last_view("bob").transitional))
     end)
 
     it("delivers nothing that follows a multicast that no survivor has", function()
@@ -39,7 +39,7 @@ describe("flush", function()
       for _, body in ipairs { "c1", "c2", "c3" } do g.cho:send(body) end
       g:run "20ms"
       g.sim:kill "cho"
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.equal("c1 {ann bob}", g:log "ann")
       assert.equal("c1 {ann bob}", g:log "bob")
     end)
@@ -57,7 +57,7 @@ describe("flush", function()
       g:run_until(function() return #g.logs.ann == 5 end, "1ms")
       assert.same({ large, "", "oob", large .. "y" }, g.logs.cho)
       g.sim:kill "cho"
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.same({ large, "", "oob", "hidden", large .. "y", "{ann bob}" }, g.logs.bob)
       assert.same(g.logs.ann, g.logs.bob)
     end)
@@ -81,7 +81,7 @@ describe("flush", function()
         return s.extend("vsync", { "Test.", s.before("flush", tag {}) })
       end) })
       crash_while_sending("cho", "bob", "c")
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.equal("c {ann bob}", g:log "bob")
       assert.same({ 7, 7, 7 }, values)
     end)
@@ -94,7 +94,7 @@ describe("flush", function()
       g:run_until(function() return #g.logs.ann == 1500 end, "1ms")
       local fetches = g.sim:delay { layer = "flush", type = "fetch", by = "1ms" }
       g.sim:kill "cho"
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.same(g.logs.ann, g.logs.bob)
       assert.is_true(g.sim:hits(fetches) >= 3)
       assert.equal(1500, g.ann.stack.flush.forwarded)
@@ -114,12 +114,12 @@ describe("flush", function()
 
     it("fetches from another member if the holder crashes too", function()
       g = form(FOUR)
-      g:drop("forward", "ann", "bob")
+      g:drop_flush("forward", "ann", "bob")
       crash_while_sending("dan", "bob", "d1")
       g:run_until(function() return g:phase "bob" == "fetching" end, "1ms")
       assert.same({ "ann" }, g.bob.stack.flush:status().waiting_for)
       g.sim:kill "ann"
-      g:agree { "bob", "cho" }
+      g:wait_idle { "bob", "cho" }
       assert.equal("d1 {bob cho}", g:log "bob")
       assert.equal("d1 {bob cho}", g:log "cho")
     end)
@@ -133,12 +133,12 @@ describe("flush", function()
     g:run "200ms"
     assert.same({ "cho" }, g.bob.stack.flush:status().waiting_for)
     g.sim:clear(loss)
-    g:agree(FOUR)
+    g:wait_idle(FOUR)
     assert.equal("c1 {ann bob cho dan}", g:log "bob")
     assert.equal("{ann bob cho dan}", g:log "dan")
     assert.equal(0, g.bob.stack.flush.recovered)
-    assert.equal("ann bob cho", names(g:view("bob").transitional))
-    assert.equal("dan", names(g:view("dan").transitional))
+    assert.equal("ann bob cho", names(g:last_view("bob").transitional))
+    assert.equal("dan", names(g:last_view("dan").transitional))
   end)
 
   it("delivers nothing after its report that is not in the cut", function()
@@ -148,7 +148,7 @@ describe("flush", function()
     crash_while_sending("cho", "ann", "c1")
     g:run_until(function() return g:phase "bob" == "reporting" end, "1ms")
     g.bob.stack.barrier:open()
-    g:agree { "ann", "bob" }
+    g:wait_idle { "ann", "bob" }
     assert.equal("{ann bob}", g:log "ann")
     assert.equal("{ann bob}", g:log "bob")
     assert.equal(1, g.bob.stack.flush.dropped_other_view)
@@ -156,7 +156,7 @@ describe("flush", function()
 
   it("installs no view until all members have stored the cut", function()
     g = form(FOUR)
-    g:drop("forward", "ann", "bob")
+    g:drop_flush("forward", "ann", "bob")
     crash_while_sending("dan", "bob", "d1")
     g:run "1s"
     assert.same({ "ready", "fetching" }, { g:phase "ann", g:phase "bob" })
@@ -166,7 +166,7 @@ describe("flush", function()
 
   it("installs a pending view that another member has installed", function()
     g = form(FOUR)
-    g:drop("ready", "cho", "bob")
+    g:drop_flush("ready", "cho", "bob")
     g.sim:kill "dan"
     g:run_until(function() return g:log "ann" == "{ann bob cho}" end, "1ms")
     g.ann:send "a1"
@@ -174,33 +174,33 @@ describe("flush", function()
     g:run "50ms"
     assert.same({ "ready", "" }, { g:phase "bob", g:log "bob" })
     g.sim:kill "cho"
-    g:agree { "ann", "bob" }
+    g:wait_idle { "ann", "bob" }
     assert.equal("{ann bob cho} a1 c1 {ann bob}", g:log "bob")
     assert.equal(g:log "ann", g:log "bob")
     assert.equal(1, g.bob.stack.flush.late_installs)
-    assert.is_false(g:view("bob").merged)
+    assert.is_false(g:last_view("bob").merged)
   end)
 
   it("skips a pending view that no member has installed", function()
     g = form(FOUR)
-    g:drop("ready", "cho")
+    g:drop_flush("ready", "cho")
     g.sim:kill "dan"
     g:run "100ms"
     g.sim:kill "cho"
-    g:agree { "ann", "bob" }
+    g:wait_idle { "ann", "bob" }
     assert.equal("{ann bob}", g:log "bob")
-    assert.equal("cho dan", names(g:view("bob").left))
+    assert.equal("cho dan", names(g:last_view("bob").left))
   end)
 
   it("does not let a unicast overtake the view in which it was sent", function()
     g = form(THREE)
-    local loss = g:drop("ready", "cho", "bob")
+    local loss = g:drop_flush("ready", "cho", "bob")
     g:join "dan"
-    g:run_until(function() return g:view "dan" end, "1ms")
+    g:run_until(function() return g:last_view "dan" end, "1ms")
     g.dan:send("hello", { to = "bob" })
     g:run "50ms"
     g.sim:clear(loss)
-    g:agree(FOUR)
+    g:wait_idle(FOUR)
     assert.equal("{ann bob cho dan} hello", g:log "bob")
   end)
 
@@ -222,16 +222,16 @@ describe("flush", function()
         g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
         g.ann:send "a1"
         g.dan:send "d1"
-        g:agree { "ann", "bob" }
-        g:agree { "cho", "dan" }
+        g:wait_idle { "ann", "bob" }
+        g:wait_idle { "cho", "dan" }
         g.bob:send "b1"
         g.sim:heal()
-        g:agree(FOUR)
+        g:wait_idle(FOUR)
         g.cho:send "c1"
         g:run "1s"
         assert.matches("^a1 {ann bob} b1 %b{} c1$", g:log "ann")
         assert.matches("^d1 {cho dan} %b{} c1$", g:log "cho")
-        local view = g:view "ann"
+        local view = g:last_view "ann"
         assert.same({ "cho dan", "ann bob" },
           { names(view.parts[1].members), names(view.parts[2].members) })
         assert.same({ "ann bob", "cho dan" }, { names(view.transitional), names(view.reunited) })
@@ -242,19 +242,19 @@ describe("flush", function()
       g = form(FOUR, { with = FAST_DETECTION })
       g.cho.stack.merge.priority = 5
       g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
-      g:agree { "ann", "bob" }
-      g:agree { "cho", "dan" }
-      g:drop("report", "dan")
+      g:wait_idle { "ann", "bob" }
+      g:wait_idle { "cho", "dan" }
+      g:drop_flush("report", "dan")
       g.sim:heal()
       g:run_until(function() return g:phase "ann" == "reporting" end)
       g:run "500ms"
       -- The order of the next view must not affect the ranking of the parts.
       for _, name in ipairs(THREE) do g[name]:on("membership", function() return THREE end) end
       g.sim:kill "dan"
-      g:agree(THREE)
-      assert.same(THREE, g:view("ann").members)
+      g:wait_idle(THREE)
+      assert.same(THREE, g:last_view("ann").members)
       for _, name in ipairs(THREE) do
-        local view = g:view(name)
+        local view = g:last_view(name)
         assert.is_true(view.merged)
         assert.same({ "cho", "ann bob" },
           { names(view.parts[1].members), names(view.parts[2].members) })
@@ -272,14 +272,16 @@ describe("flush", function()
       g:run "1700ms"
       assert.equal("", g:log "ann")
       assert.same({ "dan" }, g.ann.stack.flush:status().waiting_for)
+      local warning
+      g.ann:on("warning", function(w) warning = warning or w.text end)
       g:run "3s"
       assert.equal("{ann cho} c1", g:log "ann")
-      assert.matches("dan has held up the flush of view ann|%d+", g.warnings.ann[1])
+      assert.matches("dan has held up the flush of view ann|%d+", warning)
     end)
 
     it("excludes a coordinator that holds up a flush", function()
       g = form(THREE, { with = { flush = { timeout = "2s" } } })
-      g:drop("report", "ann")
+      g:drop_flush("report", "ann")
       g.sim:kill "cho"
       g:run "5s"
       assert.equal("{bob}", g.logs.bob[1])
@@ -287,17 +289,17 @@ describe("flush", function()
 
     it("spares a member that is itself waiting for the report of a crashed one", function()
       g = form(FOUR, { with = { flush = { timeout = "2s" } } })
-      g:drop("report", "dan", "bob")
+      g:drop_flush("report", "dan", "bob")
       g.sim:kill "cho"
       g:run_until(function() return g:phase "ann" == "ready" end)
       g.sim:kill("dan", { silent = true })
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.equal("{ann bob}", g:log "ann")
     end)
 
     it("excludes a member that reports but never becomes ready", function()
       g = form(THREE, { with = { flush = { timeout = "2s" } } })
-      g:drop("ready", "bob", "ann")
+      g:drop_flush("ready", "bob", "ann")
       g.sim:kill "cho"
       g:run "5s"
       assert.equal("", g:log "ann")
@@ -314,7 +316,7 @@ describe("flush", function()
       g.bob:send(("x"):rep(2000))
       g:run "100ms"
       g.sim:kill "cho"
-      g:agree { "ann", "bob" }
+      g:wait_idle { "ann", "bob" }
       assert.equal("{ann bob}", g:log "ann")
       assert.equal(0, g.ann.stack.flush.timeouts)
     end)
@@ -331,9 +333,9 @@ describe("flush", function()
         assert(g[from]:send(("x"):rep(2000000), { to = to }))
         g.sim:kill "cho"
         g:run "10s"
-        assert.same({ "ann", "bob" }, g:view("ann").members)
+        assert.same({ "ann", "bob" }, g:last_view("ann").members)
         assert.equal(1, g.bob.stack.flush.recovered)
-        assert.is_false(g:view("ann").merged)
+        assert.is_false(g:last_view("ann").merged)
       end)
     end
 
@@ -352,7 +354,7 @@ describe("flush", function()
     it("does not count the time for which the member itself was paused", function()
       g = form(THREE, { with = { flush = { timeout = "20s" } } })
       g.bob.stack.flush.timeout = "1s"
-      local loss = g:drop("report", "ann", "bob")
+      local loss = g:drop_flush("report", "ann", "bob")
       g.sim:kill "cho"
       g:run "100ms"
       g.sim:pause "bob"
@@ -397,7 +399,7 @@ describe("flush", function()
       assert.is_true(g.ann.stack.nakack.highest_purged > 0)
       assert.equal(1, g.ann.stack.flush.retained)
       g.sim:kill "ann"
-      g:agree { "bob", "cho", "dan" }
+      g:wait_idle { "bob", "cho", "dan" }
       assert.equal("a1 {bob cho dan}", g:log "bob")
     end)
   end)

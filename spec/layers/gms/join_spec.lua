@@ -1,6 +1,6 @@
 -- Joining: founding a group, concurrent joins, lost messages and name resolution.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -12,176 +12,166 @@ end
 
 describe("gms join", function()
   it("founds a group with view 0 when discovery finds no members", function()
-    local group = membership.group()
-    group:join "ann":run "900ms"
-    assert.equal("no view", group:view "ann")
-    group:run "200ms"
-    assert.equal("ann|0 {ann}", group:view "ann")
-    assert.is_true(group:gms("ann").is_coordinator)
-    group:close()
+    local g = group.empty()
+    g:join "ann":run "900ms"
+    assert.equal("no view", g:view "ann")
+    g:run "200ms"
+    assert.equal("ann|0 {ann}", g:view "ann")
+    assert.is_true(g:gms("ann").is_coordinator)
+    g:close()
   end)
 
   it("admits a joiner promptly and installs the view at all members", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
-    group:agree { "ann", "bob" }
-    assert.equal("ann|1 {ann bob}", group:view "bob")
-    local since = group.sim:now()
-    group:join "cho"
-    assert.is_true(group:wait({ "ann", "bob", "cho" }, 1e9) < 50e6)
-    assert.equal("ann|2 {ann bob cho}", group:view "cho")
-    assert.is_true(group.sim:now() - since < 50e6)
-    group:close()
+    local g = group.empty():form { "ann", "bob" }
+    g:agree { "ann", "bob" }
+    assert.equal("ann|1 {ann bob}", g:view "bob")
+    local since = g.sim:now()
+    g:join "cho"
+    assert.is_true(g:wait({ "ann", "bob", "cho" }, 1e9) < 50e6)
+    assert.equal("ann|2 {ann bob cho}", g:view "cho")
+    assert.is_true(g.sim:now() - since < 50e6)
+    g:close()
   end)
 
   it("batches concurrent join requests", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann" }
+    local g = group.empty():form { "ann" }
     local all = names(10)
-    for _, name in ipairs(all) do group:join(name) end
+    for _, name in ipairs(all) do g:join(name) end
     all[#all + 1] = "ann"
-    group:wait(all, 3e9)
-    assert.equal(10, group:gms("ann").joins)
-    assert.is_true(group:gms("ann").views <= 3, "ten joins should need at most two views")
-    group:close()
+    g:wait(all, 3e9)
+    assert.equal(10, g:gms("ann").joins)
+    assert.is_true(g:gms("ann").views <= 3, "ten joins should need at most two views")
+    g:close()
   end)
 
   it("combines pending joins and leaves in one view", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho", "dee" }
-    local before = group:gms("ann").views
+    local g = group.empty():form { "ann", "bob", "cho", "dee" }
+    local before = g:gms("ann").views
     -- Stall the next view change by dropping its acks, so that later requests accumulate.
-    local rule = group.sim:drop { to = "ann", layer = "gms", type = "view_ack" }
-    group:join "eve":run "300ms"
-    assert.equal(before + 1, group:gms("ann").views)
-    group:leave "bob":leave "cho":join "fay":run "300ms"
-    assert.equal(before + 1, group:gms("ann").views)
-    group.sim:clear(rule)
-    group:run "3s"
-    assert.equal(before + 2, group:gms("ann").views)
-    group:agree { "ann", "dee", "eve", "fay" }
-    group:close()
+    local rule = g.sim:drop { to = "ann", layer = "gms", type = "view_ack" }
+    g:join "eve":run "300ms"
+    assert.equal(before + 1, g:gms("ann").views)
+    g:leave "bob":leave "cho":join "fay":run "300ms"
+    assert.equal(before + 1, g:gms("ann").views)
+    g.sim:clear(rule)
+    g:run "3s"
+    assert.equal(before + 2, g:gms("ann").views)
+    g:agree { "ann", "dee", "eve", "fay" }
+    g:close()
   end)
 
   it("recovers from lost join requests and responses", function()
     for _, kind in ipairs { "join_req", "join_rsp" } do
-      local group = membership.group { latency = "1ms" }
-      group:form { "ann", "bob" }
-      local rule = group.sim:drop { layer = "gms", type = kind, times = 3 }
-      group:join "cho"
-      group:wait({ "ann", "bob", "cho" }, 5e9)
-      assert.equal(3, group.sim:hits(rule))
-      group:close()
+      local g = group.empty():form { "ann", "bob" }
+      local rule = g.sim:drop { layer = "gms", type = kind, times = 3 }
+      g:join "cho"
+      g:wait({ "ann", "bob", "cho" }, 5e9)
+      assert.equal(3, g.sim:hits(rule))
+      g:close()
     end
   end)
 
   it("accepts a join response that arrives after join_timeout (JGRP-621)", function()
     for _, late in ipairs { "900ms", "1100ms", "1500ms", "2500ms" } do
-      local group = membership.group { latency = "1ms" }
-      group:form { "ann", "bob" }
-      group.sim:delay { layer = "gms", type = "join_rsp", to = "cho", by = late, times = 1 }
-      group:join "cho"
-      group:wait({ "ann", "bob", "cho" }, 6e9)
-      group:run "5s":agree { "ann", "bob", "cho" }
-      group:close()
+      local g = group.empty():form { "ann", "bob" }
+      g.sim:delay { layer = "gms", type = "join_rsp", to = "cho", by = late, times = 1 }
+      g:join "cho"
+      g:wait({ "ann", "bob", "cho" }, 6e9)
+      g:run "5s":agree { "ann", "bob", "cho" }
+      g:close()
     end
   end)
 
   it("is refused with a reason when the group is full", function()
-    local group = membership.group { latency = "1ms", with = { gms = { max_members = 2 } } }
-    group:form { "ann", "bob" }
+    local g = group.empty { with = { gms = { max_members = 2 } } }:form { "ann", "bob" }
     local joined, code, detail
-    group.sim:spawn(function()
+    g.sim:spawn(function()
       joined, code, detail = neap.join("chat",
-        { stack = membership.stack, name = "cho", with = group.with })
+        { stack = group.MINIMAL, name = "cho", with = g.with })
     end)
-    group:run "1s"
+    g:run "1s"
     assert.is_nil(joined)
     assert.equal("refused", code)
     assert.equal("the group is full", detail)
-    group:agree { "ann", "bob" }
-    group:gms("ann").max_members = 3
-    group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
-    group:close()
+    g:agree { "ann", "bob" }
+    g:gms("ann").max_members = 3
+    g:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
+    g:close()
   end)
 
   it("is not refused when a queued joiner repeats its request for the last place", function()
-    local group = membership.group {
+    local g = group.empty {
       latency = "1ms", with = { gms = { max_members = 3, join_timeout = "300ms" } },
     }
-    group.sim:drop { layer = "gms", type = "view_ack" } -- Delays the next view change by 2 s.
-    group:form { "ann", "bob" }
-    group:join "cho":wait({ "ann", "bob", "cho" }, 3e9)
-    assert.is_true(group:gms("cho").join_retries > 0)
-    group:close()
+    g.sim:drop { layer = "gms", type = "view_ack" } -- Delays the next view change by 2 s.
+    g:form { "ann", "bob" }
+    g:join "cho":wait({ "ann", "bob", "cho" }, 3e9)
+    assert.is_true(g:gms("cho").join_retries > 0)
+    g:close()
   end)
 
   it("founds a group after max_join_attempts and joins the existing group later", function()
-    local group = membership.group { latency = "1ms", with = { gms = { max_join_attempts = 3 } } }
-    group:form { "ann", "bob" }
-    local rule = group.sim:drop { layer = "gms", type = "join_req" }
-    group:join "cho":run "2800ms"
-    assert.equal("no view", group:view "cho")
-    group:run "600ms"
-    assert.equal("cho|0 {cho}", group:view "cho")
-    group.sim:clear(rule)
-    group:wait({ "ann", "bob", "cho" }, 15e9)
-    group:close()
+    local g = group.empty { with = { gms = { max_join_attempts = 3 } } }:form { "ann", "bob" }
+    local rule = g.sim:drop { layer = "gms", type = "join_req" }
+    g:join "cho":run "2800ms"
+    assert.equal("no view", g:view "cho")
+    g:run "600ms"
+    assert.equal("cho|0 {cho}", g:view "cho")
+    g.sim:clear(rule)
+    g:wait({ "ann", "bob", "cho" }, 15e9)
+    g:close()
   end)
 
   it("queues 1024 unreliable messages behind a deferred view and drops the rest", function()
-    local group, received = membership.group { latency = "1ms" }, 0
-    group:form { "ann" }
-    group:join("bob", { message = function() received = received + 1 end })
-    group:wait({ "ann", "bob" }, 1e9)
-    group.sim:drop { layer = "ping", from = "cho", to = "bob" }
-    group:join "cho"
-    repeat group:run "1ms" until group:view("ann"):find "cho"
-    group:run "5ms"
-    group.sim:spawn(function()
+    local g, received = group.empty(), 0
+    g:form { "ann" }
+    g:join("bob", { message = function() received = received + 1 end })
+    g:wait({ "ann", "bob" }, 1e9)
+    g.sim:drop { layer = "ping", from = "cho", to = "bob" }
+    g:join "cho"
+    repeat g:run "1ms" until g:view("ann"):find "cho"
+    g:run "5ms"
+    g.sim:spawn(function()
       for i = 1, 1500 do
-        group.channels.ann:send(("%d"):format(i), { reliable = false })
+        g.ann:send(("%d"):format(i), { reliable = false })
         if i % 50 == 0 then neap.sleep "1ms" end
       end
     end)
-    group:run "100ms"
+    g:run "100ms"
     assert.equal(0, received)
-    group:run "200ms"
-    assert.equal(476, group:gms("bob").dropped_early)
+    g:run "200ms"
+    assert.equal(476, g:gms("bob").dropped_early)
     assert.equal(1024, received)
-    group:close()
+    g:close()
   end)
 
   it("does not found a group while existing members are replacing their coordinator", function()
-    local group = membership.group { latency = "1ms", with = { fd_all = { timeout = "20s" } } }
-    group:form { "ann", "bob" }
-    group:kill "ann":run "100ms":join "cho":run "15s"
+    local g = group.empty { with = { fd_all = { timeout = "20s" } } }:form { "ann", "bob" }
+    g:kill "ann":run "100ms":join "cho":run "15s"
     -- cho has not founded a group, although it has run discovery more than max_join_attempts times.
-    assert.equal("no view", group:view "cho")
-    group:wait({ "bob", "cho" }, 15e9)
-    group:close()
+    assert.equal("no view", g:view "cho")
+    g:wait({ "bob", "cho" }, 15e9)
+    g:close()
   end)
 
   it("resolves member names before delivering the view", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", loss = 0.2 }
-      group:form { "ann", "bob", "cho", "dee" }
-      group:wait({ "ann", "bob", "cho", "dee" }, 30e9)
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed, loss = 0.2 }:form { "ann", "bob", "cho", "dee" }
+      g:wait({ "ann", "bob", "cho", "dee" }, 30e9)
       local unnamed = 0
       for _, name in ipairs { "ann", "bob", "cho", "dee" } do
-        unnamed = unnamed + group:gms(name).name_timeouts
+        unnamed = unnamed + g:gms(name).name_timeouts
       end
       assert.is_true(unnamed <= 1, "names missing in a view: " .. unnamed)
-      group:close()
     end)
   end)
 
   it("resolves physical addresses before delivering the view", function()
     local missing, checked = 0, 0
     seeds.all(20, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", jitter = "5ms", loss = 0.2 }
+      local g = group.empty { seed = seed, jitter = "5ms", loss = 0.2 }
       local function on_view(name, view)
-        local addresses = group.channels[name].stack.udp:list_addresses()
+        local addresses = g[name].stack.udp:list_addresses()
         for _, member in ipairs(view.members) do
           if member ~= name then
             checked = checked + 1
@@ -191,57 +181,55 @@ describe("gms join", function()
         end
       end
       for _, name in ipairs { "ann", "bob", "cho", "dee" } do
-        group:join(name)
-        group.channels[name]:on("view", function(view) on_view(name, view) end)
-        repeat group:run "10ms" until group.channels[name]:view()
+        g:join(name)
+        g[name]:on("view", function(view) on_view(name, view) end)
+        repeat g:run "10ms" until g[name]:view()
       end
-      group:run "1s"
-      group:close()
+      g:run "1s"
+      g:close()
     end)
     assert(checked > 200 and missing <= 1, ("%d of %d addresses missing"):format(missing, checked))
   end)
 
   it("sends the joiner all member names, including those of crashed members", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    group:kill "bob"
-    group.sim:drop { layer = "ping", from = "cho", to = "dee" }
-    group:join "dee":wait({ "ann", "cho", "dee" }, 10e9)
-    assert.equal(0, group:gms("dee").name_timeouts)
-    assert.equal("ann bob cho dee", group:gms("dee"):history()[1].names)
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    g:kill "bob"
+    g.sim:drop { layer = "ping", from = "cho", to = "dee" }
+    g:join "dee":wait({ "ann", "cho", "dee" }, 10e9)
+    assert.equal(0, g:gms("dee").name_timeouts)
+    assert.equal("ann bob cho dee", g:gms("dee"):history()[1].names)
+    g:close()
   end)
 
   it("defers a view and the messages after it for at most name_timeout", function()
     -- Even seeds enable the optimization that lets messages bypass layers. Two seeds therefore test
     -- with and without it.
-    membership.each_seed(2, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
+    group.each_seed(2, function(seed)
+      local g = group.empty { seed = seed }
       local received = {}
-      group:form { "ann" }
-      group:join("bob", { message = function(msg)
-        received[#received + 1] = ("%s in %s"):format(msg.body, group:view "bob")
+      g:form { "ann" }
+      g:join("bob", { message = function(_, _, msg)
+        received[#received + 1] = ("%s in %s"):format(msg.body, g:view "bob")
       end }):wait({ "ann", "bob" }, 1e9)
-      group.sim:drop { layer = "ping", from = "cho", to = "bob" } -- bob cannot resolve cho's name.
-      group:join "cho"
-      repeat group:run "1ms" until group:view "ann" == "ann|2 {ann bob cho}"
-      local since = group.sim:now()
-      group.sim:spawn(function()
-        group.channels.ann:send "early"
+      g.sim:drop { layer = "ping", from = "cho", to = "bob" } -- bob cannot resolve cho's name.
+      g:join "cho"
+      repeat g:run "1ms" until g:view "ann" == "ann|2 {ann bob cho}"
+      local since = g.sim:now()
+      g.sim:spawn(function()
+        g.ann:send "early"
         neap.sleep "20ms"
-        group.channels.ann:send "later"
+        g.ann:send "later"
       end)
-      repeat group:run "1ms" until group:view("bob"):find "ann|2"
-      assert.is_near(200e6, group.sim:now() - since, 5e6)
-      group:run "10ms"
+      repeat g:run "1ms" until g:view("bob"):find "ann|2"
+      assert.is_near(200e6, g.sim:now() - since, 5e6)
+      g:run "10ms"
       assert.equal(2, #received)
       assert.truthy(received[1]:find("early in ann|2", 1, true))
       assert.truthy(received[2]:find("later in ann|2", 1, true))
-      assert.equal(1, group:gms("bob").name_timeouts)
+      assert.equal(1, g:gms("bob").name_timeouts)
       -- bob still lacks cho's name, but does not wait for it again before passing up the next view.
-      group:leave("ann"):run "5ms"
-      assert.truthy(group:view("bob"):find "^bob|3")
-      group:close()
+      g:leave("ann"):run "5ms"
+      assert.truthy(g:view("bob"):find "^bob|3")
     end)
   end)
 end)
@@ -249,12 +237,11 @@ end)
 describe("gms concurrent startup", function()
   for _, count in ipairs { 2, 3, 5, 8 } do
     it(("forms a single group of %d members"):format(count), function()
-      membership.each_seed(25, function(seed)
+      group.each_seed(25, function(seed)
         local loss = seed % 5 == 0 and 0.1 or 0
-        local group = membership.group { seed = seed, latency = "1ms", jitter = "2ms", loss = loss }
-        for _, name in ipairs(names(count)) do group:join(name):run(seed % 3 .. "ms") end
-        group:wait(names(count), 20e9)
-        group:close()
+        local g = group.empty { seed = seed, jitter = "2ms", loss = loss }
+        for _, name in ipairs(names(count)) do g:join(name):run(seed % 3 .. "ms") end
+        g:wait(names(count), 20e9)
       end)
     end)
   end
@@ -262,69 +249,66 @@ end)
 
 describe("gms members that miss each other at startup", function()
   it("merge within three seconds of founding their groups", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms" }
-      local rule = group.sim:drop { layer = "ping" }
-      for _, name in ipairs(names(4)) do group:join(name) end
-      repeat group:run "10ms" until group.channels.m04:view()
-      group.sim:clear(rule)
-      group:wait(names(4), 3e9)
-      assert.equal(4, #group.channels.m01:view().parts)
-      group:close()
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed, jitter = "1ms" }
+      local rule = g.sim:drop { layer = "ping" }
+      for _, name in ipairs(names(4)) do g:join(name) end
+      repeat g:run "10ms" until g.m04:view()
+      g.sim:clear(rule)
+      g:wait(names(4), 3e9)
+      assert.equal(4, #g.m01:view().parts)
     end)
   end)
 end)
 
 describe("gms choice of coordinator", function()
   it("prefers the coordinator with the largest view", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group.sim:partition({ "ann" }, { "bob", "cho" })
-      group:join "ann":form { "bob", "cho" }:run "900ms"
-      group.sim:heal()
-      group:join "dee":run "100ms"
-      assert.same({ "bob", "cho", "dee" }, group.channels.dee:view().members)
-      group:close()
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed }
+      g.sim:partition({ "ann" }, { "bob", "cho" })
+      g:join "ann":form { "bob", "cho" }:run "900ms"
+      g.sim:heal()
+      g:join "dee":run "100ms"
+      assert.same({ "bob", "cho", "dee" }, g.dee:view().members)
     end)
   end)
 
   it("tries another coordinator when the first does not respond", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group.sim:partition({ "ann" }, { "bob" })
-      group:join "ann":join "bob":run "1100ms"
-      local small = group.channels.ann.address < group.channels.bob.address and "ann" or "bob"
-      group.sim:partition({ "ann", "cho" }, { "bob" })
-      group.sim:heal()
-      group.sim:cut { from = "ann", to = "bob" }
-      group.sim:cut { from = "bob", to = "ann" }
-      group.sim:drop { layer = "gms", type = "join_req", to = small }
-      group:join "cho":run "1300ms"
-      assert.equal(2, #group.channels.cho:view().members)
-      assert.not_equal(small, group.channels.cho:view().coordinator)
-      group:close()
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed }
+      g.sim:partition({ "ann" }, { "bob" })
+      g:join "ann":join "bob":run "1100ms"
+      local small = g.ann.address < g.bob.address and "ann" or "bob"
+      g.sim:partition({ "ann", "cho" }, { "bob" })
+      g.sim:heal()
+      g.sim:cut { from = "ann", to = "bob" }
+      g.sim:cut { from = "bob", to = "ann" }
+      g.sim:drop { layer = "gms", type = "join_req", to = small }
+      g:join "cho":run "1300ms"
+      assert.equal(2, #g.cho:view().members)
+      assert.not_equal(small, g.cho:view().coordinator)
     end)
   end)
 
   it("declines a late join response after joining another group", function()
-    local group = membership.group { latency = "1ms" }
-    group.sim:partition({ "ann", "cho" }, { "bob" })
-    group:join "ann":join "bob":run "1100ms"
+    local g = group.empty()
+    g.sim:partition({ "ann", "cho" }, { "bob" })
+    g:join "ann":join "bob":run "1100ms"
     -- ann admits cho, but her join response is delayed until cho has joined bob's group instead.
-    group.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms", times = 10 }
-    group:join "cho"
-    repeat group:run "1ms" until group:view "ann":find "cho"
-    group:run "100ms"
-    group.sim:heal()
-    group.sim:partition({ "ann" }, { "bob", "cho" })
-    group.sim:drop { layer = "merge" } -- Keep the groups apart.
-    repeat group:run "10ms" until group.channels.cho:view()
-    assert.equal("bob", group.channels.cho:view().coordinator)
-    group.sim:heal()
-    group:run "1500ms"
-    assert.is_true(group:gms("cho").dropped_non_member > 0)
-    assert.same({ "ann" }, group.channels.ann:view().members)
-    assert.equal(1, group:gms("ann").leaves)
-    group:close()
+    g.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms", times = 10 }
+    g:join "cho"
+    repeat g:run "1ms" until g:view "ann":find "cho"
+    g:run "100ms"
+    g.sim:heal()
+    g.sim:partition({ "ann" }, { "bob", "cho" })
+    g.sim:drop { layer = "merge" } -- Keep the groups apart.
+    repeat g:run "10ms" until g.cho:view()
+    assert.equal("bob", g.cho:view().coordinator)
+    g.sim:heal()
+    g:run "1500ms"
+    assert.is_true(g:gms("cho").dropped_non_member > 0)
+    assert.same({ "ann" }, g.ann:view().members)
+    assert.equal(1, g:gms("ann").leaves)
+    g:close()
   end)
 end)

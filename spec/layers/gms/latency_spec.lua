@@ -1,6 +1,6 @@
 -- The cost of a view change, in round trips and in bytes.
 
-local membership = require "support.membership"
+local group = require "support.group"
 
 local MS = 1e6
 local ROUND_TRIP = 2 * MS -- The one-way latency is 1 ms.
@@ -8,11 +8,11 @@ local names = {}
 for n = 1, 8 do names[n] = "m" .. n end
 
 local function group_of(count)
-  local group, list = membership.group { latency = "1ms" }, {}
+  local g, list = group.empty(), {}
   for n = 1, count do list[n] = "m" .. n end
-  group:form(list)
-  group:run "5s"
-  return group
+  g:form(list)
+  g:run "5s"
+  return g
 end
 
 local function without(name)
@@ -24,12 +24,12 @@ local function without(name)
 end
 
 -- Returns the nanoseconds from when `has_started()` first holds until the members share a view.
-local function time_to_agree(group, list, has_started)
+local function time_to_agree(g, list, has_started)
   local since
   for _ = 1, 200000 do
-    since = since or has_started() and group.sim:now()
-    if since and group:agrees(list) then return group.sim:now() - since end
-    group:run "100us"
+    since = since or has_started() and g.sim:now()
+    if since and g:agrees(list) then return g.sim:now() - since end
+    g:run "100us"
   end
   error "the members did not agree on a view within 20 s"
 end
@@ -40,32 +40,32 @@ end
 
 describe("gms view change in a group of eight", function()
   it("completes within two round trips of a join request", function()
-    local group = group_of(8)
-    group:join "new"
+    local g = group_of(8)
+    g:join "new"
     local all = { "new", unpack(names) }
-    local time = time_to_agree(group, all, function() return group:gms "m1".join_requests == 8 end)
+    local time = time_to_agree(g, all, function() return g:gms "m1".join_requests == 8 end)
     within_two_round_trips(time + ROUND_TRIP / 2) -- Add the transit time of the request.
-    group:close()
+    g:close()
   end)
 
   it("completes within two round trips of a leave request", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
-      local group = group_of(8)
-      group:leave(name)
-      within_two_round_trips(time_to_agree(group, without(name), function() return true end))
-      group:close()
+      local g = group_of(8)
+      g:leave(name)
+      within_two_round_trips(time_to_agree(g, without(name), function() return true end))
+      g:close()
     end
   end)
 
   it("completes within two round trips of a suspicion", function()
     for _, name in ipairs { "m1", "m5", "m8" } do
-      local group, suspected = group_of(8), false
-      group.channels[name == "m1" and "m2" or "m1"]:on("decision", function(decision)
+      local g, suspected = group_of(8), false
+      g[name == "m1" and "m2" or "m1"]:on("decision", function(decision)
         suspected = suspected or decision.text:find "suspected" ~= nil
       end)
-      group:kill(name)
-      within_two_round_trips(time_to_agree(group, without(name), function() return suspected end))
-      group:close()
+      g:kill(name)
+      within_two_round_trips(time_to_agree(g, without(name), function() return suspected end))
+      g:close()
     end
   end)
 end)
@@ -74,15 +74,15 @@ describe("gms view change traffic", function()
   it("does not grow with the size of the group", function()
     local sent = {}
     for _, count in ipairs { 8, 40 } do
-      local group = group_of(count)
-      local udp = group.channels.m1.stack.udp
+      local g = group_of(count)
+      local udp = g.m1.stack.udp
       local before = udp.bytes_sent
       -- Run only until the new view has been sent. The coordinator later sends a unicast ack for
       -- each member's VIEW_ACK, and those bytes would grow with the size of the group.
-      group:leave("m" .. count):run "2500us"
+      g:leave("m" .. count):run "2500us"
       sent[count] = udp.bytes_sent - before
-      assert.equal(count - 1, group:gms("m1").members)
-      group:close()
+      assert.equal(count - 1, g:gms("m1").members)
+      g:close()
     end
     assert.is_true(sent[40] < sent[8] + 100, sent[8] .. " and " .. sent[40])
     assert.is_true(sent[8] > 50)

@@ -1,34 +1,34 @@
 -- Graceful leaves, including concurrent leaves of the coordinator and its successors (JGRP-2293).
 
-local membership = require "support.membership"
+local group = require "support.group"
 
 local EIGHT = { "ann", "bob", "cho", "dee", "eve", "fay", "gus", "hal" }
 
 -- Makes `leavers` leave, all at once or `interval` apart. Asserts that the remaining members agree
 -- on a view, that no leave timed out and that no member was excluded.
 local function check_leave(options, leavers, interval)
-  local group = membership.group { latency = "1ms", seed = options.seed, jitter = options.jitter }
-  group:form(options.of or EIGHT)
+  local g = group.empty { seed = options.seed, jitter = options.jitter }
+  g:form(options.of or EIGHT)
   local is_leaver, remaining = {}, {}
   for _, name in ipairs(leavers) do
-    group:leave(name)
+    g:leave(name)
     is_leaver[name] = true
-    if interval then group:run(interval) end
+    if interval then g:run(interval) end
   end
   for _, name in ipairs(options.of or EIGHT) do
     if not is_leaver[name] then remaining[#remaining + 1] = name end
   end
-  group:wait(remaining, 3e9)
-  group:run "1100ms"
+  g:wait(remaining, 3e9)
+  g:run "1100ms"
   for _, name in ipairs(leavers) do
-    assert.is_true(group.left[name] and group.left[name].ok, name .. " has not left")
-    assert.is_true(group.left[name].time < 1e9, name .. " waited for leave_timeout")
-    assert.is_false(group.channels[name]:is_open())
+    assert.is_true(g.left[name] and g.left[name].ok, name .. " has not left")
+    assert.is_true(g.left[name].time < 1e9, name .. " waited for leave_timeout")
+    assert.is_false(g[name]:is_open())
   end
   for _, name in ipairs(remaining) do
-    assert.equal(0, group:gms(name).exclusions, "a leaver was excluded as if it had crashed")
+    assert.equal(0, g:gms(name).exclusions, "a leaver was excluded as if it had crashed")
   end
-  group:close()
+  g:close()
 end
 
 describe("gms leave", function()
@@ -55,14 +55,13 @@ describe("gms leave", function()
   it("completes promptly when all members leave at once", function()
     for _, count in ipairs { 2, 3, 5, 8 } do
       local all = { unpack(EIGHT, 1, count) }
-      local group = membership.group { latency = "1ms" }
-      group:form(all)
-      for _, name in ipairs(all) do group:leave(name) end
-      group:run "20ms"
+      local g = group.empty():form(all)
+      for _, name in ipairs(all) do g:leave(name) end
+      g:run "20ms"
       for _, name in ipairs(all) do
-        assert.is_true(group.left[name] and group.left[name].time < 15e6, name .. " of " .. count)
+        assert.is_true(g.left[name] and g.left[name].time < 15e6, name .. " of " .. count)
       end
-      group:close()
+      g:close()
     end
   end)
 
@@ -72,7 +71,7 @@ describe("gms leave", function()
   end)
 
   it("handles any subset of members leaving concurrently", function()
-    membership.each_seed(60, function(seed)
+    group.each_seed(60, function(seed)
       local leavers, mask = {}, seed * 37 % 255 + 1
       for i, name in ipairs(EIGHT) do
         if bit.band(mask, bit.lshift(1, i - 1)) ~= 0 then
@@ -85,114 +84,107 @@ describe("gms leave", function()
   end)
 
   it("completes after leave_timeout when the coordinator does not respond", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    group.sim:pause "ann"
-    group:leave("bob"):run "1100ms"
-    assert.is_true(group.left.bob.ok)
-    assert.is_near(1e9, group.left.bob.time, 1e6)
-    group.sim:resume "ann"
-    group:wait({ "ann", "cho" }, 1e9) -- bob's leave request was in ann's receive buffer.
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    g.sim:pause "ann"
+    g:leave("bob"):run "1100ms"
+    assert.is_true(g.left.bob.ok)
+    assert.is_near(1e9, g.left.bob.time, 1e6)
+    g.sim:resume "ann"
+    g:wait({ "ann", "cho" }, 1e9) -- bob's leave request was in ann's receive buffer.
+    g:close()
   end)
 
   it("completes within leave_timeout when the successor has crashed undetected", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    group:kill("bob"):leave("ann"):run "1100ms"
-    assert.is_true(group.left.ann.ok)
+    local g = group.empty():form { "ann", "bob", "cho" }
+    g:kill("bob"):leave("ann"):run "1100ms"
+    assert.is_true(g.left.ann.ok)
     -- cho also received ann's leave request, but acts on it only after suspecting bob (4 to 5 s)
     -- and verifying the suspicion (1 to 2 s).
-    assert.is_true(group:wait({ "cho" }, 8e9) > 2e9)
-    assert.equal(1, group:gms("cho").exclusions)
-    assert.equal(1, group:gms("cho").leaves)
-    group:close()
+    assert.is_true(g:wait({ "cho" }, 8e9) > 2e9)
+    assert.equal(1, g:gms("cho").exclusions)
+    assert.equal(1, g:gms("cho").leaves)
+    g:close()
   end)
 
   it("completes when the coordinator crashes before handling the request", function()
-    local group = membership.group { latency = "1ms", with = { gms = { leave_timeout = "20s" } } }
-    group:form { "ann", "bob", "cho" }
-    group:leave "cho":kill "ann"
-    group:wait({ "bob" }, 10e9)
-    group:run "10ms"
-    assert.is_true(group.left.cho.ok)
-    assert.is_true(group.left.cho.time < 8e9)
-    group:close()
+    local g = group.empty { with = { gms = { leave_timeout = "20s" } } }
+    g:form { "ann", "bob", "cho" }
+    g:leave "cho":kill "ann"
+    g:wait({ "bob" }, 10e9)
+    g:run "10ms"
+    assert.is_true(g.left.cho.ok)
+    assert.is_true(g.left.cho.time < 8e9)
+    g:close()
   end)
 
   it("completes on the next view when the response is lost", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    local rule = group.sim:drop { layer = "gms", type = "leave_rsp" }
-    group:leave("bob"):run "500ms"
-    assert.equal(1, group.sim:hits(rule))
-    assert.is_true(group.left.bob.ok)
-    assert.is_true(group.left.bob.time < 10e6)
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    local rule = g.sim:drop { layer = "gms", type = "leave_rsp" }
+    g:leave("bob"):run "500ms"
+    assert.equal(1, g.sim:hits(rule))
+    assert.is_true(g.left.bob.ok)
+    assert.is_true(g.left.bob.time < 10e6)
+    g:close()
   end)
 
   it("is confirmed by the successor when the response is lost and the coordinator dies", function()
-    local group = membership.group { latency = "1ms", with = { gms = { leave_timeout = "30s" } } }
-    group:form { "ann", "bob", "cho" }
+    local g = group.empty { with = { gms = { leave_timeout = "30s" } } }
+    g:form { "ann", "bob", "cho" }
     -- The coordinator removes cho, but cho receives no leave response, view or exclusion notice.
-    group.sim:drop { layer = "gms", type = "excluded" }
-    group.sim:drop { layer = "gms", type = "leave_rsp", times = 1 }
-    group.sim:drop { layer = "gms", type = "view", to = "cho" }
-    group:leave "cho":wait({ "ann", "bob" }, 1e9)
-    group:kill "ann":run "20s"
-    assert.is_true(group.left.cho and group.left.cho.time < 10e9)
-    group:close()
+    g.sim:drop { layer = "gms", type = "excluded" }
+    g.sim:drop { layer = "gms", type = "leave_rsp", times = 1 }
+    g.sim:drop { layer = "gms", type = "view", to = "cho" }
+    g:leave "cho":wait({ "ann", "bob" }, 1e9)
+    g:kill "ann":run "20s"
+    assert.is_true(g.left.cho and g.left.cho.time < 10e9)
+    g:close()
   end)
 
   it("is forwarded to the coordinator when sent to the wrong member", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob", "cho" }
-    group:gms("cho"):suspect "ann" -- cho now regards bob as the acting coordinator.
-    group:leave("cho"):run "20ms"
-    assert.is_true(group.left.cho and group.left.cho.ok)
-    group:agree { "ann", "bob" }
-    assert.equal(1, group:gms("ann").leaves)
-    group:close()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    g:gms("cho"):suspect "ann" -- cho now regards bob as the acting coordinator.
+    g:leave("cho"):run "20ms"
+    assert.is_true(g.left.cho and g.left.cho.ok)
+    g:agree { "ann", "bob" }
+    assert.equal(1, g:gms("ann").leaves)
+    g:close()
   end)
 
   it("waits for a join in progress when the coordinator leaves", function()
     for step = 0, 60 do
-      local group = membership.group { latency = "1ms" }
-      group:form { "ann", "bob", "cho" }
+      local g = group.empty():form { "ann", "bob", "cho" }
       -- Delay the view that admits dee on its way to bob. ann, the coordinator, must finish that
       -- view change before she leaves; otherwise her leave request would reach bob before the view.
-      group.sim:delay { layer = "gms", type = "view", to = "bob", by = "20ms", times = 1 }
-      group:join "dee":run(step .. "ms")
-      local address = group.channels.dee.address
-      group:leave "ann"
-      group:wait({ "bob", "cho", "dee" }, 3e9)
-      assert.equal(address, group.channels.dee.address, ("leave after %d ms"):format(step))
-      group:run "700ms"
-      assert.is_true(group.left.ann.time < 700e6)
-      group:close()
+      g.sim:delay { layer = "gms", type = "view", to = "bob", by = "20ms", times = 1 }
+      g:join "dee":run(step .. "ms")
+      local address = g.dee.address
+      g:leave "ann"
+      g:wait({ "bob", "cho", "dee" }, 3e9)
+      assert.equal(address, g.dee.address, ("leave after %d ms"):format(step))
+      g:run "700ms"
+      assert.is_true(g.left.ann.time < 700e6)
+      g:close()
     end
   end)
 
   it("removes a member that closes its channel while joining", function()
     -- Vary the time of the close around the JOIN_REQ (sent at 6 ms) and its response (at 8 ms).
     for after = 1, 19 do
-      local group = membership.group { latency = "1ms" }
-      group:form { "ann", "bob" }
-      group:join("cho"):run(after * 500 .. "us")
-      group.channels.cho:close()
-      group:wait({ "ann", "bob" }, 10e9)
-      group:close()
+      local g = group.empty():form { "ann", "bob" }
+      g:join("cho"):run(after * 500 .. "us")
+      g.cho:close()
+      g:wait({ "ann", "bob" }, 10e9)
+      g:close()
     end
   end)
 
   it("allows an immediate rejoin under the same name", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
+    local g = group.empty():form { "ann", "bob" }
     for round = 1, 10 do
-      group:leave(round % 2 == 0 and "ann" or "bob"):run "5ms"
-      group:join(round % 2 == 0 and "ann" or "bob")
-      group:wait({ "ann", "bob" }, 1e9)
+      g:leave(round % 2 == 0 and "ann" or "bob"):run "5ms"
+      g:join(round % 2 == 0 and "ann" or "bob")
+      g:wait({ "ann", "bob" }, 1e9)
     end
-    group:close()
+    g:close()
   end)
 end)

@@ -16,37 +16,37 @@ local function run_scenario(seed)
     state = state * 48271 % 2147483647
     return state % n + 1
   end
-  local group = merging.group { "ann", "bob", "cho", "dee", "eve", seed = seed,
+  local g = merging.group { "ann", "bob", "cho", "dee", "eve", seed = seed,
     mode = seed % 3 == 0 and "ack" or "nak", with = { gms = { merge_timeout = "1s" } } }
-  local names = group.names
+  local names = g.names
   for step = 1, 12 do
     local rules = {}
-    group.sim:heal()
+    g.sim:heal()
     if random(5) == 1 then
-      group.sim:kill(table.remove(names, random(#names)))
-      merging.join(group, "m" .. step)
+      g.sim:kill(table.remove(names, random(#names)))
+      merging.join(g, "m" .. step)
     end
     if random(5) <= 2 then
       local sides = { { names[1] }, { names[2] } }
       for i = 3, #names do table.insert(sides[random(2)], names[i]) end
-      group.sim:partition(unpack(sides))
+      g.sim:partition(unpack(sides))
     end
     for _ = 1, 3 do
       local to = names[random(#names)]
       for _, kind in ipairs(LOSSES[random(#LOSSES)]) do
-        rules[#rules + 1] = group.sim:drop { layer = "gms", type = kind, to = to }
+        rules[#rules + 1] = g.sim:drop { layer = "gms", type = kind, to = to }
       end
     end
-    group:gms(names[random(#names)]):suspect(names[random(#names)])
+    g:gms(names[random(#names)]):suspect(names[random(#names)])
     for n = 1, random(30) do
-      for _, name in ipairs(names) do group.channels[name]:send(tostring(n), { block = false }) end
-      group:run "300ms"
+      for _, name in ipairs(names) do g[name]:send(tostring(n), { block = false }) end
+      g:run "300ms"
     end
-    for _, rule in ipairs(rules) do group.sim:clear(rule) end
+    for _, rule in ipairs(rules) do g.sim:clear(rule) end
   end
-  group.sim:heal()
-  group:run("30s"):agree(names)
-  merging.finish(group)
+  g.sim:heal()
+  g:run("30s"):agree(names)
+  merging.finish(g)
 end
 
 describe("gms merges that are interrupted at random", function()

@@ -11,44 +11,44 @@ end
 
 -- Returns a group that is split into {ann bob} and {cho dee eve}.
 local function split_group(seed, with)
-  local group = merging.group { "ann", "bob", "cho", "dee", "eve", seed = seed, with = with }
-  merging.split(group, { "ann", "bob" }, { "cho", "dee", "eve" })
-  return group
+  local g = merging.group { "ann", "bob", "cho", "dee", "eve", seed = seed, with = with }
+  merging.split(g, { "ann", "bob" }, { "cho", "dee", "eve" })
+  return g
 end
 
-local function assert_explained(group, name, expected)
-  assert.matches(expected, tostring(why.not_joined(group.channels[name])), 1, true)
+local function assert_explained(g, name, expected)
+  assert.matches(expected, tostring(why.not_joined(g[name])), 1, true)
 end
 
 describe("gms merge", function()
   it("unites the sides in one view change and keeps their addresses", seeded(function(seed)
-    local group, addresses = split_group(seed, { merge = {} }), {}
-    for _, name in ipairs(group.names) do addresses[name] = group.channels[name].address end
-    merging.send(group, group.names, "apart", 5)
-    group:run "1min"
-    local installed = #group.history
-    group.sim:heal()
-    group:wait(group.names, 2 * 10e9 + 5e9) -- Twice merge.max_interval plus merge_timeout.
-    assert.equal(installed + 5, #group.history)
-    for _, name in ipairs(group.names) do
-      assert.equal(addresses[name], group.channels[name].address)
-      assert.is_true(group.channels[name]:view().merged)
-      assert.equal("cho dee eve | ann bob", merging.parts(group, name))
-      assert.equal(0, group.channels[name].stack.nakack.holds)
+    local g, addresses = split_group(seed, { merge = {} }), {}
+    for _, name in ipairs(g.names) do addresses[name] = g[name].address end
+    merging.send(g, g.names, "apart", 5)
+    g:run "1min"
+    local installed = #g.history
+    g.sim:heal()
+    g:wait(g.names, 2 * 10e9 + 5e9) -- Twice merge.max_interval plus merge_timeout.
+    assert.equal(installed + 5, #g.history)
+    for _, name in ipairs(g.names) do
+      assert.equal(addresses[name], g[name].address)
+      assert.is_true(g[name]:view().merged)
+      assert.equal("cho dee eve | ann bob", merging.parts(g, name))
+      assert.equal(0, g[name].stack.nakack.holds)
     end
-    assert.same({ "cho", "dee", "eve" }, group.channels.bob:view().reunited)
-    assert.same({ "ann", "bob" }, group.channels.eve:view().reunited)
-    merging.finish(group)
+    assert.same({ "cho", "dee", "eve" }, g.bob:view().reunited)
+    assert.same({ "ann", "bob" }, g.eve:view().reunited)
+    merging.finish(g)
   end))
 
   it("unites many single members in one view change", function()
     local options, sides = {}, {}
     for i = 1, 16 do options[i], sides[i] = "m" .. i, { "m" .. i } end
-    local group = merging.group(options)
-    merging.split(group, unpack(sides))
-    merging.heal(group)
-    assert.equal(16, #group.channels.m1:view().parts)
-    merging.finish(group)
+    local g = merging.group(options)
+    merging.split(g, unpack(sides))
+    merging.heal(g)
+    assert.equal(16, #g.m1:view().parts)
+    merging.finish(g)
   end)
 
   it("does not start again if a check ends in the turn that completes the merge", function()
@@ -101,226 +101,226 @@ describe("gms merge", function()
 
   it("repeats lost messages", function()
     for _, kind in ipairs { "merge_req", "merge_rsp", "install_merge", "lineage" } do
-      local group = split_group(1)
-      local rule = group.sim:drop { layer = "gms", type = kind, times = 4 }
-      merging.heal(group)
-      assert.equal(4, group.sim:hits(rule))
-      assert.equal(1, group:gms("bob").merge_attempts)
-      merging.finish(group)
+      local g = split_group(1)
+      local rule = g.sim:drop { layer = "gms", type = kind, times = 4 }
+      merging.heal(g)
+      assert.equal(4, g.sim:hits(rule))
+      assert.equal(1, g:gms("bob").merge_attempts)
+      merging.finish(g)
     end
   end)
 
   it("completes while all reliable streams are stuck and full", seeded(function(seed)
-    local group = split_group(seed)
-    local rules = { group.sim:drop { layer = "nakack" }, group.sim:drop { layer = "unicast" } }
+    local g = split_group(seed)
+    local rules = { g.sim:drop { layer = "nakack" }, g.sim:drop { layer = "unicast" } }
     for _, name in ipairs { "ann", "cho" } do
-      while group.channels[name]:send(("x"):rep(1000), { block = false }) do group:run "10us" end
+      while g[name]:send(("x"):rep(1000), { block = false }) do g:run "10us" end
     end
-    merging.heal(group)
-    for _, rule in ipairs(rules) do group.sim:clear(rule) end
-    group:run "10s"
-    assert.equal(#group.received.ann.ann, #group.received.bob.ann)
-    merging.finish(group)
+    merging.heal(g)
+    for _, rule in ipairs(rules) do g.sim:clear(rule) end
+    g:run "10s"
+    assert.equal(#g.by_sender.ann.ann, #g.by_sender.bob.ann)
+    merging.finish(g)
   end))
 
   it("leaves out a silent member and merges it later", seeded(function(seed)
-    local group = split_group(seed)
-    local rule = group.sim:drop { layer = "gms", type = "merge_rsp", from = "eve" }
-    local leader, stall = merging.stall(group)
-    group.sim:clear(stall)
-    group:run "1s"
-    assert_explained(group, leader, "a merge is waiting for eve (")
-    assert_explained(group, "bob", "a merge is waiting for " .. leader)
-    group:wait(merging.others(group, "eve"), 5e9)
-    group.sim:clear(rule)
-    group:wait(group.names, 10e9)
-    merging.finish(group)
+    local g = split_group(seed)
+    local rule = g.sim:drop { layer = "gms", type = "merge_rsp", from = "eve" }
+    local leader, stall = merging.stall(g)
+    g.sim:clear(stall)
+    g:run "1s"
+    assert_explained(g, leader, "a merge is waiting for eve (")
+    assert_explained(g, "bob", "a merge is waiting for " .. leader)
+    g:wait(merging.others(g, "eve"), 5e9)
+    g.sim:clear(rule)
+    g:wait(g.names, 10e9)
+    merging.finish(g)
   end))
 
   it("is refused by members that are busy with another merge", seeded(function(seed)
-    local group = split_group(seed)
-    local leader, rule = merging.stall(group)
-    group:kill(leader).sim:clear(rule)
-    local survivors = merging.others(group, leader)
+    local g = split_group(seed)
+    local leader, rule = merging.stall(g)
+    g:kill(leader).sim:clear(rule)
+    local survivors = merging.others(g, leader)
     local busy = leader == "ann" and "dee" or "bob"
-    group:run "9s"
-    assert.equal(1, group:gms(busy).merge_attempts)
-    for _, name in ipairs(survivors) do assert.equal(0, group:gms(name).merges) end
-    group:wait(survivors, 5e9)
-    merging.finish(group, survivors)
+    g:run "9s"
+    assert.equal(1, g:gms(busy).merge_attempts)
+    for _, name in ipairs(survivors) do assert.equal(0, g:gms(name).merges) end
+    g:wait(survivors, 5e9)
+    merging.finish(g, survivors)
   end))
 
   it("delays a join until it has ended", seeded(function(seed)
-    local group = split_group(seed)
-    local _, rule = merging.stall(group)
-    group:join("fay"):run "500ms"
-    assert.equal(1, group:gms("cho").pending_joins)
-    group.sim:clear(rule)
-    group:wait({ "fay", unpack(group.names) }, 500e6)
-    assert.equal(0, group:gms("cho").merges_cancelled)
-    assert.is_false(group.channels.fay:view().merged)
+    local g = split_group(seed)
+    local _, rule = merging.stall(g)
+    g:join("fay"):run "500ms"
+    assert.equal(1, g:gms("cho").pending_joins)
+    g.sim:clear(rule)
+    g:wait({ "fay", unpack(g.names) }, 500e6)
+    assert.equal(0, g:gms("cho").merges_cancelled)
+    assert.is_false(g.fay:view().merged)
     -- The joiner has inherited the lineage, or it would refuse the next coordinator's view.
-    group:leave("cho"):wait({ "fay", "ann", "bob", "dee", "eve" }, 500e6)
-    group:close()
+    g:leave("cho"):wait({ "fay", "ann", "bob", "dee", "eve" }, 500e6)
+    g:close()
   end))
 
   it("does not delay a leave or the exclusion of a crashed member", seeded(function(seed)
     for _, action in ipairs { "leave", "kill" } do
-      local group = split_group(seed)
-      local _, rule = merging.stall(group)
-      if action == "kill" then group.sim:kill "eve" else group:leave "eve" end
-      group:wait({ "cho", "dee" }, 200e6)
-      group.sim:clear(rule)
-      group:wait(merging.others(group, "eve"), 10e9)
-      merging.finish(group, merging.others(group, "eve"))
+      local g = split_group(seed)
+      local _, rule = merging.stall(g)
+      if action == "kill" then g.sim:kill "eve" else g:leave "eve" end
+      g:wait({ "cho", "dee" }, 200e6)
+      g.sim:clear(rule)
+      g:wait(merging.others(g, "eve"), 10e9)
+      merging.finish(g, merging.others(g, "eve"))
     end
   end))
 
   it("includes a joiner whose join response was lost (JGRP-3033)", seeded(function(seed)
-    local group = split_group(seed)
-    local rule = group.sim:drop { layer = "gms", type = "join_rsp" }
-    group.sim:heal()
-    group:join("fay"):run "4s"
-    group.sim:clear(rule)
-    group:wait({ "fay", unpack(group.names) }, 20e9)
-    group:close()
+    local g = split_group(seed)
+    local rule = g.sim:drop { layer = "gms", type = "join_rsp" }
+    g.sim:heal()
+    g:join("fay"):run "4s"
+    g.sim:clear(rule)
+    g:wait({ "fay", unpack(g.names) }, 20e9)
+    g:close()
   end))
 
   it("respects max_members, and each coordinator says so once", seeded(function(seed)
-    local group = split_group(seed)
-    local leader, rule = merging.stall(group)
-    for _, name in ipairs(group.names) do group:gms(name).max_members = 4 end
-    local warnings = group.warnings
-    group.sim:clear(rule)
-    group:run("20s"):agree({ "ann", "bob" }):agree { "cho", "dee", "eve" }
-    assert.equal(warnings + 2, group.warnings)
-    assert_explained(group, leader, "would exceed gms.max_members")
-    group:leave("eve"):wait(merging.others(group, "eve"), 10e9)
-    group:close()
+    local g = split_group(seed)
+    local leader, rule = merging.stall(g)
+    for _, name in ipairs(g.names) do g:gms(name).max_members = 4 end
+    local warnings = #g.warnings
+    g.sim:clear(rule)
+    g:run("20s"):agree({ "ann", "bob" }):agree { "cho", "dee", "eve" }
+    assert.equal(warnings + 2, #g.warnings)
+    assert_explained(g, leader, "would exceed gms.max_members")
+    g:leave("eve"):wait(merging.others(g, "eve"), 10e9)
+    g:close()
   end))
 
   it("is followed by a view in the order of the membership policy", seeded(function(seed)
-    local group = split_group(seed)
-    for _, name in ipairs(group.names) do
-      group.channels[name]:on("membership", function(change)
+    local g = split_group(seed)
+    for _, name in ipairs(g.names) do
+      g[name]:on("membership", function(change)
         table.sort(change.members)
         return change.members
       end)
     end
-    merging.heal(group)
-    group:run "100ms"
-    assert.same(group.names, group.channels.eve:view().members)
-    merging.finish(group)
+    merging.heal(g)
+    g:run "100ms"
+    assert.same(g.names, g.eve:view().members)
+    merging.finish(g)
   end))
 end)
 
 describe("gms merge view", function()
   it("is fetched from another member if the leader's copy is lost", seeded(function(seed)
-    local group = split_group(seed)
-    group.sim:drop { layer = "gms", type = "install_merge", to = "dee" }
-    merging.heal(group)
-    assert.equal(1, group:gms("dee").merge_attempts)
-    merging.finish(group)
+    local g = split_group(seed)
+    g.sim:drop { layer = "gms", type = "install_merge", to = "dee" }
+    merging.heal(g)
+    assert.equal(1, g:gms("dee").merge_attempts)
+    merging.finish(g)
   end))
 
   it("cannot be skipped by fetching a later view", seeded(function(seed)
     -- The sides have never met, so only the lineage shows that their members are not joiners.
-    local group = merging.group { seed = seed }
-    group.sim:partition({ "ann", "bob", "cho" }, { "dee" })
-    for _, name in ipairs { "ann", "bob", "cho", "dee" } do merging.join(group, name) end
-    merging.send(group, group.names, "apart", 5)
+    local g = merging.group { seed = seed }
+    g.sim:partition({ "ann", "bob", "cho" }, { "dee" })
+    for _, name in ipairs { "ann", "bob", "cho", "dee" } do merging.join(g, name) end
+    merging.send(g, g.names, "apart", 5)
     local rules = {}
     for i, kind in ipairs { "install_merge", "lineage_req" } do
-      rules[i] = group.sim:drop { layer = "gms", type = kind, to = "bob" }
+      rules[i] = g.sim:drop { layer = "gms", type = kind, to = "bob" }
     end
-    group:gms("bob").merge_timeout = "100ms"
-    group.sim:heal()
-    merging.await(group, function() return group.channels.ann:view().merged end)
-    local view = group:view "bob"
-    group:leave("cho"):run "2500ms"
-    assert.same({ "ann", "bob", "dee" }, group.channels.ann:view().members)
-    assert.equal(view, group:view "bob")
-    assert.is_true(group:gms("bob").views_refused >= 2) -- The merge view and its successor.
-    assert_explained(group, "ann", "has not been confirmed by bob")
-    for _, rule in ipairs(rules) do group.sim:clear(rule) end
-    group:wait({ "ann", "bob", "dee" }, 30e9)
-    merging.finish(group, { "ann", "bob", "dee" })
+    g:gms("bob").merge_timeout = "100ms"
+    g.sim:heal()
+    merging.await(g, function() return g.ann:view().merged end)
+    local view = g:view "bob"
+    g:leave("cho"):run "2500ms"
+    assert.same({ "ann", "bob", "dee" }, g.ann:view().members)
+    assert.equal(view, g:view "bob")
+    assert.is_true(g:gms("bob").views_refused >= 2) -- The merge view and its successor.
+    assert_explained(g, "ann", "has not been confirmed by bob")
+    for _, rule in ipairs(rules) do g.sim:clear(rule) end
+    g:wait({ "ann", "bob", "dee" }, 30e9)
+    merging.finish(g, { "ann", "bob", "dee" })
   end))
 
   it("is undone for members that are heard but never confirm it", seeded(function(seed)
-    local group = merging.group { seed = seed }
-    group.sim:partition({ "ann" }, { "bob" })
-    for _, name in ipairs { "ann", "bob" } do merging.join(group, name) end
-    local leader, rule = merging.stall(group)
-    group.sim:drop { layer = "gms", from = leader }
-    group.sim:clear(rule)
-    merging.await(group, function() return group.channels[leader]:view().merged end)
-    group:wait({ leader }, 11e9)
-    group:close()
+    local g = merging.group { seed = seed }
+    g.sim:partition({ "ann" }, { "bob" })
+    for _, name in ipairs { "ann", "bob" } do merging.join(g, name) end
+    local leader, rule = merging.stall(g)
+    g.sim:drop { layer = "gms", from = leader }
+    g.sim:clear(rule)
+    merging.await(g, function() return g[leader]:view().merged end)
+    g:wait({ leader }, 11e9)
+    g:close()
   end))
 
   it("is undone for an unconfirmed member even if no link counts as bad", seeded(function(seed)
-    local group = merging.group { seed = seed, with = { fd_all = { timeout = "1h" } } }
-    group.sim:partition({ "ann" }, { "bob" })
-    for _, name in ipairs { "ann", "bob" } do merging.join(group, name) end
-    local leader, rule = merging.stall(group)
-    group.sim:drop { layer = "gms", from = leader }
-    group.sim:clear(rule)
-    merging.await(group, function() return group.channels[leader]:view().merged end)
-    group:wait({ leader }, 11e9)
-    assert.matches("member of a competing view", tostring(group:gms(leader):decisions()))
-    group:close()
+    local g = merging.group { seed = seed, with = { fd_all = { timeout = "1h" } } }
+    g.sim:partition({ "ann" }, { "bob" })
+    for _, name in ipairs { "ann", "bob" } do merging.join(g, name) end
+    local leader, rule = merging.stall(g)
+    g.sim:drop { layer = "gms", from = leader }
+    g.sim:clear(rule)
+    merging.await(g, function() return g[leader]:view().merged end)
+    g:wait({ leader }, 11e9)
+    assert.matches("member of a competing view", tostring(g:gms(leader):decisions()))
+    g:close()
   end))
 
   it("separates members whose views list each other if one missed a merge", function()
-    local group = merging.group { "ann", "bob", "cho" }
-    group.sim:drop { layer = "gms", type = "excluded" }
-    for _, name in ipairs { "ann", "cho" } do group.sim:inject_view(name, { "ann", "cho" }) end
-    group.sim:drop { layer = "gms", type = "lineage_req" }
-    group.sim:drop { layer = "gms", type = "view" }
-    group:gms("bob").merge_timeout = "100ms"
-    local rule = group.sim:drop { layer = "gms", type = "install_merge", to = "bob" }
-    merging.await(group, function() return group:gms("bob").merges_cancelled > 0 end)
-    assert.equal(3, #group.channels.ann:view().members)
-    assert.equal(3, #group.channels.bob:view().members)
-    group.sim:clear(rule)
-    group:wait(group.names, 9e9)
-    assert.equal("ann cho | bob", merging.parts(group, "bob"))
-    group:close()
+    local g = merging.group { "ann", "bob", "cho" }
+    g.sim:drop { layer = "gms", type = "excluded" }
+    for _, name in ipairs { "ann", "cho" } do g.sim:inject_view(name, { "ann", "cho" }) end
+    g.sim:drop { layer = "gms", type = "lineage_req" }
+    g.sim:drop { layer = "gms", type = "view" }
+    g:gms("bob").merge_timeout = "100ms"
+    local rule = g.sim:drop { layer = "gms", type = "install_merge", to = "bob" }
+    merging.await(g, function() return g:gms("bob").merges_cancelled > 0 end)
+    assert.equal(3, #g.ann:view().members)
+    assert.equal(3, #g.bob:view().members)
+    g.sim:clear(rule)
+    g:wait(g.names, 9e9)
+    assert.equal("ann cho | bob", merging.parts(g, "bob"))
+    g:close()
   end)
 end)
 
 describe("gms merge ranks first", function()
   it("the part with the highest priority", seeded(function(seed)
-    local group = split_group(seed)
-    group.channels.bob.stack.merge.priority = 1
-    merging.heal(group)
-    assert.equal("ann bob | cho dee eve", merging.parts(group, "eve"))
-    group:close()
+    local g = split_group(seed)
+    g.bob.stack.merge.priority = 1
+    merging.heal(g)
+    assert.equal("ann bob | cho dee eve", merging.parts(g, "eve"))
+    g:close()
   end))
 
   it("the last member of an old group, even if it joined after the newcomers", seeded(function(seed)
-    local group = merging.group { seed = seed }
-    group.sim:partition({ "ann", "dee" }, { "bob", "cho" })
-    for _, name in ipairs { "ann", "bob", "cho", "dee" } do merging.join(group, name) end
-    group:leave("ann"):wait({ "dee" }, 1e9)
-    table.remove(group.names, 1)
-    merging.heal(group)
-    assert.equal("dee | bob cho", merging.parts(group, "bob"))
+    local g = merging.group { seed = seed }
+    g.sim:partition({ "ann", "dee" }, { "bob", "cho" })
+    for _, name in ipairs { "ann", "bob", "cho", "dee" } do merging.join(g, name) end
+    g:leave("ann"):wait({ "dee" }, 1e9)
+    table.remove(g.names, 1)
+    merging.heal(g)
+    assert.equal("dee | bob cho", merging.parts(g, "bob"))
     -- The merged members now share one origin, so size decides the next time.
-    merging.split(group, { "dee" }, { "bob", "cho" })
-    merging.heal(group)
-    assert.equal("bob cho | dee", merging.parts(group, "bob"))
-    group:close()
+    merging.split(g, { "dee" }, { "bob", "cho" })
+    merging.heal(g)
+    assert.equal("bob cho | dee", merging.parts(g, "bob"))
+    g:close()
   end))
 
   it("the lower address among equal halves", seeded(function(seed)
-    local group = merging.group { "ann", "bob", seed = seed }
-    merging.split(group, { "ann" }, { "bob" })
-    merging.heal(group)
-    local parts = group.channels.ann:view().parts
+    local g = merging.group { "ann", "bob", seed = seed }
+    merging.split(g, { "ann" }, { "bob" })
+    merging.heal(g)
+    local parts = g.ann:view().parts
     assert.is_true(parts[1].addresses[1] < parts[2].addresses[1])
-    group:close()
+    g:close()
   end))
 end)
 
@@ -343,21 +343,21 @@ describe("gms merge of injected views", function()
 
   for _, case in ipairs(CASES) do
     it(case[1], seeded(function(seed)
-      local group = merging.group { "a", "b", "c", "d", seed = seed }
+      local g = merging.group { "a", "b", "c", "d", seed = seed }
       local reunited = {} -- The parts may merge in several steps.
-      for _, name in ipairs(group.names) do
-        group.channels[name]:on("view", function(view)
+      for _, name in ipairs(g.names) do
+        g[name]:on("view", function(view)
           for _, other in ipairs(view.reunited) do reunited[name .. other] = true end
         end)
       end
-      merging.send(group, group.names, "before", 5)
-      group.sim:drop { layer = "gms", type = "excluded" } -- Keeps the views overlapping.
+      merging.send(g, g.names, "before", 5)
+      g.sim:drop { layer = "gms", type = "excluded" } -- Keeps the views overlapping.
       for holders, members in case[2]:gmatch "(%a+):(%a+)" do
-        for name in holders:gmatch "." do assert(group.sim:inject_view(name, letters(members))) end
-        group:run "1ms"
+        for name in holders:gmatch "." do assert(g.sim:inject_view(name, letters(members))) end
+        g:run "1ms"
       end
-      merging.send(group, group.names, "apart", 5)
-      group:wait(group.names, 20e9)
+      merging.send(g, g.names, "apart", 5)
+      g:wait(g.names, 20e9)
       local expected = {}
       for part in case[3]:gmatch "%a+" do
         for name in part:gmatch "." do
@@ -365,7 +365,7 @@ describe("gms merge of injected views", function()
         end
       end
       assert.same(expected, reunited)
-      merging.finish(group)
+      merging.finish(g)
     end))
   end
 end)

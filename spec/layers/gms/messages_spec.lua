@@ -1,6 +1,6 @@
 -- The format and order of the messages and events that gms sends, and its handling of bad input.
 
-local membership = require "support.membership"
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -16,27 +16,26 @@ describe("gms", function()
         seen[#seen + 1] = event.kind .. (id and " " .. id or "")
       end,
     }
-    local group = membership.group {
-      latency = "1ms", stack = membership.stack_with(probe {}, "gms"),
+    local g = group.empty {
+      latency = "1ms", stack = group.stack_with(probe {}, "gms"),
     }
-    group:form { "ann" }
+    g:form { "ann" }
     seen = {}
-    group:join "bob":run "1030ms"
+    g:join "bob":run "1030ms"
     -- gms stops all purging ("hold"), reads the digest, and then allows purging up to that digest
     -- (second "hold"). ann and bob each install the view, and gms lifts the limit ("release").
     assert.equal("hold 1, get_digest 1, hold 1, view, view, release 1", table.concat(seen, ", "))
-    group:close()
+    g:close()
   end)
 
   it("uses the JGroups flags and payload type for each message", function()
     local dissect = require "neap.wire.dissect"
-    local group = membership.group { latency = "1ms", log = 4096 }
-    group:form { "ann", "bob", "cho" }
-    assert(group.sim:inject_view("cho", { "bob", "ann", "cho" }))
-    group:join("dee"):run "2500ms"
-    group:join("eve"):run("1s"):leave("dee"):run "100ms"
+    local g = group.empty { log = 4096 }:form { "ann", "bob", "cho" }
+    assert(g.sim:inject_view("cho", { "bob", "ann", "cho" }))
+    g:join("dee"):run "2500ms"
+    g:join("eve"):run("1s"):leave("dee"):run "100ms"
     local formats = {}
-    for _, packet in ipairs(group.sim:log()) do
+    for _, packet in ipairs(g.sim:log()) do
       for _, message in ipairs(dissect.packet(packet.bytes).messages) do
         for _, header in ipairs(message.headers) do
           if header.name == "gms" and header.protocol == 12 then
@@ -54,17 +53,16 @@ describe("gms", function()
       leave_rsp = "17 empty", view_ack = "5 empty", get_view = "5 bytes",
       ["view to all"] = "68 bytes", view = "5 bytes",
     }, formats)
-    group:close()
+    g:close()
   end)
 
   it("sends leave responses before the view and join responses after it", function()
     local dissect = require "neap.wire.dissect"
-    membership.each_seed(20, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms", jitter = "1ms", log = 4096 }
-      group:form { "ann", "bob", "cho" }
-      group:leave "bob":join "dee":run "1s"
+    group.each_seed(20, function(seed)
+      local g = group.empty { seed = seed, jitter = "1ms", log = 4096 }:form { "ann", "bob", "cho" }
+      g:leave "bob":join "dee":run "1s"
       local sent = {}
-      for _, packet in ipairs(group.sim:log()) do
+      for _, packet in ipairs(g.sim:log()) do
         local messages = packet.from == "ann" and dissect.packet(packet.bytes).messages or {}
         for _, message in ipairs(messages) do
           for _, header in ipairs(message.headers) do
@@ -77,61 +75,57 @@ describe("gms", function()
       local text = table.concat(sent, ", ")
       assert(text:find("leave_rsp, view to all", 1, true), text)
       assert(text:find("view to all, join_rsp", 1, true), text)
-      group:close()
     end)
   end)
 
   it("delivers a view after the messages that the coordinator sent before it", function()
-    membership.each_seed(10, function(seed)
-      local group = membership.group { seed = seed, latency = "1ms" }
-      group:form { "ann", "bob", "cho" }
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed }:form { "ann", "bob", "cho" }
       local delivered = {}
-      group.channels.bob:on("message", function(msg) delivered[#delivered + 1] = msg.body end)
-      group.channels.bob:on("view", function(view) delivered[#delivered + 1] = view.id end)
+      g.bob:on("message", function(msg) delivered[#delivered + 1] = msg.body end)
+      g.bob:on("view", function(view) delivered[#delivered + 1] = view.id end)
       -- Drop the message once, so that it is passed up in the same batch as the view.
-      group.sim:drop { layer = "nakack", type = "msg", body = "before", to = "bob", times = 1 }
-      group.sim:spawn(function() group.channels.ann:send "before" end)
-      group:gms("ann"):suspect "cho"
-      group:run "500ms"
+      g.sim:drop { layer = "nakack", type = "msg", body = "before", to = "bob", times = 1 }
+      g.sim:spawn(function() g.ann:send "before" end)
+      g:gms("ann"):suspect "cho"
+      g:run "500ms"
       assert.equal("before", delivered[1])
       assert.truthy(delivered[2]:find "^ann|3")
-      group:close()
     end)
   end)
 
   it("starts a joiner at each member's next multicast", function()
-    local group, received = membership.group { latency = "1ms" }, {}
+    local g, received = group.empty(), {}
     local function send(body)
       for _, name in ipairs { "ann", "bob" } do
-        assert(group.channels[name]:send(name .. " " .. body))
-        group:run "1s"
+        assert(g[name]:send(name .. " " .. body))
+        g:run "1s"
       end
     end
-    group:form { "ann", "bob" }
+    g:form { "ann", "bob" }
     -- The digest covers only the multicasts that a callback has processed.
-    for _, name in ipairs { "ann", "bob" } do group.channels[name]:on("message", function() end) end
+    for _, name in ipairs { "ann", "bob" } do g[name]:on("message", function() end) end
     send "before"
-    group:join("cho", { message = function(msg) table.insert(received, msg.body) end })
-    group:wait({ "ann", "bob", "cho" }, 1e9)
+    g:join("cho", { message = function(_, _, msg) table.insert(received, msg.body) end })
+    g:wait({ "ann", "bob", "cho" }, 1e9)
     send "after"
     assert.same({ "ann after", "bob after" }, received)
-    group:close()
+    g:close()
   end)
 
   it("includes each stream's retransmission mode in the join response", function()
-    local group = membership.group { latency = "1ms" }
-    group:form { "ann", "bob" }
-    group.sim:spawn(function()
-      group.channels.bob.stack:set { nakack = { retransmission = "ack" } }
+    local g = group.empty():form { "ann", "bob" }
+    g.sim:spawn(function()
+      g.bob.stack:set { nakack = { retransmission = "ack" } }
     end)
-    group:run "1s"
+    g:run "1s"
     -- cho gets no nakack traffic from bob, so it can learn bob's retransmission mode only from the
     -- digest in the join response.
-    group.sim:drop { from = "bob", to = "cho", layer = "nakack" }
-    group:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
-    local bob = group.channels.cho.stack.nakack:windows():get "bob"
+    g.sim:drop { from = "bob", to = "cho", layer = "nakack" }
+    g:join "cho":wait({ "ann", "bob", "cho" }, 1e9)
+    local bob = g.cho.stack.nakack:windows():get "bob"
     assert.same({ "ack", 1 }, { bob.mode, bob.epoch })
-    group:close()
+    g:close()
   end)
 
   it("drops and counts truncated messages", function()
@@ -146,17 +140,17 @@ describe("gms", function()
     }
     local malformed = 0
     seeds.all(20, function(seed)
-      local group = membership.group {
-        seed = seed, latency = "1ms", stack = membership.stack_with(cut {}, "gms"),
+      local g = group.empty {
+        seed = seed, latency = "1ms", stack = group.stack_with(cut {}, "gms"),
       }
-      group:form { "ann", "bob", "cho", "dee" }
-      group:leave("bob"):run "2s"
-      group:gms("ann"):suspect "cho"
-      group:run "30s"
+      g:form { "ann", "bob", "cho", "dee" }
+      g:leave("bob"):run "2s"
+      g:gms("ann"):suspect "cho"
+      g:run "30s"
       for _, name in ipairs { "ann", "cho", "dee" } do
-        malformed = malformed + group:gms(name).malformed
+        malformed = malformed + g:gms(name).malformed
       end
-      group:close()
+      g:close()
     end)
     assert.is_true(malformed > 20)
   end)

@@ -2,10 +2,10 @@
 
 local build = require "support.build"
 local counters = require "support.counters"
+local group = require "support.group"
 local neap = require "neap"
 local replay = require "neap.sim.replay"
 local seeds = require "support.seeds"
-local synchronous_group = require "support.synchronous_group"
 
 local LAN = "rsvp frag ufc mfc settings gms stable unicast nakack verify_suspect fd_all fd_sock "
   .. "merge ping udp"
@@ -490,7 +490,7 @@ end)
 
 describe("a layer that all members change", function()
   local g
-  before_each(function() g = synchronous_group.form { "ann", "bob", "cho" } end)
+  before_each(function() g = group.synchronous { "ann", "bob", "cho" } end)
   after_each(function() g:close() end)
 
   local function at_all(method, ...)
@@ -546,16 +546,16 @@ describe("a layer that all members change", function()
   it("sends nothing to the application of a member that does not have it yet", function()
     local stand_in = neap.layer "edit_stand_in" { doc = "Suspects nobody.", provides = "suspicion" }
     g:close()
-    g = synchronous_group.form({ "ann", "bob", "cho" }, { stack = neap.stack(function(s)
+    g = group.synchronous({ "ann", "bob", "cho" }, { stack = neap.stack(function(s)
       return s.extend("vsync", { s.replace("fd_all", stand_in {}) })
     end) })
-    g:drop("ready", "cho", "bob")
+    g:drop_flush("ready", "cho", "bob")
     assert(g.ann.stack:insert({ "fd_all", interval = "100ms" },
       { above = "fd_sock", all = true, wait = false }))
     g:run "1s"
     assert.is_true(g.ann.fd_all ~= nil and g.bob.fd_all == nil)
     g.sim:kill "cho" -- This restarts bob's flush.
-    g:drop("report", "ann", "bob")
+    g:drop_flush("report", "ann", "bob")
     g:run "2s"
     assert.is_nil(g.bob.fd_all)
     assert.equal("", (g:log("bob"):gsub(" ?%b{}", "")))
@@ -582,13 +582,13 @@ describe("a layer that all members change", function()
       { all = true }))
     g.sim:pause "cho"
     g:run "10s"
-    assert.same({ "ann", "bob" }, g:view("ann").members)
+    assert.same({ "ann", "bob" }, g:last_view("ann").members)
     assert(at_all("replace", "fd_all", { "fd_all", timeout = "600s" }, { all = true }))
     assert(at_all("insert", "fd_sock", { below = "fd_all", all = true }))
     g:run "2s"
     g.sim:kill "bob"
     g:run "10s"
-    assert.same({ "ann" }, g:view("ann").members)
+    assert.same({ "ann" }, g:last_view("ann").members)
     assert.equal("", (g:log("ann"):gsub(" ?%b{}", "")))
   end)
 

@@ -3,7 +3,6 @@
 local settings_group = require "support.settings_group"
 local fails = require("support.expect").fails
 local members = require "support.members"
-local membership = require "support.membership"
 local neap = require "neap"
 
 describe("an attribute", function()
@@ -290,7 +289,7 @@ end)
 describe("a member whose stack restarts", function()
   it("rejoins with its local and group-wide parameter changes", function()
     local stack = neap.stack(function(s)
-      return s.extend("lan", { s.before("gms", membership.restart {}) })
+      return s.extend("lan", { s.before("gms", require "fixtures.restart" {}) })
     end)
     local sim, m = members.group({ "ann", "bob", "cho" }, nil,
       { fd_all = { timeout = "3s", interval = "500ms" } }, stack)

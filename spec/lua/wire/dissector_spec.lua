@@ -1,14 +1,14 @@
 -- The generated Wireshark dissector must agree with the C decoder on every field. Its pure-Lua
 -- reader is tested directly, and the whole dissector is tested in tshark if that is installed.
 
+local Field = require "neap.wire.field"
 local build = require "support.build"
 local capture_reader = require "neap.wire.capture_reader"
 local discovery = require "support.discovery"
 local dissect = require "neap.wire.dissect"
-local generate = require "neap.wire.wireshark.generate"
-local Field = require "neap.wire.field"
 local flush_traffic = require "support.flush_traffic"
 local frames = require "support.frames"
+local generate = require "neap.wire.wireshark.generate"
 local golden = require "support.golden"
 local random = require "support.random"
 local sealing = require "support.sealing"
@@ -153,9 +153,9 @@ describe("the Wireshark dissector", function()
   end
 
   local function mping_request()
-    local group = discovery.group("mping", {}, { log = 10 }):join("ann"):run "10ms"
-    local bytes = group.sim:log()[1].bytes
-    group:close()
+    local g = discovery.group("mping", {}, { log = 10 }):join("ann"):run "10ms"
+    local bytes = g.sim:log()[1].bytes
+    g:close()
     return bytes
   end
 
