@@ -70,7 +70,7 @@ end
 ---@param private table the channel's private state
 ---@param code string
 ---@param detail? string
-function flush.reset(private, code, detail)
+function flush.fail_pending(private, code, detail)
   for _, id in ipairs(keys.sorted(private.pending_flushes)) do
     private.pending_flushes[id].wake(nil, code, detail)
   end

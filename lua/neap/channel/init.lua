@@ -490,6 +490,15 @@ local function wake_all(list, ...)
   while #list > 0 do table.remove(list, 1).wake(...) end
 end
 
+-- Fails every request that waits for the stack, because that has closed, failed or restarted.
+local function fail_pending(private, code, detail)
+  private.sender:fail_pending(code, detail)
+  private.rpc:fail_pending(code, detail)
+  private.state:fail_pending(code, detail)
+  flush.fail_pending(private, code, detail)
+  reconfig.fail_pending(private, code, detail)
+end
+
 -- Indexes the members of a view by address. The peer pointers stay valid because the channel
 -- keeps the view event, which references them.
 local function index_peers(channel, pointer)
@@ -668,16 +677,12 @@ end
 -- The member's stack restarts under a new address. Pending sends, RPC calls,
 -- parameter changes and state transfers fail with "reset".
 function on_event.rejoin(channel)
-  channel[PRIVATE].dispatcher:retire()
-  C.neap_bind_retain_view(channel[PRIVATE].pointer, nil)
-  channel[PRIVATE].by_address, channel[PRIVATE].addresses = {}, {}
-  channel[PRIVATE].deferred_views = {}
-  channel[PRIVATE].sender:reset "reset"
-  channel[PRIVATE].together_since = {} -- The next view may have a lower number.
-  channel[PRIVATE].rpc:reset "reset"
-  flush.reset(channel[PRIVATE], "reset")
-  reconfig.reset(channel, "reset")
-  channel[PRIVATE].state:reset "reset"
+  local private = channel[PRIVATE]
+  private.dispatcher:retire()
+  C.neap_bind_retain_view(private.pointer, nil)
+  private.by_address, private.addresses, private.deferred_views = {}, {}, {}
+  fail_pending(private, "reset")
+  private.together_since = {} -- The next view may have a lower number.
   refresh_address(channel)
 end
 
@@ -708,11 +713,7 @@ function Channel:on_layer_failure(text, layer)
   local private = self[PRIVATE]
   private.layer_error = text
   private.failed_layer = layer
-  private.sender:reset("closed", text)
-  private.rpc:reset("closed", text)
-  flush.reset(private, "closed", text)
-  private.state:reset("closed", text)
-  reconfig.reset(self, "closed")
+  fail_pending(private, "closed", text)
   wake_all(private.joiners, nil, "closed", text)
   wake_all(private.leavers, nil, "closed", text)
   private.dispatcher:report(text)
@@ -730,13 +731,9 @@ function Channel:mark_closed()
   private.by_address, private.addresses = {}, {} -- The peers were freed with the stack.
   private.world.open_channels = private.world.open_channels - 1
   private.dispatcher:retire()
-  private.sender:reset "closed"
-  private.rpc:reset "closed"
-  flush.reset(private, "closed")
-  private.state:reset "closed"
+  fail_pending(private, "closed")
   wake_all(private.joiners, nil, "closed", private.join_failure and private.join_failure.reason)
   wake_all(private.leavers, true, private.unconfirmed)
-  reconfig.reset(self, "closed")
   private.world:defer(function() Channel.destroy(self) end)
 end
 

@@ -288,17 +288,15 @@ end
 
 --- Wakes the stack:set calls that wait for a switch of the retransmission mode (NAK or ACK).
 ---@param channel neap.Channel
----@param layer string|nil the layer whose switch ended; "" for any, nil if the stack is gone
----@param code? integer 0 or a negative error code
----@param unconfirmed? table[] the members that did not confirm the switch
+---@param layer string the layer whose switch ended; "" for any
+---@param code integer 0 or a negative error code
+---@param unconfirmed table[] the members that did not confirm the switch
 function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
   local private = channel[PRIVATE]
   local waiting = private.mode_waiters
   private.mode_waiters = {}
   for _, entry in ipairs(waiting) do
-    if layer == nil then
-      entry.waiter.wake(nil, "closed")
-    elseif layer ~= "" and layer ~= entry.layer then
+    if layer ~= "" and layer ~= entry.layer then
       table.insert(private.mode_waiters, entry)
     elseif code < 0 then
       local missing = {}
@@ -362,16 +360,17 @@ function reconfig.on_group_result(channel, payload)
   if request then finish(channel, request, payload.code, tonumber(payload.epoch), text) end
 end
 
---- Fails all pending parameter changes, because the stack has closed or restarted.
----@param channel neap.Channel
+--- Fails all pending parameter changes, because the stack has closed, failed or restarted.
+---@param private table the channel's private state
 ---@param code string
-function reconfig.reset(channel, code)
-  local private = channel[PRIVATE]
-  reconfig.on_mode_switched(channel, nil)
+---@param detail? string
+function reconfig.fail_pending(private, code, detail)
+  for _, entry in ipairs(private.mode_waiters) do entry.waiter.wake(nil, code, detail) end
+  private.mode_waiters = {}
   for _, request_id in ipairs(keys.sorted(private.pending_changes)) do
     local request = private.pending_changes[request_id]
     private.pending_changes[request_id] = nil
-    request:finish(nil, code)
+    request:finish(nil, code, detail)
   end
 end
 

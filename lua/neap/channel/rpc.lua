@@ -439,7 +439,7 @@ end
 --- Fails all pending calls, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
-function Rpc:reset(code, detail)
+function Rpc:fail_pending(code, detail)
   self.not_for_self = {}
   for _, id in ipairs(keys.sorted(self.pending)) do
     fail_call(self, self.pending[id], code, detail)

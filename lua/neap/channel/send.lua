@@ -675,7 +675,7 @@ end
 --- Fails all queued and pending sends, because the stack has closed, failed or restarted.
 ---@param code string
 ---@param detail? string
-function Sender:reset(code, detail)
+function Sender:fail_pending(code, detail)
   self.rsvp_defaults = nil
   for _, stream in ipairs(self.streams) do
     self:fail_queued(self.queues[stream], code, detail)

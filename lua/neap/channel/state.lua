@@ -403,7 +403,7 @@ end
 --- Ends incoming and outgoing state transfers, because the stack has closed, failed or restarted.
 ---@param code string the error code that a pending channel:get_state returns
 ---@param detail? string the explanation returned with it
-function State:reset(code, detail)
+function State:fail_pending(code, detail)
   local fetch, session = self.fetch, self.session
   self.fetch, self.session = nil, nil
   if session then

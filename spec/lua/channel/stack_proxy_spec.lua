@@ -121,6 +121,19 @@ describe("stack:set", function()
     assert.is_true(elapsed > 0)
   end)
 
+  it("fails with reset if the member rejoins during a mode change", function()
+    local kick = neap.layer "mode_kick" { doc = "Makes the member rejoin.",
+      ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } }
+    assert(m.ann.stack:insert(kick, { above = "gms" }))
+    sim:pause "cho"
+    local result
+    sim:spawn(function() result = { m.ann.stack:set { nakack = { retransmission = "ack" } } } end)
+    sim:run "100ms"
+    m.ann.mode_kick:now()
+    sim:run "100ms"
+    assert.same({ nil, "reset" }, result)
+  end)
+
   it("lists the members that have not switched mode on timeout", function()
     sim:pause "cho"
     local result
