@@ -97,6 +97,13 @@ function argument.typed(operation, name, value, expected)
   argument.reject(operation, name, "a " .. expected, value)
 end
 
+--- Raises the usage error for a method that was called with a dot, and so has a wrong `self`.
+---@param call string the right form, such as "channel:send"
+---@param what? string names the method; by default as in `call`, which otherwise is an example
+function argument.reject_self(call, what)
+  errors.raise("%s must be called with a colon, as in %s(...)", what or call:match "[^:]*$", call)
+end
+
 --- Makes each function of a class raise a usage error unless it is called on an instance.
 ---@param class table the metatable of the instances
 ---@param name string what messages call an instance, such as "sim"
@@ -107,7 +114,7 @@ function argument.check_self(class, name, except)
     if type(method) == "function" and not key:find "^__" and not (except and except[key]) then
       class[key] = function(self, ...)
         if getmetatable(self) == class then return method(self, ...) end
-        errors.raise("%s: must be called with a colon: %s:%s(...)", key, name, key)
+        argument.reject_self(name .. ":" .. key)
       end
     end
   end

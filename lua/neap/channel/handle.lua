@@ -1,6 +1,6 @@
 -- The handle of an operation that was started with `wait = false`.
 
-local errors = require "neap.base.errors"
+local argument = require "neap.base.argument"
 local quantity = require "neap.base.quantity"
 
 --- An operation in progress: a synchronous send or a group-wide change, made with `wait = false`.
@@ -44,9 +44,7 @@ end
 ---@return any result what the operation returns without `wait = false`, or an error code
 ---@return any detail
 function Handle:wait(limit)
-  if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then
-    errors.raise "wait: must be called with a colon: handle:wait(...)"
-  end
+  if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then argument.reject_self "handle:wait" end
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:check_can_wait "wait"

@@ -16,12 +16,14 @@ local Rpc = require "neap.channel.rpc"
 local Sender = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
 local State = require "neap.channel.state"
+local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local ffi = require "ffi"
 local flush = require "neap.channel.flush"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local packet_buffer = require "neap.channel.packet_buffer"
@@ -208,9 +210,7 @@ end
 
 -- Returns the private state of a method's `self`. Raises if the method was called with a dot.
 local function private_of(channel, method)
-  if type(channel) ~= "table" or not channel[PRIVATE] then
-    errors.raise("%s must be called with a colon: channel:%s(...)", method, method)
-  end
+  if not introspect.is_channel(channel) then argument.reject_self("channel:" .. method) end
   return channel[PRIVATE]
 end
 

@@ -12,6 +12,7 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
+local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -73,8 +74,7 @@ local CHANNEL, LAYER_NAME = {}, {}
 
 -- Raises a usage error if an operation was called with a dot instead of a colon.
 local function check_self(value, name)
-  if debug.getmetatable(value) == LayerProxy then return end
-  errors.raise("%s must be called with a colon, as in ann.nakack:windows()", name)
+  if debug.getmetatable(value) ~= LayerProxy then argument.reject_self("layer:" .. name) end
 end
 
 function LayerProxy.__index(self, name)
@@ -180,8 +180,7 @@ local methods = {}
 -- Returns the channel of a method's `self`. Raises if the method was called with a dot.
 local function channel_of(self, name)
   if debug.getmetatable(self) == StackProxy then return self[CHANNEL] end
-  errors.raise("%s must be called with a colon: use stack:%s(...), not stack.%s(...)", name, name,
-    name)
+  argument.reject_self("stack:" .. name)
 end
 
 --- Options of stack:set.

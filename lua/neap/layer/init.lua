@@ -170,7 +170,7 @@ Batch.__index = Batch
 
 local function instance_of_batch(batch)
   if getmetatable(batch) ~= Batch then
-    errors.raise "batch methods must be called with a colon, for example batch:each()"
+    argument.reject_self("batch:each", "batch methods")
   elseif not batch[INSTANCE].in_batch then
     errors.raise "this batch is no longer valid: its callback has returned"
   end

@@ -95,7 +95,7 @@ Layer.__index = Layer
 
 local function instance_of(self)
   return getmetatable(self) == Layer and self[INSTANCE]
-    or errors.raise "layer methods must be called with a colon, for example self:pass_up(m)"
+    or argument.reject_self("self:pass_up", "layer methods")
 end
 
 local function pointer(instance) return ffi.cast("struct neap_layer *", instance.c) end
@@ -868,9 +868,7 @@ end
 
 -- Returns the C object of a receipt tracker or byte counter. Raises a usage error if it is closed.
 local function tracker_pointer(tracker, class, operation)
-  if getmetatable(tracker) ~= class then
-    errors.raise("%s must be called with a colon", operation)
-  end
+  if getmetatable(tracker) ~= class then argument.reject_self(operation) end
   return tracker.c or errors.raise("%s: the tracker is closed", operation)
 end
 

@@ -35,7 +35,7 @@ Timers.__index = Timers
 
 local function check_timer(timer)
   if getmetatable(timer) == Timer then return timer end
-  errors.raise "timer methods must be called with a colon, for example timer:cancel()"
+  argument.reject_self("timer:cancel", "timer methods")
 end
 
 local function release(timer)

@@ -8,6 +8,7 @@
 -- again, so the metamethods must not depend on mutable module state.
 
 local C = require "neap.base.cdef"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -127,9 +128,7 @@ end
 local function no_field(key)
   -- Detect the typo self.pass_up(m) for self:pass_up(m). The method then gets the message as
   -- `self`, and looks up the layer's private key in it. That key is a table.
-  if type(key) == "table" then
-    errors.raise("layer methods must be called with a colon, for example self:pass_up(m)")
-  end
+  if type(key) == "table" then argument.reject_self("self:pass_up", "layer methods") end
   errors.raise("a message has no field '%s'%s", tostring(key),
     suggest.choices(key, keys.sorted(fields)))
 end
