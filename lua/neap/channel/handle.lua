@@ -44,7 +44,9 @@ end
 ---@return any result what the operation returns without `wait = false`, or an error code
 ---@return any detail
 function Handle:wait(limit)
-  if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then argument.reject_self "handle:wait" end
+  if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then
+    argument.reject_self "handle:wait"
+  end
   limit = limit ~= nil and quantity.ns(limit) or nil
   if not self.result then
     self.world:check_can_wait "wait"

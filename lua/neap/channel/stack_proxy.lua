@@ -12,7 +12,6 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
-local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -25,6 +24,7 @@ local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 local reference = require "neap.doc.reference"
+local reject_self = require("neap.base.argument").reject_self
 local result = require "neap.runtime.result"
 local suggest = require "neap.base.suggest"
 
@@ -74,7 +74,7 @@ local CHANNEL, LAYER_NAME = {}, {}
 
 -- Raises a usage error if an operation was called with a dot instead of a colon.
 local function check_self(value, name)
-  if debug.getmetatable(value) ~= LayerProxy then argument.reject_self("layer:" .. name) end
+  if debug.getmetatable(value) ~= LayerProxy then reject_self("layer:" .. name) end
 end
 
 function LayerProxy.__index(self, name)
@@ -180,7 +180,7 @@ local methods = {}
 -- Returns the channel of a method's `self`. Raises if the method was called with a dot.
 local function channel_of(self, name)
   if debug.getmetatable(self) == StackProxy then return self[CHANNEL] end
-  argument.reject_self("stack:" .. name)
+  reject_self("stack:" .. name)
 end
 
 --- Options of stack:set.

@@ -65,8 +65,10 @@ end
 ---@return ffi.cdata*[] layers
 function introspect.layers(channel)
   local pointer, layers = channel[PRIVATE].pointer, {}
-  while pointer and C.neap_bind_layer_at(pointer, #layers) ~= nil do
-    layers[#layers + 1] = C.neap_bind_layer_at(pointer, #layers)
+  local layer = pointer and C.neap_bind_layer_at(pointer, 0)
+  while layer ~= nil do
+    layers[#layers + 1] = layer
+    layer = C.neap_bind_layer_at(pointer, #layers)
   end
   return layers
 end

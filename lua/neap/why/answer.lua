@@ -9,19 +9,19 @@
 local printable_lines = require("neap.base.format").printable_lines
 
 --- A diagnosis returned by `why`. `tostring` formats it. The wording of the texts may change
---- between releases, so programs should test `stuck` and `responsible`.
+--- between releases, so programs should test `stuck`, `cause` and `responsible`.
 ---@class neap.Answer
 ---@field summary string one-line summary
 ---@field stuck boolean false if no problem was found
+---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
+---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
+---  "held by layer", "layer error", "state transfer" or "purged".
 ---@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary
 ---@field try string[] suggested commands or actions
 local Answer = {}
-
--- The metatable is separate from the method table. Otherwise sandboxed REPL code could obtain the
--- method table as `answer.__index` and modify it.
-local meta = { __index = Answer }
+Answer.__index = Answer
 
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
 
@@ -30,7 +30,7 @@ local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: abou
 ---@return neap.Answer answer
 function Answer.problem(format, ...)
   return setmetatable({ summary = format and format:format(...), stuck = true, evidence = {},
-    responsible = {}, try = {} }, meta)
+    responsible = {}, try = {} }, Answer)
 end
 
 --- Creates a diagnosis (the result of a `why` query) that reports no problem.
@@ -75,6 +75,7 @@ end
 ---@param findings Finding[] see member.lua
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
+    self.cause = self.cause or finding.cause
     add_unique(self.evidence, finding.text)
     if finding.try then add_unique(self.try, finding.try) end
   end
@@ -82,12 +83,13 @@ function Answer:add_findings(findings)
 end
 
 --- Adds another diagnosis as a cause of this one; its summary becomes evidence. Returns self.
----@param cause neap.Answer|nil
-function Answer:include(cause)
-  if not cause then return self end
-  if self.summary ~= cause.summary then add_unique(self.evidence, cause.summary) end
+---@param other neap.Answer|nil
+function Answer:include(other)
+  if not other then return self end
+  self.cause = self.cause or other.cause
+  if self.summary ~= other.summary then add_unique(self.evidence, other.summary) end
   for _, field in ipairs { "responsible", "evidence", "try" } do
-    for _, text in ipairs(cause[field]) do add_unique(self[field], text) end
+    for _, text in ipairs(other[field]) do add_unique(self[field], text) end
   end
   return self
 end
@@ -103,7 +105,7 @@ function Answer.merge(answers)
   return merged
 end
 
-function meta:__tostring()
+function Answer:__tostring()
   local lines, omitted = { self.summary }, #self.evidence - MAX_PRINTED_EVIDENCE
   for index = 1, math.min(#self.evidence, MAX_PRINTED_EVIDENCE) do
     lines[#lines + 1] = "  " .. self.evidence[index]

@@ -57,8 +57,9 @@ local function collect_stalls(answers, snapshot, channel)
   end
   for _, answer in ipairs(delivery.queued(snapshot, channel)) do answers[#answers + 1] = answer end
   for _, finding in ipairs(member.injected_faults(snapshot, channel)) do
-    if finding.is_fault then
+    if finding.cause then
       local answer = Answer.problem("%s", finding.text):blame(channel.name)
+      answer.cause = finding.cause
       add(finding.try and answer:suggest("%s", finding.try) or answer)
     end
   end
@@ -127,6 +128,7 @@ end
 local function add_remote_diagnosis(answers, report)
   if report.problem then
     local answer = Answer.problem("%s", report.problem.summary)
+    answer.cause = report.problem.cause
     for _, line in ipairs(report.problem.evidence) do answer:add("%s", line) end
     for _, name in ipairs(report.problem.responsible) do answer:blame(name) end
     answers[#answers + 1] = answer:suggest('on(%q, "why")', report.name)
@@ -258,7 +260,7 @@ function group.report(channel)
   report.in_flight, report.faults = {}, member.injected_faults(snapshot, channel)
   local problem = diagnose_member(snapshot, channel, report.in_flight)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,
-    responsible = problem.responsible }
+    responsible = problem.responsible, cause = problem.cause }
   return report
 end
 

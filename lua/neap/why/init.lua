@@ -37,7 +37,10 @@ local function query(operation, explain, channel, ...)
   local snapshot = take_snapshot(operation, channel)
   if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
   local answer = Answer.problem("%s is closed", channel.name)
-  if snapshot:stopped(channel.name) == "killed" then answer:add "it was killed" end
+  if snapshot:stopped(channel.name) == "killed" then
+    answer:add "it was killed"
+    answer.cause = "killed"
+  end
   local failure = snapshot:join_failure(channel)
   if failure then answer:add("its join failed: %s", failure.reason) end
   if snapshot:member(channel.name, channel.group) then

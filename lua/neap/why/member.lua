@@ -15,7 +15,7 @@ local text = require "neap.why.text"
 ---@class Finding
 ---@field text string
 ---@field try? string a suggested remedy
----@field is_fault boolean false if the finding only describes progress
+---@field cause? string as in neap.Answer; nil if the finding only describes progress
 
 local member = {}
 
@@ -37,23 +37,28 @@ local REJECTIONS = {
     try = "check that all members use the same group name" },
 }
 
--- Appends an observation about a member to `findings`. If a suggested remedy is given, the
--- observation counts as a fault; otherwise it is only informative.
-local function add(findings, try, format, ...)
-  findings[#findings + 1] = { text = format:format(...), try = try, is_fault = try ~= nil }
+-- Appends an observation about a member to `findings`. `cause` and `try` are as in a Finding.
+local function add_fault(findings, cause, try, format, ...)
+  findings[#findings + 1] = { text = format:format(...), try = try, cause = cause }
 end
+
+-- Like add_fault, for an observation that is only informative.
+local function add(findings, try, format, ...) add_fault(findings, nil, try, format, ...) end
 
 local function check_interface(findings, snapshot, channel)
   local status = snapshot:transport_status(channel)
   if status.outage then
-    add(findings, "restore the network interface; the member then recovers by itself",
-      "%s has no network: %s", channel.name, status.outage)
+    add_fault(findings, "network",
+      "restore the network interface; the member then recovers by itself", "%s has no network: %s",
+      channel.name, status.outage)
   elseif status.multicast_blocked then
     local group = snapshot:read(channel, "udp", "group")
-    add(findings, ("allow incoming UDP to %s in the host's firewall"):format(group),
+    add_fault(findings, "network",
+      ("allow incoming UDP to %s in the host's firewall"):format(group),
       "%s receives no multicasts, not even its own", channel.name)
   elseif status.observed_address then
-    add(findings, "set external_addr and external_port to an address that the gateway forwards",
+    add_fault(findings, "network",
+      "set external_addr and external_port to an address that the gateway forwards",
       "%s cannot be reached at its advertised address %s; its packets arrive from %s", channel.name,
       status.physical_address, status.observed_address)
   end
@@ -68,12 +73,12 @@ local function check_connections(findings, snapshot, channel, name)
     if is_relevant and entry.error then
       local try = not snapshot.sim and "check that it is running, that firewalls allow TCP to that "
         .. "port, and its tcp.external_addr" or nil
-      add(findings, try, "%s cannot connect to %s at %s: %s (for %s)", channel.name, peer,
-        entry.address, entry.error, text.elapsed(entry.failing_for))
-      findings[#findings].is_fault = true
+      add_fault(findings, "network", try, "%s cannot connect to %s at %s: %s (for %s)",
+        channel.name, peer, entry.address, entry.error, text.elapsed(entry.failing_for))
     elseif is_relevant and entry.blocked_for then
       local is_stalled = entry.blocked_for.ns >= STALLED_CONNECTION_NS
-      add(findings, is_stalled and ("check whether %s is paused or cut off"):format(peer) or nil,
+      add_fault(findings, is_stalled and "network" or nil,
+        is_stalled and ("check whether %s is paused or cut off"):format(peer) or nil,
         "the connection from %s to %s is backed up: %s wait, stalled for %s, %d packets dropped",
         channel.name, peer, tostring(quantity.size(entry.queued_bytes)),
         text.elapsed(entry.blocked_for), entry.dropped)
@@ -86,15 +91,16 @@ local function check_encryption(findings, snapshot, channel)
   -- A larger view shows that the settings are right, so the packets may be another group's.
   local is_alone = #member.view_members(channel) < 2
   if is_alone and snapshot:number(channel, snapshot:transport(channel), "bad_sealed") > 0 then
-    add(findings, REJECTIONS.plaintext.try,
+    add_fault(findings, "encryption", REJECTIONS.plaintext.try,
       "%s has dropped encrypted packets, and its stack has no encrypt layer", channel.name)
   end
   for _, rejected in ipairs(snapshot:inspect(channel, "encrypt", "status").rejected or {}) do
     local reason = REJECTIONS[rejected.reason]
+    local is_fault = is_alone or rejected.reason ~= "bad_tag"
     if rejected.age.ns < RECENT_REJECTION_NS then
-      add(findings, reason.try, "%s drops packets from %s: %s", channel.name, rejected.from,
+      add_fault(findings, is_fault and "encryption" or nil, reason.try,
+        "%s drops packets from %s: %s", channel.name, rejected.from,
         reason.text:format(rejected.key_id))
-      findings[#findings].is_fault = is_alone or rejected.reason ~= "bad_tag"
     end
   end
 end
@@ -106,12 +112,13 @@ local function check_paths(findings, snapshot, channel, name)
   for _, path in ipairs(snapshot:inspect(channel, snapshot:transport(channel), "list_addresses")) do
     local is_relevant = name == channel.name or name == path.member
     if is_relevant and path.max_packet then
-      add(findings, "correct the MTU of the hosts or the path, or set udp.max_packet",
+      add_fault(findings, "network",
+        "correct the MTU of the hosts or the path, or set udp.max_packet",
         "large packets from %s do not reach %s (MTU mismatch), so it sends at most %d bytes",
         channel.name, path.member, path.max_packet)
     end
     if is_relevant and path.multicast_blocked then
-      add(findings, "check firewalls, IGMP snooping and udp.ip_ttl",
+      add_fault(findings, "network", "check firewalls, IGMP snooping and udp.ip_ttl",
         "%s receives unicasts from %s, but no multicasts", channel.name, path.member)
     end
   end
@@ -171,12 +178,12 @@ end
 local function check_process(findings, snapshot, observer, name)
   local state = snapshot:stopped(name)
   if state == "paused" then
-    add(findings, ("sim:resume %q"):format(name),
+    add_fault(findings, "paused", ("sim:resume %q"):format(name),
       "%s is paused and processes no packets or timers", name)
   elseif state == "killed" and not member.in_view(observer, name) then
-    add(findings, ("join %q"):format(name), "%s was killed", name)
+    add_fault(findings, "killed", ("join %q"):format(name), "%s was killed", name)
   elseif state == "killed" then
-    add(findings, suggest_exclusion(snapshot, observer),
+    add_fault(findings, "killed", suggest_exclusion(snapshot, observer),
       "%s was killed but is still in the view of %s", name, observer.name)
   end
 end
@@ -188,10 +195,12 @@ function member.cuts(snapshot, a, b)
   if a > b then a, b = b, a end
   local findings, forward, backward = {}, snapshot:is_cut(a, b), snapshot:is_cut(b, a)
   if forward and backward then
-    add(findings, "sim:heal()", "the link between %s and %s is cut in both directions", a, b)
+    add_fault(findings, "cut", "sim:heal()", "the link between %s and %s is cut in both directions",
+      a, b)
   elseif forward or backward then
-    add(findings, "sim:heal()", "the link from %s to %s is cut; the other direction works",
-      forward and a or b, forward and b or a)
+    add_fault(findings, "cut", "sim:heal()",
+      "the link from %s to %s is cut; the other direction works", forward and a or b,
+      forward and b or a)
   end
   return findings
 end
@@ -199,12 +208,13 @@ end
 local function check_link(findings, snapshot, from, to)
   local loss = snapshot:loss(from, to)
   if loss >= HIGH_LOSS then
-    add(findings, ("sim:set { from = %q, to = %q, loss = 0 }"):format(from, to),
+    add_fault(findings, "loss", ("sim:set { from = %q, to = %q, loss = 0 }"):format(from, to),
       "the link from %s to %s loses %.0f %% of its packets", from, to, loss * 100)
   end
   for _, rule in ipairs(snapshot:fault_rules(from, to)) do
-    add(findings, ("sim:clear(%d)"):format(rule.id), "fault rule %d, %s { %s }, matched %s",
-      rule.id, rule.action, format_arguments(rule.match), text.count(rule.hits, "time"))
+    add_fault(findings, "fault rule", ("sim:clear(%d)"):format(rule.id),
+      "fault rule %d, %s { %s }, matched %s", rule.id, rule.action, format_arguments(rule.match),
+      text.count(rule.hits, "time"))
   end
 end
 
@@ -231,7 +241,8 @@ local function check_callbacks(findings, snapshot, channel)
   for _, callback in ipairs(snapshot:running_callbacks(channel)) do
     if callback.age >= SLOW_CALLBACK_NS then
       local location = application_frame(callback.co)
-      add(findings, ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
+      add_fault(findings, "slow callback",
+        ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
         "%s's callback for %s has not returned for %s%s", channel.name,
         describe_message(callback.message), text.elapsed(callback.age),
         location and "; it is suspended at " .. location or "")
@@ -248,7 +259,7 @@ local function check_handler(findings, snapshot, channel)
     count, bytes = count + inbox.count, bytes + inbox.bytes
   end
   if count == 0 then return end
-  add(findings, ('%s:on("message", f)'):format(text.variable(channel.name)),
+  add_fault(findings, "no handler", ('%s:on("message", f)'):format(text.variable(channel.name)),
     "%s has no message handler: %s queued (%s)", channel.name, text.count(count, "message"),
     quantity.size(bytes))
 end
@@ -268,10 +279,9 @@ function member.injected_faults(snapshot, channel, findings)
     if dropped > 0 and (has_rules or not layer.is_repaired) then
       local try = suggest_clear(snapshot, channel, layer)
         or has_rules and ("%s.%s:clear()"):format(text.variable(channel.name), layer.name) or nil
-      add(findings, try, "layer %s of %s has dropped %s%s",
-        layer.name, channel.name, text.count(dropped, "message"),
+      add_fault(findings, not layer.is_repaired and "fault rule" or nil, try,
+        "layer %s of %s has dropped %s%s", layer.name, channel.name, text.count(dropped, "message"),
         layer.is_repaired and "" or ", which no layer retransmits")
-      findings[#findings].is_fault = not layer.is_repaired
     end
   end
   for _, layer in ipairs(snapshot:instances(channel, "delay")) do
@@ -279,7 +289,6 @@ function member.injected_faults(snapshot, channel, findings)
     if held > 0 then
       add(findings, suggest_clear(snapshot, channel, layer), "layer %s of %s holds %s", layer.name,
         channel.name, text.count(held, "message"))
-      findings[#findings].is_fault = false
     end
   end
   return findings
@@ -288,14 +297,16 @@ end
 local function check_layers(findings, snapshot, channel)
   if snapshot:read(channel, "barrier", "closed") then
     local barrier = snapshot:layer_name(channel, "barrier")
-    add(findings, ("%s.%s:open()"):format(text.variable(channel.name), barrier),
+    add_fault(findings, "held by layer",
+      ("%s.%s:open()"):format(text.variable(channel.name), barrier),
       "the barrier of %s is closed and holds %s", channel.name,
       text.count(snapshot:number(channel, "barrier", "buffered"), "message"))
   end
   for _, layer in ipairs(snapshot:lua_layers(channel)) do
     local held = layer.instance.held
     if #held > 0 then
-      add(findings, ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),
+      add_fault(findings, "held by layer",
+        ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),
         "layer %s of %s holds %s, starting with %s", layer.name, channel.name,
         text.count(#held, "message"), describe_message(held[1]))
     end
@@ -307,7 +318,8 @@ local function check_window(findings, snapshot, channel, observer, expected_seqn
   if not window then
     add(findings, nil, "%s has no receive window for %s", channel.name, sender)
   elseif window.unrecoverable then
-    add(findings, ("%s:close() -- then join again"):format(text.variable(channel.name)),
+    add_fault(findings, "purged",
+      ("%s:close() -- then join again"):format(text.variable(channel.name)),
       "%s is missing %s#%d, which was purged and cannot be retransmitted", channel.name, sender,
       window.received + 1)
   elseif window.received < expected_seqno or window.missing > 0 then
@@ -330,10 +342,12 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   local may_be_fetching = not channel and view and not view.merged and age < RECENT_JOIN_NS
     and view.members[#view.members] == name and view.coordinator ~= observer.name
   if provider then
-    add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
+    add_fault(findings, "state transfer",
+      "wait for the transfer, or give synchronous sends a longer timeout",
       "%s is fetching the state from %s and delivers no multicasts until it has it", name, provider)
   elseif channel and snapshot:read(channel, "state_transfer", "paused") then
-    add(findings, "wait for the transfer, or give synchronous sends a longer timeout",
+    add_fault(findings, "state transfer",
+      "wait for the transfer, or give synchronous sends a longer timeout",
       "%s delivers no multicasts until it has read its state for %s", name,
       snapshot:inspect(channel, "state_transfer", "status").requester)
   elseif may_be_fetching then
@@ -390,7 +404,6 @@ local function check_remote(findings, snapshot, observer, name, address, is_jgro
     add(findings, ("restart %s if it has stopped; otherwise check its network"):format(name),
       "%s cannot be queried from here", name)
   end
-  findings[#findings].is_fault = false
 end
 
 --- Checks for causes of a stall inside a member: a failed layer, a slow or missing message
@@ -402,8 +415,9 @@ function member.local_findings(snapshot, channel, findings)
   local layer_error, layer = snapshot:layer_error(channel)
   if layer_error then
     local cause = layer and "layer " .. layer or "the cause"
-    add(findings, ("fix %s, then close %s and join again"):format(cause, channel.name),
-      "%s has stopped: %s", channel.name, layer_error:match "^[^\n]*")
+    add_fault(findings, "layer error",
+      ("fix %s, then close %s and join again"):format(cause, channel.name), "%s has stopped: %s",
+      channel.name, layer_error:match "^[^\n]*")
     return findings
   end
   check_interface(findings, snapshot, channel)
@@ -426,7 +440,7 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     or snapshot:member(name, observer.group, address)
   local is_replaced = address and (snapshot:address_of(observer, name) or address) ~= address
   if not channel and (is_replaced or snapshot:member(name, observer.group)) then
-    add(findings, suggest_exclusion(snapshot, observer),
+    add_fault(findings, "restarted", suggest_exclusion(snapshot, observer),
       "%s (%s) is not the running member of that name; it has probably restarted", name, address)
     return findings
   end
@@ -450,7 +464,6 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     add(findings, ("wait, or check the bandwidth of the links from %s"):format(observer.name),
       "%s is still transmitting; a large message is acknowledged only when all of it has arrived",
       observer.name)
-    findings[#findings].is_fault = false
     if not channel then return findings end -- There is no reason to inspect the remote member.
   end
   local is_jgroups = not channel and snapshot:is_jgroups(observer, address or name)
@@ -476,7 +489,7 @@ end
 ---@param findings Finding[]
 function member.has_fault(findings)
   for _, finding in ipairs(findings) do
-    if finding.is_fault then return true end
+    if finding.cause then return true end
   end
   return false
 end

@@ -92,7 +92,7 @@ local lines = list(text, MAX_LINES)
 
 --- A member's windows, and its diagnosis of itself.
 ---@class SurveyReply: DeliveryReport
----@field problem? table the `summary`, `evidence` and `responsible` of an answer that is stuck
+---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
 ---@field in_flight string[] summaries of the diagnoses that are not
 ---@field faults Finding[] the effects of its fault layers
 local read_reply = record {
@@ -110,7 +110,8 @@ local read_reply = record {
     congestion = congestion }),
   departed = list(record { member = text, member_address = text, view_creator = text,
     view_number = count, contiguous = count, highest = count }, MAX_LINES),
-  problem = optional(record { summary = text, evidence = lines, responsible = lines }),
+  problem = optional(record { summary = text, evidence = lines, responsible = lines,
+    cause = optional(text) }),
   in_flight = lines,
   faults = list(record { text = text }, MAX_LINES),
 }

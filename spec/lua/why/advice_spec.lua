@@ -44,6 +44,7 @@ describe("the advice of why", function()
     assert(t.members.ann.stack:insert({ "drop", as = "lossy", when = "body=x",
       declare_breaks = false }, { above = "rsvp" }))
     t:eval 'bob:send "x"; run "10ms"'
+    assert.equal("fault rule", why(nil, t.members.ann).cause)
     assert.same({ "ann.lossy:clear()" }, follow_advice(t, why(nil, t.members.ann)))
     assert.equal(0, t.members.ann.lossy.rules)
     assert.same({}, why(nil, t.members.ann).try)

@@ -38,6 +38,7 @@ describe("why(send)", function()
     assert.same({ "bob" }, answer.responsible)
     assert.matches("^waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago; "
       .. "last heard %d+%.%d m?s ago %(fd_all.timeout is 40s%)$", answer.summary)
+    assert.equal("paused", answer.cause)
     has(answer, "bob is paused", "Try: sim:resume \"bob\"")
     try(g, answer)
     g.sim:run "100ms"
@@ -50,6 +51,7 @@ describe("why(send)", function()
     local g = group.new {}
     g.bob:on("message", function() neap.sleep "30s" end)
     local answer = why(start_sync_send(g))
+    assert.equal("slow callback", answer.cause)
     has(answer, "waiting for bob", "bob's callback for ann#", "has not returned for 999.0 ms",
       "it is suspended at spec/lua/why/why_spec.lua:")
   end)
@@ -59,6 +61,7 @@ describe("why(send)", function()
     g.sim:kill("bob", { silent = true })
     local handle = start_sync_send(g, "2s")
     local answer = why(handle)
+    assert.equal("killed", answer.cause)
     has(answer, "bob was killed but is still in the view of ann")
     local time = answer.try[1]:match "^sim:run \"(%d+s)\""
     g.sim:run(time)
@@ -73,6 +76,7 @@ describe("why(send)", function()
     local rule = g.sim:drop { from = "ann", to = "cho", layer = "nakack" }
     local answer = why(start_sync_send(g))
     assert.same({ "bob", "cho" }, answer.responsible)
+    assert.equal("cut", answer.cause)
     has(answer, "the link from bob to ann is cut; the other direction works", "sim:heal()",
       "fault rule 1, drop { from=\"ann\" layer=\"nakack\" to=\"cho\" }", "sim:clear(1)")
     local _, times = tostring(why(nil, g.ann)):gsub("the link from bob to ann is cut", "")
@@ -88,6 +92,7 @@ describe("why(send)", function()
     local handle = start_sync_send(g)
     local answer = why(handle)
     assert.same({ "cho" }, answer.responsible)
+    assert.equal("loss", answer.cause)
     has(answer, "the link from ann to cho loses 100 % of its packets", "cho needs ann#")
     try(g, answer)
     g.sim:run "5s"
@@ -110,6 +115,7 @@ describe("why(send)", function()
     local g = group.new {}
     local handle = start_sync_send(g, "500us")
     local answer = why(handle)
+    assert.is_nil(answer.cause)
     has(answer, "waiting for ", "sim:run \"10ms\" -- the message or its acks may still be in")
     assert.is_false(answer.stuck)
     assert.is_false(why(nil, g.ann).stuck)
@@ -134,6 +140,7 @@ describe("why.blocked", function()
     while g.ann:send(("x"):rep(1000), { block = false }) do g.sim:run "1ms" end
     g.sim:run "1s"
     local answer = why.blocked(g.ann)
+    assert.equal("no handler", answer.cause)
     has(answer, "ann cannot multicast: blocked by nakack; a send is waiting",
       "bob has no message handler", "bob:on(\"message\", f)")
     assert.same({ "bob" }, answer.responsible)
@@ -373,6 +380,7 @@ describe("why, with the other members in other processes,", function()
     g.sim:run "2s"
     local from_bob = g.bob:send("now", { rsvp = true, wait = false })
     local from_ann = start_sync_send(g, "3s")
+    assert.equal("state transfer", why(from_bob).cause)
     has(why(from_bob), "dee is fetching the state from ann")
     has(send.explain_handle(seen_by(g, g.ann), from_ann), "dee is fetching the state from ann")
     has(send.explain_handle(seen_by(g, g.bob), from_bob), "if it is still fetching the state")
@@ -488,6 +496,7 @@ describe("why with a Lua layer", function()
     end) }
     g.ann:send "x"
     g.sim:run "100ms"
+    assert.equal("held by layer", why(g.ann).cause)
     has(why(g.ann), "layer keeper of ann holds 1 message, starting with a message from ann\n")
   end)
 
@@ -505,6 +514,7 @@ describe("why with a Lua layer", function()
     g.sim:run "1s"
     has(why(start_sync_send(g)), "bob has stopped: layer raiser stopped its stack",
       "fix layer raiser")
+    assert.equal("layer error", why(nil, g.ann).cause)
     has(why(nil, g.ann), "layer raiser stopped its stack")
   end)
 end)
@@ -601,6 +611,7 @@ describe("why, when a restarted member is in the view twice,", function()
     local g = restart_bob()
     local handle = g.ann:send("x", { rsvp = true, wait = false, timeout = "200ms" })
     g.sim:run "300ms"
+    assert.equal("restarted", why(handle).cause)
     has(why(handle), ("bob (%s) is not the running member of that name"):format(g.bob.address))
   end)
 
