@@ -109,7 +109,7 @@ int neap_reload_keys(struct neap_member *member)
   if (!op || !op->name)
     return neap_api_fail(NEAP_E_INVALID, "%s: the stack has no encrypt layer", __func__);
   struct neap_result result = {0};
-  code = neap_op_run(stack->layers[index], op, "", &result);
+  code = op->run(stack->layers[index], "", &result);
   if (code < 0) neap_api_fail(code, "%s: %s", __func__, result.error);
   neap_result_clear(&result);
   return code;

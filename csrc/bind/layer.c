@@ -312,6 +312,7 @@ NEAP_EXPORT int neap_bind_layer_event(struct neap_layer *layer, struct neap_even
 {
   struct neap_bind_layer *l = lua_layer(layer);
   int verdict = NEAP_PASS;
+  if (l->running) return verdict; /* Another layer asks back while it is being asked by this one. */
   l->event = event;
   l->event_up = up;
   if (call(l, l->call, NEAP_CALLBACK_EVENT)) {
@@ -383,12 +384,6 @@ NEAP_EXPORT int neap_bind_layer_op(
   snprintf(result->error, sizeof result->error,
     "the operations of the Lua layer %s can only be called from Lua", layer->name);
   return NEAP_REFUSED;
-}
-
-NEAP_EXPORT void neap_bind_layer_prepare_op(struct neap_layer *layer, const struct neap_op *op)
-{
-  lua_layer(layer)->number = (uint32_t)(op - layer->class->ops);
-  dispatch(lua_layer(layer), NEAP_CALLBACK_PREPARE_OP);
 }
 
 /* ---- FFI functions for layer instances ---- */

@@ -185,12 +185,35 @@ static int stack_op(lua_State *L)
   int code = NEAP_CLOSED;
   bool has_effects = layer && !is_readonly(layer->class, op_name);
   for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, op_name)) code = neap_op_run(layer, op, argument, &result);
+    if (!strcmp(op->name, op_name)) code = op->run(layer, argument, &result);
   /* An idle turn would count as a step of a simulation, and keep a poll from advancing the time. */
   struct neap_stack *stack = channel->stack;
   if (stack && (stack->pending || has_effects)) neap_stack_ready(stack);
   neap_bind_leave(bind);
   return neap_bind_push_result(L, code, &result);
+}
+
+/* core.ask(world, layer, query, up) -> answered
+ * neap_ask_up() or neap_ask_down() for a Lua layer; `layer` is a cdata pointer and `query` a cdata
+ * struct. This cannot be an FFI function, because another Lua layer may answer. It is called from
+ * the layer's handlers, while the world is entered, or from its operations, while it is not. */
+static int layer_ask(lua_State *L)
+{
+  struct neap_bind *bind = neap_bind_check_world(L)->host;
+  struct neap_bind_layer *l = *(struct neap_bind_layer *const *)lua_topointer(L, 2);
+  struct neap_event *query = (struct neap_event *)(uintptr_t)lua_topointer(L, 3);
+  bool up = lua_toboolean(L, 4), was_running = l->running;
+  lua_State *outer = bind->L;
+  int outer_env = bind->env;
+  lua_getfenv(L, 1);
+  bind->env = lua_gettop(L);
+  bind->L = L;
+  l->running = true;
+  lua_pushboolean(L, (up ? neap_ask_up : neap_ask_down)(&l->layer, query));
+  l->running = was_running;
+  bind->L = outer;
+  bind->env = outer_env;
+  return 1;
 }
 
 /* core.set_layer_factory(world, class, factory)
@@ -412,6 +435,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"set", stack_set},
   {"edit", stack_edit},
   {"op", stack_op},
+  {"ask", layer_ask},
   {"check", spec_check},
   {"guarantees", spec_guarantees},
   {"edit_group", stack_edit_group},

@@ -32,13 +32,11 @@ struct request {
 /* Returns the members for which the flush layer waits. The caller unrefs the list. */
 static struct neap_member_list *awaited_members(struct neap_channel *channel)
 {
-  struct neap_layer *flush = neap_requests_find_layer(channel, "flush");
   struct neap_event query = NEAP_EVENT(get_awaited);
-  query.query = true;
-  if (flush) flush->class->event(flush, &query, false);
+  neap_stack_ask_down(channel->stack, &query);
   struct neap_member_list *members = query.get_awaited.members;
   if (!members) members = neap_member_list_new(1);
-  const struct neap_view *view = flush && flush->view ? flush->view : channel->stack->view;
+  const struct neap_view *view = channel->stack->view;
   /* A flush that has not begun waits for the coordinator to announce a view. */
   if (view && !channel->in_flush && !members->count)
     neap_member_list_add(members, (struct neap_member_info){.peer = view->members[0]});

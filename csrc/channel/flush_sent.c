@@ -13,11 +13,9 @@
 #include "channel/private.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
-#include "core/result.h"
 
 #include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 struct stream_request {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
@@ -225,37 +223,31 @@ struct backlog {
   uint64_t *unacked; /* By index in the view. */
 };
 
-/* Adds the backlog of the layer of this class, if the stack has one. */
-static void add_backlog(struct neap_channel *channel, const char *class, struct backlog *backlog)
+/* Adds the backlog of the unicasts to `to`, or of the multicasts if it is NULL. */
+static void add_backlog(struct neap_stack *stack, struct neap_peer *to, struct backlog *backlog)
 {
-  const struct neap_view *view = channel->stack->view;
-  struct neap_result result = neap_requests_run_op(channel, class, "windows");
-  uint64_t low = 0, ignored = 0, *unacked = &ignored;
-  for (const struct neap_result_item *item = result.first; item; item = item->next) {
-    if (!item->name) continue;
-    if (!strcmp(item->name, "member_address")) {
-      char address[NEAP_ADDR_TEXT];
-      snprintf(address, sizeof address, "%.*s", (int)item->number, item->string);
-      const struct neap_peer *peer = neap_channel_find_member(channel, address);
-      unacked = &ignored;
-      for (uint32_t i = 0; i < view->count; i++)
-        if (view->members[i] == peer) unacked = &backlog->unacked[i];
-    }
-    if (!strcmp(item->name, "waiting")) backlog->waiting += item->number;
-    if (!strcmp(item->name, "unacked")) *unacked += item->number; /* nakack */
-    if (!strcmp(item->name, "low")) low = item->number;
-    if (!strcmp(item->name, "high")) *unacked += item->number - low; /* unicast */
+  struct neap_event query = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(to));
+  const struct neap_get_send_status_event *status = &query.get_send_status;
+  neap_stack_ask_down(stack, &query);
+  backlog->waiting += status->waiting;
+  for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++) {
+    const struct neap_member_info *laggard = &status->laggards->entries[i];
+    int rank = neap_rank(stack->view, laggard->peer);
+    if (rank != NEAP_NO_RANK) backlog->unacked[rank] += status->highest_sent - laggard->seqno;
   }
-  neap_result_clear(&result);
+  neap_event_release(&query);
 }
 
 /* The caller frees `unacked`. */
 static struct backlog get_backlog(struct neap_channel *channel)
 {
-  struct backlog backlog = {.unacked = calloc(channel->stack->view->count, sizeof(uint64_t))};
+  struct neap_stack *stack = channel->stack;
+  struct backlog backlog = {.unacked = calloc(stack->view->count, sizeof(uint64_t))};
   NEAP_ASSERT(backlog.unacked);
-  add_backlog(channel, "nakack", &backlog);
-  add_backlog(channel, "unicast", &backlog);
+  add_backlog(stack, NULL, &backlog);
+  for (uint32_t i = 0; i < stack->view->count; i++)
+    if (stack->view->members[i]->unicasts_sent)
+      add_backlog(stack, stack->view->members[i], &backlog);
   return backlog;
 }
 
@@ -272,9 +264,7 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; i < view->count; i++)
     if (!view->members[i]->leave_backlog) view->members[i]->leave_backlog = backlog.unacked[i];
   free(backlog.unacked);
-  struct neap_result result = neap_requests_run_op(channel, "nakack", "announce_now");
-  neap_result_clear(&result);
-  neap_stack_ready(channel->stack);
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(request_stable));
 }
 
 /* Returns true if a slow link or one of the `missing` members has made progress during a
@@ -298,7 +288,7 @@ static bool has_progressed(struct neap_channel *channel, const struct neap_membe
 
 static uint64_t leave_timeout(const struct neap_channel *channel)
 {
-  return neap_requests_param(channel, "gms", "leave_timeout", NEAP_LEAVE_TIMEOUT);
+  return neap_requests_param(channel, "view", "leave_timeout", NEAP_LEAVE_TIMEOUT);
 }
 
 static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)

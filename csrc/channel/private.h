@@ -4,7 +4,6 @@
 #define NEAP_CHANNEL_PRIVATE_H
 
 #include "channel/channel.h"
-#include "core/result.h"
 
 /* ---- names.c ---- */
 
@@ -22,16 +21,10 @@ void neap_names_clear(struct neap_channel *channel);
 /* Returns 0 if the channel can send synchronously to `to` (NULL for all), or a negative code. */
 int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_peer *to);
 
-/* Returns the topmost layer of the named class in the open stack, or NULL. */
-struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, const char *class);
-
-/* Returns a numeric parameter of that layer, or `fallback` if there is none. */
+/* Returns a numeric parameter of the layer that provides `guarantee`, or `fallback` if there is
+ * none. */
 uint64_t neap_requests_param(
-  const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback);
-
-/* Runs an operation of that layer, if there is one. The caller clears the result. */
-struct neap_result neap_requests_run_op(
-  struct neap_channel *channel, const char *class, const char *name);
+  const struct neap_channel *channel, const char *guarantee, const char *name, uint64_t fallback);
 
 /* ---- flush.c ---- */
 

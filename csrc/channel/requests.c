@@ -15,30 +15,14 @@
 /* Buffer sizes for one parameter value and for a whole group settings request. */
 enum { MAX_VALUE_TEXT = 256, MAX_SETTINGS_TEXT = 4096 };
 
-struct neap_layer *neap_requests_find_layer(const struct neap_channel *channel, const char *class)
+uint64_t neap_requests_param(
+  const struct neap_channel *channel, const char *guarantee, const char *name, uint64_t fallback)
 {
   const struct neap_stack *stack = channel->stack;
-  for (uint32_t i = 0; i < stack->count; i++)
-    if (!strcmp(stack->layers[i]->class->name, class)) return stack->layers[i];
-  return NULL;
-}
-
-uint64_t neap_requests_param(
-  const struct neap_channel *channel, const char *class, const char *name, uint64_t fallback)
-{
-  const struct neap_layer *layer = neap_requests_find_layer(channel, class);
-  const struct neap_attr *attr = layer ? neap_attr_find(layer->class, name) : NULL;
-  return attr ? neap_attr_get(layer, attr).number : fallback;
-}
-
-struct neap_result neap_requests_run_op(
-  struct neap_channel *channel, const char *class, const char *name)
-{
-  struct neap_layer *layer = neap_requests_find_layer(channel, class);
-  struct neap_result result = {0};
-  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, name)) op->run(layer, "", &result);
-  return result;
+  int index = neap_find_provider(stack->layers, stack->count, guarantee);
+  const struct neap_attr *attr =
+    index < 0 ? NULL : neap_attr_find(stack->layers[index]->class, name);
+  return attr ? neap_attr_get(stack->layers[index], attr).number : fallback;
 }
 
 uint32_t neap_channel_new_request_id(struct neap_channel *channel)

@@ -30,18 +30,11 @@ enum { MAX_CHUNK_BYTES = 65536 };
 
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
 {
-  struct neap_stack *stack = channel->stack;
-  struct neap_event event = NEAP_EVENT(get_digest);
-  event.query = true;
-  for (uint32_t i = 0; stack && i < stack->count && !event.answered; i++) {
-    struct neap_layer *layer = stack->layers[i];
-    if (layer->class->event && layer->class->event(layer, &event, false) == NEAP_ANSWER)
-      event.answered = true;
-  }
-  if (event.answered && event.get_digest.digest &&
-      (event.get_digest.can_provide_state || !for_state))
-    return event.get_digest.digest;
-  neap_digest_unref(event.get_digest.digest);
+  struct neap_event query = NEAP_EVENT(get_digest);
+  if (channel->stack && neap_stack_ask_down(channel->stack, &query) &&
+      (query.get_digest.can_provide_state || !for_state))
+    return query.get_digest.digest;
+  neap_event_release(&query);
   return NULL;
 }
 

@@ -345,6 +345,39 @@ void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event)
   neap_stack_ready(stack);
 }
 
+/* Calls the event handlers from the layer at `position` on, until one answers. */
+static bool ask(struct neap_stack *stack, const struct neap_layer *origin, int position,
+  struct neap_event *query, bool up)
+{
+  uint32_t pending = stack->pending;
+  enum neap_verdict verdict = NEAP_PASS;
+  NEAP_ASSERT(neap_event_describe(query->kind)->flags & NEAP_EVF_QUERY);
+  query->query = true;
+  query->origin = (struct neap_layer *)(uintptr_t)origin;
+  for (int i = position; i >= 0 && i < (int)stack->count && verdict != NEAP_ANSWER;
+       i += up ? -1 : 1) {
+    struct neap_layer *layer = stack->layers[i];
+    if (layer->open && layer->class->event) verdict = layer->class->event(layer, query, up);
+  }
+  if (stack->pending > pending) neap_stack_ready(stack); /* A handler has sent something. */
+  return verdict == NEAP_ANSWER;
+}
+
+bool neap_ask_up(const struct neap_layer *layer, struct neap_event *query)
+{
+  return ask(layer->stack, layer, layer->position - 1, query, true);
+}
+
+bool neap_ask_down(const struct neap_layer *layer, struct neap_event *query)
+{
+  return ask(layer->stack, layer, layer->position + 1, query, false);
+}
+
+bool neap_stack_ask_down(struct neap_stack *stack, struct neap_event *query)
+{
+  return ask(stack, NULL, 0, query, false);
+}
+
 void neap_stack_check_invariants(const struct neap_stack *stack)
 {
   uint32_t pending = stack->top.count;

@@ -7,9 +7,10 @@
  *     ...
  *     if (event->kind == NEAP_EVENT_SUSPECT) exclude(event->suspect.peer);
  *
- * A query is an event that asks for information. It travels until a handler fills in its result
- * fields and returns NEAP_ANSWER. It then goes back to the layer that sent it, normally before the
- * stack returns to the event loop. If no layer answers, it comes back with `unhandled` set.
+ * A query is an event that travels until a handler fills in its result fields and returns
+ * NEAP_ANSWER. One that only reads is answered at once, by neap_ask_up() or neap_ask_down(). One
+ * that must keep its place in the mailboxes is sent with neap_query_up() or neap_query_down(), and
+ * comes back to its sender later. The answering layer sees no difference.
  *
  * Ownership: an event owns one reference to each peer, view, digest, member list and message in its
  * payload. Sending it transfers these references to the engine. A handler only borrows the event;
@@ -51,7 +52,7 @@ struct neap_member_info {
   bool ignored_ack_on;
 
   /* The remaining fields tell how far this member is behind in receiving the local member's
-   * multicasts. Only the get_laggards event uses them. */
+   * messages. Only the get_send_status event uses them. */
   bool is_exact;        /* False if the member sends no acks and `seqno` is only a lower bound. */
   uint64_t seqno;       /* Highest seqno that the member is known to have. */
   uint64_t stalled_for; /* Nanoseconds for which `seqno` has not advanced. */

@@ -1,4 +1,4 @@
-/* Services for layers: operations, automatic window sizes and warnings. The functions that pass
+/* Services for layers: automatic window sizes and warnings. The functions that pass
  * messages and events are in mailbox.c. */
 
 #include "core/layer.h"
@@ -6,29 +6,6 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
-
-int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
-  struct neap_result *result)
-{
-  struct neap_stack *stack = layer->stack;
-  bool cannot_turn = stack->in_turn || stack->suspended || stack->paused;
-  if (!layer->class->prepare_op || cannot_turn) return op->run(layer, argument, result);
-  uint32_t pending = stack->pending;
-  layer->class->prepare_op(layer, op);
-  /* If prepare_op sent no query, there are no answers to wait for. */
-  if (stack->pending == pending) return op->run(layer, argument, result);
-  /* Run the stack so that other layers answer the queries from prepare_op. The stack may close
-   * meanwhile; `holders` keeps it from being freed. */
-  stack->holders++;
-  bool work_left = neap_stack_turn(stack);
-  stack->holders--;
-  if (stack->closed) {
-    if (!stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
-    return NEAP_CLOSED;
-  }
-  if (work_left) neap_stack_ready(stack);
-  return op->run(layer, argument, result);
-}
 
 enum {
   AUTO_WINDOW_MAX = 4000000, /* Windows of 2 to 4 MB gave the best throughput on fast networks. */

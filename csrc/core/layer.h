@@ -53,15 +53,6 @@ struct neap_op {
   int (*run)(struct neap_layer *layer, const char *argument, struct neap_result *result);
 };
 
-/* Runs an operation. Returns 0 or a negative error code.
- *
- * If the layer's class has `prepare_op`, that is called first, so that the layer can query other
- * layers. The stack then runs once to answer the queries; if it closes meanwhile, the result is
- * NEAP_CLOSED. This preparation is skipped if the stack is already running, paused or suspended.
- * The operation then works with older data. */
-int neap_op_run(struct neap_layer *layer, const struct neap_op *op, const char *argument,
-  struct neap_result *result);
-
 /* Kinds of batch that may skip a layer, which saves a mailbox hop.
  *
  * A batch skips a layer only if the layer's mailbox is empty, so order is preserved. An upward
@@ -132,10 +123,6 @@ struct neap_class {
    * borrowed. Returns NEAP_PASS to forward the event, NEAP_STOP to discard it, or NEAP_ANSWER to
    * send an answered query back to its sender. */
   enum neap_verdict (*event)(struct neap_layer *layer, struct neap_event *event, bool up);
-
-  /* Called before the operation `op` runs, so that the layer can query other layers for data that
-   * the operation needs; see neap_op_run(). */
-  void (*prepare_op)(struct neap_layer *layer, const struct neap_op *op);
 
   /* Called when no layer has messages or events left to process, so that this layer can flush
    * buffered output. If flushing queues more work, the callback runs again after that work. */
@@ -228,9 +215,21 @@ NEAP_EXPORT void neap_event_down(struct neap_layer *layer, struct neap_event *ev
  * does. The copy takes over the event's references. A query still returns to its sender. */
 NEAP_EXPORT void neap_event_forward(struct neap_layer *layer, struct neap_event *event, bool up);
 
-/* Send `event` up or down as a query. After the calling handler has returned, the event comes back
- * to this layer's `event` handler with `answered` set. If no layer answered it, `unhandled` is set
- * as well. */
+/* Put a query that only reads to the layers above or below, nearest first, and return true if one
+ * has answered it. Their `event` handlers are called at once, so the query overtakes whatever is in
+ * the mailboxes, and traces do not show it. Layers that are not open are left out. The caller keeps
+ * the event, and releases it if it has references:
+ *
+ *     struct neap_event query = NEAP_EVENT(get_max_members);
+ *     if (neap_ask_up(layer, &query)) limit = query.get_max_members.count;
+ *
+ * A handler that is being asked may itself ask only in the same direction. */
+NEAP_EXPORT bool neap_ask_up(const struct neap_layer *layer, struct neap_event *query);
+NEAP_EXPORT bool neap_ask_down(const struct neap_layer *layer, struct neap_event *query);
+
+/* Queue a query that changes something, or must keep its place among messages and events. After the
+ * calling handler has returned, the event comes back to this layer's `event` handler with
+ * `answered` set. If no layer answered it, `unhandled` is set as well. */
 NEAP_EXPORT void neap_query_up(struct neap_layer *layer, struct neap_event *event);
 NEAP_EXPORT void neap_query_down(struct neap_layer *layer, struct neap_event *event);
 

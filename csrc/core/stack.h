@@ -308,6 +308,9 @@ void neap_stack_down_msg(struct neap_stack *stack, struct neap_msg *m);
  * views and other objects. */
 void neap_stack_event_down(struct neap_stack *stack, struct neap_event *event);
 
+/* Like neap_ask_down(), for the stack's owner: the top layer is asked first. */
+bool neap_stack_ask_down(struct neap_stack *stack, struct neap_event *query);
+
 /* Returns the layer with the given instance name, or NULL. */
 struct neap_layer *neap_stack_layer(const struct neap_stack *stack, const char *name);
 

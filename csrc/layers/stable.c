@@ -196,11 +196,6 @@ struct stable {
   bool was_suspended;
   /* Removes the requests to delay stability (hold_list) when they time out. */
   struct neap_timer hold_timer;
-
-  /* The slow receivers reported by nakack, kept for the held_back_by diagnostic operation. Owned,
-   * or NULL. */
-  struct neap_member_list *laggards;
-  uint64_t laggards_highest_sent; /* Highest seqno sent when nakack reported the slow receivers. */
 };
 
 #define AT(member) offsetof(struct stable, member)
@@ -883,14 +878,18 @@ static void describe_lag(struct neap_result *result, const struct neap_peer *mem
 static unsigned describe_laggards(const struct stable *s, struct neap_result *result)
 {
   unsigned unknown = 0;
-  for (uint32_t i = 0; s->laggards && i < s->laggards->count; i++) {
-    const struct neap_member_info *entry = &s->laggards->entries[i];
+  struct neap_event query = NEAP_EVENT(get_send_status);
+  const struct neap_get_send_status_event *status = &query.get_send_status;
+  neap_ask_down(&s->layer, &query);
+  for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++) {
+    const struct neap_member_info *entry = &status->laggards->entries[i];
     if (entry->is_exact)
-      describe_lag(result, entry->peer, entry->seqno, neap_self(&s->layer),
-        s->laggards_highest_sent, entry->stalled_for);
+      describe_lag(result, entry->peer, entry->seqno, neap_self(&s->layer), status->highest_sent,
+        entry->stalled_for);
     else
       unknown++;
   }
+  neap_event_release(&query);
   return unknown;
 }
 
@@ -921,21 +920,6 @@ static void describe_votes(const struct stable *s, struct neap_result *result)
         s->view->members[i], s->result[i].received, now - s->stalled_since[i]);
 }
 
-static void free_laggards(struct stable *s)
-{
-  neap_member_list_unref(s->laggards);
-  s->laggards = NULL;
-}
-
-/* Takes ownership of the list of slow receivers in nakack's answer to GET_LAGGARDS. */
-static void on_laggards(struct stable *s, struct neap_get_laggards_event *event)
-{
-  free_laggards(s);
-  s->laggards = event->members;
-  event->members = NULL;
-  s->laggards_highest_sent = event->highest_sent;
-}
-
 static int held_back_by(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
@@ -943,7 +927,6 @@ static int held_back_by(struct neap_layer *layer, const char *argument, struct n
   neap_result_list(result, NULL);
   describe_holds(s, result);
   unsigned unknown = describe_laggards(s, result);
-  free_laggards(s);
   if (is_coordinator(s)) {
     describe_votes(s, result);
   } else if (unknown) {
@@ -1136,6 +1119,7 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
     on_digest(s, event);
     return NEAP_STOP;
   case NEAP_EVENT_REQUEST_STABLE:
+    if (!up) return NEAP_PASS;
     request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
@@ -1144,10 +1128,6 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_RELEASE:
     remove_hold(s, event->origin, event->release.hold_id, false);
     return NEAP_PASS;
-  case NEAP_EVENT_GET_LAGGARDS:
-    if (!event->answered) return NEAP_PASS;
-    on_laggards(s, &event->get_laggards);
-    return NEAP_STOP;
   default:
     return NEAP_PASS;
   }
@@ -1165,13 +1145,6 @@ static void stable_changed(struct neap_layer *layer, const struct neap_attr *att
   neap_timer_stop(&s->vote_timer);
 }
 
-/* Asks nakack for the slow receivers before the held_back_by operation runs, because an operation
- * cannot wait for an answer. */
-static void stable_prepare_op(struct neap_layer *layer, const struct neap_op *op)
-{
-  if (op->run == held_back_by) neap_query_down(layer, &NEAP_EVENT(get_laggards));
-}
-
 static void stable_close(struct neap_layer *layer)
 {
   struct stable *s = (struct stable *)layer;
@@ -1182,7 +1155,6 @@ static void stable_close(struct neap_layer *layer)
   neap_timer_stop(&s->filler_timer);
   neap_timer_stop(&s->hold_timer);
   while (s->hold_list) hold_free(s, &s->hold_list);
-  free_laggards(s);
   set_view(s, NULL);
 }
 
@@ -1219,7 +1191,6 @@ const struct neap_class neap_stable = {
   .up = stable_up,
   .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = stable_event,
-  .prepare_op = stable_prepare_op,
   .changed = stable_changed,
   .close = stable_close,
   .check = stable_check,

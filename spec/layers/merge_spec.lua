@@ -78,7 +78,7 @@ describe("merge", function()
       for _, name in ipairs(names) do g:join(name) end
       g:run("1500ms").sim:heal()
       sort_by_address(g, names)
-      merge(g, names[1]).priority = 1 -- The lowest address remains a coordinator.
+      g:gms(names[1]).merge_priority = 1 -- The lowest address remains a coordinator.
       g:run "10s"
       for _, name in ipairs(names) do assert.equal(2, g:gms(name).members) end
       local attempts = g:gms(names[1]).merge_attempts

@@ -269,7 +269,7 @@ describe("group settings across a merge", function()
   it("can change if the coordinator is the last to install the merge view", function()
     for _, coordinator in ipairs { "ann", "bob" } do -- One of them is not the merge leader.
       local g = new_group { names = { "ann", "bob" } }
-      g[coordinator].merge.priority = 1
+      g[coordinator].gms.merge_priority = 1
       split(g, { "ann" }, { "bob" })
       g.sim:delay { layer = "gms", type = "install_merge", by = "300ms" }
       heal(g)

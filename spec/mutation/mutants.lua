@@ -86,8 +86,8 @@ return {
   ["csrc/channel/state.c"] = {
     { id = 541, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "The state digest contains received seqnos instead of applied seqnos.",
-      from = "return event.get_digest.digest;",
-      to = [[{ struct neap_digest *d = event.get_digest.digest; for (uint32_t i = 0; i < d->count;
+      from = "return query.get_digest.digest;",
+      to = [[{ struct neap_digest *d = query.get_digest.digest; for (uint32_t i = 0; i < d->count;
         i++) d->entries[i].delivered = d->entries[i].received; return d; }]] },
   },
   ["csrc/core/engine.c"] = {
@@ -388,7 +388,7 @@ return {
   ["csrc/layers/merge/plan.c"] = {
     { id = 1872, specs = { "layers/merge_spec" },
       doc = "A full subgroup leads merges.",
-      from = "other->count > mg->max_members",
+      from = "other->count > max_members(mg)",
       to = "other->count > NEAP_MEMBERS_MAX" },
     { id = 3865, specs = { "layers/merge_spec" },
       doc = "Subgroups in a plan are checked only against the leader.",
@@ -612,8 +612,9 @@ return {
       from = "!t->frags || !neap_msg_is_reliable(t->frags)",
       to = "true" },
     { id = 3702, specs = { "layers/frag_spec" },
-      from = "event->kind == NEAP_EVENT_CONNECTION_EXPIRED",
-      to = "false" },
+      from = "event->kind == NEAP_EVENT_CONNECTION_CHANGED",
+      to = [[event->kind == NEAP_EVENT_CONNECTION_CHANGED &&
+        neap_in_view(layer->view, event->connection_changed.peer)]] },
     { id = 421, specs = { "layers/frag_spec" },
       doc = "Fragments are freed on reassembly instead of with the reassembled message.",
       from = "whole->origin = t->frags;",

@@ -130,7 +130,8 @@ static void notify_source(struct discovery *d)
 
 static void notify_resolved(struct discovery *d, struct discovery_peer *entry)
 {
-  struct neap_event event = NEAP_EVENT(peer_resolved, .peer = neap_peer_ref(entry->peer));
+  struct neap_event event =
+    NEAP_EVENT(peer_resolved, .peer = neap_peer_ref(entry->peer), .addr = entry->physical_addr);
   entry->lookup_sent = entry->lookup_queued = false;
   neap_event_up(&d->layer, &event);
 }
@@ -242,7 +243,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
   start_round_timer(d, neap_min(d->round.deadline - now, d->round.interval));
 }
 
-static void start_round(struct discovery *d)
+static void start_round(struct discovery *d, uint64_t timeout)
 {
   struct discovery_peer *entry;
   neap_each_peer (&d->layer, entry) /* Discard the results of an unfinished discovery. */
@@ -250,10 +251,11 @@ static void start_round(struct discovery *d)
   d->discoveries++;
   d->round.number++;
   d->round.running = true;
+  d->round.timeout = timeout;
   d->round.started_at = d->round.timer_due = neap_now(&d->layer);
   d->round.deadline = d->round.started_at + d->round.timeout;
   d->round.interval = d->round.timeout / d->num_runs + 1;
-  d->round.requested = d->round.found_coordinator = false;
+  d->round.found_coordinator = false;
   on_round_timer(&d->layer, &d->round.timer);
 }
 
@@ -265,18 +267,13 @@ void discovery_on_first_seeds(struct discovery *d)
   repeat_request(d);
 }
 
-static void query_physical_addr(struct discovery *d)
+static void read_local_addresses(struct discovery *d)
 {
-  neap_query_down(&d->layer, &NEAP_EVENT(get_physical_addr));
-}
-
-/* Prepares a discovery round and asks the transport for the local physical address, because that
- * address may have changed since the last round. The round starts when the transport answers. */
-static void on_find_members(struct discovery *d, const struct neap_find_members_event *event)
-{
-  d->round.timeout = event->timeout;
-  d->round.requested = true;
-  query_physical_addr(d);
+  struct neap_event query = NEAP_EVENT(get_physical_addr, .addr.kind = NEAP_ADDR_NONE);
+  neap_ask_down(&d->layer, &query);
+  d->physical_addr = query.get_physical_addr.addr;
+  d->local_addr = query.get_physical_addr.local_addr;
+  d->bind_port = (uint16_t)query.get_physical_addr.bind_port;
 }
 
 /* Shortens the discovery round after a coordinator has responded, so that it ends within `linger`.
@@ -483,12 +480,12 @@ void discovery_open(struct discovery *d, const struct discovery_source *source)
 {
   struct neap_layer *layer = &d->layer;
   d->source = source;
-  d->physical_addr.kind = NEAP_ADDR_NONE;
+  read_local_addresses(d);
   neap_timer_init(layer, &d->round.timer, on_round_timer);
   neap_timer_init(layer, &d->lookup_timer, on_lookup_timer);
   neap_timer_init(layer, &d->repeat_timer, on_repeat_timer);
   neap_timer_init_background(layer, &d->refresh.timer, discovery_on_refresh_timer);
-  query_physical_addr(d); /* Our address is needed to answer other members' requests. */
+  if (source->refresh) neap_timer_start(layer, &d->refresh.timer, 0); /* Once it is open. */
 }
 
 void discovery_up(struct neap_layer *layer, struct neap_batch *batch)
@@ -518,23 +515,12 @@ void discovery_up(struct neap_layer *layer, struct neap_batch *batch)
 enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct discovery *d = (struct discovery *)layer;
-  if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->answered) {
-    if (!event->unhandled) {
-      d->physical_addr = event->get_physical_addr.addr;
-      d->local_addr = event->get_physical_addr.local_addr;
-      d->bind_port = (uint16_t)event->get_physical_addr.bind_port;
-    }
-    discovery_refresh(d);
-    if (d->round.requested) start_round(d);
-    return NEAP_STOP;
-  }
   if (event->kind == NEAP_EVENT_RESOLVE_PEER) {
     on_resolve_peer(d, event->resolve_peer.peer, event->resolve_peer.refresh);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED) {
-    d->physical_addr = event->physical_addr_changed.addr;
-    d->local_addr = event->physical_addr_changed.local_addr;
+  if (event->kind == NEAP_EVENT_PEER_RESOLVED && event->peer_resolved.peer->self) {
+    read_local_addresses(d);
     notify_source(d);
     discovery_announce(d);
   }
@@ -550,7 +536,7 @@ enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *e
     notify_source(d);
   }
   if (event->kind == NEAP_EVENT_FIND_MEMBERS) {
-    on_find_members(d, &event->find_members);
+    start_round(d, event->find_members.timeout);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_CONNECT) d->leaving = false;

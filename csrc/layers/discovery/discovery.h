@@ -138,9 +138,6 @@ struct discovery {
     /* When the timer should fire. If it fires much later, this process was paused, and the
      * discovery timeout restarts. */
     uint64_t timer_due;
-    /* An upper layer has asked for discovery. The round has not started yet, because the transport
-     * must first report the local physical address, which goes into each request. */
-    bool requested;
     bool running;
     bool found_coordinator;
     struct neap_peer *named_coordinator; /* Owned, or NULL. The last that a responder has named. */

@@ -176,41 +176,50 @@ static void try_next_port(struct fd_sock *f)
   on_round_failed(f);
 }
 
-static void query_address(struct fd_sock *f, struct neap_peer *peer)
+static void start_round(struct fd_sock *f, const struct neap_addr *neighbor_addr)
 {
-  neap_query_down(&f->layer, &NEAP_EVENT(get_physical_addr, .peer = neap_peer_ref(peer)));
-}
-
-static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct fd_sock *f = (struct fd_sock *)layer;
-  if (f->neighbor_conn)
-    try_next_port(f);
-  else
-    query_address(f, f->neighbor);
-}
-
-/* Starts a round of attempts if one is due or the neighbor has moved. */
-static void on_neighbor_address(struct fd_sock *f, const struct neap_addr *addr)
-{
-  struct ring_peer *p = peer_state(f, f->neighbor);
-  bool is_due =
-    !f->neighbor_conn && !f->ring_timer.armed; /* on_ring_timer() asked for the address. */
-  bool has_tried = p->failures || !neap_addr_none(&f->neighbor_addr);
-  bool has_moved = has_tried && !neap_addr_equal(addr, &f->neighbor_addr);
-  if (!is_due && !has_moved) return;
-  if (!is_due) p->failures = 0;
-  f->neighbor_addr = *addr;
+  f->neighbor_addr = *neighbor_addr;
   f->connected = 0;
   f->next_port = 0;
   try_next_port(f);
 }
 
-static void on_local_address(
-  struct fd_sock *f, const struct neap_addr *advertised, const struct neap_addr *local)
+static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  f->advertised = *advertised;
-  f->local = *local;
+  struct fd_sock *f = (struct fd_sock *)layer;
+  (void)timer;
+  if (f->neighbor_conn) {
+    try_next_port(f);
+    return;
+  }
+  struct neap_event query = NEAP_EVENT(get_physical_addr, .peer = neap_peer_ref(f->neighbor));
+  neap_ask_down(layer, &query);
+  start_round(f, &query.get_physical_addr.addr);
+  neap_event_release(&query);
+}
+
+/* Starts a new round of attempts if the neighbor has moved since the last one. */
+static void on_neighbor_resolved(struct fd_sock *f, const struct neap_addr *addr)
+{
+  struct ring_peer *p = peer_state(f, f->neighbor);
+  bool has_tried = p->failures || !neap_addr_none(&f->neighbor_addr);
+  if (!has_tried || neap_addr_none(addr) || neap_addr_equal(addr, &f->neighbor_addr)) return;
+  p->failures = 0;
+  start_round(f, addr);
+}
+
+static void read_local_addresses(struct fd_sock *f)
+{
+  struct neap_event query = NEAP_EVENT(get_physical_addr);
+  neap_ask_down(&f->layer, &query);
+  f->advertised = query.get_physical_addr.addr;
+  f->local = query.get_physical_addr.local_addr;
+  f->version = (uint16_t)query.get_physical_addr.version;
+}
+
+static void on_local_address_changed(struct fd_sock *f)
+{
+  read_local_addresses(f);
   fd_sock_close_all(f, true);
   fd_sock_listen(&f->layer, &f->listen_timer);
   reconnect(f, 0);
@@ -353,8 +362,9 @@ static int fd_sock_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &f->listen_timer, fd_sock_listen);
   neap_timer_init_background(layer, &f->ring_timer, on_ring_timer);
   neap_timer_init_background(layer, &f->suspect_timer, on_suspect_timer);
-  query_address(f, NULL);
-  if (layer->view) update_neighbor(f, 0); /* The layer is inserted at run time. */
+  read_local_addresses(f);
+  neap_timer_start(layer, &f->listen_timer, 0); /* A layer that this replaces still has the port. */
+  if (layer->view) update_neighbor(f, 0);       /* The layer is inserted at run time. */
   return 0;
 }
 
@@ -436,29 +446,14 @@ static void on_verified_alive(struct fd_sock *f, const struct neap_peer *peer)
   unsuspect(f, p);
 }
 
-static void on_address(struct fd_sock *f, const struct neap_get_physical_addr_event *answer)
-{
-  f->version = (uint16_t)answer->version;
-  if (!answer->peer)
-    on_local_address(f, &answer->addr, &answer->local_addr);
-  else if (answer->peer == f->neighbor)
-    on_neighbor_address(f, &answer->addr);
-}
-
 static enum neap_verdict fd_sock_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
   switch (event->kind) {
-  case NEAP_EVENT_GET_PHYSICAL_ADDR:
-    if (!event->answered) break;
-    on_address(f, &event->get_physical_addr);
-    return NEAP_STOP;
-  case NEAP_EVENT_PHYSICAL_ADDR_CHANGED:
-    on_local_address(
-      f, &event->physical_addr_changed.addr, &event->physical_addr_changed.local_addr);
-    break;
   case NEAP_EVENT_PEER_RESOLVED:
-    if (event->peer_resolved.peer == f->neighbor) query_address(f, f->neighbor);
+    if (event->peer_resolved.peer->self) on_local_address_changed(f);
+    if (event->peer_resolved.peer == f->neighbor)
+      on_neighbor_resolved(f, &event->peer_resolved.addr);
     break;
   case NEAP_EVENT_PORT_REFUSED:
     on_port_refused(f, event->port_refused.peer);
@@ -501,7 +496,6 @@ static void fd_sock_check(const struct neap_layer *layer)
   NEAP_ASSERT(f->suspect_timer.armed == (suspects > 0));
   NEAP_ASSERT(!f->connected || f->neighbor_conn);
   NEAP_ASSERT(!f->neighbor_conn || (f->neighbor && f->neighbor_conn->stream));
-  if (layer->stack->pending) return; /* A query for an address may be unanswered. */
   NEAP_ASSERT(f->ring_timer.armed == (f->neighbor && !f->connected));
   NEAP_ASSERT(f->listen_timer.armed == !f->listener);
 }

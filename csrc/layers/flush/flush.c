@@ -520,7 +520,6 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     flush_request(f, event->flush_request.request_id);
     return NEAP_STOP;
   case NEAP_EVENT_GET_AWAITED:
-    if (event->answered) return NEAP_PASS;
     event->get_awaited.members = flush_awaited_members(f);
     return NEAP_ANSWER;
   case NEAP_EVENT_ANNOTATE:

@@ -106,7 +106,12 @@ static struct neap_peer *find_missing_ack(struct gms *g, uint64_t number)
 static void set_hold_deadline(struct gms *g, struct gms_hold *hold)
 {
   hold->deadline = neap_now(&g->layer) + g->params.hold_timeout / 2;
-  neap_query_down(&g->layer, &NEAP_EVENT(get_detection_time));
+}
+
+uint64_t gms_detection_time(const struct gms *g)
+{
+  struct neap_event query = NEAP_EVENT(get_detection_time);
+  return neap_ask_down(&g->layer, &query) ? query.get_detection_time.time : 0;
 }
 
 static bool can_renew(const struct gms *g, const struct gms_hold *hold)
@@ -114,7 +119,7 @@ static bool can_renew(const struct gms *g, const struct gms_hold *hold)
   uint64_t now = neap_now(&g->layer);
   /* After a pause of this process, the hold may already have expired in the lower layers. */
   if (now - hold->deadline >= g->params.hold_timeout / 2) return false;
-  return now - hold->started_at < neap_max(g->params.hold_timeout, g->detection_time);
+  return now - hold->started_at < neap_max(g->params.hold_timeout, gms_detection_time(g));
 }
 
 static void cancel_joins(struct gms *g, const struct gms_hold *hold)

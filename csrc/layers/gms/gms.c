@@ -96,6 +96,10 @@ static const struct neap_attr gms_attrs[] = {
            "not answered are left out. The others wait twice as long for the merge view, and "
            "admit no joiners meanwhile. A member that all others have excluded waits this long for "
            "a merge before it continues alone. A change also applies to a merge in progress."},
+  {NEAP_PARAM, "merge_priority", AT(params.merge_priority), "rank", 0, 0, INT32_MAX,
+    .live = NEAP_NOW,
+    .doc = "Rank of this member's state in a merge. The subgroup that has the member with the "
+           "highest priority comes first in `view.parts`."},
   {NEAP_PARAM, "max_members", AT(params.max_members), "members", NEAP_MEMBERS_MAX, 1,
     NEAP_MEMBERS_MAX, .live = NEAP_NOW,
     .doc = "Maximum group size. The coordinator rejects join requests beyond it, and the "
@@ -648,14 +652,6 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   struct gms *g = (struct gms *)layer;
   if (event->kind == NEAP_EVENT_GET_DIGEST && event->answered) {
     gms_on_digest(g, event->unhandled ? NULL : event->get_digest.digest);
-    return NEAP_STOP;
-  }
-  if (event->kind == NEAP_EVENT_GET_DETECTION_TIME && event->answered) {
-    g->detection_time = event->get_detection_time.time;
-    return NEAP_STOP;
-  }
-  if (event->kind == NEAP_EVENT_GET_MERGE_PRIORITY && event->answered) {
-    gms_on_merge_priority(g, event->get_merge_priority.priority);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_PREPARE_MERGE && event->answered) {

@@ -161,7 +161,7 @@ struct gms_decision {
 /* The parameters; gms_attrs describes them. */
 struct gms_params {
   uint64_t join_timeout, max_join_attempts, leave_timeout, ack_timeout;
-  uint64_t hold_timeout, name_timeout, policy_timeout, merge_timeout;
+  uint64_t hold_timeout, name_timeout, policy_timeout, merge_timeout, merge_priority;
   uint64_t max_members, view_ack;
   bool use_delta_views;
 };
@@ -312,7 +312,6 @@ struct gms {
   struct gms_metrics metrics;
 
   bool is_coordinator;
-  uint64_t detection_time;    /* The last answer to get_detection_time; 0 if no layer answers. */
   uint8_t state;              /* enum gms_state */
   uint64_t max_view_number;   /* Highest view number seen, including views that were rejected. */
   uint64_t jumps_refused;     /* Views dropped because their number was implausibly far ahead. */
@@ -492,6 +491,9 @@ void gms_on_digest(struct gms *g, struct neap_digest *digest);
  * this was the last missing ack. */
 void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 
+/* Returns how long a failure can go unnoticed, or 0 if the stack has no failure detector. */
+uint64_t gms_detection_time(const struct gms *g);
+
 /* With view_ack = "rsvp", the coordinator follows each view with a synchronous multicast. This
  * function records that the multicast has finished. It completes the view change if all view acks
  * have arrived too. */
@@ -638,7 +640,7 @@ struct neap_msg *gms_merge_msg_new(
 /* Sends the last installed merge view and its digest, as a VIEW or INSTALL_MERGE message. */
 void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type);
 
-/* Enters a merge, and starts to obtain this member's priority and seqno from the lower layers. */
+/* Enters a merge, and starts to obtain this member's seqno from the lower layers. */
 void gms_begin_merge(
   struct gms *g, enum gms_merge_role role, struct gms_merge_id id, struct neap_peer *requester);
 
@@ -677,8 +679,7 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
 /* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
 
-/* These take the answers to the get_merge_priority and prepare_merge queries. */
-void gms_on_merge_priority(struct gms *g, uint64_t priority);
+/* Takes the answer to the prepare_merge query. */
 void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event);
 
 /* Repeats unanswered merge messages, and ends waits that have exceeded their time limit. */

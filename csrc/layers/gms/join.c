@@ -211,8 +211,7 @@ static void on_coordinator_missing(struct gms *g, struct neap_peer *coordinator)
   uint64_t now = neap_now(&g->layer);
   if (coordinator) set_target(g, coordinator);
   if (!g->join.missing_since) g->join.missing_since = now;
-  if (now - g->join.missing_since <= g->detection_time) g->join.attempts--;
-  neap_query_down(&g->layer, &NEAP_EVENT(get_detection_time));
+  if (now - g->join.missing_since <= gms_detection_time(g)) g->join.attempts--;
 }
 
 void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event)

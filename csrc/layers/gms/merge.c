@@ -194,7 +194,9 @@ void gms_begin_merge(
   g->merge.recent[g->metrics.merge_attempts++ % GMS_RECENT_MERGES] = id;
   gms_add_candidate(g, gms_self(g), gms_view(g));
   neap_timer_start(&g->layer, &g->merge.timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
-  neap_query_down(&g->layer, &NEAP_EVENT(get_merge_priority));
+  g->merge.priority = g->params.merge_priority;
+  g->merge.hold_id = FIRST_HOLD_ID + ++g->merge.holds_taken;
+  neap_query_down(&g->layer, &NEAP_EVENT(prepare_merge, .hold_id = g->merge.hold_id));
 }
 
 static void clear_merge(struct gms *g)
@@ -288,14 +290,6 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (g->merge.role == GMS_MERGE_RESPONDER && g->merge.responded &&
       neap_peer_is_neap(g->merge.requester))
     send_response(g);
-}
-
-void gms_on_merge_priority(struct gms *g, uint64_t priority)
-{
-  if (!g->merge.role || g->merge.hold_id) return;
-  g->merge.priority = priority;
-  g->merge.hold_id = FIRST_HOLD_ID + ++g->merge.holds_taken;
-  neap_query_down(&g->layer, &NEAP_EVENT(prepare_merge, .hold_id = g->merge.hold_id));
 }
 
 void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event)

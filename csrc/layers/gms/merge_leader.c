@@ -9,7 +9,7 @@
  * only if they have the same lineage and their views list each other; they have then retained their
  * multicasts for each other. Members with the same view are never separated. Parts are ranked by:
  *
- *   1. the highest merge.priority of a member;
+ *   1. the highest gms.merge_priority of a member;
  *   2. the greater age of the group (parts that split from one group have the same age);
  *   3. the greater number of members;
  *   4. the lower address of the first member.

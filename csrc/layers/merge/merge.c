@@ -71,9 +71,6 @@ static const struct neap_attr merge_attrs[] = {
     .doc = "If a member is lost again within this time of a merge, the next merge with it is "
            "delayed. The delay starts at `max_interval` and doubles up to this limit. 0 disables "
            "the delay. A change also shortens delays that are running."},
-  {NEAP_PARAM, "priority", AT(priority), "rank", 0, 0, INT32_MAX, .live = NEAP_NOW,
-    .doc = "Rank of this member's state in a merge. The subgroup that has the member with the "
-           "highest priority comes first in `view.parts`."},
   {NEAP_COUNTER, "infos_sent", AT(infos_sent), "messages",
     .doc = "Number of view id announcements multicast by this member."},
   {NEAP_COUNTER, "infos_received", AT(infos_received), "messages",
@@ -162,13 +159,15 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   const struct neap_peer *self = neap_self(&mg->layer);
   neap_write_view_id(&w, &mg->layer.view->creator, mg->layer.view->number);
   NEAP_ASSERT(!w.full);
+  struct neap_event transport = NEAP_EVENT(get_physical_addr, .addr.kind = NEAP_ADDR_NONE);
+  neap_ask_down(&mg->layer, &transport);
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
     .view = neap_msg_split_body(m, 0),
     .name = {(const uint8_t *)self->name, (uint32_t)strlen(self->name)},
-    .physical_addr = mg->physical_addr,
+    .physical_addr = transport.get_physical_addr.addr,
   };
   m->type = NEAP_TYPE_EMPTY;
   if (to)
@@ -376,7 +375,6 @@ static void request_views(struct merge *mg)
     /* JGroups members send no early INFO, so most are known only from a reported view. */
     for (uint32_t i = 0; p->view && i < p->view->count; i++) request_view(mg, p->view->members[i]);
   }
-  neap_query_up(&mg->layer, &NEAP_EVENT(get_max_members));
 }
 
 static bool sees_other_view(const struct merge *mg)
@@ -475,12 +473,9 @@ static const struct neap_op merge_ops[] = {
 static int merge_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct merge *mg = (struct merge *)layer;
-  mg->physical_addr.kind = NEAP_ADDR_NONE;
-  mg->max_members = NEAP_MEMBERS_MAX;
   mg->info_interval = mg->max_interval;
   neap_timer_init_background(layer, &mg->info_timer, on_info_timer);
   neap_timer_init_background(layer, &mg->check_timer, on_check_timer);
-  neap_query_down(layer, &NEAP_EVENT(get_physical_addr));
   return 0;
 }
 
@@ -532,26 +527,11 @@ static void deactivate(struct neap_layer *layer)
 static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct merge *mg = (struct merge *)layer;
-  if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->answered) {
-    if (!event->unhandled) mg->physical_addr = event->get_physical_addr.addr;
-    return NEAP_STOP;
-  }
-  if (event->kind == NEAP_EVENT_GET_MAX_MEMBERS && event->answered) {
-    if (!event->unhandled)
-      mg->max_members = neap_min(event->get_max_members.count, NEAP_MEMBERS_MAX);
-    return NEAP_STOP;
-  }
-  if (event->kind == NEAP_EVENT_PHYSICAL_ADDR_CHANGED)
-    mg->physical_addr = event->physical_addr_changed.addr;
   /* The encrypt layer of a member that is new to this one may just have dropped the last INFO. */
   if (event->kind == NEAP_EVENT_REPEAT_REQUEST && mg->info_timer.armed &&
       neap_now(layer) < mg->info_allowed_at)
     neap_timer_reduce(layer, &mg->info_timer, mg->min_interval / JITTER_DIVISOR);
   if (up) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_GET_MERGE_PRIORITY && event->query) {
-    event->get_merge_priority.priority = mg->priority;
-    return NEAP_ANSWER;
-  }
   if (event->kind == NEAP_EVENT_VIEW) on_view(mg, event->view.view);
   if (event->kind == NEAP_EVENT_DISCONNECT) deactivate(layer);
   return NEAP_PASS;

@@ -41,11 +41,10 @@ struct merge {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in merge_attrs. */
-  uint64_t min_interval, max_interval, max_backoff, priority;
+  uint64_t min_interval, max_interval, max_backoff;
   uint64_t infos_sent, infos_received, checks, merges_requested, backoffs, malformed;
 
-  struct neap_addr physical_addr; /* This member's IP address and port. */
-  bool leaving;                   /* This member is leaving and takes no part in merges. */
+  bool leaving; /* This member is leaving and takes no part in merges. */
 
   uint64_t info_interval; /* Upper limit of the time from one INFO to the next. */
   uint64_t view_installed_at;
@@ -53,7 +52,6 @@ struct merge {
   struct neap_timer info_timer;
 
   uint32_t known_members; /* Members with a known view id, as of this member's latest INFO. */
-  uint64_t max_members;   /* The membership layer's limit, as of the latest check. */
 
   /* Each kind of warning is raised once per view. */
   struct merge_warned {

@@ -14,6 +14,8 @@
 
 #include "layers/merge/merge.h"
 
+#include "base/minmax.h"
+
 enum obstacle_kind {
   OBSTACLE_NONE,
   OBSTACLE_NO_RESPONSE,
@@ -184,13 +186,20 @@ static struct obstacle find_bad_link(
   return (struct obstacle){0};
 }
 
+static uint64_t max_members(const struct merge *mg)
+{
+  struct neap_event query = NEAP_EVENT(get_max_members, .count = NEAP_MEMBERS_MAX);
+  neap_ask_up(&mg->layer, &query);
+  return neap_min(query.get_max_members.count, NEAP_MEMBERS_MAX);
+}
+
 static struct obstacle find_obstacle(
   const struct merge *mg, const struct neap_view *own, const struct neap_view *other)
 {
   struct obstacle obstacle = find_member_obstacle(mg, other);
   if (!obstacle.kind) obstacle = find_member_obstacle(mg, own);
   if (!obstacle.kind) obstacle = find_bad_link(mg, own, other);
-  if (!obstacle.kind && own->count + other->count > mg->max_members)
+  if (!obstacle.kind && own->count + other->count > max_members(mg))
     obstacle.kind = OBSTACLE_TOO_LARGE;
   return obstacle;
 }
@@ -216,7 +225,7 @@ static bool is_other_head(const struct merge *mg, const struct merge_peer *p)
 /* Adds `group` to the plan if it fits and its links to all subgroups in the plan work. */
 static void try_add(const struct merge *mg, struct neap_member_list *plan, struct neap_view *group)
 {
-  if (plan->count + group->count > mg->max_members) return;
+  if (plan->count + group->count > max_members(mg)) return;
   /* The members of a subgroup are adjacent in the plan, so this visits each subgroup once. */
   for (uint32_t i = 0; i < plan->count; i += plan->entries[i].view->count)
     if (find_bad_link(mg, plan->entries[i].view, group).kind) return;

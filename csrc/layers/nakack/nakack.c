@@ -564,7 +564,7 @@ static const struct neap_op nakack_ops[] = {
  * multicasts. The entry has the peer's highest acked seqno. That seqno is marked as inexact if this
  * member is not currently asking for acks, because it may then be out of date. */
 static void add_if_lagging(
-  const struct nakack *n, struct neap_get_laggards_event *event, const struct stream *s)
+  const struct nakack *n, struct neap_get_send_status_event *event, const struct stream *s)
 {
   bool own = s == n->own;
   uint64_t acked = own ? nakack_highest_applied(s) : s->remote.highest_acked;
@@ -577,16 +577,16 @@ static void add_if_lagging(
     .seqno = acked,
     .stalled_for = neap_now(&n->layer) - since,
   };
-  neap_member_list_add(event->members, info);
+  neap_member_list_add(event->laggards, info);
 }
 
-/* Fills in the GET_LAGGARDS event with the members that have not confirmed all of this member's
- * multicasts. These members keep the send window from being purged. */
-static void get_laggards(const struct nakack *n, struct neap_get_laggards_event *event)
+static void get_send_status(const struct nakack *n, struct neap_get_send_status_event *event)
 {
   const struct neap_view *view = n->layer.view;
   event->highest_sent = n->own->win.high;
-  event->members = neap_member_list_new(view ? view->count : 0);
+  event->uses_acks = n->sender.mode == NAKACK_ACK;
+  event->waiting = neap_pacer_backlog(&n->pacer);
+  event->laggards = neap_member_list_new(view ? view->count : 0);
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (s && s->is_open) add_if_lagging(n, event, s);
@@ -672,12 +672,12 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_SEND_BLOCKED:
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
-  case NEAP_EVENT_GET_LAGGARDS:
-    get_laggards(n, &event->get_laggards);
-    return NEAP_ANSWER;
-  case NEAP_EVENT_GET_XMIT_MODE:
-    if (event->get_xmit_mode.peer) return NEAP_PASS;
-    event->get_xmit_mode.uses_acks = n->sender.mode == NAKACK_ACK;
+  case NEAP_EVENT_REQUEST_STABLE:
+    if (!up && layer->view && n->stats.current_seqno) nakack_announce(n);
+    return NEAP_PASS;
+  case NEAP_EVENT_GET_SEND_STATUS:
+    if (event->get_send_status.peer) return NEAP_PASS;
+    get_send_status(n, &event->get_send_status);
     return NEAP_ANSWER;
   default:
     return NEAP_PASS;

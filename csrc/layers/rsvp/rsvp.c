@@ -199,17 +199,11 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
   case NEAP_EVENT_MSG_CONSUMED:
     neap_rsvp_on_consumed(r, &event->msg_consumed);
     return NEAP_STOP;
-  case NEAP_EVENT_GET_XMIT_MODE:
-    /* This layer asks the layers below whether they use ack or nak mode, and the query returns with
-     * `answered` set. An unanswered query comes from another layer, so pass it on. */
-    if (!event->answered) return NEAP_PASS;
-    neap_rsvp_on_xmit_mode(r, event);
-    return NEAP_STOP;
   case NEAP_EVENT_FLUSH_SENT:
     neap_rsvp_flush_from_below(r, &event->flush_sent);
     return NEAP_STOP;
   case NEAP_EVENT_XMIT_MODE_CHANGED:
-    neap_rsvp_on_mode_changed(r, event->xmit_mode_changed.peer);
+    neap_rsvp_on_mode_changed(r, &event->xmit_mode_changed);
     return NEAP_PASS;
   case NEAP_EVENT_CONNECTION_RESET:
     neap_rsvp_on_reset(r, event->connection_reset.peer);

@@ -194,14 +194,10 @@ void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
 /* Records the seqno that nakack or unicast assigned to a synchronously sent message. The seqno is
  * used only in the output of the `list_pending` operation. */
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
-/* Records whether the reliability layer uses ack or nak mode for a synchronous send; `event` is
- * that layer's answer to a query. If the mode has changed, reschedules the next reminder to the
- * receivers, because ack mode needs fewer reminders. */
-void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event);
-/* Called when the reliability layer switches between ack and nak mode for unicasts to `peer`, or
- * for multicasts if `peer` is NULL. Queries the new mode for each affected synchronous send. If the
- * `resend` parameter is `auto`, also reminds the receivers to ack. */
-void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer);
+/* Called when the reliability layer switches an outgoing stream between ack and nak mode.
+ * Reschedules the reminders of each affected synchronous send, because ack mode needs fewer. If the
+ * `resend` parameter is `auto`, also reminds the receivers to ack now. */
+void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_xmit_mode_changed_event *event);
 /* Recomputes when each pending synchronous send next reminds its receivers to ack. Call this after
  * a change of the `resend` or `resend_interval` parameter. */
 void neap_rsvp_reschedule_beacons(struct rsvp *r);

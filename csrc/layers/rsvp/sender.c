@@ -578,45 +578,23 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (due != UINT64_MAX) neap_timer_start(layer, timer, due - now);
 }
 
-/* Asks nakack or unicast whether it uses ack mode for the destination of a synchronous send. The
- * answer arrives later as an event and sets req->ack_mode. */
-static void query_xmit_mode(struct rsvp *r, const struct request *req)
-{
-  neap_query_down(
-    &r->layer, &NEAP_EVENT(get_xmit_mode, .query_id = req->number, .peer = neap_peer_ref(req->to)));
-}
-
 static void start_timers(struct rsvp *r, struct request *req)
 {
+  struct neap_event query = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(req->to));
+  req->ack_mode = neap_ask_down(&r->layer, &query) && query.get_send_status.uses_acks;
+  neap_event_release(&query);
   schedule_beacon(r, req);
-  query_xmit_mode(r, req);
 }
 
-/* Returns the request with the given `number`, or NULL. The search starts at the newest request,
- * which is the most likely match. */
-static struct request *find_by_number(struct rsvp *r, uint64_t number)
-{
-  for (struct neap_link *at = r->requests.prev; at != &r->requests; at = at->prev)
-    if (request_of(at)->number == number) return request_of(at);
-  return NULL;
-}
-
-void neap_rsvp_on_xmit_mode(struct rsvp *r, const struct neap_event *event)
-{
-  struct request *req = find_by_number(r, event->get_xmit_mode.query_id);
-  if (!req || !req->in_flight || req->finished) return;
-  bool before = req->ack_mode;
-  req->ack_mode = !event->unhandled && event->get_xmit_mode.uses_acks;
-  if (req->ack_mode != before) schedule_beacon(r, req);
-}
-
-void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_peer *peer)
+void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_xmit_mode_changed_event *event)
 {
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next) {
     struct request *req = request_of(at);
-    if (!req->in_flight || req->finished || req->to != peer) continue;
-    query_xmit_mode(r, req);
+    if (!req->in_flight || req->finished || req->to != event->peer) continue;
     if (r->resend == RESEND_AUTO && req->beacon_at) send_beacon(r, req);
+    if (req->ack_mode == event->uses_acks) continue;
+    req->ack_mode = event->uses_acks;
+    schedule_beacon(r, req);
   }
 }
 

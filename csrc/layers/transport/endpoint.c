@@ -88,8 +88,8 @@ bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port
   neap_warn(&t->layer, NULL, "the local address has changed from %s to %s",
     neap_addr_text(&t->local_addr, before), neap_addr_text(&port->local, after));
   neap_transport_set_local_addr(t, &port->local);
-  neap_event_up(&t->layer,
-    &NEAP_EVENT(physical_addr_changed, .addr = t->physical_addr, .local_addr = t->local_addr));
+  neap_event_up(&t->layer, &NEAP_EVENT(peer_resolved, .peer = neap_peer_ref(neap_self(&t->layer)),
+                             .addr = t->physical_addr));
   return true;
 }
 

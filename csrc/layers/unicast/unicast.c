@@ -822,6 +822,22 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
   if (p->in.open) neap_unicast_update_nak_timers(u, p);
 }
 
+static void get_send_status(const struct peer *p, struct neap_get_send_status_event *status)
+{
+  const struct send_conn *out = &p->out;
+  status->uses_acks = neap_unicast_send_mode(p) == NEAP_UNI_ACK_MODE;
+  status->waiting = neap_pacer_backlog(&p->pacer);
+  status->laggards = neap_member_list_new(1);
+  if (!out->open) return;
+  status->highest_sent = out->window.high;
+  if (out->window.low == out->window.high) return;
+  neap_member_list_add(
+    status->laggards, (struct neap_member_info){.peer = p->peer,
+                        .is_exact = status->uses_acks,
+                        .seqno = out->window.low,
+                        .stalled_for = elapsed(p->pacer.layer, out->unacked_since)});
+}
+
 static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct unicast *u = (struct unicast *)layer;
@@ -835,9 +851,8 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
     } else {
       neap_unicast_on_applied(u, p);
     }
-  } else if (event->kind == NEAP_EVENT_GET_XMIT_MODE && event->get_xmit_mode.peer) {
-    event->get_xmit_mode.uses_acks =
-      neap_unicast_send_mode(neap_unicast_peer(u, event->get_xmit_mode.peer)) == NEAP_UNI_ACK_MODE;
+  } else if (event->kind == NEAP_EVENT_GET_SEND_STATUS && event->get_send_status.peer) {
+    get_send_status(neap_unicast_peer(u, event->get_send_status.peer), &event->get_send_status);
     return NEAP_ANSWER;
   }
   return NEAP_PASS;

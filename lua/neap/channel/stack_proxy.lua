@@ -88,11 +88,6 @@ function LayerProxy.__index(self, name)
       check_self(layer_self, name)
       local private = layer_self[CHANNEL][PRIVATE]
       record_operation(private, layer_self[LAYER_NAME], name, ...)
-      if instance.class.definition.prepare_op then
-        -- The layer's prepare_op callback may query other layers for data that the operation needs.
-        -- core.op calls prepare_op and then runs the stack, which answers the queries.
-        core.op(private.world.handle, private.id, layer_self[LAYER_NAME], name, "")
-      end
       return lua_layer.run_operation(instance, name, ...)
     end
   elseif op then

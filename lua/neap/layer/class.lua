@@ -16,7 +16,7 @@ local suggest = require "neap.base.suggest"
 --- The argument of neap.layer. Only `doc` is required.
 ---
 --- A definition may also contain the callbacks `open`, `close`, `down`, `up`, `each_down`,
---- `each_up`, `event`, `peer`, `peer_gone`, `prepare_op`, `end_turn`, `validate`, `changed`,
+--- `each_up`, `event`, `peer`, `peer_gone`, `end_turn`, `validate`, `changed`,
 --- `removing` and `check`, which are documented as layer.open and so on. Callbacks must not yield.
 --- An error in one stops that member's stack and is passed to the channel's "error" handler.
 ---
@@ -113,12 +113,6 @@ local suggest = require "neap.base.suggest"
 ---@param self neap.Layer
 ---@param state table
 
---- Called before one of the layer's `ops` runs, so that it can query other layers first. The
---- answers reach `event` before the operation runs, unless the stack is paused or suspended.
----@api layer.prepare_op
----@param self neap.Layer
----@param op string The operation's name.
-
 --- Called when no layer has messages or events left to process. Flush buffered output here.
 ---@api layer.end_turn
 ---@param self neap.Layer
@@ -150,7 +144,7 @@ local REAL_SCALE = 1e6 -- C stores the default, min and max of a fractional para
 
 local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
-  "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event", "prepare_op",
+  "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event",
   "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
   "removing",
 }
@@ -309,7 +303,6 @@ local function set_callbacks(c, definition)
   if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
   if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end
   if definition.event then c.event = pointer(C.neap_bind_layer_event) end
-  if definition.prepare_op then c.prepare_op = pointer(C.neap_bind_layer_prepare_op) end
   if definition.end_turn then c.end_turn = pointer(C.neap_bind_layer_end_turn) end
   if definition.validate then c.validate = pointer(C.neap_bind_layer_validate) end
   if definition.check then c.check = pointer(C.neap_bind_layer_check) end

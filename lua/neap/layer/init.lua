@@ -364,12 +364,6 @@ callbacks[C.NEAP_CALLBACK_EVENT] = function(instance)
       instance.class.name, tostring(verdict))
 end
 
-callbacks[C.NEAP_CALLBACK_PREPARE_OP] = function(instance)
-  local name = instance.class.op_names[instance.c.number + 1]
-  instance.class.definition.prepare_op(instance.object, name)
-  finish_call(instance)
-end
-
 --- Calls one of a Lua layer's `ops` directly from Lua. Messages that the operation passes up or
 --- down are queued for the neighbouring layers.
 ---@param instance LayerInstance
@@ -408,7 +402,7 @@ end
 local function adopt(instance, class, replacements)
   -- The stack points to the original struct neap_class, so update that struct in place.
   local c_class = instance.class.class
-  for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check", "prepare_op" } do
+  for _, field in ipairs { "up", "down", "event", "end_turn", "validate", "check" } do
     c_class[field] = class.class[field]
   end
   -- The C class still points to the old attribute and header tables, so keep them from the GC.

@@ -25,9 +25,11 @@ local World = require "neap.runtime.world"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
@@ -735,8 +737,8 @@ end
 
 -- ---- Events ----
 
-local function send_event(self, kind, fields, up)
-  local instance = instance_of(self)
+-- Returns a struct neap_event that owns its references.
+local function new_event(instance, kind, fields, is_asked)
   local c = instance.c -- Raises if the layer is closed, before the event takes any references.
   if World.passive_callback then
     errors.raise("%s: cannot send an event from the '%s' callback", instance.class.name,
@@ -745,9 +747,27 @@ local function send_event(self, kind, fields, up)
     errors.raise("%s: too many messages and events are queued in the stack", instance.class.name)
   end
   if fields == nil then fields = {} end
-  local written = event.write(kind, fields, function(member) return find_peer(instance, member) end,
-    function(box) return unbox(instance, box) end)
-  C.neap_bind_event_send(c, written, up)
+  return event.write(kind, fields, function(member) return find_peer(instance, member) end,
+    function(box) return unbox(instance, box) end, is_asked)
+end
+
+local function send_event(self, kind, fields, up)
+  local instance = instance_of(self)
+  C.neap_bind_event_send(instance.c, new_event(instance, kind, fields), up)
+end
+
+local function ask(self, kind, fields, up)
+  local instance = instance_of(self)
+  local query = new_event(instance, kind, fields, true)
+  local answer
+  if core.ask(World.of(instance.c.layer.stack.world).handle, instance.c, query, up) then
+    answer = event.read(instance, query)
+    for _, key in ipairs(keys.sorted(answer)) do -- The event's messages are freed with it.
+      if ffi.istype(message.box, answer[key]) then answer[key] = self:clone(answer[key]) end
+    end
+  end
+  C.neap_event_release(query)
+  return answer
 end
 
 --- Sends an event to the layers above. Raises an error if the kind or a field is invalid.
@@ -764,6 +784,23 @@ function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 ---@param kind string
 ---@param fields? table
 function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
+
+--- Puts a query that only reads to the layers below, and returns the answer at once. It overtakes
+--- the messages and events that are on their way, and traces do not show it.
+---
+---     local transport = self:ask_down "get_physical_addr"
+---@api self:ask_down
+---@param kind string A query from csrc/core/EVENTS.md, or one that a layer has declared.
+---@param fields? table The query's fields.
+---@return neap.LayerEvent? answer The query with its results; nil if no layer answers.
+function Layer:ask_down(kind, fields) return ask(self, kind, fields, false) end
+
+--- Puts a query to the layers above. Otherwise the same as self:ask_down.
+---@api self:ask_up
+---@param kind string
+---@param fields? table
+---@return neap.LayerEvent? answer
+function Layer:ask_up(kind, fields) return ask(self, kind, fields, true) end
 
 --- Forwards the current event now, ahead of anything that the handler sends afterwards. Allowed
 --- only in the `event` callback, whose default result then is "stop" instead of "pass". An

@@ -160,6 +160,8 @@ layer.calls = {
     return self, message(f, self), number(f.random), number(f.random)
   end,
   ["self:remove_header"] = with_header,
+  ["self:ask_down"] = event,
+  ["self:ask_up"] = event,
   ["self:event_down"] = event,
   ["self:event_up"] = event,
   ["self:free"] = with_message,
@@ -329,7 +331,7 @@ function layer.definition(f, index)
       callback(f, "open")(self)
     end,
   }
-  for _, name in ipairs { "close", "removing", "peer_gone", "prepare_op", "end_turn", "validate",
+  for _, name in ipairs { "close", "removing", "peer_gone", "end_turn", "validate",
     "changed", "check" } do
     definition[name] = callback(f, name)
   end

@@ -218,7 +218,7 @@ describe("flush", function()
     it("delivers neither side's multicasts to the other, and reports the parts", function()
       seeds.each(4, function(seed)
         g = form(FOUR, { seed = seed, with = FAST_DETECTION })
-        g.dan.stack.merge.priority = 5
+        g.dan.stack.gms.merge_priority = 5
         g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
         g.ann:send "a1"
         g.dan:send "d1"
@@ -240,7 +240,7 @@ describe("flush", function()
 
     it("reports the merge even if the flush of the merge view is interrupted", function()
       g = form(FOUR, { with = FAST_DETECTION })
-      g.cho.stack.merge.priority = 5
+      g.cho.stack.gms.merge_priority = 5
       g.sim:partition({ "ann", "bob" }, { "cho", "dan" })
       g:wait_idle { "ann", "bob" }
       g:wait_idle { "cho", "dan" }

@@ -293,7 +293,7 @@ end)
 describe("gms merge ranks first", function()
   it("the part with the highest priority", seeded(function(seed)
     local g = split_group(seed)
-    g.bob.stack.merge.priority = 1
+    g.bob.stack.gms.merge_priority = 1
     merging.heal(g)
     assert.equal("ann bob | cho dee eve", merging.parts(g, "eve"))
     g:close()

@@ -744,7 +744,7 @@ describe("a merge", function()
     local first = options.first
     options.first = nil
     local g = new_group(options)
-    if first then g[first].stack.merge.priority = 1 end
+    if first then g[first].stack.gms.merge_priority = 1 end
     g.sim:partition({ "ann", "bob" }, { "cho", "dee" })
     g.sim:run "20s"
     return g

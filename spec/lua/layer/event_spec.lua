@@ -37,6 +37,51 @@ local function run(upper, lower, action)
   return table.concat(lines, "\n")
 end
 
+describe("a query that is asked", function()
+  local events_of = { get_echo = { doc = "Echoes.", query = true,
+    { "text", "text", "The text." },
+    { "echo", "message", "The payload is the text.", result = true },
+  } }
+
+  it("is answered at once by a Lua layer, which may ask further down", function()
+    local function answer(self, e)
+      if e.kind ~= "get_echo" then return end
+      e.echo = self:new { body = e.text .. self:ask_down("get_physical_addr").addr }
+      return "answer"
+    end
+    local trace = run({ events = events_of }, { event = answer }, function(self)
+      assert.matches("^at [%d.]+:%d+$", self:ask_down("get_echo", { text = "at " }).echo.body)
+    end)
+    assert.equal("", trace)
+  end)
+
+  it("passes a layer that does not answer, and returns nil if none does", function()
+    run({}, { event = function() return "stop" end }, function(self)
+      assert.is_string(self:ask_down("get_physical_addr").addr)
+      assert.is_nil(self:ask_down "get_digest")
+      assert.is_nil(self:ask_up "get_max_members")
+    end)
+  end)
+
+  it("does not enter the asking layer again", function()
+    local asked_back = false
+    local function answer(_, e)
+      e.count = 3
+      return "answer"
+    end
+    local function ask_back(self) asked_back = self:ask_up "get_max_members" end
+    run({ event = answer }, { event = ask_back }, function(self) self:ask_down "get_digest" end)
+    assert.is_nil(asked_back)
+  end)
+
+  it("must be a query with valid fields", function()
+    run({}, {}, function(self)
+      expect.fails("event 'disconnect' is not a query", self.ask_down, self, "disconnect")
+      expect.fails("unknown field 'pear'", self.ask_down, self, "get_digest", { pear = "ann" })
+    end)
+  end)
+end)
+
 local function field(name, field_type, options)
   options = options or {}
   options[1], options[2], options[3] = name, field_type, "A field."

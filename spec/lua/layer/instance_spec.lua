@@ -425,24 +425,14 @@ describe("a Lua layer", function()
     fails("delay", function() m.ann[pair.name].delay = "1us" end)
   end)
 
-  it("gets the answers to the queries of prepare_op before the operation runs", function()
+  it("asks the layers below from an operation", function()
     local querier = layer {
-      ops = { who = { doc = "Digest size.", run = function(self) return self.answer end },
-        other = { doc = "Returns its name.", run = function(self) return self.queried_for end } },
-      prepare_op = function(self, op)
-        self.queried_for = op
-        if op == "who" then self:event_down("get_digest", { query = true }) end
-      end,
-      event = function(self, e)
-        if e.kind == "get_digest" and e.own and e.answered then
-          self.answer = #e.digest
-          return "stop"
-        end
-      end,
+      ops = { who = { doc = "Digest size.", run = function(self)
+        return #self:ask_down("get_digest").digest
+      end } },
     }
     local _, m = start_group(querier)
     assert.equal(2, m.ann[querier.name]:who())
-    assert.equal("other", m.ann[querier.name]:other())
   end)
 
   it("compares itself with other members and reports violations", function()

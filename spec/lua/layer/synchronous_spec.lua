@@ -211,13 +211,12 @@ describe("a Lua layer", function()
     local uses_acks, changed = {}, nil
     local g, in_layer = new_group {
       event = function(_, e)
-        if e.kind == "get_xmit_mode" and e.answered then uses_acks[e.query_id] = e.uses_acks end
         if e.kind == "xmit_mode_changed" then changed = e end
       end,
     }
     in_layer(function(self)
-      self:event_down("get_xmit_mode", { query = true, query_id = 1 })
-      self:event_down("get_xmit_mode", { query = true, query_id = 2, address = g.bob.address })
+      uses_acks[1] = self:ask_down("get_send_status").uses_acks
+      uses_acks[2] = self:ask_down("get_send_status", { address = g.bob.address }).uses_acks
     end)
     assert.same({ false, true }, uses_acks)
     g.ann.nakack.retransmission = "ack"
