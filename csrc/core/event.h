@@ -107,6 +107,8 @@ enum neap_event_flags {
   NEAP_EVF_AFTER_UCASTS_UP = 64,
   NEAP_EVF_AFTER_MCASTS_DOWN = 128,
   NEAP_EVF_AFTER_UCASTS_DOWN = 256,
+  /* Any new layer must consider the event, so the reference lists it first. */
+  NEAP_EVF_COMMON = 512,
   NEAP_EVF_AFTER_MESSAGES = NEAP_EVF_AFTER_MCASTS_UP | NEAP_EVF_AFTER_UCASTS_UP |
                             NEAP_EVF_AFTER_MCASTS_DOWN | NEAP_EVF_AFTER_UCASTS_DOWN,
 };

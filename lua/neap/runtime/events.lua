@@ -46,7 +46,7 @@ local function read_definition(kind, c)
     kind = kind, name = ffi.string(c.name), doc = ffi.string(c.doc), fields = fields,
     direction = up and down and "both" or up and "up" or down and "down" or "local",
     query = has(C.NEAP_EVF_QUERY), to_application = has(C.NEAP_EVF_APP),
-    follows_messages = has(C.NEAP_EVF_AFTER_MESSAGES),
+    follows_messages = has(C.NEAP_EVF_AFTER_MESSAGES), is_common = has(C.NEAP_EVF_COMMON),
     builtin = kind < C.NEAP_EVENTS, payload_type = payload_type(ffi.string(c.name), fields),
   }
 end
@@ -56,8 +56,8 @@ local definitions = {} -- Cache of the immutable event definitions, by event num
 --- Looks up a built-in or registered event.
 ---@param key integer|string the event's kind or name
 ---@return table|nil definition `{ kind, name, doc, direction, query, to_application, builtin,
----  follows_messages, fields }`, where each field is `{ name, type, doc, optional, result }`; nil
----  if unknown
+---  follows_messages, is_common, fields }`, where each field is
+---  `{ name, type, doc, optional, result }`; nil if unknown
 function events.describe(key)
   if definitions[key] then return definitions[key] end
   local kind = type(key) == "string" and C.neap_event_find(key) or key
