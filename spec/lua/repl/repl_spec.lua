@@ -41,7 +41,7 @@ describe("the REPL at a terminal #real", function()
     has(t:expect "neap> ", "nak")
     t:type "bob.nakack.xmit\t\t"
     t:expect "bob.nakack.xmit_"
-    has(t:expect "xmit_not_found", "xmit_interval            param, ns")
+    assert.matches("xmit_interval +param, ns", t:expect "xmit_not_found")
     t:type "\21" -- Ctrl-U clears the line.
     t:type "bob.nakack:win\t()\r"
     t:expect "bob.nakack:windows()"
