@@ -213,8 +213,8 @@ describe("examples", function()
   it("24 drops a message whose length is forged or whose data is corrupt", function()
     local neap = require "neap"
     local compress = dofile "examples/24-compress/compress.lua"
-    local sim, m = require("support.members").new({ "ann", "bob" }, { seed = 1, log = 10 },
-      neap.stack(function(s) return s.stack "t" { "S.", compress {}, s.udp {} } end))
+    local m, sim = require("support.group").bare { log = 10,
+      stack = neap.stack(function(s) return s.stack "t" { "S.", compress {}, s.udp {} } end) }
     local body = ("x"):rep(0x1000)
     m.ann:send(body)
     sim:settle()
@@ -225,7 +225,7 @@ describe("examples", function()
     end
     inject(packet:sub(1, -5) .. "junk")
     sim:settle()
-    assert.same({ { body }, 5 }, { m.bob.received, m.bob.compress.malformed })
+    assert.same({ { body }, 5 }, { m.bodies.bob, m.bob.compress.malformed })
     sim:close()
   end)
 

@@ -4,7 +4,7 @@
 -- continue. Without a handler, sim:run or neap.run raises the error, so a script exits nonzero.
 
 local build = require "support.build"
-local members = require "support.members"
+local group = require "support.group"
 
 local function overflow() return 1 + overflow() end
 
@@ -21,7 +21,7 @@ describe("a channel with a failing callback", function()
     local name, fail, text = unpack(kind)
 
     it("delivers the other 99 messages when the 50th callback raises " .. name, function()
-      local sim, m = members.group { "ann", "bob" }
+      local m, sim = group.together()
       local delivered, errors = 0, {}
       m.bob:on("message", function(msg)
         if msg.body == "50" then fail() end
@@ -40,7 +40,7 @@ describe("a channel with a failing callback", function()
   end
 
   it("reports each stack overflow as such, whatever the frame size and in compiled code", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local errors = {}
     m.bob:on("message", function(msg)
       local locals = ("local _ = 1 "):rep(tonumber(msg.body) % 13)
@@ -54,7 +54,7 @@ describe("a channel with a failing callback", function()
   end)
 
   it("reports a traceback that includes the callback", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local problem
     local function deep() error "oops" end
     m.bob:on("message", function() deep() end)
@@ -66,7 +66,7 @@ describe("a channel with a failing callback", function()
   end)
 
   it("delivers the next batch after a batch handler raises", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local errors, calls = 0, 0
     m.bob:on("message", nil)
     m.bob:on("batch", function()
@@ -83,7 +83,7 @@ describe("a channel with a failing callback", function()
   end)
 
   it("reports an error in a view callback and still installs the view", function()
-    local sim, m = members.group { "ann", "bob", "cho" }
+    local m, sim = group.together { names = { "ann", "bob", "cho" } }
     local errors = 0
     m.ann:on("view", function() error "oops" end)
     m.ann:on("error", function() errors = errors + 1 end)
@@ -95,7 +95,7 @@ describe("a channel with a failing callback", function()
 
   it("reports an error raised after the callback has yielded", function()
     local neap = require "neap"
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local errors = 0
     m.bob:on("message", function()
       neap.sleep "10ms"
@@ -109,7 +109,7 @@ describe("a channel with a failing callback", function()
   end)
 
   it("raises from sim:run if there is no error handler", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     m.bob:on("message", function() error "unhandled" end)
     m.ann:send "x"
     m.ann:send "y"
@@ -121,7 +121,7 @@ describe("a channel with a failing callback", function()
   end)
 
   it("raises from sim:run if the error handler fails too", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     m.bob:on("message", function() error "first" end)
     m.bob:on("error", function() error "in the hook" end)
     m.ann:send "x"

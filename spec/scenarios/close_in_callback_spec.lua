@@ -3,7 +3,7 @@
 -- Pending sends must fail with "closed" exactly once, and closing twice must be harmless.
 -- sim:close() detects leaks: it asserts that all messages and buffers have been released.
 
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho" }
@@ -71,7 +71,7 @@ describe("a channel shut down from its own callback", function()
   for _, context in ipairs(CONTEXTS) do
     for _, shutdown in ipairs(SHUTDOWNS) do
       it(("%s in %s"):format(shutdown[1], context[1]), function()
-        local sim, m = members.group(NAMES, { seed = 5 })
+        local m, sim = group.together { names = NAMES, seed = 5 }
         context[2](sim, m, shutdown[2])
         assert.is_false(m.bob:is_open())
         assert.same({ nil, "closed" }, { m.bob:send "x" })
@@ -83,7 +83,7 @@ describe("a channel shut down from its own callback", function()
   end
 
   it("fails each of 100 blocked sends with 'closed' exactly once", function()
-    local sim, m = members.group(NAMES, { seed = 5 })
+    local m, sim = group.together { names = NAMES, seed = 5 }
     local results = {}
     sim:pause "cho"
     for i = 1, 100 do
@@ -105,7 +105,7 @@ describe("a channel shut down from its own callback", function()
   end)
 
   it("fails a pending synchronous send with 'closed'", function()
-    local sim, m = members.group(NAMES, { seed = 5 }, nil, "lan")
+    local m, sim = group.together { names = NAMES, seed = 5, stack = "lan" }
     local result
     sim:pause "cho"
     sim:spawn(function() result = { m.bob:send("x", { rsvp = true }) } end)
@@ -121,12 +121,12 @@ describe("a channel shut down from its own callback", function()
   end)
 
   it("can be replaced by a new channel in the same callback", function()
-    local sim, m = members.group(NAMES, { seed = 5 })
+    local m, sim = group.together { names = NAMES, seed = 5 }
     local replacement
     m.bob:on("message", function(msg)
       if msg.from ~= "ann" then return end
       m.bob:close()
-      replacement = sim:join("spec", { stack = members.grouped(), name = "bob2" })
+      replacement = sim:join("chat", { stack = group.MINIMAL, name = "bob2" })
     end)
     m.ann:send "x"
     sim:run "60s"

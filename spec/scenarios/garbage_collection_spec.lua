@@ -4,7 +4,7 @@
 -- world must be collected with everything it owns, and exiting with open channels must be safe.
 
 local build = require "support.build"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local function collect()
@@ -21,10 +21,10 @@ end
 
 describe("garbage collection", function()
   it("keeps a connected channel alive whose last reference was dropped", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local delivered = 0
     do
-      local cho = sim:join("spec", { stack = members.grouped(), name = "cho" })
+      local cho = sim:join("chat", { stack = group.MINIMAL, name = "cho" })
       cho:on("message", function() delivered = delivered + 1 end)
     end
     sim:run "5s"
@@ -36,7 +36,7 @@ describe("garbage collection", function()
   end)
 
   it("does not disturb traffic when it runs every 10 ms", function()
-    local sim, m = members.group({ "ann", "bob", "cho" }, { seed = 2, loss = 0.05 })
+    local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = 2, loss = 0.05 }
     sim:spawn(function()
       for i = 1, 200 do
         m.ann:send("message " .. i)
@@ -48,7 +48,7 @@ describe("garbage collection", function()
       collectgarbage()
     end
     sim:run "5s"
-    assert.equal(200, #m.bob.received)
+    assert.equal(200, #m.bodies.bob)
   end)
 
   it("closes an unreachable world and everything it owns", function()
@@ -63,7 +63,7 @@ describe("garbage collection", function()
     }
     local weak = setmetatable({}, { __mode = "v" })
     local function abandon_world(seed)
-      local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed })
+      local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = seed }
       m.bob:on("message", function() neap.sleep "1h" end)
       sim:spawn(function()
         while m.ann:send(("x"):rep(50000)) do end
@@ -111,7 +111,7 @@ describe("garbage collection", function()
   end)
 
   it("is not needed to free a message after its callback has returned", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare")
+    local m, sim = group.bare()
     m.bob:on("message", function() end)
     m.ann:on("message", function() end)
     sim:run "1ms"
@@ -132,8 +132,8 @@ describe("garbage collection", function()
   it("lets a script exit cleanly with open channels and pending sends", function()
     local text, code = build.script("h41.lua", [[
       local neap = require "neap"
-      local members = require "support.members"
-      local sim, m = members.group({ "a", "b", "c", "d", "e" }, { seed = 1 })
+      local group = require "support.group"
+      local m, sim = group.together { names = { "a", "b", "c", "d", "e" } }
       for i = 1, 100 do m.a:send(i) end
       sim:run "1us"
       local real = require("neap.runtime.real").new()

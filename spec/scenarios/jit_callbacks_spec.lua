@@ -3,9 +3,9 @@
 -- LuaJIT does not allow a compiled FFI call to re-enter Lua. Functions that can run a layer must
 -- therefore use the Lua C API instead. Results must not depend on JIT or collector settings.
 
-local core = require "neap.core"
 local build = require "support.build"
-local members = require "support.members"
+local core = require "neap.core"
+local group = require "support.group"
 local neap = require "neap"
 
 local counting = neap.layer "h36" {
@@ -39,7 +39,7 @@ local function run_scenario(count)
   local stack = neap.stack(function(s)
     return s.stack "h36" { "Test stack.", counting {}, s.fifo {}, s.udp {} }
   end)
-  local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, stack)
+  local m, sim = group.bare { stack = stack }
   local delivered, sum = 0, 0
   m.bob:on("message", function(msg)
     delivered = delivered + 1
@@ -98,7 +98,7 @@ describe("the Lua binding under the JIT compiler", function()
   it("aborts if an FFI call would re-enter Lua", function()
     local text, code = build.script("h36.lua", [[
       local C, ffi = require "neap.base.cdef", require "ffi"
-      local neap, members = require "neap", require "support.members"
+      local neap, group = require "neap", require "support.group"
       local plain = neap.layer "plain" {
         doc = "Passes messages up unchanged.",
         up = function(self, batch)
@@ -108,7 +108,7 @@ describe("the Lua binding under the JIT compiler", function()
       local stack = neap.stack(function(s)
         return s.stack "h36" { "Test stack.", plain {}, s.udp {} }
       end)
-      local sim, m = members.new({ "ann" }, { seed = 1 }, stack)
+      local m, sim = group.bare { names = { "ann" }, stack = stack }
       local channel = m.ann[require "neap.runtime.private"].pointer
       C.neap_bind_layer_end_turn(C.neap_bind_layer_of(channel, "plain"))
     ]])
@@ -132,10 +132,10 @@ describe("the Lua binding under the JIT compiler", function()
       return s.stack "h36" { "Test stack.", reentrant {}, s.udp {} }
     end)
     local m
-    sim, m = members.new({ "ann", "bob" }, { seed = 1 }, stack)
+    m, sim = group.bare { stack = stack }
     sim:run "1ms"
     m.ann:send "x"
     sim:settle()
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
   end)
 end)

@@ -11,6 +11,7 @@
 --     group.new           one by one, 2 s apart, and before the network has faults; lan
 --     group.synchronous   one by one, each when the last flush has ended; vsync
 --     group.together      all at once; group.MINIMAL
+--     group.bare          never, because the stack has no membership; bare
 --     group.empty         when the spec calls g:join or g:form; group.MINIMAL
 --
 -- Their options are `names`, those of Group:join, and those of neap.sim. A group has each channel
@@ -150,17 +151,21 @@ function group.empty(options)
   return g
 end
 
---- Opens the channels of `names` (default: ann, bob) at once. If the stack has membership, runs
---- until all have joined.
----@return table g
----@return table sim g.sim
-function group.together(options)
-  options = options or {}
-  local names = options.names or { "ann", "bob" }
-  local g = create(options, names, options.stack or group.MINIMAL, options.with)
+local function open_all(options, stack)
+  local g = create(options, options.names or { "ann", "bob" }, options.stack or stack, options.with)
   g.sim:set(pick(options, FAULTS))
-  for _, name in ipairs(names) do g:join(name) end
-  if g[names[1]].stack.gms then g:run_until(function() return g:agrees(names) end, "500ms", 60) end
+  for _, name in ipairs(g.names) do g:join(name) end
+  return g, g.sim
+end
+
+--- Opens the channels of `names` (default: ann, bob) on a stack without membership. Returns the
+--- group and its simulation.
+function group.bare(options) return open_all(options or {}, "bare") end
+
+--- Like group.bare for a stack with membership. Runs until all members have joined.
+function group.together(options)
+  local g = open_all(options or {}, group.MINIMAL)
+  g:run_until(function() return g:agrees(g.names) end, "500ms", 61)
   return g, g.sim
 end
 

@@ -1,7 +1,6 @@
 -- The delay layer: timing, ordering and queue overflow.
 
 local group = require "support.group"
-local members = require "support.members"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -14,12 +13,11 @@ end)
 -- Creates a simulation in which bob records how long each message was delayed: the milliseconds
 -- since send_sequence was called, minus the network latency.
 local function world(seed, with)
-  local sim, m = members.new({ "ann", "bob" }, { seed = seed, latency = "1ms" }, bare,
-    { delay = with or {} })
+  local m, sim = group.bare { seed = seed, with = { delay = with or {} }, stack = bare }
   sim:run "1ms"
   m.bob.times = {}
   m.bob:on("message", function(msg)
-    table.insert(m.bob.received, msg.body)
+    table.insert(m.bodies.bob, msg.body)
     table.insert(m.bob.times, (sim:now() - m.since) / MS - 1)
   end)
   return sim, m
@@ -57,7 +55,7 @@ describe("delay", function()
     send_sequence(sim, m, 2)
     assert.same({ 25, 25 }, m.bob.times)
     assert.equal(4, m.bob.delay.delayed)
-    assert.equal("1 2 1 2", table.concat(m.bob.received, " "))
+    assert.equal("1 2 1 2", table.concat(m.bodies.bob, " "))
   end)
 
   it("randomizes delays and reorders messages only if ordered is false", function()
@@ -66,10 +64,10 @@ describe("delay", function()
       seeds.all(20, function(seed)
         local sim, m = world(seed, { up = "100ms", randomize = true, ordered = ordered })
         send_sequence(sim, m, 20)
-        assert.equal(20, #m.bob.received)
+        assert.equal(20, #m.bodies.bob)
         for _, time in ipairs(m.bob.times) do assert(time >= 0 and time <= 100, time) end
         local numbers = {}
-        for n, body in ipairs(m.bob.received) do numbers[n] = tonumber(body) end
+        for n, body in ipairs(m.bodies.bob) do numbers[n] = tonumber(body) end
         if not is_sorted(numbers) then reordered = reordered + 1 end
         sim:close()
       end)
@@ -81,7 +79,7 @@ describe("delay", function()
     for _, ordered in ipairs { true, false } do
       local sim, m = world(3, { up = "50ms", ordered = ordered, when = 'body="2"' })
       send_sequence(sim, m, 3)
-      assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bob.received, " "))
+      assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bodies.bob, " "))
       assert.same(ordered and { 0, 50, 50 } or { 0, 0, 50 }, m.bob.times)
       assert.equal(1, m.bob.delay.delayed)
     end
@@ -96,11 +94,11 @@ describe("delay", function()
     sim:run "50ms"
     assert.equal(10, m.bob.delay.buffered_up)
     assert.equal(15, m.bob.delay.released_early)
-    assert.equal(15, #m.bob.received)
+    assert.equal(15, #m.bodies.bob)
     m.bob.stack.delay.max_queued = 4
     assert.equal(4, m.bob.delay.buffered_up)
     sim:run "100ms"
-    assert.equal(group.sequence(25), table.concat(m.bob.received, " "))
+    assert.equal(group.sequence(25), table.concat(m.bodies.bob, " "))
     assert.equal(0, m.bob.delay.buffered_up)
   end)
 
@@ -113,15 +111,15 @@ describe("delay", function()
     m.ann:send "2"
     sim:run "10ms"
     -- The second message is queued behind the first, which is still delayed.
-    assert.equal("", table.concat(m.bob.received, " "))
+    assert.equal("", table.concat(m.bodies.bob, " "))
     sim:run "100ms"
-    assert.equal("1 2", table.concat(m.bob.received, " "))
+    assert.equal("1 2", table.concat(m.bodies.bob, " "))
     m.bob.stack.delay.up = "100ms"
     m.ann:send "3"
     sim:run "10ms"
     m.bob:close()
     sim:settle()
-    assert.equal("1 2", table.concat(m.bob.received, " "))
+    assert.equal("1 2", table.concat(m.bodies.bob, " "))
   end)
 
   for _, mode in ipairs { "nak", "ack" } do

@@ -1,6 +1,6 @@
 -- The discard layer: loss rates, the sender filter and reproducibility.
 
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local stack = neap.stack(function(s)
@@ -8,8 +8,8 @@ local stack = neap.stack(function(s)
 end)
 
 local function world(seed, with)
-  local sim, m = members.new({ "ann", "bob", "cho" }, { seed = seed }, stack,
-    with and { discard = with })
+  local m, sim = group.bare { names = { "ann", "bob", "cho" }, seed = seed,
+    with = with and { discard = with }, stack = stack }
   sim:run "1ms"
   return sim, m
 end
@@ -25,7 +25,7 @@ describe("discard", function()
   it("drops nothing by default", function()
     local sim, m = world(1)
     send_sequence(sim, m.ann, 1000)
-    assert.equal(1000, #m.bob.received)
+    assert.equal(1000, #m.bodies.bob)
     assert.equal(1000, m.bob.discard.passed_up)
     assert.equal(0, m.bob.discard.dropped_up)
     assert.equal(1000, m.ann.discard.passed_down)
@@ -38,9 +38,9 @@ describe("discard", function()
       local lost = bob.discard.dropped_up
       assert(lost > 1300 and lost < 1700, lost)
       assert.equal(5000, lost + bob.discard.passed_up)
-      assert.equal(5000 - lost, #bob.received)
+      assert.equal(5000 - lost, #m.bodies[bob.name])
     end
-    assert.not_same(m.bob.received, m.cho.received)
+    assert.not_same(m.bodies.bob, m.bodies.cho)
   end)
 
   it("drops outgoing messages at the configured rate, for all receivers alike", function()
@@ -48,19 +48,19 @@ describe("discard", function()
     send_sequence(sim, m.ann, 5000)
     local lost = m.ann.discard.dropped_down
     assert(lost > 1300 and lost < 1700, lost)
-    assert.equal(5000 - lost, #m.bob.received)
-    assert.same(m.bob.received, m.cho.received)
+    assert.equal(5000 - lost, #m.bodies.bob)
+    assert.same(m.bodies.bob, m.bodies.cho)
   end)
 
   it("applies a new probability at run time and rejects one above 1", function()
     local sim, m = world(4)
     m.bob.stack.discard.up = 1
     send_sequence(sim, m.ann, 100)
-    assert.equal(0, #m.bob.received)
-    assert.equal(100, #m.cho.received)
+    assert.equal(0, #m.bodies.bob)
+    assert.equal(100, #m.bodies.cho)
     m.bob.stack.discard.up = 0
     send_sequence(sim, m.ann, 100)
-    assert.equal(100, #m.bob.received)
+    assert.equal(100, #m.bodies.bob)
     assert.has_error(function() m.bob.stack.discard.up = 1.5 end)
   end)
 
@@ -68,9 +68,9 @@ describe("discard", function()
     local sim, m = world(5, { up = 1 })
     for _, sender in ipairs { m.ann.address, m.cho.address } do
       m.bob.stack.discard.from = sender
-      m.bob.received, m.cho.stack.discard.up = {}, 0
+      m.cho.stack.discard.up = 0
       send_sequence(sim, m.ann, 10)
-      assert.equal(sender == m.ann.address and 0 or 10, #m.bob.received)
+      assert.equal(sender == m.ann.address and 0 or 10, #m.bodies.bob)
     end
   end)
 
@@ -78,7 +78,7 @@ describe("discard", function()
     local function run(seed)
       local sim, m = world(seed, { up = 0.2, down = 0.1 })
       send_sequence(sim, m.ann, 500)
-      return m.bob.received, sim:hash()
+      return m.bodies.bob, sim:hash()
     end
     local received, hash = run(6)
     local again, hash_again = run(6)

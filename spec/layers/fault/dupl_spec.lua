@@ -1,7 +1,6 @@
 -- The dupl layer, alone and combined with the reliable layers.
 
 local group = require "support.group"
-local members = require "support.members"
 local neap = require "neap"
 
 local bare = neap.stack(function(s)
@@ -9,7 +8,8 @@ local bare = neap.stack(function(s)
 end)
 
 local function world(seed, with)
-  local sim, m = members.new({ "ann", "bob", "cho" }, { seed = seed }, bare, { dupl = with or {} })
+  local m, sim = group.bare { names = { "ann", "bob", "cho" }, seed = seed,
+    with = { dupl = with or {} }, stack = bare }
   sim:run "1ms"
   return sim, m
 end
@@ -32,7 +32,7 @@ describe("dupl", function()
   it("duplicates nothing by default", function()
     local sim, m = world(1)
     send_sequence(sim, m.ann, 100)
-    assert.equal(group.sequence(100), table.concat(m.bob.received, " "))
+    assert.equal(group.sequence(100), table.concat(m.bodies.bob, " "))
     assert.equal(0, m.ann.dupl.copies_down + m.bob.dupl.copies_up)
   end)
 
@@ -40,13 +40,13 @@ describe("dupl", function()
     local sim, m = world(2)
     m.bob.stack.dupl.up = 1
     send_sequence(sim, m.ann, 3)
-    assert.equal("1 1 2 2 3 3", table.concat(m.bob.received, " "))
-    assert.equal("1 2 3", table.concat(m.cho.received, " "))
+    assert.equal("1 1 2 2 3 3", table.concat(m.bodies.bob, " "))
+    assert.equal("1 2 3", table.concat(m.bodies.cho, " "))
     assert.equal(3, m.bob.dupl.copies_up)
     m.bob.stack.dupl.up = 0
     m.ann.stack.dupl.down, m.ann.stack.dupl.copies = 1, 2
     send_sequence(sim, m.ann, 1)
-    assert.equal("1 2 3 1 1 1", table.concat(m.cho.received, " "))
+    assert.equal("1 2 3 1 1 1", table.concat(m.bodies.cho, " "))
     assert.equal(2, m.ann.dupl.copies_down)
   end)
 
@@ -54,7 +54,7 @@ describe("dupl", function()
     local function run(seed)
       local sim, m = world(seed, { up = 0.2 })
       send_sequence(sim, m.ann, 1000)
-      return m.bob.received, m.bob.dupl.copies_up, sim:hash()
+      return m.bodies.bob, m.bob.dupl.copies_up, sim:hash()
     end
     local received, copies, hash = run(6)
     local again, _, hash_again = run(6)
@@ -69,11 +69,11 @@ describe("dupl", function()
     local sim, m = world(8, { up = 1, when = 'body="2" times=1' })
     send_sequence(sim, m.ann, 3)
     send_sequence(sim, m.ann, 3)
-    assert.equal("1 2 2 3 1 2 3", table.concat(m.bob.received, " "))
+    assert.equal("1 2 2 3 1 2 3", table.concat(m.bodies.bob, " "))
     m.bob.stack.dupl.when = ('body="2" from="%s" times=1'):format(m.cho.address)
     send_sequence(sim, m.ann, 2)
     send_sequence(sim, m.cho, 2)
-    assert.equal("1 2 2 3 1 2 3 1 2 1 2 2", table.concat(m.bob.received, " "))
+    assert.equal("1 2 2 3 1 2 3 1 2 1 2 2", table.concat(m.bodies.bob, " "))
     assert.has_error(function() m.bob.stack.dupl.when = "body=2" end) -- body must be a string.
   end)
 

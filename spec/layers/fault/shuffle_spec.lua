@@ -1,7 +1,6 @@
 -- The shuffle layer: batching, timeouts and reproducibility.
 
 local group = require "support.group"
-local members = require "support.members"
 local neap = require "neap"
 
 local bare = neap.stack(function(s)
@@ -9,8 +8,8 @@ local bare = neap.stack(function(s)
 end)
 
 local function world(seed, with)
-  local sim, m = members.new({ "ann", "bob", "cho" }, { seed = seed }, bare,
-    { shuffle = with or {} })
+  local m, sim = group.bare { names = { "ann", "bob", "cho" }, seed = seed,
+    with = { shuffle = with or {} }, stack = bare }
   sim:run "1ms"
   return sim, m
 end
@@ -32,7 +31,7 @@ describe("shuffle", function()
   it("preserves the order by default", function()
     local sim, m = world(1)
     send_sequence(sim, m.ann, 100)
-    assert.equal(group.sequence(100), table.concat(m.bob.received, " "))
+    assert.equal(group.sequence(100), table.concat(m.bodies.bob, " "))
     assert.equal(0, m.bob.shuffle.shuffled)
   end)
 
@@ -41,14 +40,14 @@ describe("shuffle", function()
       local sim, m = world(seed)
       m.bob.stack.shuffle.up = 8
       send_sequence(sim, m.ann, 20)
-      assert.equal(16, #m.bob.received)
+      assert.equal(16, #m.bodies.bob)
       assert.equal(4, m.bob.shuffle.buffered_up)
-      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bob.received, 1, 8) }) -- The first batch.
+      assert.equal("1 2 3 4 5 6 7 8", sorted { unpack(m.bodies.bob, 1, 8) }) -- The first batch.
       sim:run "20ms"
-      assert.equal(group.sequence(20), sorted(m.bob.received))
+      assert.equal(group.sequence(20), sorted(m.bodies.bob))
       assert.equal(3, m.bob.shuffle.batches)
       assert.equal(20, m.bob.shuffle.shuffled)
-      assert.not_equal(group.sequence(20), table.concat(m.bob.received, " "))
+      assert.not_equal(group.sequence(20), table.concat(m.bodies.bob, " "))
       sim:close()
     end)
   end)
@@ -58,8 +57,8 @@ describe("shuffle", function()
       local sim, m = world(seed, { down = 10 })
       send_sequence(sim, m.ann, 30)
       sim:run "20ms"
-      assert.same(m.bob.received, m.cho.received)
-      return m.bob.received, sim:hash()
+      assert.same(m.bodies.bob, m.bodies.cho)
+      return m.bodies.bob, sim:hash()
     end
     local received, hash = run(6)
     local again, hash_again = run(6)
@@ -72,7 +71,7 @@ describe("shuffle", function()
     local sim, m = world(8, { up = 2 })
     m.bob.stack.shuffle.when = "from=" .. m.ann.address
     send_sequence(sim, m.cho, 5)
-    assert.equal(group.sequence(5), table.concat(m.bob.received, " "))
+    assert.equal(group.sequence(5), table.concat(m.bodies.bob, " "))
     send_sequence(sim, m.ann, 2)
     assert.equal(2, m.bob.shuffle.shuffled)
   end)
@@ -85,11 +84,11 @@ describe("shuffle", function()
     assert.equal(5, m.bob.shuffle.buffered_up)
     m.bob.stack.shuffle.up = 4
     sim:run "1ms"
-    assert.equal(5, #m.bob.received)
+    assert.equal(5, #m.bodies.bob)
     send_sequence(sim, m.ann, 3)
     m.bob.stack.shuffle.up = 0
     sim:run "1ms"
-    assert.equal(8, #m.bob.received)
+    assert.equal(8, #m.bodies.bob)
   end)
 
   for _, mode in ipairs { "nak", "ack" } do

@@ -1,7 +1,7 @@
 -- Upper bounds on the costs of virtual synchrony, measured in virtual time.
 
+local group = require "support.group"
 local measure = require "bench.latency"
-local members = require "support.members"
 local seeds = require "support.seeds"
 
 describe("a flush without loss", function()
@@ -34,8 +34,8 @@ describe("a paused member #slow", function()
     for _, mode in ipairs { "nak", "ack" } do
       it(("limits a sender to a window on %s in %s mode, if it is %s"):format(stack, mode, paused),
         function()
-          local sim, m = members.group({ "ann", "bob", "cho" }, { seed = 1, checking = false },
-            { nakack = { retransmission = mode } }, stack)
+          local m, sim = group.together { names = { "ann", "bob", "cho" }, checking = false,
+            with = { nakack = { retransmission = mode } }, stack = stack }
           local observer, sent = m[paused == "ann" and "cho" or "ann"], 0
           sim:pause(paused)
           sim:spawn(function()
@@ -51,7 +51,7 @@ describe("a paused member #slow", function()
           assert(retained >= sent and retained <= 2 * sent, retained)
           sim:resume(paused)
           sim:run "10s"
-          assert.equal(3 * window, #m[paused].received)
+          assert.equal(3 * window, #m.bodies[paused])
           sim:close()
         end)
     end

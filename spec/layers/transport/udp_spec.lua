@@ -2,7 +2,7 @@
 -- Behaviour that depends on the kernel is tested in spec/real/udp_spec.lua.
 
 local dissect = require "neap.wire.dissect"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local function send_all(sim, channel, bodies, options)
@@ -29,29 +29,28 @@ end
 
 describe("udp bundler", function()
   it("bundles the messages of one turn into one packet", function()
-    local sim, m = members.new { "ann", "bob" }
+    local m, sim = group.bare()
     sim:run "1ms"
     local before = m.ann.udp.packets_sent
     send_all(sim, m.ann, payloads(100))
     assert.equal(1, m.ann.udp.packets_sent - before)
-    assert.same(payloads(100), m.bob.received)
+    assert.same(payloads(100), m.bodies.bob)
     assert.equal(0, m.ann.udp.single_message_packets)
   end)
 
   it("uses the single-message format for a packet with one message", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1, log = 100 })
+    local m, sim = group.bare { log = 100 }
     sim:run "1ms"
     send_all(sim, m.ann, { "hello" })
     assert.equal(1, m.ann.udp.single_message_packets)
-    assert.same({ "hello" }, m.bob.received)
+    assert.same({ "hello" }, m.bodies.bob)
     local packet = dissect.packet(sim:log()[1].bytes)
     assert.is_false(packet.list)
     assert.equal(m.ann.address, packet.messages[1].src)
   end)
 
   it("fills packets up to max_packet, which may change at any time", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1, log = 1000 }, "bare",
-      { udp = { max_packet = "2000B" } })
+    local m, sim = group.bare { log = 1000, with = { udp = { max_packet = "2000B" } } }
     sim:run "1ms"
     send_all(sim, m.ann, payloads(200, 100))
     local lengths = packets_of(sim, "ann")
@@ -63,21 +62,20 @@ describe("udp bundler", function()
     local after = packets_of(sim, "ann")
     assert(#after - #lengths > 20)
     for n = #lengths + 1, #after do assert(after[n] <= 1000, after[n]) end
-    assert.equal(400, #m.bob.received)
+    assert.equal(400, #m.bodies.bob)
   end)
 
   it("sends a message larger than max_packet alone", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare",
-      { udp = { max_packet = "2000B" } })
+    local m, sim = group.bare { with = { udp = { max_packet = "2000B" } } }
     sim:run "1ms"
     local large = ("y"):rep(30000)
     send_all(sim, m.ann, { "one", large, "two" })
-    assert.same({ "one", large, "two" }, m.bob.received)
+    assert.same({ "one", large, "two" }, m.bodies.bob)
     assert.equal(1, m.ann.udp.oversize)
   end)
 
   it("rejects a payload that exceeds a datagram and reports the limit", function()
-    local sim, m = members.new { "ann", "bob" }
+    local m, sim = group.bare()
     sim:run "1ms"
     local ok, code, detail = m.ann:send(("z"):rep(66000))
     assert.same({ nil, "too big" }, { ok, code })
@@ -85,8 +83,8 @@ describe("udp bundler", function()
     assert(m.ann:send(("y"):rep(limit)))
     assert.is_nil((m.ann:send(("y"):rep(limit + 1))))
     sim:run "20ms"
-    assert.equal(limit, #m.bob.received[1])
-    assert.same({ 1, 0 }, { #m.bob.received, m.ann.udp.dropped_too_big })
+    assert.equal(limit, #m.bodies.bob[1])
+    assert.same({ 1, 0 }, { #m.bodies.bob, m.ann.udp.dropped_too_big })
   end)
 
   it("drops a message that an upper layer made too large for a datagram", function()
@@ -99,46 +97,46 @@ describe("udp bundler", function()
         end
       end,
     }
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, neap.stack(function(s)
+    local m, sim = group.bare { stack = neap.stack(function(s)
       return s.stack "grown" { "Adds oversized messages.", grows {}, s.udp {} }
-    end))
+    end) }
     sim:run "1ms"
     local large = ("z"):rep(40000)
     send_all(sim, m.ann, { large, "b" })
-    assert.same({ large, "bb", "b" }, m.bob.received)
+    assert.same({ large, "bb", "b" }, m.bodies.bob)
     assert.equal(1, m.ann.udp.dropped_too_big)
   end)
 
   it("loops multicasts back once if the stack has no reliable multicast layer", function()
-    local sim, m = members.new { "ann", "bob" }
+    local m, sim = group.bare()
     sim:run "1ms"
     send_all(sim, m.ann, payloads(10))
     send_all(sim, m.ann, { "not for me" }, { loopback = false })
-    assert.same(payloads(10), m.ann.received)
+    assert.same(payloads(10), m.bodies.ann)
     assert.equal(10, m.ann.udp.looped_back)
-    assert.equal(11, #m.bob.received)
+    assert.equal(11, #m.bodies.bob)
   end)
 
   it("loops back unicasts to the sender without using the network", function()
-    local sim, m = members.new { "ann", "bob" }
+    local m, sim = group.bare()
     sim:run "1ms"
     send_all(sim, m.ann, payloads(10), { to = m.ann.address })
-    assert.same(payloads(10), m.ann.received)
+    assert.same(payloads(10), m.bodies.ann)
     assert.equal(10, m.ann.udp.looped_back)
     assert.equal(0, m.ann.udp.packets_sent)
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
   end)
 
   it("produces packets on the fast path that the generic decoder accepts", function()
     for seed = 1, 5 do
-      local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed, log = 4000 })
+      local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = seed, log = 4000 }
       local bodies = {}
       math.randomseed(seed)
       for n = 1, 500 do bodies[n] = n .. ":" .. ("b"):rep(math.random(0, 300)) end
       send_all(sim, m.ann, bodies)
       sim:run "5s"
-      assert.same(bodies, m.bob.received)
-      assert.same(bodies, m.cho.received)
+      assert.same(bodies, m.bodies.bob)
+      assert.same(bodies, m.bodies.cho)
       -- Cross-check the packets with the dissector, which uses the generic decoder instead of the
       -- receivers' optimized one.
       local decoded = {}
@@ -160,10 +158,10 @@ end)
 
 describe("udp address cache", function()
   it("looks up an unknown physical address at a limited rate", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together { with = { fd_all = { timeout = "12s", interval = "2s" } } }
     local other = m.ann:view().coordinator == "ann" and "bob" or "ann"
     local rule = sim:drop { from = "cho", to = other, layer = "ping" }
-    m.cho = members.join(sim, { "cho" }, members.grouped()).cho
+    m:join "cho"
     sim:run "6s"
     local sender = m[other]
     assert.equal(3, #sender:view().members)
@@ -172,17 +170,17 @@ describe("udp address cache", function()
     -- Send by logical address, because the sender does not know cho's name either.
     send_all(sim, sender, payloads(5), { to = m.cho.address })
     sim:run "1500ms"
-    assert.same({}, m.cho.received)
+    assert.same({}, m.bodies.cho)
     assert(sender.udp.dropped_no_address >= 5)
     assert.equal(1, sender.udp.address_lookups - before)
     sim:clear(rule)
     sim:run "10s"
-    assert.same(payloads(5), m.cho.received)
+    assert.same(payloads(5), m.bodies.cho)
     assert.equal(2, sender.udp.cached_addresses)
   end)
 
   it("evicts the address of a former member when it expires", function()
-    local sim, m = members.group({ "ann", "bob" }, { seed = 1 })
+    local m, sim = group.together()
     assert.equal(1, m.ann.udp.cached_addresses)
     sim:spawn(function() m.bob:leave() end)
     sim:run "5min"
@@ -193,7 +191,7 @@ describe("udp address cache", function()
   end)
 
   it("lists the cached addresses", function()
-    local _, m = members.group { "ann", "bob" }
+    local m = group.together()
     local cache = m.ann.stack.udp:list_addresses()
     assert.same({ 1, "bob", false }, { #cache, cache[1].member, cache[1].non_member })
     assert.matches("^10%.0%.0%.2:%d+$", cache[1].physical_address)
@@ -215,7 +213,7 @@ describe("udp packet validation", function()
   end)
 
   it("validates every transport control message in a run of similar ones", function()
-    local sim, m = members.group { "ann" }
+    local m, sim = group.together { names = { "ann" } }
     local messages = {}
     for n = 1, 10 do
       messages[n] = { type = "bytes", flags = 0, body = ("x"):rep(100), headers = {
@@ -224,7 +222,7 @@ describe("udp packet validation", function()
       } }
     end
     sim:inject { from = "eve", bytes = dissect.encode { version = 0x2946, list = true,
-      multicast = true, src = "4a470000-0000-0001-8000-000000000001", cluster = "spec",
+      multicast = true, src = "4a470000-0000-0001-8000-000000000001", cluster = "chat",
       messages = messages } }
     sim:run "10ms"
     assert.equal(10, m.ann.udp.bad_value)
@@ -250,8 +248,7 @@ end)
 
 describe("udp's warning about lost packets", function()
   it("backs off while the losses continue, and starts over after a quiet minute", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare",
-      { udp = { receive_buffer = "20KB" } })
+    local m, sim = group.bare { with = { udp = { receive_buffer = "20KB" } } }
     local counts = {}
     m.bob:on("warning", function(warning) table.insert(counts, warning.text:match "%d+") end)
     local function overflow(seconds)
@@ -277,8 +274,7 @@ end)
 
 describe("udp close", function()
   it("cancels a pending packet loss warning", function()
-    local sim, m = members.new({ "ann", "bob" }, { seed = 1 }, "bare",
-      { udp = { receive_buffer = "20KB" } })
+    local m, sim = group.bare { with = { udp = { receive_buffer = "20KB" } } }
     sim:run "10ms"
     sim:pause "bob"
     send_all(sim, m.ann, payloads(100, 1000))

@@ -1,7 +1,7 @@
 -- The channel API: message objects, callbacks, views, joining, leaving and closing.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 -- Runs f in a coroutine, advances virtual time by 30 seconds, and returns f's results.
@@ -15,7 +15,7 @@ end
 
 describe("a message", function()
   local sim, m
-  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  before_each(function() m, sim = group.together { names = { "ann", "bob", "cho" } } end)
 
   it("exposes its sender, destination, body and flags", function()
     local seen = {}
@@ -86,7 +86,7 @@ end)
 
 describe("callbacks", function()
   local sim, m
-  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  before_each(function() m, sim = group.together { names = { "ann", "bob", "cho" } } end)
 
   it("run one at a time per sender, so a suspended callback blocks only that sender", function()
     local log = {}
@@ -147,7 +147,7 @@ describe("callbacks", function()
   end)
 
   it("receive the messages queued before they were set", function()
-    local sim2, pair = members.group({ "ann", "bob" })
+    local pair, sim2 = group.together()
     pair.bob:on("message", nil)
     for i = 1, 10 do pair.ann:send(i) end
     sim2:settle()
@@ -174,7 +174,7 @@ describe("callbacks", function()
     assert.equal("would block", results[#results])
     assert.is_true(#results > 65)
     local count = 0
-    for _, body in ipairs(m.cho.received) do
+    for _, body in ipairs(m.bodies.cho) do
       if #body == 60000 then count = count + 1 end
     end
     assert.equal(#results - 1, count)
@@ -189,9 +189,9 @@ end)
 
 describe("a view", function()
   it("lists the members in order, and those that joined and left", function()
-    local sim, m = members.group { "ann", "bob", "cho" }
+    local m, sim = group.together { names = { "ann", "bob", "cho" } }
     local view = m.ann:view()
-    local last = m.bob.views[#m.bob.views]
+    local last = m.views.bob[#m.views.bob]
     assert.equal(view.id, last.id)
     assert.same(view.members, last.members)
     assert.equal(view.members[1], view.coordinator)
@@ -210,7 +210,7 @@ end)
 
 describe("closing a channel", function()
   local sim, m
-  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  before_each(function() m, sim = group.together { names = { "ann", "bob", "cho" } } end)
 
   it("with leave removes the member from the view", function()
     assert.is_true(in_sim(sim, function() return m.bob:leave() end))
@@ -266,7 +266,7 @@ end)
 
 describe("get_state", function()
   it("is refused if the stack has no state_transfer layer", function()
-    local _, m = members.group { "ann", "bob" }
+    local m = group.together()
     assert.same({ nil, "refused", "the stack has no state_transfer layer" },
       { m.ann:get_state { from = "bob" } })
   end)

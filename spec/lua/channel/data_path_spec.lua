@@ -3,7 +3,7 @@
 local build = require "support.build"
 local fails = require("support.expect").fails
 local ffi = require "ffi"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local function numbered(count, size)
@@ -14,7 +14,7 @@ end
 
 describe("send_batch", function()
   local sim, m
-  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  before_each(function() m, sim = group.together { names = { "ann", "bob", "cho" } } end)
   after_each(function() sim:close() end)
 
   it("delivers each body as a message, in order with other sends", function()
@@ -23,7 +23,7 @@ describe("send_batch", function()
     assert.is_true(m.ann:send_batch {})
     m.ann:send "5"
     sim:settle()
-    for _, channel in pairs(m) do assert.same({ "1", "2", "", "4", "5" }, channel.received) end
+    for _, name in ipairs(m.names) do assert.same({ "1", "2", "", "4", "5" }, m.bodies[name]) end
   end)
 
   it("applies its options to every message", function()
@@ -31,9 +31,9 @@ describe("send_batch", function()
     sim:settle()
     m.ann:send_batch({ "c", "d" }, { loopback = false })
     sim:settle()
-    assert.same({}, m.ann.received)
-    assert.same({ "a", "b", "c", "d" }, m.bob.received)
-    assert.same({ "c", "d" }, m.cho.received)
+    assert.same({}, m.bodies.ann)
+    assert.same({ "a", "b", "c", "d" }, m.bodies.bob)
+    assert.same({ "c", "d" }, m.bodies.cho)
   end)
 
   it("yields until a batch that exceeds the send window has been accepted", function()
@@ -41,7 +41,7 @@ describe("send_batch", function()
     sim:spawn(function() result = m.ann:send_batch(bodies) end)
     sim:run "30s"
     assert.is_true(result)
-    assert.same(bodies, m.bob.received)
+    assert.same(bodies, m.bodies.bob)
   end)
 
   it("reports how many messages were sent before it would block", function()
@@ -50,7 +50,7 @@ describe("send_batch", function()
     assert.same({ nil, "would block" }, { ok, code })
     assert.is_true(sent > 0)
     sim:run "10s"
-    assert.same({ unpack(bodies, 1, sent) }, m.bob.received)
+    assert.same({ unpack(bodies, 1, sent) }, m.bodies.bob)
   end)
 
   it("does not overtake sends that are waiting", function()
@@ -75,13 +75,13 @@ describe("send_batch", function()
     fails("send_batch: expected a list of strings, got string", m.ann.send_batch, m.ann, "a")
     fails("send_batch: unknown option 'rsvp'", m.ann.send_batch, m.ann, { "a" }, { rsvp = true })
     sim:settle()
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
   end)
 end)
 
 describe("msg.data", function()
   it("points to the unsigned bytes of the body, and is nil without a body", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local seen, kept = {}, nil
     m.bob:on("message", function(msg)
       kept = msg

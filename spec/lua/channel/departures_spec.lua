@@ -1,14 +1,14 @@
 -- The result of a synchronous send lists the members that leave between its call and its end.
 
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local BODY = ("x"):rep(10000)
 local RSVP = { rsvp = true, timeout = 0 }
 
 local function new_group(stack)
-  return members.group({ "ann", "bob", "cho" }, { seed = 1, latency = "1ms" },
-    { fd_all = { timeout = "3s" } }, stack)
+  return group.together { names = { "ann", "bob", "cho" }, with = { fd_all = { timeout = "3s" } },
+    stack = stack }
 end
 
 local function sorted(names)
@@ -62,7 +62,7 @@ describe("the result of a synchronous send", function()
       for call, run in pairs((has_flush or obstacle ~= "a flush") and CALLS or {}) do
         it(("lists those that left during a wait for %s (%s, %s)"):format(obstacle, stack, call),
           function()
-            local sim, m = new_group(stack)
+            local m, sim = new_group(stack)
             sim:partition({ "ann" }, { "bob", "cho" })
             local ok, result = await(sim, function()
               block(m.ann, sim)
@@ -89,7 +89,7 @@ describe("the result of a synchronous send", function()
   end
 
   it("lists a member that left and was merged back during the wait", function()
-    local sim, m = new_group "lan"
+    local m, sim = new_group "lan"
     local release = occupy_slot(sim, m)
     sim:spawn(function()
       sim:partition({ "ann", "bob" }, { "cho" })
@@ -105,7 +105,7 @@ describe("the result of a synchronous send", function()
   end)
 
   it("lists those that left before it timed out in the queue", function()
-    local sim, m = new_group "lan"
+    local m, sim = new_group "lan"
     occupy_slot(sim, m)
     sim:kill "cho"
     local _, code, result = await(sim, function()
@@ -117,7 +117,7 @@ describe("the result of a synchronous send", function()
   end)
 
   it("lists those that left before handle:wait timed out or the channel closed", function()
-    local sim, m = new_group "lan"
+    local m, sim = new_group "lan"
     occupy_slot(sim, m)
     m.ann.rsvp.max_pending = 2
     sim:kill "cho"
@@ -131,7 +131,7 @@ describe("the result of a synchronous send", function()
 
   for _, stack in ipairs { "vsync", "total" } do
     it(("lists those of a callback's view that have left (%s)"):format(stack), function()
-      local sim, m = new_group(stack)
+      local m, sim = new_group(stack)
       local handle
       m.ann:on("message", function(msg)
         if msg.body ~= "slow" then return end
@@ -150,7 +150,7 @@ describe("the result of a synchronous send", function()
   end
 
   it("lists those that left while a layer above rsvp held the message", function()
-    local sim, m = new_group(neap.stack(function(s)
+    local m, sim = new_group(neap.stack(function(s)
       return s.extend("lan", { s.before("rsvp", s.delay {}) })
     end))
     m.ann.delay.down = "20s"
@@ -164,7 +164,7 @@ describe("the result of a synchronous send", function()
   end)
 
   it("omits a member that left after it had acknowledged", function()
-    local sim, m = new_group "lan"
+    local m, sim = new_group "lan"
     local release = occupy_slot(sim, m)
     m.ann.rsvp.max_pending = 2
     local handle = m.ann:send("first", { rsvp = true, wait = false, timeout = 0 })

@@ -1,13 +1,13 @@
 -- What channel:leave does if the receivers do not confirm the earlier messages in time.
 
 local PRIVATE = require "neap.runtime.private"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 describe("channel:leave", function()
   local sim, m, warnings
   before_each(function()
-    sim, m = members.group({ "ann", "bob", "cho", "dee" }, nil, nil, "lan")
+    m, sim = group.together { names = { "ann", "bob", "cho", "dee" }, stack = "lan" }
     warnings = {}
     m.bob:on("warning", function(warning)
       if warning.text:find "^leave" then warnings[#warnings + 1] = warning.text end

@@ -2,7 +2,7 @@
 
 local build = require "support.build"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local function assert_invalid(msg)
@@ -13,7 +13,7 @@ for _, event in ipairs { "message", "batch" } do
   describe(("the message of a suspended %s handler"):format(event), function()
     -- Enough messages come first for the delivery to be compiled.
     local function suspend()
-      local sim, m = members.group { "ann", "bob" }
+      local m, sim = group.together()
       local kept
       m.bob:on("message", nil)
       m.bob:on(event, function(value)
@@ -57,9 +57,9 @@ describe("the messages of a Lua layer", function()
   local function run(definition)
     definition.doc = "Keeps a message."
     local keeper = neap.layer "keeper"(definition)
-    local sim, m = members.group({ "ann" }, nil, nil, neap.stack(function(s)
+    local m, sim = group.together { names = { "ann" }, stack = neap.stack(function(s)
       return s.extend("lan", { s.after("rsvp", keeper {}) })
-    end))
+    end) }
     m.ann:on("error", type)
     sim:spawn(function() m.ann:send("x", { rsvp = true }) end)
     sim:run "1s"

@@ -2,7 +2,7 @@
 
 local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -32,7 +32,7 @@ end
 describe("channel:call", function()
   local sim, m
   before_each(function()
-    sim, m = members.group(NAMES)
+    m, sim = group.together { names = NAMES }
     for _, name in ipairs(NAMES) do
       m[name]:serve("name", function(args, from) return { name, from, args } end)
       m[name]:serve("slow", function(time)
@@ -52,7 +52,7 @@ describe("channel:call", function()
     m.bob:serve("nothing", function() end)
     local value, code = in_sim(sim, function() return m.ann:call("bob", "nothing") end)
     assert(value == nil and code == nil)
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
   end)
 
   it("returns one response per member, in view order, for a group call", function()
@@ -160,7 +160,7 @@ describe("channel:call", function()
   end)
 
   it("works on members that have no message handler", function()
-    local dee = sim:join("spec", { stack = members.grouped(), name = "dee" })
+    local dee = sim:join("chat", { stack = group.MINIMAL, name = "dee" })
     sim:run "5s"
     dee:serve("name", function() return "dee" end)
     assert.equal("dee", in_sim(sim, function() return m.ann:call("dee", "name") end))
@@ -210,12 +210,12 @@ describe("channel:call", function()
 
   it("completes despite packet loss and reordering", function()
     seeds.each(10, function(seed)
-      local world, group = members.group({ "ann", "bob" }, { seed = seed, latency = "1ms" })
-      group.bob:serve("double", function(n) return 2 * n end)
+      local g, world = group.together { seed = seed }
+      g.bob:serve("double", function(n) return 2 * n end)
       world:set { loss = 0.2, reorder = 0.1 }
       assert.equal(2 * (20 * 21 / 2), in_sim(world, function()
         local sum = 0
-        for i = 1, 20 do sum = sum + assert(group.ann:call("bob", "double", i)) end
+        for i = 1, 20 do sum = sum + assert(g.ann:call("bob", "double", i)) end
         return sum
       end))
       world:close()
@@ -229,7 +229,7 @@ describe("channel:call", function()
     end
     sim:run "1s"
     assert.equal(8, m.bob[PRIVATE].rpc.malformed)
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
     assert.equal("bob", in_sim(sim, function() return m.ann:call("bob", "name") end)[1])
   end)
 

@@ -2,7 +2,7 @@
 
 local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 -- Runs f in a coroutine, advances virtual time by 30 seconds, and returns f's results.
@@ -16,16 +16,16 @@ end
 
 describe("send", function()
   local sim, m
-  before_each(function() sim, m = members.group { "ann", "bob", "cho" } end)
+  before_each(function() m, sim = group.together { names = { "ann", "bob", "cho" } } end)
 
   it("multicasts by default, and unicasts to a name or an address", function()
     assert.is_true(m.ann:send "all")
     assert.is_true(m.ann:send("name", { to = "bob" }))
     assert.is_true(m.ann:send("address", { to = m.bob.address }))
     sim:settle()
-    assert.equal(3, #m.bob.received)
-    assert.same({ "all" }, m.cho.received)
-    assert.same({ "all" }, m.ann.received)
+    assert.equal(3, #m.bodies.bob)
+    assert.same({ "all" }, m.bodies.cho)
+    assert.same({ "all" }, m.bodies.ann)
   end)
 
   it("bypasses ordering with oob, and retransmission with reliable = false", function()
@@ -36,16 +36,16 @@ describe("send", function()
     m.ann:send("gone", { reliable = false })
     m.ann:send("here", { reliable = false })
     sim:run "5s"
-    local received = table.concat(m.bob.received, " ")
+    local received = table.concat(m.bodies.bob, " ")
     assert.equal("first here lost", received)
-    assert.is_true(#m.cho.received == 4)
+    assert.is_true(#m.bodies.cho == 4)
   end)
 
   it("skips the sender with loopback = false", function()
     m.ann:send("x", { loopback = false })
     sim:settle()
-    assert.same({}, m.ann.received)
-    assert.same({ "x" }, m.bob.received)
+    assert.same({}, m.bodies.ann)
+    assert.same({ "x" }, m.bodies.bob)
   end)
 
   it("fails if the destination is not a member", function()
@@ -68,7 +68,7 @@ describe("send", function()
   end)
 
   it("rejects an oversized body and reports the limit", function()
-    local _, m2 = members.group({ "ann", "bob" }, nil, { frag = { max_message = "100KB" } }, "lan")
+    local m2 = group.together { with = { frag = { max_message = "100KB" } }, stack = "lan" }
     local ok, code, detail = m2.ann:send(("x"):rep(100001))
     assert.is_nil(ok)
     assert.equal("too big", code)
@@ -100,11 +100,11 @@ describe("send", function()
     sim:run "60s"
     assert.equal(300, sent)
     assert.same({ nil, "would block" }, refused)
-    assert.equal(300, #m.bob.received)
+    assert.equal(300, #m.bodies.bob)
   end)
 
   it("forgets blocked sends and flushes that have timed out", function()
-    sim, m = members.group({ "ann", "bob" }, nil, nil, "lan")
+    m, sim = group.together { stack = "lan" }
     sim:pause "bob"
     sim:spawn(function() while true do m.ann:send(("x"):rep(60000)) end end)
     sim:run "1s"
@@ -175,8 +175,8 @@ describe("send", function()
     end
     sim:run "60s"
     assert.equal(1, events)
-    assert.equal("behind them", m.bob.received[#m.bob.received])
-    assert.equal("50", m.bob.received[#m.bob.received - 1]:sub(1, 2))
+    assert.equal("behind them", m.bodies.bob[#m.bodies.bob])
+    assert.equal("50", m.bodies.bob[#m.bodies.bob - 1]:sub(1, 2))
   end)
 
   it("explains 'not a member' while the view without the destination is still queued", function()
@@ -205,13 +205,15 @@ end)
 
 describe("a synchronous send", function()
   local sim, m
-  before_each(function() sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan") end)
+  before_each(function()
+    m, sim = group.together { names = { "ann", "bob", "cho" }, stack = "lan" }
+  end)
 
   it("returns when all members have acked", function()
     local ok, result = in_sim(sim, function() return m.ann:send("now", { rsvp = true }) end)
     assert.is_true(ok)
     assert.same({ left = {} }, result)
-    assert.same({ "now" }, m.bob.received)
+    assert.same({ "now" }, m.bodies.bob)
   end)
 
   it("waits for the receiver's callback only with rsvp = 'delivery'", function()
@@ -288,7 +290,7 @@ describe("a synchronous send", function()
   end)
 
   it("is refused by a stack without rsvp", function()
-    local sim2, m2 = members.group { "ann", "bob" }
+    local m2, sim2 = group.together()
     local ok, code, detail = in_sim(sim2, function() return m2.ann:send("x", { rsvp = true }) end)
     assert.is_nil(ok)
     assert.equal("refused", code)
@@ -318,7 +320,9 @@ end)
 
 describe("flush_sent", function()
   local sim, m
-  before_each(function() sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan") end)
+  before_each(function()
+    m, sim = group.together { names = { "ann", "bob", "cho" }, stack = "lan" }
+  end)
 
   it("waits until all members have the earlier messages, and adds no delivery", function()
     sim:set { latency = "50ms" }
@@ -327,12 +331,12 @@ describe("flush_sent", function()
       for i = 1, 20 do m.ann:send(i) end
       local before = neap.now()
       assert(m.ann:flush_sent())
-      elapsed, received = neap.now() - before, #m.bob.received
+      elapsed, received = neap.now() - before, #m.bodies.bob
     end)
     sim:run "10s"
     assert.is_true(elapsed >= 100e6)
     assert.equal(20, received)
-    assert.equal(20, #m.cho.received)
+    assert.equal(20, #m.bodies.cho)
   end)
 
   it("waits for a single member with `to`", function()
@@ -399,7 +403,7 @@ end)
 describe("leave", function()
   it("first sends the unicasts that callbacks have queued because of flow control", function()
     local with = { unicast = { window_messages = 8 } }
-    local sim, m = members.group({ "ann", "bob" }, nil, with, "lan")
+    local m, sim = group.together { with = with, stack = "lan" }
     sim:set { loss = 0.1 }
     m.bob:on("message", function()
       for i = 1, 50 do assert(m.bob:send(i, { to = "ann" })) end
@@ -408,11 +412,11 @@ describe("leave", function()
     m.ann:send("go", { to = "bob" })
     sim:run "20s"
     assert.is_false(m.bob:is_open())
-    assert.equal(50, #m.ann.received)
+    assert.equal(50, #m.bodies.ann)
   end)
 
   it("flushes sent messages first, despite packet loss", function()
-    local sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan")
+    local m, sim = group.together { names = { "ann", "bob", "cho" }, stack = "lan" }
     sim:set { loss = 0.3 }
     local left
     sim:spawn(function()
@@ -423,7 +427,7 @@ describe("leave", function()
     sim:run "20s"
     assert.is_true(left ~= nil)
     for _, name in ipairs { "ann", "cho" } do
-      assert.equal(50, #m[name].received, name)
+      assert.equal(50, #m.bodies[name], name)
     end
   end)
 end)

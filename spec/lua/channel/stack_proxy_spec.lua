@@ -2,12 +2,12 @@
 
 local settings_group = require "support.settings_group"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 describe("an attribute", function()
   local m
-  before_each(function() m = select(2, members.group({ "ann", "bob" }, nil, nil, "lan")) end)
+  before_each(function() m = group.together { stack = "lan" } end)
 
   it("is read as a value of its declared type", function()
     assert.equal("20s", tostring(m.ann.stack.stable.interval))
@@ -80,7 +80,9 @@ end)
 
 describe("stack:set", function()
   local sim, m
-  before_each(function() sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, "lan") end)
+  before_each(function()
+    m, sim = group.together { names = { "ann", "bob", "cho" }, stack = "lan" }
+  end)
 
   it("changes several parameters atomically", function()
     assert.is_true(m.ann.stack:set { stable = { interval = "5s" }, fd_all = { timeout = "9s" } })
@@ -151,7 +153,7 @@ describe("stack:set", function()
     local without_stable = neap.stack(function(s)
       return s.extend("lan", { s.remove "stable", s.nakack { retransmission = "ack" } })
     end)
-    local _, pair = members.group({ "ann", "bob" }, nil, nil, without_stable)
+    local pair = group.together { stack = without_stable }
     local ok, code, detail = pair.ann.stack:set {
       nakack = { retransmission = "nak" }, fd_all = { timeout = "9s" },
     }
@@ -229,7 +231,7 @@ describe("stack:set", function()
   end)
 
   it("with all = true is refused if the stack has no settings layer", function()
-    local _, pair = members.group({ "ann", "bob" })
+    local pair = group.together()
     local ok, code, detail = pair.ann.stack:set({ nakack = { retransmission = "ack" } },
       { all = true, wait = false })
     assert.is_nil(ok)
@@ -258,7 +260,7 @@ end)
 
 describe("stack:undo", function()
   local m
-  before_each(function() m = select(2, members.group({ "ann", "bob" }, nil, nil, "lan")) end)
+  before_each(function() m = group.together { stack = "lan" } end)
 
   it("reverts one set call at a time, latest first", function()
     m.ann.stable.interval = "5s"
@@ -304,8 +306,8 @@ describe("a member whose stack restarts", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { s.before("gms", require "fixtures.restart" {}) })
     end)
-    local sim, m = members.group({ "ann", "bob", "cho" }, nil,
-      { fd_all = { timeout = "3s", interval = "500ms" } }, stack)
+    local m, sim = group.together { names = { "ann", "bob", "cho" },
+      with = { fd_all = { timeout = "3s", interval = "500ms" } }, stack = stack }
     m.cho.stack:set { stable = { interval = "5s" }, nakack = { ack_delay = "7ms" } }
     m.cho.stable.interval = "6s"
     m.cho.frag.frag_size = "2KB"
@@ -332,7 +334,7 @@ end)
 
 describe("a stack", function()
   local sim, m
-  before_each(function() sim, m = members.group({ "ann", "bob" }, nil, nil, "lan") end)
+  before_each(function() m, sim = group.together { stack = "lan" } end)
 
   it("lists its layers, top first", function()
     assert.equal(

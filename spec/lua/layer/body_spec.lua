@@ -1,7 +1,7 @@
 -- Replacing bodies, and nesting and forwarding messages, in Lua layers.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -15,13 +15,13 @@ local function layer(definition)
 end
 
 -- Starts a group on the lan stack. `layers` maps the name of a layer to one to insert above it.
-local function start(layers, options, with)
+local function start(layers, seed, with)
   local stack = neap.stack(function(s)
     local changes = { "S." }
     for name, inserted in pairs(layers) do changes[#changes + 1] = s.before(name, inserted {}) end
     return s.extend("lan", changes)
   end)
-  return members.group(NAMES, options, with, stack)
+  return group.together { names = NAMES, seed = seed, with = with, stack = stack }
 end
 
 local SMALL_WINDOWS = { mfc = { max_credits = "100KB" }, ufc = { max_credits = "100KB" } }
@@ -35,7 +35,7 @@ local function exercise(sim, m)
       local body = (n .. "x"):rep(n % 50 == 0 and 30000 or 900)
       assert(m.ann:send(body, { rsvp = n % 10 == 0 }))
       all[n], to_bob[n] = body, "u" .. body
-      if n % 10 == 0 then assert.equal(body, m.cho.received[n]) end
+      if n % 10 == 0 then assert.equal(body, m.bodies.cho[n]) end
       assert(m.ann:send(to_bob[n], { to = "bob", rsvp = n % 25 == 0 }))
     end
     done = true
@@ -46,10 +46,10 @@ local function exercise(sim, m)
   assert(done, "the sender is blocked")
   sim:run "5s"
   local unicasts = {}
-  for _, body in ipairs(m.bob.received) do
+  for _, body in ipairs(m.bodies.bob) do
     if body:find "^u" then unicasts[#unicasts + 1] = body end
   end
-  local expectations = { { all, m.ann.received }, { all, m.cho.received }, { to_bob, unicasts } }
+  local expectations = { { all, m.bodies.ann }, { all, m.bodies.cho }, { to_bob, unicasts } }
   for _, pair in ipairs(expectations) do
     assert.equal(#pair[1], #pair[2])
     assert(table.concat(pair[1]) == table.concat(pair[2]), "a body was changed")
@@ -94,7 +94,7 @@ for _, name in ipairs { "shrinks bodies", "enlarges bodies", "wraps messages" } 
     for _, below in ipairs { "rsvp", "frag", "ufc", "gms", "udp" } do
       it("keeps delivery, credits and RSVP working above " .. below, function()
         seeds.each(2, function(seed)
-          local sim, m = start({ [below] = TRANSFORMS[name] }, { seed = seed }, SMALL_WINDOWS)
+          local m, sim = start({ [below] = TRANSFORMS[name] }, seed, SMALL_WINDOWS)
           sim:set { loss = 0.03 }
           exercise(sim, m)
         end)
@@ -119,7 +119,7 @@ describe("a Lua layer", function()
 
   it("keeps the upper headers in a clone with another body", function()
     local upper, tags = tagger()
-    local sim, m = start { rsvp = upper, frag = layer {
+    local m, sim = start { rsvp = upper, frag = layer {
       each_up = function(self, msg)
         local copy = self:hold(self:clone(msg, { body = msg.body:upper():sub(1, 3) }))
         self:after("1s", function() self:pass_up(copy) end)
@@ -127,7 +127,7 @@ describe("a Lua layer", function()
     } }
     m.ann:send(("abc"):rep(40000), { to = "bob" })
     sim:run "2s"
-    assert.same({ "ABC" }, m.bob.received)
+    assert.same({ "ABC" }, m.bodies.bob)
     assert.same({ "tag 120000" }, tags)
     sim:close()
   end)
@@ -135,7 +135,7 @@ describe("a Lua layer", function()
   it("gets the same bytes from pack everywhere, and can deliver them from the sender", function()
     local upper, tags = tagger()
     local packed = {}
-    local sim, m = start { rsvp = upper, udp = layer {
+    local m, sim = start { rsvp = upper, udp = layer {
       each_down = function(self, msg)
         if msg.body == "hello" then packed[#packed + 1] = self:pack(msg) end
         self:pass_down(msg)
@@ -181,7 +181,7 @@ describe("a Lua layer", function()
   for _, method in ipairs { "mark", "clone" } do
     it("forwards more than a send window, and delivers it with " .. method, function()
       local forward = relay(function(self, m, options) return self[method](self, m, options) end)
-      local sim, m = start { rsvp = forward }
+      local m, sim = start { rsvp = forward }
       local senders, count = {}, 0
       m.bob:on("message", function(msg) -- Slow enough to fill the receive queue.
         senders[msg.from], count = true, count + 1
@@ -198,7 +198,7 @@ describe("a Lua layer", function()
 
   it("delivers as a member that it has never heard of", function()
     local stranger = "01020304-0506-0708-1112-131415161718"
-    local sim, m = start { rsvp = layer {
+    local m, sim = start { rsvp = layer {
       each_up = function(self, msg)
         self:pass_up(self:mark(msg, { from = stranger, to = false }))
       end,
@@ -212,7 +212,7 @@ describe("a Lua layer", function()
   end)
 
   it("delivers a new message to its own application only if asked to", function()
-    local sim, m = start { rsvp = layer {
+    local m, sim = start { rsvp = layer {
       each_down = function(self, msg)
         if msg.body == "up" then return self:pass_up(self:new { body = "up" }) end
         self:pass_down(self:new { body = msg.body, loopback = msg.body == "all" or nil })
@@ -220,13 +220,13 @@ describe("a Lua layer", function()
     } }
     for _, body in ipairs { "up", "others", "all" } do m.ann:send(body) end
     sim:run "1s"
-    assert.same({ { "up", "all" }, { "others", "all" } }, { m.ann.received, m.bob.received })
+    assert.same({ { "up", "all" }, { "others", "all" } }, { m.bodies.ann, m.bodies.bob })
     sim:close()
   end)
 
   it("gets an error for bad arguments, and for another sender above nakack", function()
     local checked = false
-    local sim, m = start { rsvp = layer {
+    local m, sim = start { rsvp = layer {
       each_up = function(self, msg)
         fails("set_body: the body must be a string", self.set_body, self, msg, 5)
         fails("unpack: the bytes must be a string", self.unpack, self, msg)

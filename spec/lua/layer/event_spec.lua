@@ -3,7 +3,7 @@
 local build = require "support.build"
 local events = require "neap.runtime.events"
 local expect = require "support.expect"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local layer_count = 0
@@ -25,9 +25,9 @@ local function run(upper, lower, action)
     end)
   end
   upper, lower = define(upper), define(lower)
-  local sim = members.new({ "ann" }, nil, neap.stack(function(s)
+  local _, sim = group.bare { names = { "ann" }, stack = neap.stack(function(s)
     return s.stack "test" { "Two layers that exchange events.", upper {}, lower {}, s.udp {} }
-  end))
+  end) }
   local lines = {}
   sim:trace { event = true, layer = lower.name,
     print = function(line) lines[#lines + 1] = tostring(line) end }

@@ -1,18 +1,18 @@
 -- Headers of Lua layers: multiple headers, compound and variable-length fields, and errors.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 -- Starts members whose stack is `layers`, top first, above udp.
-local function start_members(layers, options, names)
+local function start_members(layers)
   local stack = neap.stack(function(s)
     local list = { "S." }
     for _, layer in ipairs(layers) do list[#list + 1] = layer {} end
     list[#list + 1] = s.udp {}
     return s.stack "test" (list)
   end)
-  local sim, m = members.new(names or { "ann", "bob" }, options, stack)
+  local m, sim = group.bare { stack = stack }
   sim:run "1ms"
   return sim, m
 end
@@ -57,7 +57,7 @@ describe("the headers of a Lua layer", function()
     sim:settle()
     assert.same({ "a key \0 with ü", "\1\2\0", true, 2 ^ 40, 2, true, 7, true, 4, 9, 5, true },
       seen)
-    assert.same({ "body" }, m.bob.received)
+    assert.same({ "body" }, m.bodies.bob)
     sim:close()
   end)
 
@@ -81,7 +81,7 @@ describe("the headers of a Lua layer", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { "S.", s.before("frag", a {}), s.before("frag", b {}) })
     end)
-    local sim, m = members.group({ "ann", "bob" }, { seed = 3, latency = "1ms" }, nil, stack)
+    local m, sim = group.together { seed = 3, stack = stack }
     sim:set { loss = 0.3 }
     for i = 1, 20 do m.ann:send(("x"):rep(i * 9000), { loopback = false }) end
     sim:run "20s"
@@ -90,7 +90,7 @@ describe("the headers of a Lua layer", function()
     for i = 1, 20 do
       assert.equal("2803:" .. i * 9000, upper[i])
       assert.equal("2804:" .. i * 9000, lower[i])
-      assert.equal(i * 9000, #m.bob.received[i])
+      assert.equal(i * 9000, #m.bodies.bob[i])
     end
     sim:close() -- Asserts that no memory was leaked.
   end)

@@ -2,20 +2,21 @@
 -- send limits, members and timers.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local param, counter = neap.param, neap.counter
 
 -- Starts members whose stack is `layers`, top first, above udp.
-local function start_members(layers, options, names)
+local function start_members(layers, options)
   local stack = neap.stack(function(s)
     local list = { "S." }
     for _, layer in ipairs(layers) do list[#list + 1] = layer {} end
     list[#list + 1] = s.udp {}
     return s.stack "test" (list)
   end)
-  local sim, m = members.new(names or { "ann", "bob" }, options, stack)
+  options = options or {}
+  local m, sim = group.bare { names = options.names, direct = options.direct, stack = stack }
   sim:run "1ms"
   return sim, m
 end
@@ -23,9 +24,9 @@ end
 -- Starts a group with `layer` inserted above the named layer (default: gms).
 local function start_group(layer, names, above)
   local stack = neap.stack(function(s)
-    return s.extend(members.grouped(), { s.before(above or "gms", layer {}) })
+    return s.extend(group.MINIMAL, { s.before(above or "gms", layer {}) })
   end)
-  return members.group(names or { "ann", "bob" }, nil, nil, stack)
+  return group.together { names = names, stack = stack }
 end
 
 -- Defines a layer with a unique name.
@@ -51,7 +52,7 @@ describe("events in a Lua layer", function()
         end
       end,
     }
-    local _, m = start_group(querier)
+    local m = start_group(querier)
     assert.equal(querier.name, own)
     assert.is_true(#digest >= 1)
     local known = false
@@ -154,7 +155,7 @@ describe("events in a Lua layer", function()
     local stack = neap.stack(function(s)
       return s.extend("lan", { "S.", s.after("rsvp", watch {}) })
     end)
-    local sim, m = members.group({ "ann", "bob" }, nil, nil, stack)
+    local m, sim = group.together { stack = stack }
     local ok
     sim:spawn(function() ok = m.ann:send("tagged", { rsvp = true }) end)
     sim:run "1s"
@@ -284,14 +285,14 @@ describe("a Lua layer", function()
         end
       end,
     }
-    local sim, m = start_members({ bypassed }, { seed = 1, direct = true })
+    local sim, m = start_members({ bypassed }, { direct = true })
     m.ann:send("x", { loopback = false })
     sim:settle()
     assert.same({ up = 0, down = 1 }, calls)
     m.ann:send("seen", { loopback = false })
     sim:settle()
     assert.same({ up = 1, down = 2 }, calls)
-    assert.same({ "x", "seen" }, m.bob.received)
+    assert.same({ "x", "seen" }, m.bodies.bob)
     fails("'bypass' must list up_mcast", layer, { bypass = "sideways" })
   end)
 
@@ -315,7 +316,7 @@ describe("a Lua layer", function()
         end
       end,
     }
-    local sim, m = start_members({ sender, unicasts_only }, { seed = 1, direct = true })
+    local sim, m = start_members({ sender, unicasts_only }, { direct = true })
     m.ann:send "multicast"
     sim:settle()
     assert.equal("unicast", seen[#seen])
@@ -375,7 +376,7 @@ describe("a Lua layer", function()
         end },
       },
     }
-    local sim, m = start_group(tracker, { "ann", "bob", "cho" })
+    local m, sim = start_group(tracker, { "ann", "bob", "cho" })
     local members_now = m.ann:view().members
     local last = members_now[3]
     local address = m[last].address
@@ -431,7 +432,7 @@ describe("a Lua layer", function()
         return #self:ask_down("get_digest").digest
       end } },
     }
-    local _, m = start_group(querier)
+    local m = start_group(querier)
     assert.equal(2, m.ann[querier.name]:who())
   end)
 
@@ -450,8 +451,8 @@ describe("a Lua layer", function()
         end
       end } },
     }
-    local sim, m = start_members({ check }, { seed = 1, latency = "1ms" }, { "ann", "bob", "cho" })
-    start_members({ check }, nil, { "zoe" }) -- self:others() must ignore other simulations.
+    local sim, m = start_members({ check }, { names = { "ann", "bob", "cho" } })
+    start_members({ check }, { names = { "zoe" } }) -- self:others() ignores other simulations.
     m.ann:send "x"
     sim:run "10ms"
     m.ann[check.name]:compare()
@@ -478,7 +479,7 @@ describe("a Lua layer", function()
         self:warn("relayed", m.from_address)
       end,
     }
-    local sim, m = start_group(relay)
+    local m, sim = start_group(relay)
     local from, oob, warning = {}, nil, nil
     m.bob:on("message", function(msg) from[#from + 1] = msg.from end)
     m.ann:on("message", function(msg) oob = oob or msg.oob end)

@@ -3,7 +3,7 @@
 local Field = require "neap.wire.field"
 local fails = require("support.expect").fails
 local generate = require "neap.wire.wireshark.generate"
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 local wire_format = require "neap.wire.format"
 
@@ -53,9 +53,9 @@ end
 local function start(declaration)
   local state = { seen = {} }
   local layer = define(declaration, state)
-  local sim, m = members.new({ "ann", "bob" }, { log = 100 }, neap.stack(function(s)
+  local m, sim = group.bare { log = 100, stack = neap.stack(function(s)
     return s.stack "test" { "S.", layer {}, s.udp {} }
-  end))
+  end) }
   sim:run "1ms"
   function state.send(value)
     state.value = value

@@ -1,15 +1,15 @@
 -- Lua layers: message handlers, headers, events, parameters and error handling.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local param, gauge, counter = neap.param, neap.gauge, neap.counter
 
 -- Starts two members whose stack is `layer` above udp.
-local function start_pair(layer, options)
+local function start_pair(layer)
   local stack = neap.stack(function(s) return s.stack "test" { "S.", layer {}, s.udp {} } end)
-  local sim, m = members.new({ "ann", "bob" }, options, stack)
+  local m, sim = group.bare { stack = stack }
   sim:run "1ms"
   return sim, m
 end
@@ -29,19 +29,19 @@ describe("a layer with a per-message handler", function()
     local sim, m = start_pair(third)
     for i = 1, 7 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 2 4 5 7", table.concat(m.bob.received, " "))
+    assert.equal("1 2 4 5 7", table.concat(m.bodies.bob, " "))
     m.bob.third.n = 2
     for i = 1, 4 do m.ann:send(i) end
     sim:settle()
     -- The layer has counted 7 messages already, so it drops the 8th and 10th: bodies 1 and 3.
-    assert.equal("1 2 4 5 7 2 4", table.concat(m.bob.received, " "))
+    assert.equal("1 2 4 5 7 2 4", table.concat(m.bodies.bob, " "))
   end)
 
   it("frees the messages that it does not pass on", function()
     local sim, m = start_pair(third)
     for i = 1, 100 do m.ann:send(i) end
     sim:settle()
-    assert.equal(67, #m.bob.received)
+    assert.equal(67, #m.bodies.bob)
     sim:close() -- Asserts that no message was leaked.
   end)
 
@@ -55,9 +55,9 @@ describe("a layer with a per-message handler", function()
       each_up = function(self, m) self:pass_up(m) end,
     }
     local stack = neap.stack(function(s)
-      return s.extend(members.grouped(), { s.before("gms", watch {}) })
+      return s.extend(group.MINIMAL, { s.before("gms", watch {}) })
     end)
-    local sim, m = members.group({ "ann", "bob", "cho" }, nil, nil, stack)
+    local m, sim = group.together { names = { "ann", "bob", "cho" }, stack = stack }
     for _, name in ipairs { "ann", "bob", "cho" } do m[name]:send "x" end
     sim:run "1s"
     local last = m.ann:view().members[3]
@@ -80,7 +80,7 @@ describe("a layer with a batch handler", function()
     local sim, m = start_pair(reverser)
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
-    assert.equal("3 2 1", table.concat(m.bob.received, " "))
+    assert.equal("3 2 1", table.concat(m.bodies.bob, " "))
   end)
 
   it("handles messages in both directions", function()
@@ -131,10 +131,10 @@ describe("a layer with a batch handler", function()
     local sim, m = start_pair(late)
     m.ann:send "x"
     sim:run "5ms"
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
     assert.equal(1, m.bob.late.held)
     sim:run "10ms"
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
     assert.equal(0, m.bob.late.held)
     m.ann:send "held when it closes"
     sim:run "5ms"
@@ -261,7 +261,7 @@ describe("a layer's header", function()
     sim:drop { layer = "plain", seq = 2, to = "bob" }
     for i = 1, 3 do m.ann:send(i) end
     sim:settle()
-    assert.equal("1 3", table.concat(m.bob.received, " "))
+    assert.equal("1 3", table.concat(m.bodies.bob, " "))
   end)
 end)
 
@@ -285,14 +285,14 @@ describe("a Lua layer", function()
       end,
     }
     local stack = neap.stack(function(s)
-      return s.extend(members.grouped(), { s.before("gms", ping {}) })
+      return s.extend(group.MINIMAL, { s.before("gms", ping {}) })
     end)
-    local sim, m = members.group({ "ann", "bob" }, nil, nil, stack)
+    local m, sim = group.together { stack = stack }
     m.ann:send("x", { loopback = false })
     sim:run "1s"
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
     assert.equal(1, pongs)
-    assert.same({}, m.ann.received)
+    assert.same({}, m.bodies.ann)
   end)
 
   it("receives view events and forwards them by default", function()
@@ -307,9 +307,9 @@ describe("a Lua layer", function()
       end,
     }
     local stack = neap.stack(function(s)
-      return s.extend(members.grouped(), { s.before("gms", watch {}) })
+      return s.extend(group.MINIMAL, { s.before("gms", watch {}) })
     end)
-    local _, m = members.group({ "ann", "bob" }, nil, nil, stack)
+    local m = group.together { stack = stack }
     local view = table.concat(m.ann:view().members, " ")
     assert.equal(view, seen[#seen])
   end)
@@ -433,8 +433,8 @@ describe("an error in a Lua layer", function()
     sim:run "1s"
     m.ann:send "after"
     sim:run "1s"
-    assert.same({ "before" }, m.bob.received)
-    assert.same({ "before", "after" }, m.ann.received)
+    assert.same({ "before" }, m.bodies.bob)
+    assert.same({ "before", "after" }, m.bodies.ann)
     assert.equal(1, #texts)
     assert.truthy(texts[1]:find("layer bomb stopped its stack: ", 1, true))
     assert.truthy(texts[1]:find("exploded", 1, true))
@@ -513,7 +513,7 @@ describe("an error in a Lua layer", function()
       check = function() error "two and two is five" end,
     }
     local stack = neap.stack(function(s) return s.stack "t" { "S.", wrong {}, s.udp {} } end)
-    local sim, m = members.new({ "ann" }, { seed = 1 }, stack)
+    local m, sim = group.bare { names = { "ann" }, stack = stack }
     m.ann:send "x"
     fails("two and two is five", sim.run, sim, "1s")
   end)

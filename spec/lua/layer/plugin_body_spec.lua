@@ -2,7 +2,7 @@
 
 local build = require "support.build"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 
 -- Wraps each message and moves the last byte of its encoding into a list in the header.
 local PLUGIN = [[
@@ -53,12 +53,12 @@ end
 
 describe("a plug-in", function()
   it("wraps messages, replaces their bodies and sends a list that fault rules match", function()
-    local sim, m = members.group({ "ann", "bob" }, nil, nil, stack_with("wrapping", "u8"))
+    local m, sim = group.together { stack = stack_with("wrapping", "u8") }
     local rule = sim:drop { layer = "wrapping", moved = ("!"):byte(), times = 2 }
     m.ann:send "one!"
     m.ann:send "two"
     sim:run "3s"
-    assert.same({ "one!", "two" }, m.bob.received)
+    assert.same({ "one!", "two" }, m.bodies.bob)
     assert.equal(2, sim:hits(rule))
     sim:close()
   end)
@@ -91,6 +91,6 @@ NEAP_PLUGIN(class);
   end)
 
   it("is refused if the item type of a list is invalid", function()
-    fails("invalid .of", members.new, { "ann" }, nil, stack_with("mistyped", "addr=u8"))
+    fails("invalid .of", group.bare, { stack = stack_with("mistyped", "addr=u8") })
   end)
 end)

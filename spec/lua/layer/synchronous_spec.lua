@@ -5,7 +5,6 @@
 local C = require "neap.base.cdef"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
-local members = require "support.members"
 local neap = require "neap"
 
 local layer_count = 0
@@ -25,7 +24,7 @@ local function new_group(...)
   local g = group.new { stack = neap.stack(function(s)
     local changes = {}
     for index, layer in ipairs(layers) do changes[index] = s.before("gms", layer {}) end
-    return s.extend(members.grouped(), changes)
+    return s.extend(group.MINIMAL, changes)
   end) }
   return g, function(f)
     action = f

@@ -2,7 +2,7 @@
 
 local build = require "support.build"
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 local reload = require "neap.layer.reload"
 
@@ -127,7 +127,7 @@ describe("the timers of a Lua layer", function()
         for _ = 1, 20 do timer = self:after("1s", function() fired = fired + 1 end) end
       end,
     }
-    local sim, m = members.new({ "ann" }, nil, stack_with(ticker))
+    local m, sim = group.bare { names = { "ann" }, stack = stack_with(ticker) }
     assert(timer:due())
     assert(m.ann.stack:remove "removed_ticker")
     sim:run "2s"
@@ -154,7 +154,7 @@ describe("the timers of a Lua layer", function()
           end } },
         }]]):format(version))
     end
-    local sim, m = members.new({ "ann" }, nil, stack_with(dofile(write(1))))
+    local m, sim = group.bare { names = { "ann" }, stack = stack_with(dofile(write(1))) }
     for version = 2, 3 do
       write(version)
       reload "reloaded_timers"

@@ -13,7 +13,7 @@ local function run(code)
   local path = build.write("finalizer.lua", [[
     local Options = require "neap.base.options"
     local keys = require "neap.base.keys"
-    local sim, m = require("support.members").group { "ann" }
+    local m, sim = require("support.group").together { names = { "ann" } }
     local ann = m.ann
     local function compile_loops()
       local list = {}
@@ -74,7 +74,7 @@ describe("a finalizer of the application #once", function()
     ]] .. code .. [[
       sim:run "1s"
       local wrong = 0
-      for _, body in ipairs(ann.received) do
+      for _, body in ipairs(m.bodies.ann) do
         if #body < 100 and not expected[body] then wrong = wrong + 1 end
         expected[body] = nil
       end
@@ -104,17 +104,17 @@ describe("a finalizer of the application #once", function()
 
   it("cannot run, change or close a stack", function()
     local text = run [[
-      local stack = require("support.members").grouped()
+      local stack = require("support.group").MINIMAL
       in_finalizer(function()
         print(pcall(sim.run, sim, "1s"))
-        print(pcall(sim.join, sim, "spec", { stack = stack }))
+        print(pcall(sim.join, sim, "chat", { stack = stack }))
         print(pcall(function() ann.stable.max_bytes = "1MB" end))
         print(pcall(ann.close, ann))
         print(pcall(sim.close, sim))
       end)
       assert(ann:send "still open")
       sim:run "1s"
-      print(ann.received[1])
+      print(m.bodies.ann[1])
     ]]
     assert.equal(5, select(2, text:gsub("false\t[^\n]* in a finalizer\n", "")), text)
     assert.truthy(text:find "\nstill open\n$", text)
@@ -124,7 +124,7 @@ describe("a finalizer of the application #once", function()
     assert.equal("nil\tclosed\nfalse\n", run [[
       local function create_garbage()
         local proxy = newproxy(true)
-        local _, others = require("support.members").group { "bob" }
+        local others = require("support.group").together { names = { "bob" } }
         local bob = others.bob
         getmetatable(proxy).__gc = function()
           print((bob:send "x"), (select(2, bob:send("x", { to = "bob" }))))

@@ -1,11 +1,12 @@
 -- The Lua simulation API. Network tests use the bare stack, so that no layer repairs the faults.
 
 local fails = require("support.expect").fails
-local members = require "support.members"
+local group = require "support.group"
 local neap = require "neap"
 
 local function lossy_run(seed)
-  local sim, m = members.group({ "ann", "bob", "cho" }, { seed = seed, loss = 0.1, jitter = "3ms" })
+  local m, sim = group.together { names = { "ann", "bob", "cho" }, seed = seed, loss = 0.1,
+    jitter = "3ms" }
   sim:spawn(function()
     for i = 1, 50 do
       m.ann:send(i)
@@ -13,7 +14,7 @@ local function lossy_run(seed)
     end
   end)
   sim:run "5s"
-  return sim:hash(), table.concat(m.bob.received, " ")
+  return sim:hash(), table.concat(m.bodies.bob, " ")
 end
 
 describe("a simulation", function()
@@ -35,11 +36,11 @@ describe("a simulation", function()
   end)
 
   it("settles when only background work is left", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     m.ann:send "x"
     local before = sim:now()
     assert.is_true(sim:settle())
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
     assert.is_true(sim:now() - before < 60e9)
   end)
 
@@ -150,7 +151,7 @@ end)
 
 describe("the simulated network", function()
   local sim, m
-  before_each(function() sim, m = members.new({ "ann", "bob", "cho" }, { seed = 1 }) end)
+  before_each(function() m, sim = group.bare { names = { "ann", "bob", "cho" } } end)
 
   local function send(body)
     m.ann:send(body)
@@ -161,11 +162,11 @@ describe("the simulated network", function()
     sim:run "1ms"
     sim:set { from = "ann", to = "bob", loss = 1 }
     send "x"
-    assert.same({}, m.bob.received)
-    assert.same({ "x" }, m.cho.received)
+    assert.same({}, m.bodies.bob)
+    assert.same({ "x" }, m.bodies.cho)
     sim:set { loss = 1 }
     send "y"
-    assert.same({ "x" }, m.cho.received)
+    assert.same({ "x" }, m.bodies.cho)
   end)
 
   it("delays packets by the latency", function()
@@ -183,17 +184,17 @@ describe("the simulated network", function()
     send "x"
     send "x"
     send "y"
-    assert.same({ "x", "y" }, m.bob.received)
-    assert.same({ "x", "x", "y" }, m.cho.received)
+    assert.same({ "x", "y" }, m.bodies.bob)
+    assert.same({ "x", "x", "y" }, m.bodies.cho)
     assert.equal(1, sim:hits(id))
     local all = sim:drop { from = "ann" }
     send "z"
-    assert.equal(2, #m.bob.received)
+    assert.equal(2, #m.bodies.bob)
     assert.is_true(sim:clear(all))
     assert.is_false(sim:clear(all))
     assert.is_true(sim:hits(all) > 0)
     send "z"
-    assert.equal(3, #m.bob.received)
+    assert.equal(3, #m.bodies.bob)
     fails("hits: unknown rule id 99", sim.hits, sim, 99)
     fails("hits: expected a rule id from drop, delay or duplicate", sim.hits, sim, "x")
     fails("clear: expected a rule id from drop, delay or duplicate", sim.clear, sim)
@@ -205,21 +206,21 @@ describe("the simulated network", function()
     sim:duplicate { to = "cho", times = 1 }
     m.ann:send "x"
     sim:run "500ms"
-    assert.same({}, m.bob.received)
-    assert.same({ "x", "x" }, m.cho.received)
+    assert.same({}, m.bodies.bob)
+    assert.same({ "x", "x" }, m.bodies.cho)
     sim:run "1s"
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
   end)
 
   it("matches rules against header fields", function()
-    local grouped, g = members.group { "ann", "bob", "cho" }
+    local g, grouped = group.together { names = { "ann", "bob", "cho" } }
     local id = grouped:drop {
       from = "ann", to = "bob", layer = "nakack", type = "msg", body = "x", times = 1,
     }
     g.ann:send "x"
     grouped:run "5s"
     assert.equal(1, grouped:hits(id))
-    assert.same({ "x" }, g.bob.received)
+    assert.same({ "x" }, g.bodies.bob)
   end)
 
   it("rejects an invalid rule", function()
@@ -249,14 +250,14 @@ describe("the simulated network", function()
     sim:run "1ms"
     sim:partition({ "ann" }, { "bob", "cho" })
     send "x"
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
     sim:heal()
     send "y"
-    assert.same({ "y" }, m.bob.received)
+    assert.same({ "y" }, m.bodies.bob)
     sim:cut { from = "ann", to = "bob" }
     send "z"
-    assert.same({ "y" }, m.bob.received)
-    assert.same({ "y", "z" }, m.cho.received)
+    assert.same({ "y" }, m.bodies.bob)
+    assert.same({ "y", "z" }, m.bodies.cho)
     fails("cut: options 'from' and 'to' are required", sim.cut, sim, { from = "ann" })
   end)
 
@@ -269,8 +270,7 @@ describe("the simulated network", function()
   end)
 
   it("logs packets if `log` is set", function()
-    local logged = neap.sim { seed = 1, log = 100 }
-    local d = members.join(logged, { "ann", "bob" }, "bare")
+    local d, logged = group.bare { log = 100 }
     logged:run "1ms"
     d.ann:send "hello"
     logged:settle()
@@ -283,14 +283,14 @@ end)
 
 describe("simulated members", function()
   it("are paused, resumed and killed by name", function()
-    local sim, m = members.group { "ann", "bob", "cho" }
+    local m, sim = group.together { names = { "ann", "bob", "cho" } }
     assert.is_true(sim:pause "bob")
     m.ann:send "x"
     sim:run "1s"
-    assert.same({}, m.bob.received)
+    assert.same({}, m.bodies.bob)
     assert.is_true(sim:resume "bob")
     sim:run "1s"
-    assert.same({ "x" }, m.bob.received)
+    assert.same({ "x" }, m.bodies.bob)
     assert.is_true(sim:kill "bob")
     assert.is_false(m.bob:is_open())
     sim:run "40s"
@@ -299,7 +299,7 @@ describe("simulated members", function()
   end)
 
   it("install an injected view", function()
-    local sim, m = members.group { "ann", "bob", "cho" }
+    local m, sim = group.together { names = { "ann", "bob", "cho" } }
     assert.is_true(sim:inject_view("bob", { "bob" }))
     sim:run "1ms"
     assert.same({ "bob" }, m.bob:view().members)
@@ -307,7 +307,7 @@ describe("simulated members", function()
   end)
 
   it("are closed with the simulation", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     sim:close()
     sim:close()
     assert.is_false(m.ann:is_open())
@@ -321,7 +321,7 @@ describe("simulated members", function()
   end)
 
   it("cannot close the simulation from a callback", function()
-    local sim, m = members.group { "ann", "bob" }
+    local m, sim = group.together()
     local problem
     m.bob:on("message", function() problem = select(2, pcall(sim.close, sim)) end)
     m.ann:send "x"
