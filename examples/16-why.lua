@@ -21,7 +21,7 @@ local function log(text) print(("%5.1f s  %s"):format(neap.now() / 1e9, text)) e
 
 -- Logs a diagnosis whenever the set of members that `member` is waiting for changes.
 local function watch(member)
-  local previous = false
+  local previous = false ---@type string|false
   while member:is_open() do
     local answer = why(member)
     local waiting_for = answer.stuck and table.concat(answer.responsible, " ")

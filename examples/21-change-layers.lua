@@ -12,7 +12,8 @@ local name, group = arg[1] or "ann", arg[2] or "load"
 
 neap.log.configure { level = "warning" }
 
-local channel, sent, received, verdicts = nil, 0, 0, {}
+local channel ---@type neap.Channel
+local sent, received, verdicts = 0, 0, {}
 local latest, errors = {}, 0 -- The latest number from each sender, and how many were not the next.
 
 local function on_message(msg)

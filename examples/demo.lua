@@ -14,7 +14,7 @@ local LOSS = 0.1
 local TIMEOUT_S = 30
 
 local pid = require("neap.core").pid()
-local me, group = arg[1] or "ann", arg[2] or "demo-" .. pid
+local me, group = arg[1] or "ann", arg[2] or ("demo-" .. pid)
 
 -- The demo reports the views and the crash itself, so it shows only unexpected warnings.
 neap.log.configure { level = "warning", sink = function(line, record)

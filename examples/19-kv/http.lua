@@ -75,7 +75,7 @@ function Connection:read_request()
   local method, target, minor = head:match "^(%u+) (/[^%c ]*) HTTP/1%.([01])\r\n"
   local headers = parse_headers(head)
   local length = headers and tonumber((headers["content-length"] or "0"):match "^%d+$")
-  if not method or not length then return nil, 400 end
+  if not method or not headers or not length then return nil, 400 end
   if headers["transfer-encoding"] then return nil, 411 end
   if length > MAX_BODY_BYTES then return nil, 413 end
   if headers.expect == "100-continue" then self:send "HTTP/1.1 100 Continue\r\n\r\n" end

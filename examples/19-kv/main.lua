@@ -30,7 +30,8 @@ end
 -- Sets a key, or removes it if `value` is nil. Yields until each member of the view has applied
 -- that or has dropped out. Returns true if enough have applied it, or else nil and the reason.
 local function replicate(key, value)
-  local options, handle, ok, code = { rsvp = "delivery", wait = false }
+  local options = { rsvp = "delivery", wait = false }
+  local handle, ok, code
   if value then
     handle, code = map:put(key, value, options)
   else

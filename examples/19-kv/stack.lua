@@ -1,4 +1,5 @@
 -- The stack of the key-value store. NEAP_INTERFACE selects the network interface.
+---@diagnostic disable: undefined-global
 
 return extend("state", {
   "The state stack, with fixed ports for a firewall.",

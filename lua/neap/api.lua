@@ -70,9 +70,11 @@ end
 
 --- Like `assert`, but includes the error detail in the message, as in "timeout: missing cho".
 ---@api neap.assert
----@param ok any the first result of a Neap function
+---@generic T
+---@param ok T|nil the first result of a Neap function
 ---@param ... any its other results
----@return any ... all arguments, unless `ok` is nil or false
+---@return T ok unless it is nil or false
+---@return any ... the other arguments
 function neap.assert(ok, ...)
   if ok then return ok, ... end
   local code, detail = ...
@@ -104,7 +106,7 @@ end
 --- Raises an error if called outside a coroutine started by Neap, or in a layer callback.
 --- `neap.sleep(0)` lets sockets, timers and other coroutines run. In a simulation it takes 10 us.
 ---@api neap.sleep
----@param time string|neap.Duration for example "50ms"
+---@param time neap.DurationLike for example "50ms"
 function neap.sleep(time)
   if core.in_layer() then
     errors.raise "sleep: a layer callback must not block; start a timer with self:after(delay, f)"

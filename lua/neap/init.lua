@@ -45,14 +45,14 @@ local function repl_setting(options)
 end
 
 --- Options of neap.run and neap.start.
----@class neap.RunOptions
----@field repl? boolean|string Accept connections from `neap repl --attach`. A duration also sets
----  how long one chunk of input may block the process (default "2s"). Off by default, unless the
----  program was started with `neap run --repl` or NEAP_REPL=1.
+---@class neap.RunOptions: NeapStrict
+---@field repl? boolean|neap.DurationLike Accept connections from `neap repl --attach`. A duration
+---  also sets how long one chunk of input may block the process (default "2s"). Off by default,
+---  unless the program was started with `neap run --repl` or NEAP_REPL=1.
 ---@field signals? boolean On SIGTERM or SIGINT, call the shutdown hooks, leave all groups and exit
 ---  the process. A second signal exits at once. A write to a closed socket fails instead of raising
 ---  SIGPIPE. On by default only under `neap run`.
----@field shutdown_timeout? string|neap.Duration Time limit for the shutdown hooks, and then again
+---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
 ---  for leaving the groups (default "5s"). If it expires, the remaining hooks are skipped or the
 ---  channels are closed, and neap.run raises an error.
 ---@field done? function Only for neap.start: called at the end, with the error that neap.run would

@@ -8,6 +8,11 @@
 --
 -- Checking valid options allocates nothing, because channel:send() does it for every message.
 
+--- The parent of the classes that annotate option tables. The language server accepts any key in a
+--- table constructor, so the undeclared ones get a type that no value has.
+---@class NeapStrict
+---@field [string] "unknown option"
+
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"

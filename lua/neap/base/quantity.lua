@@ -6,19 +6,28 @@
 -- The values are FFI structs. An FFI type and its metatable can be defined only once per Lua
 -- state, so both definitions are guarded in case this module is loaded again.
 
---- A length of time. Wherever one is expected, a string such as "50ms" or the number 0 is also
---- accepted. Durations can be compared, added, subtracted, and multiplied or divided by a number.
---- They are rounded to whole nanoseconds, but never to 0. neap.duration makes one from a number.
+--- A length of time. Durations can be compared, added, subtracted, and multiplied or divided by a
+--- number. They are rounded to whole nanoseconds, but never to 0. See neap.duration.
 ---
 ---     local interval = channel.stack.stable.interval
 ---     print(interval, interval * 2, interval + "500ms", interval > "1s")  --> 20s 40s 20.5s true
 ---@class neap.Duration
 ---@field ns number the duration in nanoseconds
+---@operator add(neap.DurationLike): neap.Duration
+---@operator sub(neap.DurationLike): neap.Duration
+---@operator mul(number): neap.Duration
+---@operator div(number): neap.Duration
+---@operator div(neap.Duration): number
 
---- A number of bytes. Wherever one is expected, a string such as "4MB" or the number 0 is also
---- accepted. Sizes support the same operators as durations.
+--- A duration as an argument: a neap.Duration, a string such as "50ms", or the number 0.
+---@alias neap.DurationLike neap.Duration|string|0
+
+--- A number of bytes. Sizes support the same operators as durations.
 ---@class neap.Size
 ---@field bytes number the size in bytes
+
+--- A size as an argument: a neap.Size, a string such as "4MB", or the number 0.
+---@alias neap.SizeLike neap.Size|string|0
 
 local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
@@ -217,7 +226,7 @@ function quantity.time(ns) return kinds.ns.type(ns) end
 ---     neap.sleep(neap.duration(math.max(deadline - neap.now(), 0)))
 ---     local backoff = neap.duration(math.random() * 100, "ms")
 ---@api neap.duration
----@param amount number|string|neap.Duration a number of `unit`, or a duration such as "50ms"
+---@param amount number|neap.DurationLike a number of `unit`, or a duration such as "50ms"
 ---@param unit? "ns"|"us"|"ms"|"s"|"min"|"h" for a number (default "ns", the unit of neap.now)
 ---@return neap.Duration duration
 function quantity.duration(amount, unit)
@@ -249,7 +258,7 @@ function quantity.unit(q) return kind_of(q).unit end
 
 --- Converts a duration argument to nanoseconds. Raises a usage error if it is invalid, or so large
 --- that adding it to a clock value could overflow.
----@param value string|neap.Duration|0
+---@param value neap.DurationLike
 ---@return number ns exact up to 2^53 (104 days)
 function quantity.ns(value)
   local number = tonumber(read_or_raise(kinds.ns, value))
@@ -260,7 +269,7 @@ function quantity.ns(value)
 end
 
 --- Converts a size argument to bytes, or raises a usage error.
----@param value string|neap.Size|0
+---@param value neap.SizeLike
 ---@return number|ffi.cdata* bytes a Lua number, or a uint64_t if the value exceeds 2^53
 function quantity.bytes(value) return exact(read_or_raise(kinds.bytes, value)) end
 

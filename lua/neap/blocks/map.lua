@@ -18,6 +18,9 @@ local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 
+--- A replicated map, created by neap.map.
+---@class neap.Map
+---@field channel neap.Channel The underlying channel.
 local Map = {}
 Map.__index = Map
 
@@ -152,7 +155,8 @@ end
 --- for a few seconds, leaves anyway, with a warning that names the member. Other unicasts from that
 --- member can extend this to about half a minute.
 ---@api map:leave
----@param options? table as for channel:leave
+---@param options? { wait?: boolean, [string]: "unknown option" }
+---  as for channel:leave
 ---@return any ... the results of channel:leave
 function Map:leave(options)
   local replica = self[REPLICA]
@@ -198,13 +202,9 @@ local function handlers_of(map, given)
   return on
 end
 
---- A replicated map, created by neap.map.
----@class neap.Map
----@field channel neap.Channel The underlying channel.
-
 --- Options of neap.map, in addition to those of neap.join. The handlers "message", "batch", "state"
 --- and "state_request" are reserved for the map.
----@class neap.MapOptions
+---@class neap.MapOptions: neap.JoinOptions
 ---@field watch? function As for map:watch, but also called for the initial contents.
 ---@field progress? function As for channel:get_state.
 

@@ -39,7 +39,7 @@ end
 
 --- Yields until the operation completes. May be called more than once.
 ---@api handle:wait
----@param limit? string|neap.Duration maximum time to wait; the operation continues after it expires
+---@param limit? neap.DurationLike maximum time to wait; the operation continues after it expires
 ---@return true|nil ok
 ---@return any result what the operation returns without `wait = false`, or an error code
 ---@return any detail

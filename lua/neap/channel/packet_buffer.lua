@@ -37,7 +37,7 @@ local EVENTS = { [C.NEAP_BUFFER_DELIVERED] = "delivered", [C.NEAP_BUFFER_DROPPED
 
 --- Converts a setting to the size of a buffer in bytes, or 0 for none. Raises an error if invalid.
 ---@param what string the name of the setting, for the error message
----@param setting boolean|string|neap.Size
+---@param setting boolean|neap.SizeLike
 ---@return number bytes
 function packet_buffer.size(what, setting)
   if type(setting) == "boolean" then return setting and DEFAULT_BYTES or 0 end
@@ -60,7 +60,7 @@ end
 --- Switches the buffer of an open channel on or off. A buffer that is on keeps its records unless
 --- its size changes. Raises an error if `setting` is invalid or there is not enough memory.
 ---@param channel neap.Channel
----@param setting? boolean|string|neap.Size nil changes nothing; true keeps an existing size
+---@param setting? boolean|neap.SizeLike nil changes nothing; true keeps an existing size
 ---@return number bytes the size of the buffer, or 0 if it is off
 function packet_buffer.set(channel, setting)
   local private = channel[PRIVATE]

@@ -45,8 +45,8 @@ local SCAN_INTERVAL = 100e6
 Rpc.INSPECT_SERVICE = INSPECT
 
 --- Options of channel:call.
----@class neap.CallOptions
----@field timeout? string Time to wait for replies (default "5s"); 0 waits indefinitely.
+---@class neap.CallOptions: NeapStrict
+---@field timeout? neap.DurationLike Time to wait for replies (default "5s"); 0 waits indefinitely.
 ---@field loopback? boolean If false, a call to all members omits the caller.
 
 --- Creates the RPC endpoint of a channel.

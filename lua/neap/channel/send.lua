@@ -57,7 +57,7 @@ local NONE = {}
 local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NEAP_WOULD_BLOCK
 
 --- Options of channel:send.
----@class neap.SendOptions
+---@class neap.SendOptions: NeapStrict
 ---@field to? string Name or address of the destination. By default the message is a multicast.
 ---@field oob? boolean Out of band: the message may overtake earlier ones. With virtual synchrony,
 ---  this has no effect on a reliable multicast.
@@ -68,7 +68,8 @@ local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NE
 ---  "reception" (it has buffered the message), "completion" (it also has all earlier messages of
 ---  the stream) or "delivery" (its callbacks for all of these have returned). `true` uses the
 ---  parameter rsvp.ack_on.
----@field timeout? string With `rsvp`: time limit from the call; 0 for none. Default: rsvp.timeout.
+---@field timeout? neap.DurationLike With `rsvp`: time limit from the call; 0 for none. Default:
+---  rsvp.timeout.
 ---@field wait? boolean With `rsvp`: if false, return a neap.Handle instead of waiting.
 
 --- Creates the object that sends a channel's messages and queues those that are blocked.

@@ -170,6 +170,13 @@ end
 
 -- ---- Stack proxy --------------------------------------------------------------------------------
 
+--- Any name can be a layer, so the language server cannot call a field of a channel undefined.
+--- Instead, it rejects the `self` of a call such as `ann:sned()`.
+---@alias NeapLayerOrUnknownMethod table<string, any>|fun(self: "unknown method", ...)
+
+--- The running stack of a channel. Its layers are fields, as in `ann.stack.nakack`.
+---@class neap.Stack
+---@field [string] NeapLayerOrUnknownMethod
 local methods = {}
 
 -- Returns the channel of a method's `self`. Raises if the method was called with a dot.
@@ -179,9 +186,9 @@ local function channel_of(self, name)
 end
 
 --- Options of stack:set.
----@class neap.SetOptions
+---@class neap.SetOptions: NeapStrict
 ---@field all? boolean Apply the change at every member of the view, or at none.
----@field timeout? string With `all`: time limit for the members to confirm.
+---@field timeout? neap.DurationLike With `all`: time limit for the members to confirm.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
 ---  Outside a coroutine, `all` requires this.
 
@@ -212,11 +219,11 @@ function methods:set(values, options)
 end
 
 --- Options of stack:insert, stack:remove and stack:replace.
----@class neap.EditOptions
+---@class neap.EditOptions: NeapStrict
 ---@field above? string For stack:insert: the layer directly above which the new one goes.
 ---@field below? string For stack:insert, instead of `above`: the layer below which it goes.
 ---@field all? boolean Make the change at every member of the view, or at none.
----@field timeout? string With `all`: time limit for the members to confirm.
+---@field timeout? neap.DurationLike With `all`: time limit for the members to confirm.
 ---@field wait? boolean With `all`: as for stack:set.
 
 --- Inserts a layer into the running stack. No queued message is lost, and the change survives a

@@ -32,10 +32,10 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
   abort = "function" }
 
 --- Options of channel:get_state.
----@class neap.StateOptions
+---@class neap.StateOptions: NeapStrict
 ---@field from? string Name or address of the provider. Default: the first other member of the view.
----@field timeout? string Time limit for the whole transfer. By default, or with 0, only the time
----  without progress is limited, by state_transfer.stall_timeout.
+---@field timeout? neap.DurationLike Time limit for the whole transfer. By default, or with 0, only
+---  the time without progress is limited, by state_transfer.stall_timeout.
 ---@field progress? function `f(done, total)` after each chunk, in bytes; `total` is 0 if unknown.
 local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 

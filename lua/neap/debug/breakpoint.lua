@@ -130,6 +130,7 @@ local function forbid_inputs(world, where)
   end
 end
 
+---@class (partial) neap.Sim
 local Sim = {}
 
 --- The condition of a breakpoint. Use the fields of neap.TraceFilter to stop at a trace event,
@@ -368,7 +369,7 @@ end
 --- Runs until a predicate is true. It is evaluated at the start and after every step.
 ---@api sim:run_until
 ---@param f function
----@param limit? string|neap.Duration maximum virtual time to run (default "1h")
+---@param limit? neap.DurationLike maximum virtual time to run (default "1h")
 ---@return true|nil ok
 ---@return string? code "timeout", or "stopped" at a breakpoint
 ---@return neap.StopLocation? where
@@ -500,7 +501,7 @@ function Sim:held_duplicate(index) return change_held(self, "duplicate", index) 
 --- Raises an error if there is no such message.
 ---@package
 ---@param index integer position in sim:held()
----@param time string|neap.Duration
+---@param time neap.DurationLike
 ---@return true ok
 function Sim:held_delay(index, time) return change_held(self, "delay", index, quantity.ns(time)) end
 

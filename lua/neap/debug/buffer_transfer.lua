@@ -129,7 +129,7 @@ end
 
 --- Switches a member's buffer. Raises an error if the answer is malformed.
 ---@param ask function
----@param setting? boolean|string|neap.Size as for packet_buffer.set
+---@param setting? boolean|neap.SizeLike as for packet_buffer.set
 ---@return number bytes the size of the buffer, or 0 if it is off
 function buffer_transfer.switch(ask, setting)
   local bytes = ask { "switch", setting }

@@ -326,7 +326,7 @@ local function is_packet(value) return type(value) == "table" and type(value.sen
 local function is_name(value) return type(value) == "string" end
 
 --- Selects the packets of a ladder diagram.
----@class neap.LadderOptions
+---@class neap.LadderOptions: NeapStrict
 ---@field last? integer number of most recent packets to draw (default 30)
 ---@field member? string only packets from or to this member
 ---@field layer? string only packets whose description contains this text

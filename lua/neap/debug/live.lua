@@ -41,12 +41,12 @@ local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { 
   .. "NEAP_PACKET_BUFFER=1"
 
 --- Options of channel:ladder, channel:follow and channel:report that select what is fetched.
----@class neap.FetchOptions
----@field history? string|neap.Size How much of each member's packet buffer to use. The default,
+---@class neap.FetchOptions: NeapStrict
+---@field history? neap.SizeLike How much of each member's packet buffer to use. The default,
 ---  256 KiB, holds about 2,000 packets. The maximum is 4 MiB, which is also the limit for all
 ---  members together.
----@field ago? string|neap.Duration Use the packets up to this long ago, instead of the latest.
----@field timeout? string|neap.Duration Time to wait for each answer of a member (default "2s").
+---@field ago? neap.DurationLike Use the packets up to this long ago, instead of the latest.
+---@field timeout? neap.DurationLike Time to wait for each answer of a member (default "2s").
 ---  All its answers together may take five times as long.
 local FETCH_OPTIONS = { "history", "ago", "timeout" }
 
@@ -385,7 +385,7 @@ end
 --- The environment variable `NEAP_PACKET_BUFFER` (1 or a size) switches it on from the start.
 --- Yields if other members are concerned. Members that join later are not affected.
 ---@api channel:packet_buffer
----@param setting? boolean|string|neap.Size true (16 MiB, or the size it has), false, or a size from
+---@param setting? boolean|neap.SizeLike true (16 MiB, or the size it has), false, or a size from
 ---  128 KiB to 256 MiB. A change of size empties the buffer. nil changes nothing.
 ---@param options? table `all = true` for all members of the view, or `member`, the name of one
 ---@return table[] members each has `name` and `buffer`: its size, "off", or why it is unknown
@@ -451,6 +451,12 @@ function live.report(channel, path, options)
   if ok then return true end
   return nil, "system", detail
 end
+
+---@class (partial) neap.Channel
+---@field packet_buffer fun(self: neap.Channel, setting?: any, options?: table): any
+---@field ladder fun(self: neap.Channel, options?: table): string
+---@field follow fun(self: neap.Channel, query: table, options?: neap.FetchOptions): table[]
+---@field report fun(self: neap.Channel, path: string, options?: table): true?, string?, string?
 
 for _, name in ipairs { "packet_buffer", "ladder", "follow", "report" } do
   Channel.add_method(name, live[name])

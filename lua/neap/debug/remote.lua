@@ -255,7 +255,8 @@ end
 ---@api remote.member
 ---@param channel neap.Channel the local member that sends the requests
 ---@param name string the member to inspect
----@param options? table `timeout`: deadline for all uses of the proxy, from now (default "2s")
+---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
+---  `timeout`: deadline for all uses of the proxy, from now (default "2s")
 ---@return table proxy
 function remote.member(channel, name, options)
   introspect.check_channel("remote.member", channel)

@@ -31,7 +31,7 @@
 --- Options of a trace. They go in the same table as the fields of neap.TraceFilter.
 ---@class neap.TraceOptions
 ---@field count? integer number of events to print; later ones are only counted (default 100)
----@field time? string|neap.Duration time after which the trace ends (default "10s")
+---@field time? neap.DurationLike time after which the trace ends (default "10s")
 ---@field where? function additional predicate on the event; an error in it ends the trace
 ---@field print? function Called as `print(text, event)` instead of writing to standard output.
 ---  `event` is nil for status lines.

@@ -7,7 +7,8 @@
 --     @return type [name text]       @field name[?] type text
 --     @api name                      @alias name type
 --
--- A line without a tag continues the preceding annotation. Other tags are ignored.
+-- A line without a tag continues the preceding annotation. Other tags are ignored, and so are
+-- `[string]` keys, which only make the language server reject unknown names.
 --
 -- @api is specific to Neap. It marks a function as public and gives the name under which users
 -- call it, such as "channel:send". The code after a block is not parsed, so generated functions
@@ -44,6 +45,7 @@ end
 local function parse_named(text)
   local name, optional, rest = text:match "^([^%s?]*)(%??)%s*(.*)"
   local type, description = split_type(rest)
+  type = type:gsub(', %[string%]: "unknown option"', "")
   return { name = name, type = type, text = description, optional = optional == "?" }
 end
 
@@ -68,13 +70,16 @@ local function parse_block(lines, entries)
     if tag then item = nil end
     if ITEM_TAGS[tag] then
       item = ITEM_TAGS[tag].parse(rest)
-      local is_hidden = tag == "field" and (item.name == "private" or item.name == "package")
+      local is_hidden = tag == "field"
+        and (item.name == "private" or item.name == "package" or item.name == "[string]")
       if not is_hidden then table.insert(block[ITEM_TAGS[tag].list], item) end
     elseif tag == "api" then
       block.kind, names[#names + 1] = "function", rest
     elseif (tag == "class" or tag == "alias") and rest:find "^neap%." then
       block.kind, names[#names + 1] = "type", rest:match "^[%w_.]+"
-      block.base = rest:match(tag == "class" and "^[%w_.]+%s*:%s*(%S+)" or "^%S+%s+(.+)")
+      block.base = rest:match(tag == "class" and "^[%w_.]+%s*:%s*(neap%.%w+)" or "^%S+%s+(.+)")
+    elseif line:find "^|" and block.base then
+      block.base = block.base .. line:gsub("^| ", "|")
     elseif item then
       item.text = (item.text .. " " .. line:match "^%s*(.*)"):match "^ ?(.*)"
     elseif not tag then

@@ -23,14 +23,14 @@ local suggest = require "neap.base.suggest"
 --- Guarantees are separated by spaces; `neap help` lists them. A guarantee can depend on the
 --- layer's parameters: `stable(mode=nak,limit!=0)` applies only while both conditions hold. A
 --- run-time change that would leave a requirement unmet is refused.
----@class neap.LayerDefinition
+---@class neap.LayerDefinition: NeapLayerCallbacks
 ---@field doc string One sentence that says what the layer does.
 ---@field requires? string Guarantees that the layers below must provide.
 ---@field requires_above? string Guarantees that this layer or a layer above must provide.
 ---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
----@field headers? neap.HeaderDeclaration|neap.HeaderDeclaration[] One header, or up to 6.
+---@field headers? neap.HeaderDeclaration|table[] One header, or a list of up to 6.
 ---@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
 ---@field constraints? neap.Constraint[] Pairs of parameters that must not contradict each other.
 ---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
@@ -39,15 +39,31 @@ local suggest = require "neap.base.suggest"
 ---  `up_ucast`, `down_mcast`, `down_ucast`. An upward batch that carries one of the layer's headers
 ---  never skips it. This is only an optimization; the handlers must still accept all batches.
 
+---@class NeapLayerCallbacks: NeapStrict
+---@field open? fun(self: neap.Layer)
+---@field removing? fun(self: neap.Layer)
+---@field close? fun(self: neap.Layer)
+---@field down? fun(self: neap.Layer, batch: neap.Batch)
+---@field up? fun(self: neap.Layer, batch: neap.Batch)
+---@field each_down? fun(self: neap.Layer, m: neap.Message, state: table)
+---@field each_up? fun(self: neap.Layer, m: neap.Message, state: table)
+---@field event? fun(self: neap.Layer, e: neap.LayerEvent, up: boolean): string?
+---@field peer? fun(self: neap.Layer, name: string): table
+---@field peer_gone? fun(self: neap.Layer, state: table)
+---@field end_turn? fun(self: neap.Layer)
+---@field validate? fun(self: neap.Layer, name: string, value: number|string): string?
+---@field changed? fun(self: neap.Layer, name: string)
+---@field check? fun(self: neap.Layer)
+
 --- Requires that one integer parameter does not exceed another, at load and on every change. It
 --- does not apply if either value is 0 or a keyword, or belongs to a layer that the stack lacks.
----@class neap.Constraint
+---@class neap.Constraint: NeapStrict
 ---@field lower string A parameter of this layer, or "LAYER.NAME" for one of another layer.
 ---@field upper string The parameter that `lower` must not exceed, in the same format.
 ---@field reason string What would go wrong otherwise; it ends the error message.
 
 --- An operation that scripts and the REPL can call as `channel.LAYER:NAME(...)`.
----@class neap.OperationDeclaration
+---@class neap.OperationDeclaration: NeapStrict
 ---@field doc string What the operation does.
 ---@field run function Called as `run(self, ...)`; its results are returned to the caller.
 ---@field readonly? boolean True if it has no side effects, so that a read-only REPL may call it.
@@ -74,13 +90,13 @@ local suggest = require "neap.base.suggest"
 --- freed when the handler returns. Without `down` or `each_down`, all messages are passed down.
 ---@api layer.down
 ---@param self neap.Layer
----@param batch table Iterate with batch:each().
+---@param batch neap.Batch
 
 --- Handles a batch from the layer below. Messages not passed on or retained with self:hold are
 --- freed when the handler returns. Without `up` or `each_up`, all messages are passed up.
 ---@api layer.up
 ---@param self neap.Layer
----@param batch table Iterate with batch:each().
+---@param batch neap.Batch
 
 --- An alternative to `down` that is called once per message.
 ---@api layer.each_down

@@ -15,6 +15,7 @@
 ---@field query boolean true for a query; to answer it, set its results and return "answer"
 ---@field answered boolean true if this is the layer's own query coming back
 ---@field unhandled boolean true if no layer answered the query
+---@field [string] any
 
 --- Declares a new kind of event, as an entry of `events` in a layer definition. Any layer can then
 --- send and receive it. Several layers may declare the same event if the declarations agree; a
@@ -31,7 +32,7 @@
 --- `optional = true` for a reference that may be nil, `result = true` for a query's result, or
 --- `key = true` for the number shown in traces. The types are boolean, int, u32, u64, duration,
 --- text, address, peer, digest, members and message.
----@class neap.EventDeclaration
+---@class neap.EventDeclaration: NeapStrict
 ---@field doc string what the event means
 ---@field direction? string "up", "down" or "both" (the default); for documentation only
 ---@field query? boolean true if the event is a query

@@ -68,7 +68,7 @@ local function attr_constructor(kind)
 end
 
 --- The declaration of a parameter. The first element of the table is its name.
----@class neap.ParamOptions
+---@class neap.ParamOptions: NeapStrict
 ---@field doc string What the parameter controls, what 0 means, and when a change takes effect.
 ---@field default? number|string|boolean Also determines the parameter's type. Default: 0.
 ---@field unit? string "ns" for a duration, "bytes" for a size, or a label such as "messages".
@@ -165,6 +165,8 @@ local function finish_call(instance, discarded)
   publish_metrics(instance)
 end
 
+--- The messages that the callbacks `down` and `up` receive. Iterate with batch:each().
+---@class neap.Batch
 local Batch = {}
 Batch.__index = Batch
 
@@ -182,7 +184,7 @@ end
 ---
 ---     for m in batch:each() do self:pass_up(m) end
 ---@api batch:each
----@return function iterator Returns the next neap.Message.
+---@return fun():neap.Message iterator Returns the next message.
 function Batch:each() return next_message, instance_of_batch(self) end
 
 --- Returns the number of messages in the batch. Call it before iterating, because messages that

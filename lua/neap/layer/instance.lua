@@ -92,6 +92,7 @@ local INSTANCE = {} -- A unique key, which cannot collide with the layer's own f
 --- No method yields. Methods identify a member by its name, by its address (which is required if
 --- two members have the same name), or by a message that it sent.
 ---@class neap.Layer
+---@field [string] any
 local Layer = {}
 Layer.__index = Layer
 
@@ -357,7 +358,7 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 -- ---- Creating messages ----
 
 --- Options of self:new, self:clone, self:mark and self:unpack. An omitted option keeps its value.
----@class neap.LayerMessageOptions
+---@class neap.LayerMessageOptions: NeapStrict
 ---@field to? string|neap.Message|false The destination member, or false for a multicast.
 ---@field from? string|neap.Message The member to record as the sender. An address need not belong
 ---  to a known member.
@@ -692,10 +693,11 @@ end
 --- Starts a new timer that calls `f(self)` once, unless it is cancelled or the layer is closed or
 --- removed. Raises an error if the layer already has 100,000 running timers.
 ---@api self:after
----@param delay string|neap.Duration For example "50ms".
+---@param delay neap.DurationLike For example "50ms".
 ---@param f function
----@param options? table `{ background = true }` for periodic work such as heartbeats, which
----  sim:settle does not wait for.
+---@param options? { background?: boolean, [string]: "unknown option" }
+---  `{ background = true }` for periodic work such as heartbeats, which sim:settle does not wait
+---  for.
 ---@return neap.LayerTimer timer Needed only to cancel or restart the timer.
 function Layer:after(delay, f, options)
   return instance_of(self).timers:create("after", f, options):start(delay)
@@ -706,7 +708,8 @@ end
 ---     open = function(self) self.resend_timer = self:timer(resend) end
 ---@api self:timer
 ---@param f function
----@param options? table As for self:after.
+---@param options? { background?: boolean, [string]: "unknown option" }
+---  As for self:after.
 ---@return neap.LayerTimer timer
 function Layer:timer(f, options) return instance_of(self).timers:create("timer", f, options) end
 

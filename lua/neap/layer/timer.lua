@@ -66,13 +66,13 @@ end
 --- Starts the timer, or moves it if it is running. Raises an error if the layer already has
 --- 100,000 running timers.
 ---@api timer:start
----@param delay string|neap.Duration For example "50ms".
+---@param delay neap.DurationLike For example "50ms".
 ---@return neap.LayerTimer timer The same timer.
 function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) end
 
 --- Starts the timer like timer:start, but never postpones it.
 ---@api timer:no_later_than
----@param delay string|neap.Duration
+---@param delay neap.DurationLike
 ---@return neap.LayerTimer timer The same timer.
 function Timer:no_later_than(delay)
   local ns = quantity.ns(delay)

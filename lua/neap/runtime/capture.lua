@@ -13,8 +13,8 @@ local DEFAULT_BYTES = 64 * 1024 * 1024
 local BYTES_MIN, BYTES_MAX = 1024, 2 ^ 40
 
 --- Options of a packet capture.
----@class neap.CaptureOptions
----@field bytes? string|neap.Size Maximum file size (default 64 MiB). Later packets count as
+---@class neap.CaptureOptions: NeapStrict
+---@field bytes? neap.SizeLike Maximum file size (default 64 MiB). Later packets count as
 ---  `dropped`.
 
 local function max_bytes(options)

@@ -33,7 +33,7 @@ local function checker_name(name, checker)
 end
 
 --- The argument of neap.guarantee.
----@class neap.GuaranteeDefinition
+---@class neap.GuaranteeDefinition: NeapStrict
 ---@field doc string What holds above a layer that provides the guarantee.
 ---@field checker? table|string The layer that verifies it: a result of neap.layer, or a name, which
 ---  is looked up as in a stack file, starting next to the file that defines the guarantee.

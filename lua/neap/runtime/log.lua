@@ -21,7 +21,7 @@ end
 
 --- Options of neap.log.configure. An omitted option keeps its value, and false restores its
 --- default.
----@class neap.LogOptions
+---@class neap.LogOptions: NeapStrict
 ---@field level? string|false "off", "error", "warning", "info" or "debug". The default is NEAP_LOG,
 ---  or else "info" under `neap run`, "off" in a simulation, and otherwise "warning".
 ---@field format? string|false "text" or "json". The default is NEAP_LOG_FORMAT, or else "text".

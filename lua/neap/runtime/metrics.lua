@@ -13,7 +13,7 @@ local MAX_PORT = 65535
 metrics.endpoint_flag = nil
 
 --- Options of neap.metrics.serve.
----@class neap.MetricsOptions
+---@class neap.MetricsOptions: NeapStrict
 ---@field port? integer TCP port (default 9464). 0 selects a free port.
 ---@field address? string Numeric IPv4 or IPv6 address to listen on (default "127.0.0.1").
 ---  "0.0.0.0" and "::" accept connections from other hosts.

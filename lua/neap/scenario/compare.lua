@@ -16,8 +16,8 @@
 ---  by axis name.
 ---@field members? integer|string[] a number n stands for the names m1 to mn
 ---@field seeds? integer|integer[] number of seeds, or a list of them, for every cell (default 5)
----@field drain? string How long to wait for missing deliveries after the schedule, before the
----  network heals (default "10s").
+---@field drain? neap.DurationLike How long to wait for missing deliveries after the schedule,
+---  before the network heals (default "10s").
 ---@field checkers? boolean as for a scenario, but off by default, because some checkers add headers
 ---@field measures? table Your own measures, by name. Each is a counter such as "nakack.acks_sent",
 ---  which is summed over the members and the measured period, or a function `f(members, sim)` that

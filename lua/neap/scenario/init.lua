@@ -8,7 +8,7 @@
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
 --- keys name them. A condition is called as `f(members, sim)`. `members` maps names to channels,
 --- and each channel's `received` lists the bodies delivered to it. Shrinking may remove members.
----@class neap.ScenarioOptions
+---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] members that join before the schedule starts (default ann, bob and cho)
 ---@field stack? any as for neap.join (default "lan")
 ---@field stacks? table different stacks for individual members, by name
@@ -22,8 +22,9 @@
 ---@field always? function|table conditions that must be true after every simulation step
 ---@field never? function|table conditions that must be false after every simulation step
 ---@field eventually? function|table conditions that must all be true at once after the schedule
----@field within? string time allowed for `eventually` (default "30s")
----@field holds_for? string time to keep checking `always` and `never` after that (default "1s")
+---@field within? neap.DurationLike time allowed for `eventually` (default "30s")
+---@field holds_for? neap.DurationLike time to keep checking `always` and `never` after that
+---  (default "1s")
 ---@field on? function called as `on(name, members)`; returns the handlers for that member
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
@@ -210,7 +211,7 @@ function scenario.try(spec)
 end
 
 --- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.
----@class neap.ConformanceOptions
+---@class neap.ConformanceOptions: NeapStrict
 ---@field stacks? any[] stacks as for neap.join, without the layer (default: all shipped stacks)
 ---@field seeds? integer|integer[] Number of seeds for each position, or a list of them. By default,
 ---  each position gets one, and no two the same.

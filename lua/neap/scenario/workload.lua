@@ -12,11 +12,11 @@ local MAX_MESSAGES, MAX_WORKLOAD_BYTES, MAX_DELIVERIES = 200000, 256e6, 5e6
 
 --- Messages that are sent at a constant rate. The senders take turns at equal intervals, and do not
 --- slow down if the stack blocks.
----@class neap.Workload
+---@class neap.Workload: NeapStrict
 ---@field senders? integer how many members send, counted from the first (default: all)
 ---@field rate? number messages per second from each sender (default 100)
----@field size? string|neap.Size size of a message body, at least "8B" (default "1KB")
----@field duration? string|neap.Duration how long to send (default "2s")
+---@field size? neap.SizeLike size of a message body, at least "8B" (default "1KB")
+---@field duration? neap.DurationLike how long to send (default "2s")
 ---@field unicast? boolean send to the next member instead of multicasting
 
 local WORKLOAD_OPTIONS = { senders = "number", rate = "number", size = "any", duration = "any",

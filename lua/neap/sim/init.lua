@@ -61,24 +61,29 @@ local function track_random_fault(sim, name, settings)
 end
 
 --- Settings of the simulated network.
----@class neap.NetworkOptions
----@field latency? string one-way delay (default "1ms")
----@field jitter? string maximum random delay added to the latency; does not reorder packets
+---@class neap.NetworkOptions: NeapStrict
+---@field latency? neap.DurationLike one-way delay (default "1ms")
+---@field jitter? neap.DurationLike maximum random delay added to the latency; does not reorder
+---  packets
 ---@field loss? number probability, from 0 to 1, that a packet or one of its IP fragments is lost
 ---@field duplicate? number probability that a packet arrives twice
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
----@field capacity? number|string bandwidth of each link in bytes per second (default 0: unlimited)
----@field queue? number|string queue size in bytes of a link with limited capacity
+---@field capacity? number|neap.SizeLike bandwidth of each link in bytes per second (default 0:
+---  unlimited)
+---@field queue? number|neap.SizeLike queue size in bytes of a link with limited capacity
 ---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
----@field mtu? number|string Largest datagram that needs no IP fragmentation: "1472B" for Ethernet.
----  Members see the value for all links when they join, but not the value for one link.
----@field black_hole? number|string silently drop larger datagrams and IP fragments (default 0: off)
----@field multicast_black_hole? number|string like `black_hole`, but for multicasts only
----@field buffer? number|string default socket receive buffer size, for members that join later
+---@field mtu? number|neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
+---  Ethernet. Members see the value for all links when they join, but not the value for one link.
+---@field black_hole? number|neap.SizeLike silently drop larger datagrams and IP fragments (default
+---  0: off)
+---@field multicast_black_hole? number|neap.SizeLike like `black_hole`, but for multicasts only
+---@field buffer? number|neap.SizeLike default socket receive buffer size, for members that join
+---  later
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
----@field from? string with `to`: apply the settings only to this link, in this direction
----@field to? string
+---@field from? string|neap.Channel with `to`: apply the settings only to this link, in this
+---  direction
+---@field to? string|neap.Channel
 
 --- Changes network settings, for all links or for one. Raises an error for an invalid setting.
 ---
@@ -127,7 +132,7 @@ local function check_report(report)
 end
 
 --- Options of neap.sim. The fields of neap.NetworkOptions go in the same table.
----@class neap.SimOptions
+---@class neap.SimOptions: neap.NetworkOptions
 ---@field seed? integer default 1, or the current seed of `neap sim FILE --seeds A..B`
 ---@field log? integer number of recent packets to retain (default 0, or 20000 with `report`
 ---  or `follow`)
@@ -144,7 +149,7 @@ end
 ---
 ---     local sim = neap.sim { seed = 7, latency = "1ms", loss = 0.05 }
 ---@api neap.sim
----@param options? neap.SimOptions|neap.NetworkOptions
+---@param options? neap.SimOptions
 ---@return neap.Sim sim
 function Sim.new(options)
   World.check_not_in_stack_file()
@@ -208,7 +213,7 @@ end
 ---@api sim:join
 ---@param group string group name
 ---@param options neap.JoinOptions
----@return neap.Channel|nil channel
+---@return neap.Channel channel nil only if a layer cannot be opened, as for neap.join
 ---@return string? code
 ---@return string? detail
 function Sim:join(group, options)
@@ -257,12 +262,17 @@ function Sim:pause(member) return apply_to_member(self, core.sim_pause, member, 
 ---@return string? detail
 function Sim:resume(member) return apply_to_member(self, core.sim_resume, member, "resume") end
 
---- Sets the state of a host's network interface. Options that are omitted return to their defaults.
+--- Options of sim:interface. Those that are omitted return to their defaults.
+---@class neap.InterfaceOptions: NeapStrict
+---@field up? boolean false takes the interface down
+---@field address? string another IP address
+---@field multicast? boolean false drops incoming multicasts, as a host firewall would
+
+--- Sets the state of a host's network interface.
 --- Raises an error if the address is invalid, is in use, or has another IP version.
 ---@api sim:interface
 ---@param member string|neap.Channel need not have joined yet
----@param options? table `up = false` takes the interface down. `address` gives it another IP
----  address. `multicast = false` drops incoming multicasts, as a host firewall would.
+---@param options? neap.InterfaceOptions
 ---@return true ok
 function Sim:interface(member, options)
   local schema = { up = "boolean", address = "string", multicast = "boolean" }
@@ -282,8 +292,9 @@ end
 --- As after kill -9, its host resets the member's connections and refuses packets for it.
 ---@api sim:kill
 ---@param member string|neap.Channel
----@param options? table With `silent = true` the host sends nothing, as after a power loss. Only
----  missing heartbeats then reveal the crash.
+---@param options? { silent?: boolean, [string]: "unknown option" }
+---  With `silent = true` the host sends nothing, as after a power loss. Only missing heartbeats
+---  then reveal the crash.
 ---@return true|nil ok
 ---@return string? code "not a member"
 ---@return string? detail
@@ -359,7 +370,7 @@ end
 ---@field body? string body of the message
 ---@field times? integer maximum number of matches (default: no limit)
 ---@field probability? number probability that the rule applies to a matching message (default 1)
----@field by? string|neap.Duration for sim:delay, the additional delay
+---@field by? neap.DurationLike for sim:delay, the additional delay
 
 --- Adds a rule that drops matching messages on the network.
 ---
@@ -448,7 +459,7 @@ end
 
 --- Cuts the link between two members in one direction, until sim:heal.
 ---@api sim:cut
----@param options table `from` and `to`, each a member name or channel
+---@param options { from: string|neap.Channel, to: string|neap.Channel }
 ---@return true ok
 ---@return string? warning if a named member has not joined yet
 function Sim:cut(options)
@@ -511,7 +522,7 @@ end
 --- Resets the TCP connections that one member has opened to another, as a firewall or NAT might.
 --- Both members notice at once, and may connect again.
 ---@api sim:reset
----@param options table `from` and `to`, each a member name or channel
+---@param options { from: string|neap.Channel, to: string|neap.Channel }
 ---@return integer count number of connections that were reset
 function Sim:reset(options)
   options = Options.check("reset", options, LINK_OPTIONS)
@@ -578,7 +589,7 @@ end
 --- Advances virtual time. Raises any unhandled error from a coroutine, callback or Lua layer.
 --- Must not be called from a coroutine or callback of the same simulation.
 ---@api sim:run
----@param time string|neap.Duration how long to run, for example "3s"
+---@param time neap.DurationLike how long to run, for example "3s"
 ---@return true|nil ok
 ---@return string? code "stopped" at a breakpoint
 ---@return neap.StopLocation? where
@@ -711,8 +722,9 @@ end
 --- Without the option `report` of neap.sim, it is drawn from the packet log alone.
 ---@api sim:report
 ---@param path string
----@param options? table `title` is the report's title. `events` is the number of most recent packet
----  log entries that the diagram shows (default 20000).
+---@param options? { title?: string, events?: integer, [string]: "unknown option" }
+---  `title` is the report's title. `events` is the number of most recent packet log entries that
+---  the diagram shows (default 20000).
 ---@return true|nil ok
 ---@return string? code "system" if the file cannot be written
 ---@return string? detail

@@ -453,7 +453,7 @@ end
 -- ---- Playing ------------------------------------------------------------------------------------
 
 --- Options of replay.open.
----@class neap.ReplayOptions
+---@class neap.ReplayOptions: NeapStrict
 ---@field handlers? table event handlers by member name, for example `{ ann = { message = f } }`
 ---@field log? integer as for neap.sim
 ---@field report? boolean|string[] as for neap.sim

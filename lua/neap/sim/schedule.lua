@@ -32,7 +32,7 @@ local schedule = {}
 ---   dns, write_file, reset: the arguments of the simulation method.
 --- - net: the settings for sim:set.
 ---@api scenario.at
----@param time string|neap.Duration offset from the start of the schedule
+---@param time neap.DurationLike offset from the start of the schedule
 ---@return function set_time takes a step and returns it with the time set
 function schedule.at(time)
   local ns = quantity.ns(time)

@@ -119,8 +119,9 @@ end
 --- within 2 s counts as stuck. Unlike the other queries, it sends messages and yields.
 ---@api why.group
 ---@param channel neap.Channel any channel of this process
----@param options? table with `only_this_member = true`, it considers only `channel` and the
----  messages from and to it, like `why(channel)`
+---@param options? { only_this_member?: boolean, [string]: "unknown option" }
+---  with `only_this_member = true`, it considers only `channel` and the messages from and to it,
+---  like `why(channel)`
 ---@return neap.Answer answer
 function why.group(channel, options)
   local snapshot = take_snapshot("why.group", channel)
