@@ -250,10 +250,6 @@ void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
  * Invariant: a stream never moves backwards, even if it was closed in between. While views overlap,
  * a member can deliver messages beyond the digest and then remove their sender before the merge. */
 
-/* A JGroups sender does not report that it has purged a message. A gap from before a merge is
- * skipped after this time without progress, which is the default merge timeout of JGroups. */
-#define JGROUPS_REPAIR_TIMEOUT NEAP_S(5)
-
 struct neap_digest *nakack_prepare_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t hold_id)
 {
@@ -354,7 +350,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   nakack_on_progress(n, s);
 }
 
-static void skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
+void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
 {
   char name[NEAP_ADDR_TEXT];
   neap_warn(&n->layer, s->peer,
@@ -365,43 +361,7 @@ static void skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
 
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
-  if (low > s->win.hd && low <= s->merge_seqno) skip_with_warning(n, s, low);
-}
-
-/* Returns the last seqno of the first gap known when merge_timer started, or else win.hd. */
-static uint64_t end_of_first_gap(const struct stream *s)
-{
-  uint64_t last = s->win.hd;
-  for (; last < s->merge_known && !neap_window_get(&s->win, last + 1); last++)
-    if (last >= s->win.high) return s->merge_known;
-  return last;
-}
-
-/* Starts the timeout for the messages from before a merge, if a JGroups sender may owe any. */
-static void await_jgroups_repair(struct nakack *n, struct stream *s)
-{
-  if (neap_peer_is_neap(s->peer) || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE))
-    return;
-  s->merge_progress = s->win.hd;
-  s->merge_known = s->nak.highest_known;
-  neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
-}
-
-void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, merge_timer);
-  bool has_advanced = s->win.hd != s->merge_progress;
-  /* Progress in the first period proves nothing: the sender may not have installed the view. */
-  if (s->merge_purge == PURGE_IN_PROGRESS)
-    s->merge_purge = PURGE_POSSIBLE;
-  else if (has_advanced && !nakack_has_gap(s))
-    s->merge_purge = PURGE_NONE;
-  if (!has_advanced && !s->backpressured) {
-    uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);
-    if (last > s->win.hd) skip_with_warning(n, s, last);
-  }
-  await_jgroups_repair(n, s);
+  if (low > s->win.hd && low <= s->merge_seqno) nakack_skip_with_warning(n, s, low);
 }
 
 void nakack_merge_digest(
@@ -418,13 +378,8 @@ void nakack_merge_digest(
       skip_to(n, s, entry->delivered);
     }
     s->merge_seqno = entry->delivered;
-    /* With NAKACK2 nothing is purged, because JGroups suspends stability rounds during a merge. */
-    if (neap_peer_is_jgroups(entry->peer) &&
-        nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
-        neap_is_reunited(view, entry->peer))
-      s->merge_purge = PURGE_IN_PROGRESS;
     install_entry(n, entry);
-    await_jgroups_repair(n, s);
+    nakack_await_jgroups_repair(n, s, neap_is_reunited(view, entry->peer));
   }
 }
 

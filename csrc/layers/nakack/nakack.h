@@ -5,6 +5,7 @@
  *     receiver.c   ordering, delivery, outgoing acks
  *     nak.c        gap detection and NAK timing
  *     digest.c     digests, holds, replay during a state transfer
+ *     jgroups.c    workarounds for members that run JGroups
  *
  * Times are in nanoseconds. Seqno ranges include both ends. Pointer arguments are borrowed unless
  * a function is documented to take ownership. */
@@ -444,10 +445,6 @@ static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
 /* Initializes the zeroed stream `s` for messages from `peer`, expecting seqno at + 1 next. */
 void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
 
-/* Implements the operation `departed`. */
-int nakack_list_departed(
-  struct neap_layer *layer, const char *argument, struct neap_result *result);
-
 /* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
 void nakack_stream_close(struct nakack *n, struct stream *s);
 
@@ -474,7 +471,6 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m);
 /* Frees the multicasts in the send window that every member, including this one, has processed. The
  * freed space allows blocked sends to continue. */
 void nakack_purge(struct nakack *n);
-neap_timer_fn nakack_on_purge_timer;
 
 /* Recomputes the two limits at which sends block: the size of the send window, and the bytes that
  * may be in transit. Both depend on the parameters and on the members' receive buffers. */
@@ -500,9 +496,8 @@ bool nakack_announcement_needed(const struct nakack *n);
  * is more than half full in nak mode, also requests a stability round to free space. */
 void nakack_announce(struct nakack *n);
 
-/* Requests a stability round if the send window blocks a send and only such a round with JGroups
- * members can free it. */
-void nakack_request_jgroups_votes(struct nakack *n);
+/* Asks the stability layer for a round now. */
+void nakack_request_stability(struct nakack *n);
 
 /* Schedules an announcement of this member's highest sent seqno after new members have joined. It
  * lets them detect missing multicasts, and asks for their first ack. */
@@ -658,8 +653,8 @@ int nakack_list_departed(
 /* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
 
-/* Timer callback that skips the messages that a JGroups sender fails to resend after a merge. */
-neap_timer_fn nakack_on_merge_timer;
+/* Skips the missing messages up to `low`, and warns that their sender has purged them. */
+void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low);
 
 /* Returns true if this member can serve a state request: it is not fetching a state itself, and its
  * application has processed every message that it has confirmed in an ack or digest. */
@@ -706,5 +701,30 @@ void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event);
 
 /* Sends a replay_status event up. */
 void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
+
+/* ---- jgroups.c ---- */
+
+/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
+bool nakack_needs_jgroups_votes(const struct nakack *n);
+
+/* Requests a stability round if the send window blocks a send and only such a round with JGroups
+ * members can free it. */
+void nakack_request_jgroups_votes(struct nakack *n);
+
+/* Returns the highest seqno that all JGroups members have room for in ack mode, or UINT64_MAX. */
+uint64_t nakack_jgroups_window_end(const struct nakack *n);
+
+/* Returns how much of the acked multicasts up to `to` may be purged now. The timer callback purges
+ * the rest. */
+uint64_t nakack_delay_purge(struct nakack *n, uint64_t to);
+neap_timer_fn nakack_on_purge_timer;
+
+/* Infers from the header of `m` whether its JGroups sender expects acks: only NAKACK4 does. */
+void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);
+
+/* Called after a merge digest. If a JGroups sender owes messages from before the merge, starts a
+ * timer, whose callback skips those that it fails to resend. */
+void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
+neap_timer_fn nakack_on_merge_timer;
 
 #endif

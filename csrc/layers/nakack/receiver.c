@@ -378,16 +378,6 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   }
 }
 
-/* Infers whether a JGroups sender expects acks from its header: only NAKACK4 does. */
-static void infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
-{
-  if (neap_peer_is_neap(m->from) || !has_header(n, m, NAKACK_HDR)) return;
-  uint8_t mode = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4 ? NAKACK_ACK : NAKACK_NAK;
-  if (mode == s->mode) return;
-  s->mode = mode;
-  nakack_on_progress(n, s);
-}
-
 /* ---- Fast path for runs of consecutive seqnos ---- */
 
 /* Tests which headers a message carries. m->present has one bit per header, and a message matches
@@ -484,7 +474,8 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch)
   struct neap_batch out = {0};
   bool is_remote = s && s->is_open && s != n->own;
 
-  if (is_remote && n->layer.view && !m->to) infer_jgroups_mode(n, s, m);
+  if (is_remote && n->layer.view && !m->to && !neap_peer_is_neap(m->from))
+    nakack_infer_jgroups_mode(n, s, m);
   for (;;) {
     if (is_remote && n->layer.view && try_fast_path(n, s, batch, &out)) continue;
     if (!(m = neap_batch_pop(batch))) break;

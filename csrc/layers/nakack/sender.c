@@ -246,24 +246,10 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   return m;
 }
 
-/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
-static bool needs_jgroups_votes(const struct nakack *n)
-{
-  return !n->all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
-}
-
-static void request_stability(struct nakack *n)
+void nakack_request_stability(struct nakack *n)
 {
   n->stats.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
-}
-
-/* A round with JGroups members is expensive (see stable.c), and counts only the first vote of each
- * member. It is therefore requested only once the window is full, when it can free all of it. */
-void nakack_request_jgroups_votes(struct nakack *n)
-{
-  if (n->layer.view && needs_jgroups_votes(n) && neap_gate_is_blocker(&n->layer, NULL))
-    request_stability(n);
 }
 
 void nakack_announce(struct nakack *n)
@@ -271,10 +257,10 @@ void nakack_announce(struct nakack *n)
   bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
   if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
   neap_pass_down_msg(&n->layer, new_announcement(n, requests_acks));
-  if (needs_jgroups_votes(n))
+  if (nakack_needs_jgroups_votes(n))
     nakack_request_jgroups_votes(n);
   else if (n->sender.mode == NAKACK_NAK && near_send_limit(n))
-    request_stability(n);
+    nakack_request_stability(n);
 }
 
 void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -472,21 +458,11 @@ static struct neap_msg *new_probe(struct neap_pacer *pacer)
   return new_announcement((struct nakack *)pacer->layer, false);
 }
 
-/* NAKACK4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a multicast
- * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
 static uint64_t receive_window(const struct neap_pacer *pacer)
 {
   const struct nakack *n = (const struct nakack *)pacer->layer;
-  const struct neap_view *view = n->layer.view;
-  uint64_t limit = UINT64_MAX;
   if (n->all_neap || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
-  for (uint32_t i = 0; view && i < view->count; i++) {
-    if (!neap_peer_is_jgroups(view->members[i])) continue;
-    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    /* A joiner has acked nothing yet, but its window starts after the purged multicasts. */
-    uint64_t start = neap_max(s->remote.highest_acked, n->own->win.low);
-    limit = neap_min(limit, start + n->config.window_messages);
-  }
+  uint64_t limit = nakack_jgroups_window_end(n);
   return limit - neap_min(limit, highest_transmitted(n));
 }
 
@@ -534,39 +510,14 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
  * The local member sends itself no acks, so the last seqno that its application processed is used.
  * That seqno can decrease when a state transfer delivers messages again. */
 
-/* Covers the time from a JGroups coordinator's join digest to the arrival of its view. A guess. */
-#define PURGE_DELAY NEAP_MS(500)
-
-/* Returns how much of the acked multicasts up to `to` may be purged now. A JGroups coordinator with
- * NAKACK4 continues to ack after it has taken the digest for a joiner, which needs the multicasts
- * after that digest. They are therefore kept for a while, unless the window is needed. */
-static uint64_t delay_purge(struct nakack *n, uint64_t to)
-{
-  struct nakack_delayed_purge *delayed = &n->sender.delayed_purge;
-  if (neap_peer_is_neap(n->layer.view->members[0]) || n->sender.mode != NAKACK_ACK ||
-      near_send_limit(n) || to <= delayed->due)
-    return to;
-  if (!delayed->timer.armed) {
-    delayed->waiting = to;
-    neap_timer_start(&n->layer, &delayed->timer, PURGE_DELAY);
-  }
-  return neap_max(delayed->due, n->own->win.low);
-}
-
-void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct nakack *n = (struct nakack *)layer;
-  n->sender.delayed_purge.due = n->sender.delayed_purge.waiting;
-  nakack_purge(n);
-}
-
 void nakack_purge(struct nakack *n)
 {
   struct neap_window *w = &n->own->win;
   if (!n->layer.view) return;
   uint64_t to = neap_min(n->sender.min_acked, nakack_ackable(n, n->own));
   if (neap_seqno_after(to, w->hd)) to = w->hd;
-  if (!n->all_neap && neap_seqno_after(to, w->low)) to = delay_purge(n, to);
+  if (!n->all_neap && neap_seqno_after(to, w->low) && !near_send_limit(n))
+    to = nakack_delay_purge(n, to);
   if (!neap_seqno_after(to, w->low)) return;
 
   uint64_t bytes = 0, messages = 0;
