@@ -103,7 +103,7 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
     /* `from` is invalid: no sender retains this many messages. Shorten the range to a size that can
      * be tracked. The sender will report the messages as purged, and the state transfer
      * restarts. */
-    n->stats.malformed++;
+    n->metrics.malformed++;
     from = last - (NEAP_RECEIPTS_SPAN - 1);
   }
   struct stream *replay = s->replay = calloc(1, sizeof *replay);
@@ -128,12 +128,12 @@ bool nakack_replay_accept(
   enum neap_add_result added = neap_window_add(&replay->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
   n->replay_advanced = true;
-  n->stats.buffered++;
+  n->metrics.buffered++;
   if (replay->nak.outstanding && !neap_seqno_after(seqno, replay->nak.highest_requested))
     replay->nak.outstanding--;
   if (is_xmit) nakack_on_repaired(n, replay, seqno);
   while ((m = neap_window_pop(&replay->win))) {
-    n->stats.buffered--;
+    n->metrics.buffered--;
     if (neap_nak_ext_hdr_get(m, &n->layer)) {
       /* Do not redeliver a mode change message; it took effect when it first arrived. */
       neap_receipt_release(replay->receipts, replay->win.hd);
@@ -333,9 +333,9 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   struct neap_window *w = &s->win;
   if (seqno <= w->hd || !neap_seqno_after(seqno, w->hd)) return;
-  n->stats.buffered -= w->waiting;
+  n->metrics.buffered -= w->waiting;
   neap_window_purge(w, seqno, true);
-  n->stats.buffered += w->waiting;
+  n->metrics.buffered += w->waiting;
   /* The messages that were passed up are no longer tracked, including later OOB messages. */
   neap_receipts_abandon(s->receipts);
   s->receipts = neap_receipts_new(&n->layer, s->peer, seqno);
@@ -346,7 +346,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   notify_skipped(n, s);
   nakack_deliver_after_skip(n, s);
   nakack_on_window_advanced(n, s);
-  if (n->config.xmit_interval) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
+  if (n->params.xmit_interval) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
   nakack_on_progress(n, s);
 }
 
@@ -475,8 +475,8 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
 static void update_hold_limits(struct nakack *n)
 {
   struct stream *s;
-  n->stats.holds = 0;
-  for (unsigned i = 0; i < n->hold_capacity; i++) n->stats.holds += n->holds[i].digest != NULL;
+  n->metrics.holds = 0;
+  for (unsigned i = 0; i < n->hold_capacity; i++) n->metrics.holds += n->holds[i].digest != NULL;
   neap_each_peer (&n->layer, s) {
     if (!s->is_open) continue;
     s->hold_limit = nakack_hold_limit(n, s->peer);

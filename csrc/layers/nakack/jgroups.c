@@ -33,7 +33,7 @@ uint64_t nakack_jgroups_window_end(const struct nakack *n)
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     /* A joiner has acked nothing yet, but its window starts after the purged multicasts. */
     uint64_t start = neap_max(s->remote.highest_acked, n->own->win.low);
-    limit = neap_min(limit, start + n->config.window_messages);
+    limit = neap_min(limit, start + n->params.window_messages);
   }
   return limit;
 }

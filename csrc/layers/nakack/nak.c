@@ -58,8 +58,8 @@ enum {
 static bool use_multicast_naks(const struct nakack *n)
 {
   if (!n->layer.view) return false;
-  if (n->config.use_mcast_xmit_req != NAKACK_MCAST_NAK_AUTO)
-    return n->config.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
+  if (n->params.use_mcast_xmit_req != NAKACK_MCAST_NAK_AUTO)
+    return n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
   return n->all_neap && !n->layer.stack->fan_out && n->layer.view->count >= LARGE_GROUP;
 }
 
@@ -72,15 +72,15 @@ static uint64_t send_nak(struct nakack *n, struct stream *s, uint64_t from, uint
   *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, s->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = s->peer->addr};
   uint64_t last =
-    neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->config.max_xmit_req_size);
+    neap_seqnos_write_missing(m, &s->win, from, to, (uint32_t)n->params.max_xmit_req_size);
   struct neap_seqnos it;
   uint64_t seqno;
   uint32_t count = 0;
   if (neap_seqnos_of(&it, m))
     while (neap_seqnos_next(&it, &seqno)) count++;
-  n->stats.xmit_seqnos_requested += count;
+  n->metrics.xmit_seqnos_requested += count;
   s->nak.outstanding += count;
-  n->stats.xmit_reqs_sent++;
+  n->metrics.xmit_reqs_sent++;
   neap_pass_down_msg(&n->layer, m);
   return last;
 }
@@ -128,10 +128,10 @@ static uint64_t request_range(struct nakack *n, struct stream *s, uint64_t from,
 static uint64_t nak_jitter(struct nakack *n, const struct stream *s)
 {
   uint64_t members = n->layer.view ? n->layer.view->count : 1, slots = 1;
-  uint64_t max = neap_min(n->config.gap_delay / 8 * members, MAX_JITTER);
+  uint64_t max = neap_min(n->params.gap_delay / 8 * members, MAX_JITTER);
   if (!use_multicast_naks(n)) return neap_layer_random(&n->layer, max);
   max = neap_max(max,
-    neap_min(JITTER_RTTS * (s->nak.rtt.smoothed + s->nak.rtt.deviation), n->config.xmit_interval));
+    neap_min(JITTER_RTTS * (s->nak.rtt.smoothed + s->nak.rtt.deviation), n->params.xmit_interval));
   while (members >> slots) slots++;
   uint64_t sample = neap_layer_random(&n->layer, (1u << slots) - 1) + 1, slot = 0;
   while (sample >> (slot + 1)) slot++;
@@ -142,8 +142,8 @@ static uint64_t first_nak_delay(struct nakack *n, struct stream *s, bool urgent)
 {
   if (neap_now(&n->layer) - s->nak.spurious_at > REORDER_MEMORY)
     s->nak.reorder_delay = s->nak.gap_backoff = 0;
-  uint64_t delay = neap_min(n->config.gap_delay << s->nak.gap_backoff,
-    neap_max(n->config.gap_delay, n->config.xmit_interval));
+  uint64_t delay = neap_min(n->params.gap_delay << s->nak.gap_backoff,
+    neap_max(n->params.gap_delay, n->params.xmit_interval));
   return neap_max(urgent ? 0 : delay, s->nak.reorder_delay) + nak_jitter(n, s);
 }
 
@@ -151,7 +151,7 @@ static uint64_t retry_interval(const struct nakack *n, const struct stream *s)
 {
   uint64_t min = neap_peer_is_neap(s->peer) ? MIN_RETRY_INTERVAL : MIN_JGROUPS_RETRY_INTERVAL;
   uint64_t delay = neap_max(neap_rtt_timeout(&s->nak.rtt, DEFAULT_RETRY_INTERVAL), min);
-  return neap_min(delay, n->config.xmit_interval);
+  return neap_min(delay, n->params.xmit_interval);
 }
 
 /* Records a requested seqno range and sets the time at which its NAK is retried. If nak.rounds is
@@ -214,18 +214,18 @@ static void clear_rounds(struct stream *s)
  * end of the receive window. A message beyond the window would be dropped on arrival. */
 static uint64_t highest_requestable(const struct nakack *n, const struct stream *s)
 {
-  uint64_t max = s->win.hd + 2 * n->config.window_messages;
+  uint64_t max = s->win.hd + 2 * n->params.window_messages;
   return neap_seqno_after(s->nak.highest_known, max) ? max : s->nak.highest_known;
 }
 
 void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
 {
   uint64_t limit = highest_requestable(n, s);
-  if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured || !n->config.xmit_interval)
+  if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured || !n->params.xmit_interval)
     return;
-  if (n->config.gap_delay == GAP_DELAY_TICK) {
+  if (n->params.gap_delay == GAP_DELAY_TICK) {
     if (!s->nak.gap_timer.armed)
-      neap_timer_start(&n->layer, &s->nak.gap_timer, n->config.xmit_interval);
+      neap_timer_start(&n->layer, &s->nak.gap_timer, n->params.xmit_interval);
   } else if (neap_seqno_after(limit, s->nak.highest_requested) &&
              s->nak.outstanding < s->nak.max_outstanding) {
     if (s->nak.gap_timer.armed && !urgent)
@@ -258,7 +258,8 @@ void nakack_sample_repair_time(struct nakack *n, struct stream *s)
       !neap_window_get(&s->win, s->nak.repair_seqno))
     return;
   uint64_t elapsed = neap_now(&n->layer) - s->nak.repair_start;
-  n->stats.repair_time = n->stats.repair_time ? (7 * n->stats.repair_time + elapsed) / 8 : elapsed;
+  n->metrics.repair_time =
+    n->metrics.repair_time ? (7 * n->metrics.repair_time + elapsed) / 8 : elapsed;
   s->nak.repair_start = 0;
   if (s->nak.repaired[s->nak.repair_seqno % NAKACK_RECENT_REPAIRS] == s->nak.repair_seqno) return;
   s->nak.late_seqno = s->nak.repair_seqno;
@@ -274,8 +275,8 @@ void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool
   if (neap_seqno_after(seqno, s->nak.highest_known)) s->nak.highest_known = seqno;
   /* With gap_delay = "tick", gaps normally wait for the periodic timer. As in JGroups, there is one
    * exception: a missing seqno that the sender announced as its highest is requested at once. */
-  bool can_request = !s->nak.unrecoverable && !s->backpressured && n->config.xmit_interval;
-  if (urgent && n->config.gap_delay == GAP_DELAY_TICK && neap_seqno_after(seqno, s->win.high) &&
+  bool can_request = !s->nak.unrecoverable && !s->backpressured && n->params.xmit_interval;
+  if (urgent && n->params.gap_delay == GAP_DELAY_TICK && neap_seqno_after(seqno, s->win.high) &&
       can_request)
     send_nak(n, s, seqno, seqno);
   nakack_schedule_nak(n, s, urgent);
@@ -340,7 +341,7 @@ void nakack_on_gap_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.gap_timer);
-  if (n->config.gap_delay == GAP_DELAY_TICK)
+  if (n->params.gap_delay == GAP_DELAY_TICK)
     run_tick(n, s);
   else
     start_round(n, s);
@@ -359,7 +360,7 @@ static void retry_round(struct nakack *n, struct stream *s, struct nak_round r)
   /* A sender that is probing queues its retransmissions, and ignores repeated NAKs for them. */
   bool is_paced = s->ack.probed_at && neap_now(&n->layer) - s->ack.probed_at < r.interval;
   if (r.count) adapt_max_outstanding(s, r.count, is_paced ? r.count : arrived);
-  r.interval = r.count && !arrived && !is_paced ? neap_min(2 * r.interval, n->config.xmit_interval)
+  r.interval = r.count && !arrived && !is_paced ? neap_min(2 * r.interval, n->params.xmit_interval)
                                                 : retry_interval(n, s);
   s->nak.outstanding -= s->nak.outstanding < missing ? s->nak.outstanding : missing;
   /* Cancel a round-trip measurement for this range. A retransmission could answer either the first
@@ -396,13 +397,13 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, nak.retry_timer);
-  if (!n->config.xmit_interval) return;
+  if (!n->params.xmit_interval) return;
   /* The retransmissions would be dropped. They are requested again when there is space. */
   if (s->backpressured && !neap_rx_space(layer)) return;
   struct nak_round *next = next_round(s);
   /* The gap_delay parameter may have been set to `tick` since this timer started. With that value,
    * gap_timer sends all NAKs periodically, so no retry is sent here. */
-  if (n->config.gap_delay != GAP_DELAY_TICK && next) {
+  if (n->params.gap_delay != GAP_DELAY_TICK && next) {
     struct nak_round r = *next;
     *next = s->nak.rounds[--s->nak.round_count];
     if (r.was_retried && s->ack.probed_at) absorb_retried_rounds(s, &r);
@@ -415,7 +416,7 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding)
 {
   if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured) return;
-  if (n->config.gap_delay == GAP_DELAY_TICK) {
+  if (n->params.gap_delay == GAP_DELAY_TICK) {
     run_tick(n, s);
   } else {
     clear_rounds(s);
@@ -430,7 +431,7 @@ void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outst
 
 static void apply_xmit_interval(struct nakack *n, struct stream *s)
 {
-  if (n->config.xmit_interval) {
+  if (n->params.xmit_interval) {
     nakack_schedule_nak(n, s, false);
     return;
   }
@@ -453,7 +454,7 @@ void nakack_on_xmit_interval_changed(struct nakack *n)
 
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  n->stats.repaired++;
+  n->metrics.repaired++;
   s->nak.reorder_delay /= 2;
   s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] = seqno;
   if (s->nak.gap_backoff && ++s->nak.gap_successes >= BACKOFF_DECAY_REPAIRS) {
@@ -477,21 +478,21 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
   bool was_repaired = s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] == seqno;
-  n->stats.duplicates++;
+  n->metrics.duplicates++;
   /* If both the original and a retransmission arrived, the message was late rather than lost. Only
    * in that case, wait longer before the first NAK for future gaps. */
   if (is_xmit == was_repaired) return;
-  n->stats.spurious_xmits++;
+  n->metrics.spurious_xmits++;
   s->nak.spurious_at = neap_now(&n->layer);
   if (is_xmit && seqno == s->nak.late_seqno)
-    s->nak.reorder_delay = neap_min(s->nak.lateness + s->nak.lateness / 4, n->config.xmit_interval);
+    s->nak.reorder_delay = neap_min(s->nak.lateness + s->nak.lateness / 4, n->params.xmit_interval);
   s->nak.gap_successes = 0;
   if (s->nak.gap_backoff < MAX_BACKOFF) s->nak.gap_backoff++;
 }
 
 void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
-  if (n->config.gap_delay == GAP_DELAY_TICK) return;
+  if (n->params.gap_delay == GAP_DELAY_TICK) return;
   uint64_t next = neap_max(s->nak.highest_requested, s->win.hd) + 1;
   uint64_t first =
     s->nak.gap_timer.armed ? neap_window_missing(&s->win, next, s->nak.highest_scheduled) : 0;
@@ -504,7 +505,7 @@ void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, 
   s->nak.highest_requested = to;
   if (to == s->nak.highest_scheduled) {
     neap_timer_stop(&s->nak.gap_timer);
-    n->stats.xmit_suppressed++;
+    n->metrics.xmit_suppressed++;
   }
   schedule_retry(n, s);
   nakack_schedule_nak(n, s, false);
@@ -523,7 +524,7 @@ static bool mark_unrecoverable(struct stream *s, uint64_t low)
 
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded)
 {
-  n->stats.purge_notices_received++;
+  n->metrics.purge_notices_received++;
   /* A state transfer must redeliver the multicasts that the state does not include. If the sender
    * has purged some of them, the transfer has to restart. */
   if (s->replay && nakack_has_gap(s->replay) && mark_unrecoverable(s->replay, low))

@@ -58,108 +58,108 @@ static const struct neap_header nakack_headers[] = {
 
 #define AT(member) offsetof(struct nakack, member)
 static const struct neap_attr nakack_attrs[] = {
-  {NEAP_PARAM, "retransmission", AT(config.retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
+  {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
     .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "nak ack", .visibility = NEAP_COMMON,
     .doc = "Reliability mode for this member's multicasts. `nak`: receivers request missing "
            "messages, and the sender keeps each message until the `stable` layer reports that "
            "all members have it. `ack`: receivers also send acks, and the sender keeps each "
            "message until all have acked it. A change applies from the next seqno and completes "
            "when all members have acked the change."},
-  {NEAP_PARAM, "protocol", AT(config.protocol), "", NAKACK_PROTOCOL_AUTO, .type = NEAP_CHOICE,
+  {NEAP_PARAM, "protocol", AT(params.protocol), "", NAKACK_PROTOCOL_AUTO, .type = NEAP_CHOICE,
     .choices = "auto NAKACK2 NAKACK3 NAKACK4",
     .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
            "members of the group use; Neap members accept all three. `auto` means NAKACK2 in nak "
            "mode and NAKACK4 in ack mode."},
-  {NEAP_PARAM, "mode_timeout", AT(config.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+  {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "
            "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
-  {NEAP_PARAM, "xmit_interval", AT(config.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+  {NEAP_PARAM, "xmit_interval", AT(params.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap. An idle sender's announcements of its "
            "highest seqno back off to 16 times this interval. With 0, NAKs and announcements are "
            "sent only by the `trigger_xmit` and `announce_now` operations."},
-  {NEAP_PARAM, "gap_delay", AT(config.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
+  {NEAP_PARAM, "gap_delay", AT(params.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
     .doc = "Time to wait for a missing message before sending a NAK, in case it was only "
            "reordered. Random jitter is added, more in larger groups. 0 sends the NAK "
            "immediately. The value `tick` selects the JGroups behaviour: NAKs are sent every "
            "`xmit_interval`, for gaps at least one interval old."},
-  {NEAP_PARAM, "announce_delay", AT(config.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
+  {NEAP_PARAM, "announce_delay", AT(params.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
            "detect a lost last message. While sends are at most 10ms apart, the delay is at least "
            "twice the mean time between them. It never exceeds `xmit_interval`."},
-  {NEAP_PARAM, "resend_last_seqno", AT(config.resend_last_seqno), "", 1, .type = NEAP_BOOL,
+  {NEAP_PARAM, "resend_last_seqno", AT(params.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
            "message. If off, the sender announces it only when it needs acks, and receivers "
            "otherwise rely on the `stable` layer to detect such a loss."},
-  {NEAP_PARAM, "resend_last_seqno_max_times", AT(config.resend_last_seqno_max_times),
+  {NEAP_PARAM, "resend_last_seqno_max_times", AT(params.resend_last_seqno_max_times),
     "announcements", 0, 0, 1000, .live = NEAP_TICK,
     .doc = "Number of times an idle sender announces its highest sent seqno in nak mode, once "
            "per `xmit_interval` and without asking for acks. 0 announces it with exponential "
            "backoff until every member has the last message."},
-  {NEAP_PARAM, "force", AT(config.force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
+  {NEAP_PARAM, "force", AT(params.force), "", 0, .type = NEAP_BOOL, .live = NEAP_NOW,
     .doc = "Allow `retransmission` to be set to `nak` without a `stable` layer. This is normally "
            "rejected, because nak mode relies on that layer to free sent messages. The sender "
            "then frees them by requesting acks whenever its send window is half full."},
-  {NEAP_PARAM, "resend_last_seqno_bytes", AT(config.resend_last_seqno_bytes), "bytes", 0, 0,
+  {NEAP_PARAM, "resend_last_seqno_bytes", AT(params.resend_last_seqno_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW,
     .doc = "Number of bytes sent after which the sender announces its highest seqno, in addition "
            "to the timed announcements. 0 disables this."},
-  {NEAP_PARAM, "ack_delay", AT(config.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
+  {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
     .doc = "Maximum time that a receiver in ack mode delays an ack so that it covers more "
            "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
            "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
-  {NEAP_PARAM, "window_bytes", AT(config.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
+  {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
            "this limit. Lowering it discards nothing. The value `auto` (0) means 12MB."},
-  {NEAP_PARAM, "max_in_flight_bytes", AT(config.max_in_flight_bytes), "bytes", 0, 0,
+  {NEAP_PARAM, "max_in_flight_bytes", AT(params.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
            "block at this limit. A message that arrived out of order counts as received. The "
            "value `auto` (0) means 60 % of the smallest socket receive buffer in the group, up to "
            "2MB."},
-  {NEAP_PARAM, "congestion", AT(config.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
+  {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
            "congestion control while the view has a JGroups member."},
-  {NEAP_PARAM, "window_messages", AT(config.window_messages), "messages", 16384, 8,
+  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 16384, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
            "In ack mode, also the number of fragments that JGroups members have room for."},
-  {NEAP_PARAM, "max_xmit_req_size", AT(config.max_xmit_req_size), "seqnos", 1024, 64,
+  {NEAP_PARAM, "max_xmit_req_size", AT(params.max_xmit_req_size), "seqnos", 1024, 64,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},
-  {NEAP_PARAM, "use_mcast_xmit", AT(config.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
+  {NEAP_PARAM, "use_mcast_xmit", AT(params.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Retransmit a message by multicast when three or more members request it or the path "
            "is congested, instead of by unicast to each. Ignored without IP multicast."},
-  {NEAP_PARAM, "use_mcast_xmit_req", AT(config.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
+  {NEAP_PARAM, "use_mcast_xmit_req", AT(params.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,
     .doc = "Send NAKs by multicast, so that members missing the same messages can suppress "
            "theirs. The value `auto` enables this in views of 32 or more Neap members that "
            "use IP multicast."},
-  {NEAP_PARAM, "first_seqno", AT(config.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
+  {NEAP_PARAM, "first_seqno", AT(params.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .visibility = NEAP_HIDDEN,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "
            "at all members."},
-  {NEAP_PARAM, "become_server_queue_size", AT(config.become_server_queue_size), "messages", 50, 0,
+  {NEAP_PARAM, "become_server_queue_size", AT(params.become_server_queue_size), "messages", 50, 0,
     1024, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum number of incoming multicasts queued until a view with their sender is "
            "installed: the first view, or one that follows within 10 ms. Further messages are "
            "dropped and retransmitted later. 0 disables the queue."},
 
-  {NEAP_GAUGE, "current_seqno", AT(stats.current_seqno), "seqno",
+  {NEAP_GAUGE, "current_seqno", AT(metrics.current_seqno), "seqno",
     .doc = "Highest seqno assigned to a multicast of this member."},
-  {NEAP_GAUGE, "highest_purged", AT(stats.highest_purged), "seqno",
+  {NEAP_GAUGE, "highest_purged", AT(metrics.highest_purged), "seqno",
     .doc = "Highest seqno purged from the send window."},
-  {NEAP_GAUGE, "mode_pending", AT(stats.mode_pending), "members",
+  {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "members",
     .doc = "Number of members that have not yet acked the latest change of the `retransmission` "
            "parameter."},
   {NEAP_GAUGE, "effective_window_bytes", AT(sender.max_bytes), "bytes",
@@ -179,84 +179,84 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Size of this member's multicasts retained for retransmission."},
   {NEAP_GAUGE, "retained", AT(sender.retained), "messages",
     .doc = "Number of multicasts of this member retained for retransmission."},
-  {NEAP_GAUGE, "buffered", AT(stats.buffered), "messages",
+  {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
-  {NEAP_GAUGE, "repair_time", AT(stats.repair_time), "ns",
+  {NEAP_GAUGE, "repair_time", AT(metrics.repair_time), "ns",
     .doc = "Smoothed time from detecting a missing message to receiving it."},
-  {NEAP_GAUGE, "buffered_early", AT(stats.buffered_early), "messages",
+  {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",
     .doc = "Number of messages queued until a view with their sender is installed."},
-  {NEAP_GAUGE, "holds", AT(stats.holds), "digests",
+  {NEAP_GAUGE, "holds", AT(metrics.holds), "digests",
     .doc = "Number of joins and state transfers in progress that currently limit purging. Each "
            "one retains the multicasts that the joiner or state requester may still need."},
 
   {NEAP_COUNTER, "sent", AT(sender.sent), "messages",
     .doc = "Number of multicasts sent, excluding retransmissions."},
-  {NEAP_COUNTER, "received", AT(stats.received), "messages",
+  {NEAP_COUNTER, "received", AT(metrics.received), "messages",
     .doc = "Number of multicasts received from other members, excluding duplicates."},
-  {NEAP_COUNTER, "purged", AT(stats.purged), "messages",
+  {NEAP_COUNTER, "purged", AT(metrics.purged), "messages",
     .doc = "Number of multicasts removed from the send window because all members have them."},
-  {NEAP_COUNTER, "announcements_sent", AT(stats.announcements_sent), "messages",
+  {NEAP_COUNTER, "announcements_sent", AT(metrics.announcements_sent), "messages",
     .doc = "Number of times this member announced its highest sent seqno."},
-  {NEAP_COUNTER, "announcements_received", AT(stats.announcements_received), "messages",
+  {NEAP_COUNTER, "announcements_received", AT(metrics.announcements_received), "messages",
     .doc = "Number of messages received in which another member announced its highest sent "
            "seqno."},
-  {NEAP_COUNTER, "mode_changes", AT(stats.mode_changes), "changes",
+  {NEAP_COUNTER, "mode_changes", AT(metrics.mode_changes), "changes",
     .doc = "Number of times this member switched between nak and ack mode (the `retransmission` "
            "parameter)."},
-  {NEAP_COUNTER, "peer_mode_changes", AT(stats.peer_mode_changes), "changes",
+  {NEAP_COUNTER, "peer_mode_changes", AT(metrics.peer_mode_changes), "changes",
     .doc = "Number of times another member announced a switch between nak and ack mode."},
-  {NEAP_COUNTER, "mode_changes_completed", AT(stats.mode_changes_completed), "changes",
+  {NEAP_COUNTER, "mode_changes_completed", AT(metrics.mode_changes_completed), "changes",
     .doc = "Number of changes of the `retransmission` parameter that were acked by all members "
            "or timed out."},
-  {NEAP_COUNTER, "xmit_reqs_sent", AT(stats.xmit_reqs_sent), "messages",
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(metrics.xmit_reqs_sent), "messages",
     .doc = "Number of retransmission requests (NAKs) sent."},
-  {NEAP_COUNTER, "xmit_reqs_received", AT(stats.xmit_reqs_received), "messages",
+  {NEAP_COUNTER, "xmit_reqs_received", AT(metrics.xmit_reqs_received), "messages",
     .doc = "Number of retransmission requests (NAKs) received."},
-  {NEAP_COUNTER, "xmit_seqnos_requested", AT(stats.xmit_seqnos_requested), "seqnos",
+  {NEAP_COUNTER, "xmit_seqnos_requested", AT(metrics.xmit_seqnos_requested), "seqnos",
     .doc = "Number of seqnos listed in the NAKs sent."},
-  {NEAP_COUNTER, "xmit_rsps_sent", AT(stats.xmit_rsps_sent), "messages",
+  {NEAP_COUNTER, "xmit_rsps_sent", AT(metrics.xmit_rsps_sent), "messages",
     .doc = "Number of messages retransmitted in response to a NAK."},
-  {NEAP_COUNTER, "xmit_rsps_multicast", AT(stats.xmit_rsps_multicast), "messages",
+  {NEAP_COUNTER, "xmit_rsps_multicast", AT(metrics.xmit_rsps_multicast), "messages",
     .doc = "Number of retransmissions sent by multicast."},
-  {NEAP_COUNTER, "xmit_rsps_received", AT(stats.xmit_rsps_received), "messages",
+  {NEAP_COUNTER, "xmit_rsps_received", AT(metrics.xmit_rsps_received), "messages",
     .doc = "Number of retransmissions received by unicast."},
-  {NEAP_COUNTER, "xmit_suppressed", AT(stats.xmit_suppressed), "messages",
+  {NEAP_COUNTER, "xmit_suppressed", AT(metrics.xmit_suppressed), "messages",
     .doc = "Number of NAKs and retransmissions omitted because an equivalent one was already in "
            "flight."},
-  {NEAP_COUNTER, "xmit_not_found", AT(stats.xmit_not_found), "messages",
+  {NEAP_COUNTER, "xmit_not_found", AT(metrics.xmit_not_found), "messages",
     .doc = "Number of NAKs received for seqnos that were never sent."},
-  {NEAP_COUNTER, "repaired", AT(stats.repaired), "messages",
+  {NEAP_COUNTER, "repaired", AT(metrics.repaired), "messages",
     .doc = "Number of missing messages that arrived as unicast retransmissions, or "
            "from a JGroups member after a NAK."},
-  {NEAP_COUNTER, "spurious_xmits", AT(stats.spurious_xmits), "messages",
+  {NEAP_COUNTER, "spurious_xmits", AT(metrics.spurious_xmits), "messages",
     .doc = "Number of retransmissions that proved unnecessary because the original also arrived."},
-  {NEAP_COUNTER, "duplicates", AT(stats.duplicates), "messages",
+  {NEAP_COUNTER, "duplicates", AT(metrics.duplicates), "messages",
     .doc = "Number of duplicate multicasts dropped."},
-  {NEAP_COUNTER, "purge_notices_sent", AT(stats.purge_notices_sent), "messages",
+  {NEAP_COUNTER, "purge_notices_sent", AT(metrics.purge_notices_sent), "messages",
     .doc = "Number of NAKs answered with a notice that the requested messages were already "
            "purged."},
-  {NEAP_COUNTER, "purge_notices_received", AT(stats.purge_notices_received), "messages",
+  {NEAP_COUNTER, "purge_notices_received", AT(metrics.purge_notices_received), "messages",
     .doc = "Number of replies to this member's NAKs saying that the requested messages were "
            "already purged."},
-  {NEAP_COUNTER, "dropped_backpressure", AT(stats.dropped_backpressure), "messages",
+  {NEAP_COUNTER, "dropped_backpressure", AT(metrics.dropped_backpressure), "messages",
     .doc = "Number of multicasts dropped because the application was not keeping up. They are "
            "requested again later."},
-  {NEAP_COUNTER, "dropped_out_of_window", AT(stats.dropped_out_of_window), "messages",
+  {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
     .doc = "Number of multicasts dropped because they were ahead of the next expected message by "
            "more than twice the window size. They are requested again later."},
-  {NEAP_COUNTER, "dropped_early", AT(stats.dropped_early), "messages",
+  {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages dropped before the first view because too many were queued."},
-  {NEAP_COUNTER, "dropped_non_member", AT(stats.dropped_non_member), "messages",
+  {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",
     .doc = "Number of messages dropped because their sender is not in the view."},
-  {NEAP_COUNTER, "malformed", AT(stats.malformed), "messages",
+  {NEAP_COUNTER, "malformed", AT(metrics.malformed), "messages",
     .doc = "Number of messages dropped because of an invalid header or NAK."},
-  {NEAP_COUNTER, "acks_sent", AT(stats.acks_sent), "messages",
+  {NEAP_COUNTER, "acks_sent", AT(metrics.acks_sent), "messages",
     .doc = "Number of acks sent for other members' multicasts."},
-  {NEAP_COUNTER, "acks_received", AT(stats.acks_received), "messages",
+  {NEAP_COUNTER, "acks_received", AT(metrics.acks_received), "messages",
     .doc = "Number of acks received for this member's multicasts."},
-  {NEAP_COUNTER, "acks_non_member", AT(stats.acks_non_member), "messages",
+  {NEAP_COUNTER, "acks_non_member", AT(metrics.acks_non_member), "messages",
     .doc = "Number of acks ignored because their sender is not in the view."},
-  {NEAP_COUNTER, "stability_requests", AT(stats.stability_requests), "rounds",
+  {NEAP_COUNTER, "stability_requests", AT(metrics.stability_requests), "rounds",
     .doc = "Number of times this member asked the stability layer for an early round because its "
            "send window was half full in nak mode."},
   {NEAP_END},
@@ -267,12 +267,12 @@ static const struct neap_attr nakack_attrs[] = {
 void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
 {
   NEAP_ASSERT(!s->is_open);
-  if (at < n->config.first_seqno - 1) at = n->config.first_seqno - 1;
+  if (at < n->params.first_seqno - 1) at = n->params.first_seqno - 1;
   s->peer = peer;
   s->is_open = true;
   s->nak.stability_high = s->nak.highest_known = s->nak.highest_requested =
     s->nak.highest_scheduled = s->ack.last_seqno = s->highest_published = at;
-  s->remote.highest_acked = n->config.first_seqno - 1;
+  s->remote.highest_acked = n->params.first_seqno - 1;
   s->nak.max_outstanding = NAKACK_MAX_OUTSTANDING;
   neap_window_init(&s->win, at, NAKACK_MAX_WINDOW_SPAN);
   s->receipts = neap_receipts_new(&n->layer, peer, at);
@@ -288,7 +288,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   if (!s->is_open) return;
   nakack_end_replay(n, s, true);
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
-  n->stats.buffered -= s->win.waiting;
+  n->metrics.buffered -= s->win.waiting;
   neap_timer_stop(&s->nak.gap_timer);
   neap_timer_stop(&s->nak.retry_timer);
   neap_timer_stop(&s->ack.timer);
@@ -336,7 +336,7 @@ static void finish_mode_change(struct nakack *n, int code)
 {
   struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = pending_members(n));
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", n->layer.name);
-  n->stats.mode_changes_completed += n->mode_change.awaited;
+  n->metrics.mode_changes_completed += n->mode_change.awaited;
   n->mode_change.awaited = false;
   neap_timer_stop(&n->mode_change.timer);
   neap_event_up(&n->layer, &event);
@@ -357,8 +357,8 @@ void nakack_update_mode_change(struct nakack *n)
     if (s != n->own && neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked)) pending++;
   }
   /* A caller may have begun to wait after the timeout, so late acks are reported too. */
-  bool is_awaited = n->mode_change.awaited || n->stats.mode_pending;
-  n->stats.mode_pending = pending;
+  bool is_awaited = n->mode_change.awaited || n->metrics.mode_pending;
+  n->metrics.mode_pending = pending;
   if (!pending) n->mode_change.seqno = 0;
   if (!pending && is_awaited) finish_mode_change(n, NEAP_OK);
 }
@@ -389,18 +389,18 @@ static void declare_protocol(struct nakack *n)
 static void change_mode(struct nakack *n)
 {
   n->mode_change.awaited = true;
-  if (n->config.retransmission != n->sender.mode) {
-    n->sender.mode = (uint8_t)n->config.retransmission;
+  if (n->params.retransmission != n->sender.mode) {
+    n->sender.mode = (uint8_t)n->params.retransmission;
     n->sender.epoch++;
     declare_protocol(n);
-    n->stats.mode_changes++;
+    n->metrics.mode_changes++;
     n->mode_change.unsent = true;
     send_pending_mode(n);
     neap_event_up(
       &n->layer, &NEAP_EVENT(xmit_mode_changed, .uses_acks = n->sender.mode == NAKACK_ACK));
   }
-  if (n->mode_change.awaited && n->config.mode_timeout)
-    neap_timer_start(&n->layer, &n->mode_change.timer, n->config.mode_timeout);
+  if (n->mode_change.awaited && n->params.mode_timeout)
+    neap_timer_start(&n->layer, &n->mode_change.timer, n->params.mode_timeout);
   nakack_update_mode_change(n);
 }
 
@@ -408,11 +408,11 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   if (ext->type != NEAP_NAK_MODE || ext->mode > NAKACK_ACK) {
-    n->stats.malformed++;
+    n->metrics.malformed++;
   } else if ((int32_t)(ext->epoch - s->epoch) > 0) {
     s->epoch = ext->epoch;
     s->mode = ext->mode;
-    n->stats.peer_mode_changes++;
+    n->metrics.peer_mode_changes++;
   }
   s->ack.due_seqno = neap_max(s->ack.due_seqno, seqno);
   neap_receipt_release(s->receipts, seqno);
@@ -471,18 +471,18 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
-  uint64_t before = n->stats.xmit_seqnos_requested;
+  uint64_t before = n->metrics.xmit_seqnos_requested;
   neap_each_peer (layer, s)
     if (s->is_open && s != n->own) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
-  neap_result_uint(result, NULL, n->stats.xmit_seqnos_requested - before);
+  neap_result_uint(result, NULL, n->metrics.xmit_seqnos_requested - before);
   return 0;
 }
 
 static int announce_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
-  if (layer->view && n->stats.current_seqno) nakack_announce(n);
-  neap_result_uint(result, NULL, n->stats.current_seqno);
+  if (layer->view && n->metrics.current_seqno) nakack_announce(n);
+  neap_result_uint(result, NULL, n->metrics.current_seqno);
   return 0;
 }
 
@@ -600,9 +600,9 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   struct nakack *n = (struct nakack *)layer;
   n->own = neap_peer_state(layer, neap_self(layer));
   nakack_stream_open(n, n->own, neap_self(layer), 0);
-  n->stats.current_seqno = n->stats.highest_purged = n->own->win.high;
+  n->metrics.current_seqno = n->metrics.highest_purged = n->own->win.high;
   n->sender.min_acked = UINT64_MAX;
-  n->sender.mode = (uint8_t)n->config.retransmission;
+  n->sender.mode = (uint8_t)n->params.retransmission;
   if (n->sender.mode != NAKACK_NAK) { /* Receivers assume nak mode until they get a MODE message. */
     n->sender.epoch = 1;
     n->mode_change.unsent = true;
@@ -673,7 +673,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
   case NEAP_EVENT_REQUEST_STABLE:
-    if (!up && layer->view && n->stats.current_seqno) nakack_announce(n);
+    if (!up && layer->view && n->metrics.current_seqno) nakack_announce(n);
     return NEAP_PASS;
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;
@@ -691,7 +691,7 @@ static const char *mode_refusal(const struct nakack *n, struct neap_peer *peer, 
   const struct stream *s = neap_peer_state_find(&n->layer, peer);
   if (neap_peer_is_jgroups(peer)) return "is not a Neap member and does not support mode changes";
   if (mode != NAKACK_NAK || !s || !s->remote.lacks_stable) return NULL;
-  if (neap_pending_value(&n->layer, AT(config.force), n->config.force)) return NULL;
+  if (neap_pending_value(&n->layer, AT(params.force), n->params.force)) return NULL;
   return "takes no part in stability rounds, which nak mode needs (see `force`)";
 }
 
@@ -700,7 +700,7 @@ static int nakack_validate(const struct neap_layer *layer, const struct neap_att
 {
   const struct nakack *n = (const struct nakack *)layer;
   const struct neap_view *view = layer->view;
-  if (attr->at != AT(config.retransmission) || value->number == n->sender.mode) return 0;
+  if (attr->at != AT(params.retransmission) || value->number == n->sender.mode) return 0;
   for (uint32_t i = 0; view && i < view->count; i++) {
     const char *reason = mode_refusal(n, view->members[i], value->number);
     char name[NEAP_ADDR_TEXT];
@@ -714,16 +714,16 @@ static int nakack_validate(const struct neap_layer *layer, const struct neap_att
 static void nakack_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct nakack *n = (struct nakack *)layer;
-  if (attr->at == AT(config.retransmission)) {
+  if (attr->at == AT(params.retransmission)) {
     change_mode(n);
-  } else if (attr->at == AT(config.window_bytes) || attr->at == AT(config.max_in_flight_bytes) ||
-             attr->at == AT(config.window_messages) || attr->at == AT(config.congestion)) {
+  } else if (attr->at == AT(params.window_bytes) || attr->at == AT(params.max_in_flight_bytes) ||
+             attr->at == AT(params.window_messages) || attr->at == AT(params.congestion)) {
     nakack_update_limits(n);
-  } else if (attr->at == AT(config.xmit_interval)) {
+  } else if (attr->at == AT(params.xmit_interval)) {
     nakack_on_xmit_interval_changed(n);
-  } else if (attr->at == AT(config.resend_last_seqno) ||
-             (attr->at == AT(config.resend_last_seqno_max_times) &&
-               !n->config.resend_last_seqno_max_times)) {
+  } else if (attr->at == AT(params.resend_last_seqno) ||
+             (attr->at == AT(params.resend_last_seqno_max_times) &&
+               !n->params.resend_last_seqno_max_times)) {
     nakack_restart_announcements(n);
   }
   nakack_update_announce_timer(n);
@@ -776,7 +776,7 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(!neap_seqno_after(s->win.high, s->nak.highest_known) || !s->win.waiting);
   /* Every gap has a NAK timer running, unless NAKs are suspended for the stream. */
   NEAP_ASSERT(!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured ||
-              !n->config.xmit_interval || s->nak.gap_timer.armed || s->nak.retry_timer.armed);
+              !n->params.xmit_interval || s->nak.gap_timer.armed || s->nak.retry_timer.armed);
   NEAP_ASSERT(!s->backpressured || n->receiver.backpressure_timer.armed);
   /* If an ack is due, the ack timer is running. An ack for processed messages becomes due only once
    * this layer has been notified of the application's progress (`notified`). */
@@ -793,9 +793,9 @@ static void check_own(const struct nakack *n)
   NEAP_ASSERT(w->hd == w->high && w->stored == w->high - w->low && w->stored == n->sender.retained);
   NEAP_ASSERT(
     !neap_seqno_after(w->low, n->own->receipts->applied) || n->own->receipts->completion.closed);
-  NEAP_ASSERT(n->stats.current_seqno == w->high && n->stats.highest_purged == w->low);
+  NEAP_ASSERT(n->metrics.current_seqno == w->high && n->metrics.highest_purged == w->low);
   NEAP_ASSERT(!n->mode_change.seqno || neap_seqno_after(n->mode_change.seqno, n->sender.min_acked));
-  NEAP_ASSERT(!n->mode_change.awaited || n->mode_change.timer.armed || !n->config.mode_timeout);
+  NEAP_ASSERT(!n->mode_change.awaited || n->mode_change.timer.armed || !n->params.mode_timeout);
   /* The sender asks for acks by announcing its highest seqno. The announcement timer must therefore
    * run for as long as a requested ack is missing. */
   NEAP_ASSERT(
@@ -810,7 +810,7 @@ static void check_replay(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(n->awaiting_state && !r->replay && !r->replay_receipts);
   NEAP_ASSERT(!nakack_has_gap(r) || !neap_seqno_after(r->nak.highest_known, s->win.hd));
   NEAP_ASSERT(!neap_seqno_after(r->win.high, r->nak.highest_known));
-  NEAP_ASSERT(!nakack_has_gap(r) || r->nak.unrecoverable || !n->config.xmit_interval ||
+  NEAP_ASSERT(!nakack_has_gap(r) || r->nak.unrecoverable || !n->params.xmit_interval ||
               r->nak.gap_timer.armed || r->nak.retry_timer.armed);
 }
 
@@ -833,8 +833,8 @@ static void nakack_check(const struct neap_layer *layer)
   }
   check_own(n);
   neap_pacer_check(&n->pacer);
-  NEAP_ASSERT(waiting == n->stats.buffered);
-  NEAP_ASSERT(n->stats.buffered_early == n->receiver.early.count &&
+  NEAP_ASSERT(waiting == n->metrics.buffered);
+  NEAP_ASSERT(n->metrics.buffered_early == n->receiver.early.count &&
               (!layer->view || !n->receiver.early.count || n->receiver.early_timer.armed));
 }
 

@@ -231,7 +231,7 @@ struct stream {
 /* ---- Layer state ---- */
 
 /* Parameters, described in the attribute table in nakack.c. */
-struct nakack_config {
+struct nakack_params {
   uint64_t protocol, retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay,
     ack_delay;
   uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
@@ -241,7 +241,7 @@ struct nakack_config {
 };
 
 /* Gauges and counters, described in the attribute table in nakack.c. */
-struct nakack_stats {
+struct nakack_metrics {
   uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
   uint64_t received, purged, duplicates, repaired, repair_time, spurious_xmits;
   uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
@@ -360,8 +360,8 @@ struct hold {
 
 struct nakack {
   struct neap_layer layer;
-  struct nakack_config config;
-  struct nakack_stats stats;
+  struct nakack_params params;
+  struct nakack_metrics metrics;
 
   /* The send window and other state of this member's own multicasts; borrowed from the peer
    * table. */
@@ -392,7 +392,7 @@ struct nakack {
 /* Returns the JGroups header format for the messages of a stream in the given `mode`. */
 static inline uint8_t nakack_variant(const struct nakack *n, uint8_t mode)
 {
-  if (n->config.protocol != NAKACK_PROTOCOL_AUTO) return (uint8_t)(n->config.protocol - 1);
+  if (n->params.protocol != NAKACK_PROTOCOL_AUTO) return (uint8_t)(n->params.protocol - 1);
   return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
 }
 

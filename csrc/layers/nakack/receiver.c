@@ -67,12 +67,12 @@ static bool has_rx_space(struct nakack *n, uint64_t bytes)
  * to its sender until the queue has space again. */
 static void begin_backpressure(struct nakack *n, struct stream *s, uint64_t seqno)
 {
-  n->stats.dropped_backpressure++;
+  n->metrics.dropped_backpressure++;
   s->backpressured = true;
   nakack_learn_seqno(n, s, seqno, false);
   if (!n->receiver.backpressure_timer.armed)
     neap_timer_start(
-      &n->layer, &n->receiver.backpressure_timer, n->config.xmit_interval + NEAP_MS(1));
+      &n->layer, &n->receiver.backpressure_timer, n->params.xmit_interval + NEAP_MS(1));
 }
 
 /* If the application has caught up, requests the messages that were dropped for lack of space. */
@@ -84,14 +84,14 @@ static void end_backpressure(struct nakack *n)
   neap_each_peer (&n->layer, s) {
     if (!s->backpressured) continue;
     s->backpressured = false;
-    if (n->config.xmit_interval) nakack_send_naks_now(n, s, RESUME_OUTSTANDING);
+    if (n->params.xmit_interval) nakack_send_naks_now(n, s, RESUME_OUTSTANDING);
   }
 }
 
 void nakack_on_backpressure_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  neap_timer_start(layer, timer, n->config.xmit_interval + NEAP_MS(1));
+  neap_timer_start(layer, timer, n->params.xmit_interval + NEAP_MS(1));
   end_backpressure(n);
 }
 
@@ -141,7 +141,7 @@ static void deliver_buffered(
   struct neap_msg *m;
   uint64_t before = w->hd;
   while ((m = neap_window_pop(w))) {
-    n->stats.buffered--;
+    n->metrics.buffered--;
     notify_if_rsvp(n, m, true, first_is_new && w->hd == before + 1);
     deliver(n, s, m, out);
   }
@@ -154,7 +154,7 @@ static void buffer_message(struct nakack *n, struct stream *s, struct neap_msg *
 {
   enum neap_add_result added = neap_window_add(&s->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED); /* on_data() has excluded duplicates and distant seqnos. */
-  n->stats.buffered++;
+  n->metrics.buffered++;
 }
 
 /* Appends the OOB message `m` to `out` without waiting for earlier messages. A marked copy stays in
@@ -197,7 +197,7 @@ static bool is_out_of_window(
 {
   if (!neap_receipts_can_track(s->receipts, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
-  return seqno - s->win.hd > 2 * n->config.window_messages ||
+  return seqno - s->win.hd > 2 * n->params.window_messages ||
          s->win.bytes + len > 2 * n->sender.max_bytes;
 }
 
@@ -212,7 +212,7 @@ static void on_data(
 
   if (!neap_seqno_after(seqno, w->hd) || neap_window_get(w, seqno)) {
     if (nakack_replay_accept(n, s, m, is_xmit, out)) return;
-    if (seqno && seqno < n->config.first_seqno && !s->warned_first_seqno) {
+    if (seqno && seqno < n->params.first_seqno && !s->warned_first_seqno) {
       s->warned_first_seqno = true;
       neap_warn(&n->layer, s->peer, "discarding multicasts of %.32s, whose first_seqno is lower",
         s->peer->name);
@@ -220,14 +220,14 @@ static void on_data(
     nakack_on_duplicate(n, s, seqno, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {
-    n->stats.dropped_out_of_window++;
+    n->metrics.dropped_out_of_window++;
     nakack_learn_seqno(n, s, seqno, false);
     neap_msg_free(m);
   } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : s->win.bytes)) {
     begin_backpressure(n, s, seqno);
     neap_msg_free(m);
   } else {
-    n->stats.received++;
+    n->metrics.received++;
     if (s->nak.outstanding && !neap_seqno_after(seqno, s->nak.highest_requested))
       s->nak.outstanding--;
     if (is_xmit) nakack_on_repaired(n, s, seqno);
@@ -256,24 +256,24 @@ static void on_data(
  * A flush needs the first multicast of every new member, and would otherwise wait for a repair. */
 static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
 {
-  if (n->receiver.early.count >= n->config.become_server_queue_size) {
+  if (n->receiver.early.count >= n->params.become_server_queue_size) {
     if (n->layer.view)
-      n->stats.dropped_non_member++;
+      n->metrics.dropped_non_member++;
     else
-      n->stats.dropped_early++;
+      n->metrics.dropped_early++;
     neap_msg_free(m);
     return;
   }
   neap_batch_push(&n->receiver.early, m);
-  n->stats.buffered_early = n->receiver.early.count;
+  n->metrics.buffered_early = n->receiver.early.count;
   if (n->layer.view) neap_timer_reduce(&n->layer, &n->receiver.early_timer, NON_MEMBER_WAIT);
 }
 
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  n->stats.dropped_non_member += n->receiver.early.count;
-  n->stats.buffered_early = 0;
+  n->metrics.dropped_non_member += n->receiver.early.count;
+  n->metrics.buffered_early = 0;
   neap_batch_free(&n->receiver.early);
 }
 
@@ -283,7 +283,7 @@ static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg 
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr))
-    n->stats.malformed++;
+    n->metrics.malformed++;
   else if (s && s->is_open)
     nakack_on_purged(n, s, ext->low, ext->excluded);
   neap_msg_free(m);
@@ -300,7 +300,7 @@ static void schedule_solicited_ack(struct nakack *n, struct stream *s)
  * has not processed `seqno` yet, a second ack follows when it has. */
 static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, bool solicits_ack)
 {
-  n->stats.announcements_received++;
+  n->metrics.announcements_received++;
   end_backpressure(n);
   nakack_learn_seqno(n, s, seqno, true);
   if (!solicits_ack) return;
@@ -313,7 +313,7 @@ static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, 
 static void on_probe(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (!neap_probe_read(&s->ack.report, m)) {
-    n->stats.malformed++;
+    n->metrics.malformed++;
     return;
   }
   if (s->ack.report.rtt) neap_rtt_sample(&s->nak.rtt, s->ack.report.rtt);
@@ -339,7 +339,7 @@ static void on_control(
   } else if (hdr->type == NEAP_NAK_ACK) {
     nakack_on_ack(n, s, m, hdr->seqno);
   } else {
-    n->stats.malformed++;
+    n->metrics.malformed++;
   }
   neap_msg_free(m);
 }
@@ -359,7 +359,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
   } else if (hdr->type != NEAP_NAK_MSG && hdr->type != NEAP_NAK_XMIT_RSP) {
     on_control(n, s, m, hdr);
   } else if (m->from->self) {
-    n->stats.duplicates++; /* Local multicasts were delivered when they were sent. */
+    n->metrics.duplicates++; /* Local multicasts were delivered when they were sent. */
     neap_msg_free(m);
   } else if (!s || !s->is_open || !n->layer.view) {
     on_unknown_sender(n, m);
@@ -368,7 +368,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     if (is_xmit) { /* Make the unicast retransmission look like the original multicast. */
       neap_msg_set_to(m, NULL);
       nakack_set_type(n, m, NEAP_NAK_MSG);
-      n->stats.xmit_rsps_received++;
+      n->metrics.xmit_rsps_received++;
     }
     /* JGroups retransmits by multicasting the original again. */
     is_xmit |=
@@ -416,7 +416,7 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   s->ack.unacked_bytes += bytes;
   n->receiver.turn_bytes += bytes;
   s->ack.received_size += neap_pacer_size(bytes, count);
-  n->stats.received += count;
+  n->metrics.received += count;
   if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
   if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
@@ -434,8 +434,8 @@ static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter 
     neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
   s->ack.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
-  n->stats.buffered += seqno - first;
-  n->stats.received += seqno - first;
+  n->metrics.buffered += seqno - first;
+  n->metrics.received += seqno - first;
   nakack_learn_seqno(n, s, seqno - 1, false);
   if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
@@ -463,7 +463,7 @@ static bool try_fast_path(
     return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
   uint64_t last = seqno + batch->count - 1, bytes = s->win.bytes + batch->bytes;
-  if (last - w->hd > 2 * n->config.window_messages || bytes > 2 * n->sender.max_bytes) return false;
+  if (last - w->hd > 2 * n->params.window_messages || bytes > 2 * n->sender.max_bytes) return false;
   return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
 
@@ -491,7 +491,7 @@ void nakack_receive_early(struct nakack *n)
   struct neap_batch early = n->receiver.early, out = {0};
   struct neap_msg *m;
   n->receiver.early = (struct neap_batch){0};
-  n->stats.buffered_early = 0;
+  n->metrics.buffered_early = 0;
   while ((m = neap_batch_pop(&early))) dispatch(n, m, &out);
   neap_pass_up(&n->layer, &out);
   if (n->awaiting_state) nakack_on_transfer_progress(n);
@@ -546,7 +546,7 @@ static void send_ack(struct nakack *n, struct stream *s)
   s->ack.solicited = false;
   if (!neap_seqno_after(s->ack.due_seqno, ackable)) s->ack.due_seqno = 0;
   neap_timer_stop(&s->ack.timer);
-  n->stats.acks_sent++;
+  n->metrics.acks_sent++;
   neap_pass_down_msg(&n->layer, m);
 }
 
@@ -562,8 +562,8 @@ static uint64_t staggered_ack_delay(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
   int rank = neap_rank(view, neap_self(&n->layer));
-  if (rank < 0) return n->config.ack_delay;
-  return n->config.ack_delay / 2 + n->config.ack_delay / 2 * (uint64_t)rank / view->count;
+  if (rank < 0) return n->params.ack_delay;
+  return n->params.ack_delay / 2 + n->params.ack_delay / 2 * (uint64_t)rank / view->count;
 }
 
 void nakack_on_progress(struct nakack *n, struct stream *s)
@@ -582,7 +582,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
              (!neap_seqno_after(s->ack.due_seqno, ackable) || sender_may_block)) {
     send_ack(n, s);
   } else if (s->mode == NAKACK_ACK && neap_seqno_after(ackable, s->ack.last_seqno)) {
-    if (ackable - s->ack.last_seqno >= n->config.window_messages / 8 || sender_may_block)
+    if (ackable - s->ack.last_seqno >= n->params.window_messages / 8 || sender_may_block)
       send_ack(n, s);
     else
       neap_timer_reduce(&n->layer, &s->ack.timer, staggered_ack_delay(n));
@@ -604,7 +604,7 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
     if (s->nak.stability_seen == s->win.high)
       nakack_learn_seqno(n, s, s->nak.stability_high, false);
     else
-      neap_timer_start(layer, timer, n->config.xmit_interval + NEAP_MS(1));
+      neap_timer_start(layer, timer, n->params.xmit_interval + NEAP_MS(1));
     s->nak.stability_seen = s->win.high;
   }
 }
@@ -618,7 +618,7 @@ static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint
   if (!neap_seqno_after(s->nak.stability_high, s->win.hd)) s->nak.stability_seen = s->win.high;
   if (neap_seqno_after(seqno, s->nak.stability_high)) s->nak.stability_high = seqno;
   if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
-    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->config.xmit_interval + NEAP_MS(1));
+    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->params.xmit_interval + NEAP_MS(1));
 }
 
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)

@@ -64,7 +64,7 @@ static void update_gate(struct neap_pacer *pacer)
 {
   const struct nakack *n = (struct nakack *)pacer->layer;
   struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
-    n->sender.released.messages + n->config.window_messages};
+    n->sender.released.messages + n->params.window_messages};
   neap_pacer_set_gate(pacer, NULL, transmitted_charge(n), limit);
 }
 
@@ -99,19 +99,19 @@ void nakack_update_limits(struct nakack *n)
   /* Over TCP, the bytes in flight also have to fit this member's send queues. */
   if (min_capacity == UINT64_MAX || n->layer.stack->over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
-  n->sender.max_bytes = n->config.window_bytes ? n->config.window_bytes : AUTO_WINDOW_BYTES;
+  n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : AUTO_WINDOW_BYTES;
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
   uint64_t max_in_flight =
-    n->config.max_in_flight_bytes ? n->config.max_in_flight_bytes : min_capacity;
+    n->params.max_in_flight_bytes ? n->params.max_in_flight_bytes : min_capacity;
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, max_in_flight);
-  neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->config.congestion, max_in_flight);
+  neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->params.congestion, max_in_flight);
 }
 
 /* Returns true if the send window is more than half full, in bytes or in messages. */
 static bool near_send_limit(const struct nakack *n)
 {
   return n->sender.retained_bytes > n->sender.max_bytes / 2 ||
-         n->sender.retained > n->config.window_messages / 2;
+         n->sender.retained > n->params.window_messages / 2;
 }
 
 /* ---- Announcements ----
@@ -169,7 +169,7 @@ bool nakack_solicits_acks(const struct nakack *n)
 /* Returns true if announcements continue until the last message has reached all members. */
 static bool announces_until_received(const struct nakack *n)
 {
-  return n->config.resend_last_seqno && !n->config.resend_last_seqno_max_times;
+  return n->params.resend_last_seqno && !n->params.resend_last_seqno_max_times;
 }
 
 /* Returns true if receivers are asked, sooner or later, to answer an announcement with an ack. */
@@ -191,7 +191,7 @@ bool nakack_may_request_acks(const struct nakack *n)
 
 bool nakack_announcement_needed(const struct nakack *n)
 {
-  if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->config.xmit_interval) return false;
+  if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->params.xmit_interval) return false;
   /* A JGroups member that installs a state forgets later messages, even those that it has acked. */
   if (!n->all_neap && n->own->hold_limit < n->own->win.high) return true;
   return neap_seqno_after(n->own->win.high, n->sender.min_acked);
@@ -203,7 +203,7 @@ static bool should_announce(const struct nakack *n)
 {
   if (nakack_solicits_acks(n) || near_send_limit(n)) return true;
   if (announces_until_received(n)) return neap_seqno_after(n->own->win.high, received_by_all(n));
-  return n->config.resend_last_seqno && n->announce.count < n->config.resend_last_seqno_max_times;
+  return n->params.resend_last_seqno && n->announce.count < n->params.resend_last_seqno_max_times;
 }
 
 /* Returns how long the sender waits after its last multicast before it announces its highest seqno.
@@ -214,7 +214,7 @@ static bool should_announce(const struct nakack *n)
 static uint64_t first_announce_delay(const struct nakack *n)
 {
   uint64_t delay = neap_min(
-    neap_max(n->config.announce_delay, 2 * n->announce.mean_send_gap), n->config.xmit_interval);
+    neap_max(n->params.announce_delay, 2 * n->announce.mean_send_gap), n->params.xmit_interval);
   return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
 }
 
@@ -224,13 +224,13 @@ static uint64_t first_announce_delay(const struct nakack *n)
 static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
-  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->config.xmit_interval);
-  uint64_t initial = neap_max(n->config.announce_delay, NEAP_MS(1));
+  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->params.xmit_interval);
+  uint64_t initial = neap_max(n->params.announce_delay, NEAP_MS(1));
   if (!announcement_is_acked(n)) {
-    if (!announces_until_received(n)) return n->config.xmit_interval;
-    initial = n->config.xmit_interval / 2; /* No ack will end the series early, so start slowly. */
+    if (!announces_until_received(n)) return n->params.xmit_interval;
+    initial = n->params.xmit_interval / 2; /* No ack will end the series early, so start slowly. */
   }
-  return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->config.xmit_interval);
+  return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->params.xmit_interval);
 }
 
 static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
@@ -242,13 +242,13 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   if (solicits_ack && variant != NEAP_NAK_VARIANT_4) m->flags |= NEAP_RSVP;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
-  n->stats.announcements_sent++;
+  n->metrics.announcements_sent++;
   return m;
 }
 
 void nakack_request_stability(struct nakack *n)
 {
-  n->stats.stability_requests++;
+  n->metrics.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
 }
 
@@ -277,7 +277,7 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   /* While messages wait, the pacer's probes serve as announcements. */
   if (!n->pacer.queue.first || !n->pacer.paths) nakack_announce(n);
   n->announce.count++;
-  uint64_t rtt = neap_min(n->pacer.rtt, n->config.xmit_interval);
+  uint64_t rtt = neap_min(n->pacer.rtt, n->params.xmit_interval);
   if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
 }
 
@@ -301,7 +301,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
   neap_timer_reduce(&n->layer, &a->timer, first_announce_delay(n));
 
   a->bytes_sent += bytes;
-  if (!n->config.resend_last_seqno_bytes || a->bytes_sent < n->config.resend_last_seqno_bytes)
+  if (!n->params.resend_last_seqno_bytes || a->bytes_sent < n->params.resend_last_seqno_bytes)
     return;
   a->bytes_sent = 0;
   nakack_announce(n);
@@ -312,10 +312,10 @@ void nakack_announce_to_joiners(struct nakack *n)
   if (!nakack_announcement_needed(n)) return;
   /* An idle sender announces its highest seqno only max_times times. If it has already stopped,
    * lower the count so that it sends one more announcement for the new members. */
-  uint64_t max_times = n->config.resend_last_seqno_max_times;
+  uint64_t max_times = n->params.resend_last_seqno_max_times;
   if (!n->announce.timer.armed) n->announce.count = max_times > 1 ? max_times - 1 : 0;
   neap_timer_reduce(
-    &n->layer, &n->announce.timer, n->config.announce_delay + nakack_stagger(n, ANNOUNCE_STAGGER));
+    &n->layer, &n->announce.timer, n->params.announce_delay + nakack_stagger(n, ANNOUNCE_STAGGER));
 }
 
 void nakack_restart_announcements(struct nakack *n)
@@ -408,7 +408,7 @@ void nakack_send_internal(struct nakack *n, struct neap_msg *m)
     return;
   }
   sequence_message(n, m, NULL);
-  n->stats.current_seqno = n->own->win.high;
+  n->metrics.current_seqno = n->own->win.high;
   struct neap_batch batch = {0};
   neap_batch_push(&batch, m);
   send_sequenced(n, &batch);
@@ -435,7 +435,7 @@ static void poll_for_acks(struct nakack *n)
     return;
   }
   uint64_t bytes = transmitted_charge(n);
-  uint64_t message_step = n->config.window_messages / 8, byte_step = n->sender.in_flight_limit / 4;
+  uint64_t message_step = n->params.window_messages / 8, byte_step = n->sender.in_flight_limit / 4;
   if (n->announce.poll_seqno && high - n->announce.poll_seqno < message_step &&
       bytes - n->announce.poll_bytes < byte_step)
     return;
@@ -496,7 +496,7 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
       sequence_message(n, m, &loopback);
     }
   }
-  n->stats.current_seqno = n->own->win.high;
+  n->metrics.current_seqno = n->own->win.high;
   if (any_unreliable) send_unreliable(n, batch);
   if (batch->first) send_sequenced(n, batch);
   if (any_unreliable) update_gate(&n->pacer);
@@ -521,13 +521,13 @@ void nakack_purge(struct nakack *n)
   if (!neap_seqno_after(to, w->low)) return;
 
   uint64_t bytes = 0, messages = 0;
-  n->stats.purged += to - w->low;
+  n->metrics.purged += to - w->low;
   n->sender.retained -= to - w->low;
   neap_window_release(w, to, &bytes, &messages);
   n->sender.retained_bytes -= bytes;
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
-  n->stats.highest_purged = w->low;
+  n->metrics.highest_purged = w->low;
   /* A purge counts as this member's own ack, so a joiner's digest cannot start before it. */
   n->own->highest_published = neap_max(n->own->highest_published, to);
   /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
@@ -590,7 +590,7 @@ static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
 static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {
-    n->stats.malformed++;
+    n->metrics.malformed++;
     return;
   }
   bool first = !s->remote.has_acked, was_slowest = s->remote.highest_acked == n->sender.min_acked;
@@ -604,7 +604,7 @@ static void record_ack(struct nakack *n, struct stream *s, uint64_t seqno)
 static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   if (neap_seqno_after(seqno, n->own->win.high)) {
-    n->stats.malformed++;
+    n->metrics.malformed++;
     return;
   }
   if (neap_seqno_after(seqno, s->remote.highest_received)) s->remote.highest_received = seqno;
@@ -624,9 +624,9 @@ static void record_window(struct nakack *n, struct stream *s, const struct neap_
 void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
-  n->stats.acks_received++;
+  n->metrics.acks_received++;
   if (!s || !s->remote.in_view) {
-    n->stats.acks_non_member++;
+    n->metrics.acks_non_member++;
     return;
   }
   if (ext && ext->type == NEAP_NAK_WINDOW) {
@@ -634,7 +634,7 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
     record_received(n, s, ext->received);
   }
   record_ack(n, s, seqno);
-  if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->stats.malformed++;
+  if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->metrics.malformed++;
 }
 
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
@@ -689,7 +689,7 @@ static enum xmit_method choose_xmit_method(
   bool is_same = recent->seqno == seqno;
   uint32_t slot = requester.peer->slot + 1;
   bool is_congested = s && s->path.congestion.is_congested;
-  bool may_multicast = n->config.use_mcast_xmit && !n->layer.stack->fan_out;
+  bool may_multicast = n->params.use_mcast_xmit && !n->layer.stack->fan_out;
   bool multicast = (requester.by_multicast || is_congested) && may_multicast;
 
   /* A record that is in use for another message is kept. The requester will retry. */
@@ -714,7 +714,7 @@ static uint64_t xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_p
   nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
   neap_msg_set_to(copy, requester);
   copy->marks |= NEAP_RETRANSMITTED;
-  n->stats.xmit_rsps_sent++;
+  n->metrics.xmit_rsps_sent++;
   return neap_pacer_add_repair(&n->pacer, copy);
 }
 
@@ -722,8 +722,8 @@ static uint64_t xmit_multicast(struct nakack *n, struct neap_msg *m)
 {
   struct neap_msg *copy = neap_msg_ref_or_clone(m);
   copy->marks |= NEAP_RETRANSMITTED;
-  n->stats.xmit_rsps_sent++;
-  n->stats.xmit_rsps_multicast++;
+  n->metrics.xmit_rsps_sent++;
+  n->metrics.xmit_rsps_multicast++;
   return neap_pacer_add_repair(&n->pacer, copy);
 }
 
@@ -737,7 +737,7 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
     .sender = neap_self(&n->layer)->addr,
     .low = n->own->win.low,
     .excluded = !neap_in_view(n->layer.view, requester)};
-  n->stats.purge_notices_sent++;
+  n->metrics.purge_notices_sent++;
   neap_pass_down_msg(&n->layer, m);
 }
 
@@ -749,7 +749,7 @@ static void retransmit(struct nakack *n, uint64_t seqno, struct requester reques
   struct recent_xmit *recent = &n->recent_xmits[seqno % NAKACK_RECENT_XMITS];
   switch (choose_xmit_method(n, recent, seqno, requester)) {
   case XMIT_SUPPRESS:
-    n->stats.xmit_suppressed++;
+    n->metrics.xmit_suppressed++;
     break;
   case XMIT_UNICAST:
     recent->position = xmit_unicast(n, m, requester.peer);
@@ -778,7 +778,7 @@ static void answer_nak(struct nakack *n, struct neap_seqnos *seqnos, struct requ
   }
   neap_pacer_run(&n->pacer);
   if (any_purged) send_purge_notice(n, requester.peer);
-  n->stats.xmit_not_found += any_unknown;
+  n->metrics.xmit_not_found += any_unknown;
 }
 
 void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr)
@@ -789,9 +789,9 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
   struct neap_seqnos seqnos;
   if (!stream || !stream->is_open || m->from->self) return;
   if (!neap_seqnos_of(&seqnos, m) || !seqnos.bits) {
-    n->stats.malformed++;
+    n->metrics.malformed++;
   } else if (stream == n->own) {
-    n->stats.xmit_reqs_received++;
+    n->metrics.xmit_reqs_received++;
     answer_nak(n, &seqnos, requester);
   } else if (requester.by_multicast) {
     nakack_on_overheard_nak(n, stream, seqnos.first, seqnos.first + seqnos.bits - 1);
