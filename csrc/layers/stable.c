@@ -53,6 +53,10 @@
 #define MAX_VOTE_BACKOFF NEAP_S(10)
 #define MAX_REQUEST_BACKOFF NEAP_S(1)
 
+/* A suspension without a duration ends after this time, because a forgotten one would block all
+ * senders. The value is JGroups' MAX_SUSPEND_TIME. */
+#define DEFAULT_SUSPENSION NEAP_S(200)
+
 /* Filler starts at filler_rate. The rate halves after every two rounds' worth (with JGroups'
  * udp.xml), because the link may be slower or a member may have stopped. */
 #define FILLER_DELAY NEAP_MS(1) /* Before the first burst. */
@@ -116,7 +120,7 @@ struct stable {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in stable_attrs. */
-  uint64_t interval, max_bytes, min_interval, hold_timeout, max_suspend_time, filler_rate;
+  uint64_t interval, max_bytes, min_interval, hold_timeout, filler_rate;
   uint64_t bytes_since_vote, missing_votes, holds, suspensions;
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
   uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
@@ -219,10 +223,6 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
            "and being purged, without renewing its hold. Purging then resumes with a warning. A "
            "change applies to later joins and transfers."},
-  {NEAP_PARAM, "max_suspend_time", AT(max_suspend_time), "ns", NEAP_S(200), NEAP_MS(1),
-    NEAP_S(86400), .live = NEAP_NOW,
-    .doc = "Time after which stability rounds resume, with a warning, if the `suspend` "
-           "operation suspended them without a duration. A change applies to later suspensions."},
   {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
     .live = NEAP_NOW,
     .doc = "Maximum number of bytes per second that a blocked sender multicasts to make JGroups "
@@ -267,7 +267,7 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
     .doc = "Number of times that a request to delay the purging of multicasts timed out: a join "
            "or state transfer exceeded `hold_timeout`, or a suspension of stability rounds was "
-           "ended by `max_suspend_time`."},
+           "not ended with `resume`."},
   {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
     .doc = "Number of stability votes not sent because the digest from the reliable multicast "
            "layer did not cover every member of the view, even after a retry."},
@@ -744,7 +744,7 @@ static void warn_expired(struct stable *s, const struct hold *h)
   if (h->timed) return;
   s->hold_timeouts++;
   if (h->suspends)
-    neap_warn(&s->layer, NULL, "stability suspended for longer than max_suspend_time; resumed");
+    neap_warn(&s->layer, NULL, "stability suspended for too long; resumed");
   else
     neap_warn(&s->layer, NULL,
       "a join or state transfer (hold %llu) delayed purging for longer than hold_timeout; "
@@ -953,7 +953,7 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
     return NEAP_REFUSED;
   struct hold *h = find_or_add_hold(s, NULL, 0, true);
   h->timed = time != 0;
-  set_expiry(s, h, time ? time : s->max_suspend_time);
+  set_expiry(s, h, time ? time : DEFAULT_SUSPENSION);
   return 0;
 }
 
@@ -972,7 +972,7 @@ static const struct neap_op stable_ops[] = {
     held_back_by},
   {"suspend",
     "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
-    "The default duration is max_suspend_time.",
+    "Without one, they resume with a warning after 200 s.",
     suspend},
   {"resume", "Resumes stability rounds after `suspend` and runs any overdue round.", resume},
   {0},

@@ -1258,7 +1258,7 @@ return {
       from = "return !neap_view_compare(s->view, number, &creator);",
       to = "return true;" },
     { id = 982, specs = { "layers/stable/holds_spec" },
-      from = "set_expiry(s, h, time ? time : s->max_suspend_time);",
+      from = "set_expiry(s, h, time ? time : DEFAULT_SUSPENSION);",
       to = "set_expiry(s, h, NEAP_S(86400));" },
     { id = 983, specs = { "layers/stable/holds_spec" },
       from = "} else if (hdr && is_suspended(s)) {",

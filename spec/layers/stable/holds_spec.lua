@@ -106,24 +106,24 @@ describe("stable", function()
     end)
   end)
 
-  it("ends a suspension after its duration or max_suspend_time", group.modes(function()
+  it("ends a suspension after its duration or 200 s", group.modes(function()
     for mode, duration in pairs { timed = "3s", untimed = "" } do
       local warnings = {}
-      local g = group.new { with = quiet({ max_suspend_time = "5s" }) }
+      local g = group.new { with = quiet() }
       for _, name in ipairs(g.names) do
         g[name]:on("warning", function(t) warnings[#warnings + 1] = t.text end)
         g[name].stack.stable:suspend(duration)
       end
       for i = 1, 10 do g.ann:send(tostring(i)) end
       g.ann.stack.stable:gossip_now()
-      g.sim:run(mode == "timed" and "2900ms" or "4900ms")
+      g.sim:run(mode == "timed" and "2900ms" or "199900ms")
       assert.is_false(all_purged(g))
       g.sim:run "200ms"
       assert.equal(0, g.ann.stack.stable.suspensions)
       assert.is_true(all_purged(g), mode)
       assert.equal(mode == "timed" and 0 or 3, total(g, "hold_timeouts"))
       if mode == "untimed" then
-        assert.matches("suspended for longer than max_suspend_time", warnings[1])
+        assert.matches("suspended for too long", warnings[1])
       end
     end
   end))
