@@ -45,7 +45,7 @@ end
 local function layer_of(op, given)
   if type(given) == "string" then return stacks.layer(find_class(op, given), {}) end
   if type(given) == "number" then
-    errors.raise("%s: expected a layer, got a number. At the REPL, drop, delay and dupl return the "
+    errors.raise("%s: expected a layer, got a number. At the REPL, drop and delay return the "
       .. "id of a new fault rule (see rules()); write their layers as { \"delay\", up = ... }", op)
   elseif type(given) ~= "table" then
     errors.raise("%s: expected a layer such as \"drop\" or { \"discard\", up = 0.1 }, got %s", op,

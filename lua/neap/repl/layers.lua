@@ -2,7 +2,7 @@
 --
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
--- The commands drop, delay and dupl hide the constructors of those layers, which are written as in
+-- The commands drop and delay hide the constructors of those layers, which are written as in
 -- a script instead: `{ "delay", up = "30ms" }`.
 --
 -- This module also tells which class a running layer has.

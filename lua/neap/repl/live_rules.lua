@@ -1,4 +1,4 @@
--- The rules of drop, delay and dupl in a live process.
+-- The rules of drop, delay and duplicate in a live process.
 --
 -- Each rule gets a layer of its own directly above the transport and encrypt, where messages are as
 -- on the network: they have all their headers, and the reliable layers repair what happens to them.
@@ -26,7 +26,7 @@ local MAX_DELAYED = 65536 -- The largest delay.max_queued, so that a delay also 
 local HITS = {
   drop = function(layer) return layer.dropped end,
   delay = function(layer) return layer.delayed end,
-  dupl = function(layer) return layer.copies_up + layer.copies_down end,
+  duplicate = function(layer) return layer.copies_up + layer.copies_down end,
 }
 
 local function has_layer(member, name) return keys.set(member.stack:layers())[name] end
@@ -35,6 +35,9 @@ local function require_stack(what, member)
   if introspect.has_stack(member) then return end
   errors.raise("%s: %s is rejoining; try again", what, member.name)
 end
+
+-- Returns the class of the layer that performs an action.
+local function class_for(action) return action == "duplicate" and "dupl" or action end
 
 -- Takes the results of a stack method, and raises an error if it failed.
 local function raise_if_failed(action, ok, code, detail)
@@ -65,12 +68,13 @@ end
 
 local function insert_layer(member, action, match)
   require_stack(action, member)
-  local layer, name, number = parameters(action, match), action, 1
+  local class = class_for(action)
+  local layer, name, number = parameters(action, match), class, 1
   while has_layer(member, name) do
     number = number + 1
-    name = action .. number
+    name = class .. number
   end
-  layer[1], layer.as = action, name ~= action and name or nil
+  layer[1], layer.as = class, name ~= class and name or nil
   -- As on a network, other messages overtake a delayed one.
   if action == "delay" then layer.ordered, layer.max_queued = false, MAX_DELAYED end
   local names = member.stack:layers()
@@ -105,7 +109,8 @@ local function is_in_effect(site, action)
   local is_journal_complete = not journal[1] or journal[1].set <= site.entry.set
   if is_journal_complete or not introspect.has_stack(member) then return true end
   -- The journal has discarded entries that may matter, so compare the class and the rule instead.
-  return has_layer(member, site.layer) and stack_proxy.class_of(member.stack[site.layer]) == action
+  return has_layer(member, site.layer)
+    and stack_proxy.class_of(member.stack[site.layer]) == class_for(action)
     and member.stack[site.layer].when == site.when
 end
 
@@ -175,7 +180,7 @@ end
 
 --- A rule in a live process. Those of a simulation have the first three fields too.
 ---@class LiveRule
----@field action "drop"|"delay"|"dupl"
+---@field action "drop"|"delay"|"duplicate"
 ---@field match neap.RuleOptions
 ---@field cleared? boolean as of the latest live_rules.prune
 ---@field sites RuleSite[]
@@ -216,7 +221,7 @@ end
 --- Installs a rule at the local members that it concerns, or raises an error and changes nothing.
 ---@param session ReplSession
 ---@param rules LiveRule[] the pruned rules so far, to which the new one is appended
----@param action "drop"|"delay"|"dupl"
+---@param action "drop"|"delay"|"duplicate"
 ---@param options neap.RuleOptions
 ---@return integer id the rule's index in `rules`
 function live_rules.add(session, rules, action, options)

@@ -19,13 +19,13 @@ describe("a layer at the REPL", function()
 
   it("is never the result of the fault command of the same name", function()
     t = repl_session.new()
-    for _, input in ipairs { "delay { up = 0.5 }", "dupl { copies = 2 }" } do
+    for _, input in ipairs { "delay { up = 0.5 }", "drop { when = 'body=x' }" } do
       has(t:eval(input), "no header has a field")
       assert.is_true(t:failed())
     end
     has(t:eval 'bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" })', "inserted drop")
     assert.equal("1", t:eval 'drop { to = "bob", times = 1 }')
-    has(t:eval 'bob.stack:insert(dupl {}, { above = "udp" })', "id of a new fault rule")
+    has(t:eval 'bob.stack:insert(delay {}, { above = "udp" })', "id of a new fault rule")
   end)
 
   it("cannot be changed in a read-only session", function()

@@ -1,4 +1,4 @@
--- drop, delay and dupl in a live process. The session is told nothing of the simulation, so it
+-- drop, delay and duplicate in a live process. The session is told nothing of the simulation, so it
 -- treats the members as live ones.
 
 local PRIVATE = require "neap.runtime.private"
@@ -36,7 +36,7 @@ describe("a fault rule at a live REPL", function()
       local before = layers(g.bob)
       assert.equal(("inserted layer drop above %s at bob; clear(1) removes it\n1"):format(below),
         eval "drop { to = bob, layer = 'nakack', body = '1', times = 1 }")
-      eval "dupl { from = ann, body = '2' }"
+      eval "duplicate { from = ann, body = '2' }"
       for n = 1, 3 do g.ann:send(tostring(n)) end
       g.sim:run "2s"
       assert.equal("1 2 3", g:received "bob")
@@ -129,7 +129,7 @@ describe("a fault rule at a live REPL", function()
   it("leaves a later layer of the same name alone", function()
     for _, overflows_journal in ipairs { false, true } do
       local g, eval = start("lan", "ann")
-      eval "dupl { body = 'x' }; ann.stack:remove 'dupl'"
+      eval "duplicate { body = 'x' }; ann.stack:remove 'dupl'"
       assert(g.ann.stack:insert({ "dupl", up = 1 }, { above = "udp" }))
       for n = 1, overflows_journal and 300 or 0 do g.ann.stable.interval = n .. "s" end
       assert.equal("true", eval "clear()")
@@ -140,7 +140,7 @@ describe("a fault rule at a live REPL", function()
   it("outlasts the journal's record of it", function()
     local g, eval = start("lan", "ann")
     local before = layers(g.ann)
-    eval "dupl { body = 'x' }"
+    eval "duplicate { body = 'x' }"
     for n = 1, 300 do g.ann.stable.interval = n .. "s" end
     assert.same({ "true", before }, { eval "clear(1)", layers(g.ann) })
   end)
@@ -168,7 +168,7 @@ describe("a fault rule at a live REPL", function()
     assert(g.bob.stack:insert(require("neap").layer "rules_kick" { doc = "Makes the member rejoin.",
       ops = { now = { doc = "Rejoins.", run = function(self) self:event_up "rejoin" end } } },
       { above = "rsvp" }))
-    eval "drop { body = 'x' }; dupl { body = 'y' }"
+    eval "drop { body = 'x' }; duplicate { body = 'y' }"
     g.bob.rules_kick:now()
     g.sim:run "10s"
     assert.equal("true\ttrue", eval "clear(1), clear(2)")

@@ -38,7 +38,7 @@ describe("ladder", function()
   for _, stack in ipairs { "lan", "secure", "tcp", "secure_tcp" } do
     it("names what a rule has done on the stack " .. stack, function()
       local t = repl_session.new(nil, { stack = stack })
-      t:eval 'dupl { to = "bob", body = "d" }; ann:send "d"; run "3ms"'
+      t:eval 'duplicate { to = "bob", body = "d" }; ann:send "d"; run "3ms"'
       t:eval 'drop { to = "cho", body = "y", times = 1 }; ann:send "x"; ann:send "y"; run "3ms"'
       local text, previous = t:eval "ladder(30)", 0
       has(text, "bob: duplicate", "cho: a rule dropped nakack msg seqno=")
@@ -346,7 +346,7 @@ describe("rules", function()
   it("are listed with their hits, and cleared", function()
     local t = repl_session.new()
     t:eval "drop { from = 'ann', to = 'bob', layer = 'nakack', type = 'msg', times = 1 }"
-    t:eval "dupl { to = 'cho' }"
+    t:eval "duplicate { to = 'cho' }"
     t:eval "ann:send 'x'"
     t:eval "run '5ms'"
     local text = t:eval "rules()"

@@ -1,7 +1,7 @@
 -- REPL commands for fault injection.
 --
 -- In a simulation they act on the simulated network and its members. In a live process only drop,
--- delay and dupl can inject faults; see live_rules.lua.
+-- delay and duplicate can inject faults; see live_rules.lua.
 
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
@@ -15,7 +15,8 @@ faults.usage = {
   { "drop", "drop { layer = \"nakack\", seqno = 5, times = 1 }",
     "drop messages that match from, to, layer, header fields or body; returns a rule id" },
   { "delay", "delay { to = \"bob\", by = \"30ms\" }", "delay matching messages (see drop)" },
-  { "dupl", "dupl { to = \"bob\", times = 3 }", "duplicate matching messages (see drop)" },
+  { "duplicate", "duplicate { to = \"bob\", times = 3 }",
+    "duplicate matching messages (see drop)" },
   { "inject", "inject { from = \"ann\", nakack = { type = \"highest\", seqno = 1 } }",
     "send a forged message, given its body and header fields", simulated = true },
   { "rules", "rules()", "list the active faults and their match counts", readonly = true },
@@ -41,8 +42,8 @@ faults.usage = {
 
 -- ---- Listing and removing rules -----------------------------------------------------------------
 
--- Returns the drop, delay and dupl rules by id. They are stored outside the REPL session, so they
--- persist when a client detaches.
+-- Returns the drop, delay and duplicate rules by id. They are stored outside the REPL session, so
+-- they persist when a client detaches.
 local function rules_of(session)
   if session.sim then return session.sim.rules end
   local rules = session.world and session.world.rules or {}
@@ -70,7 +71,7 @@ end
 local function list(session)
   local lines = {}
   each_rule(session, function(rule, id)
-    lines[#lines + 1] = { id = id, action = rule.action == "duplicate" and "dupl" or rule.action,
+    lines[#lines + 1] = { id = id, action = rule.action,
       rule = format.arguments(rule.match), hits = hits_of(session, id) }
   end)
   for _, fault in ipairs(session.sim and session.sim.cuts or {}) do
@@ -98,11 +99,9 @@ end
 
 -- ---- Faults in a simulation ---------------------------------------------------------------------
 
-local SIM_METHODS = { drop = "drop", delay = "delay", dupl = "duplicate" }
-
 local function simulated_rule(session, command)
   local sim = session.sim
-  return function(options) return sim[SIM_METHODS[command]](sim, options) end
+  return function(options) return sim[command](sim, options) end
 end
 
 local function register_network(sim, define)
@@ -158,7 +157,7 @@ end
 --- Defines the fault injection commands by calling `define(name, f)` for each.
 function faults.register(session, define)
   local make = session.sim and simulated_rule or live_rule
-  for _, name in ipairs { "drop", "delay", "dupl" } do define(name, make(session, name)) end
+  for _, name in ipairs { "drop", "delay", "duplicate" } do define(name, make(session, name)) end
   define("rules", function() return list(session) end)
   define("hits", function(id)
     if type(id) ~= "number" then

@@ -29,7 +29,7 @@ time.usage = {
     "change the body or headers of held message 1",
     example = "stop.when { layer = \"app\", body = \"x\" }; ann:send \"x\"; run \"1s\"; "
       .. "held.edit(1, { body = \"y\" })" },
-  { "held", "held.drop(1)", "drop held message 1; held.dupl(1) duplicates it and "
+  { "held", "held.drop(1)", "drop held message 1; held.duplicate(1) duplicates it and "
     .. "held.delay(1, \"30ms\") delays it",
     example = "stop.when { layer = \"app\", body = \"x\" }; ann:send \"x\"; run \"1s\"; "
       .. "held.drop(1)" },
@@ -84,7 +84,7 @@ local function register_held(session, define)
     end
   end
   held.edit, held.drop = then_list(sim.held_edit), then_list(sim.held_drop)
-  held.dupl, held.delay = then_list(sim.held_duplicate), then_list(sim.held_delay)
+  held.duplicate, held.delay = then_list(sim.held_duplicate), then_list(sim.held_delay)
 end
 
 -- After each input, the REPL calls session.run_due to run pending simulation work. This function
