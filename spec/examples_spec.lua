@@ -153,7 +153,7 @@ describe("examples", function()
     assert(lines <= 40, lines)
     local report = build.scratch .. "/acked.html"
     local text = example("12-acked/main.lua", report)
-    assert_matches(text, "x%-+o +acked ack=true seq=2") -- An ack is lost.
+    assert_matches(text, "x%-+o +| +acked ack=true seq=2") -- An ack is lost.
     assert_matches(text, "15020.0 .* acked ack=false seq=2") -- The message is retransmitted.
     assert_matches(text, "4 of 4 delivered, in a view of 3") -- The duplicate is not delivered.
     assert_matches(text, "no violations")

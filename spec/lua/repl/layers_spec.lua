@@ -25,7 +25,7 @@ describe("a layer at the REPL", function()
     end
     has(t:eval 'bob.stack:insert({ "drop", when = "body=x" }, { above = "udp" })', "inserted drop")
     assert.equal("1", t:eval 'drop { to = "bob", times = 1 }')
-    has(t:eval 'bob.stack:insert(delay {}, { above = "udp" })', "id of a new fault rule")
+    has(t:eval 'bob.stack:insert(drop {}, { above = "udp" })', "id of a new fault rule")
   end)
 
   it("cannot be changed in a read-only session", function()
