@@ -396,6 +396,7 @@ static void take_out(struct neap_layer *layer, bool replaced)
   neap_custody_close(layer);
   if (layer->open && class->close) class->close(layer);
   layer->open = false;
+  neap_timers_stop_all(stack, layer);
   neap_cork_on_removal(layer);
   neap_peers_remove_layer(layer);
   if (replaced) { /* What the old layer has just passed up must not go through the new one too. */

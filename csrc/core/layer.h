@@ -140,7 +140,7 @@ struct neap_class {
    * on the messages that it holds, and ends the requests that others are waiting for. */
   void (*removing)(struct neap_layer *layer);
 
-  /* Stops timers and releases the instance's resources. Must not send anything. */
+  /* Releases the instance's resources. Must not send anything. The engine then stops its timers. */
   void (*close)(struct neap_layer *layer);
 
   /* Asserts the layer's invariants, without side effects. While world->checking is set, it runs

@@ -218,6 +218,7 @@ void neap_stack_close(struct neap_stack *stack)
     layer->open = false;
     neap_batch_free(&layer->corked_output);
   }
+  neap_timers_stop_all(stack, NULL);
   neap_peers_close(stack);
   for (uint32_t i = 0; i < stack->count; i++) neap_custody_check_closed(stack->layers[i]);
   for (uint32_t i = 0; i < 2 * stack->count; i++) box_clear(stack, &stack->boxes[i]);

@@ -125,3 +125,22 @@ void neap_timer_stop(struct neap_timer *timer)
 {
   if (timer->armed) neap_timers_stop(&timer->world->timers, timer);
 }
+
+static bool belongs_to(
+  const struct neap_timer *timer, const struct neap_stack *stack, const struct neap_layer *layer)
+{
+  return layer ? timer->layer == layer : timer->layer && timer->layer->stack == stack;
+}
+
+void neap_timers_stop_all(struct neap_stack *stack, const struct neap_layer *layer)
+{
+  struct neap_timers *timers = &stack->world->timers;
+  /* Backwards, because stopping a timer then moves no unvisited one past index i. */
+  for (uint32_t i = timers->count; i; i--)
+    while (i <= timers->count && belongs_to(timers->heap[i], stack, layer))
+      neap_timers_stop(timers, timers->heap[i]);
+  for (struct neap_timer *timer = stack->parked, *next; timer; timer = next) {
+    next = timer->parked;
+    if (belongs_to(timer, stack, layer)) neap_timers_stop(timers, timer);
+  }
+}

@@ -1,4 +1,6 @@
-/* One-shot timers. A layer embeds them in its state and must stop them before that is freed.
+/* One-shot timers. A layer embeds them in its state, and the engine stops them after the layer's
+ * `close`. The layer itself must stop a timer in memory that it frees, or in the state of a peer
+ * that leaves.
  *
  * Timers with the same expiry time fire in the order in which they were started, which keeps
  * simulations deterministic. */
@@ -17,6 +19,7 @@
 #define NEAP_S(n) ((uint64_t)(n)*1000000000u)
 
 struct neap_layer;
+struct neap_stack;
 struct neap_world;
 struct neap_timer;
 
@@ -81,6 +84,10 @@ void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uin
 
 /* Removes `timer` from the queue if it is armed. */
 void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer);
+
+/* Stops the timers of `layer`, or of all layers of `stack` if `layer` is NULL. Takes time linear in
+ * the number of running timers in the world. */
+void neap_timers_stop_all(struct neap_stack *stack, const struct neap_layer *layer);
 
 /* Returns the timer that expires first, or NULL if the queue is empty. */
 struct neap_timer *neap_timers_first(const struct neap_timers *timers);

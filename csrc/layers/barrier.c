@@ -330,8 +330,6 @@ static void barrier_removing(struct neap_layer *layer)
 static void barrier_close(struct neap_layer *layer)
 {
   struct barrier *b = (struct barrier *)layer;
-  neap_timer_stop(&b->drain_timer);
-  neap_timer_stop(&b->max_close_timer);
   neap_batch_free(&b->new_msgs);
   neap_batch_free(&b->replayed_msgs);
   neap_peer_unref(b->exempt_peer);

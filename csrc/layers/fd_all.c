@@ -712,11 +712,6 @@ static void fd_all_changed(struct neap_layer *layer, const struct neap_attr *att
   if (f->tick.armed) start_timers(f);
 }
 
-static void fd_all_close(struct neap_layer *layer)
-{
-  stop_timers((struct fd_all *)layer);
-}
-
 static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct fd_all *f = (struct fd_all *)layer;
@@ -761,6 +756,5 @@ const struct neap_class neap_fd_all = {
   .up = fd_all_up,
   .event = fd_all_event,
   .changed = fd_all_changed,
-  .close = fd_all_close,
   .check = fd_all_check,
 };

@@ -168,12 +168,6 @@ static void fifo_up(struct neap_layer *layer, struct neap_batch *batch)
   if (f->buffered && !f->gap_timer.armed) neap_timer_start(layer, &f->gap_timer, f->gap_timeout);
 }
 
-static void fifo_close(struct neap_layer *layer)
-{
-  struct fifo *f = (struct fifo *)layer;
-  neap_timer_stop(&f->gap_timer);
-}
-
 /* Frees a sender's buffered messages when the engine discards the peer or closes the layer. */
 static void fifo_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
@@ -219,6 +213,5 @@ const struct neap_class neap_fifo = {
   .open = fifo_open,
   .down = fifo_down,
   .up = fifo_up,
-  .close = fifo_close,
   .check = fifo_check,
 };

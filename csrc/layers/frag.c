@@ -825,7 +825,6 @@ static void frag_changed(struct neap_layer *layer, const struct neap_attr *attr)
 static void frag_close(struct neap_layer *layer)
 {
   struct frag *f = (struct frag *)layer;
-  neap_timer_stop(&f->expiry_timer);
   while (!neap_list_empty(&f->in_use))
     partial_free(f, NEAP_CONTAINER_OF(f->in_use.next, struct partial, link));
 }

@@ -1148,12 +1148,6 @@ static void stable_changed(struct neap_layer *layer, const struct neap_attr *att
 static void stable_close(struct neap_layer *layer)
 {
   struct stable *s = (struct stable *)layer;
-  neap_timer_stop(&s->periodic_timer);
-  neap_timer_stop(&s->vote_timer);
-  neap_timer_stop(&s->reply_timer);
-  neap_timer_stop(&s->request_timer);
-  neap_timer_stop(&s->filler_timer);
-  neap_timer_stop(&s->hold_timer);
   while (s->hold_list) hold_free(s, &s->hold_list);
   set_view(s, NULL);
 }

@@ -313,14 +313,6 @@ static enum neap_verdict verify_suspect_event(
   return NEAP_PASS;
 }
 
-static void verify_suspect_close(struct neap_layer *layer)
-{
-  struct verify_suspect *v = (struct verify_suspect *)layer;
-  struct verification *entry;
-  neap_each_peer (layer, entry) neap_timer_stop(&entry->request_timer);
-  neap_timer_stop(&v->timer);
-}
-
 static void verify_suspect_check(const struct neap_layer *layer)
 {
   const struct verify_suspect *v = (const struct verify_suspect *)layer;
@@ -351,6 +343,5 @@ const struct neap_class neap_verify_suspect = {
   .up = verify_suspect_up,
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = verify_suspect_event,
-  .close = verify_suspect_close,
   .check = verify_suspect_check,
 };

@@ -120,12 +120,6 @@ static void template_changed(struct neap_layer *layer, const struct neap_attr *a
   if (attr->at == AT(period)) schedule(t);
 }
 
-static void template_close(struct neap_layer *layer)
-{
-  struct template_layer *t = (struct template_layer *)layer;
-  neap_timer_stop(&t->tick);
-}
-
 /* Called when a member has left or the layer closes. Free anything that `state` owns here. */
 static void template_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
@@ -160,7 +154,6 @@ static const struct neap_class template_class = {
   .up = template_up,
   .event = template_event,
   .changed = template_changed,
-  .close = template_close,
   .check = template_check,
 };
 NEAP_PLUGIN(template_class);

@@ -150,7 +150,6 @@ static int sample_open(struct neap_layer *layer, struct neap_error *err)
 static void sample_close(struct neap_layer *layer)
 {
   struct sample *s = (struct sample *)layer;
-  neap_timer_stop(&s->timer);
   while (s->first < s->end) neap_msg_free(s->queue[s->first++ % QUEUE_MAX].m);
   if (s->kept) neap_msg_free(s->kept);
 }

@@ -383,7 +383,6 @@ static void check_rsvp_close(struct neap_layer *layer)
 {
   struct check_rsvp *c = (struct check_rsvp *)layer;
   neap_checker_close(&c->checker);
-  neap_timer_stop(&c->recheck_timer);
   while (c->requests) request_free(&c->requests);
   while (c->records) record_free(&c->records);
 }

@@ -550,10 +550,6 @@ enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *e
 void discovery_close(struct neap_layer *layer)
 {
   struct discovery *d = (struct discovery *)layer;
-  neap_timer_stop(&d->round.timer);
-  neap_timer_stop(&d->lookup_timer);
-  neap_timer_stop(&d->repeat_timer);
-  neap_timer_stop(&d->refresh.timer);
   neap_peer_unref(d->round.named_coordinator);
   free(d->refresh.seeds);
   if (d->source->close) d->source->close(d);

@@ -119,8 +119,6 @@ void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 void neap_delay_queue_close(struct neap_delay_queue *queue)
 {
   while (queue->count) neap_msg_free(pop_min(queue));
-  neap_timer_stop(&queue->timer);
-  neap_timer_stop(&queue->background_timer);
   free(queue->heap);
   queue->heap = NULL;
 }

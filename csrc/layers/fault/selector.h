@@ -125,7 +125,7 @@ void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
  * the delay layer, the key is the time at which the message is due. */
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue);
 
-/* Frees the queued messages and the heap, and stops the timers. */
+/* Frees the queued messages and the heap. */
 void neap_delay_queue_close(struct neap_delay_queue *queue);
 
 /* Asserts the heap order, the capacity and that a timer runs if messages are queued. */

@@ -477,8 +477,6 @@ static void fd_sock_close(struct neap_layer *layer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
   fd_sock_close_all(f, f->leaving); /* Closing without leaving counts as a crash. */
-  neap_timer_stop(&f->ring_timer);
-  neap_timer_stop(&f->suspect_timer);
   neap_peer_unref(f->neighbor);
 }
 

@@ -556,11 +556,6 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   if (c->applied) neap_byte_counter_close(c->applied);
 }
 
-void neap_flow_close(struct neap_layer *layer)
-{
-  stop_timers(&((struct neap_flow *)layer)->mcast);
-}
-
 void neap_flow_check(const struct neap_layer *layer)
 {
   const struct neap_flow *f = (const struct neap_flow *)layer;

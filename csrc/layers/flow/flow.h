@@ -136,8 +136,6 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
 /* Stops the credit request timers for `peer` and releases the counter of its processed bytes. The
  * stack calls this just before it frees `state`, the layer's struct flow_peer. */
 void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-/* Stops the timers that request credits for blocked multicasts. Called when the layer closes. */
-void neap_flow_close(struct neap_layer *layer);
 /* Asserts the invariants of the credit accounting. */
 void neap_flow_check(const struct neap_layer *layer);
 

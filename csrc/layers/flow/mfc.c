@@ -40,6 +40,5 @@ const struct neap_class neap_mfc = {
   .bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = neap_flow_event,
   .changed = neap_flow_changed,
-  .close = neap_flow_close,
   .check = neap_flow_check,
 };

@@ -29,6 +29,5 @@ const struct neap_class neap_ufc = {
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = neap_flow_event,
   .changed = neap_flow_changed,
-  .close = neap_flow_close,
   .check = neap_flow_check,
 };

@@ -550,7 +550,6 @@ static int flush_open(struct neap_layer *layer, struct neap_error *err)
 static void flush_close(struct neap_layer *layer)
 {
   struct flush *f = (struct flush *)layer;
-  neap_timer_stop(&f->retry_timer);
   flush_set_installed(f, NULL);
   flush_transition_free(f->next);
   flush_transition_free(f->pending);

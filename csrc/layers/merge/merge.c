@@ -589,6 +589,5 @@ const struct neap_class neap_merge = {
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST,
   .event = merge_event,
   .changed = merge_changed,
-  .close = deactivate,
   .check = merge_check,
 };

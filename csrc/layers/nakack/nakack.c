@@ -732,12 +732,6 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
 static void nakack_close(struct neap_layer *layer)
 {
   struct nakack *n = (struct nakack *)layer;
-  neap_timer_stop(&n->announce.timer);
-  neap_timer_stop(&n->receiver.stability_timer);
-  neap_timer_stop(&n->mode_change.timer);
-  neap_timer_stop(&n->receiver.backpressure_timer);
-  neap_timer_stop(&n->receiver.early_timer);
-  neap_timer_stop(&n->sender.delayed_purge.timer);
   neap_pacer_clear(&n->pacer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);

@@ -260,7 +260,6 @@ static void rsvp_changed(struct neap_layer *layer, const struct neap_attr *attr)
 static void rsvp_close(struct neap_layer *layer)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  neap_timer_stop(&r->timer);
   neap_rsvp_free_requests(r);
 }
 

@@ -412,7 +412,6 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
 static void settings_close(struct neap_layer *layer)
 {
   struct settings *s = (struct settings *)layer;
-  neap_timer_stop(&s->timer);
   settings_clear_prepared(s);
   settings_free_queue(s);
   neap_view_unref(s->unflushed);

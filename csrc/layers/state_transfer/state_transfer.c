@@ -487,13 +487,6 @@ static void state_transfer_removing(struct neap_layer *layer)
 static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  neap_timer_stop(&s->hold_timer);
-  neap_timer_stop(&s->stall_timer);
-  neap_timer_stop(&s->progress_timer);
-  neap_timer_stop(&s->queue_timer);
-  neap_timer_stop(&s->drain_timer);
-  neap_timer_stop(&s->retry_timer);
-  neap_timer_stop(&s->linger_timer);
   state_free_deferred(s);
   state_jgroups_free_collected(s);
   if (s->response) neap_msg_free(s->response);

@@ -207,7 +207,6 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
 
 void neap_transport_fan_out_close(struct neap_transport *t)
 {
-  neap_timer_stop(&t->report_timer);
   neap_view_unref(t->fan_out_view);
   free(t->seeds.seeds);
   free(t->former_members.seeds);

@@ -485,12 +485,8 @@ void neap_transport_open(struct neap_transport *t)
 
 void neap_transport_close(struct neap_transport *t)
 {
-  neap_timer_stop(&t->reaper);
-  neap_timer_stop(&t->relay_timer);
   neap_transport_bundler_close(t);
   neap_transport_fan_out_close(t);
-  neap_timer_stop(&t->check_timer);
-  neap_timer_stop(&t->round_timer);
   neap_transport_discard_segments(t);
   neap_peer_unref(t->sender);
   t->sender = NULL;

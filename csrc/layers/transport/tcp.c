@@ -189,9 +189,6 @@ static void tcp_close(struct neap_layer *layer)
   neap_transport_close(&tcp->t);
   close_streams(tcp);
   if (tcp->read_slab) neap_slab_free(neap_world_of(layer), tcp->read_slab);
-  neap_timer_stop(&tcp->port_timer);
-  neap_timer_stop(&tcp->idle_timer);
-  neap_timer_stop(&tcp->queue_timer);
   tcp_world(tcp)->port_close(tcp->port);
   tcp->port = NULL;
 }

@@ -447,8 +447,8 @@ void neap_transport_seed_hosts_view(struct neap_transport *t, const struct neap_
  * flush, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
 
-/* Sends the partly filled packets, frees the transport's buffers and stops its timer. Call this
- * function while the socket is still open. */
+/* Sends the partly filled packets and frees the transport's buffers. Call this function while the
+ * socket is still open. */
 void neap_transport_close(struct neap_transport *t);
 
 /* Asserts the invariants of the address cache and the bundler. */

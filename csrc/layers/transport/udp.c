@@ -287,9 +287,6 @@ static void udp_close(struct neap_layer *layer)
   struct udp *u = (struct udp *)layer;
   neap_transport_close(&u->t);
   flush_port(&u->t);
-  neap_timer_stop(&u->warning_timer);
-  neap_timer_stop(&u->loopback_timer);
-  neap_timer_stop(&u->port_timer);
   neap_world_of(layer)->class->port_close(u->port);
   u->port = NULL;
 }

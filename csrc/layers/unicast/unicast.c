@@ -891,7 +891,6 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
 static void unicast_close(struct neap_layer *layer)
 {
   struct unicast *u = (struct unicast *)layer;
-  neap_timer_stop(&u->mode_timer);
   neap_archive_clear(&u->tombstones);
   neap_msg_free(u->placeholder); /* Receive windows hold their own references. */
 }
