@@ -78,7 +78,7 @@ static void push_send_limit(
 {
   const struct neap_gate_position *limit = &class->owner_limit[owner];
   lua_newtable(L);
-  lua_pushstring(L, stack->gate_owners[owner]->name);
+  lua_pushstring(L, stack->gate.owners[owner]->name);
   lua_setfield(L, -2, "layer");
   set_number(L, "bytes", remaining(limit->bytes, class->admitted.bytes));
   set_number(L, "messages", remaining(limit->messages, class->admitted.messages));
@@ -105,11 +105,11 @@ static int gate(lua_State *L)
   if (!stack || (address && !peer)) return 0;
   uint32_t position = peer ? peer->slot + 1 : 0;
   const struct neap_gate_class *class =
-    position < stack->gates_capacity ? stack->gates[position] : NULL;
+    position < stack->gate.capacity ? stack->gate.classes[position] : NULL;
   if (!class) return 0;
   lua_newtable(L);
   for (unsigned owner = 0; owner < NEAP_GATE_OWNERS; owner++)
-    if (class->owned[owner] && stack->gate_owners[owner]) push_send_limit(L, stack, class, owner);
+    if (class->owned[owner] && stack->gate.owners[owner]) push_send_limit(L, stack, class, owner);
   lua_pushboolean(L, class->has_waiter);
   lua_setfield(L, -2, "wanted");
   return 1;

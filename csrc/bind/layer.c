@@ -57,7 +57,8 @@ static void flush(struct neap_bind_layer *l)
  * is left for what the other layers make of it. */
 NEAP_EXPORT bool neap_bind_layer_floods(const struct neap_bind_layer *l)
 {
-  return l->layer.stack->items_in_use + l->out_up.count + l->out_down.count > NEAP_ITEMS_MAX / 2;
+  return l->layer.stack->pools.items_in_use + l->out_up.count + l->out_down.count >
+         NEAP_ITEMS_MAX / 2;
 }
 
 /* Pops the Lua error on top of the Lua stack, reports it as a failure of the layer `name`, and

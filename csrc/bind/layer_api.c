@@ -172,13 +172,13 @@ NEAP_EXPORT bool neap_bind_byte_counter_attach(
 /* ---- Flow control limits on sending ---- */
 
 /* Returns false, and does nothing, if the layer would take the place of a built-in layer in
- * stack->gate_owners. Those may set their first limit later, and assert that there is a place. */
+ * stack->gate.owners. Those may set their first limit later, and assert that there is a place. */
 NEAP_EXPORT bool neap_bind_gate_set_limit(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t bytes, uint64_t messages)
 {
   unsigned lua_owners = 0;
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
-    const struct neap_layer *owner = layer->stack->gate_owners[i];
+    const struct neap_layer *owner = layer->stack->gate.owners[i];
     lua_owners += owner && owner->class->open == layer->class->open;
   }
   if (!layer->gate_owner && lua_owners >= NEAP_GATE_OWNERS - NEAP_GATE_BUILTIN_OWNERS) return false;

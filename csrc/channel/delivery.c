@@ -116,7 +116,7 @@ void neap_channel_free_event(struct neap_event *event)
   free(queued);
   if (!stack) return;
   stack->holders--;
-  if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+  if (stack->closed && !stack->pools.msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 /* ---- Dequeuing ---- */

@@ -329,8 +329,8 @@ static void disconnect_after_deliveries(struct neap_channel *channel)
 /* Returns true if the application has sent anything to the current members. */
 static bool has_sent(const struct neap_stack *stack)
 {
-  for (uint32_t i = 0; i < stack->gates_capacity; i++)
-    if (stack->gates[i] && stack->gates[i]->admitted.messages) return true;
+  for (uint32_t i = 0; i < stack->gate.capacity; i++)
+    if (stack->gate.classes[i] && stack->gate.classes[i]->admitted.messages) return true;
   return false;
 }
 

@@ -78,16 +78,16 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;
-  if (stack->backlog >= NEAP_GATE_BACKLOG_MAX && neap_gate_blocks_on_backlog(stack, send->to))
+  if (stack->gate.backlog >= NEAP_GATE_BACKLOG_MAX && neap_gate_blocks_on_backlog(stack, send->to))
     return NEAP_WOULD_BLOCK;
-  struct neap_gate_class *mcast = !send->to && stack->gates_capacity ? stack->gates[0] : NULL;
+  struct neap_gate_class *mcast = !send->to && stack->gate.capacity ? stack->gate.classes[0] : NULL;
   if (mcast && neap_gate_fits(mcast, len)) { /* Inlined fast path of neap_gate_admit. */
     mcast->admitted.bytes += len;
     mcast->admitted.messages++;
   } else if (!neap_gate_admit(stack, send->to, len)) {
     return NEAP_WOULD_BLOCK;
   }
-  stack->backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
+  stack->gate.backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
   if (send->to) {

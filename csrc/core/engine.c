@@ -252,7 +252,7 @@ static void begin_turn(struct neap_stack *stack)
 static bool finish_turn(struct neap_stack *stack, bool work_left)
 {
   struct neap_world *world = stack->world;
-  if (stack->backlog && !stack->layers[0]->down_box->first) neap_gate_clear_backlog(stack);
+  if (stack->gate.backlog && !stack->layers[0]->down_box->first) neap_gate_clear_backlog(stack);
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
   if (stack->removed && !stack->pending) neap_stack_free_removed(stack);
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
@@ -383,7 +383,7 @@ void neap_stack_check_invariants(const struct neap_stack *stack)
   uint32_t pending = stack->top.count;
   for (uint32_t i = 0; i < stack->count; i++)
     pending += stack->layers[i]->up_box->count + stack->layers[i]->down_box->count;
-  NEAP_ASSERT(pending == stack->pending && pending <= stack->items_in_use);
+  NEAP_ASSERT(pending == stack->pending && pending <= stack->pools.items_in_use);
   NEAP_ASSERT(!stack->completions == !stack->completions_last);
   for (uint32_t i = 0; i < stack->count; i++)
     if (stack->layers[i]->class->check) stack->layers[i]->class->check(stack->layers[i]);

@@ -14,36 +14,37 @@
 static __attribute__((noinline)) struct neap_gate_class *class_create(
   struct neap_stack *stack, uint32_t at)
 {
-  NEAP_ARRAY_RESERVE(stack->gates, stack->gates_capacity, at + 1);
-  if (!stack->gates[at]) {
-    stack->gates[at] = calloc(1, sizeof **stack->gates);
-    NEAP_ASSERT(stack->gates[at]);
-    stack->gates[at]->limit = (struct neap_gate_position){UINT64_MAX, UINT64_MAX};
+  NEAP_ARRAY_RESERVE(stack->gate.classes, stack->gate.capacity, at + 1);
+  if (!stack->gate.classes[at]) {
+    stack->gate.classes[at] = calloc(1, sizeof **stack->gate.classes);
+    NEAP_ASSERT(stack->gate.classes[at]);
+    stack->gate.classes[at]->limit = (struct neap_gate_position){UINT64_MAX, UINT64_MAX};
   }
-  return stack->gates[at];
+  return stack->gate.classes[at];
 }
 
 static inline struct neap_gate_class *class_of(
   struct neap_stack *stack, const struct neap_peer *peer)
 {
   uint32_t at = peer ? peer->slot + 1 : 0;
-  if (at < stack->gates_capacity && stack->gates[at]) return stack->gates[at];
+  if (at < stack->gate.capacity && stack->gate.classes[at]) return stack->gate.classes[at];
   return class_create(stack, at);
 }
 
-/* Returns the layer's index in stack->gate_owners, the list of layers that limit sends, assigning
+/* Returns the layer's index in stack->gate.owners, the list of layers that limit sends, assigning
  * one on first use. */
 static unsigned owner_index(struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   if (layer->gate_owner) return layer->gate_owner - 1u;
   unsigned owner = 0;
-  while (owner < NEAP_GATE_OWNERS && stack->gate_owners[owner]) owner++;
+  while (owner < NEAP_GATE_OWNERS && stack->gate.owners[owner]) owner++;
   NEAP_ASSERT(owner < NEAP_GATE_OWNERS);
-  stack->gate_owners[owner] = layer;
-  stack->gate_ample_space[owner] = 0;
-  for (uint32_t i = 0; i < stack->gates_capacity; i++)
-    if (stack->gates[i]) stack->gates[i]->unseen[owner] = (struct neap_gate_position){0};
+  stack->gate.owners[owner] = layer;
+  stack->gate.ample_space[owner] = 0;
+  for (uint32_t i = 0; i < stack->gate.capacity; i++)
+    if (stack->gate.classes[i])
+      stack->gate.classes[i]->unseen[owner] = (struct neap_gate_position){0};
   layer->gate_owner = (uint8_t)(owner + 1);
   return owner;
 }
@@ -69,7 +70,7 @@ static __attribute__((noinline)) unsigned find_blockers(
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
     if (!class->owned[i]) continue;
     uint64_t bytes = space_until(class->owner_limit[i].bytes, class->admitted.bytes);
-    uint64_t ample = stack->gate_ample_space[i];
+    uint64_t ample = stack->gate.ample_space[i];
     bool half_free = bytes && (bytes >= class->max_space[i] / 2 || (ample && bytes >= ample));
     if ((len > bytes && !half_free) || class->admitted.messages >= class->owner_limit[i].messages)
       blockers |= 1u << i;
@@ -119,7 +120,7 @@ void neap_gate_set_limit(
 
 void neap_gate_set_ample_space(struct neap_layer *layer, uint64_t bytes)
 {
-  if (bytes || layer->gate_owner) layer->stack->gate_ample_space[owner_index(layer)] = bytes;
+  if (bytes || layer->gate_owner) layer->stack->gate.ample_space[owner_index(layer)] = bytes;
 }
 
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
@@ -183,7 +184,7 @@ bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m)
   m->charge_count = 1;
   struct neap_gate_class *class = class_of(stack, m->to);
   for (unsigned i = 0; i < NEAP_GATE_OWNERS; i++) {
-    if (!stack->gate_owners[i] || stack->gate_owners[i]->position >= layer->position) continue;
+    if (!stack->gate.owners[i] || stack->gate.owners[i]->position >= layer->position) continue;
     class->unseen[i] = add(class->unseen[i], (struct neap_gate_position){m->len, 1});
     class->owner_limit[i] = add(class->owner_limit[i], (struct neap_gate_position){m->len, 1});
   }
@@ -216,10 +217,10 @@ bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to)
 
 void neap_gate_clear_backlog(struct neap_stack *stack)
 {
-  bool was_full = stack->backlog >= NEAP_GATE_BACKLOG_MAX;
-  stack->backlog = 0;
-  for (uint32_t i = 0; was_full && i < stack->gates_capacity; i++) {
-    struct neap_gate_class *class = stack->gates[i];
+  bool was_full = stack->gate.backlog >= NEAP_GATE_BACKLOG_MAX;
+  stack->gate.backlog = 0;
+  for (uint32_t i = 0; was_full && i < stack->gate.capacity; i++) {
+    struct neap_gate_class *class = stack->gate.classes[i];
     if (!class || !class->awaits_backlog) continue;
     class->awaits_backlog = false;
     if (stack->owner) stack->owner->ops->writable(stack->owner, class->peer);
@@ -228,23 +229,23 @@ void neap_gate_clear_backlog(struct neap_stack *stack)
 
 bool neap_gate_rsvp_available(struct neap_stack *stack)
 {
-  bool available = !stack->rsvp_limited || stack->rsvp_count < stack->rsvp_limit;
-  stack->rsvp_has_waiter |= !available;
+  bool available = !stack->gate.rsvp_limited || stack->gate.rsvp_count < stack->gate.rsvp_limit;
+  stack->gate.rsvp_has_waiter |= !available;
   return available;
 }
 
 void neap_gate_admit_rsvp(struct neap_stack *stack)
 {
-  stack->rsvp_count++;
+  stack->gate.rsvp_count++;
 }
 
 void neap_gate_set_rsvp_limit(struct neap_layer *layer, uint64_t limit)
 {
   struct neap_stack *stack = layer->stack;
-  stack->rsvp_limit = limit;
-  stack->rsvp_limited = true;
-  if (!stack->rsvp_has_waiter || stack->rsvp_count >= limit) return;
-  stack->rsvp_has_waiter = false;
+  stack->gate.rsvp_limit = limit;
+  stack->gate.rsvp_limited = true;
+  if (!stack->gate.rsvp_has_waiter || stack->gate.rsvp_count >= limit) return;
+  stack->gate.rsvp_has_waiter = false;
   /* Wake the blocked RSVP sender. Its destination was not recorded, so the peer is NULL. */
   if (stack->owner) stack->owner->ops->writable(stack->owner, NULL);
 }

@@ -44,8 +44,8 @@ enum { NEAP_GATE_OWNERS = 8 };
  * ufc and flush. */
 enum { NEAP_GATE_BUILTIN_OWNERS = 5 };
 
-/* The limit of stack->backlog in bytes, and the amount that each message adds besides its length.
- * A guess: larger than any reasonable burst, and sent within milliseconds. */
+/* The limit of stack->gate.backlog in bytes, and the amount that each message adds besides its
+ * length. A guess: larger than any reasonable burst, and sent within milliseconds. */
 enum { NEAP_GATE_BACKLOG_MAX = 32 << 20, NEAP_GATE_MESSAGE_OVERHEAD = 256 };
 
 struct neap_gate_position {
@@ -53,7 +53,7 @@ struct neap_gate_position {
 };
 
 /* The totals sent and the send limits of one traffic class: all multicasts, or the unicasts to one
- * peer. The arrays have one element per limiting layer, indexed like stack->gate_owners. */
+ * peer. The arrays have one element per limiting layer, indexed like stack->gate.owners. */
 struct neap_gate_class {
   struct neap_gate_position admitted;
   struct neap_gate_position owner_limit[NEAP_GATE_OWNERS];
@@ -63,13 +63,27 @@ struct neap_gate_class {
   /* For each layer that limits sending, the largest free space, in bytes, seen since that layer
    * last lowered its limit. It serves as an estimate of the layer's window size. */
   uint64_t max_space[NEAP_GATE_OWNERS];
-  /* owned[i] is true while layer stack->gate_owners[i] has a send limit set in owner_limit[i]. */
+  /* owned[i] is true while layer stack->gate.owners[i] has a send limit set in owner_limit[i]. */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
   unsigned blockers;               /* While has_waiter: bit i is set if owner i refused a send. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
-  bool awaits_backlog;             /* A send was refused because of stack->backlog. */
+  bool awaits_backlog;             /* A send was refused because of stack->gate.backlog. */
   struct neap_peer *peer;          /* While awaits_backlog: the destination. Borrowed. */
+};
+
+/* The send limits of a stack. */
+struct neap_gate {
+  /* Owned. classes[0] is for multicasts, and classes[peer->slot + 1] for unicasts to a peer. */
+  struct neap_gate_class **classes;
+  uint32_t capacity; /* Of `classes`. */
+  struct neap_layer *owners[NEAP_GATE_OWNERS];
+  uint64_t ample_space[NEAP_GATE_OWNERS]; /* See neap_gate_set_ample_space(). */
+  uint64_t rsvp_count;                    /* RSVP sends admitted since the stack opened. */
+  uint64_t rsvp_limit;                    /* Upper bound on rsvp_count, if rsvp_limited is set. */
+  bool rsvp_limited;
+  bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
+  uint64_t backlog;     /* Bytes sent since the top layer's mailbox was last empty. */
 };
 
 /* Sets how many bytes and messages this layer allows the application to send to `peer` (NULL for
@@ -132,12 +146,12 @@ NEAP_EXPORT bool neap_gate_charge(struct neap_layer *layer, struct neap_msg *m);
 void neap_gate_refund(struct neap_stack *stack, unsigned position, struct neap_peer *to,
   uint32_t bytes, uint32_t messages);
 
-/* Call this if stack->backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to `to`
- * must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the
+/* Call this if stack->gate.backlog has reached NEAP_GATE_BACKLOG_MAX. Returns true if a send to
+ * `to` must block, because no layer limits its class. neap_gate_clear_backlog() then wakes the
  * sender. */
 bool neap_gate_blocks_on_backlog(struct neap_stack *stack, struct neap_peer *to);
 
-/* Resets stack->backlog and wakes the senders that it blocked. */
+/* Resets stack->gate.backlog and wakes the senders that it blocked. */
 void neap_gate_clear_backlog(struct neap_stack *stack);
 
 /* Returns true if one more RSVP send is allowed. If not, the stack's owner (the channel) gets a

@@ -16,7 +16,7 @@ enum {
 
 uint64_t neap_window_auto(const struct neap_layer *layer)
 {
-  uint64_t buffer = layer->stack->rx_buffer, bytes = buffer / 100 * USABLE_BUFFER_PERCENT;
+  uint64_t buffer = layer->stack->transport.rx_buffer, bytes = buffer / 100 * USABLE_BUFFER_PERCENT;
   if (!buffer || bytes > AUTO_WINDOW_MAX) return AUTO_WINDOW_MAX;
   return bytes < AUTO_WINDOW_MIN ? AUTO_WINDOW_MIN : bytes;
 }

@@ -160,7 +160,7 @@ struct neap_layer {
   struct neap_view *view; /* Owned; the latest view that reached this layer, or NULL. */
   uint64_t hdr_mask;      /* The bits of neap_msg.present that stand for this layer's headers. */
   uint8_t position;       /* Index in stack->layers; 0 is the top. */
-  /* This layer's index in stack->gate_owners, plus 1. That array lists the layers that limit
+  /* This layer's index in stack->gate.owners, plus 1. That array lists the layers that limit
    * application sends. The value is 0 until this layer first sets a limit. */
   uint8_t gate_owner;
   bool open;

@@ -21,9 +21,9 @@ enum { BATCH_MAX = 64 };
 /* Appends an empty item to a mailbox. The caller stores a batch or an event in it. */
 static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailbox *box)
 {
-  struct neap_item *item = stack->items;
+  struct neap_item *item = stack->pools.items;
   if (item)
-    stack->items = item->next;
+    stack->pools.items = item->next;
   else
     item = malloc(sizeof *item);
   NEAP_ASSERT(item);
@@ -36,22 +36,22 @@ static struct neap_item *append_item(struct neap_stack *stack, struct neap_mailb
   box->count++;
   if (box != &stack->top) stack->nonempty_mask |= (uint64_t)1 << (box - stack->boxes);
   stack->pending++;
-  stack->items_in_use++;
-  NEAP_ASSERT(stack->items_in_use < NEAP_ITEMS_MAX);
+  stack->pools.items_in_use++;
+  NEAP_ASSERT(stack->pools.items_in_use < NEAP_ITEMS_MAX);
   return item;
 }
 
 void neap_item_free(struct neap_stack *stack, struct neap_item *item)
 {
-  NEAP_ASSERT(stack->items_in_use);
-  stack->items_in_use--;
+  NEAP_ASSERT(stack->pools.items_in_use);
+  stack->pools.items_in_use--;
   if (item->is_event) {
-    item->event->next = stack->events;
-    stack->events = item->event;
-    stack->events_in_use--;
+    item->event->next = stack->pools.events;
+    stack->pools.events = item->event;
+    stack->pools.events_in_use--;
   }
-  item->next = stack->items;
-  stack->items = item;
+  item->next = stack->pools.items;
+  stack->pools.items = item;
 }
 
 struct neap_item *neap_mailbox_pop(struct neap_stack *stack, struct neap_mailbox *box)
@@ -120,13 +120,13 @@ void neap_mailbox_push_event(
   struct neap_stack *stack, struct neap_mailbox *box, const struct neap_event *event)
 {
   struct neap_item *item = append_item(stack, box);
-  struct neap_event *copy = stack->events;
+  struct neap_event *copy = stack->pools.events;
   if (copy)
-    stack->events = copy->next;
+    stack->pools.events = copy->next;
   else
     copy = malloc(sizeof *copy);
   NEAP_ASSERT(copy);
-  stack->events_in_use++;
+  stack->pools.events_in_use++;
   *copy = *event;
   copy->next = NULL;
   item->is_event = true;

@@ -69,24 +69,24 @@ static __attribute__((noinline)) struct neap_msg *alloc_from_heap(const struct n
 /* Returns an uninitialized message struct, from the pool if possible. */
 static inline struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 {
-  stack->msgs_in_use++;
-  if (!stack->msgs_pooled) return alloc_from_heap(stack);
-  uint32_t index = --stack->msgs_pooled;
+  stack->pools.msgs_in_use++;
+  if (!stack->pools.msgs_pooled) return alloc_from_heap(stack);
+  uint32_t index = --stack->pools.msgs_pooled;
   if (index >= NEAP_PREFETCH_DISTANCE)
-    neap_msg_prefetch(stack->msgs[index - NEAP_PREFETCH_DISTANCE]);
-  return stack->msgs[index];
+    neap_msg_prefetch(stack->pools.msgs[index - NEAP_PREFETCH_DISTANCE]);
+  return stack->pools.msgs[index];
 }
 
 /* Releases a descriptor for which the pool has no space. Grows the pool if that is allowed. */
 static __attribute__((noinline)) void grow_pool_or_free(
   struct neap_stack *stack, struct neap_msg *m)
 {
-  if (stack->closed || stack->msgs_pooled >= MSG_POOL_MAX) {
+  if (stack->closed || stack->pools.msgs_pooled >= MSG_POOL_MAX) {
     free(m);
     return;
   }
-  NEAP_ARRAY_RESERVE(stack->msgs, stack->msgs_capacity, stack->msgs_pooled + 1);
-  stack->msgs[stack->msgs_pooled++] = m;
+  NEAP_ARRAY_RESERVE(stack->pools.msgs, stack->pools.msgs_capacity, stack->pools.msgs_pooled + 1);
+  stack->pools.msgs[stack->pools.msgs_pooled++] = m;
 }
 
 /* Returns an empty message whose `from` the caller must set. Assigning the fields one by one is
@@ -169,10 +169,10 @@ static inline void free_descriptor(struct neap_msg *m)
   if (m->slab) unref_slab(stack->world, m->slab);
   unref_peer(stack, m->from);
   if (m->to) unref_peer(stack, m->to);
-  NEAP_ASSERT(stack->msgs_in_use);
-  stack->msgs_in_use--;
-  if (stack->msgs_pooled < stack->msgs_capacity)
-    stack->msgs[stack->msgs_pooled++] = m;
+  NEAP_ASSERT(stack->pools.msgs_in_use);
+  stack->pools.msgs_in_use--;
+  if (stack->pools.msgs_pooled < stack->pools.msgs_capacity)
+    stack->pools.msgs[stack->pools.msgs_pooled++] = m;
   else
     grow_pool_or_free(stack, m);
 }
@@ -198,7 +198,7 @@ void neap_msg_destroy(struct neap_msg *m)
     free_derived(m);
   else
     free_descriptor(m);
-  if (stack->closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+  if (stack->closed && !stack->pools.msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 struct neap_msg *neap_msg_clone(const struct neap_msg *m)
@@ -335,14 +335,14 @@ static __attribute__((noinline)) void copy_body_to_new_slab(
     neap_slab_free(stack->world, slab); /* The message has taken its own reference. */
     return;
   }
-  if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
-  stack->body_slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
-  copy_body(m, stack->body_slab, bytes, len);
+  if (stack->pools.body_slab) neap_slab_free(stack->world, stack->pools.body_slab);
+  stack->pools.body_slab = neap_slab_new(stack->world, NEAP_SLAB_BYTES);
+  copy_body(m, stack->pools.body_slab, bytes, len);
 }
 
 void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
-  struct neap_slab *slab = m->stack->body_slab;
+  struct neap_slab *slab = m->stack->pools.body_slab;
   if (!slab || slab->size - slab->used < len)
     copy_body_to_new_slab(m, bytes, len);
   else
@@ -352,7 +352,7 @@ void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len)
 struct neap_msg *neap_msg_new_bytes(struct neap_stack *stack, const void *bytes, uint32_t len)
 {
   struct neap_msg *m = alloc_empty(stack);
-  struct neap_slab *slab = stack->body_slab;
+  struct neap_slab *slab = stack->pools.body_slab;
   m->from = neap_peer_ref(stack->self);
   if (!slab || slab->size - slab->used < len) {
     copy_body_to_new_slab(m, bytes, len);

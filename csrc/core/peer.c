@@ -221,9 +221,9 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
   peers->slots[entry->peer.slot] = NULL;
   peers->count--;
   uint32_t gate = entry->peer.slot + 1;
-  if (gate < stack->gates_capacity) {
-    free(stack->gates[gate]);
-    stack->gates[gate] = NULL;
+  if (gate < stack->gate.capacity) {
+    free(stack->gate.classes[gate]);
+    stack->gate.classes[gate] = NULL;
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
   free(entry);
@@ -276,7 +276,7 @@ void neap_peers_remove_layer(struct neap_layer *layer)
     neap_gate_clear_limit(layer, &stack->peers->slots[s]->peer);
   }
   neap_gate_clear_limit(layer, NULL);
-  if (layer->gate_owner) stack->gate_owners[layer->gate_owner - 1] = NULL;
+  if (layer->gate_owner) stack->gate.owners[layer->gate_owner - 1] = NULL;
   stack->collect_due = true;
 }
 

@@ -22,13 +22,13 @@ static void tracker_init(
   tracker->peer = peer;
   tracker->event = (uint8_t)event;
   layer->trackers++;
-  layer->stack->completions_in_use++;
+  layer->stack->pools.completions_in_use++;
 }
 
 static void tracker_free(struct neap_stack *stack, struct neap_completion *tracker)
 {
-  NEAP_ASSERT(stack->completions_in_use && !tracker->queued);
-  stack->completions_in_use--;
+  NEAP_ASSERT(stack->pools.completions_in_use && !tracker->queued);
+  stack->pools.completions_in_use--;
   tracker->layer->trackers--;
   stack->abandoned_receipts -= tracker->abandoned;
   if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);

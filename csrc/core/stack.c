@@ -141,7 +141,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   stack->world = world;
   stack->owner = owner;
   stack->rx_space = stack->max_body = UINT64_MAX;
-  stack->packet_size = stack->packet_body = NEAP_SLAB_BYTES;
+  stack->transport.packet_size = stack->transport.packet_body = NEAP_SLAB_BYTES;
   neap_link_init(&stack->ready);
   neap_link_insert_before(&world->stacks, &stack->link);
   neap_random_seed(&stack->random, neap_random_next(&world->random));
@@ -232,39 +232,40 @@ void neap_stack_close(struct neap_stack *stack)
   }
   neap_link_remove(&stack->ready);
   neap_link_remove(&stack->link);
-  if (stack->body_slab) neap_slab_free(stack->world, stack->body_slab);
-  stack->body_slab = NULL;
+  if (stack->pools.body_slab) neap_slab_free(stack->world, stack->pools.body_slab);
+  stack->pools.body_slab = NULL;
   stack->closed = true;
-  while (stack->msgs_pooled) free(stack->msgs[--stack->msgs_pooled]);
-  free(stack->msgs);
-  stack->msgs = NULL;
-  stack->msgs_capacity = 0;
+  while (stack->pools.msgs_pooled) free(stack->pools.msgs[--stack->pools.msgs_pooled]);
+  free(stack->pools.msgs);
+  stack->pools.msgs = NULL;
+  stack->pools.msgs_capacity = 0;
   struct neap_stack_owner *owner = stack->owner;
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);
   /* If messages or other references (`holders`) remain, releasing the last one frees the stack. */
-  if (!stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+  if (!stack->pools.msgs_in_use && !stack->holders) neap_stack_destroy(stack);
 }
 
 void neap_stack_destroy(struct neap_stack *stack)
 {
   neap_completions_notify(stack);
-  NEAP_ASSERT(!stack->msgs_in_use && !stack->items_in_use && !stack->events_in_use);
-  NEAP_ASSERT(!stack->completions_in_use && !stack->pending && !stack->parked);
-  while (stack->items) {
-    struct neap_item *item = stack->items;
-    stack->items = item->next;
+  NEAP_ASSERT(
+    !stack->pools.msgs_in_use && !stack->pools.items_in_use && !stack->pools.events_in_use);
+  NEAP_ASSERT(!stack->pools.completions_in_use && !stack->pending && !stack->parked);
+  while (stack->pools.items) {
+    struct neap_item *item = stack->pools.items;
+    stack->pools.items = item->next;
     free(item);
   }
-  while (stack->events) {
-    struct neap_event *event = stack->events;
-    stack->events = event->next;
+  while (stack->pools.events) {
+    struct neap_event *event = stack->pools.events;
+    stack->pools.events = event->next;
     free(event);
   }
   for (uint32_t i = 0; i < stack->count; i++) neap_layer_free(stack->layers[i]);
   neap_stack_free_removed(stack);
-  for (uint32_t i = 0; i < stack->gates_capacity; i++) free(stack->gates[i]);
-  free(stack->gates);
+  for (uint32_t i = 0; i < stack->gate.capacity; i++) free(stack->gate.classes[i]);
+  free(stack->gate.classes);
   free(stack->broken_rule.text);
   neap_peers_free(stack);
   free(stack);

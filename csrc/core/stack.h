@@ -165,6 +165,27 @@ struct neap_compat {
   char founding_error[NEAP_EVENT_TEXT];
 };
 
+/* A stack's supply of the objects that it allocates for each message or event. */
+struct neap_pools {
+  struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */
+  struct neap_msg **msgs;      /* Unused message descriptors, most recently freed last. */
+  struct neap_item *items;     /* Free list of mailbox items. */
+  struct neap_event *events;   /* Free list of events. */
+  uint32_t msgs_pooled, msgs_capacity; /* Length and capacity of `msgs`. */
+  /* The number of objects of each type that are in use, to detect leaks. */
+  uint32_t msgs_in_use, items_in_use, events_in_use, completions_in_use;
+};
+
+/* What the transport tells the other layers about itself. Only the transport sets these fields. */
+struct neap_transport_info {
+  uint64_t rx_buffer; /* Socket receive buffer in bytes; 0 if unknown. */
+  /* Current size limit of a packet, and the largest body that fits such a packet together with the
+   * headers of the built-in layers. Both change with the path MTU. */
+  uint32_t packet_size, packet_body;
+  bool over_streams; /* The transport uses TCP, which has its own congestion control. */
+  bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
+};
+
 struct neap_stack {
   struct neap_link link;  /* Link in world->stacks. */
   struct neap_link ready; /* Link in world->ready while the stack is waiting to run. */
@@ -186,29 +207,13 @@ struct neap_stack {
   struct neap_mailbox boxes[2 * NEAP_LAYERS_MAX];
   struct neap_view *view; /* Owned; the latest view that passed the top layer, or NULL. */
 
-  /* The send limits (core/gate.h). gates[0] is for multicasts, and gates[peer->slot + 1] for
-   * unicasts to a peer. */
-  struct neap_gate_class **gates;
-  uint32_t gates_capacity;
-  struct neap_layer *gate_owners[NEAP_GATE_OWNERS];
-  uint64_t gate_ample_space[NEAP_GATE_OWNERS]; /* See neap_gate_set_ample_space(). */
-  uint64_t rsvp_count;                         /* RSVP sends admitted since the stack opened. */
-  uint64_t rsvp_limit; /* Upper bound on rsvp_count, if rsvp_limited is set. */
-  bool rsvp_limited;
-  bool rsvp_has_waiter; /* An RSVP send is blocked; call `writable` when rsvp_limit increases. */
-  uint64_t backlog; /* Bytes sent since the top layer's mailbox was last empty; see core/gate.h. */
+  struct neap_gate gate;
+  struct neap_pools pools;
+  struct neap_transport_info transport;
 
   /* Queue of pending notifications. Each tells a layer that the application has processed messages
    * which the layer passed up; see core/receipt.h. */
   struct neap_completion *completions, *completions_last;
-
-  struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */
-  struct neap_msg **msgs;      /* Unused message descriptors, most recently freed last. */
-  struct neap_item *items;     /* Free list of mailbox items. */
-  struct neap_event *events;   /* Free list of events. */
-  /* Each *_in_use field counts the objects of one type, to detect leaks. */
-  uint32_t msgs_pooled, msgs_capacity; /* Length and capacity of `msgs`. */
-  uint32_t msgs_in_use, items_in_use, events_in_use, completions_in_use;
   uint32_t abandoned_receipts; /* See neap_receipts_abandon(). */
 
   uint32_t end_turn_mask; /* One bit for each layer that has an end_turn callback. */
@@ -244,16 +249,10 @@ struct neap_stack {
   struct neap_compat compat;
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
-  uint64_t rx_buffer; /* Socket receive buffer in bytes, set by the transport; 0 if unknown. */
-  bool over_streams;  /* The transport uses TCP, which has its own congestion control. */
-  bool fan_out;       /* The transport has no IP multicast, and sends to each member in turn. */
-  uint64_t rx_space;  /* Free bytes in the application's receive queues, set by the channel. */
+  uint64_t rx_space; /* Free bytes in the application's receive queues, set by the channel. */
   /* Largest body that the application may send. The transport sets it in `open`, and layers above
    * it, such as frag, may then adjust it. */
   uint64_t max_body;
-  /* Current size limit of a packet, and the largest body that fits such a packet together with the
-   * headers of the built-in layers. The transport sets both and changes them with the path MTU. */
-  uint32_t packet_size, packet_body;
   struct neap_sealer *sealer; /* Borrowed; NULL unless the stack encrypts its packets. */
 
   /* Borrowed; the parameter changes being checked while `validate` callbacks run. */

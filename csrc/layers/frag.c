@@ -485,7 +485,7 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void update_frag_size(struct frag *f)
 {
   f->effective_frag_size =
-    neap_min(f->frag_size, neap_max(f->layer.stack->packet_body, NEAP_FRAG_SIZE_MIN));
+    neap_min(f->frag_size, neap_max(f->layer.stack->transport.packet_body, NEAP_FRAG_SIZE_MIN));
   f->layer.stack->max_body = f->max_message;
 }
 

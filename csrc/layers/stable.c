@@ -675,7 +675,7 @@ static void on_filler_timer(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t halvings = (s->filler_bytes - s->filler_start) / FILLER_PER_HALVING;
   s->filler_bytes += FILLER_BURST;
   neap_event_up(layer, &NEAP_EVENT(send_filler, .bytes = FILLER_BURST));
-  uint64_t copies = layer->stack->fan_out ? member_count(s) - 1 : 1;
+  uint64_t copies = layer->stack->transport.fan_out ? member_count(s) - 1 : 1;
   uint64_t interval = NEAP_S(1) * FILLER_BURST * copies / s->filler_rate;
   neap_timer_start(layer, timer, interval << neap_min(halvings, MAX_FILLER_HALVINGS));
 }

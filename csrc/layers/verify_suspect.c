@@ -206,7 +206,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    bool may_be_backed_up = layer->stack->over_streams && now - entry->peer->heard_at < v->timeout;
+    bool may_be_backed_up =
+      layer->stack->transport.over_streams && now - entry->peer->heard_at < v->timeout;
     if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }

@@ -59,7 +59,8 @@ static uint64_t batch_size(const struct neap_batch *batch)
 
 static uint64_t packet_size(const struct neap_pacer *p)
 {
-  return p->layer->stack->packet_size ? p->layer->stack->packet_size : DEFAULT_PACKET_SIZE;
+  return p->layer->stack->transport.packet_size ? p->layer->stack->transport.packet_size
+                                                : DEFAULT_PACKET_SIZE;
 }
 
 /* ---- Paths ---- */
@@ -497,7 +498,7 @@ void neap_pacer_init(
 
 void neap_pacer_configure(struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window)
 {
-  p->mode = p->layer->stack->over_streams ? NEAP_CONGESTION_OFF : mode;
+  p->mode = p->layer->stack->transport.over_streams ? NEAP_CONGESTION_OFF : mode;
   p->max_window = max_window;
   follow_paths(p);
   neap_pacer_run(p);

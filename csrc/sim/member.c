@@ -99,7 +99,7 @@ int neap_sim_step(struct neap_world *world, const char *name)
     neap_stack_turn(stack);
     stack->holders--;
     closed = stack->closed;
-    if (closed && !stack->msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+    if (closed && !stack->pools.msgs_in_use && !stack->holders) neap_stack_destroy(stack);
   }
   if (!closed) neap_stack_pause(stack);
   return done;

@@ -12,7 +12,7 @@ local neap = require "neap"
 local function memory_usage(g)
   local messages = 0
   for _, name in ipairs(g.names) do
-    messages = messages + g[name][PRIVATE].pointer.stack.msgs_in_use
+    messages = messages + g[name][PRIVATE].pointer.stack.pools.msgs_in_use
   end
   collectgarbage()
   collectgarbage()

@@ -70,6 +70,6 @@ void test_receipt(void)
   p.closes = neap_receipts_new(p.layer, p.stack->self, 0);
   neap_receipt_release(p.closes, 1);
   fixture_run_turns(&p);
-  NEAP_ASSERT(!p.stack->completions_in_use);
+  NEAP_ASSERT(!p.stack->pools.completions_in_use);
   fixture_close(&p);
 }

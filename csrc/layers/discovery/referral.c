@@ -61,7 +61,8 @@ static void add(struct referral *r, const struct neap_peer *peer)
 {
   struct neap_ping_record record;
   if (!peer || peer == r->to || !discovery_describe(r->d, peer, &record)) return;
-  if (r->len + MAX_RECORD_SIZE > neap_min(r->d->layer.stack->packet_body, sizeof r->bytes))
+  if (r->len + MAX_RECORD_SIZE >
+      neap_min(r->d->layer.stack->transport.packet_body, sizeof r->bytes))
     flush(r);
   struct neap_writer w = {r->bytes + r->len, r->bytes + sizeof r->bytes, false};
   neap_write_record(&w, &record);
@@ -81,7 +82,7 @@ static void send_records(
 
 bool discovery_needs_referrals(const struct discovery *d)
 {
-  return d->layer.stack->fan_out && !d->source->send_request;
+  return d->layer.stack->transport.fan_out && !d->source->send_request;
 }
 
 /* Returns the member that a joiner should contact, or NULL if none is known. */

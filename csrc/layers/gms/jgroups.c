@@ -60,7 +60,7 @@ void gms_send_filler(struct gms *g, uint64_t total)
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_u8(&w, 1); /* Presence flag: a view id follows. */
   neap_write_view_id(&w, &gms_self(g)->addr, INT64_MAX);
-  uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->packet_body);
+  uint32_t len = (uint32_t)neap_min(sizeof bytes, g->layer.stack->transport.packet_body);
   for (uint64_t sent = 0; sent < total; sent += len) {
     struct neap_msg *m = gms_msg_new(
       g, NULL, NEAP_NO_RELIABILITY | NEAP_NO_FC | NEAP_NO_RELAY, NEAP_GMS_GET_VIEW, NULL);

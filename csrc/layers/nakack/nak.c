@@ -60,7 +60,7 @@ static bool use_multicast_naks(const struct nakack *n)
   if (!n->layer.view) return false;
   if (n->params.use_mcast_xmit_req != NAKACK_MCAST_NAK_AUTO)
     return n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
-  return n->all_neap && !n->layer.stack->fan_out && n->layer.view->count >= LARGE_GROUP;
+  return n->all_neap && !n->layer.stack->transport.fan_out && n->layer.view->count >= LARGE_GROUP;
 }
 
 /* Sends one NAK for the missing seqnos in [from, to]. Returns the last seqno that it covers, which

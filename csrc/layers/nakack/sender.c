@@ -97,7 +97,7 @@ void nakack_update_limits(struct nakack *n)
       s->remote.capacity ? neap_max(s->remote.capacity, MIN_RECEIVE_WINDOW) : n->receiver.capacity);
   }
   /* Over TCP, the bytes in flight also have to fit this member's send queues. */
-  if (min_capacity == UINT64_MAX || n->layer.stack->over_streams)
+  if (min_capacity == UINT64_MAX || n->layer.stack->transport.over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
   n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : AUTO_WINDOW_BYTES;
   min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
@@ -689,7 +689,7 @@ static enum xmit_method choose_xmit_method(
   bool is_same = recent->seqno == seqno;
   uint32_t slot = requester.peer->slot + 1;
   bool is_congested = s && s->path.congestion.is_congested;
-  bool may_multicast = n->params.use_mcast_xmit && !n->layer.stack->fan_out;
+  bool may_multicast = n->params.use_mcast_xmit && !n->layer.stack->transport.fan_out;
   bool multicast = (requester.by_multicast || is_congested) && may_multicast;
 
   /* A record that is in use for another message is kept. The requester will retry. */

@@ -126,7 +126,7 @@ static int rsvp_open(struct neap_layer *layer, struct neap_error *err)
   struct rsvp *r = (struct rsvp *)layer;
   neap_link_init(&r->requests);
   neap_timer_init(layer, &r->timer, neap_rsvp_on_timer);
-  r->admitted = layer->stack->rsvp_count; /* Not 0 if the layer is inserted at run time. */
+  r->admitted = layer->stack->gate.rsvp_count; /* Not 0 if the layer is inserted at run time. */
   neap_rsvp_update_gate(r);
   return 0;
 }

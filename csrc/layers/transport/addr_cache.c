@@ -164,7 +164,8 @@ static void report_refusal(struct neap_transport *t, const struct neap_addr *to,
     if (!is_member(t, p) || !neap_addr_equal(&p->physical_addr, to)) continue;
     neap_event_up(
       &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .relayed = relayed));
-    if (relayed || t->layer.stack->over_streams) continue; /* Resets have no rate limit. */
+    if (relayed || t->layer.stack->transport.over_streams)
+      continue; /* Resets have no rate limit. */
     p->relay_pending = true;
     neap_timer_reduce(&t->layer, &t->relay_timer, 0);
   }

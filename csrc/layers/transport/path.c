@@ -169,7 +169,8 @@ static void start_check(
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
-  if (neap_peer_is_jgroups(p->peer) || p->path.check.running || t->layer.stack->over_streams)
+  if (neap_peer_is_jgroups(p->peer) || p->path.check.running ||
+      t->layer.stack->transport.over_streams)
     return;
   if (!neap_transport_is_address_check_due(t, p)) return;
   p->path.source = *source;
@@ -306,7 +307,7 @@ void neap_transport_on_query(
 void neap_transport_path_sent(
   struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission)
 {
-  if (t->layer.stack->over_streams) return;
+  if (t->layer.stack->transport.over_streams) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
   if (!retransmission && t->check_timer.armed) return;
@@ -318,7 +319,7 @@ void neap_transport_path_sent(
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
 {
-  if (t->layer.stack->over_streams) return;
+  if (t->layer.stack->transport.over_streams) return;
   struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
   uint32_t *largest = &path->largest_received[multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST];

@@ -462,8 +462,8 @@ void neap_transport_update_max_packet(struct neap_transport *t)
   if (t->layer.open && limit != t->metrics.effective_max_packet)
     neap_event_up(&t->layer, &NEAP_EVENT(packet_size_changed, .bytes = (uint32_t)limit));
   t->metrics.effective_max_packet = limit;
-  t->layer.stack->packet_size = (uint32_t)limit;
-  t->layer.stack->packet_body =
+  t->layer.stack->transport.packet_size = (uint32_t)limit;
+  t->layer.stack->transport.packet_body =
     (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len - neap_transport_overhead(t);
 }
 
@@ -472,7 +472,7 @@ void neap_transport_open(struct neap_transport *t)
   struct neap_stack *stack = t->layer.stack;
   t->cluster =
     (struct neap_slice){(const uint8_t *)stack->cluster, (uint32_t)strlen(stack->cluster)};
-  stack->fan_out = t->fan_out;
+  stack->transport.fan_out = t->fan_out;
   t->loopback = !looped_above(stack);
   /* Limit payloads to what fits in one datagram. A frag layer, if present, raises the limit
    * later. */

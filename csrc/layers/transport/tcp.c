@@ -148,9 +148,9 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->seed_state = tcp_seed_state;
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
-  layer->stack->over_streams = true;
+  layer->stack->transport.over_streams = true;
   /* Multicasts and unicasts share a queue, and each have a window of their own. */
-  layer->stack->rx_buffer = tcp->send_queue / 2;
+  layer->stack->transport.rx_buffer = tcp->send_queue / 2;
   neap_link_init(&tcp->routes);
   neap_link_init(&tcp->dirty);
   neap_link_init(&tcp->unidentified);

@@ -246,7 +246,7 @@ static int udp_open(struct neap_layer *layer, struct neap_error *err)
   if (code) return code;
 
   neap_transport_set_local_addr(&u->t, &u->port->local);
-  u->effective_receive_buffer = layer->stack->rx_buffer = u->port->receive_granted;
+  u->effective_receive_buffer = layer->stack->transport.rx_buffer = u->port->receive_granted;
   u->effective_send_buffer = u->port->send_granted;
   u->t.send_packet = send_packet;
   u->t.flush = flush_port;

@@ -47,7 +47,8 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
   bool is_paced = p->is_member && neap_peer_is_neap(p->peer) && !p->peer->self &&
-                  u->params.congestion != NEAP_CONGESTION_OFF && !u->layer.stack->over_streams;
+                  u->params.congestion != NEAP_CONGESTION_OFF &&
+                  !u->layer.stack->transport.over_streams;
   /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
   uint64_t max_window =
     is_paced ? 2 * neap_pacer_size(u->max_bytes, u->params.window_messages) : u->max_bytes;

@@ -41,7 +41,7 @@ local QUEUE_MAX = 64
 -- Limit on the sends that ordered callbacks may queue per channel. A guess: half a send window.
 local OUTBOX_BYTES = 4000000
 local ENTRY_BYTES = 256 -- Counted for each of them in addition to its body.
--- Counted like stack.backlog (csrc/core/gate.h). Throughput is the same from 128 kB to 512 kB.
+-- Counted like stack.gate.backlog (csrc/core/gate.h). Throughput is the same from 128 kB to 512 kB.
 local BURST_BYTES = 256000
 local ACK_ON = { reception = C.NEAP_ACK_ON_RECEPTION, completion = C.NEAP_ACK_ON_COMPLETION,
   delivery = C.NEAP_ACK_ON_DELIVERY }
@@ -454,7 +454,7 @@ local function has_entries(queue) return queue and queue.first <= queue.last end
 
 local function is_burst_complete(self)
   local stack = not self.private.closed and self.private.pointer.stack
-  return stack and stack ~= nil and stack.backlog >= BURST_BYTES and not self.world.is_sim
+  return stack and stack ~= nil and stack.gate.backlog >= BURST_BYTES and not self.world.is_sim
 end
 
 -- Tests whether a blocked send would yield, rather than fail or be queued by a message callback.
