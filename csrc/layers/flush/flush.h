@@ -217,9 +217,6 @@ void flush_request(struct flush *f, uint32_t request_id);
 
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
 
-/* Appends the names of the members that the running flush waits for, one per line. */
-void flush_name_awaited(const struct flush *f, struct neap_text *names);
-
 /* Returns the members for which the current phase waits. The caller unrefs the list. */
 struct neap_member_list *flush_awaited_members(const struct flush *f);
 

@@ -286,22 +286,6 @@ void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch
 
 /* ---- Handlers ---- */
 
-/* No member can confirm a committed change before the flush ends, so a timeout would list them all.
- * Replaces that list by the members that the flush waits for. */
-static enum neap_verdict on_settings_done(struct flush *f, const struct neap_event *event)
-{
-  char text[REASON_SIZE];
-  struct neap_text names = neap_text_of(text, sizeof text);
-  struct neap_event done = *event;
-  if (done.settings_done.code == NEAP_TIMEOUT && done.settings_done.epoch &&
-      neap_layout_pending(layouts_of(f)))
-    flush_name_awaited(f, &names);
-  if (!names.len) return NEAP_PASS;
-  done.settings_done.detail = neap_msg_new_bytes(f->layer.stack, text, (uint32_t)names.len);
-  neap_event_up(&f->layer, &done);
-  return NEAP_STOP;
-}
-
 void flush_layers_open(struct flush *f)
 {
   f->version = version_of(&layouts_of(f)->applied);
@@ -312,8 +296,6 @@ void flush_layers_open(struct flush *f)
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up)
 {
   switch (event->kind) {
-  case NEAP_EVENT_SETTINGS_DONE:
-    return on_settings_done(f, event);
   case NEAP_EVENT_QUIESCE:
     if (!event->answered || f->is_quiesced) return NEAP_STOP;
     f->is_quiesced = true;

@@ -374,16 +374,6 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   start_retry_timer(f);
 }
 
-void flush_name_awaited(const struct flush *f, struct neap_text *names)
-{
-  char name[NEAP_ADDR_TEXT];
-  for (uint32_t i = 0; f->layer.view && i < f->layer.view->count; i++) {
-    const struct neap_peer *member = f->layer.view->members[i];
-    if (awaits(f, member))
-      neap_text_add(names, "%s%s", names->len ? "\n" : "", neap_peer_text(member, name));
-  }
-}
-
 struct neap_member_list *flush_awaited_members(const struct flush *f)
 {
   const struct neap_view *view = f->layer.view;

@@ -91,6 +91,18 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   }
 }
 
+/* Appends the names of the members that the running flush waits for, one per line. */
+static void name_awaited(const struct settings *s, struct neap_text *names)
+{
+  char name[NEAP_ADDR_TEXT];
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_ask_up(&s->layer, &query);
+  const struct neap_member_list *members = query.get_awaited.members;
+  for (uint32_t i = 0; members && i < members->count; i++)
+    neap_text_add(names, "%s%s", i ? "\n" : "", neap_peer_text(members->entries[i].peer, name));
+  neap_event_release(&query);
+}
+
 void settings_complete(struct settings *s, const struct outcome *outcome)
 {
   struct local_request *request = s->requests;
@@ -104,9 +116,15 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   s->pending--;
   struct neap_event event = NEAP_EVENT(settings_done, .request_id = outcome->request_id,
     .code = outcome->code, .all_applied = outcome->all_applied, .epoch = outcome->epoch);
-  if (outcome->text.len)
-    event.settings_done.detail =
-      neap_msg_new_bytes(s->layer.stack, outcome->text.at, outcome->text.len);
+  /* No member can confirm a committed change of layers before the flush ends, so a timeout would
+   * list them all. Name those that the flush waits for instead. */
+  char text[SETTINGS_REASON_SIZE];
+  struct neap_text names = neap_text_of(text, sizeof text);
+  if (outcome->code == NEAP_TIMEOUT && outcome->epoch && neap_layout_pending(settings_layouts(s)))
+    name_awaited(s, &names);
+  struct neap_slice detail = names.len ? slice_of(text) : outcome->text;
+  if (detail.len)
+    event.settings_done.detail = neap_msg_new_bytes(s->layer.stack, detail.at, detail.len);
   neap_event_up(&s->layer, &event);
 }
 
