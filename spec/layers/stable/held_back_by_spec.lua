@@ -110,7 +110,7 @@ describe("stable held_back_by", function()
     g.sim:run "1s"
     assert_lagging(blockers[1], "ann", "ann")
     local alone = neap.sim { seed = 1 }
-    local zoe = alone:join("chat", { stack = group.stack, name = "zoe" })
+    local zoe = alone:join("chat", { stack = g.stack, name = "zoe" })
     local ok, code = zoe.stack.stable:held_back_by()
     assert.is_nil(ok)
     assert.equal("not joined", code)
