@@ -8,7 +8,7 @@
  *
  * Each layer has two mailboxes, one for each direction. The engine (engine.c) feeds their contents
  * to the layers in bounded turns, so layers never call each other and a busy stack cannot starve
- * timers or sockets.
+ * timers or sockets. Only a query that merely reads skips the mailboxes (neap_ask_down).
  *
  * Lifecycle: neap_stack_check() (config/spec.h) validates a specification, neap_stack_open()
  * instantiates it and neap_stack_close() shuts it down. The memory of a closed stack remains valid
