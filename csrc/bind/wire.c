@@ -7,7 +7,6 @@
 
 #include <stdlib.h>
 
-NEAP_EXPORT void neap_wire_begin(struct neap_wire *wire);
 NEAP_EXPORT void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len);
 
@@ -34,41 +33,6 @@ NEAP_EXPORT struct neap_wire *neap_wire_new(void)
   return allocate_buffers(wire);
 }
 
-/* Copies the built-in header definitions of layer `owner` to `headers`. Returns their number. */
-static unsigned copy_headers(const char *owner, size_t len, struct neap_header *headers)
-{
-  unsigned count = 0;
-  for (const struct neap_header *header = neap_known_headers; header->name; header++)
-    if (strlen(header->name) == len && !memcmp(header->name, owner, len))
-      headers[count++] = *header;
-  return count;
-}
-
-/* Creates a codec for the headers of a stack. `owners` lists the layer names from top to bottom,
- * separated by spaces. Returns NULL with a message in `error` if header ids conflict. */
-NEAP_EXPORT struct neap_wire *neap_wire_stack(const char *owners, char *error, int size)
-{
-  struct neap_wire *wire = calloc(1, sizeof *wire);
-  NEAP_ASSERT(wire);
-  neap_registry_init(&wire->registry);
-  wire->headers = calloc(4 * NEAP_SLOTS_MAX, sizeof *wire->headers);
-  NEAP_ASSERT(wire->headers);
-  unsigned used = 0, position = 0;
-  for (const char *at = owners; *at; position++) {
-    size_t len = strcspn(at, " ");
-    struct neap_header *headers = wire->headers + used;
-    used += copy_headers(at, len, headers) + 1;
-    NEAP_ASSERT(used < 4 * NEAP_SLOTS_MAX);
-    if (neap_registry_add(&wire->registry, headers, position, NULL, error, (size_t)size) < 0) {
-      free(wire->headers);
-      free(wire);
-      return NULL;
-    }
-    at += len + strspn(at + len, " ");
-  }
-  return allocate_buffers(wire);
-}
-
 /* Creates a codec for all headers of a simulated world, including those of Lua layers. It must not
  * be used after the world is freed. */
 NEAP_EXPORT struct neap_wire *neap_wire_world(const struct neap_world *world)
@@ -82,7 +46,6 @@ NEAP_EXPORT struct neap_wire *neap_wire_world(const struct neap_world *world)
 /* Frees a codec. */
 NEAP_EXPORT void neap_wire_free(struct neap_wire *wire)
 {
-  free(wire->headers);
   free(wire->msg);
   free(wire->out);
   free(wire->arena);
@@ -119,67 +82,6 @@ NEAP_EXPORT int neap_wire_next(struct neap_wire *wire)
 {
   if (neap_packet_next(&wire->packet, wire->msg, &wire->arrival)) return 1;
   return -(int)wire->packet.r.fault;
-}
-
-/* For tests: decodes a packet, or a bare message if `type` >= 0, and re-encodes each message. All
- * buffers have exactly the required size, so sanitizers detect any overrun. Returns 0 or an enum
- * neap_fault. */
-NEAP_EXPORT int neap_wire_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type)
-{
-  char *exact = malloc((size_t)len);
-  NEAP_ASSERT(exact || !len);
-  if (len) memcpy(exact, bytes, (size_t)len);
-  if (type >= 0)
-    neap_wire_open_bare(wire, exact, len, type);
-  else
-    neap_wire_open(wire, exact, len, NEAP_WIRE_VERSION);
-  while (neap_wire_next(wire) > 0) {
-    uint32_t size = neap_packet_size(&wire->registry, wire->msg);
-    uint8_t *out = malloc(size);
-    struct neap_writer w = {out, out + size, false};
-    NEAP_ASSERT(out);
-    neap_packet_write_message(&w, &wire->registry, wire->msg, NULL, NULL, 0);
-    NEAP_ASSERT(!w.full);
-    free(out);
-  }
-  free(exact);
-  return (int)wire->packet.r.fault;
-}
-
-/* For tests: decodes and re-encodes a message list through the fast path (wire/fastpath.h), as the
- * transport does. Returns the number of messages that the fast path decoded, and stores the number
- * it encoded in `*written`. neap_wire_out() returns the output, without the list header. */
-NEAP_EXPORT int neap_wire_fastpath_roundtrip(
-  struct neap_wire *wire, const char *bytes, int len, int32_t *written)
-{
-  static struct neap_fastpath in, out;
-  struct neap_packet *p = &wire->packet;
-  int read = 0;
-  in = out = (struct neap_fastpath){0};
-  neap_wire_begin(wire);
-  neap_wire_open(wire, bytes, len, NEAP_WIRE_VERSION);
-  for (*written = 0; p->left > 0 && !p->r.fault;) {
-    const uint8_t *start = p->r.at;
-    uint8_t order[NEAP_PATTERN_SLOTS], count;
-    if (neap_fastpath_read(&in, &p->r, wire->msg, order, &count)) {
-      read++;
-      p->left--;
-    } else if (neap_packet_next(p, wire->msg, &wire->arrival)) {
-      neap_fastpath_on_miss(
-        &in, &wire->registry, start, (size_t)(p->r.at - start), wire->msg, NULL);
-    } else {
-      break;
-    }
-    if (neap_fastpath_write(&out, &wire->w, wire->msg)) {
-      ++*written;
-      continue;
-    }
-    uint8_t *at = wire->w.at;
-    neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
-    neap_fastpath_on_miss(
-      &out, &wire->registry, at, (size_t)(wire->w.at - at), wire->msg, p->cluster.at);
-  }
-  return read;
 }
 
 /* Describes the last decoded message; see struct neap_summary. */
@@ -347,22 +249,6 @@ NEAP_EXPORT void neap_wire_single(struct neap_wire *wire, int version,
     addr_of(dest, &to), addr_of(src, &from));
 }
 
-/* Appends wire->msg to the output buffer, with the given addresses but without a packet header. */
-NEAP_EXPORT void neap_wire_bare(
-  struct neap_wire *wire, const struct neap_wire_value *dest, const struct neap_wire_value *src)
-{
-  struct neap_addr to, from;
-  neap_packet_write_bare(
-    &wire->w, in_order(wire), wire->msg, addr_of(dest, &to), addr_of(src, &from));
-}
-
-/* Encodes the current message as the transport does inside a bundle: its headers are ordered by
- * layer, not in the order in which they were added. */
-NEAP_EXPORT void neap_wire_stack_out(struct neap_wire *wire)
-{
-  neap_packet_write_message(&wire->w, &wire->registry, wire->msg, NULL, NULL, 0);
-}
-
 /* Points `out` at the bytes encoded since neap_wire_begin(). If they did not fit in the output
  * buffer, sets out->fault to NEAP_FAULT_LENGTH. */
 NEAP_EXPORT void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *out)
@@ -371,10 +257,4 @@ NEAP_EXPORT void neap_wire_out(struct neap_wire *wire, struct neap_wire_cursor *
   out->at = wire->out;
   out->end = wire->w.at;
   out->fault = wire->w.full ? NEAP_FAULT_LENGTH : NEAP_FAULT_NONE;
-}
-
-/* Returns neap_packet_size() of the current message. */
-NEAP_EXPORT int neap_wire_size(struct neap_wire *wire)
-{
-  return (int)neap_packet_size(&wire->registry, wire->msg);
 }

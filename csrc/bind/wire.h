@@ -4,7 +4,7 @@
  * same codec and field tables as a running stack.
  *
  *     decoding:  _open, then for each message _next and _read, and for each header _header, _field
- *     encoding:  _begin, _fill, for each header _put and _set, then _single or _bare, and _out
+ *     encoding:  _begin, _fill, for each header _put and _set, then _single, and _out
  *
  * The functions are documented at their definitions in wire.c and fields.c. Indexes start at 0. */
 
@@ -56,7 +56,6 @@ struct neap_wire_cursor {
 enum { NEAP_WIRE_OUT = 1 << 20, NEAP_WIRE_ARENA = 1 << 17 };
 
 struct neap_wire {
-  struct neap_header *headers; /* Owned array allocated by neap_wire_stack(), or NULL. */
   struct neap_registry registry;
   /* A copy of `registry` that lists headers in the order in which neap_wire_put() added them. */
   struct neap_registry ordered;
@@ -73,7 +72,12 @@ struct neap_wire {
   uint8_t *arena; /* Holds copies of the byte strings passed to neap_wire_set(). */
 };
 
-/* ---- Shared by wire.c and fields.c ---- */
+/* ---- Functions that are also called from C ---- */
+
+NEAP_EXPORT int neap_wire_open(struct neap_wire *wire, const char *bytes, int len, int version);
+NEAP_EXPORT void neap_wire_open_bare(struct neap_wire *wire, const char *bytes, int len, int type);
+NEAP_EXPORT int neap_wire_next(struct neap_wire *wire);
+NEAP_EXPORT void neap_wire_begin(struct neap_wire *wire);
 
 /* Fills in `hdr` with the definition of `header`, whose decoded struct is `memory` or NULL. */
 NEAP_EXPORT void neap_wire_describe_header(

@@ -1,11 +1,11 @@
 -- Detection of JGroups members with an incompatible stack.
 
 local build = require "support.build"
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
-local payload = require "neap.wire.payload"
 
 local header = foreign.header
 local NAKACK3, NAKACK4, UNICAST4, FRAG4 = { 76, 99 }, { 77, 99 }, { 78, 100 }, { 69, 52 }
@@ -39,12 +39,13 @@ describe("a Neap joiner", function()
     return function(fay, ann)
       local record = { member = fay.address, bits = 3, name = "fay",
         physical_addr = fay:unreliable(nil, { header "fd_all" }) }
-      fay:unreliable(nil, { header("ping", { type = 2 }) }, payload.write("records", { record }))
+      fay:unreliable(nil, { header("ping", { type = 2 }) },
+        codec.write_payload("records", { record }))
       neap.sleep "200ms"
       local none = { delivered = 0, received = 0 }
       fay:unreliable(ann.address, { header("gms", { type = JOIN_RSP, bits = 0 }),
         header(unicast, { type = 0, seqno = 1, conn = 1, first = true }) },
-        payload.write("join_rsp", { bits = 3, pairs = { none, none },
+        codec.write_payload("join_rsp", { bits = 3, pairs = { none, none },
           view = { creator = fay.address, number = 1, members = { fay.address, ann.address } } }))
       neap.sleep "5ms"
       fay:unreliable(nil, { header(nakack, { type = 4, seqno = 0 }) })

@@ -2,19 +2,14 @@
 -- received headers that belong to no layer of the stack.
 
 local C = require "neap.base.cdef"
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local unit = require "support.unit"
 
 local ffi = require "ffi"
 
-
-local function stack(owners)
-  local reason = ffi.new "char[200]"
-  local wire = C.neap_wire_stack(owners, reason, 200)
-  if wire == nil then return nil, ffi.string(reason) end
-  return ffi.gc(wire, C.neap_wire_free)
-end
+local stack = codec.for_stack
 
 local function header(protocol, class, fields)
   return { protocol = protocol, class = class, fields = fields or {} }
@@ -67,7 +62,7 @@ describe("header registry", function()
       assert.equal(1, C.neap_wire_put(wire, HEADERS[name].protocol, HEADERS[name].class, hdr))
       Field.fill(wire, hdr, HEADERS[name].fields)
     end
-    C.neap_wire_stack_out(wire)
+    codec.native().codec_stack_out(wire)
     local read = dissect.packet("\41\70\2" .. Field.written(wire))
     assert.is_nil(read.fault)
     local names = {}

@@ -5,10 +5,10 @@
 -- of the classes (swarm testing, Groce et al. 2012), so that the group lives long enough to reach
 -- later protocol states. Rare classes are mutated with a higher probability than frequent ones.
 
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local field = require "neap.wire.field"
-local payload = require "neap.wire.payload"
 
 local Mutator = {}
 Mutator.__index = Mutator
@@ -96,7 +96,8 @@ end
 -- Returns the decoded body of a message and a function that encodes it, or nil if it is opaque.
 local function decode_body(message)
   if message.payload ~= nil then
-    return message.payload, function(value) return payload.write(message.payload_kind, value) end
+    return message.payload,
+      function(value) return codec.write_payload(message.payload_kind, value) end
   end
   -- The dissector does not decode state transfer bodies, which start with a digest.
   local digest, length = field.read("digest", message.body or "")

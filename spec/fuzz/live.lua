@@ -19,6 +19,7 @@
 -- network faults of faults.lua. The members then replicate a map as well. They miss messages while
 -- they are apart, but must end in one view, with equal maps.
 
+local codec = require "support.codec"
 local Store = require "neap.blocks.map_store"
 local Sync = require "neap.blocks.map_sync"
 local boundary = require "fuzz.boundary"
@@ -28,7 +29,6 @@ local dissect = require "neap.wire.dissect"
 local faults = require "fuzz.faults"
 local group = require "support.group"
 local neap = require "neap"
-local payload = require "neap.wire.payload"
 local random = require "support.random"
 local why = require "neap.why"
 
@@ -110,7 +110,7 @@ function Round:mutate_message(message)
     header.fields = self:mutate_value(header.fields, 0)
   elseif choice == 4 and message.payload ~= nil then
     local mutated = self:mutate_value(message.payload, 0)
-    local ok, bytes = pcall(payload.write, message.payload_kind, mutated)
+    local ok, bytes = pcall(codec.write_payload, message.payload_kind, mutated)
     if ok then message.body = bytes end
   elseif choice == 5 then
     message.body = message.body and #message.body > 0 and r:mutated(message.body) or "x"

@@ -1,11 +1,11 @@
 -- Flow control, stability and repair in a view with a JGroups member. spec/interop runs the same
 -- against JGroups itself.
 
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
-local payload = require "neap.wire.payload"
 local why = require "neap.why"
 
 local function mixed_group(with, names)
@@ -39,7 +39,7 @@ describe("with a JGroups member", function()
     g.sim:run "100ms"
     assert.equal(10, #fay.received)
     fay:reliable(g.ann.address, { foreign.header("mfc", { type = 1 }) },
-      payload.write("long", 4100), { type = "long" })
+      codec.write_payload("long", 4100), { type = "long" })
     g.sim:run "100ms"
     assert.equal(14, #fay.received)
   end)

@@ -1,10 +1,10 @@
 -- Well-formed packets with impossible values must be dropped and counted, and must never abort or
 -- hang the receiving process.
 
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local field = require "neap.wire.field"
 local neap = require "neap"
-local payload = require "neap.wire.payload"
 
 local HALF_RANGE = 2ULL ^ 63
 local NEAR_WRAP = 0ULL - 2
@@ -51,7 +51,7 @@ describe("a member that receives forged packets", function()
         if message then
           change(message, fields)
           if message.payload then
-            message.body = payload.write(message.payload_kind, message.payload)
+            message.body = codec.write_payload(message.payload_kind, message.payload)
           end
           sim:set { latency = "1us" }
           sim:inject { from = "eve", bytes = (dissect.encode(packet)) }

@@ -1,8 +1,8 @@
 -- One VIEW_RSP from a non-member used to fill the peer table, so that joiners were ignored.
 
+local codec = require "support.codec"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
-local payload = require "neap.wire.payload"
 
 local INFO, VIEW_RSP, LINKS = 0, 2, 2
 local MERGE_EXT = { 1033, 1033 } -- Protocol id and class id.
@@ -24,7 +24,7 @@ describe("a view response that lists unknown addresses", function()
     local ext = foreign.header(MERGE_EXT, { type = LINKS, acked_by = acked_by })
     eve:unreliable(g.ann.address,
       { ext, foreign.header("merge", { type = VIEW_RSP }) },
-      payload.write("view_rsp", { creator = eve.address, number = 1, members = members }))
+      codec.write_payload("view_rsp", { creator = eve.address, number = 1, members = members }))
     g:run "10ms"
   end
 

@@ -1,6 +1,7 @@
 -- Tests the codecs against vectors produced by JGroups (spec/golden/vectors.jsonl), against vectors
 -- for Neap's extension headers (own.hex), and by round trips of random values.
 
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local golden = require "support.golden"
@@ -102,7 +103,7 @@ function special.join_rsp_opt(value, bytes)
   assert.same(golden.view(value.view), read.view)
   assert.same(golden.digest(value.digest, true), read.pairs)
   assert.equal(golden.non_null(value.fail_reason), read.failure)
-  return payload.write("join_rsp", read)
+  return codec.write_payload("join_rsp", read)
 end
 
 function special.seqno_list(value, bytes)
@@ -117,7 +118,7 @@ function special.seqno_list_generic(value, bytes)
   assert.equal(15, read.class)
   for n, seqno in ipairs(value) do assert.equal(seqno, read.value[n]) end
   assert.equal(#value, #read.value)
-  return payload.write("object", read)
+  return codec.write_payload("object", read)
 end
 
 for _, dialect in ipairs { "stream", "buffer" } do
@@ -205,7 +206,7 @@ describe("headers and payloads", function()
           assert.same({ name, fields[name] }, { name, header.fields[name] })
         end
         assert.equal(Field.hex(bytes), Field.hex((dissect.encode(read))))
-        assert(dissect.size(message) >= #bytes - #PREFIX)
+        assert(codec.size(message) >= #bytes - #PREFIX)
       end
     end)
   end)

@@ -39,6 +39,28 @@ function build.run(command)
   return build.without_luajit_warning(text), tonumber(code)
 end
 
+--- Compiles C files and links them with the engine's objects, unless the result is up to date.
+---@param name string of the result, in the build directory
+---@param files string a shell pattern for the sources and their headers
+---@param flags string further compiler options
+---@return string path
+function build.link(name, files, flags)
+  local path = build.dir .. "/" .. name
+  -- The list comes from the sources, because the build keeps the objects of files that are gone.
+  local engine = ("base schema core config reliable wire channel debug"):gsub("%a+", "csrc/%0/*.c")
+  local objects = build.run("echo " .. engine):gsub("csrc/(%S+)%.c\n?", build.dir .. "/obj/%1.o")
+  local is_current = ("test -x %s && ! find %s %s -newer %s | grep -q .")
+    :format(path, files, objects, path)
+  local link = ("${CC:-cc} -std=c11 -D_GNU_SOURCE -O1 -g -Wall -Wextra -Werror -Icsrc %s %s "
+    .. "-o %s.new $(ls %s | grep c$) %s -lsodium -lm && mv %s.new %s"):format(flags,
+    os.getenv "NEAP_SAN" and "-fsanitize=address,undefined" or "", path, files, objects, path, path)
+  -- The lock is needed because specs run in parallel.
+  local output, code = build.run(("env -u LD_PRELOAD flock %s.lock sh -c '%s || { %s; }'")
+    :format(path, is_current, link))
+  assert(code == 0, output)
+  return path
+end
+
 --- Returns a shell command that runs a target such as "install" on the build under test, without
 --- rebuilding it. The linker cache of the machine is left alone.
 ---@param arguments string the target and variables

@@ -1,6 +1,6 @@
 -- The codec fast path must handle runs of similar messages and reproduce their bytes exactly.
 
-local C = require "neap.base.cdef"
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local random = require "support.random"
@@ -42,11 +42,10 @@ local function round_trip(messages, owners)
   local bytes = dissect.encode { version = 0x2946, list = true, multicast = true,
     src = "4a470000-0000-0001-8000-000000000001", cluster = CLUSTER, messages = messages }
   local header_size = 3 + 1 + 17 + 2 + #CLUSTER + 4
-  local wire = C.neap_wire_stack(owners or "rsvp frag unicast nakack tp", ffi.new "char[99]", 99)
+  local wire = codec.for_stack(owners or "rsvp frag unicast nakack tp")
   local out = ffi.new "int32_t[1]"
-  local read = C.neap_wire_fastpath_roundtrip(wire, bytes, #bytes, out)
+  local read = codec.native().codec_fastpath_roundtrip(wire, bytes, #bytes, out)
   local encoded = Field.written(wire)
-  C.neap_wire_free(wire)
   return read, out[0], Field.hex(bytes:sub(header_size + 1)), Field.hex(encoded)
 end
 

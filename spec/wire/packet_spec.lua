@@ -2,12 +2,11 @@
 -- to the same bytes. Damaged packets must give messages or a fault. They are passed in buffers of
 -- the exact size, so that sanitizer builds detect reads past the end.
 
-local C = require "neap.base.cdef"
 local capture_reader = require "neap.wire.capture_reader"
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local golden = require "support.golden"
-local payload = require "neap.wire.payload"
 local random = require "support.random"
 
 
@@ -147,7 +146,7 @@ local function same_payload(expected, message)
   end
   if message.payload_kind then
     assert.equal(Field.hex(message.body),
-      Field.hex(payload.write(message.payload_kind, message.payload)))
+      Field.hex(codec.write_payload(message.payload_kind, message.payload)))
   end
 end
 
@@ -200,7 +199,7 @@ local function same_item(expected, item)
   local bytes = item.transport == "udp" and item.bytes or item.bytes:sub(5)
   if item.transport == "fd_sock2" then
     same_message(expected.messages[1], item.message)
-    assert.equal(Field.hex(bytes), Field.hex(dissect.encode_bare(item.message)))
+    assert.equal(Field.hex(bytes), Field.hex(codec.encode_bare(item.message)))
     return
   end
   same_packet(expected, item.packet)
@@ -239,7 +238,7 @@ describe("the packet codec", function()
     for n, packet in ipairs(all_packets()) do
       local bytes, step = packet.bytes, n % 8 == 0 and 1 or 13
       for len = #bytes - 1, 0, -step do
-        local fault = C.neap_wire_check_bounds(wire, bytes, len, packet.bare and 2 or -1)
+        local fault = codec.native().codec_check_bounds(wire, bytes, len, packet.bare and 2 or -1)
         assert(fault ~= 0, len)
       end
     end
@@ -252,7 +251,8 @@ describe("the packet codec", function()
       local rng = random.new(seed)
       for _, packet in ipairs(packets) do
         local bytes = rng:mutated(packet.bytes)
-        local fault = C.neap_wire_check_bounds(wire, bytes, #bytes, packet.bare and 2 or -1)
+        local fault =
+          codec.native().codec_check_bounds(wire, bytes, #bytes, packet.bare and 2 or -1)
         reasons[Field.fault(fault)] = true
       end
     end

@@ -349,27 +349,6 @@ function dissect.encode(packet, wire)
   return Field.written(wire), anchors
 end
 
---- Encodes a message without a packet header or type id.
----@param message wire.Message
----@return string bytes
-function dissect.encode_bare(message)
-  local wire, anchors = wire_at(0), {}
-  C.neap_wire_begin(wire)
-  fill(wire, message, anchors)
-  C.neap_wire_bare(wire, address(message.dest, anchors), address(message.src, anchors))
-  return Field.written(wire), anchors
-end
-
---- Returns the encoded size that the C codec predicts for a message, so that tests can check it.
----@param message wire.Message
----@return integer bytes
-function dissect.size(message)
-  local wire, anchors = wire_at(0), {}
-  C.neap_wire_begin(wire)
-  fill(wire, message, anchors)
-  return C.neap_wire_size(wire), anchors
-end
-
 -- Declarations.
 
 ---@class wire.FieldDeclaration

@@ -1,4 +1,4 @@
--- Structured message payloads.
+-- Decodes structured message payloads.
 --
 -- The format of a payload follows from the message's type, headers and flags:
 --
@@ -31,54 +31,43 @@ local classes = { [C.NEAP_CLASS_IP] = "ip", [C.NEAP_CLASS_VIEW] = "view",
   [C.NEAP_CLASS_RECORD] = "record", [C.NEAP_CLASS_JOIN_RSP] = "join_rsp",
   [C.NEAP_CLASS_DIGEST] = "digest", [C.NEAP_CLASS_MUTABLE_DIGEST] = "digest",
   [C.NEAP_CLASS_SEQNOS] = "seqnos" }
+payload.classes = classes
 
-local kinds = {}
+-- For each kind, a function that returns the value and the bytes used, or nil and a fault.
+local readers = {}
 
-local function field_codec(name)
-  return {
-    read = function(bytes) return Field.read(name, bytes) end,
-    write = function(value) return (Field.write(name, value)) end,
-  }
+local function single_field(name)
+  return function(bytes) return Field.read(name, bytes) end
 end
 
 for _, name in ipairs { "view_digest", "addrs", "view_id_opt" } do
-  kinds[name] = field_codec(name)
+  readers[name] = single_field(name)
 end
-kinds.long = field_codec "clong"
+readers.long = single_field "clong"
 
--- Returns a codec for the type `name` preceded by a "not null" byte. A null value is rejected.
-local function flagged_codec(name)
-  return {
-    read = function(bytes)
-      if bytes:byte() ~= 1 then return nil, "value" end
-      local value, used = Field.read(name, bytes:sub(2))
-      return value, value and used + 1 or used
-    end,
-    write = function(value) return "\1" .. Field.write(name, value) end,
-  }
+-- Returns a reader for the type `name` preceded by a "not null" byte. A null value is rejected.
+local function flagged_field(name)
+  return function(bytes)
+    if bytes:byte() ~= 1 then return nil, "value" end
+    local value, used = Field.read(name, bytes:sub(2))
+    return value, value and used + 1 or used
+  end
 end
 
-kinds.join_rsp, kinds.view_rsp = flagged_codec "join_rsp", flagged_codec "view"
+readers.join_rsp, readers.view_rsp = flagged_field "join_rsp", flagged_field "view"
 
-kinds.records = {
-  read = function(bytes)
-    local count, at = Field.read("i32", bytes)
-    if not count then return nil, at end
-    if count < 0 or count > #bytes then return nil, "length" end
-    local records = {}
-    for n = 1, count do
-      local record, used = Field.read("record", bytes:sub(at + 1))
-      if not record then return nil, used end
-      records[n], at = record, at + used
-    end
-    return records, at
-  end,
-  write = function(records)
-    local parts = { (Field.write("i32", #records)) }
-    for n, record in ipairs(records) do parts[n + 1] = Field.write("record", record) end
-    return table.concat(parts)
-  end,
-}
+function readers.records(bytes)
+  local count, at = Field.read("i32", bytes)
+  if not count then return nil, at end
+  if count < 0 or count > #bytes then return nil, "length" end
+  local records = {}
+  for n = 1, count do
+    local record, used = Field.read("record", bytes:sub(at + 1))
+    if not record then return nil, used end
+    records[n], at = record, at + used
+  end
+  return records, at
+end
 
 -- Returns a function that reads the next field of `bytes`, and a table with the number of bytes
 -- `used` and the first `fault`. After a fault, the function returns nil.
@@ -93,70 +82,40 @@ local function field_reader(bytes)
 end
 
 -- The layout is described in csrc/layers/flush/report.c.
-kinds.report = {
-  read = function(bytes)
-    local read, state = field_reader(bytes)
-    local report = { counts = {}, annotations = {} }
-    report.installed = read "view_id_opt"
-    report.pending = read "view_id_opt"
-    report.merge_rank = read "clong"
-    for n = 1, read "u16" or 0 do
-      report.counts[n] = read "clong"
-      if state.fault then break end
-    end
-    for n = 1, read "u16" or 0 do
-      local topic = read "cint"
-      local len = read "cint"
-      if state.fault then break end
-      if len < 0 or len > #bytes - state.used then return nil, "length" end
-      report.annotations[n] = { topic = topic, data = bytes:sub(state.used + 1, state.used + len) }
-      state.used = state.used + len
-    end
+function readers.report(bytes)
+  local read, state = field_reader(bytes)
+  local report = { counts = {}, annotations = {} }
+  report.installed = read "view_id_opt"
+  report.pending = read "view_id_opt"
+  report.merge_rank = read "clong"
+  for n = 1, read "u16" or 0 do
+    report.counts[n] = read "clong"
+    if state.fault then break end
+  end
+  for n = 1, read "u16" or 0 do
+    local topic = read "cint"
+    local len = read "cint"
+    if state.fault then break end
+    if len < 0 or len > #bytes - state.used then return nil, "length" end
+    report.annotations[n] = { topic = topic, data = bytes:sub(state.used + 1, state.used + len) }
+    state.used = state.used + len
+  end
+  if state.fault then return nil, state.fault end
+  return report, #bytes -- Receivers ignore what follows, so that the report can be extended.
+end
+
+function readers.order(bytes)
+  local read, state = field_reader(bytes)
+  local runs = {}
+  repeat
+    local rank = read "u16"
+    runs[#runs + 1] = { rank = rank, count = read "u16" }
     if state.fault then return nil, state.fault end
-    return report, #bytes -- Receivers ignore what follows, so that the report can be extended.
-  end,
-  write = function(report)
-    local parts = {}
-    local function write(name, value) parts[#parts + 1] = Field.write(name, value) end
-    write("view_id_opt", report.installed)
-    write("view_id_opt", report.pending)
-    write("clong", report.merge_rank)
-    write("u16", #report.counts)
-    for _, count in ipairs(report.counts) do write("clong", count) end
-    write("u16", #report.annotations)
-    for _, annotation in ipairs(report.annotations) do
-      write("cint", annotation.topic)
-      write("cint", #annotation.data)
-      parts[#parts + 1] = annotation.data
-    end
-    return table.concat(parts)
-  end,
-}
+  until state.used == #bytes
+  return runs, state.used
+end
 
-kinds.order = {
-  read = function(bytes)
-    local read, state = field_reader(bytes)
-    local runs = {}
-    repeat
-      local rank = read "u16"
-      runs[#runs + 1] = { rank = rank, count = read "u16" }
-      if state.fault then return nil, state.fault end
-    until state.used == #bytes
-    return runs, state.used
-  end,
-  write = function(runs)
-    local parts = {}
-    for n, run in ipairs(runs) do
-      parts[n] = Field.write("u16", run.rank) .. Field.write("u16", run.count)
-    end
-    return table.concat(parts)
-  end,
-}
-
-kinds.value = {
-  read = function(bytes) return object.read(bytes, "buffer") end,
-  write = function(value) return (object.write(value, "buffer")) end,
-}
+function readers.value(bytes) return object.read(bytes, "buffer") end
 
 local function read_content(class, bytes)
   if class == C.NEAP_CLASS_PRIMITIVE then return object.read(bytes, "stream") end
@@ -164,26 +123,14 @@ local function read_content(class, bytes)
   return bytes, #bytes
 end
 
-kinds.object = {
-  read = function(bytes)
-    if bytes == "\0" then return {}, 1 end
-    local class, used = Field.read("u16", bytes:sub(2))
-    if not class then return nil, used end
-    local value, length = read_content(class, bytes:sub(4))
-    if value == nil then return nil, length end
-    return { class = class, value = value }, length + 3
-  end,
-  write = function(input)
-    if not input.class then return "\0" end
-    local bytes = input.value
-    if input.class == C.NEAP_CLASS_PRIMITIVE then
-      bytes = object.write(input.value, "stream")
-    elseif classes[input.class] then
-      bytes = Field.write(classes[input.class], input.value)
-    end
-    return "\1" .. Field.write("u16", input.class) .. bytes
-  end,
-}
+function readers.object(bytes)
+  if bytes == "\0" then return {}, 1 end
+  local class, used = Field.read("u16", bytes:sub(2))
+  if not class then return nil, used end
+  local value, length = read_content(class, bytes:sub(4))
+  if value == nil then return nil, length end
+  return { class = class, value = value }, length + 3
+end
 
 -- Maps the message type in a gms header to the format of the message's payload.
 local gms_kinds = { [C.NEAP_GMS_JOIN_RSP] = "join_rsp", [C.NEAP_GMS_VIEW] = "view_digest",
@@ -246,18 +193,10 @@ end
 ---@return any value nil on failure
 ---@return string? fault the name of the error
 function payload.read(kind, bytes)
-  local value, used = kinds[kind].read(bytes)
+  local value, used = readers[kind](bytes)
   if value == nil then return nil, used end
   if used ~= #bytes then return nil, "trailing" end
   return value
-end
-
---- Encodes a payload. Raises an error if the value is invalid.
----@param kind string the payload's format, as returned by payload.kind, for example "view_digest"
----@param value any
----@return string bytes
-function payload.write(kind, value)
-  return kinds[kind].write(value)
 end
 
 return payload

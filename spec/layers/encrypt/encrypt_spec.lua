@@ -1,6 +1,7 @@
 -- The encrypt layer on each kind of network: secrecy and forgery (E1), replay (E2), nonces (E3),
 -- the cost of confirming sessions, and its place in the stack.
 
+local codec = require "support.codec"
 local Field = require "neap.wire.field"
 local expect = require "support.expect"
 local group = require "support.group"
@@ -347,7 +348,7 @@ describe("fd_sock with encrypt", function()
 
   it("lets no outsider evict a connection or cause a suspicion", function()
     local g, eve = new_group()
-    local connect = require("neap.wire.dissect").encode_bare { type = "empty", flags = 0,
+    local connect = codec.encode_bare { type = "empty", flags = 0,
       src = g.ann.address, headers = {
         { protocol = 71, class = 93, fields = { type = 3, server = g.bob.address } } } }
     local replayed = g.sim:log()[#g.sim:log()].bytes

@@ -1,9 +1,9 @@
 -- A member with the flush layer must not share a group with a member that lacks it.
 
+local codec = require "support.codec"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
-local payload = require "neap.wire.payload"
 
 local JOIN_RSP, MERGE_REQ, MERGE_RSP, REJECTED = 2, 6, 7, 16
 
@@ -60,7 +60,7 @@ describe("members with and without flush", function()
     g.sim:spawn(function()
       neap.sleep "10ms"
       fay:unreliable(nil, { foreign.header("ping", { type = 2 }) },
-        payload.write("records", { record }))
+        codec.write_payload("records", { record }))
     end)
     local _, code, detail = join(g, "vsync")
     assert.equal("refused", code)
@@ -89,7 +89,7 @@ describe("members with and without flush", function()
     fay:unreliable(g.ann.address, { foreign.header("merge", { type = 1 }) })
     fay:reliable(g.ann.address,
       { foreign.header("gms", { type = MERGE_REQ, bits = 4, initiator = fay.address, merge = 1 }) },
-      payload.write("addrs", { g.ann.address }))
+      codec.write_payload("addrs", { g.ann.address }))
     g.sim:run "1s"
     assert.is_nil(fay.header_counts["merge view_rsp"])
     assert.equal(4 + REJECTED, fay.inbox[MERGE_RSP].fields.bits)

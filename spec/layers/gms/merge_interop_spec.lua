@@ -1,9 +1,9 @@
 -- Merging with a scripted JGroups member. Neap's messages are compared with a recorded merge.
 
+local codec = require "support.codec"
 local foreign = require "fixtures.jgroups_member"
 local golden = require "support.golden"
 local group = require "support.group"
-local payload = require "neap.wire.payload"
 
 local VIEW, MERGE_REQ, MERGE_RSP, INSTALL_MERGE, VIEW_ACK, GET_DIGEST, DIGEST_RSP =
   5, 6, 7, 8, 10, 13, 14
@@ -40,7 +40,8 @@ local function start(with, stack)
   local function send(to, fields, kind, value)
     if fields.merge then fields.initiator = fields.initiator or fay.address end
     fields.bits = fields.merge and HAS_ID or 0
-    fay:reliable(to.address, { foreign.header("gms", fields) }, kind and payload.write(kind, value))
+    fay:reliable(to.address, { foreign.header("gms", fields) },
+      kind and codec.write_payload(kind, value))
     g.sim:run "300ms"
   end
   return g, fay, send
@@ -179,7 +180,7 @@ describe("gms merge with JGroups", function()
   local function announce(g, fay, view)
     fay:unreliable(nil, { foreign.header("merge", { type = 0, view = view }) })
     fay:unreliable(g.ann.address, { foreign.header("merge", { type = 2 }) },
-      payload.write("view_rsp", view))
+      codec.write_payload("view_rsp", view))
     g.sim:run "100ms"
   end
 

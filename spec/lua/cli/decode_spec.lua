@@ -3,6 +3,7 @@
 local build = require "support.build"
 local capture_reader = require "neap.wire.capture_reader"
 local cli = require "neap.cli"
+local codec = require "support.codec"
 local decode = require "neap.cli.decode"
 local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
@@ -21,7 +22,7 @@ local function packet(body)
 end
 
 local function fd_sock_connect()
-  return (dissect.encode_bare { type = "empty", flags = 0, src = ANN, headers = {
+  return (codec.encode_bare { type = "empty", flags = 0, src = ANN, headers = {
     { protocol = 71, class = 93, fields = { type = 3, server = ANN } } } })
 end
 

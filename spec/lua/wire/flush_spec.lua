@@ -1,6 +1,7 @@
 -- The messages of flush and sequencer in the decoder, ladder diagrams, reports and fault rules.
 
 local build = require "support.build"
+local codec = require "support.codec"
 local dissect = require "neap.wire.dissect"
 local flush_traffic = require "support.flush_traffic"
 local frames = require "support.frames"
@@ -46,11 +47,11 @@ describe("the messages of flush and sequencer", function()
   it("have bodies that are encoded as they were decoded", function()
     local found = messages_by_type()
     for _, message in ipairs { found.report, found.order } do
-      assert.equal(message.body, payload.write(message.payload_kind, message.payload))
+      assert.equal(message.body, codec.write_payload(message.payload_kind, message.payload))
     end
     local report = found.report.payload
     report.pending, report.annotations = report.installed, { { topic = 1029, data = "\0data" } }
-    local bytes = payload.write("report", report)
+    local bytes = codec.write_payload("report", report)
     assert.same(report, payload.read("report", bytes .. "extension"))
     assert.same({ nil, "length" }, { payload.read("report", bytes:sub(1, -2)) })
     assert.same({ nil, "short" }, { payload.read("order", "\0\1\0") })

@@ -1,0 +1,138 @@
+-- The parts of the packet codec that only specs need: encoders for payloads and bare messages, and
+-- the C functions of codec.c.
+
+local C = require "neap.base.cdef"
+local Field = require "neap.wire.field"
+local build = require "support.build"
+local dissect = require "neap.wire.dissect"
+local ffi = require "ffi"
+local object = require "neap.wire.object"
+local payload = require "neap.wire.payload"
+
+local codec = {}
+
+-- ---- Payloads ----
+
+local writers = {}
+
+for _, name in ipairs { "view_digest", "addrs", "view_id_opt" } do
+  writers[name] = function(value) return Field.write(name, value) end
+end
+
+function writers.long(value) return Field.write("clong", value) end
+function writers.join_rsp(value) return "\1" .. Field.write("join_rsp", value) end
+function writers.view_rsp(value) return "\1" .. Field.write("view", value) end
+function writers.value(value) return object.write(value, "buffer") end
+
+function writers.records(records)
+  local parts = { (Field.write("i32", #records)) }
+  for n, record in ipairs(records) do parts[n + 1] = Field.write("record", record) end
+  return table.concat(parts)
+end
+
+function writers.report(report)
+  local parts = {}
+  local function write(name, value) parts[#parts + 1] = Field.write(name, value) end
+  write("view_id_opt", report.installed)
+  write("view_id_opt", report.pending)
+  write("clong", report.merge_rank)
+  write("u16", #report.counts)
+  for _, count in ipairs(report.counts) do write("clong", count) end
+  write("u16", #report.annotations)
+  for _, annotation in ipairs(report.annotations) do
+    write("cint", annotation.topic)
+    write("cint", #annotation.data)
+    parts[#parts + 1] = annotation.data
+  end
+  return table.concat(parts)
+end
+
+function writers.order(runs)
+  local parts = {}
+  for n, run in ipairs(runs) do
+    parts[n] = Field.write("u16", run.rank) .. Field.write("u16", run.count)
+  end
+  return table.concat(parts)
+end
+
+function writers.object(input)
+  if not input.class then return "\0" end
+  local bytes = input.value
+  if input.class == C.NEAP_CLASS_PRIMITIVE then
+    bytes = object.write(input.value, "stream")
+  elseif payload.classes[input.class] then
+    bytes = Field.write(payload.classes[input.class], input.value)
+  end
+  return "\1" .. Field.write("u16", input.class) .. bytes
+end
+
+--- The inverse of payload.read. Raises an error if the value is invalid.
+---@param kind string as returned by payload.kind, for example "view_digest"
+---@return string bytes
+function codec.write_payload(kind, value)
+  return (writers[kind](value))
+end
+
+-- ---- Messages ----
+
+local SINGLE_PREFIX = 5 -- The version, flags and message type of a single-message packet.
+
+--- Encodes a message without a packet header or type id.
+---@param message wire.Message
+---@param wire? ffi.cdata* the codec context, in which the message remains the current one
+---@return string bytes
+function codec.encode_bare(message, wire)
+  local packet = { version = C.NEAP_WIRE_VERSION, messages = { message } }
+  local bytes, anchors = dissect.encode(packet, wire)
+  return bytes:sub(SINGLE_PREFIX + 1), anchors
+end
+
+-- ---- C functions ----
+
+local library
+
+--- Returns the functions of codec.c, which is compiled on first use.
+function codec.native()
+  if not library then
+    ffi.cdef [[
+      bool codec_set_stack(struct neap_wire *wire, const char *owners, struct neap_header *headers,
+        unsigned capacity, char *error, size_t size);
+      int codec_check_bounds(struct neap_wire *wire, const char *bytes, int len, int type);
+      int codec_fastpath_roundtrip(
+        struct neap_wire *wire, const char *bytes, int len, int32_t *written);
+      void codec_stack_out(struct neap_wire *wire);
+      int codec_size(struct neap_wire *wire);
+    ]]
+    ffi.load(require("neap.core").library_path(), true) -- codec.c calls its exported functions.
+    library = ffi.load(build.link("spec-codec.so", "spec/support/codec.c", "-shared -fPIC"))
+  end
+  return library
+end
+
+local sizing_wire = Field.wire()
+
+--- Returns the encoded size that the C codec predicts for a message.
+---@param message wire.Message
+---@return integer bytes
+function codec.size(message)
+  local _, anchors = codec.encode_bare(message, sizing_wire)
+  return codec.native().codec_size(sizing_wire), anchors
+end
+
+local headers_of = setmetatable({}, { __mode = "k" }) -- Keeps the definitions of each codec alive.
+
+--- Creates a codec context for the headers of a stack.
+---@param owners string the layer names from top to bottom, separated by spaces
+---@return ffi.cdata*? wire nil if header ids conflict
+---@return string? reason
+function codec.for_stack(owners)
+  local capacity = 4 * C.NEAP_SLOTS_MAX
+  local wire, reason = Field.wire(), ffi.new "char[200]"
+  headers_of[wire] = ffi.new("struct neap_header[?]", capacity)
+  if codec.native().codec_set_stack(wire, owners, headers_of[wire], capacity, reason, 200) then
+    return wire
+  end
+  return nil, ffi.string(reason)
+end
+
+return codec
