@@ -147,6 +147,25 @@ describe("dupl", function()
     assert.equal("now now", g:received "bob")
   end)
 
+  it("makes copies that do not count as the synchronous send", function()
+    local ids = {}
+    local observer = neap.layer "request_ids" {
+      doc = "Records the request ids of the outgoing messages.",
+      down = function(self, batch)
+        for m in batch:each() do
+          ids[#ids + 1] = m.request_id
+          self:pass_down(m)
+        end
+      end,
+    }
+    local g = group.new { stack = neap.stack(function(s)
+      return s.extend("lan", { "Adds duplicates.", s.before("rsvp", s.dupl { down = 1 }),
+        s.before("rsvp", observer {}) })
+    end) }
+    assert.is_true(g:call(function() return g.ann:send("now", { rsvp = true }) end))
+    assert.same({ 2, true, 0 }, { #ids, ids[1] > 0, ids[2] })
+  end)
+
   it("declares that it breaks FIFO order", function()
     local ok, text = pcall(group.new, { stack = stack("ufc", { up = 1 }) })
     assert.is_false(ok)
