@@ -102,7 +102,7 @@ enum neap_event_flags {
   NEAP_EVF_LOCAL = 8,
   NEAP_EVF_APP = 16, /* The channel queues the event for the application. */
   /* On its way up or down, the event does not overtake the reliable multicasts or unicasts that a
-   * Lua layer or plug-in holds; see core/custody.h. */
+   * layer holds; see core/custody.h and core/queue.h. */
   NEAP_EVF_AFTER_MCASTS_UP = 32,
   NEAP_EVF_AFTER_UCASTS_UP = 64,
   NEAP_EVF_AFTER_MCASTS_DOWN = 128,

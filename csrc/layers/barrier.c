@@ -19,11 +19,15 @@
  * Multicasts that nakack replays for a state transfer are older than the other buffered messages
  * and are delivered first. A replay of a message that is still buffered is dropped.
  *
- * Invariants: an open barrier buffers nothing; the gauges match the contents of the buffers.
+ * Views pass a closed barrier, because a state transfer must learn that its provider has left. So
+ * do the events about unicast connections, since some unicasts pass too.
+ *
+ * Invariant: an open barrier buffers nothing.
  *
  * Source: BARRIER in JGroups, which drops messages and relies on retransmission instead. */
 
 #include "core/layer.h"
+#include "core/queue.h"
 
 #include <stdio.h>
 
@@ -41,7 +45,6 @@ struct barrier {
   uint64_t max_close_time, drain_timeout, max_buffered_bytes;
   /* gauges */
   bool closed, drained;
-  uint64_t buffered_bytes, buffered;
   /* counters */
   uint64_t closes, drain_timeouts, forced_opens, delayed, passed, duplicates, backpressure_events;
 
@@ -50,17 +53,7 @@ struct barrier {
   uint64_t barrier_id;
   /* The peer whose unicasts pass even a closed barrier. Owned reference, or NULL. */
   struct neap_peer *exempt_peer;
-  /* Buffered multicasts that nakack delivered a second time, because the state being fetched may
-   * lack them. When the barrier opens, they are passed up before new_msgs. */
-  struct neap_batch replayed_msgs;
-  struct neap_batch new_msgs; /* All other messages that wait for the barrier to open. */
-  /* True if the closed barrier has deferred a replay_status event until it opens. With that
-   * event, nakack reports that it has refetched the multicasts that a transferred state lacks. */
-  bool caught_up_pending;
-  /* True if the closed barrier has deferred a replay_status event until it opens. With that event,
-   * nakack reports that it has stopped redelivering old multicasts for a state transfer. */
-  bool replay_end_pending;
-  uint32_t replay_id; /* From the last replay event. */
+  struct neap_queue queue; /* The messages and events that wait for the barrier to open. */
   /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
    * stability votes then stop advancing, so senders block when their windows fill. */
   bool backpressure;
@@ -92,9 +85,9 @@ static const struct neap_attr barrier_attrs[] = {
   {NEAP_GAUGE, "drained", AT(drained), "", .type = NEAP_BOOL,
     .doc = "True if the barrier is closed and the application has processed all earlier "
            "messages."},
-  {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
+  {NEAP_GAUGE, "buffered_bytes", AT(queue.bytes), "bytes",
     .doc = "Size of the messages buffered until the barrier opens."},
-  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+  {NEAP_GAUGE, "buffered", AT(queue.messages), "messages",
     .doc = "Number of messages buffered until the barrier opens."},
   {NEAP_COUNTER, "closes", AT(closes), "times", .doc = "Number of times the barrier was closed."},
   {NEAP_COUNTER, "drain_timeouts", AT(drain_timeouts), "times",
@@ -142,10 +135,12 @@ static bool is_buffered(const struct barrier *b, const struct neap_msg *m)
 {
   const struct peer *p = neap_peer_state_find(&b->layer, m->from);
   if (!neap_oob(m)) return p && p->has_buffered && (int64_t)(m->seqno - p->first_seqno) >= 0;
-  const struct neap_msg *buffered = b->new_msgs.first;
-  while (buffered && (buffered->to || buffered->from != m->from || buffered->seqno != m->seqno))
-    buffered = buffered->next;
-  return buffered != NULL;
+  for (const struct neap_queue_item *item = b->queue.first; item; item = item->next) {
+    if (item->is_ahead) continue;
+    for (const struct neap_msg *other = item->batch.first; other; other = other->next)
+      if (!other->to && other->from == m->from && other->seqno == m->seqno) return true;
+  }
+  return false;
 }
 
 /* Buffers a message, or drops it if it is a redelivered copy of a buffered message. Takes ownership
@@ -160,10 +155,26 @@ static void buffer_message(struct barrier *b, struct neap_msg *m)
     return;
   }
   if (p && !p->has_buffered) *p = (struct peer){true, m->seqno};
-  b->buffered_bytes += m->len;
-  b->buffered++;
   b->delayed++;
-  neap_batch_push(is_replay ? &b->replayed_msgs : &b->new_msgs, m);
+  (is_replay ? neap_queue_push_ahead : neap_queue_push)(&b->queue, m);
+}
+
+/* Returns true if an event from below must stay behind the buffered multicasts. A state transfer
+ * that has closed the barrier must follow its replay, and opens the barrier only afterwards. */
+static bool follows_multicasts(const struct barrier *b, const struct neap_event *event)
+{
+  if (event->kind != NEAP_EVENT_REPLAY_STATUS)
+    return neap_event_order_flags(event) & NEAP_EVF_AFTER_MCASTS_UP;
+  return event->replay_status.phase == NEAP_REPLAY_ENDED ||
+         (event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP && b->barrier_id & MANUAL_CLOSE);
+}
+
+/* Queues the answer to an await_queued query behind the buffered messages. */
+static void defer_answer(struct barrier *b, const struct neap_event *query)
+{
+  struct neap_event answer = *query;
+  answer.answered = true;
+  neap_queue_push_event(&b->queue, &answer);
 }
 
 /* ---- Closing and opening ---- */
@@ -200,23 +211,14 @@ static void renew_barrier(struct barrier *b)
 
 static void open_barrier(struct barrier *b)
 {
-  struct neap_batch new_msgs = b->new_msgs, replayed_msgs = b->replayed_msgs;
   struct peer *p;
   neap_each_peer (&b->layer, p) *p = (struct peer){0};
-  b->new_msgs = b->replayed_msgs = (struct neap_batch){0};
-  b->buffered_bytes = b->buffered = 0;
   b->closed = b->drained = false;
   neap_timer_stop(&b->drain_timer);
   neap_timer_stop(&b->max_close_timer);
   neap_peer_unref(b->exempt_peer);
   b->exempt_peer = NULL;
-  neap_pass_up(&b->layer, &replayed_msgs);
-  neap_pass_up(&b->layer, &new_msgs);
-  if (b->caught_up_pending)
-    neap_event_up(&b->layer, &NEAP_EVENT(replay_status, b->replay_id, NEAP_REPLAY_CAUGHT_UP));
-  if (b->replay_end_pending)
-    neap_event_up(&b->layer, &NEAP_EVENT(replay_status, b->replay_id, NEAP_REPLAY_ENDED));
-  b->caught_up_pending = b->replay_end_pending = false;
+  neap_queue_pass_all(&b->queue, &b->layer, neap_pass_up);
   neap_event_up(&b->layer, &NEAP_EVENT(resume_delivery));
   set_backpressure(b, false);
 }
@@ -273,7 +275,7 @@ static void barrier_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &out);
-  if (b->buffered_bytes > b->max_buffered_bytes) set_backpressure(b, true);
+  if (b->queue.bytes > b->max_buffered_bytes) set_backpressure(b, true);
 }
 
 static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -297,22 +299,12 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
     if (event->drained.code >= 0) b->drained = true;
     send_close_result(b, event->drained.code);
     return NEAP_STOP;
-  case NEAP_EVENT_REPLAY:
-    b->caught_up_pending = false;
-    b->replay_id = event->replay.replay_id;
-    return NEAP_PASS;
-  case NEAP_EVENT_REPLAY_STATUS:
-    /* These two phases tell the layers above that they have all replayed multicasts. Some of those
-     * may still be buffered here, so defer the event until the barrier opens. */
-    if (!b->closed) return NEAP_PASS;
-    if (event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP && b->barrier_id & MANUAL_CLOSE)
-      b->caught_up_pending = true;
-    else if (event->replay_status.phase == NEAP_REPLAY_ENDED)
-      b->replay_end_pending = true;
-    else
-      return NEAP_PASS;
+  case NEAP_EVENT_AWAIT_QUEUED:
+    if (!b->queue.first) return NEAP_PASS;
+    defer_answer(b, event);
     return NEAP_STOP;
   default:
+    if (up && follows_multicasts(b, event) && neap_queue_defer(&b->queue, event)) return NEAP_STOP;
     return NEAP_PASS;
   }
 }
@@ -330,8 +322,7 @@ static void barrier_removing(struct neap_layer *layer)
 static void barrier_close(struct neap_layer *layer)
 {
   struct barrier *b = (struct barrier *)layer;
-  neap_batch_free(&b->new_msgs);
-  neap_batch_free(&b->replayed_msgs);
+  neap_queue_clear(&b->queue);
   neap_peer_unref(b->exempt_peer);
 }
 
@@ -345,13 +336,8 @@ static void barrier_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
 static void barrier_check(const struct neap_layer *layer)
 {
   const struct barrier *b = (const struct barrier *)layer;
-  uint64_t buffered = 0;
-  for (const struct neap_msg *m = b->new_msgs.first; m; m = m->next) buffered += m->len;
-  for (const struct neap_msg *m = b->replayed_msgs.first; m; m = m->next) buffered += m->len;
-  NEAP_ASSERT(
-    buffered == b->buffered_bytes && b->buffered == b->new_msgs.count + b->replayed_msgs.count);
-  NEAP_ASSERT(b->closed || (!b->buffered && !b->exempt_peer && !b->drained && !b->backpressure));
-  NEAP_ASSERT(b->closed || (!b->caught_up_pending && !b->replay_end_pending));
+  neap_queue_check(&b->queue);
+  NEAP_ASSERT(b->closed || (!b->queue.first && !b->exempt_peer && !b->drained && !b->backpressure));
 }
 
 /* ---- Operations ---- */
@@ -375,7 +361,7 @@ static int op_open(struct neap_layer *layer, const char *argument, struct neap_r
       "barrier was closed by a layer, such as state_transfer, and only that layer can open it");
     return NEAP_REFUSED;
   }
-  neap_result_uint(result, NULL, b->buffered);
+  neap_result_uint(result, NULL, b->queue.messages);
   if (b->closed) open_barrier(b);
   return 0;
 }

@@ -19,10 +19,10 @@
  * the sender and a `stored` (received) event at the receiver. This layer combines them into events
  * for the whole message, which is represented by fragment 0.
  *
- * When a sender leaves the view, its partial multicasts are discarded. Its partial unicasts are
- * kept until their connection expires, because it continues if the sender returns.
- * Views overtake the messages that a closed barrier holds, so nothing is discarded until it opens.
- * Fragments replayed for a state transfer are reassembled separately from the originals.
+ * A partial message is discarded when an event says that the rest will never arrive. When a sender
+ * has left the view, its partial multicasts are discarded after the fragments that are still on
+ * their way up. Its partial unicasts are kept until their connection expires, because it continues
+ * if the sender returns. Fragments marked as replayed are reassembled apart from the originals.
  *
  * Reassembly does not depend on the order of arrival. FIFO order is required only to detect that a
  * message from a Neap member will never be completed, because its next message has started.
@@ -67,7 +67,7 @@ enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 
 /* Flags that classify a message being reassembled (partial.kind). Two messages from one sender can
  * be assumed to arrive in order only if their flags are equal. KIND_REPLAYED marks a multicast that
- * nakack delivers again for a state transfer. */
+ * is delivered a second time (NEAP_REPLAYED). */
 enum { KIND_MCAST = 1, KIND_OOB = 2, KIND_UNRELIABLE = 4, KIND_REPLAYED = 8 };
 
 /* Values of the `protocol` parameter. */
@@ -83,10 +83,9 @@ struct partial {
    * far. */
   uint64_t id, bytes;
   uint32_t count, received; /* Fragments expected and received. */
-  /* Number of fragments whose arrival nakack or unicast has reported with a `stored` event. These
-   * events let the rsvp layer ack a synchronous message before it is delivered. */
+  /* Number of fragments whose arrival a `stored` event has reported. */
   uint32_t stored;
-  /* Number of fragments that nakack or unicast has reported as received in order, meaning that no
+  /* Number of fragments that were reported as received in order, meaning that no
    * earlier message from the sender is missing. */
   uint32_t stored_in_order;
   uint8_t kind; /* KIND_* bits. */
@@ -97,14 +96,14 @@ struct partial {
   bool stored_sent;
   /* True once the message has been reassembled and passed up. For an RSVP message, this record is
    * kept until a lower layer has reported every fragment as received in order. This layer then
-   * reports the same for the whole message, so that the rsvp layer can ack it. */
+   * reports the same for the whole message. */
   bool delivered;
   struct neap_msg *frags;      /* Owned list, highest index first. */
   struct neap_msg *first_frag; /* Fragment 0, borrowed from `frags`. */
   /* Owned clone of fragment 0, which carries the headers of the layers above. It stands in for the
    * whole message when this layer reports the message's arrival with a `stored` event. */
   struct neap_msg *event_msg;
-  /* Seqno that nakack or unicast reported for fragment 0. It serves as the seqno of the whole
+  /* Seqno that was reported for fragment 0. It serves as the seqno of the whole
    * message. Until fragment 0 is reported, it is the seqno of another fragment. */
   uint64_t seqno;
   /* Id of the unicast connection on which fragment 0 arrived, as reported by the layer below. */
@@ -120,8 +119,6 @@ struct peer {
   struct neap_peer *sender;
   /* Time at which the sender was first found to be outside the view, or 0. */
   uint64_t nonmember_since;
-  /* A merge has cut off the sender's multicasts up to this seqno. 0 once they are discarded. */
-  uint64_t skipped_to;
   /* JGroups senders only: the reassembled unicasts [0] and multicasts [1] that the application has
    * not processed yet. */
   uint32_t unprocessed[2];
@@ -137,7 +134,6 @@ struct frag {
    * limited to one per second. */
   uint64_t next_warning_time;
   uint64_t next_id;
-  bool barrier_closed;     /* A barrier below may be holding the rest of a partial message. */
   struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
   uint64_t entries;        /* Length of in_use. */
   /* Enforces NONMEMBER_TIMEOUT. */
@@ -353,6 +349,12 @@ static void schedule_expiry(struct frag *f, struct peer *p)
   neap_timer_reduce(&f->layer, &f->expiry_timer, NONMEMBER_TIMEOUT);
 }
 
+/* Calls on_queued_arrived() once the messages of a non-member that wait below have arrived. */
+static void await_queued(struct frag *f, struct neap_peer *sender)
+{
+  neap_query_down(&f->layer, &NEAP_EVENT(await_queued, .peer = neap_peer_ref(sender)));
+}
+
 /* Returns the reassembly record for the message that fragment `m` belongs to, creating the record
  * if needed. Returns NULL if the fragment's index, count or offset is invalid. */
 static struct partial *get_partial(
@@ -379,48 +381,45 @@ static struct partial *get_partial(
     p->sender = m->from;
     neap_peer_hold(&f->layer, p->sender);
   }
-  if (!neap_in_view(f->layer.view, p->sender)) schedule_expiry(f, p);
+  if (!neap_in_view(f->layer.view, p->sender)) {
+    schedule_expiry(f, p);
+    /* The stream has ended, so the fragment was overtaken by the view that removed its sender. */
+    const struct neap_receipts *receipts = neap_msg_receipts(m);
+    if (!m->to && receipts && receipts->completion.closed) await_queued(f, p->sender);
+  }
   p->first = t;
   f->partials++;
   return t;
 }
 
-/* Discards the partial messages of a sender that no unicast connection will complete. */
-static void abandon_unconnected(struct frag *f, struct peer *p)
-{
-  p->nonmember_since = 0;
-  for (struct partial *t = p->first, *next; t; t = next) {
-    next = t->next;
-    if (t->kind & KIND_MCAST || !t->frags || !neap_msg_is_reliable(t->frags)) abandon(f, t);
-  }
-}
-
-/* True if a merge has cut off the multicast `t`. A later one is kept: if the views overlapped, its
- * sender may have sent it after it installed the merge view. */
-static bool is_skipped(const struct partial *t)
-{
-  uint64_t seqno = t->frags ? t->frags->seqno : t->seqno;
-  return t->peer->skipped_to && (t->kind & ~KIND_OOB) == KIND_MCAST &&
-         !neap_seqno_after(seqno, t->peer->skipped_to);
-}
-
-/* Discards the partial multicasts that their sender's departure or a merge has cut off. */
-static void abandon_cut_off(struct frag *f)
+static void on_view(struct frag *f, const struct neap_view *view)
 {
   struct peer *p;
-  if (f->barrier_closed) return;
   neap_each_peer (&f->layer, p) {
-    bool has_left = p->first && !neap_in_view(f->layer.view, p->sender);
-    for (struct partial *t = p->first, *next; t; t = next) {
-      next = t->next;
-      if (has_left ? t->kind & KIND_MCAST : is_skipped(t)) abandon(f, t);
-    }
-    p->skipped_to = 0;
-    if (has_left && p->first)
-      schedule_expiry(f, p);
+    if (p->first && !neap_in_view(view, p->sender))
+      await_queued(f, p->sender);
     else
       p->nonmember_since = 0;
   }
+}
+
+/* Discards a non-member's partial multicasts. After NONMEMBER_TIMEOUT, also discards its partial
+ * unicasts that no connection will complete. */
+static void on_queued_arrived(struct frag *f, const struct neap_peer *sender)
+{
+  struct peer *p = neap_peer_state_find(&f->layer, sender);
+  if (!p || neap_in_view(f->layer.view, sender)) return;
+  bool has_expired =
+    p->nonmember_since && neap_now(&f->layer) - p->nonmember_since >= NONMEMBER_TIMEOUT;
+  for (struct partial *t = p->first, *next; t; t = next) {
+    next = t->next;
+    bool is_connected = t->frags && neap_msg_is_reliable(t->frags);
+    if (t->kind & KIND_MCAST || (has_expired && !is_connected)) abandon(f, t);
+  }
+  if (has_expired)
+    p->nonmember_since = 0;
+  else if (p->first)
+    schedule_expiry(f, p);
 }
 
 /* Discards the peer's partly reassembled unicasts when their connection ends. They can never be
@@ -434,27 +433,27 @@ static void on_connection_ended(struct frag *f, struct neap_peer *peer)
   }
 }
 
-static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
+/* True if `t` has no fragment beyond the skipped seqno. A later multicast is kept: if the views
+ * overlapped, its sender may have sent it after it installed the merge view. */
+static bool is_skipped(const struct partial *t, const struct neap_skipped_event *event)
 {
-  struct peer *p = neap_peer_state(&f->layer, event->peer);
-  p->skipped_to = event->seqno;
-  abandon_cut_off(f);
+  bool is_in_stream = event->is_unicast
+                        ? !(t->kind & KIND_MCAST) && t->frags && neap_msg_is_reliable(t->frags)
+                        : (t->kind & ~KIND_OOB) == KIND_MCAST;
+  return is_in_stream && !neap_seqno_after(t->frags ? t->frags->seqno : t->seqno, event->seqno);
 }
 
-static void on_unicasts_skipped(struct frag *f, const struct neap_skipped_event *event)
+static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
 {
   struct peer *p = neap_peer_state_find(&f->layer, event->peer);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
     next = t->next;
-    if (!(t->kind & KIND_MCAST) && t->frags && neap_msg_is_reliable(t->frags) &&
-        !neap_seqno_after(t->frags->seqno, event->seqno))
-      abandon(f, t);
+    if (is_skipped(t, event)) abandon(f, t);
   }
 }
 
-/* Called when nakack stops redelivering old multicasts for a state transfer. Discards the
- * redelivered fragments that do not form a complete message. No message is lost, because the
- * original copies of those fragments are reassembled separately. */
+/* Discards the replayed fragments that do not form a complete message. No message is lost, because
+ * the original copies of those fragments are reassembled separately. */
 static void on_replay_end(struct frag *f)
 {
   struct peer *p;
@@ -469,12 +468,11 @@ static void on_expiry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct frag *f = (struct frag *)layer;
   struct peer *p;
-  if (f->barrier_closed) return; /* abandon_cut_off() restarts the timer. */
   neap_each_peer (layer, p) {
     if (!p->nonmember_since) continue;
     uint64_t age = neap_now(layer) - p->nonmember_since;
     if (age >= NONMEMBER_TIMEOUT)
-      abandon_unconnected(f, p);
+      await_queued(f, p->sender);
     else
       neap_timer_reduce(layer, timer, NONMEMBER_TIMEOUT - age);
   }
@@ -750,8 +748,7 @@ static void send_stored(struct frag *f, struct partial *t, bool in_order)
 }
 
 /* Counts a lower layer's report (a `stored` event) that a fragment of an RSVP message has arrived.
- * When all fragments have arrived, sends a `stored` event up for the whole message, so that the
- * rsvp layer can ack it. */
+ * When all fragments have arrived, sends a `stored` event up for the whole message. */
 static void on_stored(struct frag *f, const struct neap_stored_event *event)
 {
   struct neap_frag_hdr hdr = header_of(f, event->msg);
@@ -779,28 +776,41 @@ static void on_stored(struct frag *f, const struct neap_stored_event *event)
 static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct frag *f = (struct frag *)layer;
-  if (event->kind == NEAP_EVENT_MSG_CONSUMED) {
+  switch (event->kind) {
+  case NEAP_EVENT_MSG_CONSUMED:
     on_processed(f, event->msg_consumed.peer, event->msg_consumed.tag);
     return NEAP_STOP;
-  }
-  if (event->kind == NEAP_EVENT_DRAIN) f->barrier_closed = true;
-  if (event->kind == NEAP_EVENT_RESUME_DELIVERY) f->barrier_closed = false;
-  if (event->kind == NEAP_EVENT_VIEW || event->kind == NEAP_EVENT_RESUME_DELIVERY)
-    abandon_cut_off(f);
-  if (event->kind == NEAP_EVENT_PACKET_SIZE_CHANGED) update_frag_size(f);
-  if (event->kind == NEAP_EVENT_SKIPPED)
-    (event->skipped.is_unicast ? on_unicasts_skipped : on_skipped)(f, &event->skipped);
-  if (event->kind == NEAP_EVENT_REPLAY_STATUS && event->replay_status.phase == NEAP_REPLAY_ENDED)
-    on_replay_end(f);
-  if (event->kind == NEAP_EVENT_CONNECTION_CHANGED)
+  case NEAP_EVENT_SENT: /* Fragment 0 stands for the whole message. */
+    if (!is_fragment(f, event->sent.msg)) break;
+    return header_of(f, event->sent.msg).index ? NEAP_STOP : NEAP_PASS;
+  case NEAP_EVENT_STORED:
+    if (!is_fragment(f, event->stored.msg)) break;
+    on_stored(f, &event->stored);
+    enforce_limits(f);
+    return NEAP_STOP;
+  case NEAP_EVENT_PACKET_SIZE_CHANGED:
+    update_frag_size(f);
+    break;
+  /* The other events tell that some partial messages will never be completed. */
+  case NEAP_EVENT_VIEW:
+    on_view(f, layer->view);
+    break;
+  case NEAP_EVENT_AWAIT_QUEUED:
+    if (event->answered) on_queued_arrived(f, event->await_queued.peer);
+    break;
+  case NEAP_EVENT_SKIPPED:
+    on_skipped(f, &event->skipped);
+    break;
+  case NEAP_EVENT_CONNECTION_CHANGED:
     on_connection_ended(f, event->connection_changed.peer);
-  if (event->kind != NEAP_EVENT_SENT && event->kind != NEAP_EVENT_STORED) return NEAP_PASS;
-  struct neap_msg *m = event->kind == NEAP_EVENT_SENT ? event->sent.msg : event->stored.msg;
-  if (!is_fragment(f, m)) return NEAP_PASS;
-  if (event->kind == NEAP_EVENT_SENT) return header_of(f, m).index ? NEAP_STOP : NEAP_PASS;
-  on_stored(f, &event->stored);
-  enforce_limits(f);
-  return NEAP_STOP;
+    break;
+  case NEAP_EVENT_REPLAY_STATUS:
+    if (event->replay_status.phase == NEAP_REPLAY_ENDED) on_replay_end(f);
+    break;
+  default:
+    break;
+  }
+  return NEAP_PASS;
 }
 
 /* ---- Lifecycle ---- */

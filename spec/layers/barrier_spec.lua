@@ -87,6 +87,18 @@ describe("barrier", function()
     assert.equal(0, g.bob.frag.partials)
   end)
 
+  it("discards a crashed sender's fragments if it has buffered all of them", function()
+    local g = members { mtu = "1472B" }
+    g.bob.barrier:close()
+    g.cho:send(LARGE)
+    assert(g.sim:run_until(function() return g.bob.barrier.buffered > 0 end, "1s"))
+    g.sim:kill "cho"
+    g.sim:run "1s"
+    g.bob.barrier:open()
+    g.sim:run "1ms"
+    assert.same({ 0, 1 }, { g.bob.frag.partials, g.bob.frag.abandoned })
+  end)
+
   it("lets OOB unicasts pass, but not OOB multicasts", group.seeds(function()
     local g = members()
     g.bob.barrier:close()

@@ -400,11 +400,11 @@ static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out
   }
   if (f->installed && !f->pending) {
     flush_layers_pass_up(f, m, out);
-  } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.count >= MAX_DEFERRED) {
+  } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.messages >= MAX_DEFERRED) {
     f->dropped_unreliable++;
     neap_drop_msg(&f->layer, m);
   } else {
-    neap_batch_push(&f->deferred, m);
+    neap_queue_push(&f->deferred, m);
   }
 }
 
@@ -454,12 +454,17 @@ static void flush_up(struct neap_layer *layer, struct neap_batch *batch)
   if (f->phase == FLUSH_FETCHING && !f->idle_ticks) flush_on_progress(f);
 }
 
-void flush_release_deferred(struct flush *f)
+static void deliver_deferred(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
   struct neap_msg *m;
-  while ((m = neap_batch_pop(&f->deferred))) flush_layers_pass_up(f, m, &out);
-  neap_pass_up(&f->layer, &out);
+  while ((m = neap_batch_pop(batch))) flush_layers_pass_up((struct flush *)layer, m, &out);
+  neap_pass_up(layer, &out);
+}
+
+void flush_release_deferred(struct flush *f)
+{
+  neap_queue_pass_all(&f->deferred, &f->layer, deliver_deferred);
 }
 
 void flush_release_messages(struct flush *f)
@@ -492,16 +497,6 @@ void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m)
       FLUSH_MAX_ANNOTATIONS, FLUSH_MAX_ANNOTATION_BYTES);
 }
 
-/* Passes the deferred messages up early if they include a unicast from `peer`. The layers above
- * must see the unicasts of a connection before they learn that it has ended. This is not
- * possible if the messages may be meant for new layers. */
-static void on_connection_ended(struct flush *f, const struct neap_peer *peer)
-{
-  const struct neap_msg *m = f->deferred.first;
-  while (m && !(m->to && m->from == peer)) m = m->next;
-  if (m && f->installed && !f->is_quiesced) flush_release_deferred(f);
-}
-
 static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct flush *f = (struct flush *)layer;
@@ -528,10 +523,8 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
   case NEAP_EVENT_PURGED:
     on_purged(f, &event->purged);
     return NEAP_STOP;
-  case NEAP_EVENT_CONNECTION_CHANGED:
-    on_connection_ended(f, event->connection_changed.peer);
-    return NEAP_PASS;
   default:
+    if (up && neap_queue_defer(&f->deferred, event)) return NEAP_STOP;
     return flush_layers_event(f, event, up);
   }
 }
@@ -555,7 +548,7 @@ static void flush_close(struct neap_layer *layer)
   flush_transition_free(f->pending);
   neap_batch_free(&f->outgoing);
   neap_batch_free(&f->early);
-  neap_batch_free(&f->deferred);
+  neap_queue_clear(&f->deferred);
   for (unsigned i = 0; i < FLUSH_MAX_ANNOTATIONS; i++)
     if (f->annotations[i].msg) neap_msg_free(f->annotations[i].msg);
 }

@@ -13,6 +13,7 @@
 
 #include "config/layout.h"
 #include "core/layer.h"
+#include "core/queue.h"
 #include "schema/protocols.h"
 
 NEAP_HEADER_ACCESSORS(neap_flush_hdr, 0);
@@ -138,7 +139,7 @@ struct flush {
 
   struct neap_batch outgoing; /* Owned; multicasts from above that wait for the next view. */
   struct neap_batch early;    /* Owned; multicasts of the pending view. */
-  struct neap_batch deferred; /* Owned; other messages that may have been sent in that view. */
+  struct neap_queue deferred; /* Other messages that may have been sent in that view. */
 
   bool has_request;            /* A flush was requested after this member's last REPORT. */
   uint32_t latest_request_id;  /* The latest id from flush_request; 0 once a REPORT covers it. */
@@ -187,7 +188,7 @@ void flush_set_installed(struct flush *f, struct neap_view *view);
  * flush has ended, those in `outgoing`. */
 void flush_release_messages(struct flush *f);
 
-/* Passes up the messages in `deferred`. */
+/* Passes up the messages and events in `deferred`. */
 void flush_release_deferred(struct flush *f);
 
 /* Sets or, if `m` is NULL, withdraws this member's annotation for `topic`. */

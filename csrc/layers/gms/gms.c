@@ -690,14 +690,6 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   case NEAP_EVENT_CONNECTION_RESET:
     gms_on_connection_reset(g, event->connection_reset.peer);
     return NEAP_PASS;
-  case NEAP_EVENT_CONNECTION_CHANGED:
-    gms_on_connection_opened(g, event->connection_changed.peer);
-    return NEAP_PASS;
-  case NEAP_EVENT_REPLAY_STATUS:
-    /* Messages are queued while a new view waits for its members' names. Pass them up first, so
-     * that these state transfer events do not overtake them. */
-    if (event->replay_status.phase != NEAP_REPLAY_ADVANCED) gms_flush_deferred(g);
-    return NEAP_PASS;
   default:
     return NEAP_PASS;
   }
@@ -709,8 +701,7 @@ static void gms_close(struct neap_layer *layer)
   gms_stop(g);
   gms_close_coordinator(g);
   gms_free_merge(g);
-  neap_batch_free(&g->deferred.messages);
-  gms_free_deferred_events(g);
+  neap_queue_clear(&g->deferred.queue);
   neap_view_unref(g->deferred.view);
   g->deferred.view = NULL;
   neap_peer_unref(g->join.target);
@@ -771,7 +762,7 @@ static void gms_check(const struct neap_layer *layer)
   }
   NEAP_ASSERT(!g->deferred.view == !g->deferred.timer.armed);
   NEAP_ASSERT((g->policy.proposal && !g->policy.decided) == g->policy.timer.armed);
-  NEAP_ASSERT(!g->deferred.messages.count || g->deferred.view || !g->has_delivered_view);
+  NEAP_ASSERT(!g->deferred.queue.first || g->deferred.view || !g->has_delivered_view);
   NEAP_ASSERT(g->layer.bypass_disabled == (g->deferred.view || !g->has_delivered_view));
   NEAP_ASSERT(!g->deferred.view || g->deferred.view == gms_view(g));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {

@@ -20,6 +20,7 @@
 
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "core/queue.h"
 #include "wire/payload.h"
 
 NEAP_HEADER_ACCESSORS(neap_gms_hdr, 0);
@@ -290,12 +291,8 @@ struct gms_exclusion {
 struct gms_deferred {
   /* The view to pass up when the name lookups end (owned), or NULL if no view is waiting. */
   struct neap_view *view;
-  /* Incoming messages that must not be passed up before the new view (owned). */
-  struct neap_batch messages;
-  /* Queue of `stored` events (owned). Each tells the rsvp layer that a synchronous message has
-   * arrived. They wait here until the new view has been passed up. */
-  struct neap_event *events, *last_event;
-  unsigned lookups_left; /* Name lookups left before the view is delivered anyway. */
+  struct neap_queue queue; /* The messages and events that must follow the view. */
+  unsigned lookups_left;   /* Name lookups left before the view is delivered anyway. */
   struct neap_timer timer;
 };
 
@@ -725,17 +722,13 @@ void gms_deliver_view(struct gms *g, struct neap_view *view);
  * looked up. Takes ownership of the messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
 
-/* Keeps a `stored` event, which reports the arrival of an RSVP message, from overtaking a view. If
- * a view has yet to be passed up, queues the event, takes ownership of its contents and returns
- * true. Otherwise, and for all other kinds of event, returns false. */
-bool gms_defer_event(struct gms *g, struct neap_event *event);
+/* Queues a copy of an event from below and returns true, if it must not overtake a view that has
+ * yet to be passed up, or the messages behind that view. */
+bool gms_defer_event(struct gms *g, const struct neap_event *event);
 
 /* A view is deferred while the names of its new members are being looked up. This passes such a
  * view up at once, followed by the events and messages queued behind it. */
 void gms_flush_deferred(struct gms *g);
-
-/* Frees the events that gms_defer_event() has queued, without delivering them. */
-void gms_free_deferred_events(struct gms *g);
 
 /* Sets whether incoming application unicasts may skip this layer. Normally they may. While a view
  * has yet to be passed up they may not, because this layer must queue them behind that view. */
@@ -744,11 +737,6 @@ void gms_update_bypass(struct gms *g);
 /* Records that discovery has found the name or physical address of `peer`. If a view was waiting
  * only for this lookup, passes that view up. */
 void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
-
-/* Called when `peer` opens a new unicast connection. Unicasts from its old connection may be queued
- * behind a view that is waiting for member names. If so, passes up the view and the queue now,
- * because upper layers must get those unicasts before the connection_changed event. */
-void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer);
 
 /* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
  * for those that are still unknown. After the last attempt, passes the view up without them. */

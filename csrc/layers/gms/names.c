@@ -6,13 +6,11 @@
  * looks up the physical address when it first needs it.
  *
  * While a view is deferred, and before the first view, incoming messages are queued so that they do
- * not overtake the view. So are the `stored` events that report their arrival to rsvp. Queued
+ * not overtake the view. So are the events that must stay in order with them. Queued
  * reliable messages have not been acked, so the senders' windows limit their number. Unreliable
  * messages are dropped when the queue is full. */
 
 #include "layers/gms/gms.h"
-
-#include <stdlib.h>
 
 enum {
   /* Number of attempts to look up a new member's name. Requests can be lost, so the attempts are
@@ -43,49 +41,20 @@ static bool is_deferring(const struct gms *g)
   return !g->has_delivered_view || g->deferred.view;
 }
 
-/* Removes and returns the oldest deferred event. The queue must not be empty. */
-static struct neap_event *pop_event(struct gms *g)
+bool gms_defer_event(struct gms *g, const struct neap_event *event)
 {
-  struct neap_event *queued = g->deferred.events;
-  g->deferred.events = queued->next;
-  if (!g->deferred.events) g->deferred.last_event = NULL;
-  return queued;
-}
-
-bool gms_defer_event(struct gms *g, struct neap_event *event)
-{
-  if (event->kind != NEAP_EVENT_STORED || !is_deferring(g)) return false;
-  struct neap_event *queued = malloc(sizeof *queued);
-  NEAP_ASSERT(queued);
-  *queued = *event;
-  queued->next = NULL;
-  *(g->deferred.last_event ? &g->deferred.last_event->next : &g->deferred.events) = queued;
-  g->deferred.last_event = queued;
-  *event = (struct neap_event){.kind = queued->kind}; /* The queued copy now owns the references. */
+  if (!is_deferring(g)) return false;
+  unsigned flags = neap_event_order_flags(event);
+  /* These events must follow the view, even if no message is queued. */
+  if (event->kind != NEAP_EVENT_STORED && !(flags & NEAP_EVF_AFTER_MCASTS_UP))
+    return neap_queue_defer(&g->deferred.queue, event);
+  neap_queue_push_event(&g->deferred.queue, event);
   return true;
-}
-
-void gms_free_deferred_events(struct gms *g)
-{
-  while (g->deferred.events) {
-    struct neap_event *queued = pop_event(g);
-    neap_event_release(queued);
-    free(queued);
-  }
 }
 
 void gms_update_bypass(struct gms *g)
 {
   g->layer.bypass_disabled = is_deferring(g);
-}
-
-static void deliver_events(struct gms *g)
-{
-  while (g->deferred.events) {
-    struct neap_event *queued = pop_event(g);
-    neap_event_up(&g->layer, queued);
-    free(queued);
-  }
 }
 
 /* Passes up the view that was waiting for its new members' names. Then passes up the events and
@@ -100,8 +69,7 @@ static void deliver_deferred(struct gms *g)
   g->has_delivered_view = true;
   gms_update_bypass(g);
   neap_event_up(&g->layer, &event);
-  deliver_events(g);
-  neap_pass_up(&g->layer, &g->deferred.messages);
+  neap_queue_pass_all(&g->deferred.queue, &g->layer, neap_pass_up);
 }
 
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -124,13 +92,6 @@ void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
 void gms_flush_deferred(struct gms *g)
 {
   if (g->deferred.view) deliver_deferred(g);
-}
-
-void gms_on_connection_opened(struct gms *g, const struct neap_peer *peer)
-{
-  const struct neap_msg *m = g->deferred.messages.first;
-  while (m && !(m->to && m->from == peer)) m = m->next;
-  if (m) gms_flush_deferred(g);
 }
 
 void gms_deliver_view(struct gms *g, struct neap_view *view)
@@ -158,11 +119,11 @@ void gms_deliver_messages(struct gms *g, struct neap_batch *batch)
   }
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (!neap_msg_is_reliable(m) && g->deferred.messages.count >= MAX_DEFERRED) {
+    if (!neap_msg_is_reliable(m) && g->deferred.queue.messages >= MAX_DEFERRED) {
       g->metrics.dropped_early++;
       neap_msg_free(m);
     } else {
-      neap_batch_push(&g->deferred.messages, m);
+      neap_queue_push(&g->deferred.queue, m);
     }
   }
 }

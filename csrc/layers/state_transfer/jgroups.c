@@ -172,7 +172,7 @@ struct neap_digest *state_jgroups_end_digest(const struct state_transfer *s)
     entry.delivered = entry.received;
     neap_digest_add(digest, entry);
   }
-  raise_to_buffered(digest, &s->replayed_msgs);
-  raise_to_buffered(digest, &s->new_msgs);
+  for (const struct neap_queue_item *item = s->buffer.first; item; item = item->next)
+    raise_to_buffered(digest, &item->batch);
   return digest;
 }

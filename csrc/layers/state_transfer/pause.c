@@ -18,76 +18,37 @@
 
 #include "layers/state_transfer/state_transfer.h"
 
-#include <stdlib.h>
-
 /* With more deferred views than this, the transfers that cause the pause are restarted. It allows
  * for one flush per member of a large group that joins at once, and is otherwise a guess. */
 enum { DEFERRED_VIEWS_MAX = 256 };
-
-/* A multicast batch or an event that waits for the end of a pause. */
-struct deferred {
-  struct deferred *next;
-  struct neap_batch batch; /* Owned; empty if this is an event. */
-  struct neap_event event; /* Owned copy. */
-};
-
-static struct deferred *append(struct state_transfer *s)
-{
-  struct deferred *item = calloc(1, sizeof *item);
-  NEAP_ASSERT(item);
-  *(s->deferred_last ? &s->deferred_last->next : &s->deferred_first) = item;
-  s->deferred_last = item;
-  return item;
-}
-
-/* Removes the first item, which the caller then owns. */
-static struct deferred *pop(struct state_transfer *s)
-{
-  struct deferred *item = s->deferred_first;
-  s->deferred_first = item->next;
-  if (!item->next) s->deferred_last = NULL;
-  s->deferred -= item->batch.count;
-  for (const struct neap_msg *m = item->batch.first; m; m = m->next) s->deferred_bytes -= m->len;
-  s->deferred_views -= !item->batch.first && item->event.kind == NEAP_EVENT_VIEW;
-  return item;
-}
 
 void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (!state_is_reliable_mcast(m)) {
+    if (state_is_reliable_mcast(m))
+      neap_queue_push(&s->deferred, m);
+    else
       neap_batch_push(&out, m);
-      continue;
-    }
-    struct deferred *item = s->deferred_last;
-    if (!item || !item->batch.first || item->batch.last->from != m->from) item = append(s);
-    s->deferred++;
-    s->deferred_bytes += m->len;
-    neap_batch_push(&item->batch, m);
   }
   neap_pass_up(&s->layer, &out);
 }
 
 void state_defer_event(struct state_transfer *s, const struct neap_event *event)
 {
-  append(s)->event = neap_event_copy(event);
+  neap_queue_push_event(&s->deferred, event);
   s->deferred_views += event->kind == NEAP_EVENT_VIEW;
 }
 
 static void pass_first(struct state_transfer *s)
 {
-  struct deferred *item = pop(s);
-  if (item->batch.first) {
-    state_deliver(s, &item->batch);
-  } else if (item->event.kind == NEAP_EVENT_END_OF_VIEW) {
-    neap_query_up(&s->layer, &item->event);
-  } else {
-    if (item->event.kind == NEAP_EVENT_VIEW) s->delivered_view = item->event.view.view->number;
-    neap_event_up(&s->layer, &item->event);
+  const struct neap_queue_item *item = s->deferred.first;
+  if (!item->batch.first && item->event.kind == NEAP_EVENT_VIEW) {
+    s->delivered_view = item->event.view.view->number;
+    s->deferred_views--;
   }
-  free(item);
+  neap_queue_pass_first(&s->deferred, &s->layer, state_deliver);
 }
 
 void state_update_pause(struct state_transfer *s)
@@ -104,19 +65,7 @@ void state_update_pause(struct state_transfer *s)
     }
     state_serve_next(s);
     s->paused = state_fetch_needs_pause(s) || state_provide_needs_pause(s);
-    if (s->paused || !s->deferred_first) return;
+    if (s->paused || !s->deferred.first) return;
     pass_first(s);
-  }
-}
-
-void state_free_deferred(struct state_transfer *s)
-{
-  while (s->deferred_first) {
-    struct deferred *item = pop(s);
-    if (item->batch.first)
-      neap_batch_free(&item->batch);
-    else
-      neap_event_release(&item->event);
-    free(item);
   }
 }

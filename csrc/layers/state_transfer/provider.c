@@ -246,7 +246,7 @@ static bool can_serve(const struct state_transfer *s, const struct request *r)
   if (!neap_in_view(s->layer.view, r->peer)) return false;
   return r->mode == STATE_FLUSH
            ? r->view == s->delivered_view
-           : !s->app_blocked && !s->deferred_first && !state_provide_needs_pause(s);
+           : !s->app_blocked && !s->deferred.first && !state_provide_needs_pause(s);
 }
 
 uint64_t state_next_request(const struct state_transfer *s)

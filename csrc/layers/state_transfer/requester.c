@@ -55,7 +55,7 @@ static struct neap_peer *choose_provider(struct state_transfer *s);
  *   transfer aborted   delivered, unless they were delivered before the transfer
  *
  * nakack replays the multicasts after the start digest that it had already passed up. They precede
- * the new ones, so they are buffered separately and delivered first.
+ * the new ones, so they go to the front of the buffer.
  *
  * During a transfer nakack acks buffered multicasts although they are not applied yet. Above
  * max_buffered_bytes a hold stops these acks, so the senders block when their windows fill. */
@@ -110,8 +110,9 @@ void state_fetch_on_skipped(struct state_transfer *s, const struct neap_skipped_
 
 /* Passes a batch up after dropping two kinds of multicast: those that the fetched state already
  * includes, and those that nakack redelivered for a state transfer that has since been aborted. */
-static void filter_and_pass_up(struct state_transfer *s, struct neap_batch *batch)
+static void filter_and_pass_up(struct neap_layer *layer, struct neap_batch *batch)
 {
+  struct state_transfer *s = (struct state_transfer *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
@@ -133,11 +134,12 @@ static void set_backpressure(struct state_transfer *s, bool backpressure)
   neap_event_down(&s->layer, &event);
 }
 
-void state_deliver(struct state_transfer *s, struct neap_batch *batch)
+void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
 {
+  struct state_transfer *s = (struct state_transfer *)layer;
   if (!s->rewound) {
     if ((s->filtered_senders || s->replaying) && !batch->first->to)
-      filter_and_pass_up(s, batch);
+      filter_and_pass_up(layer, batch);
     else
       neap_pass_up(&s->layer, batch);
     return;
@@ -145,26 +147,21 @@ void state_deliver(struct state_transfer *s, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (state_is_reliable_mcast(m) && s->fetch_mode == STATE_APPLIED) {
-      s->buffered_bytes += m->len;
-      s->buffered++;
-      neap_batch_push(m->marks & NEAP_REPLAYED ? &s->replayed_msgs : &s->new_msgs, m);
-    } else {
+    if (!state_is_reliable_mcast(m) || s->fetch_mode != STATE_APPLIED)
       neap_batch_push(&out, m);
-    }
+    else if (m->marks & NEAP_REPLAYED)
+      neap_queue_push_ahead(&s->buffer, m);
+    else
+      neap_queue_push(&s->buffer, m);
   }
   neap_pass_up(&s->layer, &out);
-  if (s->buffered_bytes > s->max_buffered_bytes) set_backpressure(s, true);
+  if (s->buffer.bytes > s->max_buffered_bytes) set_backpressure(s, true);
 }
 
-static void flush_buffers(struct state_transfer *s)
+static void flush_buffer(struct state_transfer *s)
 {
-  struct neap_batch new_msgs = s->new_msgs, replayed_msgs = s->replayed_msgs;
-  s->new_msgs = s->replayed_msgs = (struct neap_batch){0};
-  s->buffered_bytes = s->buffered = 0;
   s->rewound = false;
-  filter_and_pass_up(s, &replayed_msgs);
-  filter_and_pass_up(s, &new_msgs);
+  neap_queue_pass_all(&s->buffer, &s->layer, filter_and_pass_up);
   set_backpressure(s, false);
 }
 
@@ -203,7 +200,7 @@ static void record_digests(struct state_transfer *s)
 static void commit_rewind(struct state_transfer *s)
 {
   record_digests(s);
-  flush_buffers(s);
+  flush_buffer(s);
   neap_event_down(
     &s->layer, &NEAP_EVENT(replay, .replay_id = s->number, .action = NEAP_REPLAY_COMMIT));
 }
@@ -213,7 +210,7 @@ static void commit_rewind(struct state_transfer *s)
 static void abort_rewind(struct state_transfer *s)
 {
   s->aborted = true;
-  flush_buffers(s);
+  flush_buffer(s);
   neap_event_down(
     &s->layer, &NEAP_EVENT(replay, .replay_id = s->number, .action = NEAP_REPLAY_ABORT));
 }

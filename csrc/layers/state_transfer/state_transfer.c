@@ -110,16 +110,16 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "True while this member is providing its state to another."},
   {NEAP_GAUGE, "queued", AT(queued), "members",
     .doc = "Number of members waiting for their turn to fetch the state from this member."},
-  {NEAP_GAUGE, "buffered_bytes", AT(buffered_bytes), "bytes",
+  {NEAP_GAUGE, "buffered_bytes", AT(buffer.bytes), "bytes",
     .doc = "Size of the multicasts buffered until the state is installed."},
-  {NEAP_GAUGE, "buffered", AT(buffered), "messages",
+  {NEAP_GAUGE, "buffered", AT(buffer.messages), "messages",
     .doc = "Number of multicasts buffered until the state is installed."},
   {NEAP_GAUGE, "paused", AT(paused), "", .type = NEAP_BOOL,
     .doc = "True while multicasts and views are deferred until a state has been read or "
            "installed. This happens only with virtual synchrony."},
-  {NEAP_GAUGE, "deferred", AT(deferred), "messages",
+  {NEAP_GAUGE, "deferred", AT(deferred.messages), "messages",
     .doc = "Number of multicasts that wait for the end of the pause."},
-  {NEAP_GAUGE, "deferred_bytes", AT(deferred_bytes), "bytes",
+  {NEAP_GAUGE, "deferred_bytes", AT(deferred.bytes), "bytes",
     .doc = "Size of the multicasts that wait for the end of the pause."},
   {NEAP_GAUGE, "deferred_views", AT(deferred_views), "views",
     .doc = "Number of views that wait for the end of the pause."},
@@ -331,7 +331,7 @@ static void on_app_msgs(struct state_transfer *s, struct neap_batch *batch)
   if (s->paused)
     state_defer_multicasts(s, batch);
   else
-    state_deliver(s, batch);
+    state_deliver(&s->layer, batch);
 }
 
 static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch)
@@ -427,7 +427,8 @@ static enum neap_verdict state_transfer_event(
     if (event->answered) return NEAP_STOP;
     if (!s->paused) return NEAP_PASS;
     /* The flush must not wait for the pause. The layers above get a query of their own later. */
-    state_defer_event(s, &NEAP_EVENT(end_of_view));
+    state_defer_event(
+      s, &(struct neap_event){.kind = NEAP_EVENT_END_OF_VIEW, .query = true, .origin = layer});
     return NEAP_ANSWER;
   case NEAP_EVENT_FLUSH_DONE:
     if (!s->deferred_views) return NEAP_PASS;
@@ -487,13 +488,12 @@ static void state_transfer_removing(struct neap_layer *layer)
 static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  state_free_deferred(s);
+  neap_queue_clear(&s->deferred);
   state_jgroups_free_collected(s);
   if (s->response) neap_msg_free(s->response);
   neap_digest_unref(s->held_digest);
   neap_batch_free(&s->early_chunks);
-  neap_batch_free(&s->new_msgs);
-  neap_batch_free(&s->replayed_msgs);
+  neap_queue_clear(&s->buffer);
   neap_digest_unref(s->start_digest);
   neap_digest_unref(s->end_digest);
   neap_digest_unref(s->provided_digest);
@@ -512,17 +512,16 @@ static void state_transfer_check(const struct neap_layer *layer)
 {
   const struct state_transfer *s = (const struct state_transfer *)layer;
   const struct state_peer *p;
-  uint64_t bytes = 0, filtered_senders = 0;
+  uint64_t filtered_senders = 0;
   neap_each_peer (layer, p) filtered_senders += p->filtering;
-  for (const struct neap_msg *m = s->new_msgs.first; m; m = m->next) bytes += m->len;
-  for (const struct neap_msg *m = s->replayed_msgs.first; m; m = m->next) bytes += m->len;
-  NEAP_ASSERT(filtered_senders == s->filtered_senders && bytes == s->buffered_bytes);
-  NEAP_ASSERT(s->buffered == s->new_msgs.count + s->replayed_msgs.count);
-  NEAP_ASSERT((s->rewound || !s->buffered) && (s->replaying || !s->aborted));
+  neap_queue_check(&s->buffer);
+  neap_queue_check(&s->deferred);
+  NEAP_ASSERT(filtered_senders == s->filtered_senders);
+  NEAP_ASSERT((s->rewound || !s->buffer.first) && (s->replaying || !s->aborted));
   NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING && s->fetch_mode != STATE_FLUSH));
   NEAP_ASSERT(s->paused == (state_fetch_needs_pause(s) || state_provide_needs_pause(s)));
-  NEAP_ASSERT(s->paused ? state_is_fetching(s) || s->provide_step : !s->deferred_first);
-  NEAP_ASSERT(s->deferred_first || (!s->deferred && !s->deferred_bytes && !s->deferred_views));
+  NEAP_ASSERT(s->paused ? state_is_fetching(s) || s->provide_step : !s->deferred.first);
+  NEAP_ASSERT(s->deferred.first || !s->deferred_views);
   NEAP_ASSERT(s->app_blocked == (s->in_flush || (s->app_blocked && s->deferred_views)));
   NEAP_ASSERT(s->fetch_step != FETCH_BLOCKED || s->in_flush);
   NEAP_ASSERT(!s->provider == !state_is_fetching(s));

@@ -14,6 +14,7 @@
 #include "base/minmax.h"
 #include "schema/protocols.h"
 #include "core/layer.h"
+#include "core/queue.h"
 
 NEAP_HEADER_ACCESSORS(neap_state_ext_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_state_hdr, 1);
@@ -101,7 +102,7 @@ struct state_transfer {
   uint64_t mode, hold_timeout, drain_timeout, stall_timeout, max_buffered_bytes, window_bytes,
     chunk_size, jgroups_hold_time;
   /* gauges */
-  uint64_t queued, buffered_bytes, buffered, deferred_bytes, deferred, deferred_views;
+  uint64_t queued, deferred_views;
   bool fetching, providing, paused;
   /* counters */
   uint64_t requests_sent, states_received, states_sent, bytes_received, bytes_sent, restarts,
@@ -109,10 +110,10 @@ struct state_transfer {
   uint64_t skipped, replayed, stale, malformed, backpressure_events;
 
   /* Virtual synchrony */
-  bool in_flush;           /* block has arrived from below, and unblock has not. */
-  bool app_blocked;        /* block was passed up, and unblock was not. */
-  uint64_t delivered_view; /* Number of the last view that was passed up. */
-  struct deferred *deferred_first, *deferred_last; /* Owned queue; see pause.c. */
+  bool in_flush;              /* block has arrived from below, and unblock has not. */
+  bool app_blocked;           /* block was passed up, and unblock was not. */
+  uint64_t delivered_view;    /* Number of the last view that was passed up. */
+  struct neap_queue deferred; /* See pause.c. */
 
   /* Requester */
   uint8_t fetch_step; /* enum fetch_step */
@@ -168,11 +169,9 @@ struct state_transfer {
   struct neap_timer retry_timer; /* Repeats the request after such a state. */
 
   /* Requester: multicasts buffered during a transfer */
-  /* Multicasts that first arrived during the transfer. They wait here until the transfer ends. */
-  struct neap_batch new_msgs;
-  /* Older multicasts that nakack delivered a second time, because the fetched state may lack them.
-   * Once the state is installed, they are passed up before new_msgs. */
-  struct neap_batch replayed_msgs;
+  /* The multicasts that wait until the transfer ends. Those that nakack delivered a second time,
+   * because the fetched state may lack them, are ahead of the others. */
+  struct neap_queue buffer;
   /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
    * stability votes then stop advancing, so senders block when their windows fill. */
   bool backpressure;
@@ -348,9 +347,6 @@ void state_defer_event(struct state_transfer *s, const struct neap_event *event)
  * that wait for them. */
 void state_update_pause(struct state_transfer *s);
 
-/* Frees the deferred multicasts and events. */
-void state_free_deferred(struct state_transfer *s);
-
 /* ---- requester.c ---- */
 
 /* Returns true if nothing more may be passed up until the state being fetched is installed. */
@@ -437,7 +433,7 @@ neap_timer_fn state_on_progress_timeout;
 
 /* Takes ownership of a non-empty batch of application messages and passes them up. Multicasts are
  * buffered during a transfer, and dropped if the installed state includes them. */
-void state_deliver(struct state_transfer *s, struct neap_batch *batch);
+neap_queue_deliver_fn state_deliver;
 
 /* After a state transfer, incoming multicasts are filtered to drop those that the state already
  * includes. This function ends the filtering for sender `p`. */

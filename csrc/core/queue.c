@@ -1,0 +1,123 @@
+/* The queue for deferred messages and events; see queue.h. */
+
+#include "core/queue.h"
+
+#include "core/layer.h"
+
+#include <stdlib.h>
+
+unsigned neap_event_order_flags(const struct neap_event *event)
+{
+  if (event->kind == NEAP_EVENT_SKIPPED)
+    return event->skipped.is_unicast ? NEAP_EVF_AFTER_UCASTS_UP : NEAP_EVF_AFTER_MCASTS_UP;
+  return neap_event_describe(event->kind)->flags &
+         (NEAP_EVF_AFTER_MCASTS_UP | NEAP_EVF_AFTER_UCASTS_UP);
+}
+
+/* Inserts an empty item after `previous`, or at the front if that is NULL. */
+static struct neap_queue_item *insert_item(struct neap_queue *q, struct neap_queue_item *previous)
+{
+  struct neap_queue_item **link = previous ? &previous->next : &q->first;
+  struct neap_queue_item *item = calloc(1, sizeof *item);
+  NEAP_ASSERT(item);
+  item->next = *link;
+  *link = item;
+  if (!item->next) q->last = item;
+  return item;
+}
+
+static void add_message(struct neap_queue *q, struct neap_queue_item *item, struct neap_msg *m)
+{
+  if (neap_msg_is_reliable(m))
+    q->blocked_flags |= m->to ? NEAP_EVF_AFTER_UCASTS_UP : NEAP_EVF_AFTER_MCASTS_UP;
+  q->messages++;
+  q->bytes += m->len;
+  neap_batch_push(&item->batch, m);
+}
+
+void neap_queue_push(struct neap_queue *q, struct neap_msg *m)
+{
+  if (!q->last || !q->last->batch.first || q->last->is_ahead) insert_item(q, q->last);
+  add_message(q, q->last, m);
+}
+
+void neap_queue_push_ahead(struct neap_queue *q, struct neap_msg *m)
+{
+  if (!q->first || !q->first->is_ahead) insert_item(q, NULL)->is_ahead = true;
+  add_message(q, q->first, m);
+}
+
+void neap_queue_push_event(struct neap_queue *q, const struct neap_event *event)
+{
+  insert_item(q, q->last)->event = neap_event_copy(event);
+  q->events++;
+}
+
+bool neap_queue_defer(struct neap_queue *q, const struct neap_event *event)
+{
+  if (!q->first) return false;
+  /* A `stored` event may precede its unicast, but not the event that opens the connection. */
+  bool must_wait = event->kind == NEAP_EVENT_STORED
+                     ? event->stored.msg->to && q->events
+                     : neap_event_order_flags(event) & q->blocked_flags;
+  if (must_wait) neap_queue_push_event(q, event);
+  return must_wait;
+}
+
+/* Unlinks the first item, which the caller then owns. */
+static struct neap_queue_item *pop(struct neap_queue *q)
+{
+  struct neap_queue_item *item = q->first;
+  q->first = item->next;
+  q->events -= !item->batch.first;
+  q->messages -= item->batch.count;
+  for (const struct neap_msg *m = item->batch.first; m; m = m->next) q->bytes -= m->len;
+  if (q->first) return item;
+  q->last = NULL;
+  q->blocked_flags = 0;
+  return item;
+}
+
+void neap_queue_pass_first(
+  struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver)
+{
+  struct neap_queue_item *item = pop(q);
+  if (item->batch.first) {
+    deliver(layer, &item->batch);
+  } else if (item->event.query) {
+    neap_event_forward(layer, &item->event, true);
+    neap_stack_ready(layer->stack);
+  } else {
+    neap_event_up(layer, &item->event);
+  }
+  free(item);
+}
+
+void neap_queue_pass_all(
+  struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver)
+{
+  while (q->first) neap_queue_pass_first(q, layer, deliver);
+}
+
+void neap_queue_clear(struct neap_queue *q)
+{
+  while (q->first) {
+    struct neap_queue_item *item = pop(q);
+    if (item->batch.first)
+      neap_batch_free(&item->batch);
+    else
+      neap_event_release(&item->event);
+    free(item);
+  }
+}
+
+void neap_queue_check(const struct neap_queue *q)
+{
+  uint64_t messages = 0, bytes = 0, events = 0;
+  for (const struct neap_queue_item *item = q->first; item; item = item->next) {
+    events += !item->batch.first;
+    messages += item->batch.count;
+    for (const struct neap_msg *m = item->batch.first; m; m = m->next) bytes += m->len;
+  }
+  NEAP_ASSERT(messages == q->messages && bytes == q->bytes && events == q->events);
+}
