@@ -6,18 +6,11 @@ local capture_reader = require "neap.wire.capture_reader"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
-local function read_file(path)
-  local file = assert(io.open(path, "rb"))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
-
 local function scratch_file(name) return build.write(name, "") end
 
 local function read_capture(path)
   local all = {}
-  local counts = assert(capture_reader.read(read_file(path),
+  local counts = assert(capture_reader.read(build.read(path),
     function(item) all[#all + 1] = item end))
   assert.equal(0, counts.broken)
   return all
@@ -75,7 +68,7 @@ describe("packet capture", function()
     local _, sim = run_group(1, function(s) s:capture(path, { bytes = "3KB" }) end)
     local counts = sim:capture(false)
     assert(counts.dropped > 0 and counts.frames > 5)
-    assert.equal(counts.bytes, #read_file(path))
+    assert.equal(counts.bytes, #build.read(path))
     assert(counts.bytes <= 3072)
     assert.equal(counts.frames, #read_capture(path))
     assert.is_nil(sim:capture(false))

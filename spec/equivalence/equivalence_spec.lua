@@ -24,9 +24,7 @@ describe("the comparison of two commits", function()
     local directory = build.write("trace-directory", ""):match "^(.*)/"
     assert.equal(0, os.execute(("%s/neap run spec/equivalence/trace.lua %s 1 lan 2>/dev/null")
       :format(build.dir, directory)))
-    local file = assert(io.open(directory .. "/lan-1"))
-    local text = file:read "*a"
-    file:close()
+    local text = build.read(directory .. "/lan-1")
     assert.matches("\n%d+ dan view %S+ %a+ %a+ %a+ dan\n", text)
     assert.matches("\n%d+ bob message ann %d+ ", text)
     assert.matches("\n%d+ ann>bob lost %x+\t", text)

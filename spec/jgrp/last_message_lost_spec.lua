@@ -69,7 +69,6 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
           g.sim:run "200ms"
           assert.equal("0 1 2 3 4 5", g:received "cho")
           assert.equal(0, cho.stable.stability_received)
-          g.sim:close()
         end)
       end)
   end
@@ -92,7 +91,6 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
           g.sim:run "991ms"
           assert(announcements(g, function() g.sim:run "30s" end) <= 3)
           assert.equal("1 2 3 4 5", g:received "bob")
-          g.sim:close()
         end)
       end)
   end

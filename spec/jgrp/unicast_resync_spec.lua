@@ -78,7 +78,6 @@ describe("unicast resynchronization (JGRP-1875)", function()
         -- Delivery restarts at the lowest unacked seqno.
         assert.equal(numbers(101, 565), g:received "bob")
         assert_drained(g)
-        g.sim:close()
       end)
     end)
 
@@ -93,7 +92,6 @@ describe("unicast resynchronization (JGRP-1875)", function()
           g.sim:settle()
           assert.equal(numbers(561, 565), g:received "bob") -- Nothing is delivered twice.
           assert_drained(g)
-          g.sim:close()
         end)
       end)
 

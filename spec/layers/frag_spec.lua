@@ -81,7 +81,6 @@ describe("frag", function()
       end
       assert.same({ 40, 40 }, seen)
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 
@@ -145,7 +144,6 @@ describe("frag", function()
       assert.equal(12, #g.bodies.bob)
       assert.equal(6, #g.bodies.cho)
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 

@@ -4,16 +4,10 @@ local group = require "support.group"
 local jgroups_member = require "fixtures.jgroups_member"
 local neap = require "neap"
 
-local function await(g, what, condition)
-  for _ = 1, 300 do
-    if condition() then return end
-    g.sim:run "2s"
-  end
-  error("timed out waiting for " .. what, 2)
-end
+local function await(g, condition) g:run_until(condition, "2s", 300) end
 
 local function await_view(g, count)
-  await(g, "a view of " .. count, function()
+  await(g, function()
     for _, name in ipairs(g.names) do
       local view = g[name]:view()
       if not view or #view.members ~= count then return false end
@@ -31,14 +25,14 @@ describe("a value that only one member has", function()
       g.sim:spawn(function()
         for _, body in ipairs(sent) do assert(g[from]:send(body, options)) end
       end)
-      await(g, "the messages", function() return #received >= before + #sent end)
+      await(g, function() return #received >= before + #sent end)
       assert.same(sent, { unpack(received, before + 1) })
     end
     local state, fetched = ("s"):rep(30000), nil
     g[from]:on("state_request", function() return state end)
     g[to]:on("state", function(text) fetched = text end)
     g.sim:spawn(function() neap.assert(g[to]:get_state {}) end)
-    await(g, "the state", function() return fetched == state end)
+    await(g, function() return fetched == state end)
   end
 
   for _, case in ipairs {
@@ -100,7 +94,7 @@ describe("a limit", function()
     g.bob.stack:set { frag = { max_message = "1KB", max_partial_bytes = "1KB" } }
     assert(g.ann:send(body))
     assert(g.ann:send(body, { to = "bob" }))
-    await(g, "both messages", function() return #g.bodies.bob == 2 end)
+    await(g, function() return #g.bodies.bob == 2 end)
     assert.is_true(g.bodies.bob[1] == body and g.bodies.bob[2] == body)
     g.sim:close()
   end)
@@ -223,7 +217,7 @@ describe("nak mode", function()
     assert.error_matches(function() g.ann.stable.interval = 0 end, "idle_stable")
     g.sim:drop { from = "ann", to = "bob", body = "last", times = 1 }
     g.ann:send "last"
-    await(g, "the repair", function() return g:received "bob" == "last" end)
+    await(g, function() return g:received "bob" == "last" end)
   end)
 end)
 
@@ -243,7 +237,7 @@ describe("a unicast that a long partition interrupts", function()
     g.sim:clear(gap)
     g.sim:heal()
     await_view(g, 2)
-    await(g, "the ack", function() return g.ann.unicast.unacked == 0 end)
+    await(g, function() return g.ann.unicast.unacked == 0 end)
     return g:received "bob", warnings
   end
 

@@ -22,17 +22,11 @@ local function new_group(options)
   return g
 end
 
-local function await(g, what, condition)
-  for _ = 1, 6000 do
-    if condition() then return end
-    g.sim:run "20ms"
-  end
-  error("timed out waiting for " .. what, 2)
-end
+local function await(g, condition) g:run_until(condition, "20ms", 6000) end
 
 -- Waits until the named members have one view, which contains nobody else.
 local function await_view(g, names)
-  await(g, "a view of " .. table.concat(names, " "), function()
+  await(g, function()
     for _, name in ipairs(names) do
       local view = g[name]:view()
       if #view.members ~= #names or view.id ~= g[names[1]]:view().id then return false end
@@ -91,7 +85,7 @@ describe("multicasts across a merge", function()
     local g = overlapping("ann", function(g)
       g.sim:drop { from = "ann", layer = "frag", index = 1 }
       g.ann:send(("x"):rep(200000))
-      await(g, "the first fragment", function() return g.bob.frag.partials == 1 end)
+      await(g, function() return g.bob.frag.partials == 1 end)
     end)
     heal(g)
     g.ann:send "next"
@@ -110,7 +104,7 @@ describe("multicasts across a merge", function()
     g.sim:run "1s"
     assert.equal(10, sent)
     heal(g)
-    await(g, "the blocked sends", function() return #g.bodies.bob == 40 end)
+    await(g, function() return #g.bodies.bob == 40 end)
   end))
 
   it("wait for a callback that runs throughout the partition", group.modes(function()
@@ -185,7 +179,7 @@ describe("unicasts across a merge", function()
       g.ann:send("1", { to = "bob" })
       g.ann:send("lost", { to = "bob" })
       g.ann:send("2", { to = "bob", oob = true })
-      await(g, "delivery", function() return #g.bodies.bob == 2 end)
+      await(g, function() return #g.bodies.bob == 2 end)
     end)
     g.sim:run "15min"
     assert.equal(1, #g.bob.unicast:windows())
@@ -215,7 +209,7 @@ describe("unicasts across a merge", function()
     local g = overlapping("bob", function(g)
       gap = g.sim:drop { from = "ann", layer = "frag", index = 1 }
       g.ann:send(("x"):rep(200000), { to = "bob" })
-      await(g, "the first fragment", function() return g.bob.frag.partials == 1 end)
+      await(g, function() return g.bob.frag.partials == 1 end)
     end)
     g.sim:run "5min"
     g.sim:clear(gap)
@@ -298,10 +292,10 @@ describe("group settings across a merge", function()
     local g, ok = new_group(), nil
     g.sim:drop { to = "cho", layer = "settings", type = "result" }
     g.sim:spawn(function() ok = set(g, "cho", "5s") end)
-    await(g, "the commit", function() return g.cho.settings.epoch == 1 end)
+    await(g, function() return g.cho.settings.epoch == 1 end)
     assert(g:call(function() return set(g, "bob", "6s") end))
     g.sim:kill "ann"
-    await(g, "the outcome", function() return g.cho.settings.pending == 0 end)
+    await(g, function() return g.cho.settings.pending == 0 end)
     assert.is_true(ok)
   end))
 end)
@@ -504,7 +498,7 @@ describe("random partitions under traffic", function()
       g.sim:run "10s" -- Longer than failure detection, so that no exclusion is still to come.
       heal(g)
       g.sending = false
-      await(g, "the senders", function() return g.senders == 0 end)
+      await(g, function() return g.senders == 0 end)
       g:quiesce()
       for id, sent in ipairs(g.sent) do
         for _, name in ipairs(sent.to and { sent.to } or NAMES) do
@@ -522,7 +516,6 @@ describe("random partitions under traffic", function()
       end
       assert(g:call(function() return set(g, "eve", "5s") end))
       assert.same({}, g.sim:violations())
-      g.sim:close()
     end)
   end)
 end)

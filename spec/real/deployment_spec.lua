@@ -81,9 +81,7 @@ local function rotate_key(net, members, old_id)
 end
 
 local function assert_no_plaintext(capture)
-  local file = assert(io.open(capture, "rb"))
-  local bytes = file:read "*a"
-  file:close()
+  local bytes = build.read(capture)
   assert.is_true(#bytes > 500000)
   assert.truthy(bytes:find("\7members\4test", 1, true)) -- DNS is not encrypted.
   assert.is_nil(bytes:find("classified", 1, true)) -- The group's name and the payloads.

@@ -46,7 +46,6 @@ describe("a new member at the physical address of a crashed one", function()
         local resent = g.ann.stack.unicast.tail_xmits
         g.sim:run "30s"
         assert.equal(resent, g.ann.stack.unicast.tail_xmits) -- Retransmission to bob has stopped.
-        g.sim:close()
       end)
     end)
   end

@@ -61,7 +61,6 @@ describe("a sender blocked by an unresponsive member", function()
         end)
         g.sim:run "30s"
         assert.equal(1000 + 50, #g.bodies.bob)
-        g.sim:close()
       end)
     end)
 
@@ -73,7 +72,6 @@ describe("a sender blocked by an unresponsive member", function()
         assert.same({ nil, "closed" }, { latest.cho.ok, latest.cho.code })
         assert.same({ nil, "closed" }, { latest.all.ok, latest.all.code })
         assert.same({ nil, "closed" }, { g.ann:send(BODY) })
-        g.sim:close()
       end)
     end)
   end

@@ -123,7 +123,6 @@ local function under_load(set)
       assert.equal(0, g[name].nakack.mode_pending)
       assert.equal(0, g[name].unicast.mode_pending)
     end
-    g.sim:close()
   end)
 end
 

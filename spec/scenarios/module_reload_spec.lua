@@ -99,8 +99,10 @@ describe("reloading the modules", function()
   end)
 
   it("works under busted --repeat and --shuffle", function()
+    -- The case that is left out measures memory, and takes a second each time.
     local text, code = build.run(("luajit $(command -v busted) --ignore-lua --repeat=20 --shuffle "
-      .. "--cpath='%s' spec/lua/base/quantity_spec.lua"):format(package.cpath))
+      .. "--filter-out='is freed' --cpath='%s' spec/lua/base/quantity_spec.lua")
+      :format(package.cpath))
     assert(code == 0, text)
   end)
 end)

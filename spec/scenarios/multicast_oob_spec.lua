@@ -59,7 +59,6 @@ describe("OOB multicasts among ordered ones", function()
           assert.equal("1 3 4", without(g.bodies.bob, "2"))
           assert.matches("2.* 3", g:received "bob") -- 3 waits until the gap at 2 is filled.
           assert.equal(4, #g.bodies.bob)
-          g.sim:close()
         end)
       end)
 
@@ -77,7 +76,6 @@ describe("OOB multicasts among ordered ones", function()
           g.sim:run "5s"
           assert(assert_contiguous(g.bodies.bob, 300) < 300)
           assert.equal(0, g.bob.stack.nakack.buffered)
-          g.sim:close()
         end)
         assert(early > 0) -- Some messages did arrive before bob had a window for ann.
       end)

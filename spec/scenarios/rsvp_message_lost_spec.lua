@@ -40,7 +40,6 @@ describe("a synchronous send with lost messages", function()
         -- cho has all five messages, so it delivers them without another round trip.
         g.sim:run "1ms"
         assert.equal("1 2 3 4 5", g:received "cho")
-        g.sim:close()
       end)
     end)
 
@@ -57,7 +56,6 @@ describe("a synchronous send with lost messages", function()
         assert.equal("1 2 3 4 5", at_return)
         assert(elapsed >= 0.1 and elapsed < 1, elapsed)
         assert.equal("5", done.cho)
-        g.sim:close()
       end)
     end)
   end
@@ -79,7 +77,6 @@ describe("a synchronous send with lost messages", function()
         g.sim:clear(rule)
         g.sim:settle()
         assert.equal("1 2 3 4 5", g:received "cho")
-        g.sim:close()
       end)
     end)
   end
@@ -94,7 +91,6 @@ describe("a synchronous send with lost messages", function()
       g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = "6", times = 1 }
       g:call(function() assert(g.ann:send("6", { rsvp = "delivery" })) end)
       assert(tonumber(g.ann.stack.rsvp.beacons_sent) > 0)
-      g.sim:close()
     end)
   end)
 end)

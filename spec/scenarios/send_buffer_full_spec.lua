@@ -36,7 +36,6 @@ describe("an overloaded link", function()
         assert.same(accepted, received)
         assert(rejected > 0 and #accepted > 120, rejected)
         assert.equal(0, g.ann.stack.unicast.unacked)
-        g.sim:close()
       end)
     end)
   end
@@ -76,7 +75,6 @@ describe("an overloaded link", function()
         end
         assert(rejected > 0 and #accepted > 60, rejected)
         assert(writable > 0 and writable <= rejected, writable)
-        g.sim:close()
       end)
     end)
   end

@@ -49,7 +49,6 @@ describe("OOB unicasts among ordered ones", function()
             assert.equal("1 3 4", without(g.bodies.bob, "2"))
             assert.equal(4, #g.bodies.bob)
             pair.assert_drained(g)
-            g.sim:close()
           end)
         end)
       end

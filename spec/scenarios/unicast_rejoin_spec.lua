@@ -32,7 +32,6 @@ describe("unicast between members that rejoin", function()
         end
         g.sim:run "10min" -- Let the connections to earlier incarnations expire.
         pair.assert_drained(g)
-        g.sim:close()
       end)
     end)
   end

@@ -33,7 +33,6 @@ describe("unicast near integer limits", function()
             local high = tostring(0ULL + send.high):match "%d+"
             assert.equal(#first, #high)
             assert(high > first)
-            g.sim:close()
           end)
         end)
     end

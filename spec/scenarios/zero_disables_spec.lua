@@ -122,7 +122,6 @@ describe("setting a parameter to 0", function()
           assert.equal("nakack.xmit_interval nakack.xmit_interval stable.interval "
             .. "stable.interval rsvp.timeout", journal_of(g[name]))
         end
-        g.sim:close()
       end)
     end)
   end

@@ -23,6 +23,14 @@ function build.write(name, text)
   return path
 end
 
+--- Returns the contents of a file. Raises an error if it cannot be read.
+function build.read(path)
+  local file = assert(io.open(path, "rb"))
+  local text = file:read "*a"
+  file:close()
+  return text
+end
+
 --- Removes the warning of a faulty LuaJIT from a program's output, which is then the same on all.
 ---@return string text
 function build.without_luajit_warning(text)

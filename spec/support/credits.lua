@@ -115,7 +115,6 @@ function credits.cases(layer)
       assert.equal(5, #g.bodies.bob)
       local bound = fill(g, to)
       assert.is_true(bound >= 4 and bound <= 10, tostring(bound))
-      g.sim:close()
     end)
   end)
 
@@ -253,7 +252,6 @@ function credits.cases(layer)
       end
       g.sim:settle()
       assert.equal(120, #g.bodies.bob)
-      g.sim:close()
     end)
   end)
 
@@ -274,7 +272,6 @@ function credits.cases(layer)
         g.sim:run "10s"
         assert.equal(60, #g.bodies.bob)
         assert.is_true(g.ann.drop.dropped + g.bob.drop.dropped > 0)
-        g.sim:close()
       end)
     end)
 
@@ -294,7 +291,6 @@ function credits.cases(layer)
         end)
         g.sim:run "5s"
         assert.same({ ann = 1, cho = 60 }, received)
-        g.sim:close()
       end)
     end)
 
@@ -314,7 +310,6 @@ function credits.cases(layer)
         g.sim:run "20s"
         assert.equal(60, received.ann)
         assert.equal(60, received.cho)
-        g.sim:close()
       end)
     end)
 
@@ -341,7 +336,6 @@ function credits.cases(layer)
         g.sim:run "20s"
         assert.is_true(freed.at >= view)
         assert.equal(layer == "mfc" or nil, freed.ok)
-        g.sim:close()
       end)
     end)
   end

@@ -42,34 +42,27 @@ end
 --- Blocks this process for `seconds`.
 function netns.sleep(seconds) ffi.C.netns_usleep(seconds * 1e6) end
 
-local function read_file(path)
-  local file = assert(io.open(path))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
-
 -- ---- Processes ----------------------------------------------------------------------------------
 
 local Process = {}
 Process.__index = Process
 
 --- Returns what the process has written to stdout and stderr so far.
-function Process:output() return build.without_luajit_warning(read_file(self.log)) end
+function Process:output() return build.without_luajit_warning(build.read(self.log)) end
 
 --- Returns true until the process has exited.
 function Process:is_running()
-  return self.pipe ~= nil and not read_file(("/proc/%d/status"):format(self.pid)):find "State:%s+Z"
+  return self.pipe ~= nil and not build.read(("/proc/%d/status"):format(self.pid)):find "State:%s+Z"
 end
 
 --- Returns the status, as in waitpid(2), of a process that has exited by itself. 0 means success.
 function Process:exit_status()
-  return tonumber(read_file(("/proc/%d/stat"):format(self.pid)):match "(%d+)%s*$")
+  return tonumber(build.read(("/proc/%d/stat"):format(self.pid)):match "(%d+)%s*$")
 end
 
 --- Returns the peak resident memory in bytes, or nil if the process has exited.
 function Process:peak_rss()
-  local kib = self.pipe and read_file(("/proc/%d/status"):format(self.pid)):match "VmHWM:%s+(%d+)"
+  local kib = self.pipe and build.read(("/proc/%d/status"):format(self.pid)):match "VmHWM:%s+(%d+)"
   return kib and kib * 1024
 end
 

@@ -49,18 +49,11 @@ local VARIANTS = {
   },
 }
 
-local function read_file(path)
-  local file = assert(io.open(path))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
-
 -- Returns the wall seconds of each job, by name, in the latest run of any variant that included it.
 local function previous_times()
   local seconds = {}
   for path in build.run(("ls -tr %s/test/*.times 2>/dev/null"):format(build.dir)):gmatch "[^\n]+" do
-    for wall, name in read_file(path):gmatch "(%S+) +%S+ +(%S+)\n" do
+    for wall, name in build.read(path):gmatch "(%S+) +%S+ +(%S+)\n" do
       seconds[name] = tonumber(wall)
     end
   end
@@ -96,7 +89,7 @@ local function plan_jobs(variant, log_dir)
   local paths = build.run(("find %s -name '*_spec.lua' ! -path 'spec/interop/*'")
     :format(variant.paths or "spec"))
   for path in paths:gmatch "[^\n]+" do
-    local text = read_file(path)
+    local text = build.read(path)
     add(path, "simulated", text:find "#slow")
     if variant.real and text:find "#real" then
       add(path, isolate and not text:find "#serial" and "real" or "serial", text:find "#slow")
@@ -127,7 +120,7 @@ local function report_times(jobs, path)
   for _, job in ipairs(jobs) do
     -- Bash writes the locale's decimal separator, and may first report a signal.
     local wall, user, system =
-      read_file(job.log .. ".time"):gsub(",", "."):match "(%S+) (%S+) (%S+)\n$"
+      build.read(job.log .. ".time"):gsub(",", "."):match "(%S+) (%S+) (%S+)\n$"
     os.remove(job.log .. ".time")
     job.wall, job.cpu = tonumber(wall), user + system
     total_cpu = total_cpu + job.cpu
@@ -146,7 +139,7 @@ end
 
 -- Prints the failures and skips in a job's TAP output. Returns the passed, failed, skipped counts.
 local function report_job(job)
-  local text = read_file(job.log)
+  local text = build.read(job.log)
   local passed, failed, skipped, in_failure = 0, 0, 0, false
   for line in text:gmatch "[^\n]+" do
     if line:find "^not ok %d" then

@@ -80,8 +80,14 @@ function sealing.stack(network)
   end)
 end
 
+local checked_stacks = {} -- By network. Adding checkers takes longer than most simulations.
+
 --- Like sealing.stack, with all checkers.
-function sealing.checked_stack(network) return checkers.add_to(sealing.stack(network)) end
+function sealing.checked_stack(network)
+  network = network or "udp"
+  checked_stacks[network] = checked_stacks[network] or checkers.add_to(sealing.stack(network))
+  return checked_stacks[network]
+end
 
 --- Returns the bytes of the key that a simulation uses for the key with the hexadecimal `id`.
 function sealing.simulation_key(id)

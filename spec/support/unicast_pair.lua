@@ -17,18 +17,13 @@ function pair.new(options)
 end
 
 --- Sends the numbers from `first` to `last`, one unicast each.
-function pair.send(g, from, to, first, last)
-  for i = first, last do assert(g[from]:send(tostring(i), { to = to })) end
-end
+function pair.send(g, from, to, first, last) g:send(from, first, last, { to = to }) end
 
 --- Runs until a member has received `count` messages, for at most 10 s. Returns the elapsed ms.
 function pair.await_count(g, name, count)
   local since = g.sim:now()
-  for _ = 1, 40000 do
-    if #g.bodies[name] >= count then return (g.sim:now() - since) / 1e6 end
-    g.sim:run "250us"
-  end
-  error(("%s received only %d of %d messages"):format(name, #g.bodies[name], count))
+  g:run_until(function() return #g.bodies[name] >= count end, "250us", 40000)
+  return (g.sim:now() - since) / 1e6
 end
 
 --- Asserts that the unicast layer of each named member (default: all) holds no messages.

@@ -137,7 +137,6 @@ describe("delay", function()
         g:quiesce()
         assert.equal(group.sequence(20), g:received "bob")
         assert.equal(group.sequence(20), g:received "cho")
-        g.sim:close()
       end)
     end)
   end

@@ -44,7 +44,6 @@ describe("drop", function()
         assert.equal(group.sequence(5), g:received "bob")
         assert.equal(1, g.bob.drop.dropped)
         assert.equal(0, g.cho.drop.dropped)
-        g.sim:close()
       end)
     end)
   end

@@ -94,7 +94,6 @@ describe("dupl", function()
         for n = 1, 20 do expected[n] = n .. " " .. n end
         assert.equal(table.concat(expected, " "), g:received "bob")
         assert.is_true(g.ann.dupl.copies_down > 0 and g.bob.dupl.copies_up > 0)
-        g.sim:close()
       end)
     end)
   end
@@ -134,7 +133,6 @@ describe("dupl", function()
           end
         end
         for body, left in pairs(remaining) do assert.equal(0, left, body) end
-        g.sim:close()
       end)
     end)
   end

@@ -113,7 +113,6 @@ describe("shuffle", function()
         assert.equal(group.sequence(20), table.concat(ann, " "))
         assert.equal(group.sequence(20), table.concat(cho, " "))
         assert.is_true(g.bob.shuffle.shuffled > 0)
-        g.sim:close()
       end)
     end)
   end

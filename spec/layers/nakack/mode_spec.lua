@@ -126,7 +126,6 @@ describe("a nakack mode change", function()
       for _, name in ipairs(g.names) do assert.equal(group.sequence(600), g:received(name)) end
       assert.equal(12, nakack(g, "ann").mode_changes)
       assert.equal(12, nakack(g, "bob").peer_mode_changes)
-      g.sim:close()
     end)
   end)
 

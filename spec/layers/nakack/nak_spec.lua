@@ -10,10 +10,6 @@ local function new(options)
   return g
 end
 
-local function send(g, name, first, last)
-  for i = first, last do assert(g[name]:send(tostring(i))) end
-end
-
 -- Drops one of ann's messages once for every receiver.
 local function lose_everywhere(g, body)
   for _, name in ipairs(g.names) do
@@ -40,7 +36,7 @@ describe("nakack gap repair", function()
     end)
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "3", times = 1 }
     local sent = g.sim:now()
-    send(g, "ann", 1, 6)
+    g:send("ann", 1, 6)
     g.sim:settle()
     -- 1 ms each for the data, gap_delay, the NAK and the retransmission; up to 3/8 ms of jitter.
     local elapsed = (arrived - sent) / MS
@@ -55,7 +51,7 @@ describe("nakack gap repair", function()
   it("sends no NAK for a message that is reordered by less than gap_delay", function()
     local g = new()
     g.sim:delay { from = "ann", to = "bob", body = "2", by = "900us", times = 1 }
-    send(g, "ann", 1, 5)
+    g:send("ann", 1, 5)
     g.sim:settle()
     assert.equal(group.sequence(5), g:received "bob")
     assert.equal(0, nakack(g, "bob").xmit_reqs_sent)
@@ -64,7 +60,7 @@ describe("nakack gap repair", function()
   it("retries a NAK with backoff up to xmit_interval", function()
     local g = new { log = 1 }
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2" }
-    send(g, "ann", 1, 3)
+    g:send("ann", 1, 3)
     local times, requested = {}, 0
     for _ = 1, 3000 do
       g.sim:run "1ms"
@@ -107,13 +103,13 @@ describe("nakack gap repair", function()
     drop { 5, 10, 11, 12, 20, 21, 22, 25, 30 }
     delay { 7, 9, 13, 18 }
     local xmits = g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "xmit_rsp" }
-    send(g, "ann", 1, 19)
+    g:send("ann", 1, 19)
     g.sim:run "5ms"
     -- Seqnos 5, 7, 9-13 and 18 are missing, but a seqno is requested only if it was already missing
     -- at the previous tick of the retransmission timer.
     assert.equal(0, tick())
     g.sim:run "100ms"
-    send(g, "ann", 20, 31)
+    g:send("ann", 20, 31)
     g.sim:run "5ms"
     assert.equal(4, tick()) -- bob requests seqnos 5 and 10-12.
     assert.equal(9, tick()) -- bob requests seqnos 5, 10-12, 20-22, 25 and 30.
@@ -136,10 +132,10 @@ describe("nakack gap repair", function()
     for _, mode in ipairs { "nak", "ack" } do
       local g = new { with = { nakack = { retransmission = mode, max_xmit_req_size = 64 } } }
       local lost = g.sim:drop { from = "ann", to = "bob", probability = 0.5, layer = "nakack" }
-      send(g, "ann", 1, 800)
+      g:send("ann", 1, 800)
       g.sim:run "1ms"
       g.sim:clear(lost)
-      send(g, "ann", 801, 801)
+      g:send("ann", 801, 801)
       g.sim:settle()
       assert.equal(group.sequence(801), g:received "bob")
       local requested = nakack(g, "bob").xmit_seqnos_requested
@@ -157,7 +153,7 @@ describe("nakack gap repair", function()
         with = { nakack = { use_mcast_xmit = multicast } },
       }
       lose_everywhere(g, "2")
-      send(g, "ann", 1, 3)
+      g:send("ann", 1, 3)
       g.sim:settle()
       for _, name in ipairs(g.names) do assert.equal("1 2 3", g:received(name)) end
       assert.equal(multicast and 1 or 0, nakack(g, "ann").xmit_rsps_multicast)
@@ -171,7 +167,7 @@ describe("nakack gap repair", function()
       with = { nakack = { use_mcast_xmit_req = true, gap_delay = "4ms" } },
     }
     lose_everywhere(g, "2")
-    send(g, "ann", 1, 3)
+    g:send("ann", 1, 3)
     g.sim:settle()
     local requests = 0
     for _, name in ipairs(g.names) do
@@ -188,7 +184,7 @@ describe("nakack gap repair", function()
     local function count_spurious(first, last)
       return increase(g, "bob", "spurious_xmits", function()
         for i = first, last do
-          send(g, "ann", i, i)
+          g:send("ann", i, i)
           g.sim:run "1ms"
         end
       end)
@@ -221,7 +217,7 @@ describe("nakack gap repair", function()
     } } }
     local lost = g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg" }
     local xmits = g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "xmit_rsp" }
-    send(g, "ann", 1, 200)
+    g:send("ann", 1, 200)
     g.sim:run "1s"
     g.sim:clear(lost)
     assert(nakack(g, "bob").xmit_seqnos_requested > 4000)
@@ -253,7 +249,7 @@ describe("nakack gap repair", function()
       gap_delay = "10s", announce_delay = "10s", xmit_interval = "20s",
     } } }
     g.sim:drop { from = "ann", to = "bob", body = "2", times = 1 }
-    send(g, "ann", 1, 3)
+    g:send("ann", 1, 3)
     g.sim:run "100ms"
     assert.equal("1", g:received "bob")
     nakack(g, "bob"):trigger_xmit()

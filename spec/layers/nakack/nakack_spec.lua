@@ -13,11 +13,6 @@ local function new(options)
   return g
 end
 
--- Sends the numbers `first` to `last` without running the simulation, so that they are bundled.
-local function send(g, name, first, last)
-  for i = first, last do assert(g[name]:send(tostring(i))) end
-end
-
 local function numbers(first, last)
   local list = {}
   for i = first, last do list[#list + 1] = tostring(i) end
@@ -45,7 +40,7 @@ describe("nakack", function()
             end,
           }
           for i = 1, 120, 3 do
-            for _, name in ipairs(g.names) do send(g, name, i, i + 2) end
+            for _, name in ipairs(g.names) do g:send(name, i, i + 2) end
             g.sim:run "1ms"
           end
           g:quiesce()
@@ -56,7 +51,6 @@ describe("nakack", function()
             assert.equal(0, nakack(g, to).buffered)
             assert.equal(0, nakack(g, to).malformed)
           end
-          g.sim:close()
         end)
       end)
   end
@@ -93,7 +87,6 @@ describe("nakack", function()
         end
         assert.equal(100, #g.bodies[name])
       end
-      g.sim:close()
     end)
   end)
 
@@ -122,7 +115,7 @@ describe("nakack", function()
 
   it("drops duplicates", function()
     local g = new { duplicate = 1 }
-    send(g, "ann", 1, 50)
+    g:send("ann", 1, 50)
     g.sim:settle()
     assert.equal(numbers(1, 50), g:received "bob")
     assert(nakack(g, "bob").duplicates >= 50)
@@ -134,8 +127,8 @@ describe("nakack", function()
     g.sim:drop { layer = "gms", type = "excluded" }
     g.sim:inject_view("bob", { "ann", "bob" })
     g.sim:run "1ms"
-    send(g, "cho", 1, 3)
-    send(g, "ann", 4, 4)
+    g:send("cho", 1, 3)
+    g:send("ann", 4, 4)
     g.sim:run "20ms"
     assert.equal("4", g:received "bob")
     assert.equal(3, nakack(g, "bob").dropped_non_member)
@@ -147,7 +140,7 @@ describe("nakack", function()
     g.sim:drop { layer = "nakack", type = "xmit_rsp", from = "dee" }
     g:join "dee"
     assert(g.sim:run_until(function() return g.dee:view() end, "10s"))
-    send(g, "dee", 1, 1)
+    g:send("dee", 1, 1)
     assert(g.sim:run_until(function() return nakack(g, "bob").buffered_early > 0 end, "1s"))
     assert.equal(3, #g.bob:view().members)
     g.sim:run "1s"
@@ -167,7 +160,7 @@ describe("nakack", function()
           end,
         }
         for i = 1, 150 do
-          for _, name in ipairs { "ann", "bob", "cho" } do send(g, name, i, i) end
+          for _, name in ipairs { "ann", "bob", "cho" } do g:send(name, i, i) end
           if i == 30 then
             g:join("dee", { with = { nakack = { retransmission = mode } },
               message = function(_, _, msg)
@@ -184,7 +177,6 @@ describe("nakack", function()
           for k = 2, #list do assert.equal(list[k - 1] + 1, list[k]) end
           assert.equal(150, list[#list])
         end
-        g.sim:close()
       end)
     end
   end)
@@ -196,7 +188,7 @@ describe("nakack", function()
       local g = group.new { names = { "ann" }, seed = seed, with = with }
       g:join("bob", { with = with })
       for i = 1, 200 do
-        send(g, "ann", i, i)
+        g:send("ann", i, i)
         g.sim:run "500us"
         max_queued = math.max(max_queued, nakack(g, "bob").buffered_early)
         assert(nakack(g, "bob").buffered_early <= with.nakack.become_server_queue_size)
@@ -224,12 +216,12 @@ describe("nakack", function()
       g.dee:on("warning", function() warnings = warnings + 1 end)
       g.sim:cut { from = "bob", to = "dee" }
       for i = 1, 50 do
-        send(g, "bob", i, i)
+        g:send("bob", i, i)
         g.sim:run "10ms"
       end
       g.sim:heal()
       for id = 1, 50 do g.sim:clear(id) end
-      send(g, "bob", 51, 51)
+      g:send("bob", 51, 51)
       g.sim:run "10s"
       assert.equal(0, warnings)
       local list = g.bodies.dee
@@ -250,7 +242,7 @@ describe("nakack", function()
       g.sim:inject_view(name, { "ann", "cho" })
     end
     local rule = g.sim:drop { from = "bob", to = "ann", layer = "nakack", type = "xmit_req" }
-    send(g, "ann", 1, 3)
+    g:send("ann", 1, 3)
     g.sim:run "500ms"
     g.sim:clear(rule)
     g.sim:run "1s"
@@ -266,7 +258,7 @@ describe("nakack", function()
 
   it("lists each member's stream in the windows operation", function()
     local g = new { with = { nakack = { retransmission = "ack" } } }
-    send(g, "ann", 1, 3)
+    g:send("ann", 1, 3)
     g.sim:settle()
     local seqno = seqno_of(g, "ann")
     local sender = nakack(g, "ann"):windows():get "ann"

@@ -68,7 +68,6 @@ describe("nakack pacing", function()
         g.sim:run "20s"
         g:quiesce()
         for _, name in ipairs(g.names) do assert_in_order(g.bodies[name], 200) end
-        g.sim:close()
       end)
     end)
   end
@@ -162,7 +161,6 @@ describe("a paced nakack sender", function()
       end)
       g.sim:run "15s"
       assert.equal(300, sent)
-      g.sim:close()
     end)
   end)
 

@@ -42,7 +42,6 @@ describe("the nakack send window", function()
         g:quiesce()
         assert.equal(300, g.admitted)
         for _, name in ipairs(g.names) do assert_in_order(g.bodies[name], 300) end
-        g.sim:close()
       end)
     end)
 
@@ -71,7 +70,6 @@ describe("the nakack send window", function()
           assert.equal(100, g.admitted)
           assert_in_order(g.bodies.bob, 100)
           assert.equal(2, #g.bob:view().members)
-          g.sim:close()
         end)
       end)
 

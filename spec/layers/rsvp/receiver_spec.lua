@@ -93,7 +93,6 @@ describe("an rsvp receiver", function()
       g.sim:run "2s"
       assert.same({}, handles.completion.missing)
       assert.equal("reception completion delivery 1", g:received "cho")
-      g.sim:close()
     end)
   end)
 
@@ -118,7 +117,6 @@ describe("an rsvp receiver", function()
       g.sim:run "2s"
       assert.same({}, complete.missing)
       assert.equal(3, #g.bodies.cho)
-      g.sim:close()
     end)
   end)
 
@@ -138,7 +136,6 @@ describe("an rsvp receiver", function()
       assert.equal(24, #g.bodies.cho)
       for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
       assert.equal(0, g.ann.stack.rsvp.pending)
-      g.sim:close()
     end)
   end)
 
@@ -154,7 +151,6 @@ describe("an rsvp receiver", function()
       assert.equal(502, elapsed)
       assert(g.ann.stack.rsvp.beacons_sent >= 9)
       assert.same({}, g.sim:violations())
-      g.sim:close()
     end)
   end)
 
@@ -249,7 +245,6 @@ describe("an rsvp receiver", function()
       g.sim:run "20s"
       assert.equal(2, #g.cho:view().members)
       assert.equal(0, g.cho.stack.rsvp.pending_acks)
-      g.sim:close()
     end)
   end)
 
@@ -266,7 +261,6 @@ describe("an rsvp receiver", function()
       g.sim:settle()
       for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
       assert.equal(0, g.ann.stack.rsvp.pending)
-      g.sim:close()
     end)
   end)
 end)

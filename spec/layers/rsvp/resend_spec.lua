@@ -44,7 +44,6 @@ describe("rsvp with resend = payload", function()
       assert.equal(0, g.ann.stack.rsvp.beacons_sent)
       g.sim:run "1s"
       for _, name in ipairs(g.names) do assert.equal("x", g:received(name)) end
-      g.sim:close()
     end)
   end)
 
@@ -71,7 +70,6 @@ describe("rsvp with resend = payload", function()
       assert.equal(24, #g.bodies.cho)
       assert.same({}, g.sim:violations())
       for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.rsvp.pending_acks) end
-      g.sim:close()
     end)
   end)
 
@@ -182,7 +180,6 @@ describe("rsvp beacons", function()
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
       assert.equal(1, g.ann.stack.rsvp.ack_loss_notices)
       assert.equal(6, #g.bodies.cho)
-      g.sim:close()
     end)
   end)
 
@@ -220,7 +217,6 @@ describe("rsvp beacons", function()
       g.sim:resume "cho"
       g.sim:run "5s"
       assert.equal("warm x y", g:received "cho")
-      g.sim:close()
     end)
   end)
 
@@ -269,7 +265,6 @@ describe("rsvp beacons", function()
       assert.equal(40, #g.bodies.cho)
       assert.same({}, g.sim:violations())
       assert(g.ann.stack.check_rsvp.targets_checked >= 90)
-      g.sim:close()
     end)
   end)
 end)

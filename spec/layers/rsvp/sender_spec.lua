@@ -85,7 +85,6 @@ describe("rsvp requests", function()
       g.sim:resume "cho"
       assert.is_true((g:call(function() return to_all:wait "10s" end)))
       assert.equal(1, g.ann.stack.rsvp.resets)
-      g.sim:close()
     end)
   end)
 
@@ -125,7 +124,6 @@ describe("rsvp requests", function()
       for _, name in ipairs { "bob", "cho", "dee" } do g:join(name) end
       g.sim:run "10s"
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
-      g.sim:close()
     end)
   end)
 
@@ -267,7 +265,6 @@ describe("rsvp requests", function()
       g.sim:run "4s"
       assert.equal(3, g.ann.stack.rsvp.stale)
       for n = 1, 8 do assert.same({ "cho" }, handles[n].missing) end
-      g.sim:close()
     end)
   end)
 end)
@@ -326,7 +323,6 @@ describe("flush_sent", function()
         seen = #g.bodies.cho
       end)
       assert.equal(20, seen)
-      g.sim:close()
     end)
   end)
 
@@ -371,7 +367,6 @@ describe("flush_sent", function()
       local received = { unpack(g.bodies.cho) }
       table.sort(received)
       assert.same({ "all", "one" }, received)
-      g.sim:close()
     end)
   end)
 

@@ -59,7 +59,6 @@ describe("stable held_back_by", function()
         for _, name in ipairs(g.names) do
           assert.same({}, g[name].stack.stable:held_back_by())
         end
-        g.sim:close()
       end)
     end)
 

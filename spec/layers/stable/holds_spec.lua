@@ -63,7 +63,6 @@ describe("stable", function()
       assert.is_true(all_purged(g))
       assert(total(g, "rounds") - rounds <= 2, "too many rounds after resuming")
       assert(total(g, "votes_sent") - votes <= 6, "too many votes after resuming")
-      g.sim:close()
     end)
   end)
 
@@ -102,7 +101,6 @@ describe("stable", function()
       g.sim:run "1s"
       assert.equal(ignored + 1, member.stack.stable.dropped_suspended)
       assert.is_false(all_purged(g))
-      g.sim:close()
     end)
   end)
 

@@ -172,7 +172,6 @@ describe("stable", function()
       g.sim:run "1s"
       assert.equal(votes + 3, total(g, "votes_sent"))
       assert.is_true(all_purged(g))
-      g.sim:close()
     end)
   end)
 
@@ -213,7 +212,6 @@ describe("stable", function()
       assert.equal(rounds + 1, total(g, "rounds"))
       assert.equal(before + 3, coordinator(g).stack.stable.votes_received)
       assert.is_true(all_purged(g))
-      g.sim:close()
     end)
   end)
 
@@ -274,7 +272,6 @@ describe("stable", function()
       assert.equal(0, coord.stack.stable.missing_votes, "stale votes started a round")
       assert.equal(received, coord.stack.stable.votes_received)
       assert(coord.stack.stable.dropped >= dropped + 2)
-      g.sim:close()
     end)
   end)
 
@@ -299,7 +296,6 @@ describe("stable", function()
         assert.equal(6, g.ann.stack.nakack.retained)
         -- bob learned of message 9 from the stability round and requested it.
         assert.equal(group.sequence(9), g:received "bob")
-        g.sim:close()
       end)
     end)
   end
@@ -319,7 +315,6 @@ describe("stable", function()
         end
         assert.equal(group.sequence(5), g:received "cho")
         assert(coordinator(g).stack.stable.rounds - rounds <= 2)
-        g.sim:close()
       end)
     end)
   end
@@ -336,7 +331,6 @@ describe("stable", function()
         -- it.
         assert(bytes == 0 or bytes.bytes < 1000, tostring(bytes))
       end
-      g.sim:close()
     end)
   end)
 

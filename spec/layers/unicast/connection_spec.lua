@@ -305,7 +305,6 @@ describe("a unicast connection", function()
       -- for that, so that the windows are empty.
       g.sim:run "1s"
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 

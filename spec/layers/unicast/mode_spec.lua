@@ -74,7 +74,6 @@ describe("a unicast mode change", function()
       assert.equal("nak", (mode_of(g, "ann", "bob")))
       assert.equal("nak", select(2, mode_of(g, "bob", "ann")))
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 

@@ -79,7 +79,6 @@ for _, method in ipairs(METHODS) do
         assert.equal(group.sequence(200), g:received "bob")
         assert_drained(g)
         dropped = dropped + unicast(g, "bob").dropped_early
-        g.sim:close()
       end)
       assert.is_true(dropped > 0)
     end)
@@ -180,7 +179,6 @@ for _, method in ipairs(METHODS) do
         for _, body in ipairs(g.bodies.bob) do count[body] = (count[body] or 0) + 1 end
         for i = 1, sent do assert.equal(1, count[tostring(i)], i) end
         assert_drained(g)
-        g.sim:close()
       end)
     end)
 
@@ -202,7 +200,6 @@ for _, method in ipairs(METHODS) do
         g.sim:run "1s"
         assert.equal(group.sequence(sent), deduplicate(g.bodies.bob))
         assert_drained(g)
-        g.sim:close()
       end)
     end)
 
@@ -470,7 +467,6 @@ describe("the unicast sync handshake", function()
       assert.equal(group.sequence(100), g:received "bob")
       assert.equal(group.sequence(100), g:received "ann")
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 end)
@@ -493,7 +489,6 @@ describe("a unicast sender that loses its state", function()
       g.sim:settle()
       assert.equal(ONE_TO_TEN .. " 16 17 18 19 20", g:received "bob")
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 end)

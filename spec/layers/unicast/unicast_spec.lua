@@ -31,7 +31,6 @@ describe("unicast", function()
         assert.same({ ann = 40, bob = 40, cho = 40 }, seen)
       end
       assert_drained(g)
-      g.sim:close()
     end)
   end)
 

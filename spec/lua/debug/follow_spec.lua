@@ -1,16 +1,8 @@
 -- sim:follow: the timeline of one message, built from the packet log and the trace ring.
 
 local fails = require("support.expect").fails
+local has = require("support.expect").has_in_order
 local neap = require "neap"
-
-local function has(timeline, ...)
-  local text, at = tostring(timeline), 1
-  for _, expected in ipairs { ... } do
-    local _, last = text:find(expected, at, true)
-    assert(last, ("%q is missing or out of order in:\n%s"):format(expected, text))
-    at = last
-  end
-end
 
 -- Creates a group of ann, bob and cho. `first` is the seqno of ann's next multicast.
 local function group(with, stack)

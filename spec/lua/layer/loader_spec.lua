@@ -124,9 +124,7 @@ describe("a plug-in", function()
   local dir = build.scratch .. "/" .. SUBDIR
 
   local function read(name)
-    local file = assert(io.open(dir .. name, "rb"))
-    local bytes = file:read "*a"
-    file:close()
+    local bytes = build.read(dir .. name)
     return bytes
   end
 

@@ -34,9 +34,7 @@ local function remove_files()
 end
 
 local function content(path)
-  local f = assert(io.open(path))
-  local text = f:read "*a"
-  f:close()
+  local text = build.read(path)
   return text
 end
 

@@ -1,20 +1,11 @@
 -- Tests the REPL commands for time, breakpoints and tracing by piping input to `neap repl`.
 
 local build = require "support.build"
+local has = require("support.expect").has_in_order
 
 local function run_repl(lines, options)
   local path = build.write("time-input.txt", table.concat(lines, "\n") .. "\n")
   return build.run(("timeout 60 %s repl %s <%s"):format(build.neap, options or "", path))
-end
-
--- Asserts that `text` contains the given strings in order.
-local function has(text, ...)
-  local at = 1
-  for _, expected in ipairs { ... } do
-    local _, last = text:find(expected, at, true)
-    assert(last, ("%q is missing or out of order in:\n%s"):format(expected, text))
-    at = last
-  end
 end
 
 describe("the REPL", function()

@@ -4,6 +4,7 @@ local PRIVATE = require "neap.runtime.private"
 local Snapshot = require "neap.why.snapshot"
 local build = require "support.build"
 local group = require "support.group"
+local has = require("support.expect").has_all
 local keys = require "neap.base.keys"
 local neap = require "neap"
 local pty = require "support.pty"
@@ -11,10 +12,6 @@ local seeds = require "support.seeds"
 local serialize = require "neap.base.serialize"
 local why = require "neap.why"
 local why_group = require "neap.why.group"
-
-local function has(answer, ...)
-  for _, part in ipairs { ... } do require("support.expect").has(tostring(answer), part) end
-end
 
 local function is_quiet(answer) return tostring(answer):find "nothing is stuck" ~= nil end
 

@@ -3,15 +3,9 @@
 local Snapshot = require "neap.why.snapshot"
 local flush = require "neap.why.flush"
 local group = require "support.group"
+local has = require("support.expect").has_all
 local neap = require "neap"
 local why = require "neap.why"
-
-local function has(answer, ...)
-  local text = tostring(answer)
-  for _, part in ipairs { ... } do
-    assert(text:find(part, 1, true), ("no %q in:\n%s"):format(part, text))
-  end
-end
 
 local function blames(answer, name, ...)
   assert.same({ name }, answer.responsible, tostring(answer))

@@ -2,18 +2,12 @@
 
 local Snapshot = require "neap.why.snapshot"
 local group = require "support.group"
+local has = require("support.expect").has_all
 local join = require "neap.why.join"
 local neap = require "neap"
 local send = require "neap.why.send"
 local suspect = require "neap.why.suspect"
 local why = require "neap.why"
-
-local function has(answer, ...)
-  local text = tostring(answer)
-  for _, part in ipairs { ... } do
-    assert(text:find(part, 1, true), ("no %q in:\n%s"):format(part, text))
-  end
-end
 
 local function start_sync_send(g, duration)
   local handle = g.ann:send("now", { rsvp = true, wait = false, timeout = "60s" })
