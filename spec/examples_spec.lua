@@ -210,6 +210,12 @@ describe("examples", function()
     assert(plain and compressed and compressed * 4 < tonumber(plain), text)
   end)
 
+  it("27 keeps a sender within its window", function()
+    local text = example "27-flow-control/main.lua"
+    assert_matches(text, "plain: bob processed 200 of 200, and ann was at most 200 ahead")
+    assert_matches(text, "window: bob processed 200 of 200, and ann was at most 10 ahead")
+  end)
+
   it("24 drops a message whose length is forged or whose data is corrupt", function()
     local neap = require "neap"
     local compress = dofile "examples/24-compress/compress.lua"

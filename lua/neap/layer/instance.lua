@@ -947,6 +947,7 @@ end
 
 --- Arranges for `seqno` to count as processed when the message is freed, normally after delivery.
 --- Raises an error if the message is already attached to a tracker or the seqno is invalid.
+--- Above `nakack` and `unicast`, reliable messages already are; use self:done there.
 --- A message has one receipt at a time, so it counts as processed earlier if it is passed down, or
 --- passed up with the header of `nakack` or `unicast` from below that layer.
 ---@api receipts:attach

@@ -1,0 +1,4 @@
+return extend("lan", {
+  "The lan stack with a sliding window for multicasts.",
+  before("rsvp", window { size = 10 }),
+})
