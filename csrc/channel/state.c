@@ -165,7 +165,7 @@ int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_
   struct neap_state_provide *provide = &channel->provide;
   if (channel->state != NEAP_CHANNEL_JOINED || !is_providing(channel, request_id))
     return NEAP_CLOSED;
-  uint64_t chunk_size = neap_requests_param(channel, "state_transfer", "chunk_size", UINT64_MAX);
+  uint64_t chunk_size = neap_requests_param(channel, "state", "chunk_size", UINT64_MAX);
   chunk_size = neap_min(chunk_size, neap_min(stack->max_body, (uint64_t)MAX_CHUNK_BYTES));
   size_t accepted = 0;
   while (accepted < len) {
