@@ -145,7 +145,7 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
 
 static void on_request(struct neap_channel *channel, uint32_t request_id)
 {
-  uint64_t window = neap_requests_param(channel, "state_transfer", "window_bytes", 0);
+  uint64_t window = neap_requests_param(channel, "state", "window_bytes", 0);
   channel->provide =
     (struct neap_state_provide){.request_id = request_id, .is_active = true, .limit = window};
 }
