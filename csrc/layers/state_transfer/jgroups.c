@@ -38,11 +38,11 @@ static struct neap_msg *new_message(
   return m;
 }
 
-void state_jgroups_send_request(struct state_transfer *s)
+void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to)
 {
   unsigned flags = NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_SKIP_BARRIER;
   struct neap_state_hdr hdr = {.type = NEAP_STATE_JGROUPS_REQ};
-  neap_pass_down_msg(&s->layer, new_message(s, s->provider, flags, hdr));
+  neap_pass_down_msg(&s->layer, new_message(s, to, flags, hdr));
 }
 
 /* ---- Exceptions ---- */
@@ -95,41 +95,44 @@ void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t
 
 /* ---- Building the response ---- */
 
-void state_jgroups_append(struct state_transfer *s, const void *bytes, uint32_t len)
+void state_jgroups_append(
+  struct state_transfer *s, struct neap_slab **collected, const void *bytes, uint32_t len)
 {
   struct neap_world *world = neap_world_of(&s->layer);
-  struct neap_slab *old = s->collected;
+  struct neap_slab *old = *collected;
   uint32_t used = old ? old->used : 0;
   if (!old || old->size - used < len) {
-    s->collected = neap_slab_new(world, 2 * used + len);
+    *collected = neap_slab_new(world, 2 * used + len);
     if (old) {
-      memcpy(s->collected->at, old->at, used);
+      memcpy((*collected)->at, old->at, used);
       neap_slab_free(world, old);
     }
   }
-  if (len) memcpy(s->collected->at + used, bytes, len);
-  s->collected->used = used + len;
+  if (len) memcpy((*collected)->at + used, bytes, len);
+  (*collected)->used = used + len;
 }
 
-void state_jgroups_free_collected(struct state_transfer *s)
+void state_jgroups_free_collected(struct state_transfer *s, struct neap_slab **collected)
 {
-  if (s->collected) neap_slab_free(neap_world_of(&s->layer), s->collected);
-  s->collected = NULL;
+  if (*collected) neap_slab_free(neap_world_of(&s->layer), *collected);
+  *collected = NULL;
 }
 
-void state_jgroups_send_response(struct state_transfer *s)
+void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
+  struct neap_slab **collected, const struct neap_digest *start_digest, uint64_t tag)
 {
+  uint32_t state_len = *collected ? (*collected)->used : 0;
   uint8_t digest[STATE_DIGEST_BYTES_MAX];
   struct neap_writer w = {digest, digest + sizeof digest, false};
-  neap_write_digest(&w, s->provided_digest);
+  neap_write_digest(&w, start_digest);
   NEAP_ASSERT(!w.full);
-  state_jgroups_append(s, digest, (uint32_t)(w.at - digest));
-  struct neap_msg *m = neap_msg_new_internal(&s->layer, s->current.peer, NEAP_NO_FC);
-  neap_msg_set_slice(m, s->collected, s->collected->at, s->collected->used);
+  state_jgroups_append(s, collected, digest, (uint32_t)(w.at - digest));
+  struct neap_msg *m = neap_msg_new_internal(&s->layer, to, NEAP_NO_FC);
+  neap_msg_set_slice(m, *collected, (*collected)->at, (*collected)->used);
   *neap_state_hdr_put(m, &s->layer) = (struct neap_state_hdr){
-    .type = NEAP_STATE_JGROUPS_RSP, .digest = neap_msg_split_body(m, (uint32_t)s->send_offset)};
-  state_jgroups_free_collected(s);
-  neap_msg_watch(&s->layer, m, s->provide_id, 0);
+    .type = NEAP_STATE_JGROUPS_RSP, .digest = neap_msg_split_body(m, state_len)};
+  state_jgroups_free_collected(s, collected);
+  neap_msg_watch(&s->layer, m, tag, 0);
   neap_pass_down_msg(&s->layer, m);
 }
 
@@ -140,14 +143,15 @@ struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const st
   struct neap_slice bytes = neap_state_hdr_get(m, &s->layer)->digest;
   struct neap_reader r = neap_reader_of(bytes.at, bytes.len);
   struct neap_digest *digest = neap_read_digest(&r, s->layer.stack);
-  s->malformed += !digest;
+  s->metrics.malformed += !digest;
   return digest;
 }
 
-bool state_jgroups_is_behind(const struct state_transfer *s, const struct neap_digest *digest)
+bool state_jgroups_is_behind(
+  const struct neap_digest *held_digest, const struct neap_digest *digest)
 {
-  for (uint32_t i = 0; i < s->held_digest->count; i++) {
-    const struct neap_digest_entry *held = &s->held_digest->entries[i];
+  for (uint32_t i = 0; i < held_digest->count; i++) {
+    const struct neap_digest_entry *held = &held_digest->entries[i];
     const struct neap_digest_entry *entry = neap_digest_find(digest, held->peer);
     if ((entry ? entry->delivered : 0) < held->delivered) return true;
   }
@@ -164,15 +168,16 @@ static void raise_to_buffered(struct neap_digest *digest, const struct neap_batc
   }
 }
 
-struct neap_digest *state_jgroups_end_digest(const struct state_transfer *s)
+struct neap_digest *state_jgroups_end_digest(
+  const struct neap_digest *start_digest, const struct neap_queue *buffer)
 {
-  struct neap_digest *digest = neap_digest_new(s->start_digest->count);
-  for (uint32_t i = 0; i < s->start_digest->count; i++) {
-    struct neap_digest_entry entry = s->start_digest->entries[i];
+  struct neap_digest *digest = neap_digest_new(start_digest->count);
+  for (uint32_t i = 0; i < start_digest->count; i++) {
+    struct neap_digest_entry entry = start_digest->entries[i];
     entry.delivered = entry.received;
     neap_digest_add(digest, entry);
   }
-  for (const struct neap_queue_item *item = s->buffer.first; item; item = item->next)
+  for (const struct neap_queue_item *item = buffer->first; item; item = item->next)
     raise_to_buffered(digest, &item->batch);
   return digest;
 }

@@ -16,7 +16,8 @@
  *
  * Invariant: between handlers, the queue is empty unless `paused` is set. */
 
-#include "layers/state_transfer/state_transfer.h"
+#include "layers/state_transfer/provider.h"
+#include "layers/state_transfer/requester.h"
 
 /* With more deferred views than this, the transfers that cause the pause are restarted. It allows
  * for one flush per member of a large group that joins at once, and is otherwise a guess. */
@@ -28,7 +29,7 @@ void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
     if (state_is_reliable_mcast(m))
-      neap_queue_push(&s->deferred, m);
+      neap_queue_push(&s->pause.deferred, m);
     else
       neap_batch_push(&out, m);
   }
@@ -37,35 +38,36 @@ void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
 
 void state_defer_event(struct state_transfer *s, const struct neap_event *event)
 {
-  neap_queue_push_event(&s->deferred, event);
-  s->deferred_views += event->kind == NEAP_EVENT_VIEW;
+  neap_queue_push_event(&s->pause.deferred, event);
+  s->pause.deferred_views += event->kind == NEAP_EVENT_VIEW;
 }
 
 static void pass_first(struct state_transfer *s)
 {
-  const struct neap_queue_item *item = s->deferred.first;
+  const struct neap_queue_item *item = s->pause.deferred.first;
   if (!item->batch.first && item->event.kind == NEAP_EVENT_VIEW) {
-    s->delivered_view = item->event.view.view->number;
-    s->deferred_views--;
+    s->pause.delivered_view = item->event.view.view->number;
+    s->pause.deferred_views--;
   }
-  neap_queue_pass_first(&s->deferred, &s->layer, state_deliver);
+  neap_queue_pass_first(&s->pause.deferred, &s->layer, state_deliver);
 }
 
 void state_update_pause(struct state_transfer *s)
 {
-  if (s->deferred_views > DEFERRED_VIEWS_MAX) {
+  if (s->pause.deferred_views > DEFERRED_VIEWS_MAX) {
     const char *reason = "too many views were installed during the state transfer";
-    state_provide_end_pause(s, reason);
-    state_fetch_end_pause(s, reason);
+    state_provide_end_pause(s->provider, reason);
+    state_fetch_end_pause(s->requester, reason);
   }
   for (;;) {
-    if (s->app_blocked && !s->in_flush && !s->deferred_views) {
-      s->app_blocked = false;
+    if (s->pause.app_blocked && !s->pause.in_flush && !s->pause.deferred_views) {
+      s->pause.app_blocked = false;
       state_notify(s, NEAP_EVENT(unblock));
     }
-    state_serve_next(s);
-    s->paused = state_fetch_needs_pause(s) || state_provide_needs_pause(s);
-    if (s->paused || !s->deferred.first) return;
+    state_serve_next(s->provider);
+    s->pause.paused =
+      state_fetch_needs_pause(s->requester) || state_provide_needs_pause(s->provider);
+    if (s->pause.paused || !s->pause.deferred.first) return;
     pass_first(s);
   }
 }

@@ -25,7 +25,7 @@
  * hold timer runs exactly as long. Mode flush has no hold. A JGroups requester sends no STORED, so
  * its hold moves to lingering_holds when it has acked the state. */
 
-#include "layers/state_transfer/state_transfer.h"
+#include "layers/state_transfer/provider.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -33,252 +33,267 @@
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 
+bool state_is_providing(const struct state_transfer *s)
+{
+  const struct provider *p = s->provider;
+  /* A JGroups requester can be finished well before its ack arrives. */
+  bool awaits_ack = p->step == PROVIDE_ENDED && neap_peer_is_jgroups(p->current.peer);
+  return p->step && !awaits_ack;
+}
+
 /* ---- Holds ---- */
 
 /* Keeps senders from purging the multicasts after `digest`, which the state requester still needs.
  * To do so, tells the layers below not to advance this member's acks and stability votes beyond
  * `digest`. If `digest` is NULL, the acks and votes do not advance at all. */
-static void set_hold(struct state_transfer *s, struct neap_digest *digest)
+static void set_hold(struct provider *p, struct neap_digest *digest)
 {
   neap_event_down(
-    &s->layer, &NEAP_EVENT(hold, .hold_id = s->hold_id, .digest = neap_digest_ref(digest)));
+    p->layer, &NEAP_EVENT(hold, .hold_id = p->hold_id, .digest = neap_digest_ref(digest)));
 }
 
-static void renew_hold(struct state_transfer *s)
+static void renew_hold(struct provider *p)
 {
-  neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
-  neap_event_down(&s->layer, &NEAP_EVENT(hold, .hold_id = s->hold_id));
+  neap_timer_start(p->layer, &p->hold_timer, p->shared->params.hold_timeout);
+  neap_event_down(p->layer, &NEAP_EVENT(hold, .hold_id = p->hold_id));
 }
 
-static void release_hold(struct state_transfer *s)
+static void release_hold(struct provider *p)
 {
-  if (!s->hold_id) return;
-  struct neap_event event = NEAP_EVENT(release, .hold_id = s->hold_id);
-  s->hold_id = 0;
-  neap_timer_stop(&s->hold_timer);
-  neap_event_down(&s->layer, &event);
+  if (!p->hold_id) return;
+  struct neap_event event = NEAP_EVENT(release, .hold_id = p->hold_id);
+  p->hold_id = 0;
+  neap_timer_stop(&p->hold_timer);
+  neap_event_down(p->layer, &event);
 }
 
 /* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
-static void prolong_hold(struct state_transfer *s)
+static void prolong_hold(struct provider *p)
 {
-  uint64_t *slot = &s->lingering_holds[s->lingering_holds[0] ? 1 : 0];
+  uint64_t *slot = &p->lingering_holds[p->lingering_holds[0] ? 1 : 0];
   /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
    * Its jgroups_hold_time starts only when the first slot's has ended. */
   if (*slot) return;
-  *slot = s->hold_id;
-  s->hold_id = 0;
-  neap_timer_stop(&s->hold_timer);
-  if (!s->linger_timer.armed) neap_timer_start(&s->layer, &s->linger_timer, s->jgroups_hold_time);
+  *slot = p->hold_id;
+  p->hold_id = 0;
+  neap_timer_stop(&p->hold_timer);
+  if (!p->linger_timer.armed)
+    neap_timer_start(p->layer, &p->linger_timer, p->shared->params.jgroups_hold_time);
 }
 
-void state_on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Releases the older of p->lingering_holds. */
+static void on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct state_transfer *s = (struct state_transfer *)layer;
-  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = s->lingering_holds[0]));
-  s->lingering_holds[0] = s->lingering_holds[1];
-  s->lingering_holds[1] = 0;
-  if (s->lingering_holds[0]) neap_timer_start(layer, timer, s->jgroups_hold_time);
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->lingering_holds[0]));
+  p->lingering_holds[0] = p->lingering_holds[1];
+  p->lingering_holds[1] = 0;
+  if (p->lingering_holds[0]) neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
 }
 
 /* ---- Completion and abort ---- */
 
-static void reopen_barrier(struct state_transfer *s)
+static void reopen_barrier(struct provider *p)
 {
-  struct neap_event event = NEAP_EVENT(open_barrier, .barrier_id = s->provide_id);
-  if (s->current.mode == STATE_BARRIER) neap_event_down(&s->layer, &event);
+  struct neap_event event = NEAP_EVENT(open_barrier, .barrier_id = p->barrier_id);
+  if (p->current.mode == STATE_BARRIER) neap_event_down(p->layer, &event);
 }
 
 /* Sends a REFUSE message to tell `peer` that its state request `number` is rejected or aborted. The
  * code NEAP_RESET marks the refusal as temporary, so the requester tries again. */
 static void send_refusal(
-  struct state_transfer *s, struct neap_peer *peer, uint32_t number, int code, const char *reason)
+  struct provider *p, struct neap_peer *peer, uint32_t number, int code, const char *reason)
 {
-  s->refused++;
+  p->shared->metrics.refused++;
   if (neap_peer_is_jgroups(peer)) {
-    state_jgroups_send_exception(s, peer, reason);
+    state_jgroups_send_exception(p->shared, peer, reason);
     return;
   }
-  struct neap_msg *m = state_msg_new(s, peer,
+  struct neap_msg *m = state_msg_new(p->shared, peer,
     (struct neap_state_ext_hdr){
       .type = NEAP_STATE_REFUSE, .number = number, .code = (uint8_t)-code});
   neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
-  neap_pass_down_msg(&s->layer, m);
+  neap_pass_down_msg(p->layer, m);
 }
 
 /* Frees the resources of the state request being served, and starts to serve the next one. */
-static void finish_request(struct state_transfer *s)
+static void finish_request(struct provider *p)
 {
-  release_hold(s);
-  neap_timer_stop(&s->stall_timer);
-  neap_timer_stop(&s->drain_timer);
-  s->provide_step = PROVIDE_IDLE;
-  neap_peer_unref(s->current.peer);
-  s->current = (struct request){0};
-  neap_digest_unref(s->provided_digest);
-  s->provided_digest = NULL;
-  state_jgroups_free_collected(s);
-  s->send_offset = s->send_limit = 0;
-  s->state_was_read = false;
-  state_serve_next(s);
+  release_hold(p);
+  neap_timer_stop(&p->stall_timer);
+  neap_timer_stop(&p->drain_timer);
+  p->step = PROVIDE_IDLE;
+  neap_peer_unref(p->current.peer);
+  p->current = (struct request){0};
+  neap_digest_unref(p->provided_digest);
+  p->provided_digest = NULL;
+  state_jgroups_free_collected(p->shared, &p->collected);
+  p->barrier_id = p->send_offset = p->send_limit = 0;
+  p->state_was_read = false;
+  state_serve_next(p);
 }
 
 /* Aborts the current transfer, if any, and tells the application to stop writing. */
-static void abort_transfer(struct state_transfer *s)
+static void abort_transfer(struct provider *p)
 {
-  if (!s->provide_step) return;
-  if (s->provide_step == PROVIDE_CLOSING || s->provide_step == PROVIDE_AWAIT_APP) reopen_barrier(s);
-  if (s->provide_step == PROVIDE_AWAIT_APP || s->provide_step == PROVIDE_READING)
-    state_notify(s, NEAP_EVENT(state_stop, .request_id = s->provide_id));
-  finish_request(s);
+  if (!p->step) return;
+  if (p->step == PROVIDE_CLOSING || p->step == PROVIDE_AWAIT_APP) reopen_barrier(p);
+  if (p->step == PROVIDE_AWAIT_APP || p->step == PROVIDE_READING)
+    state_notify(p->shared, NEAP_EVENT(state_stop, .request_id = p->provide_id));
+  finish_request(p);
 }
 
-static void refuse_current(struct state_transfer *s, int code, const char *reason)
+static void refuse_current(struct provider *p, int code, const char *reason)
 {
-  send_refusal(s, s->current.peer, s->current.number, code, reason);
-  abort_transfer(s);
+  send_refusal(p, p->current.peer, p->current.number, code, reason);
+  abort_transfer(p);
 }
 
-void state_on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
+static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct state_transfer *s = (struct state_transfer *)layer;
-  s->hold_timeouts++;
-  refuse_current(s, NEAP_RESET, "the state provider's hold_timeout expired");
-  state_update(s);
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  p->shared->metrics.hold_timeouts++;
+  refuse_current(p, NEAP_RESET, "the state provider's hold_timeout expired");
+  state_update(p->shared);
 }
 
 /* Aborts a state transfer whose requester has stopped acking while other requesters are waiting.
  * The refusal is marked as permanent (NEAP_REFUSED). If they retried, two slow requesters could
  * keep causing each other's transfers to be aborted. */
-void state_on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
+static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct state_transfer *s = (struct state_transfer *)layer;
+  struct provider *p = ((struct state_transfer *)layer)->provider;
   refuse_current(
-    s, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
-  state_update(s);
-}
-
-void state_update_stall_timer(struct state_transfer *s)
-{
-  bool has_unacked = s->provide_step == PROVIDE_READING && neap_peer_is_neap(s->current.peer) &&
-                     s->send_offset + s->send_window > s->send_limit;
-  if (!has_unacked || (state_next_request(s) == s->queued && !s->paused))
-    neap_timer_stop(&s->stall_timer);
-  else if (!s->stall_timer.armed)
-    neap_timer_start(&s->layer, &s->stall_timer, s->stall_timeout);
+    p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
+  state_update(p->shared);
 }
 
 /* ---- Request queue ---- */
 
-static void notify_application(struct state_transfer *s)
+static void notify_application(struct provider *p)
 {
-  bool is_flush = s->current.mode == STATE_FLUSH;
-  s->provide_step = PROVIDE_AWAIT_APP;
+  bool is_flush = p->current.mode == STATE_FLUSH;
+  p->step = PROVIDE_AWAIT_APP;
   if (!is_flush) {
-    s->hold_id = STATE_PROVIDER_HOLD | ++s->last_hold;
-    set_hold(s, NULL);
-    neap_timer_start(&s->layer, &s->hold_timer, s->hold_timeout);
+    p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
+    set_hold(p, NULL);
+    neap_timer_start(p->layer, &p->hold_timer, p->shared->params.hold_timeout);
   }
-  state_notify(s, NEAP_EVENT(state_request, .request_id = s->provide_id,
-                    .peer = neap_peer_ref(s->current.peer), .at_view = is_flush));
+  state_notify(p->shared, NEAP_EVENT(state_request, .request_id = p->provide_id,
+                            .peer = neap_peer_ref(p->current.peer), .at_view = is_flush));
 }
 
 /* Continues a request for which the application has processed enough. */
-static void continue_request(struct state_transfer *s)
+static void continue_request(struct provider *p)
 {
-  if (s->current.mode != STATE_BARRIER) {
-    notify_application(s);
+  if (p->current.mode != STATE_BARRIER) {
+    notify_application(p);
     return;
   }
-  s->provide_step = PROVIDE_CLOSING;
-  neap_query_down(&s->layer,
-    &NEAP_EVENT(close_barrier, .barrier_id = s->provide_id, .peer = neap_peer_ref(s->current.peer),
-      .timeout = s->drain_timeout, .suspend_delivery = true));
+  p->step = PROVIDE_CLOSING;
+  p->barrier_id = ++p->shared->last_barrier_id;
+  neap_query_down(p->layer,
+    &NEAP_EVENT(close_barrier, .barrier_id = p->barrier_id, .peer = neap_peer_ref(p->current.peer),
+      .timeout = p->shared->params.drain_timeout, .suspend_delivery = true));
 }
 
-static void start_request(struct state_transfer *s)
+static void start_request(struct provider *p)
 {
-  bool has_vsync = state_has_virtual_synchrony(s->layer.view);
-  if (!has_vsync && !s->layer.stack->abandoned_receipts) s->must_drain = false;
-  if (state_is_fetching(s)) {
+  bool has_vsync = state_has_virtual_synchrony(p->layer->view);
+  if (!has_vsync && !p->layer->stack->abandoned_receipts) p->must_drain = false;
+  if (state_is_fetching(p->shared)) {
     /* This member began to fetch a state itself while the request was waiting. */
-    send_refusal(s, s->current.peer, s->current.number, NEAP_REFUSED,
+    send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED,
       "the state provider is fetching the state itself");
-    finish_request(s);
-  } else if (s->layer.view->number < s->current.view) {
-    s->provide_step = PROVIDE_AWAIT_VIEW;
-  } else if (s->must_drain && has_vsync) {
-    s->provide_step = PROVIDE_AWAIT_DRAINED;
-    state_notify(s, NEAP_EVENT(drain, .barrier_id = STATE_PROVIDER_DRAIN | s->provide_id));
-  } else if (s->must_drain) {
-    if (s->provide_step != PROVIDE_DRAINING)
-      s->drain_deadline = neap_now(&s->layer) + s->drain_timeout;
-    s->provide_step = PROVIDE_DRAINING;
-    neap_timer_start(&s->layer, &s->drain_timer, DRAIN_POLL_INTERVAL);
+    finish_request(p);
+  } else if (p->layer->view->number < p->current.view) {
+    p->step = PROVIDE_AWAIT_VIEW;
+  } else if (p->must_drain && has_vsync) {
+    p->step = PROVIDE_AWAIT_DRAINED;
+    p->barrier_id = ++p->shared->last_barrier_id;
+    state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id));
+  } else if (p->must_drain) {
+    if (p->step != PROVIDE_DRAINING)
+      p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
+    p->step = PROVIDE_DRAINING;
+    neap_timer_start(p->layer, &p->drain_timer, DRAIN_POLL_INTERVAL);
   } else {
-    continue_request(s);
+    continue_request(p);
   }
 }
 
-void state_on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Continues a transfer in PROVIDE_DRAINING, or refuses it after drain_timeout. */
+static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct state_transfer *s = (struct state_transfer *)layer;
-  if (layer->stack->abandoned_receipts && neap_now(layer) >= s->drain_deadline)
-    refuse_current(s, NEAP_REFUSED, "the state provider's callbacks did not return in time");
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  if (layer->stack->abandoned_receipts && neap_now(layer) >= p->drain_deadline)
+    refuse_current(p, NEAP_REFUSED, "the state provider's callbacks did not return in time");
   else
-    start_request(s);
-  state_update(s);
+    start_request(p);
+  state_update(p->shared);
 }
 
-void state_provide_on_drained(struct state_transfer *s, int code)
+void state_provide_on_drained(struct provider *p, int code)
 {
-  if (s->provide_step != PROVIDE_AWAIT_DRAINED) return;
   if (code < 0) {
-    refuse_current(s, NEAP_REFUSED, "the state provider cannot process its earlier messages");
+    refuse_current(p, NEAP_REFUSED, "the state provider cannot process its earlier messages");
     return;
   }
-  s->must_drain = s->deferred_views > 0;
-  continue_request(s);
+  p->must_drain = p->shared->pause.deferred_views > 0;
+  continue_request(p);
 }
 
-static bool can_serve(const struct state_transfer *s, const struct request *r)
+static bool can_serve(const struct provider *p, const struct request *r)
 {
-  if (!neap_in_view(s->layer.view, r->peer)) return false;
+  if (!neap_in_view(p->layer->view, r->peer)) return false;
   return r->mode == STATE_FLUSH
-           ? r->view == s->delivered_view
-           : !s->app_blocked && !s->deferred.first && !state_provide_needs_pause(s);
+           ? r->view == p->shared->pause.delivered_view
+           : !p->shared->pause.app_blocked && !p->shared->pause.deferred.first &&
+               !state_provide_needs_pause(p);
 }
 
-uint64_t state_next_request(const struct state_transfer *s)
+/* Returns the index of the first queued request that can be served now, or p->queued if none. */
+static uint64_t next_request(const struct provider *p)
 {
   uint64_t index = 0;
-  while (index < s->queued && !can_serve(s, &s->queue[index])) index++;
+  while (index < p->queued && !can_serve(p, &p->queue[index])) index++;
   return index;
+}
+
+void state_update_stall_timer(struct provider *p)
+{
+  bool has_unacked = p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
+                     p->send_offset + p->send_window > p->send_limit;
+  if (!has_unacked || (next_request(p) == p->queued && !p->shared->pause.paused))
+    neap_timer_stop(&p->stall_timer);
+  else if (!p->stall_timer.armed)
+    neap_timer_start(p->layer, &p->stall_timer, p->shared->params.stall_timeout);
 }
 
 /* Records the number of the peer's latest state request. Returns false if it is not new, which
  * happens when a reopened unicast connection delivers a request again. */
-static bool record_request(struct state_transfer *s, struct neap_peer *peer, uint32_t number)
+static bool record_request(struct provider *p, struct neap_peer *peer, uint32_t number)
 {
-  if (!neap_in_view(s->layer.view, peer)) return true;
-  struct state_peer *p = neap_peer_state(&s->layer, peer);
-  if (p->last_request_received && (int32_t)(number - p->last_request_received) <= 0) return false;
-  p->last_request_received = number;
+  if (!neap_in_view(p->layer->view, peer)) return true;
+  struct state_peer *member = neap_peer_state(p->layer, peer);
+  if (member->last_request_received && (int32_t)(number - member->last_request_received) <= 0)
+    return false;
+  member->last_request_received = number;
   return true;
 }
 
-void state_serve_next(struct state_transfer *s)
+void state_serve_next(struct provider *p)
 {
-  uint64_t index = state_next_request(s);
-  if (s->provide_step || index == s->queued) return;
-  s->current = s->queue[index];
+  uint64_t index = next_request(p);
+  if (p->step || index == p->queued) return;
+  p->current = p->queue[index];
   /* Remember the request's number, to detect duplicates. The number was not recorded on arrival if
    * the requester was not yet a member. */
-  record_request(s, s->current.peer, s->current.number);
-  s->queued--;
-  for (uint64_t i = index; i < s->queued; i++) s->queue[i] = s->queue[i + 1];
-  if (!++s->provide_id) s->provide_id = 1;
-  start_request(s);
+  record_request(p, p->current.peer, p->current.number);
+  p->queued--;
+  for (uint64_t i = index; i < p->queued; i++) p->queue[i] = p->queue[i + 1];
+  if (!++p->provide_id) p->provide_id = 1;
+  start_request(p);
 }
 
 /* Returns true if `peer` may request the state. Members of the local view may. A non-member
@@ -286,232 +301,235 @@ void state_serve_next(struct state_transfer *s)
  * joined in a view that has not arrived here yet. A request from before a merge is void, because
  * its sender restarts the transfer in the merge view, unless it runs JGroups. */
 static bool is_valid_requester(
-  const struct state_transfer *s, const struct neap_peer *peer, uint64_t view)
+  const struct provider *p, const struct neap_peer *peer, uint64_t view)
 {
-  if (view < s->merge_view && neap_peer_is_neap(peer)) return false;
-  return neap_in_view(s->layer.view, peer) || view > s->layer.view->number;
+  if (view < p->merge_view && neap_peer_is_neap(peer)) return false;
+  return neap_in_view(p->layer->view, peer) || view > p->layer->view->number;
 }
 
 /* Returns true if the request `r` is still valid in the current view. In mode flush, that is the
  * case as long as the requester installs the same views, including merge views. */
-static bool is_valid_request(const struct state_transfer *s, const struct request *r)
+static bool is_valid_request(const struct provider *p, const struct request *r)
 {
-  if (r->mode != STATE_FLUSH) return is_valid_requester(s, r->peer, r->view);
-  return r->view == s->layer.view->number || state_is_transitional(s, r->peer);
+  if (r->mode != STATE_FLUSH) return is_valid_requester(p, r->peer, r->view);
+  return r->view == p->layer->view->number || state_is_transitional(p->shared, r->peer);
 }
 
 /* Removes the queued requests of `peer` (may be NULL) and of members that have left. */
-static void remove_requests(struct state_transfer *s, const struct neap_peer *peer)
+static void remove_requests(struct provider *p, const struct neap_peer *peer)
 {
   uint64_t kept = 0;
-  for (uint64_t i = 0; i < s->queued; i++) {
-    struct neap_peer *requester = s->queue[i].peer;
-    if (requester == peer || !is_valid_request(s, &s->queue[i]))
+  for (uint64_t i = 0; i < p->queued; i++) {
+    struct neap_peer *requester = p->queue[i].peer;
+    if (requester == peer || !is_valid_request(p, &p->queue[i]))
       neap_peer_unref(requester);
     else
-      s->queue[kept++] = s->queue[i];
+      p->queue[kept++] = p->queue[i];
   }
-  s->queued = kept;
+  p->queued = kept;
 }
 
-static void schedule_queue_notice(struct state_transfer *s)
+static void schedule_queue_notice(struct provider *p)
 {
-  if (s->queued)
-    neap_timer_reduce(&s->layer, &s->queue_timer, state_keepalive_interval(s->stall_timeout));
+  if (p->queued)
+    neap_timer_reduce(
+      p->layer, &p->queue_timer, state_keepalive_interval(p->shared->params.stall_timeout));
 }
 
-/* The wait in the queue is finite, because one side aborts the current transfer if it stalls. */
-void state_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Tells the waiting requesters that their requests are still queued. The wait is finite, because
+ * one side aborts the current transfer if it stalls. */
+static void on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct state_transfer *s = (struct state_transfer *)layer;
-  for (const struct request *r = s->queue; r < s->queue + s->queued; r++) {
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
-    if (neap_in_view(layer->view, r->peer)) state_send(s, r->peer, hdr);
+    if (neap_in_view(layer->view, r->peer)) state_send(p->shared, r->peer, hdr);
   }
-  schedule_queue_notice(s);
+  schedule_queue_notice(p);
 }
 
 /* Queues or refuses a request. Borrows request.peer. */
-static void add_request(struct state_transfer *s, struct request request)
+static void add_request(struct provider *p, struct request request)
 {
   struct neap_peer *peer = request.peer;
   /* Half of the queue is reserved for members, so that non-members cannot fill it. */
-  uint64_t capacity = neap_in_view(s->layer.view, peer) ? STATE_QUEUE_MAX : STATE_QUEUE_MAX / 2;
-  if (!is_valid_requester(s, peer, request.view) || !record_request(s, peer, request.number)) {
-    s->stale++;
+  uint64_t capacity = neap_in_view(p->layer->view, peer) ? STATE_QUEUE_MAX : STATE_QUEUE_MAX / 2;
+  if (!is_valid_requester(p, peer, request.view) || !record_request(p, peer, request.number)) {
+    p->shared->metrics.stale++;
     return;
   }
-  remove_requests(s, peer); /* A new request supersedes the member's earlier ones. */
-  if (s->provide_step && s->current.peer == peer) abort_transfer(s);
-  if (state_is_fetching(s)) {
+  remove_requests(p, peer); /* A new request supersedes the member's earlier ones. */
+  if (p->step && p->current.peer == peer) abort_transfer(p);
+  if (state_is_fetching(p->shared)) {
     send_refusal(
-      s, peer, request.number, NEAP_REFUSED, "the state provider is fetching the state itself");
-  } else if (s->queued >= capacity) {
+      p, peer, request.number, NEAP_REFUSED, "the state provider is fetching the state itself");
+  } else if (p->queued >= capacity) {
     send_refusal(
-      s, peer, request.number, NEAP_REFUSED, "the state provider's request queue is full");
+      p, peer, request.number, NEAP_REFUSED, "the state provider's request queue is full");
   } else {
     neap_peer_ref(peer);
-    s->queue[s->queued++] = request;
-    state_serve_next(s);
-    schedule_queue_notice(s);
+    p->queue[p->queued++] = request;
+    state_serve_next(p);
+    schedule_queue_notice(p);
   }
 }
 
 void state_provide_on_request(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
+  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
   uint8_t mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
-  add_request(s, (struct request){m->from, hdr->view, hdr->number, mode});
+  add_request(p, (struct request){m->from, hdr->view, hdr->number, mode});
 }
 
 /* The request names no view. That of a non-member waits for the next one, which may add it. */
-void state_provide_on_jgroups_request(struct state_transfer *s, struct neap_peer *peer)
+void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer)
 {
-  const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
-  uint64_t view = s->layer.view->number + !neap_in_view(s->layer.view, peer);
-  add_request(s, (struct request){peer, view, p ? p->last_request_received + 1 : 1, STATE_APPLIED});
+  const struct state_peer *member = neap_peer_state_find(p->layer, peer);
+  uint64_t view = p->layer->view->number + !neap_in_view(p->layer->view, peer);
+  add_request(
+    p, (struct request){peer, view, member ? member->last_request_received + 1 : 1, STATE_APPLIED});
 }
 
 /* Queues the requests in mode flush that the new view carries. */
-static void add_annotated_requests(struct state_transfer *s)
+static void add_annotated_requests(struct provider *p)
 {
-  const struct neap_view *view = s->layer.view;
+  const struct neap_view *view = p->layer->view;
   for (const struct neap_annotation *a = view->annotations; a; a = a->next) {
     uint32_t number;
-    if (state_read_annotation(s, a, &number) != neap_self(&s->layer)) continue;
+    if (state_read_annotation(p->shared, a, &number) != neap_self(p->layer)) continue;
     /* A requester that was separated may have missed the view that first carried its request. */
-    if (!state_is_transitional(s, a->member))
-      ((struct state_peer *)neap_peer_state(&s->layer, a->member))->last_request_received = 0;
-    add_request(s, (struct request){a->member, view->number, number, STATE_FLUSH});
+    if (!state_is_transitional(p->shared, a->member))
+      ((struct state_peer *)neap_peer_state(p->layer, a->member))->last_request_received = 0;
+    add_request(p, (struct request){a->member, view->number, number, STATE_FLUSH});
   }
 }
 
-static bool needs_pause(const struct state_transfer *s, const struct request *r)
+static bool needs_pause(const struct provider *p, const struct request *r)
 {
-  return r->mode == STATE_FLUSH && r->view == s->delivered_view;
+  return r->mode == STATE_FLUSH && r->view == p->shared->pause.delivered_view;
 }
 
-bool state_provide_needs_pause(const struct state_transfer *s)
+bool state_provide_needs_pause(const struct provider *p)
 {
-  for (uint64_t i = 0; i < s->queued; i++)
-    if (needs_pause(s, &s->queue[i])) return true;
-  return needs_pause(s, &s->current) && !s->state_was_read;
+  for (uint64_t i = 0; i < p->queued; i++)
+    if (needs_pause(p, &p->queue[i])) return true;
+  return needs_pause(p, &p->current) && !p->state_was_read;
 }
 
-void state_provide_end_pause(struct state_transfer *s, const char *reason)
+void state_provide_end_pause(struct provider *p, const char *reason)
 {
-  while (s->provide_step && state_provide_needs_pause(s)) refuse_current(s, NEAP_RESET, reason);
+  while (p->step && state_provide_needs_pause(p)) refuse_current(p, NEAP_RESET, reason);
 }
 
-void state_provide_on_removal(struct state_transfer *s)
+void state_provide_on_removal(struct provider *p)
 {
-  while (s->queued) neap_peer_unref(s->queue[--s->queued].peer);
-  abort_transfer(s);
-  while (s->lingering_holds[0]) state_on_linger_timer(&s->layer, &s->linger_timer);
-  neap_timer_stop(&s->linger_timer);
+  while (p->queued) neap_peer_unref(p->queue[--p->queued].peer);
+  abort_transfer(p);
+  while (p->lingering_holds[0]) on_linger_timer(p->layer, &p->linger_timer);
+  neap_timer_stop(&p->linger_timer);
 }
 
-void state_provide_on_block(struct state_transfer *s)
+void state_provide_on_block(struct provider *p)
 {
-  if (s->provide_step && s->current.mode != STATE_FLUSH)
-    refuse_current(s, NEAP_RESET, "a flush interrupted the state transfer");
+  if (p->step && p->current.mode != STATE_FLUSH)
+    refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
-void state_provide_on_view(struct state_transfer *s)
+void state_provide_on_view(struct provider *p)
 {
-  if (s->layer.view->merged) s->merge_view = s->layer.view->number;
-  s->must_drain |= s->layer.view->merged || state_has_virtual_synchrony(s->layer.view);
-  remove_requests(s, NULL);
-  if (s->provide_step &&
-      (!neap_in_view(s->layer.view, s->current.peer) || !is_valid_request(s, &s->current)))
-    abort_transfer(s);
-  else if (s->provide_step == PROVIDE_AWAIT_VIEW)
-    start_request(s);
-  else if (s->layer.view->merged && s->provide_step && s->provide_step < PROVIDE_ENDED &&
-           neap_peer_is_jgroups(s->current.peer))
-    refuse_current(s, NEAP_RESET, "groups merged during the state transfer");
-  add_annotated_requests(s);
-  state_serve_next(s);
+  if (p->layer->view->merged) p->merge_view = p->layer->view->number;
+  p->must_drain |= p->layer->view->merged || state_has_virtual_synchrony(p->layer->view);
+  remove_requests(p, NULL);
+  if (p->step &&
+      (!neap_in_view(p->layer->view, p->current.peer) || !is_valid_request(p, &p->current)))
+    abort_transfer(p);
+  else if (p->step == PROVIDE_AWAIT_VIEW)
+    start_request(p);
+  else if (p->layer->view->merged && p->step && p->step < PROVIDE_ENDED &&
+           neap_peer_is_jgroups(p->current.peer))
+    refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
+  add_annotated_requests(p);
+  state_serve_next(p);
 }
 
 /* After a connection reset, sends REFUSE so that `peer` restarts its last state transfer. This
  * includes a transfer that is finished here, because the reset may have lost its last messages. */
-void state_provide_on_reset(struct state_transfer *s, struct neap_peer *peer)
+void state_provide_on_reset(struct provider *p, struct neap_peer *peer)
 {
-  const struct state_peer *p = neap_peer_state_find(&s->layer, peer);
-  if (!p || !p->last_request_received) return;
-  if (neap_peer_is_jgroups(peer) && s->current.peer != peer)
+  const struct state_peer *member = neap_peer_state_find(p->layer, peer);
+  if (!member || !member->last_request_received) return;
+  if (neap_peer_is_jgroups(peer) && p->current.peer != peer)
     return; /* It has acked the last response. */
-  send_refusal(s, peer, p->last_request_received, NEAP_RESET,
+  send_refusal(p, peer, member->last_request_received, NEAP_RESET,
     "the connection to the state provider was reset");
-  if (s->current.peer == peer) abort_transfer(s);
+  if (p->current.peer == peer) abort_transfer(p);
 }
 
-void state_provide_on_barrier(struct state_transfer *s, int code)
+void state_provide_on_barrier(struct provider *p, int code)
 {
-  if (s->provide_step != PROVIDE_CLOSING && !(s->provide_step == PROVIDE_AWAIT_APP && code < 0))
-    return;
+  if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
   if (code >= 0)
-    notify_application(s);
+    notify_application(p);
   else
-    refuse_current(s, code,
+    refuse_current(p, code,
       code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
                            : "the state provider's callbacks did not return in time");
 }
 
 /* ---- Sending the state ---- */
 
-static void send_digest(struct state_transfer *s)
+static void send_digest(struct provider *p)
 {
-  struct neap_msg *m = state_msg_new(s, s->current.peer,
+  struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_DIGEST,
-      .number = s->current.number,
-      .mode = s->current.mode,
-      .view = s->current.mode == STATE_FLUSH ? s->current.view : s->layer.view->number});
-  if (s->provided_digest) state_write_digest(m, s->provided_digest);
-  neap_pass_down_msg(&s->layer, m);
+      .number = p->current.number,
+      .mode = p->current.mode,
+      .view = p->current.mode == STATE_FLUSH ? p->current.view : p->layer->view->number});
+  if (p->provided_digest) state_write_digest(m, p->provided_digest);
+  neap_pass_down_msg(p->layer, m);
 }
 
 /* Returns the size of the largest state that can be sent to a JGroups member. */
-static uint64_t max_response(const struct state_transfer *s)
+static uint64_t max_response(const struct provider *p)
 {
-  return neap_min(s->layer.stack->max_body, (uint64_t)UINT32_MAX / 4);
+  return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
 }
 
 /* Called when the provider's application starts to read its state. `digest` lists the multicasts
  * that the state includes. Sends the digest to the requester and lets the application write the
  * first window_bytes of state. Refuses the request if no accurate digest exists (`digest` is
  * NULL). Mode flush ignores the digest. */
-static void on_read_begin(struct state_transfer *s, struct neap_digest *digest)
+static void on_read_begin(struct provider *p, struct neap_digest *digest)
 {
-  bool is_flush = s->current.mode == STATE_FLUSH;
+  bool is_flush = p->current.mode == STATE_FLUSH;
   if (!digest && !is_flush) {
     refuse_current(
-      s, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
+      p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return;
   }
   if (!is_flush) {
-    state_advance_digest(s, digest, true);
-    set_hold(s, digest);
-    s->provided_digest = neap_digest_ref(digest);
+    state_advance_digest(p->shared, digest, true);
+    set_hold(p, digest);
+    p->provided_digest = neap_digest_ref(digest);
   }
-  bool is_jgroups = neap_peer_is_jgroups(s->current.peer);
-  if (!is_jgroups) send_digest(s);
-  s->provide_step = PROVIDE_READING;
-  reopen_barrier(s);
+  bool is_jgroups = neap_peer_is_jgroups(p->current.peer);
+  if (!is_jgroups) send_digest(p);
+  p->step = PROVIDE_READING;
+  reopen_barrier(p);
   /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
    * at which point the request is refused. */
-  s->send_limit = s->send_window = is_jgroups ? 2 * max_response(s) : s->window_bytes;
+  p->send_limit = p->send_window =
+    is_jgroups ? 2 * max_response(p) : p->shared->params.window_bytes;
   state_notify(
-    s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
+    p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
 }
 
 /* Builds the end digest, an upper bound on the multicasts that the state may include. `seen` is the
  * digest taken after the application finished reading its state. A sender that left during the read
  * is missing from `seen`, so its bound is unknown and is set to INT64_MAX. */
-static void on_read_end(struct state_transfer *s, const struct neap_digest *seen)
+static void on_read_end(struct provider *p, const struct neap_digest *seen)
 {
-  struct neap_digest *start_digest = s->provided_digest;
+  struct neap_digest *start_digest = p->provided_digest;
   struct neap_digest *end_digest = neap_digest_new(start_digest->count + seen->count);
   for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(end_digest, seen->entries[i]);
   for (uint32_t i = 0; i < start_digest->count; i++) {
@@ -520,108 +538,140 @@ static void on_read_end(struct state_transfer *s, const struct neap_digest *seen
     entry.delivered = entry.received = INT64_MAX;
     neap_digest_add(end_digest, entry);
   }
-  state_advance_digest(s, end_digest, false);
+  state_advance_digest(p->shared, end_digest, false);
   neap_digest_unref(start_digest);
-  s->provided_digest = end_digest;
+  p->provided_digest = end_digest;
 }
 
-static void send_chunk(struct state_transfer *s, struct neap_state_write_event *event)
+static void send_chunk(struct provider *p, struct neap_state_write_event *event)
 {
   struct neap_msg *m = event->msg;
   event->msg = NULL;
-  neap_msg_set_to(m, s->current.peer);
+  neap_msg_set_to(m, p->current.peer);
   m->flags = NEAP_NO_FC | NEAP_SKIP_BARRIER;
   m->marks |= NEAP_INTERNAL;
-  *neap_state_ext_hdr_put(m, &s->layer) = (struct neap_state_ext_hdr){
-    .type = NEAP_STATE_CHUNK, .number = s->current.number, .total = event->total_bytes};
-  s->send_offset += m->len;
-  s->bytes_sent += m->len;
-  neap_pass_down_msg(&s->layer, m);
+  *neap_state_ext_hdr_put(m, p->layer) = (struct neap_state_ext_hdr){
+    .type = NEAP_STATE_CHUNK, .number = p->current.number, .total = event->total_bytes};
+  p->send_offset += m->len;
+  p->shared->metrics.bytes_sent += m->len;
+  neap_pass_down_msg(p->layer, m);
 }
 
 /* Adds a chunk to the response for a JGroups requester. */
-static void collect_chunk(struct state_transfer *s, const struct neap_msg *m)
+static void collect_chunk(struct provider *p, const struct neap_msg *m)
 {
-  if (s->send_offset + m->len > max_response(s)) {
-    refuse_current(s, NEAP_TOO_BIG,
+  if (p->send_offset + m->len > max_response(p)) {
+    refuse_current(p, NEAP_TOO_BIG,
       "the state does not fit in one message; raise frag.max_message at the provider");
     return;
   }
-  state_jgroups_append(s, m->body, m->len);
-  s->send_offset += m->len;
-  s->bytes_sent += m->len;
-  renew_hold(s);
+  state_jgroups_append(p->shared, &p->collected, m->body, m->len);
+  p->send_offset += m->len;
+  p->shared->metrics.bytes_sent += m->len;
+  renew_hold(p);
 }
 
-static void send_end(struct state_transfer *s)
+static void send_end(struct provider *p)
 {
-  if (neap_peer_is_neap(s->current.peer)) {
-    struct neap_msg *m = state_msg_new(s, s->current.peer,
-      (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = s->current.number});
-    if (s->provided_digest) state_write_digest(m, s->provided_digest);
-    neap_pass_down_msg(&s->layer, m);
+  if (neap_peer_is_neap(p->current.peer)) {
+    struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
+      (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = p->current.number});
+    if (p->provided_digest) state_write_digest(m, p->provided_digest);
+    neap_pass_down_msg(p->layer, m);
   } else {
-    state_jgroups_send_response(s);
+    state_jgroups_send_response(
+      p->shared, p->current.peer, &p->collected, p->provided_digest, p->provide_id);
   }
-  s->states_sent++;
-  s->provide_step = PROVIDE_ENDED;
-  if (!s->hold_id) finish_request(s);
+  p->shared->metrics.states_sent++;
+  p->step = PROVIDE_ENDED;
+  if (!p->hold_id) finish_request(p);
 }
 
-void state_provide_on_response_acked(struct state_transfer *s, uint64_t provide_id)
+void state_provide_on_response_acked(struct provider *p, uint64_t provide_id)
 {
-  if (s->provide_step != PROVIDE_ENDED || provide_id != s->provide_id) return;
-  prolong_hold(s);
-  finish_request(s);
+  if (p->step != PROVIDE_ENDED || provide_id != p->provide_id) return;
+  prolong_hold(p);
+  finish_request(p);
 }
 
-void state_provide_on_event(struct state_transfer *s, struct neap_event *event)
+void state_provide_on_event(struct provider *p, struct neap_event *event)
 {
-  if (!s->provide_step || neap_event_key(event) != s->provide_id) return;
-  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && s->provide_step == PROVIDE_AWAIT_APP) {
-    on_read_begin(s, event->state_read_begin.digest);
+  if (!p->step || neap_event_key(event) != p->provide_id) return;
+  if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && p->step == PROVIDE_AWAIT_APP) {
+    on_read_begin(p, event->state_read_begin.digest);
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
-    refuse_current(s, NEAP_REFUSED, event->state_stop.reason);
-  } else if (s->provide_step != PROVIDE_READING) {
+    refuse_current(p, NEAP_REFUSED, event->state_stop.reason);
+  } else if (p->step != PROVIDE_READING) {
     return;
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
-    s->state_was_read = true;
-    if (s->provided_digest && event->state_read_end.digest && neap_peer_is_neap(s->current.peer))
-      on_read_end(s, event->state_read_end.digest);
+    p->state_was_read = true;
+    if (p->provided_digest && event->state_read_end.digest && neap_peer_is_neap(p->current.peer))
+      on_read_end(p, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
     if (!event->state_write.msg)
-      send_end(s);
-    else if (neap_peer_is_neap(s->current.peer))
-      send_chunk(s, &event->state_write);
+      send_end(p);
+    else if (neap_peer_is_neap(p->current.peer))
+      send_chunk(p, &event->state_write);
     else
-      collect_chunk(s, event->state_write.msg);
+      collect_chunk(p, event->state_write.msg);
   }
 }
 
 void state_provide_on_msg(
-  struct state_transfer *s, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
+  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
-  bool is_current =
-    s->provide_step && m->from == s->current.peer && hdr->number == s->current.number;
+  bool is_current = p->step && m->from == p->current.peer && hdr->number == p->current.number;
   if (!is_current && hdr->type == NEAP_STATE_CANCEL) {
-    record_request(s, m->from, hdr->number); /* The view with the request may be yet to come. */
-    for (uint64_t i = 0; i < s->queued; i++)
-      if (s->queue[i].peer == m->from && s->queue[i].number == hdr->number)
-        remove_requests(s, m->from);
+    record_request(p, m->from, hdr->number); /* The view with the request may be yet to come. */
+    for (uint64_t i = 0; i < p->queued; i++)
+      if (p->queue[i].peer == m->from && p->queue[i].number == hdr->number)
+        remove_requests(p, m->from);
   } else if (!is_current) {
-    s->stale++;
+    p->shared->metrics.stale++;
   } else if (hdr->type == NEAP_STATE_CANCEL) {
-    abort_transfer(s);
-  } else if (hdr->type == NEAP_STATE_RENEW && s->hold_id) {
-    renew_hold(s);
-  } else if (hdr->type == NEAP_STATE_STORED && s->provide_step >= PROVIDE_READING) {
-    release_hold(s);
-    if (s->provide_step == PROVIDE_ENDED) finish_request(s);
-  } else if (hdr->type == NEAP_STATE_CHUNK_ACK && s->provide_step == PROVIDE_READING) {
-    if (hdr->bytes > s->send_offset || hdr->bytes + s->send_window <= s->send_limit) return;
-    s->send_limit = hdr->bytes + s->send_window;
-    neap_timer_stop(&s->stall_timer);
+    abort_transfer(p);
+  } else if (hdr->type == NEAP_STATE_RENEW && p->hold_id) {
+    renew_hold(p);
+  } else if (hdr->type == NEAP_STATE_STORED && p->step >= PROVIDE_READING) {
+    release_hold(p);
+    if (p->step == PROVIDE_ENDED) finish_request(p);
+  } else if (hdr->type == NEAP_STATE_CHUNK_ACK && p->step == PROVIDE_READING) {
+    if (hdr->bytes > p->send_offset || hdr->bytes + p->send_window <= p->send_limit) return;
+    p->send_limit = hdr->bytes + p->send_window;
+    neap_timer_stop(&p->stall_timer);
     state_notify(
-      s, NEAP_EVENT(state_credit, .request_id = s->provide_id, .max_bytes = s->send_limit));
+      p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
   }
+}
+
+/* ---- Lifecycle ---- */
+
+void state_provide_open(struct provider *p, struct state_transfer *shared)
+{
+  p->shared = shared;
+  p->layer = &shared->layer;
+  neap_timer_init(p->layer, &p->hold_timer, on_hold_timeout);
+  neap_timer_init(p->layer, &p->stall_timer, on_stall_timeout);
+  neap_timer_init_background(p->layer, &p->queue_timer, on_queue_timer);
+  neap_timer_init(p->layer, &p->drain_timer, on_drain_timer);
+  neap_timer_init(p->layer, &p->linger_timer, on_linger_timer);
+}
+
+void state_provide_close(struct provider *p)
+{
+  state_jgroups_free_collected(p->shared, &p->collected);
+  neap_digest_unref(p->provided_digest);
+  neap_peer_unref(p->current.peer);
+  for (uint64_t i = 0; i < p->queued; i++) neap_peer_unref(p->queue[i].peer);
+}
+
+void state_provide_check(const struct provider *p)
+{
+  NEAP_ASSERT(!p->queued || p->queue_timer.armed);
+  NEAP_ASSERT(p->drain_timer.armed == (p->step == PROVIDE_DRAINING));
+  NEAP_ASSERT(!p->hold_id == !p->hold_timer.armed && !p->current.peer == !p->step);
+  NEAP_ASSERT(p->linger_timer.armed == !!p->lingering_holds[0]);
+  NEAP_ASSERT(!p->collected || p->step == PROVIDE_READING);
+  NEAP_ASSERT(!p->hold_id || p->step >= PROVIDE_AWAIT_APP);
+  NEAP_ASSERT(p->queued <= STATE_QUEUE_MAX && (p->step || next_request(p) == p->queued));
 }

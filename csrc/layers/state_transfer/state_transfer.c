@@ -51,7 +51,15 @@
  * STABLE, and sends the state in chunks. With a JGroups member it uses that member's wire format,
  * which gives weaker guarantees; see jgroups.c. */
 
-#include "layers/state_transfer/state_transfer.h"
+#include "layers/state_transfer/provider.h"
+#include "layers/state_transfer/requester.h"
+
+/* An instance of the layer. */
+struct instance {
+  struct state_transfer shared;
+  struct requester requester;
+  struct provider provider;
+};
 
 static const struct neap_header state_transfer_headers[] = {
   NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
@@ -61,10 +69,10 @@ static const struct neap_header state_transfer_headers[] = {
   {0},
 };
 
-#define AT(member) offsetof(struct state_transfer, member)
+#define AT(member) offsetof(struct instance, member)
 static const struct neap_attr state_transfer_attrs[] = {
-  {NEAP_PARAM, "mode", AT(mode), "", STATE_APPLIED, STATE_APPLIED, STATE_FLUSH, .type = NEAP_CHOICE,
-    .live = NEAP_NOW, .choices = "applied barrier flush",
+  {NEAP_PARAM, "mode", AT(shared.params.mode), "", STATE_APPLIED, STATE_APPLIED, STATE_FLUSH,
+    .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "applied barrier flush",
     .doc = "How the state that this member fetches is kept consistent with concurrent "
            "multicasts. With the value `applied`, the member that provides the state keeps "
            "delivering messages and reports which ones the state includes. With `barrier`, both "
@@ -72,89 +80,92 @@ static const struct neap_attr state_transfer_attrs[] = {
            "pause at the start of a new view, so that no multicast is ever in doubt; this requires "
            "the `flush` layer, and is the only mode allowed with total order. A transfer from "
            "a JGroups member always uses `applied`. A change applies to the next transfer."},
-  {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(30), NEAP_MS(10), NEAP_S(3600),
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "hold_timeout", AT(shared.params.hold_timeout), "ns", NEAP_S(30), NEAP_MS(10),
+    NEAP_S(3600), .live = NEAP_NOW,
     .doc = "The state provider prevents the purging of multicasts that are newer than the state "
            "it sent, until the requester has them. If the requester receives none of them for "
            "this long, it must restart the transfer."},
-  {NEAP_PARAM, "jgroups_hold_time", AT(jgroups_hold_time), "ns", NEAP_S(5), NEAP_MS(1),
-    NEAP_S(3600), .live = NEAP_TICK,
+  {NEAP_PARAM, "jgroups_hold_time", AT(shared.params.jgroups_hold_time), "ns", NEAP_S(5),
+    NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
     .doc = "A JGroups member does not report when it has the multicasts that are newer than the "
            "state. The provider prevents their purging for one to two times this long after the "
            "state has arrived. It should cover the Java application's `setState` and two "
            "retransmission intervals. Senders whose windows fill up meanwhile are blocked."},
-  {NEAP_PARAM, "drain_timeout", AT(drain_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
-    .live = NEAP_NOW,
+  {NEAP_PARAM, "drain_timeout", AT(shared.params.drain_timeout), "ns", NEAP_S(5), NEAP_MS(1),
+    NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Time to wait for the application's running message callbacks to return before the "
            "transfer fails. Used after a merge, and if the `mode` parameter is `barrier`."},
-  {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
-    .live = NEAP_TICK, .visibility = NEAP_COMMON,
+  {NEAP_PARAM, "stall_timeout", AT(shared.params.stall_timeout), "ns", NEAP_S(60), NEAP_MS(10),
+    NEAP_S(86400), .live = NEAP_TICK, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
            "if none is left. A provider aborts a stalled transfer after this time if other "
            "requesters are waiting. A JGroups provider shows no progress, so its whole state "
            "must arrive within this time."},
-  {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
+  {NEAP_PARAM, "max_buffered_bytes", AT(shared.params.max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
            "applies backpressure to the senders. In mode `flush`, the senders' windows are the "
            "limit instead."},
-  {NEAP_PARAM, "window_bytes", AT(window_bytes), "bytes", 256000, 1000, 4000000, .live = NEAP_NOW,
+  {NEAP_PARAM, "window_bytes", AT(shared.params.window_bytes), "bytes", 256000, 1000, 4000000,
+    .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
            "change applies to the next transfer."},
-  {NEAP_PARAM, "chunk_size", AT(chunk_size), "bytes", 16000, 100, 1000000, .live = NEAP_NOW,
+  {NEAP_PARAM, "chunk_size", AT(shared.params.chunk_size), "bytes", 16000, 100, 1000000,
+    .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent in one message. Capped at the largest payload that the "
            "stack can send, and at 64 KiB so that a slow transfer does not appear stalled."},
-  {NEAP_GAUGE, "fetching", AT(fetching), "", .type = NEAP_BOOL,
+  {NEAP_GAUGE, "fetching", AT(shared.metrics.fetching), "", .type = NEAP_BOOL,
     .doc = "True while this member is fetching the state."},
-  {NEAP_GAUGE, "providing", AT(providing), "", .type = NEAP_BOOL,
+  {NEAP_GAUGE, "providing", AT(shared.metrics.providing), "", .type = NEAP_BOOL,
     .doc = "True while this member is providing its state to another."},
-  {NEAP_GAUGE, "queued", AT(queued), "members",
+  {NEAP_GAUGE, "queued", AT(provider.queued), "members",
     .doc = "Number of members waiting for their turn to fetch the state from this member."},
-  {NEAP_GAUGE, "buffered_bytes", AT(buffer.bytes), "bytes",
+  {NEAP_GAUGE, "buffered_bytes", AT(requester.buffer.bytes), "bytes",
     .doc = "Size of the multicasts buffered until the state is installed."},
-  {NEAP_GAUGE, "buffered", AT(buffer.messages), "messages",
+  {NEAP_GAUGE, "buffered", AT(requester.buffer.messages), "messages",
     .doc = "Number of multicasts buffered until the state is installed."},
-  {NEAP_GAUGE, "paused", AT(paused), "", .type = NEAP_BOOL,
+  {NEAP_GAUGE, "paused", AT(shared.pause.paused), "", .type = NEAP_BOOL,
     .doc = "True while multicasts and views are deferred until a state has been read or "
            "installed. This happens only with virtual synchrony."},
-  {NEAP_GAUGE, "deferred", AT(deferred.messages), "messages",
+  {NEAP_GAUGE, "deferred", AT(shared.pause.deferred.messages), "messages",
     .doc = "Number of multicasts that wait for the end of the pause."},
-  {NEAP_GAUGE, "deferred_bytes", AT(deferred.bytes), "bytes",
+  {NEAP_GAUGE, "deferred_bytes", AT(shared.pause.deferred.bytes), "bytes",
     .doc = "Size of the multicasts that wait for the end of the pause."},
-  {NEAP_GAUGE, "deferred_views", AT(deferred_views), "views",
+  {NEAP_GAUGE, "deferred_views", AT(shared.pause.deferred_views), "views",
     .doc = "Number of views that wait for the end of the pause."},
-  {NEAP_COUNTER, "requests_sent", AT(requests_sent), "requests",
+  {NEAP_COUNTER, "requests_sent", AT(shared.metrics.requests_sent), "requests",
     .doc = "Number of state requests sent by this member."},
-  {NEAP_COUNTER, "states_received", AT(states_received), "transfers",
+  {NEAP_COUNTER, "states_received", AT(shared.metrics.states_received), "transfers",
     .doc = "Number of state transfers in which this member received and installed the state."},
-  {NEAP_COUNTER, "states_sent", AT(states_sent), "transfers",
+  {NEAP_COUNTER, "states_sent", AT(shared.metrics.states_sent), "transfers",
     .doc = "Number of state transfers that this member completed as the provider."},
-  {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes",
+  {NEAP_COUNTER, "bytes_received", AT(shared.metrics.bytes_received), "bytes",
     .doc = "Number of bytes of state received."},
-  {NEAP_COUNTER, "bytes_sent", AT(bytes_sent), "bytes", .doc = "Number of bytes of state sent."},
-  {NEAP_COUNTER, "restarts", AT(restarts), "transfers",
+  {NEAP_COUNTER, "bytes_sent", AT(shared.metrics.bytes_sent), "bytes",
+    .doc = "Number of bytes of state sent."},
+  {NEAP_COUNTER, "restarts", AT(shared.metrics.restarts), "transfers",
     .doc = "Number of times this member requested the state again after a failed attempt. An "
            "attempt fails if, for example, the provider leaves or refuses, the connection is "
            "reset, or multicasts that the state lacks can no longer be retransmitted."},
-  {NEAP_COUNTER, "aborts", AT(aborts), "transfers",
+  {NEAP_COUNTER, "aborts", AT(shared.metrics.aborts), "transfers",
     .doc = "Number of incoming transfers aborted after the application had started to receive "
            "the state."},
-  {NEAP_COUNTER, "refused", AT(refused), "requests",
+  {NEAP_COUNTER, "refused", AT(shared.metrics.refused), "requests",
     .doc = "Number of state requests that this member refused or aborted as the provider."},
-  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "transfers",
+  {NEAP_COUNTER, "hold_timeouts", AT(shared.metrics.hold_timeouts), "transfers",
     .doc = "Number of state transfers that this member aborted as the provider because "
            "`hold_timeout` expired."},
-  {NEAP_COUNTER, "skipped", AT(skipped), "messages",
+  {NEAP_COUNTER, "skipped", AT(shared.metrics.skipped), "messages",
     .doc = "Number of multicasts not delivered because the received state already includes them."},
-  {NEAP_COUNTER, "replayed", AT(replayed), "messages",
+  {NEAP_COUNTER, "replayed", AT(shared.metrics.replayed), "messages",
     .doc = "Number of multicasts delivered to the application with the `replayed` flag set, "
            "because the received state may already include them."},
-  {NEAP_COUNTER, "backpressure_events", AT(backpressure_events), "times",
+  {NEAP_COUNTER, "backpressure_events", AT(shared.metrics.backpressure_events), "times",
     .doc = "Number of times the multicasts buffered during a transfer exceeded "
            "`max_buffered_bytes`, so that backpressure was applied to the senders."},
-  {NEAP_COUNTER, "stale", AT(stale), "messages",
+  {NEAP_COUNTER, "stale", AT(shared.metrics.stale), "messages",
     .doc = "Number of messages dropped because they do not belong to a current transfer."},
-  {NEAP_COUNTER, "malformed", AT(malformed), "messages",
+  {NEAP_COUNTER, "malformed", AT(shared.metrics.malformed), "messages",
     .doc = "Number of invalid state transfer messages dropped."},
   {NEAP_END},
 };
@@ -229,9 +240,9 @@ struct neap_peer *state_read_annotation(
 void state_update(struct state_transfer *s)
 {
   state_update_pause(s);
-  s->fetching = state_is_fetching(s);
-  s->providing = s->provide_step != PROVIDE_IDLE;
-  state_update_stall_timer(s);
+  s->metrics.fetching = state_is_fetching(s);
+  s->metrics.providing = s->provider->step != PROVIDE_IDLE;
+  state_update_stall_timer(s->provider);
 }
 
 /* Appends two fields per sender to the standard digest encoding: the number of times the sender has
@@ -259,7 +270,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
   }
   if (digest && !r.fault && !neap_reader_remaining(&r)) return digest;
   neap_digest_unref(digest);
-  s->malformed++;
+  s->metrics.malformed++;
   return NULL;
 }
 
@@ -268,15 +279,13 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  neap_timer_init(layer, &s->hold_timer, state_on_hold_timeout);
-  neap_timer_init(layer, &s->stall_timer, state_on_stall_timeout);
-  neap_timer_init_background(layer, &s->progress_timer, state_on_progress_timeout);
-  neap_timer_init_background(layer, &s->queue_timer, state_on_queue_timer);
-  neap_timer_init(layer, &s->drain_timer, state_on_drain_timer);
-  neap_timer_init(layer, &s->retry_timer, state_on_retry_timer);
-  neap_timer_init(layer, &s->linger_timer, state_on_linger_timer);
+  struct instance *instance = (struct instance *)layer;
+  s->requester = &instance->requester;
+  s->provider = &instance->provider;
+  state_fetch_open(s->requester, s);
+  state_provide_open(s->provider, s);
   /* A layer with a header is inserted during a flush, after block has passed its position. */
-  s->in_flush = s->app_blocked = layer->inserted;
+  s->pause.in_flush = s->pause.app_blocked = layer->inserted;
   return 0;
 }
 
@@ -286,11 +295,11 @@ static void on_jgroups_msg(struct state_transfer *s, struct neap_msg *m)
   int type = neap_state_hdr_get(m, &s->layer)->type;
   bool is_valid = s->layer.view && m->to && neap_peer_is_jgroups(m->from);
   if (is_valid && type == NEAP_STATE_JGROUPS_REQ)
-    state_provide_on_jgroups_request(s, m->from);
+    state_provide_on_jgroups_request(s->provider, m->from);
   else if (is_valid && (type == NEAP_STATE_JGROUPS_RSP || type == NEAP_STATE_JGROUPS_EX))
-    state_fetch_on_jgroups_msg(s, m, type);
+    state_fetch_on_jgroups_msg(s->requester, m, type);
   else
-    s->malformed++;
+    s->metrics.malformed++;
   neap_msg_free(m);
 }
 
@@ -299,7 +308,7 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
   const struct neap_state_ext_hdr hdr = *neap_state_ext_hdr_get(m, &s->layer);
   if (!s->layer.view || !m->to || neap_peer_is_jgroups(m->from)) {
-    s->malformed++;
+    s->metrics.malformed++;
     neap_msg_free(m);
     return;
   }
@@ -309,26 +318,26 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
   case NEAP_STATE_END:
   case NEAP_STATE_QUEUED:
   case NEAP_STATE_REFUSE:
-    state_fetch_on_msg(s, m, &hdr);
+    state_fetch_on_msg(s->requester, m, &hdr);
     return;
   case NEAP_STATE_REQUEST:
-    state_provide_on_request(s, m, &hdr);
+    state_provide_on_request(s->provider, m, &hdr);
     break;
   case NEAP_STATE_RENEW:
   case NEAP_STATE_STORED:
   case NEAP_STATE_CHUNK_ACK:
   case NEAP_STATE_CANCEL:
-    state_provide_on_msg(s, m, &hdr);
+    state_provide_on_msg(s->provider, m, &hdr);
     break;
   default:
-    s->malformed++;
+    s->metrics.malformed++;
   }
   neap_msg_free(m);
 }
 
 static void on_app_msgs(struct state_transfer *s, struct neap_batch *batch)
 {
-  if (s->paused)
+  if (s->pause.paused)
     state_defer_multicasts(s, batch);
   else
     state_deliver(&s->layer, batch);
@@ -361,25 +370,25 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
 
 static void on_barrier_closed(struct state_transfer *s, uint64_t barrier_id, int code)
 {
-  if (barrier_id == (STATE_REQUESTER_BARRIER | s->number)) state_fetch_on_barrier(s, code);
-  if (barrier_id == s->provide_id) state_provide_on_barrier(s, code);
+  if (barrier_id == s->requester->barrier_id) state_fetch_on_barrier(s->requester, code);
+  if (barrier_id == s->provider->barrier_id) state_provide_on_barrier(s->provider, code);
 }
 
 static enum neap_verdict on_view(struct state_transfer *s, const struct neap_event *event)
 {
   bool has_vsync = state_has_virtual_synchrony(s->layer.view);
   if (has_vsync) state_defer_event(s, event);
-  state_fetch_on_view(s);
-  state_provide_on_view(s);
+  state_fetch_on_view(s->requester);
+  state_provide_on_view(s->provider);
   return has_vsync ? NEAP_STOP : NEAP_PASS;
 }
 
 static void on_block(struct state_transfer *s)
 {
-  if (!s->app_blocked) state_notify(s, NEAP_EVENT(block));
-  s->in_flush = s->app_blocked = true;
-  state_fetch_on_flush(s);
-  state_provide_on_block(s);
+  if (!s->pause.app_blocked) state_notify(s, NEAP_EVENT(block));
+  s->pause.in_flush = s->pause.app_blocked = true;
+  state_fetch_on_flush(s->requester);
+  state_provide_on_block(s->provider);
 }
 
 static enum neap_verdict state_transfer_event(
@@ -389,29 +398,29 @@ static enum neap_verdict state_transfer_event(
   enum neap_verdict verdict = NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_GET_STATE:
-    state_fetch_start(s, &event->get_state);
+    state_fetch_start(s->requester, &event->get_state);
     break;
   case NEAP_EVENT_STATE_CANCEL:
-    state_fetch_cancel(s, event->state_cancel.request_id);
+    state_fetch_cancel(s->requester, event->state_cancel.request_id);
     break;
   case NEAP_EVENT_STATE_CONSUMED:
-    state_fetch_on_consumed(s, &event->state_consumed);
+    state_fetch_on_consumed(s->requester, &event->state_consumed);
     break;
   case NEAP_EVENT_STATE_INSTALLED:
-    state_fetch_on_installed(s, event->state_installed.request_id);
+    state_fetch_on_installed(s->requester, event->state_installed.request_id);
     break;
   case NEAP_EVENT_STATE_READ_BEGIN:
   case NEAP_EVENT_STATE_READ_END:
   case NEAP_EVENT_STATE_WRITE:
   case NEAP_EVENT_STATE_STOP:
-    state_provide_on_event(s, event);
+    state_provide_on_event(s->provider, event);
     break;
   case NEAP_EVENT_GET_DIGEST:
     if (!event->answered || event->origin != layer) return NEAP_PASS;
-    state_fetch_on_own_digest(s, &event->get_digest);
+    state_fetch_on_own_digest(s->requester, &event->get_digest);
     break;
   case NEAP_EVENT_MSG_CONSUMED:
-    state_provide_on_response_acked(s, event->msg_consumed.tag);
+    state_provide_on_response_acked(s->provider, event->msg_consumed.tag);
     break;
   case NEAP_EVENT_VIEW:
     verdict = up ? on_view(s, event) : NEAP_PASS;
@@ -420,47 +429,48 @@ static enum neap_verdict state_transfer_event(
     on_block(s);
     break;
   case NEAP_EVENT_UNBLOCK:
-    s->in_flush = false;
-    state_fetch_on_flush(s);
+    s->pause.in_flush = false;
+    state_fetch_on_flush(s->requester);
     break;
   case NEAP_EVENT_END_OF_VIEW:
     if (event->answered) return NEAP_STOP;
-    if (!s->paused) return NEAP_PASS;
+    if (!s->pause.paused) return NEAP_PASS;
     /* The flush must not wait for the pause. The layers above get a query of their own later. */
     state_defer_event(
       s, &(struct neap_event){.kind = NEAP_EVENT_END_OF_VIEW, .query = true, .origin = layer});
     return NEAP_ANSWER;
   case NEAP_EVENT_FLUSH_DONE:
-    if (!s->deferred_views) return NEAP_PASS;
+    if (!s->pause.deferred_views) return NEAP_PASS;
     state_defer_event(s, event);
     break;
   case NEAP_EVENT_DRAINED:
     if (up)
       on_barrier_closed(s, event->drained.barrier_id, event->drained.code);
-    else if (!(event->drained.barrier_id & STATE_PROVIDER_DRAIN))
-      return NEAP_PASS;
-    else if (event->drained.barrier_id == (STATE_PROVIDER_DRAIN | s->provide_id))
-      state_provide_on_drained(s, event->drained.code);
+    else if (event->drained.barrier_id == s->provider->barrier_id &&
+             s->provider->step == PROVIDE_AWAIT_DRAINED)
+      state_provide_on_drained(s->provider, event->drained.code);
+    else
+      return NEAP_PASS; /* It answers the barrier. */
     break;
   case NEAP_EVENT_CONNECTION_RESET:
     if (!neap_in_view(layer->view, event->connection_reset.peer)) return NEAP_PASS;
-    state_fetch_on_reset(s, event->connection_reset.peer);
-    state_provide_on_reset(s, event->connection_reset.peer);
+    state_fetch_on_reset(s->requester, event->connection_reset.peer);
+    state_provide_on_reset(s->provider, event->connection_reset.peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_CONNECTION_CHANGED:
-    state_fetch_on_connection(s, event->connection_changed.peer);
+    state_fetch_on_connection(s->requester, event->connection_changed.peer);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SILENT_LINKS:
-    state_fetch_on_silent_links(s, &event->silent_links);
+    state_fetch_on_silent_links(s->requester, &event->silent_links);
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SKIPPED:
-    if (!event->skipped.is_unicast) state_fetch_on_skipped(s, &event->skipped);
+    if (!event->skipped.is_unicast) state_fetch_on_skipped(s->requester, &event->skipped);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:
-    state_fetch_on_replay_status(s, &event->replay_status);
+    state_fetch_on_replay_status(s->requester, &event->replay_status);
     break;
   case NEAP_EVENT_CLOSE_BARRIER:
     if (event->unhandled || event->close_barrier.code < 0)
@@ -477,80 +487,56 @@ static enum neap_verdict state_transfer_event(
 static void state_transfer_removing(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  state_fetch_on_removal(s);
+  state_fetch_on_removal(s->requester);
   /* A deferred view can carry further requests. */
   do {
-    state_provide_on_removal(s);
+    state_provide_on_removal(s->provider);
     state_update(s);
-  } while (s->provide_step);
+  } while (s->provider->step);
 }
 
 static void state_transfer_close(struct neap_layer *layer)
 {
   struct state_transfer *s = (struct state_transfer *)layer;
-  neap_queue_clear(&s->deferred);
-  state_jgroups_free_collected(s);
-  if (s->response) neap_msg_free(s->response);
-  neap_digest_unref(s->held_digest);
-  neap_batch_free(&s->early_chunks);
-  neap_queue_clear(&s->buffer);
-  neap_digest_unref(s->start_digest);
-  neap_digest_unref(s->end_digest);
-  neap_digest_unref(s->provided_digest);
-  neap_peer_unref(s->provider);
-  neap_peer_unref(s->current.peer);
-  for (uint64_t i = 0; i < s->queued; i++) neap_peer_unref(s->queue[i].peer);
+  neap_queue_clear(&s->pause.deferred);
+  state_fetch_close(s->requester);
+  state_provide_close(s->provider);
 }
 
 static void state_transfer_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
-  state_stop_filtering((struct state_transfer *)layer, state);
+  state_stop_filtering(&((struct instance *)layer)->requester, state);
   *(struct state_peer *)state = (struct state_peer){0};
 }
 
 static void state_transfer_check(const struct neap_layer *layer)
 {
   const struct state_transfer *s = (const struct state_transfer *)layer;
-  const struct state_peer *p;
-  uint64_t filtered_senders = 0;
-  neap_each_peer (layer, p) filtered_senders += p->filtering;
-  neap_queue_check(&s->buffer);
-  neap_queue_check(&s->deferred);
-  NEAP_ASSERT(filtered_senders == s->filtered_senders);
-  NEAP_ASSERT((s->rewound || !s->buffer.first) && (s->replaying || !s->aborted));
-  NEAP_ASSERT(s->rewound == (s->fetch_step >= FETCH_READING && s->fetch_mode != STATE_FLUSH));
-  NEAP_ASSERT(s->paused == (state_fetch_needs_pause(s) || state_provide_needs_pause(s)));
-  NEAP_ASSERT(s->paused ? state_is_fetching(s) || s->provide_step : !s->deferred.first);
-  NEAP_ASSERT(s->deferred.first || !s->deferred_views);
-  NEAP_ASSERT(s->app_blocked == (s->in_flush || (s->app_blocked && s->deferred_views)));
-  NEAP_ASSERT(s->fetch_step != FETCH_BLOCKED || s->in_flush);
-  NEAP_ASSERT(!s->provider == !state_is_fetching(s));
-  NEAP_ASSERT(s->progress_timer.armed == state_is_fetching(s));
-  NEAP_ASSERT(!s->queued || s->queue_timer.armed);
-  NEAP_ASSERT(s->drain_timer.armed == (s->provide_step == PROVIDE_DRAINING));
+  state_fetch_check(s->requester);
+  state_provide_check(s->provider);
+  neap_queue_check(&s->pause.deferred);
+  NEAP_ASSERT(s->pause.paused ==
+              (state_fetch_needs_pause(s->requester) || state_provide_needs_pause(s->provider)));
   NEAP_ASSERT(
-    !s->start_digest == (s->fetch_step <= FETCH_REQUESTED || s->fetch_mode == STATE_FLUSH));
-  NEAP_ASSERT(!s->hold_id == !s->hold_timer.armed && !s->current.peer == !s->provide_step);
-  NEAP_ASSERT(s->linger_timer.armed == !!s->lingering_holds[0]);
-  NEAP_ASSERT(!s->retry_timer.armed || (s->held_digest && s->fetch_step == FETCH_REQUESTED));
-  NEAP_ASSERT(!s->collected || s->provide_step == PROVIDE_READING);
-  NEAP_ASSERT(!s->hold_id || s->provide_step >= PROVIDE_AWAIT_APP);
-  NEAP_ASSERT(
-    s->queued <= STATE_QUEUE_MAX && (s->provide_step || state_next_request(s) == s->queued));
+    s->pause.paused ? state_is_fetching(s) || s->provider->step : !s->pause.deferred.first);
+  NEAP_ASSERT(s->pause.deferred.first || !s->pause.deferred_views);
+  NEAP_ASSERT(s->pause.app_blocked ==
+              (s->pause.in_flush || (s->pause.app_blocked && s->pause.deferred_views)));
 }
 
 static int op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  const struct state_transfer *s = (const struct state_transfer *)layer;
+  const struct requester *r = &((const struct instance *)layer)->requester;
+  const struct provider *p = &((const struct instance *)layer)->provider;
   neap_result_record(result, NULL);
-  if (s->provider) neap_result_peer(result, "provider", s->provider);
-  if (s->provider && neap_peer_is_jgroups(s->provider))
+  if (r->provider) neap_result_peer(result, "provider", r->provider);
+  if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
-  if (s->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
-  if (s->current.peer) neap_result_peer(result, "requester", s->current.peer);
-  if (s->fetch_step == FETCH_BLOCKED || s->fetch_step == FETCH_FLUSHING)
+  if (r->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
+  if (p->current.peer) neap_result_peer(result, "requester", p->current.peer);
+  if (r->step == FETCH_BLOCKED || r->step == FETCH_FLUSHING)
     neap_result_bool(result, "awaits_flush", true);
-  if (s->provide_step == PROVIDE_AWAIT_DRAINED) neap_result_bool(result, "awaits_callbacks", true);
+  if (p->step == PROVIDE_AWAIT_DRAINED) neap_result_bool(result, "awaits_callbacks", true);
   return 0;
 }
 
@@ -571,7 +557,7 @@ const struct neap_class neap_state_transfer = {
   .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view sync(mode=flush)",
   .conflicts = "total(mode!=flush)",
   .provides = "state",
-  .size = sizeof(struct state_transfer),
+  .size = sizeof(struct instance),
   .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,
   .headers = state_transfer_headers,

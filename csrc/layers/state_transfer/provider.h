@@ -1,0 +1,152 @@
+/* The state and the functions of the provider role of state_transfer; see provider.c. */
+
+#ifndef NEAP_LAYERS_STATE_TRANSFER_PROVIDER_H
+#define NEAP_LAYERS_STATE_TRANSFER_PROVIDER_H
+
+#include "layers/state_transfer/state_transfer.h"
+
+/* Maximum number of state requests that wait at a provider; further ones are refused. A guess. */
+enum { STATE_QUEUE_MAX = 64 };
+
+/* Steps that a member goes through to send its state. The code compares these values with < and >,
+ * so they must stay in chronological order. */
+enum provide_step {
+  PROVIDE_IDLE, /* No request is being served. */
+  /* The requester has a newer view. The provider waits until it has installed that view too. */
+  PROVIDE_AWAIT_VIEW,
+  PROVIDE_DRAINING, /* Waiting for the application to process multicasts from before a merge. */
+  /* With virtual synchrony: waiting for the application to process the earlier views. */
+  PROVIDE_AWAIT_DRAINED,
+  PROVIDE_CLOSING,   /* Waiting for the barrier to close. */
+  PROVIDE_AWAIT_APP, /* Waiting for the application to start reading its state. */
+  /* The provider is sending chunks of state. It has already sent a digest, which tells the
+   * requester which multicasts the state includes. */
+  PROVIDE_READING,
+  /* The provider has sent the whole state. It now waits for the requester to confirm that it has
+   * also received the multicasts that the state lacks, or for a JGroups requester to ack it. */
+  PROVIDE_ENDED,
+};
+
+/* A state request received by the provider. */
+struct request {
+  struct neap_peer *peer; /* The requester; owned reference. */
+  uint64_t view;   /* Number of the view in which the request was sent, or that carried it. */
+  uint32_t number; /* Transfer number, chosen by the requester. */
+  uint8_t mode;    /* The transfer's `mode` parameter. */
+};
+
+struct provider {
+  struct neap_layer *layer;      /* Borrowed; the same instance as `shared`. */
+  struct state_transfer *shared; /* Borrowed. */
+
+  uint8_t step; /* enum provide_step */
+  struct request current, queue[STATE_QUEUE_MAX];
+  uint64_t queued;     /* Length of `queue`. */
+  uint64_t merge_view; /* Number of the last merge view, or 0. */
+  /* Id of the state request being served. Events from the application are ignored unless they
+   * carry this id. */
+  uint32_t provide_id;
+  uint64_t barrier_id; /* Of the last close_barrier or drain event for that request, or 0. */
+  /* The provider sends a `hold` event to keep senders from purging multicasts that the requester
+   * still needs. This is the id of that event, needed to allow purging again. 0 if none is in
+   * effect. */
+  uint64_t hold_id;
+  uint64_t holds_taken; /* Number of holds so far; makes their ids unique. */
+  uint64_t send_offset; /* Bytes of the current state sent so far. */
+  /* Flow control limit: the total number of bytes of state that the application may write. It rises
+   * as the requester acks chunks. */
+  uint64_t send_limit;
+  uint64_t send_window; /* Value of window_bytes when the transfer started. */
+  /* Owned digest of the state being sent. At first it lists the multicasts that the state certainly
+   * includes. When the application has finished reading its state, it is replaced by a digest of
+   * all multicasts that the state may include. */
+  struct neap_digest *provided_digest;
+  /* Aborts the transfer if the requester receives none of the multicasts that the state lacks
+   * for hold_timeout. This limits how long a stuck transfer keeps senders from purging them. */
+  struct neap_timer hold_timer;
+  struct neap_timer stall_timer; /* Aborts a stalled transfer if other requesters are waiting. */
+  struct neap_timer queue_timer; /* Sends QUEUED to the waiting requesters. */
+
+  bool state_was_read; /* The application has finished reading the state being sent. */
+  /* Multicasts that no digest describes may be unprocessed: those from before the last merge or,
+   * with virtual synchrony, from before the last view. */
+  bool must_drain;
+  uint64_t drain_deadline;       /* When PROVIDE_DRAINING fails. */
+  struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
+
+  /* With a JGroups requester */
+  struct neap_slab *collected; /* Owned; the state written so far, or NULL. */
+  /* Ids of the holds that outlast their transfers, or 0. linger_timer releases the first and
+   * replaces it by the second. The second also covers later transfers, whose digests are higher. */
+  uint64_t lingering_holds[2];
+  struct neap_timer linger_timer;
+};
+
+/* Initializes a zeroed provider. */
+void state_provide_open(struct provider *p, struct state_transfer *shared);
+
+/* Frees what the provider owns. */
+void state_provide_close(struct provider *p);
+
+/* Asserts the role's invariants. */
+void state_provide_check(const struct provider *p);
+
+/* Returns true if a request in mode flush needs the state as of the view last passed up. */
+bool state_provide_needs_pause(const struct provider *p);
+
+/* Tells the requesters that need the current pause to start again. */
+void state_provide_end_pause(struct provider *p, const char *reason);
+
+/* Ends the current and the queued transfers, because the layer is being removed at all members. */
+void state_provide_on_removal(struct provider *p);
+
+/* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
+void state_provide_on_block(struct provider *p);
+
+/* Continues a transfer in PROVIDE_AWAIT_DRAINED, or refuses it if `code` is negative. */
+void state_provide_on_drained(struct provider *p, int code);
+
+/* Starts to serve the next request, unless one is being served or none can be served yet. */
+void state_serve_next(struct provider *p);
+
+/* Queues another member's request for the state, and starts serving it if no other request is being
+ * served. Refuses the request if the queue is full or this member is fetching a state itself.
+ * Ignores duplicate requests. */
+void state_provide_on_request(
+  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Like state_provide_on_request(), for a requester that runs JGroups. */
+void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer);
+
+/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
+void state_provide_on_response_acked(struct provider *p, uint64_t provide_id);
+
+/* Processes a message from a state requester. STORED confirms that the requester has the multicasts
+ * that the state lacks, so purging may resume. CHUNK_ACK lets the application write more state.
+ * CANCEL aborts the transfer or removes the request from the queue. */
+void state_provide_on_msg(
+  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Called at the state provider on a view change. Drops the state requests of members that left, and
+ * starts serving a request that was waiting for this view. */
+void state_provide_on_view(struct provider *p);
+
+/* Tells `peer` to restart its last transfer after the connection to it was reset. */
+void state_provide_on_reset(struct provider *p, struct neap_peer *peer);
+
+/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
+ * request. */
+void state_provide_on_barrier(struct provider *p, int code);
+
+/* Turns an event from the provider's application into a message to the state requester.
+ * state_read_begin sends the digest, state_write a chunk or the END message, and
+ * state_stop a refusal. state_read_end only records the digest that END will carry. If a chunk is
+ * sent, takes ownership of the event's message. */
+void state_provide_on_event(struct provider *p, struct neap_event *event);
+
+/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
+ * runs only while chunks are unacknowledged and another requester is waiting. */
+void state_update_stall_timer(struct provider *p);
+
+#endif

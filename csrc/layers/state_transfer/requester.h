@@ -1,0 +1,191 @@
+/* The state and the functions of the requester role of state_transfer; see requester.c. */
+
+#ifndef NEAP_LAYERS_STATE_TRANSFER_REQUESTER_H
+#define NEAP_LAYERS_STATE_TRANSFER_REQUESTER_H
+
+#include "layers/state_transfer/state_transfer.h"
+
+/* Steps that a member goes through to fetch a state. The code compares these values with < and >,
+ * so they must stay in chronological order. */
+enum fetch_step {
+  FETCH_IDLE,       /* No transfer is in progress. */
+  FETCH_BLOCKED,    /* Waiting for the end of a flush, in order to send the request. */
+  FETCH_FLUSHING,   /* Mode flush: waiting for the view that carries the request. */
+  FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
+  FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
+  FETCH_CLOSING,    /* Waiting for the barrier to close. */
+  /* The requester has asked nakack to deliver again the multicasts that the provider's state lacks,
+   * and is waiting for nakack to confirm. */
+  FETCH_REWIND,
+  /* The requester passes chunks of state to the application. Incoming multicasts are buffered until
+   * the state is installed. */
+  FETCH_READING,
+  FETCH_INSTALLING, /* Waiting for the application to install the complete state. */
+};
+
+struct requester {
+  struct neap_layer *layer;      /* Borrowed; the same instance as `shared`. */
+  struct state_transfer *shared; /* Borrowed. */
+
+  uint8_t step; /* enum fetch_step */
+  /* True if the application chose the member to fetch the state from. No other member is tried. */
+  bool fixed_provider;
+  /* True once a state_begin event has told the application that a state is about to arrive. */
+  bool begin_sent;
+  /* True once the application has processed all messages delivered before the transfer began. The
+   * fetched state is not installed until then. */
+  bool app_ready;
+  /* True from when nakack starts to redeliver the multicasts that the fetched state lacks, until
+   * the state is installed or the transfer is aborted. Incoming multicasts are buffered
+   * meanwhile. */
+  bool rewound;
+  /* True once nakack has refetched the earlier multicasts that the provider's state lacks. The
+   * state is not installed until then. */
+  bool caught_up;
+  /* True once the provider's END message, which follows the last chunk of state, has arrived. */
+  bool end_received;
+  /* The `mode` parameter in effect for the current attempt. The provider's reply decides between
+   * STATE_APPLIED and STATE_BARRIER. */
+  uint8_t mode;
+  uint8_t connection_resets; /* Connection resets during the current get_state call. */
+  uint32_t request_id;       /* The application's id for the get_state call. */
+  uint32_t number;           /* Transfer number, incremented for each request sent. */
+  /* Number of the provider's view when it began to read its state and took start_digest. In mode
+   * flush, the view that carried the request. */
+  uint64_t provider_view;
+  uint64_t barrier_id;      /* Of the barrier that the current attempt has closed, or 0. */
+  uint64_t bytes_delivered; /* Bytes of state passed to the application. */
+  uint64_t bytes_consumed;  /* Bytes of state that the application has processed. */
+  /* The member that the state is being fetched from, or NULL. Owned reference. */
+  struct neap_peer *provider;
+  /* For each sender, the seqno up to which the fetched state certainly includes its multicasts. The
+   * provider took this digest before reading its state. Owned. */
+  struct neap_digest *start_digest;
+  /* For each sender, the highest seqno that the fetched state may include. The provider took this
+   * digest after reading its state. Owned. */
+  struct neap_digest *end_digest;
+  /* Chunks of state that arrived before the application was told to expect them. They are passed to
+   * the application when the transfer reaches FETCH_READING. */
+  struct neap_batch early_chunks;
+  struct neap_timer progress_timer; /* Fires after stall_timeout without progress. */
+  uint64_t silent_link_until;       /* Until then, one of this member's links counts as silent. */
+  uint64_t progress_at; /* When progress_timer was last restarted because of progress. */
+  uint64_t renewed_at;  /* When the digest arrived or RENEW was last sent. */
+
+  /* With a JGroups provider */
+  /* This member's digest when it made the request. It holds the later multicasts until they have
+   * been replayed. Owned; NULL until nakack has supplied it. */
+  struct neap_digest *held_digest;
+  struct neap_msg *response;     /* Owned; the state, until all of it has been passed up. */
+  bool provider_is_behind;       /* The provider has sent a state that is older than held_digest. */
+  struct neap_timer retry_timer; /* Repeats the request after such a state. */
+
+  /* Multicasts buffered during a transfer */
+  /* The multicasts that wait until the transfer ends. Those that nakack delivered a second time,
+   * because the fetched state may lack them, are ahead of the others. */
+  struct neap_queue buffer;
+  /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
+   * stability votes then stop advancing, so senders block when their windows fill. */
+  bool backpressure;
+  /* True while nakack may still redeliver old multicasts for a state transfer. Such copies can
+   * arrive even after the transfer has ended. */
+  bool replaying;
+  /* True if a transfer was aborted while nakack was redelivering old multicasts for it. The
+   * remaining copies are dropped, because the application keeps its old state and already got the
+   * originals. */
+  bool aborted;
+  /* Number of senders whose multicasts are checked, to drop those that the new state includes. */
+  uint64_t filtered_senders;
+};
+
+/* Initializes a zeroed requester. */
+void state_fetch_open(struct requester *r, struct state_transfer *shared);
+
+/* Frees what the requester owns. */
+void state_fetch_close(struct requester *r);
+
+/* Asserts the role's invariants. */
+void state_fetch_check(const struct requester *r);
+
+/* Returns true if nothing more may be passed up until the state being fetched is installed. */
+bool state_fetch_needs_pause(const struct requester *r);
+
+/* Restarts the fetch if it needs a pause, unless the application is installing the state. */
+void state_fetch_end_pause(struct requester *r, const char *reason);
+
+/* Fails the application's request, if any, because the layer is being removed. */
+void state_fetch_on_removal(struct requester *r);
+
+/* Called when a flush begins or ends. A transfer in mode applied or barrier restarts after the
+ * flush. */
+void state_fetch_on_flush(struct requester *r);
+
+/* Starts fetching the state for the application's get_state call, by sending a request to another
+ * member. If the transfer cannot start, sends the application a state_failed event with the
+ * reason. */
+void state_fetch_start(struct requester *r, const struct neap_get_state_event *event);
+
+/* Aborts the state transfer in progress at the application's request, and tells the provider to
+ * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
+void state_fetch_cancel(struct requester *r, uint32_t request_id);
+
+/* Called when the application has processed the messages that preceded the transfer, or more of the
+ * incoming state. Acks the total byte count to the provider, which can then send more chunks. */
+void state_fetch_on_consumed(struct requester *r, const struct neap_state_consumed_event *event);
+
+/* Completes the transfer after the application has installed the fetched state. Delivers the
+ * multicasts that were buffered meanwhile, except those that the state includes. */
+void state_fetch_on_installed(struct requester *r, uint32_t request_id);
+
+/* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
+ * refetch of the multicasts that the state lacks. CHUNK is passed to the application. END marks the
+ * state as complete. REFUSE restarts or fails the transfer. Messages of earlier transfers are
+ * dropped. */
+void state_fetch_on_msg(
+  struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
+
+/* Processes the response or the exception of a JGroups provider. */
+void state_fetch_on_jgroups_msg(struct requester *r, const struct neap_msg *m, int type);
+
+/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
+void state_fetch_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
+
+/* Called at the state requester on a view change. Continues the transfer if it was waiting for this
+ * view. Restarts the transfer if it cannot complete, for example after a merge or because the
+ * provider left. */
+void state_fetch_on_view(struct requester *r);
+/* A sender that left while the installed state was read has no upper bound in the end digest. Sets
+ * one when it returns in a merge, so that its new multicasts are not flagged as replayed. */
+void state_fetch_on_skipped(struct requester *r, const struct neap_skipped_event *event);
+
+/* Called at the state requester with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`
+ * is negative, get_state fails with that code. */
+void state_fetch_on_barrier(struct requester *r, int code);
+
+/* Called when the unicast connection to `peer` is reset, which may lose messages. If this member is
+ * receiving a state from `peer`, restarts the transfer, or fails it after too many resets.
+ * Otherwise cancels the last state request sent to `peer`, in case `peer` is still serving it. */
+void state_fetch_on_reset(struct requester *r, struct neap_peer *peer);
+
+/* Called when `peer` opens a new unicast connection to this member. If `peer` is in the middle of
+ * sending its state, restarts the transfer, because chunks may have been lost or repeated. */
+void state_fetch_on_connection(struct requester *r, const struct neap_peer *peer);
+
+/* Follows nakack's replay of the multicasts that the provider's state lacks. */
+void state_fetch_on_replay_status(
+  struct requester *r, const struct neap_replay_status_event *event);
+
+/* Turns to another provider if the transfer is stuck and the link with the current one is
+ * reported as silent. */
+void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_links_event *report);
+
+/* Takes ownership of a non-empty batch of application messages and passes them up. Multicasts are
+ * buffered during a transfer, and dropped if the installed state includes them. */
+neap_queue_deliver_fn state_deliver;
+
+/* After a state transfer, incoming multicasts are filtered to drop those that the state already
+ * includes. This function ends the filtering for sender `p`. */
+void state_stop_filtering(struct requester *r, struct state_peer *p);
+
+#endif
