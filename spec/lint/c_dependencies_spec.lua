@@ -46,19 +46,20 @@ describe("C dependencies #once", function()
   end))
 
   it("follow the directory order in linked symbols", source.rule(function(report)
-    local defined_in, uses = {}, {}
+    local objects, defined_in, uses = {}, {}, {}
     for _, path in ipairs(source.files("csrc", "%.c$")) do
-      local file = module_path(path)
-      if file ~= "api/root.c" then -- It is compiled when libneap is linked.
-        local text, code = build.run(("nm -gP %s/obj/%so"):format(build.dir, file:sub(1, -2)))
-        assert(code == 0, text)
-        for symbol, kind in text:gmatch "(%S+) (%a)[^\n]*" do
-          if kind:find "[Uvw]" then
-            uses[#uses + 1] = { file = file, symbol = symbol }
-          elseif not symbol:find "^luaL?_" and symbol ~= "luaJIT_setmode" then -- See api/luajit.c.
-            defined_in[symbol] = file
-          end
-        end
+      if path ~= "csrc/api/root.c" then -- It is compiled when libneap is linked.
+        objects[#objects + 1] = path:match "^csrc/(.*)c$" .. "o"
+      end
+    end
+    local text, code =
+      build.run(("cd %s/obj && nm -gPA %s"):format(build.dir, table.concat(objects, " ")))
+    assert(code == 0, text)
+    for name, symbol, kind in text:gmatch "(%S+)%.o: (%S+) (%a)[^\n]*" do
+      if kind:find "[Uvw]" then
+        uses[#uses + 1] = { file = name .. ".c", symbol = symbol }
+      elseif not symbol:find "^luaL?_" and symbol ~= "luaJIT_setmode" then -- See api/luajit.c.
+        defined_in[symbol] = name .. ".c"
       end
     end
     assert(defined_in.neap_stack_open and #uses > 0, "the output of nm was not understood")

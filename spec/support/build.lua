@@ -73,7 +73,8 @@ end
 --- rebuilding it. The linker cache of the machine is left alone.
 ---@param arguments string the target and variables
 function build.make(arguments)
-  return ("LD_PRELOAD= make -s -o all BUILD=%s %s LDCONFIG=true %s"):format(build.dir,
+  -- An inherited PREFIX, such as the /usr that perf exports, would install onto the machine.
+  return ("env -u PREFIX LD_PRELOAD= make -s -o all BUILD=%s %s LDCONFIG=true %s"):format(build.dir,
     os.getenv "NEAP_SAN" and "SAN=1" or "", arguments)
 end
 
