@@ -61,7 +61,7 @@ struct barrier {
 };
 
 /* Id of the `hold` event with which a full barrier stops this member from acking multicasts. */
-#define BACKPRESSURE_HOLD ((uint64_t)1 << 43)
+enum { BACKPRESSURE_HOLD = 1 };
 /* Set in barrier_id if the application closed the barrier with the `close` operation. */
 #define MANUAL_CLOSE ((uint64_t)1 << 44)
 

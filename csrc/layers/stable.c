@@ -25,10 +25,10 @@
  * repeated with backoff. A member that votes twice in a round may have missed the last STABILITY
  * and is sent it again. A view change discards the round in progress.
  *
- * Invariants: a stable seqno is never higher than any vote of its round. A vote never exceeds a
- * digest that this member holds for a join or state transfer.
+ * Invariants: a stable seqno is never higher than any vote of its round. A vote never exceeds
+ * what nakack's holds allow to be purged.
  *
- * Source: STABLE of JGroups. WANTED, COLLECT and holds are Neap extensions; a JGroups coordinator
+ * Source: STABLE of JGroups. WANTED and COLLECT are Neap extensions; a JGroups coordinator
  * is sent a vote instead of WANTED. */
 
 #include <stdio.h>
@@ -62,10 +62,6 @@
 #define FILLER_DELAY NEAP_MS(1) /* Before the first burst. */
 enum { FILLER_BURST = 32000, FILLER_PER_HALVING = 8000000, MAX_FILLER_HALVINGS = 10 };
 
-/* Maximum number of holds (requests to keep multicasts from becoming stable). Exceeding it fails an
- * assertion: far fewer joins, merges and state transfers can be in progress at once. */
-enum { HOLDS_MAX = 4096 };
-
 enum { VOTE_FLAGS = NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY };
 /* JGroups class ids of Digest and MutableDigest. */
 enum { CLASS_DIGEST = 9, CLASS_DIGEST_MUTABLE = 10 };
@@ -87,25 +83,6 @@ struct progress {
   uint64_t applied, received;
 };
 
-/* A request to keep multicasts from becoming stable and being purged. There are two kinds. Under a
- * hold, this member reports no seqno above `digest` as processed. Under a suspension (`suspends`),
- * it takes no part in stability rounds at all. */
-struct hold {
-  struct hold *next;
-  /* Borrowed. The layer that asked to delay stability; NULL if the application did so with the
-   * `suspend` operation. */
-  const struct neap_layer *origin;
-  uint64_t id;           /* Chosen by the layer `origin` to identify this entry. */
-  uint64_t since, until; /* Creation and expiry time. */
-  /* Owned. Multicasts after this digest must not be purged. NULL if `suspends` is set or the digest
-   * is not known yet. */
-  struct neap_digest *digest;
-  bool suspends;
-  /* The requester suspended stability for an explicit duration, so the expiry causes no warning. */
-  bool timed;
-  char origin_name[NEAP_NAME_MAX];
-};
-
 /* Kinds of pending request for a stability round. A higher value supersedes a lower one. */
 enum request {
   REQUEST_NONE,
@@ -120,10 +97,10 @@ struct stable {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in stable_attrs. */
-  uint64_t interval, max_bytes, min_interval, hold_timeout, filler_rate;
-  uint64_t bytes_since_vote, missing_votes, holds, suspensions;
+  uint64_t interval, max_bytes, min_interval, filler_rate;
+  uint64_t bytes_since_vote, missing_votes, suspensions;
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
-  uint64_t stability_received, stability_requests, dropped, dropped_suspended, hold_timeouts;
+  uint64_t stability_received, stability_requests, dropped, dropped_suspended, suspend_timeouts;
   uint64_t filler_bytes;
 
   /* The current view: an owned reference, or NULL before the first view. The per-member arrays in
@@ -194,12 +171,13 @@ struct stable {
   uint64_t filler_start; /* The value of filler_bytes when the request began. */
   struct neap_timer filler_timer;
 
-  struct hold *hold_list; /* Owned list of the active requests to delay stability. */
+  bool has_holds; /* nakack has reported that a join, merge or state transfer delays purging. */
+  uint64_t suspended_at, suspended_until; /* The period of the `suspend` operation. */
+  bool has_duration; /* The operation was given a duration, so its end causes no warning. */
   /* Stability rounds were suspended, so incoming votes may have been dropped. When rounds resume,
    * the coordinator asks the members to vote again. */
   bool was_suspended;
-  /* Removes the requests to delay stability (hold_list) when they time out. */
-  struct neap_timer hold_timer;
+  struct neap_timer suspend_timer; /* Runs while `suspensions` is 1. */
 };
 
 #define AT(member) offsetof(struct stable, member)
@@ -218,11 +196,6 @@ static const struct neap_attr stable_attrs[] = {
     .doc = "Rate limit for this member's stability votes (STABLE gossip). Votes are spaced by "
            "this time, or by 250 us times the group size if that is shorter. This is also the "
            "initial delay before an unanswered vote is resent. A change applies to the next vote."},
-  {NEAP_PARAM, "hold_timeout", AT(hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
-    .live = NEAP_NOW,
-    .doc = "Maximum time that a join or state transfer may keep messages from becoming stable "
-           "and being purged, without renewing its hold. Purging then resumes with a warning. A "
-           "change applies to later joins and transfers."},
   {NEAP_PARAM, "filler_rate", AT(filler_rate), "bytes", 8000000, 1000, 10000000000,
     .live = NEAP_NOW,
     .doc = "Maximum number of bytes per second that a blocked sender multicasts to make JGroups "
@@ -234,12 +207,8 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_GAUGE, "missing_votes", AT(missing_votes), "members",
     .doc = "Number of other members whose stability vote (STABLE gossip) this coordinator still "
            "needs before it can send the next STABILITY message."},
-  {NEAP_GAUGE, "holds", AT(holds), "digests",
-    .doc = "Number of active holds. A hold keeps the group from purging the multicasts that "
-           "follow a digest, because a join or state transfer in progress may need them."},
   {NEAP_GAUGE, "suspensions", AT(suspensions), "suspensions",
-    .doc = "Number of active requests to suspend stability. While there is one, this member "
-           "takes no part in stability rounds."},
+    .doc = "1 while the `suspend` operation keeps this member out of stability rounds, or else 0."},
   {NEAP_COUNTER, "votes_sent", AT(votes_sent), "messages",
     .doc = "Number of stability votes (STABLE gossip) cast by this member, including those that "
            "it recorded locally because it was the coordinator."},
@@ -264,10 +233,8 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_COUNTER, "filler_bytes", AT(filler_bytes), "bytes",
     .doc = "Number of bytes multicast only to make JGroups members vote, because the send window "
            "was full. A larger `nakack.window_messages` reduces it."},
-  {NEAP_COUNTER, "hold_timeouts", AT(hold_timeouts), "holds",
-    .doc = "Number of times that a request to delay the purging of multicasts timed out: a join "
-           "or state transfer exceeded `hold_timeout`, or a suspension of stability rounds was "
-           "not ended with `resume`."},
+  {NEAP_COUNTER, "suspend_timeouts", AT(suspend_timeouts), "suspensions",
+    .doc = "Number of suspensions of stability rounds without a duration that timed out."},
   {NEAP_COUNTER, "votes_skipped", AT(votes_skipped), "votes",
     .doc = "Number of stability votes not sent because the digest from the reliable multicast "
            "layer did not cover every member of the view, even after a retry."},
@@ -291,16 +258,7 @@ static bool is_coordinator(const struct stable *s)
  * while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
-  return s->suspensions || (s->hold_list && s->view && !neap_view_all_neap(s->view));
-}
-
-/* Returns true if this member must not send a stability vote now. Either stability is suspended, or
- * a join or state transfer has asked to retain messages but has not yet said from which seqnos. */
-static bool is_voting_blocked(const struct stable *s)
-{
-  for (const struct hold *h = s->hold_list; h; h = h->next)
-    if (!h->digest) return true;
-  return is_suspended(s);
+  return s->suspensions || (s->has_holds && s->view && !neap_view_all_neap(s->view));
 }
 
 /* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Arrays of
@@ -431,7 +389,7 @@ static void start_vote(struct stable *s)
 {
   if (s->awaiting_digest || !s->view) return;
   s->awaiting_digest = true;
-  neap_query_down(&s->layer, &NEAP_EVENT(get_digest));
+  neap_query_down(&s->layer, &NEAP_EVENT(get_digest, .within_holds = true));
 }
 
 static void reset_round(struct stable *s)
@@ -580,8 +538,7 @@ static void on_periodic_timer(struct neap_layer *layer, struct neap_timer *timer
   restart_periodic_timer(s);
 }
 
-/* Builds this member's stability vote in s->input from its local `digest`. Seqnos are lowered where
- * necessary, so that messages needed by a join or state transfer are not purged. Returns false if
+/* Builds this member's stability vote in s->input from its local `digest`. Returns false if
  * the digest omits a member of the view or yields an invalid seqno range. */
 static bool build_vote(struct stable *s, const struct neap_digest *digest)
 {
@@ -590,11 +547,6 @@ static bool build_vote(struct stable *s, const struct neap_digest *digest)
     const struct neap_digest_entry *entry = neap_digest_find(digest, member);
     if (!entry) return false;
     s->input[i] = (struct progress){entry->delivered, entry->received};
-    for (const struct hold *h = s->hold_list; h; h = h->next) {
-      const struct neap_digest_entry *cap = neap_digest_find(h->digest, member);
-      if (cap && neap_seqno_after(s->input[i].applied, cap->delivered))
-        s->input[i].applied = cap->delivered;
-    }
     /* A join or state transfer can cap the processed seqno (`applied`) with a digest from the
      * network, which may be forged. Do not vote if the result is implausibly far below
      * `received`. */
@@ -611,7 +563,7 @@ static void on_digest(struct stable *s, const struct neap_event *event)
   s->awaiting_digest = false;
   int rank = neap_rank(s->view, neap_self(&s->layer));
   if (rank < 0) return;
-  s->vote_deferred = is_voting_blocked(s);
+  s->vote_deferred = is_suspended(s);
   if (s->vote_deferred) return;
   if (event->unhandled || !build_vote(s, event->get_digest.digest)) {
     /* nakack may not have the same view yet. Retry once, then skip this vote. */
@@ -696,38 +648,16 @@ static void request_round(struct stable *s, enum request request)
     neap_timer_start(&s->layer, &s->filler_timer, FILLER_DELAY);
 }
 
-/* ---- Holds and suspensions ----
+/* ---- Suspension ----
  *
- * A member that hands out a digest must keep the messages after it from becoming stable, because
- * the recipient is going to request them.
- *
- *     hold with a digest        the member's votes are capped at the digest
- *     hold without one (yet)    the member does not vote
- *     suspension                the member does not vote, and drops votes and STABILITY
- *
- * RELEASE ends a hold and `resume` a suspension; both also expire. If any votes became due in
- * the meantime, a single one is sent afterwards. */
-
-/* Unlinks and frees the entry of hold_list that *link points to. */
-static void hold_free(struct stable *s, struct hold **link)
-{
-  struct hold *h = *link;
-  *link = h->next;
-  if (h->suspends) {
-    s->suspensions--;
-    s->was_suspended = true;
-  } else {
-    s->holds--;
-  }
-  neap_digest_unref(h->digest);
-  free(h);
-}
+ * A suspended member does not vote, and drops votes and STABILITY. If any votes became due in the
+ * meantime, a single one is sent afterwards. */
 
 /* Sends the stability vote and the request for a round that were postponed while voting was
  * blocked, for example by the `suspend` operation. Does nothing if voting is still blocked. */
 static void resume_voting(struct stable *s)
 {
-  if (is_voting_blocked(s)) return;
+  if (is_suspended(s)) return;
   if (s->vote_deferred) start_vote(s);
   if (s->request != REQUEST_NONE && s->view && !s->request_timer.armed)
     neap_timer_start(&s->layer, &s->request_timer, rate_limited_delay(s, 0));
@@ -737,100 +667,29 @@ static void resume_voting(struct stable *s)
   if (is_coordinator(s)) request_round(s, REQUEST_ROUND);
 }
 
-/* Warns that `h`, a request to keep multicasts from being purged, has timed out. A request with an
- * explicit duration is meant to expire, so it causes no warning. */
-static void warn_expired(struct stable *s, const struct hold *h)
+static void end_suspension(struct stable *s)
 {
-  if (h->timed) return;
-  s->hold_timeouts++;
-  if (h->suspends)
-    neap_warn(&s->layer, NULL, "stability suspended for too long; resumed");
-  else
-    neap_warn(&s->layer, NULL,
-      "a join or state transfer (hold %llu) delayed purging for longer than hold_timeout; "
-      "the messages that it needs may now be purged",
-      (unsigned long long)h->id);
+  s->suspensions = 0;
+  s->was_suspended = true;
+  neap_timer_stop(&s->suspend_timer);
+  resume_voting(s);
 }
 
-static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_suspend_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct stable *s = NEAP_CONTAINER_OF(timer, struct stable, hold_timer);
-  uint64_t now = neap_now(layer), next = UINT64_MAX;
-  for (struct hold **link = &s->hold_list; *link;) {
-    if ((*link)->until <= now) {
-      warn_expired(s, *link);
-      hold_free(s, link);
-      continue;
-    }
-    if ((*link)->until < next) next = (*link)->until;
-    link = &(*link)->next;
+  struct stable *s = (struct stable *)layer;
+  if (!s->has_duration) {
+    s->suspend_timeouts++;
+    neap_warn(layer, NULL, "stability suspended for too long; resumed");
   }
-  if (s->hold_list) neap_timer_start(layer, timer, next - now);
-  resume_voting(s);
-}
-
-/* Returns the request to delay stability that layer `origin` identifies by `id`, creating it if
- * necessary. With `suspends`, the request takes this member out of stability rounds. Otherwise it
- * only limits the seqnos that this member reports as processed. */
-static struct hold *find_or_add_hold(
-  struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
-{
-  struct hold *h = s->hold_list;
-  while (h && (h->id != id || h->origin != origin || h->suspends != suspends)) h = h->next;
-  if (h) return h;
-  h = calloc(1, sizeof *h);
-  NEAP_ASSERT(h && s->holds + s->suspensions < HOLDS_MAX);
-  *h = (struct hold){.next = s->hold_list,
-    .origin = origin,
-    .id = id,
-    .since = neap_now(&s->layer),
-    .suspends = suspends};
-  snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the application");
-  s->hold_list = h;
-  if (suspends)
-    s->suspensions++;
-  else
-    s->holds++;
-  return h;
-}
-
-static void set_expiry(struct stable *s, struct hold *h, uint64_t time)
-{
-  h->until = neap_now(&s->layer) + time;
-  neap_timer_reduce(&s->layer, &s->hold_timer, time);
-}
-
-static void remove_hold(
-  struct stable *s, const struct neap_layer *origin, uint64_t id, bool suspends)
-{
-  for (struct hold **link = &s->hold_list; *link;)
-    if ((*link)->id == id && (*link)->origin == origin && (*link)->suspends == suspends)
-      hold_free(s, link);
-    else
-      link = &(*link)->next;
-  if (!s->hold_list) neap_timer_stop(&s->hold_timer);
-  resume_voting(s);
-}
-
-/* Keeps the multicasts after the digest in the HOLD `event` from being purged. Until a RELEASE
- * event or hold_timeout, this member reports none of them as processed. A second event with the
- * same hold_id restarts the timeout, and replaces the digest if it has one. */
-static void on_hold(struct stable *s, const struct neap_event *event)
-{
-  struct hold *h = find_or_add_hold(s, event->origin, event->hold.hold_id, false);
-  if (event->hold.digest) {
-    neap_digest_unref(h->digest);
-    h->digest = neap_digest_ref(event->hold.digest);
-  }
-  set_expiry(s, h, s->hold_timeout);
-  resume_voting(s);
+  end_suspension(s);
 }
 
 /* ---- Operations ---- */
 
 /* The held_back_by operation lists what keeps multicasts from being purged, in this order:
  *
- * 1. Local requests to retain multicasts (holds) or to suspend stability rounds.
+ * 1. A local suspension of stability rounds, and the oldest of nakack's holds.
  * 2. Members that have not processed all of this member's multicasts, according to nakack. In nak
  *    mode, nakack knows only the members that it polled because its window was filling up.
  * 3. At the coordinator: members that have not voted, and the slowest receiver of each sender. */
@@ -850,16 +709,13 @@ static void begin_blocker(
   neap_result_string(result, "reason", reason);
 }
 
-static void describe_holds(const struct stable *s, struct neap_result *result)
+static void describe_suspension(const struct stable *s, struct neap_result *result)
 {
   uint64_t now = neap_now(&s->layer);
-  for (const struct hold *h = s->hold_list; h; h = h->next) {
-    begin_blocker(result, neap_self(&s->layer), h->suspends ? "suspended" : "unconfirmed_digest");
-    neap_result_duration(result, "age", floor_to_ms(now - h->since));
-    if (h->origin) neap_result_string(result, "layer", h->origin_name);
-    if (h->suspends) neap_result_duration(result, "expires_in", floor_to_ms(h->until - now));
-    neap_result_end(result);
-  }
+  begin_blocker(result, neap_self(&s->layer), "suspended");
+  neap_result_duration(result, "age", floor_to_ms(now - s->suspended_at));
+  neap_result_duration(result, "expires_in", floor_to_ms(s->suspended_until - now));
+  neap_result_end(result);
 }
 
 static void describe_lag(struct neap_result *result, const struct neap_peer *member,
@@ -873,14 +729,20 @@ static void describe_lag(struct neap_result *result, const struct neap_peer *mem
   neap_result_end(result);
 }
 
-/* Appends to `result` the members that have not processed all of this member's multicasts. Omits
- * those for which nakack has no current ack, and returns the number omitted. */
-static unsigned describe_laggards(const struct stable *s, struct neap_result *result)
+/* Appends to `result` the oldest hold, and the members that have not processed all of this member's
+ * multicasts. Omits those for which nakack has no current ack, and returns the number omitted. */
+static unsigned describe_send_status(const struct stable *s, struct neap_result *result)
 {
   unsigned unknown = 0;
   struct neap_event query = NEAP_EVENT(get_send_status);
   const struct neap_get_send_status_event *status = &query.get_send_status;
   neap_ask_down(&s->layer, &query);
+  if (status->held_by[0]) {
+    begin_blocker(result, neap_self(&s->layer), "unconfirmed_digest");
+    neap_result_duration(result, "age", floor_to_ms(status->held_for));
+    neap_result_string(result, "layer", status->held_by);
+    neap_result_end(result);
+  }
   for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++) {
     const struct neap_member_info *entry = &status->laggards->entries[i];
     if (entry->is_exact)
@@ -925,8 +787,8 @@ static int held_back_by(struct neap_layer *layer, const char *argument, struct n
   struct stable *s = (struct stable *)layer;
   if (!s->view) return NEAP_NOT_JOINED;
   neap_result_list(result, NULL);
-  describe_holds(s, result);
-  unsigned unknown = describe_laggards(s, result);
+  if (s->suspensions) describe_suspension(s, result);
+  unsigned unknown = describe_send_status(s, result);
   if (is_coordinator(s)) {
     describe_votes(s, result);
   } else if (unknown) {
@@ -951,15 +813,19 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
   if (*argument &&
       neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
     return NEAP_REFUSED;
-  struct hold *h = find_or_add_hold(s, NULL, 0, true);
-  h->timed = time != 0;
-  set_expiry(s, h, time ? time : DEFAULT_SUSPENSION);
+  if (!s->suspensions) s->suspended_at = neap_now(layer);
+  s->suspensions = 1;
+  s->has_duration = time != 0;
+  if (!time) time = DEFAULT_SUSPENSION;
+  s->suspended_until = neap_now(layer) + time;
+  neap_timer_start(layer, &s->suspend_timer, time);
   return 0;
 }
 
 static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
-  remove_hold((struct stable *)layer, NULL, 0, true);
+  struct stable *s = (struct stable *)layer;
+  if (s->suspensions) end_suspension(s);
   return 0;
 }
 
@@ -1055,7 +921,7 @@ static int stable_open(struct neap_layer *layer, struct neap_error *err)
   struct stable *s = (struct stable *)layer;
   neap_timer_init_background(layer, &s->periodic_timer, on_periodic_timer);
   neap_timer_init_background(layer, &s->vote_timer, on_vote_timer);
-  neap_timer_init_background(layer, &s->hold_timer, on_hold_timer);
+  neap_timer_init_background(layer, &s->suspend_timer, on_suspend_timer);
   /* These two are not background timers: a simulation must not count as idle while a requested
    * stability round is pending. */
   neap_timer_init(layer, &s->reply_timer, on_vote_timer);
@@ -1123,11 +989,11 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
     request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    on_hold(s, event);
-    return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
-    remove_hold(s, event->origin, event->release.hold_id, false);
-    return NEAP_PASS;
+    if (!up) return NEAP_PASS;
+    s->has_holds = event->kind == NEAP_EVENT_HOLD;
+    resume_voting(s);
+    return NEAP_STOP;
   default:
     return NEAP_PASS;
   }
@@ -1148,25 +1014,20 @@ static void stable_changed(struct neap_layer *layer, const struct neap_attr *att
 static void stable_close(struct neap_layer *layer)
 {
   struct stable *s = (struct stable *)layer;
-  while (s->hold_list) hold_free(s, &s->hold_list);
   set_view(s, NULL);
 }
 
 static void stable_check(const struct neap_layer *layer)
 {
   const struct stable *s = (const struct stable *)layer;
-  uint32_t votes = 0, holds = 0, suspensions = 0, count = member_count(s);
+  uint32_t votes = 0, count = member_count(s);
   for (uint32_t i = 0; i < count; i++) votes += s->voted[i] != 0;
-  for (const struct hold *h = s->hold_list; h; h = h->next) {
-    holds += !h->suspends;
-    suspensions += h->suspends;
-  }
-  NEAP_ASSERT(votes == s->votes && holds == s->holds && suspensions == s->suspensions);
+  NEAP_ASSERT(votes == s->votes);
   NEAP_ASSERT(!count || votes < count); /* The last vote completes and resets the round. */
   NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing_votes == count - 1 - votes));
   NEAP_ASSERT(!s->repeating_vote || s->vote_timer.armed);
   NEAP_ASSERT(s->request == REQUEST_NONE || !s->view || s->request_timer.armed || is_suspended(s));
-  NEAP_ASSERT(!s->hold_list || s->hold_timer.armed);
+  NEAP_ASSERT(s->suspensions == s->suspend_timer.armed);
 }
 
 const struct neap_class neap_stable = {

@@ -31,8 +31,8 @@ describe("a constraint between parameters", function()
 
   for _, case in ipairs {
     { "fd_all.interval", "8s", "fd_all.timeout", "5s" },
-    { "gms.hold_timeout", "50s", "stable.hold_timeout", "45s" },
-    { "state_transfer.hold_timeout", "100s", "stable.hold_timeout", "90s" },
+    { "gms.hold_timeout", "50s", "nakack.hold_timeout", "45s" },
+    { "state_transfer.hold_timeout", "100s", "nakack.hold_timeout", "90s" },
     { "merge.min_interval", "5s", "merge.max_interval", "2s" },
     { "mfc.min_credits", "2MB", "mfc.max_credits", "1MB" },
     { "ufc.min_credits", "2MB", "ufc.max_credits", "1MB" },
@@ -67,7 +67,7 @@ describe("a constraint between parameters", function()
       return (problem:match "^(.-): %S+ %b() must not exceed":gsub("%S*/", ""))
     end
     assert.equal("t.lua:2", location "fd_all { timeout = '5s', interval = '8s' }")
-    assert.equal("t.lua:2", location "stable { hold_timeout = '1s' }") -- gms has the constraint.
+    assert.equal("t.lua:2", location "nakack { hold_timeout = '1s' }") -- gms has the constraint.
     assert.matches("^t.lua:2 and lan.lua:%d+$", location "fd_all { interval = '50s' }")
   end)
 

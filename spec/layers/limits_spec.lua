@@ -145,7 +145,7 @@ describe("a long failure detection time", function()
       g.sim:run "15min"
       assert.same({ "ann", "bob", "dan" }, g.dan:view().members)
       assert.same({ 0, 0, 0 },
-        { g.ann.gms.hold_timeouts, g.ann.stable.hold_timeouts, g.ann.gms.holds })
+        { g.ann.gms.hold_timeouts, g.ann.nakack.hold_timeouts, g.ann.gms.holds })
     end))
   end
 end)

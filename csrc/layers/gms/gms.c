@@ -210,7 +210,7 @@ static const struct neap_attr gms_attrs[] = {
 
 static const struct neap_constraint gms_constraints[] = {
   {.lower = "hold_timeout",
-    .upper = "stable.hold_timeout",
+    .upper = "nakack.hold_timeout",
     .reason = "multicasts that a joiner still needs could be purged"},
   {0},
 };

@@ -1,4 +1,4 @@
-/* Digests, holds and state transfer support for nakack.
+/* Digests and state transfer support for nakack.
  *
  * A digest lists, for each sender, the highest processed and received seqnos and the mode. Joins,
  * merges and state transfers use it to tell a member where to start each stream. The events
@@ -13,15 +13,13 @@
  * state covers. Messages already delivered that the state does not cover are replayed (delivered
  * again). The replay has caught up when all of them have arrived.
  *
- * A hold keeps a member from acking the messages after a digest, so their senders cannot purge
- * them. The state provider's hold protects the messages to be replayed. It ends with the transfer,
- * so the transfer must not complete before the replay has caught up.
+ * The state provider's hold (holds.c) protects the messages to be replayed. It ends with the
+ * transfer, so the transfer must not complete before the replay has caught up.
  *
  * Invariant: a digest never has a lower seqno than an earlier ack or digest of this member. */
 
 #include <stdlib.h>
 
-#include "base/array.h"
 #include "layers/nakack/nakack.h"
 
 /* ---- Replay ----
@@ -261,7 +259,7 @@ struct neap_digest *nakack_prepare_merge(
                             .epoch = n->sender.epoch,
                             .mode = n->sender.mode,
                           });
-  nakack_hold(n, origin, hold_id, neap_digest_ref(digest));
+  nakack_hold(n, origin, hold_id, digest, false); /* The merge has its own time limit. */
   return digest;
 }
 
@@ -451,69 +449,4 @@ void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
     end_state_transfer(n, event->action != NEAP_REPLAY_COMMIT);
   else if (event->digest)
     begin_state_transfer(n, event->replay_id, event->digest);
-}
-
-/* ---- Holds ----
- *
- * The recipient of a digest will request the messages that follow it. To keep them from being
- * purged, the member that hands out the digest does not ack, or purge its own stream, beyond it
- * until the hold is released. With several holds, the lowest seqno of each stream applies. */
-
-uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer)
-{
-  uint64_t limit = UINT64_MAX;
-  for (unsigned i = 0; i < n->hold_capacity; i++) {
-    if (!n->holds[i].digest) continue;
-    const struct neap_digest_entry *entry = neap_digest_find(n->holds[i].digest, peer);
-    if (entry && entry->delivered < limit) limit = entry->delivered;
-  }
-  return limit;
-}
-
-/* Recomputes how far each sender's messages may be acked or purged, after a request to retain
- * messages (a hold) was added or released. */
-static void update_hold_limits(struct nakack *n)
-{
-  struct stream *s;
-  n->metrics.holds = 0;
-  for (unsigned i = 0; i < n->hold_capacity; i++) n->metrics.holds += n->holds[i].digest != NULL;
-  neap_each_peer (&n->layer, s) {
-    if (!s->is_open) continue;
-    s->hold_limit = nakack_hold_limit(n, s->peer);
-    nakack_on_progress(n, s);
-  }
-  nakack_update_announce_timer(n);
-}
-
-void nakack_hold(
-  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
-{
-  struct hold *slot = NULL;
-  for (unsigned i = 0; i < n->hold_capacity; i++) {
-    struct hold *h = &n->holds[i];
-    if (h->digest && h->origin == origin && h->id == id) {
-      if (!digest) return;
-      neap_digest_unref(h->digest);
-      h->digest = NULL;
-    }
-    if (!h->digest && !slot) slot = h;
-  }
-  if (!slot) {
-    uint32_t used = n->hold_capacity;
-    NEAP_ARRAY_RESERVE(n->holds, n->hold_capacity, used + 1);
-    slot = &n->holds[used];
-  }
-  *slot = (struct hold){origin, id, digest ? digest : nakack_get_digest(n, NULL)};
-  update_hold_limits(n);
-}
-
-void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id)
-{
-  for (unsigned i = 0; i < n->hold_capacity; i++) {
-    struct hold *h = &n->holds[i];
-    if (!h->digest || h->origin != origin || h->id != id) continue;
-    neap_digest_unref(h->digest);
-    *h = (struct hold){0};
-  }
-  update_hold_limits(n);
 }

@@ -74,6 +74,11 @@ static const struct neap_attr nakack_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "
            "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
+  {NEAP_PARAM, "hold_timeout", AT(params.hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
+    .live = NEAP_NOW,
+    .doc = "Maximum time that a join or state transfer may keep messages from being purged, "
+           "without renewing its hold. Purging then resumes with a warning. A change applies when "
+           "a hold is next taken or renewed."},
   {NEAP_PARAM, "xmit_interval", AT(params.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap. An idle sender's announcements of its "
@@ -248,6 +253,8 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of messages dropped before the first view because too many were queued."},
   {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",
     .doc = "Number of messages dropped because their sender is not in the view."},
+  {NEAP_COUNTER, "hold_timeouts", AT(metrics.hold_timeouts), "holds",
+    .doc = "Number of times that a join or state transfer delayed purging for `hold_timeout`."},
   {NEAP_COUNTER, "malformed", AT(metrics.malformed), "messages",
     .doc = "Number of messages dropped because of an invalid header or NAK."},
   {NEAP_COUNTER, "acks_sent", AT(metrics.acks_sent), "messages",
@@ -276,7 +283,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   s->nak.max_outstanding = NAKACK_MAX_OUTSTANDING;
   neap_window_init(&s->win, at, NAKACK_MAX_WINDOW_SPAN);
   s->receipts = neap_receipts_new(&n->layer, peer, at);
-  s->hold_limit = nakack_hold_limit(n, peer);
+  s->hold_limit = nakack_hold_limit(n, s);
   neap_timer_init(&n->layer, &s->nak.gap_timer, nakack_on_gap_timer);
   neap_timer_init(&n->layer, &s->nak.retry_timer, nakack_on_retry_timer);
   neap_timer_init(&n->layer, &s->ack.timer, nakack_on_ack_timer);
@@ -615,6 +622,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
   neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
+  neap_timer_init_background(layer, &n->hold_timer, nakack_on_hold_timer);
   neap_timer_init_background(layer, &n->receiver.backpressure_timer, nakack_on_backpressure_timer);
   nakack_update_limits(n);
   return 0;
@@ -645,6 +653,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
     event->get_digest.digest = nakack_get_digest(n, event->get_digest.peer);
+    if (event->get_digest.within_holds) nakack_lower_to_holds(n, event->get_digest.digest);
     event->get_digest.can_provide_state = nakack_can_provide_state(n);
     return NEAP_ANSWER;
   case NEAP_EVENT_SET_DIGEST:
@@ -661,7 +670,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     nakack_on_replay(n, &event->replay);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    nakack_hold(n, event->origin, event->hold.hold_id, neap_digest_ref(event->hold.digest));
+    nakack_hold(n, event->origin, event->hold.hold_id, event->hold.digest, true);
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
     nakack_release(n, event->origin, event->release.hold_id);
@@ -678,6 +687,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;
     get_send_status(n, &event->get_send_status);
+    nakack_describe_oldest_hold(n, &event->get_send_status);
     return NEAP_ANSWER;
   default:
     return NEAP_PASS;
@@ -735,12 +745,8 @@ static void nakack_close(struct neap_layer *layer)
   neap_pacer_clear(&n->pacer);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);
-  for (unsigned i = 0; i < n->hold_capacity; i++)
-    if (n->holds[i].digest) neap_digest_unref(n->holds[i].digest);
+  nakack_free_holds(n);
   neap_archive_clear(&n->departed);
-  free(n->holds);
-  n->holds = NULL;
-  n->hold_capacity = 0;
 }
 
 static void nakack_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
@@ -826,6 +832,7 @@ static void nakack_check(const struct neap_layer *layer)
     waiting += s->win.waiting;
   }
   check_own(n);
+  nakack_check_holds(n);
   neap_pacer_check(&n->pacer);
   NEAP_ASSERT(waiting == n->metrics.buffered);
   NEAP_ASSERT(n->metrics.buffered_early == n->receiver.early.count &&

@@ -4,7 +4,8 @@
  *     sender.c     send window, pacing, announcements, incoming acks, retransmission
  *     receiver.c   ordering, delivery, outgoing acks
  *     nak.c        gap detection and NAK timing
- *     digest.c     digests, holds, replay during a state transfer
+ *     digest.c     digests, replay during a state transfer
+ *     holds.c      requests not to purge the messages that follow a digest
  *     jgroups.c    workarounds for members that run JGroups
  *
  * Times are in nanoseconds. Seqno ranges include both ends. Pointer arguments are borrowed unless
@@ -233,7 +234,7 @@ struct stream {
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_params {
   uint64_t protocol, retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay,
-    ack_delay;
+    ack_delay, hold_timeout;
   uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
@@ -245,7 +246,7 @@ struct nakack_metrics {
   uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
   uint64_t received, purged, duplicates, repaired, repair_time, spurious_xmits;
   uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
-  uint64_t announcements_sent, announcements_received, stability_requests;
+  uint64_t announcements_sent, announcements_received, stability_requests, hold_timeouts;
   uint64_t acks_sent, acks_received, acks_non_member;
   uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested;
   uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
@@ -350,14 +351,6 @@ struct recent_xmit {
   bool multicast;         /* The message was retransmitted to all members. */
 };
 
-/* A hold is a request to retain the multicasts after `digest`, because a joiner or state requester
- * needs them. Until the hold is released, this member neither acks nor purges those multicasts. */
-struct hold {
-  const struct neap_layer *origin; /* Borrowed. Each layer has its own range of ids. */
-  uint64_t id;
-  struct neap_digest *digest; /* Owned; NULL if the slot is free. */
-};
-
 struct nakack {
   struct neap_layer layer;
   struct nakack_params params;
@@ -381,10 +374,8 @@ struct nakack {
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
-  /* Requests to keep multicasts from being purged, because a join or state transfer needs them. The
-   * array is owned and grows on demand. */
-  struct hold *holds;
-  uint32_t hold_capacity;
+  struct hold *holds;           /* Owned list, oldest first; see holds.c. */
+  struct neap_timer hold_timer; /* Ends the holds that expire. */
   struct neap_archive departed; /* How far the stream of each former member got. */
   struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
@@ -660,21 +651,6 @@ void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low);
  * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n);
 
-/* Retains the multicasts with seqnos above `digest` for a joiner or state requester: this member
- * neither acks nor purges them until nakack_release() is called with the same `origin` and
- * `id`. A second call with that `id` replaces the digest. Takes ownership of `digest`. If that is
- * NULL, a new hold uses the current digest, and an existing one keeps its own. */
-void nakack_hold(
-  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
-
-/* Cancels the request to retain multicasts that nakack_hold() registered under `id`, so that they
- * can be acked and purged again. Ignores an unknown id. */
-void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
-
-/* Returns the highest seqno from `peer` that may be acked or purged without losing messages that a
- * joiner or state requester needs (see nakack_hold()). Returns UINT64_MAX if there is no limit. */
-uint64_t nakack_hold_limit(const struct nakack *n, const struct neap_peer *peer);
-
 /* Accepts the duplicate multicast `m` if it must be delivered again because the state being
  * transferred lacks it. In that case, takes ownership of `m`, appends the messages that are now in
  * order to `out` and returns true. Otherwise returns false, and the caller keeps `m`. */
@@ -726,5 +702,36 @@ void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
  * timer, whose callback skips those that it fails to resend. */
 void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
 neap_timer_fn nakack_on_merge_timer;
+
+/* ---- holds.c ---- */
+
+/* Retains the multicasts with seqnos above `digest` (borrowed) until nakack_release() is called
+ * with the same `origin` and `id` or, if the hold `expires`, for hold_timeout. A second call renews
+ * the hold and replaces its digest. If `digest` is NULL, a new hold uses the current seqnos, and an
+ * existing one keeps its digest. */
+void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
+  struct neap_digest *digest, bool expires);
+
+/* Ends a hold, so that its multicasts can be acked and purged again. Ignores an unknown id. */
+void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
+
+/* Returns the highest seqno of `s` that the holds allow to be acked or purged, or UINT64_MAX if
+ * there is no limit. */
+uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
+
+/* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
+void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);
+
+/* Sets the fields held_by and held_for, if there is a hold. */
+void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_status_event *status);
+
+/* Ends the holds that have expired, with a warning. */
+neap_timer_fn nakack_on_hold_timer;
+
+/* Frees all holds when the layer closes. */
+void nakack_free_holds(struct nakack *n);
+
+/* Asserts the invariants of the holds. */
+void nakack_check_holds(const struct nakack *n);
 
 #endif

@@ -172,7 +172,7 @@ static const struct neap_attr state_transfer_attrs[] = {
 
 static const struct neap_constraint state_transfer_constraints[] = {
   {.lower = "hold_timeout",
-    .upper = "stable.hold_timeout",
+    .upper = "nakack.hold_timeout",
     .reason = "multicasts that the requester of a state still needs could be purged"},
   {0},
 };

@@ -42,6 +42,7 @@ describe("nakack", function()
         if id ~= 1050 then self:event_down("release", { hold_id = id }) end
       end
     end)
+    g.ann.nakack.hold_timeout = "1h"
     g.ann.holder:run "hold"
     g.sim:run "1ms"
     g.ann:send "x"
@@ -51,5 +52,22 @@ describe("nakack", function()
     g.ann.holder:run "release"
     g.sim:run "5min"
     assert.equal(0, g.ann.nakack.retained)
+  end)
+
+  it("ends a hold that is not renewed for hold_timeout, with a warning", function()
+    local g = start("forgetful", function(self) self:event_down("hold", { hold_id = 1 }) end)
+    local warnings = {}
+    g.ann:on("warning", function(warning) table.insert(warnings, warning.text) end)
+    g.ann.forgetful:run "hold"
+    g.sim:run "1ms"
+    g.ann:send "x"
+    g.sim:run "150s"
+    g.ann.forgetful:run "renew"
+    g.sim:run "150s"
+    assert.same({ 1, 1 }, { g.ann.nakack.holds, g.ann.nakack.retained })
+    g.sim:run "150s"
+    assert.same({ 0, 0 }, { g.ann.nakack.holds, g.ann.nakack.retained })
+    assert.equal(1, g.ann.nakack.hold_timeouts)
+    assert.matches("forgetful delayed purging for longer than hold_timeout", warnings[1])
   end)
 end)

@@ -16,7 +16,7 @@ describe("stable", function()
     local acks = g.sim:drop { to = coord, layer = "gms", type = "view_ack" }
     g:join("dee", { with = quiet() })
     g.sim:run "500ms"
-    assert.equal(1, g[coord].stack.stable.holds)
+    assert.equal(1, g[coord].stack.nakack.holds)
     for i = 1, 10 do g[sender]:send(tostring(i)) end
     g.sim:run "100ms"
     g[sender].stack.stable:gossip_now()
@@ -25,7 +25,7 @@ describe("stable", function()
     assert.equal(10, g[sender].stack.nakack.retained)
     g.sim:clear(acks)
     g.sim:run "2s"
-    assert.equal(0, g[coord].stack.stable.holds)
+    assert.equal(0, g[coord].stack.nakack.holds)
     g[sender].stack.stable:gossip_now()
     g.sim:run "200ms"
     assert.equal(0, g[sender].stack.nakack.retained)
@@ -40,7 +40,7 @@ describe("stable", function()
     g.sim:kill("dee", { silent = true })
     for i = 1, 10 do g.ann:send(tostring(i)) end
     g.sim:run "20s"
-    for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.stable.holds) end
+    for _, name in ipairs(g.names) do assert.equal(0, g[name].stack.nakack.holds) end
     assert.equal(3, #g.ann:view().members)
     assert.is_true(all_purged(g))
   end)
@@ -119,7 +119,7 @@ describe("stable", function()
       g.sim:run "200ms"
       assert.equal(0, g.ann.stack.stable.suspensions)
       assert.is_true(all_purged(g), mode)
-      assert.equal(mode == "timed" and 0 or 3, total(g, "hold_timeouts"))
+      assert.equal(mode == "timed" and 0 or 3, total(g, "suspend_timeouts"))
       if mode == "untimed" then
         assert.matches("suspended for too long", warnings[1])
       end
@@ -154,13 +154,13 @@ describe("stable", function()
     local votes, ignored = coord.stack.stable.votes_received, coord.stack.stable.dropped_suspended
     for i = 1, 10 do g.bob:send(tostring(i)) end
     g.sim:run "3s"
-    assert.equal(1, coord.stack.stable.holds)
+    assert.equal(1, coord.stack.nakack.holds)
     assert(coord.stack.stable.dropped_suspended > ignored + 10)
     assert.equal(votes, coord.stack.stable.votes_received)
     assert.is_false(all_purged(g))
     g.sim:run "60s"
     assert.equal(3, #g.bob:view().members)
-    assert.equal(0, coord.stack.stable.holds)
+    assert.equal(0, coord.stack.nakack.holds)
     assert(coord.stack.stable.votes_received > votes + 10)
     assert.is_true(all_purged(g))
   end)

@@ -28,7 +28,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       g.sim:run "1s"
       g.ann:send(("x"):rep(5000))
       g.sim:run "390s"
-      assert.equal(1, g.bob.stable.holds) -- The backpressure has not expired.
+      assert.equal(1, g.bob.nakack.holds) -- The backpressure has not expired.
       g.sim:run "410s"
       state_group.assert_transferred(g, first)
       state_group.assert_transferred(g, second)
