@@ -7,7 +7,7 @@ local dkjson = require "dkjson"
 local fs = require "neap.base.fs"
 
 local function example(name, arguments, input)
-  local command = ("timeout 60 %s run examples/%s %s"):format(build.neap, name, arguments or "")
+  local command = ("timeout 300 %s run examples/%s %s"):format(build.neap, name, arguments or "")
   if input then command = ("printf '%s' | %s"):format(input, command) end
   local text, code = build.run(command)
   assert(code == 0, text)

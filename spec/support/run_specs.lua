@@ -5,7 +5,7 @@
 -- Each spec file runs in its own process, so a crash does not hide the results of other files. Its
 -- cases tagged #real are a separate job. Jobs wait in three queues, the longest first:
 --
---     simulated   JOBS at a time, at the lowest priority, so that they never delay a real job
+--     simulated   JOBS at a time, at a lower priority, so that they hardly delay a real job
 --     serial      real jobs of files with the tag #serial, one at a time
 --     real        the other real jobs, after the serial ones. They mostly wait, so JOBS + 1 run at
 --                 a time.
@@ -110,7 +110,7 @@ local function run_jobs(jobs, parallelism)
   end
   -- The two halves run concurrently. They are joined by a pipe that carries no data, because Ctrl-C
   -- would not reach a command started with `&`.
-  os.execute(("{ %s; %s; } | nice -n 19 %s"):format(xargs("serial", 1),
+  os.execute(("{ %s; %s; } | nice %s"):format(xargs("serial", 1),
     xargs("real", parallelism + 1), xargs("simulated", parallelism)))
 end
 
