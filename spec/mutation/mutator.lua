@@ -79,11 +79,12 @@ function mutator.substitute(source, from, to)
   return source:sub(1, first - 1) .. to:gsub("\n", " ") .. newlines .. source:sub(last + 1)
 end
 
---- Checks that a mutant's source file and specs exist, and applies its substitution.
+--- Checks that a mutant is described and that its files exist, and applies its substitution.
 ---@param mutant table an entry returned by load()
 ---@return string|nil source the mutated file
 ---@return string|nil error
 function mutator.apply(mutant)
+  if not mutant.doc then return nil, "the bug has no description in `doc`" end
   if #mutant.specs == 0 then return nil, "no specs are listed" end
   for _, spec in ipairs(mutant.specs) do
     if not read_file("spec/" .. spec .. ".lua") then return nil, "no such spec: " .. spec end
