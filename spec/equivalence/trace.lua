@@ -36,9 +36,28 @@ local function trace_callbacks(spec, file)
   end
 end
 
+-- Makes a state transfer take many chunks and several windows.
+local function enlarge_state(spec)
+  local handlers_of = spec.on
+  spec.with.state_transfer = { chunk_size = "200B", window_bytes = "1KB" }
+  function spec.on(name, channels)
+    local handlers = handlers_of(name, channels)
+    local read_state = handlers.state_request
+    function handlers.state_request(writer)
+      for _ = 1, 10 do writer:write((" "):rep(300)) end
+      writer:write(read_state())
+    end
+    return handlers
+  end
+end
+
 local function trace(directory, stack, seed)
   local file = assert(io.open(("%s/%s-%d"):format(directory, stack, seed), "w"))
-  local spec = conformance.scenario(stack, neap.stack(stack), { seeds = { seed } })
+  local description = neap.stack(stack)
+  local spec = conformance.scenario(stack, description, { seeds = { seed } })
+  for _, layer in ipairs(description.layers) do
+    if layer.name == "state_transfer" then enlarge_state(spec) end
+  end
   trace_callbacks(spec, file)
   spec = runner.prepare(spec)
   local failure, run = runner.run_case(spec, runner.new_case(spec, seed), { log = MAX_PACKETS })
