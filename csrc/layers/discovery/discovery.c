@@ -18,6 +18,8 @@ enum { LINGER_FACTOR = 2 };
 
 /* ---- Sending ---- */
 
+/* Fills in the record of `peer`, which may be this member. The record borrows the peer's name.
+ * Returns false if the physical address is unknown. */
 bool discovery_describe(
   const struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record)
 {
@@ -76,6 +78,7 @@ static void send_request(struct discovery *d, struct neap_slice wanted)
     neap_pass_down_msg(&d->layer, m);
 }
 
+/* Multicasts this member's record, without asking Neap members for a response. */
 void discovery_announce(struct discovery *d)
 {
   static const uint8_t no_members[sizeof(uint16_t)];
@@ -190,6 +193,7 @@ static void mark_found(
   neap_peer_hold(&d->layer, entry->peer);
 }
 
+/* Returns true if the running round has heard of the peer. */
 bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry)
 {
   return d->round.running && entry->peer && entry->round == d->round.number;
@@ -259,6 +263,8 @@ static void start_round(struct discovery *d, uint64_t timeout)
   on_round_timer(&d->layer, &d->round.timer);
 }
 
+/* Gives the running round, if any, its full timeout from now on, and repeats its request. Called
+ * when the first refresh has results. */
 void discovery_on_first_seeds(struct discovery *d)
 {
   if (!d->round.running || d->round.found_coordinator) return;
@@ -372,6 +378,7 @@ static bool can_skip_response(const struct discovery *d)
   return d->round.running && !d->layer.view && (will_request_again || d->round.found_coordinator);
 }
 
+/* Returns true if a request names a cluster other than this member's. */
 bool discovery_is_other_cluster(const struct discovery *d, const struct neap_ping_hdr *hdr)
 {
   const char *cluster = d->layer.stack->cluster;
@@ -422,6 +429,7 @@ static void on_response(
   if (record->bits & PING_COORDINATOR) on_coordinator_found(d);
 }
 
+/* Handles the request or response `m`, which is borrowed and has the header `hdr`. */
 void discovery_read_message(
   struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr)
 {
@@ -476,6 +484,7 @@ const struct neap_op discovery_ops[] = {
 
 /* ---- Handlers ---- */
 
+/* Initializes the layer. `source` must be static. */
 void discovery_open(struct discovery *d, const struct discovery_source *source)
 {
   struct neap_layer *layer = &d->layer;

@@ -214,7 +214,6 @@ struct discovery {
 
 /* ---- discovery.c ---- */
 
-/* Initializes the layer. `source` must be static. */
 void discovery_open(struct discovery *d, const struct discovery_source *source);
 
 /* The operations and handlers of DISCOVERY_CLASS. */
@@ -224,66 +223,31 @@ enum neap_verdict discovery_event(struct neap_layer *layer, struct neap_event *e
 void discovery_close(struct neap_layer *layer);
 void discovery_check(const struct neap_layer *layer);
 
-/* Fills in the record of `peer`, which may be this member. The record borrows the peer's name.
- * Returns false if the physical address is unknown. */
 bool discovery_describe(
   const struct discovery *d, const struct neap_peer *peer, struct neap_ping_record *record);
-
-/* Returns true if the running round has heard of the peer. */
 bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry);
-
-/* Returns true if a request names a cluster other than this member's. */
 bool discovery_is_other_cluster(const struct discovery *d, const struct neap_ping_hdr *hdr);
-
-/* Handles the request or response `m`, which is borrowed and has the header `hdr`. */
 void discovery_read_message(
   struct discovery *d, struct neap_msg *m, const struct neap_ping_hdr *hdr);
-
-/* Multicasts this member's record, without asking Neap members for a response. */
 void discovery_announce(struct discovery *d);
-
-/* Gives the running round, if any, its full timeout from now on, and repeats its request. Called
- * when the first refresh has results. */
 void discovery_on_first_seeds(struct discovery *d);
 
 /* ---- referral.c ---- */
 
-/* Returns true if members must pass on each other's records, because requests do not reach all. */
 bool discovery_needs_referrals(const struct discovery *d);
-
-/* Sends `from` the records of other members that it needs, given its request for `wanted`. */
 void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_slice wanted);
-
-/* At the coordinator of a new view, tells the new and the old members about each other. */
 void discovery_distribute(struct discovery *d);
-
-/* Sends the records of this member's view to `peer`, which is at `addr`, unless it is a member or
- * has just had them. */
 void discovery_introduce(struct discovery *d, struct neap_peer *peer, const struct neap_addr *addr);
 
 /* ---- source.c ---- */
 
-/* Starts a refresh of the source, unless one is running or has only just started. */
 void discovery_refresh(struct discovery *d);
-
-/* The callback of refresh.timer. */
 void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Returns true if the source has not finished its first refresh. */
 bool discovery_awaits_source(const struct discovery *d);
-
-/* Gives the transport `addr` and the `port_range` following ports as seeds. Port 0 stands for the
- * transport's bind_port. An address that the transport cannot use is reported as a problem. */
 void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range);
-
-/* Ends the running refresh and schedules the next. */
 void discovery_end_refresh(struct discovery *d);
-
-/* Records a problem for the operation `status`, and warns about it at a limited rate. */
 void discovery_report(struct discovery *d, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
-
-/* The operation `status`. */
 int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 #endif

@@ -23,6 +23,7 @@ static int parse_list(const char *text, struct discovery_host *hosts)
   return count;
 }
 
+/* A parameter validator: returns NULL for a valid list of hosts, or describes what is expected. */
 const char *discovery_validate_hosts(const char *text)
 {
   if (parse_list(text, NULL) >= 0) return NULL;
@@ -101,6 +102,7 @@ static void close_hosts(struct discovery *d)
   free(h->hosts);
 }
 
+/* Initializes the layer. */
 void discovery_hosts_open(struct discovery_hosts *h)
 {
   static const struct discovery_source source = {

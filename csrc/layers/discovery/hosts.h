@@ -27,10 +27,7 @@ struct discovery_hosts {
   uint32_t count, resolving;
 };
 
-/* A parameter validator: returns NULL for a valid list of hosts, or describes what is expected. */
 const char *discovery_validate_hosts(const char *text);
-
-/* Initializes the layer. */
 void discovery_hosts_open(struct discovery_hosts *h);
 
 #endif

@@ -80,6 +80,7 @@ static void send_records(
   flush(&r);
 }
 
+/* Returns true if members must pass on each other's records, because requests do not reach all. */
 bool discovery_needs_referrals(const struct discovery *d)
 {
   return d->layer.stack->transport.fan_out && !d->source->send_request;
@@ -99,6 +100,7 @@ static struct neap_peer *best_contact(const struct discovery *d)
   return lowest;
 }
 
+/* Sends `from` the records of other members that it needs, given its request for `wanted`. */
 void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_slice wanted)
 {
   const struct neap_view *view = d->layer.view;
@@ -126,6 +128,7 @@ static bool has_joined(const struct neap_view *view, const struct neap_peer *pee
   return false;
 }
 
+/* At the coordinator of a new view, tells the new and the old members about each other. */
 void discovery_distribute(struct discovery *d)
 {
   const struct neap_view *view = d->layer.view;
@@ -138,6 +141,8 @@ void discovery_distribute(struct discovery *d)
   }
 }
 
+/* Sends the records of this member's view to `peer`, which is at `addr`, unless it is a member or
+ * has just had them. */
 void discovery_introduce(struct discovery *d, struct neap_peer *peer, const struct neap_addr *addr)
 {
   const struct neap_view *view = d->layer.view;

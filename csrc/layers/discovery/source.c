@@ -22,6 +22,7 @@ enum { SEED_REFRESHES = 3, MAX_SEEDS = 2048 };
 
 /* ---- Problems ---- */
 
+/* Records a problem for the operation `status`, and warns about it at a limited rate. */
 void discovery_report(struct discovery *d, const char *format, ...)
 {
   char text[sizeof d->problems->text];
@@ -42,6 +43,7 @@ void discovery_report(struct discovery *d, const char *format, ...)
     neap_warn(&d->layer, NULL, "%s", text);
 }
 
+/* The operation `status`. */
 int discovery_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct discovery *d = (const struct discovery *)layer;
@@ -68,6 +70,8 @@ static bool has_seed(const struct discovery *d, const struct neap_addr *addr)
   return false;
 }
 
+/* Gives the transport `addr` and the `port_range` following ports as seeds. Port 0 stands for the
+ * transport's bind_port. An address that the transport cannot use is reported as a problem. */
 void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range)
 {
   char text[NEAP_ADDR_TEXT];
@@ -98,6 +102,7 @@ void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t po
 
 /* ---- Refreshes ---- */
 
+/* Returns true if the source has not finished its first refresh. */
 bool discovery_awaits_source(const struct discovery *d)
 {
   return d->source->refresh && !d->refresh.has_finished;
@@ -113,6 +118,7 @@ static void start_refresh(struct discovery *d)
   d->source->refresh(d);
 }
 
+/* Starts a refresh of the source, unless one is running or has only just started. */
 void discovery_refresh(struct discovery *d)
 {
   if (!d->source->refresh || d->refresh.running) return;
@@ -120,6 +126,7 @@ void discovery_refresh(struct discovery *d)
     start_refresh(d);
 }
 
+/* Ends the running refresh and schedules the next. */
 void discovery_end_refresh(struct discovery *d)
 {
   NEAP_ASSERT(d->refresh.running);
@@ -129,6 +136,7 @@ void discovery_end_refresh(struct discovery *d)
   d->refresh.has_finished = true;
 }
 
+/* The callback of refresh.timer. */
 void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;

@@ -116,6 +116,7 @@ static struct neap_buffer take_bytes(struct neap_slab *slab, uint32_t len)
   return buffer;
 }
 
+/* Seals `plain` with the next unicast or multicast counter. The caller must free the result. */
 struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
   enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain)
 {

@@ -106,24 +106,15 @@ struct encrypt_packet {
 
 /* ---- encrypt.c ---- */
 
-/* Seals `plain` with the next unicast or multicast counter. The caller must free the result. */
 struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
   enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain);
 
 /* ---- session.c ---- */
 
-/* Decides whether `packet` is fresh, or handles it if it is a challenge or a reply. Sets `answer`
- * if there is one to send. */
 enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer);
-
-/* Forgets the progress of all handshakes, which the holder of a removed key may have forged. */
 void encrypt_reset_handshakes(struct encrypt *e);
-
-/* Frees all sessions. */
 void encrypt_free_sessions(struct encrypt *e);
-
-/* Asserts the invariants of the session table. */
 void encrypt_check_sessions(const struct encrypt *e);
 
 #endif

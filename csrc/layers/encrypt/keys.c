@@ -33,6 +33,7 @@ static uint32_t compute_id(const uint8_t secret[NEAP_KEY_BYTES])
   return neap_read_u32(&r);
 }
 
+/* Returns the key with the given id (borrowed), or NULL. */
 const struct encrypt_key *encrypt_keyring_find(const struct encrypt_keyring *keyring, uint32_t id)
 {
   for (uint32_t i = 0; i < keyring->count; i++)
@@ -46,6 +47,7 @@ static bool parse_hex(const char *text, uint8_t *bytes, size_t size)
   return !sodium_hex2bin(bytes, size, text, 2 * size, NULL, NULL, NULL);
 }
 
+/* Parses a key id from the `len` characters at `text`. Returns false if they are not one. */
 bool encrypt_parse_id(const char *text, size_t len, uint32_t *id)
 {
   uint8_t bytes[sizeof *id];
@@ -55,6 +57,7 @@ bool encrypt_parse_id(const char *text, size_t len, uint32_t *id)
   return true;
 }
 
+/* Writes a key id to `text`, and returns `text`. */
 char *encrypt_id_text(uint32_t id, char text[ENCRYPT_ID_TEXT])
 {
   snprintf(text, ENCRYPT_ID_TEXT, "%08x", id);
@@ -137,6 +140,9 @@ static int read_keyring(const char *path, struct encrypt_keyring *keyring, struc
   return code ? neap_error(err, code, "key file %s", path) : 0;
 }
 
+/* Reads the key file `path` into a new, read-only keyring. Returns 0, or a negative error code with
+ * a message in `err`. For a simulation, each key is replaced by its simulation key, and an empty
+ * `path` gives one built-in key. */
 int encrypt_keyring_load(
   const char *path, bool is_simulated, struct encrypt_keyring **result, struct neap_error *err)
 {
@@ -160,6 +166,7 @@ int encrypt_keyring_load(
   return 0;
 }
 
+/* Wipes and frees a keyring. Accepts NULL. */
 void encrypt_keyring_free(struct encrypt_keyring *keyring)
 {
   sodium_free(keyring);
@@ -195,6 +202,9 @@ static int append_key(int fd, struct key_file *file, uint32_t *id, struct neap_e
   return code;
 }
 
+/* Appends a new random key to the key file `path`, and stores its id in *id. Creates the file with
+ * mode 0600 if it does not exist. Refuses a file that is malformed, full or exposed.
+ * Returns 0, or a negative error code with a message in `err`. */
 int neap_encrypt_keygen(const char *path, uint32_t *id, struct neap_error *err)
 {
   struct key_file *file = allocate(sizeof *file, err);

@@ -26,27 +26,12 @@ struct encrypt_keyring {
   struct encrypt_key keys[ENCRYPT_MAX_KEYS]; /* In the order of the file. */
 };
 
-/* Reads the key file `path` into a new, read-only keyring. Returns 0, or a negative error code with
- * a message in `err`. For a simulation, each key is replaced by its simulation key, and an empty
- * `path` gives one built-in key. */
 int encrypt_keyring_load(
   const char *path, bool is_simulated, struct encrypt_keyring **keyring, struct neap_error *err);
-
-/* Wipes and frees a keyring. Accepts NULL. */
 void encrypt_keyring_free(struct encrypt_keyring *keyring);
-
-/* Returns the key with the given id (borrowed), or NULL. */
 const struct encrypt_key *encrypt_keyring_find(const struct encrypt_keyring *keyring, uint32_t id);
-
-/* Parses a key id from the `len` characters at `text`. Returns false if they are not one. */
 bool encrypt_parse_id(const char *text, size_t len, uint32_t *id);
-
-/* Writes a key id to `text`, and returns `text`. */
 char *encrypt_id_text(uint32_t id, char text[ENCRYPT_ID_TEXT]);
-
-/* Appends a new random key to the key file `path`, and stores its id in *id. Creates the file with
- * mode 0600 if it does not exist. Refuses a file that is malformed, full or exposed.
- * Returns 0, or a negative error code with a message in `err`. */
 int neap_encrypt_keygen(const char *path, uint32_t *id, struct neap_error *err);
 
 #endif

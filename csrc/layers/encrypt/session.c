@@ -147,6 +147,7 @@ static void confirm(
   e->confirmations++;
 }
 
+/* Forgets the progress of all handshakes, which the holder of a removed key may have forged. */
 void encrypt_reset_handshakes(struct encrypt *e)
 {
   while (e->unconfirmed)
@@ -155,12 +156,14 @@ void encrypt_reset_handshakes(struct encrypt *e)
     for (struct encrypt_session *s = e->buckets[i]; s; s = s->next) s->last_answered = 0;
 }
 
+/* Frees all sessions. */
 void encrypt_free_sessions(struct encrypt *e)
 {
   for (unsigned i = 0; i < ENCRYPT_BUCKETS; i++)
     while (e->buckets[i]) remove_session(e, e->buckets[i]);
 }
 
+/* Asserts the invariants of the session table. */
 void encrypt_check_sessions(const struct encrypt *e)
 {
   NEAP_ASSERT(e->confirmed <= ENCRYPT_MAX_CONFIRMED && e->unconfirmed <= ENCRYPT_MAX_UNCONFIRMED);
@@ -252,6 +255,8 @@ static enum neap_unseal_result on_handshake(
   return NEAP_UNSEAL_HANDSHAKE;
 }
 
+/* Decides whether `packet` is fresh, or handles it if it is a challenge or a reply. Sets `answer`
+ * if there is one to send. */
 enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer)
 {

@@ -41,6 +41,10 @@ static struct neap_msg *pop_min(struct neap_delay_queue *queue)
   return m;
 }
 
+/* Initializes a queue, for incoming messages if `up` is set and for outgoing ones otherwise. Call
+ * neap_delay_queue_resize before queueing messages. `fire` is called when a message's delay has
+ * passed, and should pass on the messages that are due. `fire_background` does the same for
+ * periodic traffic such as heartbeats. */
 void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
   neap_timer_fn *fire, neap_timer_fn *fire_background)
 {
@@ -49,6 +53,8 @@ void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *la
   neap_timer_init_background(layer, &queue->background_timer, fire_background);
 }
 
+/* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Messages that no longer fit are taken from the
+ * front of the queue and passed to the next layer. */
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity)
 {
   struct neap_batch out = {0};
@@ -66,6 +72,8 @@ static void arm(struct neap_delay_queue *queue, struct neap_timer *timer, uint64
   neap_timer_reduce(queue->layer, timer, delay);
 }
 
+/* Queues m, taking ownership, and makes the queue's timer fire within `delay` ns. Messages leave in
+ * ascending order of `key`, such as a due time or a random number. The queue must not be full. */
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay)
 {
@@ -79,11 +87,15 @@ void neap_delay_queue_push(
     delay);
 }
 
+/* Returns the sort key of the next message to be released, or UINT64_MAX if the queue is empty. In
+ * the delay layer, the key is the time at which the message is due. */
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue)
 {
   return queue->count ? queue->heap[1].key : UINT64_MAX;
 }
 
+/* Moves up to max_count messages whose sort key is at most `until` to `out`, lowest key first. The
+ * key is the due time in the delay layer, and a random number in the shuffle layer. */
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out)
 {
@@ -91,6 +103,7 @@ void neap_delay_queue_pop(
     neap_batch_push(out, pop_min(queue));
 }
 
+/* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
 void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out)
 {
   if (!out->count) return;
@@ -100,6 +113,7 @@ void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *ou
     neap_pass_down(queue->layer, out);
 }
 
+/* Passes all queued messages to the next layer at once, in queue order, and stops the timers. */
 void neap_delay_queue_flush(struct neap_delay_queue *queue)
 {
   struct neap_batch out = {0};
@@ -109,6 +123,8 @@ void neap_delay_queue_flush(struct neap_delay_queue *queue)
   neap_timer_stop(&queue->background_timer);
 }
 
+/* Arms the timer that releases queued messages, so that it fires within `delay` ns. Does nothing if
+ * the queue is empty. */
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 {
   if (!queue->count) return;
@@ -116,6 +132,7 @@ void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
     delay);
 }
 
+/* Frees the queued messages and the heap. */
 void neap_delay_queue_close(struct neap_delay_queue *queue)
 {
   while (queue->count) neap_msg_free(pop_min(queue));
@@ -123,6 +140,7 @@ void neap_delay_queue_close(struct neap_delay_queue *queue)
   queue->heap = NULL;
 }
 
+/* Asserts the heap order, the capacity and that a timer runs if messages are queued. */
 void neap_delay_queue_check(const struct neap_delay_queue *queue)
 {
   NEAP_ASSERT(queue->count <= queue->capacity);

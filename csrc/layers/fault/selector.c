@@ -9,6 +9,7 @@ enum { REASON_MAX = 256 };
 
 /* ---- Matching ---- */
 
+/* Returns true if `name` is the name of `peer`, or its address as text. */
 bool neap_selector_is_peer(const struct neap_peer *peer, const char *name)
 {
   char text[NEAP_ADDR_TEXT];
@@ -38,6 +39,8 @@ static bool endpoints_match(
   return to && neap_selector_is_peer(to, rule->to);
 }
 
+/* Returns true if `m` matches the selector's rule. `up` is true for an incoming message. Each match
+ * is counted, because a rule with the term `times=N` matches only N messages. */
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up)
 {
@@ -74,6 +77,9 @@ static int extract_direction(struct neap_selector *selector, struct neap_rule_te
   return kept;
 }
 
+/* Initializes `selector` from a rule such as "layer=nakack seqno=5". An empty rule matches every
+ * message. Returns 0, or a negative code with an explanation in `reason`, a buffer of `size` bytes.
+ * After a failure there is nothing to free. */
 int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
   char *reason, size_t size)
 {
@@ -92,11 +98,14 @@ int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector
   return code;
 }
 
+/* Frees the memory owned by a selector, but not the struct itself. */
 void neap_selector_free(struct neap_selector *selector)
 {
   neap_rule_free(&selector->rule);
 }
 
+/* Initializes a selector from the rule in the layer's `when` parameter. Returns 0, or returns a
+ * negative code and sets err. */
 int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
   struct neap_error *err)
 {
@@ -105,6 +114,8 @@ int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector,
   return code < 0 ? neap_error(err, code, "when: %s", reason) : 0;
 }
 
+/* Replaces the selector's match rule with the rule text `when`. The text must already have been
+ * accepted by neap_selector_validate. */
 void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector, const char *when)
 {
   char reason[REASON_MAX];
@@ -113,6 +124,9 @@ void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector,
   NEAP_ASSERT(code >= 0); /* neap_selector_validate has accepted the rule. */
 }
 
+/* Validates a new parameter value for a fault injection layer. The `when` parameter must be a valid
+ * match rule; other parameters are not checked. Returns 0, or a negative code with an explanation
+ * in `reason`. */
 int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *reason, size_t size)
 {

@@ -25,35 +25,15 @@ struct neap_selector {
   bool up, down;
 };
 
-/* Initializes `selector` from a rule such as "layer=nakack seqno=5". An empty rule matches every
- * message. Returns 0, or a negative code with an explanation in `reason`, a buffer of `size` bytes.
- * After a failure there is nothing to free. */
 int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
   char *reason, size_t size);
-
-/* Frees the memory owned by a selector, but not the struct itself. */
 void neap_selector_free(struct neap_selector *selector);
-
-/* Returns true if `name` is the name of `peer`, or its address as text. */
 bool neap_selector_is_peer(const struct neap_peer *peer, const char *name);
-
-/* Returns true if `m` matches the selector's rule. `up` is true for an incoming message. Each match
- * is counted, because a rule with the term `times=N` matches only N messages. */
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up);
-
-/* Initializes a selector from the rule in the layer's `when` parameter. Returns 0, or returns a
- * negative code and sets err. */
 int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
   struct neap_error *err);
-
-/* Replaces the selector's match rule with the rule text `when`. The text must already have been
- * accepted by neap_selector_validate. */
 void neap_selector_set(struct neap_layer *layer, struct neap_selector *selector, const char *when);
-
-/* Validates a new parameter value for a fault injection layer. The `when` parameter must be a valid
- * match rule; other parameters are not checked. Returns 0, or a negative code with an explanation
- * in `reason`. */
 int neap_selector_validate(const struct neap_layer *layer, const struct neap_attr *attr,
   const struct neap_value *value, char *reason, size_t size);
 
@@ -90,45 +70,18 @@ struct neap_delay_queue {
   struct neap_timer timer, background_timer;
 };
 
-/* Initializes a queue, for incoming messages if `up` is set and for outgoing ones otherwise. Call
- * neap_delay_queue_resize before queueing messages. `fire` is called when a message's delay has
- * passed, and should pass on the messages that are due. `fire_background` does the same for
- * periodic traffic such as heartbeats. */
 void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
   neap_timer_fn *fire, neap_timer_fn *fire_background);
-
-/* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Messages that no longer fit are taken from the
- * front of the queue and passed to the next layer. */
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
-
-/* Queues m, taking ownership, and makes the queue's timer fire within `delay` ns. Messages leave in
- * ascending order of `key`, such as a due time or a random number. The queue must not be full. */
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);
-
-/* Moves up to max_count messages whose sort key is at most `until` to `out`, lowest key first. The
- * key is the due time in the delay layer, and a random number in the shuffle layer. */
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out);
-
-/* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
 void neap_delay_queue_pass(struct neap_delay_queue *queue, struct neap_batch *out);
-
-/* Passes all queued messages to the next layer at once, in queue order, and stops the timers. */
 void neap_delay_queue_flush(struct neap_delay_queue *queue);
-
-/* Arms the timer that releases queued messages, so that it fires within `delay` ns. Does nothing if
- * the queue is empty. */
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay);
-
-/* Returns the sort key of the next message to be released, or UINT64_MAX if the queue is empty. In
- * the delay layer, the key is the time at which the message is due. */
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue);
-
-/* Frees the queued messages and the heap. */
 void neap_delay_queue_close(struct neap_delay_queue *queue);
-
-/* Asserts the heap order, the capacity and that a timer runs if messages are queued. */
 void neap_delay_queue_check(const struct neap_delay_queue *queue);
 
 #endif

@@ -31,6 +31,7 @@ static const struct neap_world_class *world_of(const struct fd_sock *f)
   return neap_world_of(&f->layer)->class;
 }
 
+/* Returns the address of candidate port `index` for a member with the physical address `addr`. */
 struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr addr, uint32_t index)
 {
   addr.port = (uint16_t)(addr.port + f->offset + index);
@@ -152,6 +153,7 @@ static struct fd_sock_connection *add_connection(struct fd_sock *f, struct neap_
   return c;
 }
 
+/* Closes, after connect_timeout, the connections that no member of the view uses. */
 void fd_sock_expire_connections(struct fd_sock *f)
 {
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
@@ -306,6 +308,7 @@ static void on_stream(
 
 /* ---- Opening and closing ---- */
 
+/* Listens on the first free candidate port. If there is none, warns and retries with backoff. */
 void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
@@ -323,6 +326,8 @@ void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, fd_sock_backoff(f->listen_failures));
 }
 
+/* Starts asking the listener at `to` whether it is the neighbor, and sets f->neighbor_conn.
+ * Returns false if the attempt fails immediately. */
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
 {
   struct neap_stream *stream;
@@ -344,6 +349,7 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
   return true;
 }
 
+/* Clears f->neighbor_conn, if set, and closes it unless the other side may use it too. */
 void fd_sock_disconnect(struct fd_sock *f)
 {
   struct fd_sock_connection *c = f->neighbor_conn;
@@ -351,6 +357,7 @@ void fd_sock_disconnect(struct fd_sock *f)
   if (c && !c->shared_with_jgroups && !is_used(f, c)) close_connection(f, c, true);
 }
 
+/* Closes the listener and all connections, with a close frame if `announce` is set. */
 void fd_sock_close_all(struct fd_sock *f, bool announce)
 {
   if (f->listener) world_of(f)->stream_close(f->listener);

@@ -225,6 +225,7 @@ static void on_local_address_changed(struct fd_sock *f)
   reconnect(f, 0);
 }
 
+/* Called when the neighbor has identified itself on f->neighbor_conn. */
 void fd_sock_on_connected(struct fd_sock *f)
 {
   *peer_state(f, f->neighbor) = (struct ring_peer){.peer = f->neighbor};
@@ -316,6 +317,8 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
   update_neighbor(f, neap_max(RECONNECT_DELAY, fd_sock_backoff(p->failures)));
 }
 
+/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
+ * `announced` is false if the connection ended without a close frame. */
 void fd_sock_on_disconnected(struct fd_sock *f, bool announced)
 {
   if (!f->connected)

@@ -107,32 +107,16 @@ static inline struct neap_fd_sock_hdr *fd_sock_put_header(
 
 /* ---- fd_sock.c ---- */
 
-/* Called when the neighbor has identified itself on f->neighbor_conn. */
 void fd_sock_on_connected(struct fd_sock *f);
-
-/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
- * `announced` is false if the connection ended without a close frame. */
 void fd_sock_on_disconnected(struct fd_sock *f, bool announced);
 
 /* ---- connection.c ---- */
 
-/* Returns the address of candidate port `index` for a member with the physical address `addr`. */
 struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr addr, uint32_t index);
-
-/* Listens on the first free candidate port. If there is none, warns and retries with backoff. */
 void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Starts asking the listener at `to` whether it is the neighbor, and sets f->neighbor_conn.
- * Returns false if the attempt fails immediately. */
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to);
-
-/* Clears f->neighbor_conn, if set, and closes it unless the other side may use it too. */
 void fd_sock_disconnect(struct fd_sock *f);
-
-/* Closes, after connect_timeout, the connections that no member of the view uses. */
 void fd_sock_expire_connections(struct fd_sock *f);
-
-/* Closes the listener and all connections, with a close frame if `announce` is set. */
 void fd_sock_close_all(struct fd_sock *f, bool announce);
 
 #endif

@@ -108,6 +108,8 @@ static const struct neap_attr flush_attrs[] = {
   {NEAP_END},
 };
 
+/* Returns a new reliable control message about `view`, for `to` or, if that is NULL, for all. The
+ * other fields of the header are taken from `hdr`. */
 struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   const struct neap_view *view, struct neap_flush_control_hdr hdr)
 {
@@ -134,6 +136,7 @@ static struct flush_stream *stream_of(struct flush *f, const struct neap_peer *s
   return rank < 0 ? NULL : &f->streams[rank];
 }
 
+/* Makes `view` the installed view, with empty streams. Takes over the caller's reference. */
 void flush_set_installed(struct flush *f, struct neap_view *view)
 {
   for (uint32_t i = 0; f->installed && i < f->installed->count; i++) {
@@ -462,11 +465,14 @@ static void deliver_deferred(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_up(layer, &out);
 }
 
+/* Passes up the messages and events in `deferred`. */
 void flush_release_deferred(struct flush *f)
 {
   neap_queue_pass_all(&f->deferred, &f->layer, deliver_deferred);
 }
 
+/* Processes the messages that have waited for a view: those in `early` and `deferred`, and, if the
+ * flush has ended, those in `outgoing`. */
 void flush_release_messages(struct flush *f)
 {
   struct neap_batch early = f->early, outgoing = f->outgoing;
@@ -478,6 +484,7 @@ void flush_release_messages(struct flush *f)
 
 /* ---- Events ---- */
 
+/* Sets or, if `m` is NULL, withdraws this member's annotation for `topic`. */
 void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m)
 {
   struct flush_annotation *unused = NULL;

@@ -176,108 +176,54 @@ static inline bool flush_refers_to(
 
 /* ---- flush.c ---- */
 
-/* Returns a new reliable control message about `view`, for `to` or, if that is NULL, for all. The
- * other fields of the header are taken from `hdr`. */
 struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   const struct neap_view *view, struct neap_flush_control_hdr hdr);
-
-/* Makes `view` the installed view, with empty streams. Takes over the caller's reference. */
 void flush_set_installed(struct flush *f, struct neap_view *view);
-
-/* Processes the messages that have waited for a view: those in `early` and `deferred`, and, if the
- * flush has ended, those in `outgoing`. */
 void flush_release_messages(struct flush *f);
-
-/* Passes up the messages and events in `deferred`. */
 void flush_release_deferred(struct flush *f);
-
-/* Sets or, if `m` is NULL, withdraws this member's annotation for `topic`. */
 void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m);
 
 /* ---- view_change.c ---- */
 
-/* Starts or restarts a flush, because layer.view has changed. */
 void flush_on_view(struct flush *f);
 
 /* Continue after the queries prepare_flush and end_of_view have returned. */
 void flush_on_prepared(struct flush *f);
 void flush_on_end_of_view(struct flush *f);
 
-/* Passes the pending view up, once its layers are in place, and continues or ends the flush. */
 void flush_install_pending(struct flush *f);
-
-/* Handles a REPORT, READY, QUIESCED, DRAINING or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
-
-/* Takes the next steps of a flush, if possible. Called when a useful message has arrived. */
 void flush_on_progress(struct flush *f);
-
-/* Arranges for a flush whose REPORT from this member is still to come. */
 void flush_request(struct flush *f, uint32_t request_id);
-
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Returns the members for which the current phase waits. The caller unrefs the list. */
 struct neap_member_list *flush_awaited_members(const struct flush *f);
-
-/* The `status` operation. */
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 /* ---- report.c ---- */
 
-/* Returns this member's REPORT for the proposed view, owned by the caller. */
 struct neap_msg *flush_report_new(struct flush *f);
-
-/* Returns the decoded REPORT `m`, to be released with free(), or NULL if it is malformed. */
 struct flush_report *flush_report_decode(
   const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
-
-/* Returns a member's report for the proposed view, or NULL if it has not arrived. */
 const struct flush_report *flush_report_of(const struct flush *f, const struct neap_peer *member);
-
-/* Returns true if a member reports that it has installed `view`. All reports must have arrived. */
 bool flush_is_installed_by_any(const struct flush *f, struct flush_view_id view);
-
-/* Computes the step to the proposed view, owned by the caller. All reports must have arrived. */
 struct flush_transition *flush_transition_new(const struct flush *f);
-
-/* Frees a transition. Accepts NULL. */
 void flush_transition_free(struct flush_transition *transition);
 
 /* ---- layers.c ---- */
 
 void flush_layers_open(struct flush *f);
-
-/* Handles the events that concern changes of layers, and passes all others. */
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up);
-
-/* Sets the annotation for this member's next REPORT. */
 void flush_layers_annotate(struct flush *f);
-
-/* Prepares for the layers of f->next. Returns false if this member leaves instead. */
 bool flush_layers_prepare(struct flush *f);
-
-/* Unicasts QUIESCED to all members if that is due. Repeating it is harmless. */
 void flush_layers_send_quiesced(struct flush *f);
-
-/* Returns true if READY must wait for QUIESCED from `member`. */
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member);
-
-/* Applies the layers of the pending view and then calls flush_install_pending(), possibly after the
- * current handler has returned. If that fails, this member leaves. */
 void flush_layers_install(struct flush *f);
-
-/* Allows unicasts again at the end of a flush. */
 void flush_layers_unblock(struct flush *f);
-
-/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Takes
- * ownership of `m`. */
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out);
 
 /* ---- stream.c ---- */
 
-/* Stores a copy of `m` as the stream's next multicast. `m` is unchanged afterwards. */
 void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg *m);
 
 /* Returns the copy at `position`, which must be in (s->stable, s->stored]. */
@@ -286,13 +232,8 @@ static inline struct flush_copy *flush_stream_at(const struct flush_stream *s, u
   return &s->copies[position & (s->capacity - 1)];
 }
 
-/* Frees the copies up to `position`, or up to the last one. Returns the memory that they used. */
 uint64_t flush_stream_purge(struct flush *f, struct flush_stream *s, uint64_t position);
-
-/* Sets the body of `carrier` to the nested encoding of `copy`. */
 void flush_copy_encode(const struct flush_copy *copy, struct neap_msg *carrier);
-
-/* Frees the stream's copies and held messages. */
 void flush_stream_close(struct flush *f, struct flush_stream *s);
 
 #endif

@@ -57,6 +57,7 @@ static uint32_t version_of(const struct neap_layout *layout)
 
 /* ---- The annotation ---- */
 
+/* Sets the annotation for this member's next REPORT. */
 void flush_layers_annotate(struct flush *f)
 {
   const struct neap_layout *layout = &layouts_of(f)->newest;
@@ -187,6 +188,7 @@ static void send_quiesced(struct flush *f, struct neap_peer *to)
   neap_pass_down_msg(&f->layer, flush_control_new(f, to, f->layer.view, hdr));
 }
 
+/* Unicasts QUIESCED to all members if that is due. Repeating it is harmless. */
 void flush_layers_send_quiesced(struct flush *f)
 {
   if (!f->is_quiesced || !f->changes_layers || f->phase < FLUSH_FETCHING || f->phase > FLUSH_READY)
@@ -194,6 +196,7 @@ void flush_layers_send_quiesced(struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->count; i++) send_quiesced(f, f->layer.view->members[i]);
 }
 
+/* Returns true if READY must wait for QUIESCED from `member`. */
 bool flush_layers_await(const struct flush *f, const struct neap_peer *member)
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
@@ -207,6 +210,7 @@ static void block_unicasts(struct flush *f, struct neap_peer *member)
     &f->layer, member, UINT64_MAX, neap_gate_admitted(&f->layer, member).messages);
 }
 
+/* Prepares for the layers of f->next. Returns false if this member leaves instead. */
 bool flush_layers_prepare(struct flush *f)
 {
   struct neap_layouts *layouts = layouts_of(f);
@@ -230,6 +234,7 @@ bool flush_layers_prepare(struct flush *f)
   return true;
 }
 
+/* Allows unicasts again at the end of a flush. */
 void flush_layers_unblock(struct flush *f)
 {
   struct flush_peer *p;
@@ -263,6 +268,8 @@ static void apply(struct neap_layer *layer)
   install(f, true);
 }
 
+/* Applies the layers of the pending view and then calls flush_install_pending(), possibly after the
+ * current handler has returned. If that fails, this member leaves. */
 void flush_layers_install(struct flush *f)
 {
   if (neap_layout_compare(&f->pending->layout, &layouts_of(f)->applied) > 0)
@@ -273,6 +280,8 @@ void flush_layers_install(struct flush *f)
 
 /* ---- Versions of messages ---- */
 
+/* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Takes
+ * ownership of `m`. */
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
   const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
@@ -293,6 +302,7 @@ void flush_layers_open(struct flush *f)
   neap_cork_above(&f->layer);
 }
 
+/* Handles the events that concern changes of layers, and passes all others. */
 enum neap_verdict flush_layers_event(struct flush *f, const struct neap_event *event, bool up)
 {
   switch (event->kind) {

@@ -48,6 +48,7 @@ static void write_counts(struct neap_writer *w, const struct flush *f)
     neap_write_clong(w, f->installed->members[i]->self ? f->sent : f->streams[i].stored);
 }
 
+/* Returns this member's REPORT for the proposed view, owned by the caller. */
 struct neap_msg *flush_report_new(struct flush *f)
 {
   uint32_t size = PREFIX_MAX + NEAP_MEMBERS_MAX * CLONG_MAX;
@@ -86,6 +87,7 @@ static struct neap_slice read_annotation(struct neap_reader *r, uint32_t *topic)
   return neap_read_slice(r, len);
 }
 
+/* Returns the decoded REPORT `m`, to be released with free(), or NULL if it is malformed. */
 struct flush_report *flush_report_decode(
   const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
@@ -116,6 +118,7 @@ struct flush_report *flush_report_decode(
   return NULL;
 }
 
+/* Returns a member's report for the proposed view, or NULL if it has not arrived. */
 const struct flush_report *flush_report_of(const struct flush *f, const struct neap_peer *member)
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
@@ -123,6 +126,7 @@ const struct flush_report *flush_report_of(const struct flush *f, const struct n
   return flush_same_view(p->report->proposed, flush_view_id_of(f->layer.view)) ? p->report : NULL;
 }
 
+/* Returns true if a member reports that it has installed `view`. All reports must have arrived. */
 bool flush_is_installed_by_any(const struct flush *f, struct flush_view_id view)
 {
   for (uint32_t i = 0; view.is_set && i < f->layer.view->count; i++)
@@ -205,6 +209,7 @@ static void add_annotations(struct neap_view *view, const struct origin *origin)
   }
 }
 
+/* Computes the step to the proposed view, owned by the caller. All reports must have arrived. */
 struct flush_transition *flush_transition_new(const struct flush *f)
 {
   const struct neap_view *proposed = f->layer.view;
@@ -241,6 +246,7 @@ struct flush_transition *flush_transition_new(const struct flush *f)
   return t;
 }
 
+/* Frees a transition. Accepts NULL. */
 void flush_transition_free(struct flush_transition *transition)
 {
   if (!transition) return;

@@ -73,6 +73,7 @@ static void nest(struct flush *f, struct flush_copy *copy, struct neap_msg *m)
   copy->is_nested = true;
 }
 
+/* Stores a copy of `m` as the stream's next multicast. `m` is unchanged afterwards. */
 void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg *m)
 {
   bool is_nested = m->present & f->upper_headers, shares = m->slab && !is_nested;
@@ -100,6 +101,7 @@ void flush_stream_store(struct flush *f, struct flush_stream *s, struct neap_msg
   f->retained_bytes += copy->len;
 }
 
+/* Frees the copies up to `position`, or up to the last one. Returns the memory that they used. */
 uint64_t flush_stream_purge(struct flush *f, struct flush_stream *s, uint64_t position)
 {
   uint64_t size = 0;
@@ -113,6 +115,7 @@ uint64_t flush_stream_purge(struct flush *f, struct flush_stream *s, uint64_t po
   return size;
 }
 
+/* Sets the body of `carrier` to the nested encoding of `copy`. */
 void flush_copy_encode(const struct flush_copy *copy, struct neap_msg *carrier)
 {
   if (copy->is_nested) {
@@ -131,6 +134,7 @@ void flush_copy_encode(const struct flush_copy *copy, struct neap_msg *carrier)
   neap_msg_free(m);
 }
 
+/* Frees the stream's copies and held messages. */
 void flush_stream_close(struct flush *f, struct flush_stream *s)
 {
   flush_stream_purge(f, s, s->stored);

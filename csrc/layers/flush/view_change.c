@@ -47,6 +47,7 @@ static void serve_requests(struct flush *f)
   if (f->has_request) start_retry_timer(f);
 }
 
+/* Arranges for a flush whose REPORT from this member is still to come. */
 void flush_request(struct flush *f, uint32_t request_id)
 {
   if (request_id) f->latest_request_id = request_id;
@@ -181,6 +182,7 @@ static void advance(struct flush *f)
   if (f->phase == FLUSH_READY && !awaits_any(f)) deliver_cut(f);
 }
 
+/* Takes the next steps of a flush, if possible. Called when a useful message has arrived. */
 void flush_on_progress(struct flush *f)
 {
   f->idle_ticks = 0;
@@ -197,6 +199,7 @@ static void record_merge_rank(struct flush *f, const struct neap_view *view)
         f->merge_rank = f->merge_rank >> RANK_BITS | rank << (63 - RANK_BITS);
 }
 
+/* Starts or restarts a flush, because layer.view has changed. */
 void flush_on_view(struct flush *f)
 {
   record_merge_rank(f, f->layer.view);
@@ -238,6 +241,7 @@ void flush_on_end_of_view(struct flush *f)
   if (f->phase == FLUSH_INSTALLING) flush_layers_install(f);
 }
 
+/* Passes the pending view up, once its layers are in place, and continues or ends the flush. */
 void flush_install_pending(struct flush *f)
 {
   flush_set_installed(f, neap_view_ref(f->pending->view));
@@ -258,6 +262,7 @@ void flush_install_pending(struct flush *f)
 
 /* ---- Control messages ---- */
 
+/* Handles a REPORT, READY, QUIESCED, DRAINING or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
@@ -374,6 +379,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   start_retry_timer(f);
 }
 
+/* Returns the members for which the current phase waits. The caller unrefs the list. */
 struct neap_member_list *flush_awaited_members(const struct flush *f)
 {
   const struct neap_view *view = f->layer.view;
@@ -394,6 +400,7 @@ static void list_awaited(struct flush *f, struct neap_result *result, const char
   neap_member_list_unref(members);
 }
 
+/* The `status` operation. */
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   static const char *const phases[] = {

@@ -108,6 +108,7 @@ static void set_hold_deadline(struct gms *g, struct gms_hold *hold)
   hold->deadline = neap_now(&g->layer) + g->params.hold_timeout / 2;
 }
 
+/* Returns how long a failure can go unnoticed, or 0 if the stack has no failure detector. */
 uint64_t gms_detection_time(const struct gms *g)
 {
   struct neap_event query = NEAP_EVENT(get_detection_time);
@@ -165,6 +166,9 @@ static bool any_departing(struct gms *g)
   return false;
 }
 
+/* Call this when a view ack arrives or is no longer required. Once all members have acked the view
+ * that admitted a joiner, allows the multicasts retained for that joiner to be purged. Completes
+ * the current view change if no ack is outstanding. */
 void gms_check_acks(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -190,6 +194,8 @@ void gms_check_acks(struct gms *g)
   gms_schedule_view_change(g);
 }
 
+/* Delays the next view change until all members have acked the current view, or until
+ * view_ack_collection_timeout. */
 void gms_await_acks(struct gms *g)
 {
   g->coordinator.awaiting_acks = true;
@@ -239,6 +245,8 @@ static void on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
   gms_continue_leave(g);
 }
 
+/* Records which view the sender of the VIEW_ACK `m` has installed. Completes the view change if
+ * this was the last missing ack. */
 void gms_on_view_ack(struct gms *g, struct neap_msg *m)
 {
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
@@ -286,6 +294,8 @@ static void reject_join(struct gms *g, struct neap_peer *to, const char *reason)
   gms_send(g, m);
 }
 
+/* Queues the sender of the JOIN_REQ `m` for admission in the next view, or rejects it if the group
+ * is full. Ignores the request unless this member is acting as coordinator. */
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   if (!neap_addr_equal(&hdr->member, &m->from->addr)) {
@@ -323,12 +333,15 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
   gms_schedule_view_change(g);
 }
 
+/* Schedules a view change, provided that this member is responsible for creating the next view. The
+ * change starts from a zero-delay timer, so that requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g)
 {
   if (g->state == GMS_MEMBER && gms_is_acting_coordinator(g))
     neap_timer_reduce(&g->layer, &g->coordinator.change_timer, 0);
 }
 
+/* Schedules a view with a higher number, even if the membership does not change. */
 void gms_renew_view(struct gms *g)
 {
   g->coordinator.must_renumber = true;
@@ -388,6 +401,8 @@ static uint32_t next_members(struct gms *g, bool with_joiners, struct neap_peer 
   return count;
 }
 
+/* Stops waiting for the application's membership policy to choose the member order of the next
+ * view. A late answer from the policy is ignored. */
 void gms_cancel_proposal(struct gms *g)
 {
   neap_timer_stop(&g->policy.timer);
@@ -397,6 +412,8 @@ void gms_cancel_proposal(struct gms *g)
   g->policy.deadline = 0;
 }
 
+/* Enables or disables the membership policy, the application's callback that orders the members of
+ * a new view. If it is disabled while a view change awaits its answer, that change resumes. */
 void gms_set_policy(struct gms *g, bool enabled)
 {
   g->policy.enabled = enabled;
@@ -447,6 +464,8 @@ static void resume_view_change(struct gms *g)
   on_change_timer(&g->layer, &g->coordinator.change_timer);
 }
 
+/* Resumes a view change with the member order that the application's membership policy callback
+ * returned in `event`. Uses the default order if the callback failed. Ignores a late answer. */
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event)
 {
   const struct neap_view *view = g->policy.proposal;
@@ -496,6 +515,8 @@ static struct neap_digest *digest_for_view(
   return ordered;
 }
 
+/* Writes two values for each sender in `digest`: how often it has switched retransmission mode (its
+ * epoch), and its current mode (ack or nak). The JGroups digest format has no place for them. */
 void gms_write_epochs(struct neap_writer *w, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
@@ -695,6 +716,8 @@ static void reconcile_acks(struct gms *g)
   }
 }
 
+/* Call this after installing a view that this member has not created as coordinator. Stops waiting
+ * for the acks of its own view, and drops the join requests unless it is still responsible. */
 void gms_yield_coordination(struct gms *g)
 {
   struct gms_coordinator *c = &g->coordinator;
@@ -705,6 +728,8 @@ void gms_yield_coordination(struct gms *g)
   if (!gms_is_acting_coordinator(g)) clear_joiners(g);
 }
 
+/* Call this after installing a merge view. Ends the joins in progress, and at the new coordinator
+ * arranges for the membership policy to order the members. */
 void gms_take_over_merged(struct gms *g)
 {
   /* Every member has either installed a view with the earlier joiners, or is reunited with them. */
@@ -762,6 +787,9 @@ static bool is_complete_digest(const struct gms *g, const struct neap_digest *di
   return digest != NULL;
 }
 
+/* Creates and sends the view that admits the queued joiners, now that the lower layers have
+ * supplied `digest` for the join responses. If `digest` is NULL or lacks a member, retries the view
+ * change later. */
 void gms_on_digest(struct gms *g, struct neap_digest *digest)
 {
   if (!g->coordinator.awaiting_digest) return;
@@ -779,6 +807,7 @@ void gms_on_digest(struct gms *g, struct neap_digest *digest)
 
 /* ---- Life cycle ---- */
 
+/* Initializes the coordinator's state when the layer is opened. */
 void gms_open_coordinator(struct gms *g)
 {
   neap_link_init(&g->coordinator.joiners);
@@ -788,6 +817,7 @@ void gms_open_coordinator(struct gms *g)
   neap_timer_init(&g->layer, &g->policy.timer, on_policy_timer);
 }
 
+/* Abandons any view change in progress. */
 void gms_stop_coordinator(struct gms *g)
 {
   struct gms_coordinator *c = &g->coordinator;
@@ -799,6 +829,7 @@ void gms_stop_coordinator(struct gms *g)
   gms_cancel_proposal(g);
 }
 
+/* Frees the digests of the holds, without notifying the lower layers, when the layer is closed. */
 void gms_close_coordinator(struct gms *g)
 {
   for (unsigned i = 0; i < GMS_MAX_HOLDS; i++) {

@@ -217,6 +217,7 @@ static const struct neap_constraint gms_constraints[] = {
 
 /* ---- Helpers ---- */
 
+/* Returns this layer's state for `peer`, creating it if necessary. */
 struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer)
 {
   struct gms_peer *p = neap_peer_state(&g->layer, peer);
@@ -227,11 +228,15 @@ struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer)
   return p;
 }
 
+/* Returns true if `peer` is to be removed from the next view. */
 bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer)
 {
   return gms_is_departing(neap_peer_state_find(&g->layer, peer));
 }
 
+/* Returns the member that must create the next view (borrowed). That is the first member of the
+ * current view that is not leaving or being excluded. Returns NULL if there is no such member. A
+ * view must be installed. */
 struct neap_peer *gms_acting_coordinator(const struct gms *g)
 {
   for (uint32_t i = 0; i < gms_view(g)->count; i++)
@@ -239,6 +244,8 @@ struct neap_peer *gms_acting_coordinator(const struct gms *g)
   return NULL;
 }
 
+/* Returns a new message, owned by the caller, with a GMS header of the given type. `to` is NULL for
+ * a multicast. `member` is the joiner or leaver named in the header, or NULL. */
 struct neap_msg *gms_msg_new(
   struct gms *g, struct neap_peer *to, unsigned flags, int type, const struct neap_addr *member)
 {
@@ -248,11 +255,13 @@ struct neap_msg *gms_msg_new(
   return m;
 }
 
+/* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m)
 {
   neap_pass_down_msg(&g->layer, m);
 }
 
+/* Stops all gms timers and abandons any view change in progress. */
 void gms_stop(struct gms *g)
 {
   struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->leave.timer,
@@ -280,17 +289,23 @@ static void log_decision(struct gms *g, enum neap_level level, struct neap_peer 
   neap_event_up(&g->layer, &event);
 }
 
+/* Logs a membership decision about `peer` and reports it to the application. `action` must be a
+ * string literal, such as "admitted" or "excluded". `reason` is copied. */
 void gms_log_decision(struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
   log_decision(g, NEAP_LEVEL_INFO, peer, action, reason);
 }
 
+/* Like gms_log_decision, but at the level debug. For the steps of a join or a graceful leave, which
+ * the record of the view already reports. */
 void gms_log_routine_decision(
   struct gms *g, struct neap_peer *peer, const char *action, const char *reason)
 {
   log_decision(g, NEAP_LEVEL_DEBUG, peer, action, reason);
 }
 
+/* Call this after marking members as departing. Stops waiting for them, and takes over or waits for
+ * the successor if the coordinator is among them. */
 void gms_on_departure(struct gms *g)
 {
   gms_check_acks(g);

@@ -357,7 +357,6 @@ static inline struct neap_peer *gms_self(const struct gms *g)
 
 /* ---- gms.c ---- */
 
-/* Returns this layer's state for `peer`, creating it if necessary. */
 struct gms_peer *gms_peer_state(struct gms *g, struct neap_peer *peer);
 
 /* True if the member is to be removed from the next view. `p` may be NULL. */
@@ -366,12 +365,7 @@ static inline bool gms_is_departing(const struct gms_peer *p)
   return p && (p->leaving || p->suspected || p->diverged || p->join_cancelled || p->cut_off);
 }
 
-/* Returns true if `peer` is to be removed from the next view. */
 bool gms_peer_is_departing(const struct gms *g, const struct neap_peer *peer);
-
-/* Returns the member that must create the next view (borrowed). That is the first member of the
- * current view that is not leaving or being excluded. Returns NULL if there is no such member. A
- * view must be installed. */
 struct neap_peer *gms_acting_coordinator(const struct gms *g);
 
 /* True if this member is responsible for creating the next view. */
@@ -380,380 +374,136 @@ static inline bool gms_is_acting_coordinator(const struct gms *g)
   return gms_acting_coordinator(g) == gms_self(g);
 }
 
-/* Returns a new message, owned by the caller, with a GMS header of the given type. `to` is NULL for
- * a multicast. `member` is the joiner or leaver named in the header, or NULL. */
 struct neap_msg *gms_msg_new(
   struct gms *g, struct neap_peer *to, unsigned flags, int type, const struct neap_addr *member);
-
-/* Passes `m` down the stack. Takes ownership of it. */
 void gms_send(struct gms *g, struct neap_msg *m);
-
-/* Stops all gms timers and abandons any view change in progress. */
 void gms_stop(struct gms *g);
-
-/* Call this after marking members as departing. Stops waiting for them, and takes over or waits for
- * the successor if the coordinator is among them. */
 void gms_on_departure(struct gms *g);
-
-/* Logs a membership decision about `peer` and reports it to the application. `action` must be a
- * string literal, such as "admitted" or "excluded". `reason` is copied. */
 void gms_log_decision(
   struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
-
-/* Like gms_log_decision, but at the level debug. For the steps of a join or a graceful leave, which
- * the record of the view already reports. */
 void gms_log_routine_decision(
   struct gms *g, struct neap_peer *peer, const char *action, const char *reason);
 
 /* ---- join.c ---- */
 
-/* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g);
-
-/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation, or if
- * only one of the two members has the flush layer. */
 bool gms_is_incompatible(
   const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
-
-/* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
- * none, it retries or forms its own group. */
 void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event);
-
-/* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
- * view. If the coordinator rejected the join, sends a connect_failed event up instead. */
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m);
-
-/* Retries the join. The timer fires when the delay after a failed attempt is over, or when the
- * coordinator has not answered JOIN_REQ within join_timeout. */
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Copies each sender's epoch and mode from `ext` to `digest`. Returns false, and changes nothing,
- * if the number of entries differs. */
 bool gms_read_epochs(const struct neap_gms_ext_hdr *ext, struct neap_digest *digest);
-
-/* Returns the time since this member's group was founded. */
 uint64_t gms_group_age(const struct gms *g);
-
-/* Converts the founder and age in `ext`, which has just arrived, to the local clock. */
 struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_ext_hdr *ext);
 
 /* ---- coordinator.c ---- */
 
-/* Initializes the coordinator's state when the layer is opened. */
 void gms_open_coordinator(struct gms *g);
-
-/* Abandons any view change in progress. */
 void gms_stop_coordinator(struct gms *g);
-
-/* Frees the digests of the holds, without notifying the lower layers, when the layer is closed. */
 void gms_close_coordinator(struct gms *g);
-
-/* Schedules a view with a higher number, even if the membership does not change. */
 void gms_renew_view(struct gms *g);
-
-/* Call this after installing a view that this member has not created as coordinator. Stops waiting
- * for the acks of its own view, and drops the join requests unless it is still responsible. */
 void gms_yield_coordination(struct gms *g);
-
-/* Enables or disables the membership policy, the application's callback that orders the members of
- * a new view. If it is disabled while a view change awaits its answer, that change resumes. */
 void gms_set_policy(struct gms *g, bool enabled);
-
-/* Queues the sender of the JOIN_REQ `m` for admission in the next view, or rejects it if the group
- * is full. Ignores the request unless this member is acting as coordinator. */
 void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
-
-/* Writes two values for each sender in `digest`: how often it has switched retransmission mode (its
- * epoch), and its current mode (ack or nak). The JGroups digest format has no place for them. */
 void gms_write_epochs(struct neap_writer *w, const struct neap_digest *digest);
-
-/* Delays the next view change until all members have acked the current view, or until
- * view_ack_collection_timeout. */
 void gms_await_acks(struct gms *g);
-
-/* Call this after installing a merge view. Ends the joins in progress, and at the new coordinator
- * arranges for the membership policy to order the members. */
 void gms_take_over_merged(struct gms *g);
-
-/* Schedules a view change, provided that this member is responsible for creating the next view. The
- * change starts from a zero-delay timer, so that requests that arrive together share one view. */
 void gms_schedule_view_change(struct gms *g);
-
-/* Creates and sends the view that admits the queued joiners, now that the lower layers have
- * supplied `digest` for the join responses. If `digest` is NULL or lacks a member, retries the view
- * change later. */
 void gms_on_digest(struct gms *g, struct neap_digest *digest);
-
-/* Records which view the sender of the VIEW_ACK `m` has installed. Completes the view change if
- * this was the last missing ack. */
 void gms_on_view_ack(struct gms *g, struct neap_msg *m);
-
-/* Returns how long a failure can go unnoticed, or 0 if the stack has no failure detector. */
 uint64_t gms_detection_time(const struct gms *g);
-
-/* With view_ack = "rsvp", the coordinator follows each view with a synchronous multicast. This
- * function records that the multicast has finished. It completes the view change if all view acks
- * have arrived too. */
 void gms_on_synced(struct gms *g, const struct neap_rsvp_done_event *event);
-
-/* Call this when a view ack arrives or is no longer required. Once all members have acked the view
- * that admitted a joiner, allows the multicasts retained for that joiner to be purged. Completes
- * the current view change if no ack is outstanding. */
 void gms_check_acks(struct gms *g);
-
-/* Resumes a view change with the member order that the application's membership policy callback
- * returned in `event`. Uses the default order if the callback failed. Ignores a late answer. */
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event);
-
-/* Stops waiting for the application's membership policy to choose the member order of the next
- * view. A late answer from the policy is ignored. */
 void gms_cancel_proposal(struct gms *g);
 
 /* ---- leave.c ---- */
 
-/* Starts a graceful leave. It completes immediately if this member has not joined yet. */
 void gms_leave(struct gms *g);
-
-/* Sends this member's leave request, and those of all other known leavers, to the first member that
- * stays in the group. Does not send them to the same member twice in a row. If no member stays,
- * completes the leave at once. Does nothing unless the state is GMS_LEAVING. */
 void gms_continue_leave(struct gms *g);
-
-/* Sends the requests of all known leavers to the acting coordinator, if that is another member. */
 void gms_forward_leave_reqs(struct gms *g);
-
-/* Completes this member's leave: enters GMS_LEFT, stops all timers and sends the `disconnected`
- * event up the stack. Does nothing if the member has already left. */
 void gms_finish_leave(struct gms *g);
-
-/* Records that the member named in a LEAVE_REQ wants to leave. The coordinator then schedules a
- * view without that member. Any other member forwards the request to the coordinator. */
 void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
-
-/* Completes this member's leave on receipt of the LEAVE_RSP `m`. Ignores the message if this member
- * is not leaving or the sender is not in the view. */
 void gms_on_leave_rsp(struct gms *g, struct neap_msg *m);
-
-/* Timer callback for a leave request that is still unanswered. After half of leave_timeout, sends
- * LEAVE_REQ to the coordinator's successor too. After leave_timeout, leaves without a response. */
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Returns the reason why the next view removes member `p`, as a static string such as "leave
- * requested". */
 const char *gms_departure_reason(const struct gms_peer *p);
-
-/* Notifies the members that the view `next` removes. A member that asked to leave gets LEAVE_RSP,
- * and the others get an exclusion notice. Call this before installing that view. */
 void gms_notify_departing(struct gms *g, const struct neap_view *next);
 
 /* ---- view.c ---- */
 
-/* Creates a view, owned by the caller, from an encoded address list. Returns NULL if the view id
- * is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members);
-
-/* Returns the digest attached to a view (owned by the caller), or NULL if absent or malformed. */
 struct neap_digest *gms_read_digest(
   struct gms *g, const struct neap_view_digest *payload, const struct neap_view *view);
-
-/* Adds this member's lineage, if it has one, to the VIEW message `m`. It takes the place of the
- * merge id, because a JGroups member outside the view could not parse a Neap header. */
 void gms_put_lineage(struct gms *g, struct neap_msg *m);
-
-/* Returns true if `view` can be sent as a delta, which lists only the members that joined or left
- * since `previous`. That requires the remaining members to come first and to keep their order. */
 bool gms_is_delta(const struct neap_view *previous, const struct neap_view *view);
-
-/* Makes `view` the current view and announces it to the other layers. The view must include this
- * member and be newer than the current one. Takes ownership of one reference to `view`. If `digest`
- * is not NULL, the lower layers get it before the view, to initialize each sender's seqnos. */
 void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest *digest);
-
-/* Refreshes the `view` and `coordinator` gauges after the view or a member's name has changed. */
 void gms_update_view_gauges(struct gms *g);
-
-/* Installs and acks the view in the VIEW message `m` if it is newer than the current view. A view
- * that omits this member splits the group instead. A view from a competing coordinator can
- * trigger a new view with a higher number. The top of view.c lists all cases. */
 void gms_on_view(struct gms *g, struct neap_msg *m);
-
-/* Unicasts the current view to `to`, as a complete member list rather than a delta. */
 void gms_send_view(struct gms *g, struct neap_peer *to);
-
-/* Sends VIEW_ACK for the current view, unless `to` is this member. */
 void gms_send_ack(struct gms *g, struct neap_peer *to);
-
-/* Sends GET_VIEW to the member `to`. That member replies with its view, unless both members have
- * the same view. */
 void gms_request_view(struct gms *g, struct neap_peer *to);
-
-/* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m);
-
-/* Resends a view or view ack that may have been lost when the connection to `to` was reset. */
 void gms_on_connection_reset(struct gms *g, struct neap_peer *to);
-
-/* Tells `peer` that the members of `view` have gone on without it. Sends nothing to a JGroups
- * member, which would not understand the message. */
 void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view);
-
-/* Tells a former member that it has been excluded (see gms_send_excluded()). Returns false, and
- * sends nothing, if `peer` is not one of the remembered former members. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer);
-
-/* Acts on a notice that a view has excluded this member. See gms_on_view_without_self(). A member
- * whose join has not completed starts again under a new address. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
-
-/* Called when the member `from` has sent a view that omits this member. Unless that view is
- * outdated, marks its members for removal from the local view. A leaver completes its leave.
- *
- * If that would leave this member alone, as after a pause, it first waits up to merge_timeout for a
- * merge. Otherwise the application would briefly act as the coordinator of a group of one. */
 void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap_view *view);
-
-/* Fires if no merge has followed this member's exclusion, and removes the other members. */
 void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Stops waiting for a merge after this member's exclusion. Does nothing if it is not waiting. */
 void gms_clear_exclusion(struct gms *g);
-
-/* Starts the view_poll timer if the coordinator is leaving or being excluded and another member
- * must succeed it. Stops the timer otherwise. The timer periodically asks the successor for its
- * view, in case this member has missed that view. */
 void gms_update_view_poll(struct gms *g);
-
-/* Fires while this member waits for a view from the successor of a departing coordinator. Asks the
- * successor for its view, and restarts the timer with exponential backoff. */
 void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- merge.c ---- */
 
-/* Returns a new message for `to`, owned by the caller, whose GMS header has `type` and `id`. */
 struct neap_msg *gms_merge_msg_new(
   struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id);
-
-/* Sends the last installed merge view and its digest, as a VIEW or INSTALL_MERGE message. */
 void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type);
-
-/* Enters a merge, and starts to obtain this member's seqno from the lower layers. */
 void gms_begin_merge(
   struct gms *g, enum gms_merge_role role, struct gms_merge_id id, struct neap_peer *requester);
-
-/* Withdraws from the current merge, if any, for a printf-style reason. Notifies the leader and the
- * members that this one has asked. */
 void gms_cancel_merge(struct gms *g, const char *format, ...) __attribute__((format(printf, 2, 3)));
-
-/* Frees all merge state without notifying anybody. Call this only when the stack closes. */
 void gms_free_merge(struct gms *g);
-
-/* Returns the candidate for `peer`, or NULL. The result is valid until a candidate is added. */
 struct gms_candidate *gms_find_candidate(const struct gms *g, const struct neap_peer *peer);
-
-/* Adds a candidate and returns it. Returns NULL if it exists or there are too many. */
 struct gms_candidate *gms_add_candidate(
   struct gms *g, struct neap_peer *peer, struct neap_view *view);
-
-/* Returns true if a response from `c` is still expected. */
 bool gms_merge_awaits(const struct gms *g, const struct gms_candidate *c);
-
-/* Returns true if `peer` has yet to confirm that it installed the last merge view. */
 bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer);
-
-/* Installs and announces the view of the current merge, which ends. `body` is the valid encoding of
- * `view` and `digest`. */
 void gms_install_merge_view(
   struct gms *g, struct neap_view *view, struct neap_digest *digest, struct neap_slice body);
-
-/* Installs the merge view in `m` if this member is waiting for it. Returns false if `m` does not
- * contain a valid merge view. */
 bool gms_on_merge_view(struct gms *g, struct neap_msg *m);
-
-/* Handles MERGE_REQ, MERGE_RSP, INSTALL_MERGE, CANCEL_MERGE, GET_DIGEST and DIGEST_RSP. */
 void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
-
-/* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext);
-
-/* Takes the answer to the prepare_merge query. */
 void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event);
-
-/* Repeats unanswered merge messages, and ends waits that have exceeded their time limit. */
 void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Asks for missing confirmations of a merge view. After twice merge_timeout, marks the members that
- * have not confirmed it for removal. */
 void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- merge_leader.c ---- */
 
-/* Starts to merge the reported views. Does nothing during a join, a leave or another merge. */
 void gms_lead_merge(struct gms *g, const struct neap_member_list *reports);
-
-/* Sends MERGE_REQ to new candidates and, with `repeat`, to Neap members that have not answered. */
 void gms_send_merge_reqs(struct gms *g, bool repeat);
-
-/* Records a response to the merge that this member leads. A refusal cancels the merge. */
 void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr);
-
-/* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
- * no other subgroup has answered. */
 void gms_complete_merge(struct gms *g);
 
 /* ---- links.c ---- */
 
-/* Stores a member's report of its silent links. The coordinator schedules the removal of one end of
- * each link that the report shows to be bad. */
 void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report);
-
-/* Call this when a view is installed. Forgets the links of former members. Also forgets which
- * members were to be removed; if a link is still bad, the next report decides that again. */
 void gms_prune_links(struct gms *g);
 
 /* ---- names.c ---- */
 
-/* Passes `view` up the stack once the names and physical addresses of its new members are known,
- * or after name_timeout at the latest. */
 void gms_deliver_view(struct gms *g, struct neap_view *view);
-
-/* Passes the messages in `batch` up the stack. Messages must not overtake a view, so they are
- * queued instead before the first view, and while a new view waits for its members' names to be
- * looked up. Takes ownership of the messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
-
-/* Queues a copy of an event from below and returns true, if it must not overtake a view that has
- * yet to be passed up, or the messages behind that view. */
 bool gms_defer_event(struct gms *g, const struct neap_event *event);
-
-/* A view is deferred while the names of its new members are being looked up. This passes such a
- * view up at once, followed by the events and messages queued behind it. */
 void gms_flush_deferred(struct gms *g);
-
-/* Sets whether incoming application unicasts may skip this layer. Normally they may. While a view
- * has yet to be passed up they may not, because this layer must queue them behind that view. */
 void gms_update_bypass(struct gms *g);
-
-/* Records that discovery has found the name or physical address of `peer`. If a view was waiting
- * only for this lookup, passes that view up. */
 void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
-
-/* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
- * for those that are still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 
 /* ---- jgroups.c ---- */
 
-/* Multicasts at least `total` bytes that the gms of every member discards. */
 void gms_send_filler(struct gms *g, uint64_t total);
-
-/* Starts or stops polling JGroups members for their highest seqno, as the new view requires. */
 void gms_update_digest_poll(struct gms *g);
-
-/* Asks the next JGroups member for its digest. */
 neap_timer_fn gms_on_digest_poll_timer;
-
-/* Tells nakack the highest seqno in the DIGEST_RSP `m`, if it comes from a JGroups member. */
 void gms_on_polled_digest(struct gms *g, const struct neap_msg *m);
 
 #endif

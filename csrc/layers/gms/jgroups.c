@@ -13,6 +13,7 @@
  * gap. */
 #define POLL_INTERVAL NEAP_S(1)
 
+/* Starts or stops polling JGroups members for their highest seqno, as the new view requires. */
 void gms_update_digest_poll(struct gms *g)
 {
   /* NAKACK4 repeats its announcement until it is acked. */
@@ -23,6 +24,7 @@ void gms_update_digest_poll(struct gms *g)
     neap_timer_start(&g->layer, &g->digest_poll.timer, POLL_INTERVAL);
 }
 
+/* Asks the next JGroups member for its digest. */
 void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -37,6 +39,7 @@ void gms_on_digest_poll_timer(struct neap_layer *layer, struct neap_timer *timer
   }
 }
 
+/* Tells nakack the highest seqno in the DIGEST_RSP `m`, if it comes from a JGroups member. */
 void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
 {
   struct neap_view_digest payload;
@@ -52,7 +55,9 @@ void gms_on_polled_digest(struct gms *g, const struct neap_msg *m)
   neap_digest_unref(digest);
 }
 
-/* Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
+/* Multicasts at least `total` bytes that the gms of every member discards.
+ *
+ * Filler is a multicast GET_VIEW with trailing zeros. JGroups answers it only if its view is newer
  * than the one in the request, which therefore has the highest possible number. */
 void gms_send_filler(struct gms *g, uint64_t total)
 {

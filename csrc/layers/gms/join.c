@@ -41,6 +41,7 @@ static void start_attempt(struct gms *g)
   neap_event_down(&g->layer, &NEAP_EVENT(find_members, .timeout = g->params.join_timeout));
 }
 
+/* Starts joining the group. Does nothing unless the state is GMS_IDLE. */
 void gms_connect(struct gms *g)
 {
   if (g->state != GMS_IDLE) return;
@@ -116,6 +117,8 @@ static void retry_join(struct gms *g, uint64_t delay, bool group_exists)
   neap_timer_start(&g->layer, &g->join.timer, delay);
 }
 
+/* Retries the join. The timer fires when the delay after a failed attempt is over, or when the
+ * coordinator has not answered JOIN_REQ within join_timeout. */
 void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -131,6 +134,8 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
     retry_join(g, 0, true);
 }
 
+/* Returns true, and fills in `reason`, if `peer` is a Neap member of another generation, or if
+ * only one of the two members has the flush layer. */
 bool gms_is_incompatible(
   const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT])
 {
@@ -214,6 +219,8 @@ static void on_coordinator_missing(struct gms *g, struct neap_peer *coordinator)
   if (now - g->join.missing_since <= gms_detection_time(g)) g->join.attempts--;
 }
 
+/* Acts on the members that discovery found. A joiner sends JOIN_REQ to a coordinator; if there is
+ * none, it retries or forms its own group. */
 void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event)
 {
   const struct neap_member_list *found = event->members;
@@ -241,6 +248,8 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
 
 /* ---- Join responses ---- */
 
+/* Copies each sender's epoch and mode from `ext` to `digest`. Returns false, and changes nothing,
+ * if the number of entries differs. */
 bool gms_read_epochs(const struct neap_gms_ext_hdr *ext, struct neap_digest *digest)
 {
   if (ext->epochs.len != digest->count * GMS_EPOCH_ENTRY_SIZE) return false;
@@ -252,11 +261,13 @@ bool gms_read_epochs(const struct neap_gms_ext_hdr *ext, struct neap_digest *dig
   return true;
 }
 
+/* Returns the time since this member's group was founded. */
 uint64_t gms_group_age(const struct gms *g)
 {
   return neap_now(&g->layer) - (uint64_t)g->founding.at;
 }
 
+/* Converts the founder and age in `ext`, which has just arrived, to the local clock. */
 struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_ext_hdr *ext)
 {
   return (struct gms_founding){ext->founder, (int64_t)(neap_now(&g->layer) - ext->age)};
@@ -327,6 +338,8 @@ static bool postpone_response(struct gms *g, struct neap_msg *m)
   return true;
 }
 
+/* Completes this member's join: installs the view and digest from the JOIN_RSP `m`, and acks the
+ * view. If the coordinator rejected the join, sends a connect_failed event up instead. */
 void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
 {
   struct neap_join_rsp rsp;

@@ -27,6 +27,8 @@ static void send_leave_rsp(struct gms *g, struct neap_peer *to)
   gms_send(g, gms_msg_new(g, to, NEAP_OOB | NEAP_NO_RELIABILITY, NEAP_GMS_LEAVE_RSP, NULL));
 }
 
+/* Completes this member's leave: enters GMS_LEFT, stops all timers and sends the `disconnected`
+ * event up the stack. Does nothing if the member has already left. */
 void gms_finish_leave(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(disconnected);
@@ -49,6 +51,7 @@ static void dissolve_group(struct gms *g)
   gms_finish_leave(g);
 }
 
+/* Sends the requests of all known leavers to the acting coordinator, if that is another member. */
 void gms_forward_leave_reqs(struct gms *g)
 {
   struct neap_peer *target = gms_acting_coordinator(g);
@@ -60,6 +63,9 @@ void gms_forward_leave_reqs(struct gms *g)
   }
 }
 
+/* Sends this member's leave request, and those of all other known leavers, to the first member that
+ * stays in the group. Does not send them to the same member twice in a row. If no member stays,
+ * completes the leave at once. Does nothing unless the state is GMS_LEAVING. */
 void gms_continue_leave(struct gms *g)
 {
   if (g->state != GMS_LEAVING) return;
@@ -91,6 +97,8 @@ static void notify_successor(struct gms *g)
   }
 }
 
+/* Timer callback for a leave request that is still unanswered. After half of leave_timeout, sends
+ * LEAVE_REQ to the coordinator's successor too. After leave_timeout, leaves without a response. */
 void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -106,6 +114,7 @@ void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, g->leave.deadline - now);
 }
 
+/* Starts a graceful leave. It completes immediately if this member has not joined yet. */
 void gms_leave(struct gms *g)
 {
   if (g->state == GMS_LEFT || g->state == GMS_LEAVING) return;
@@ -126,6 +135,8 @@ void gms_leave(struct gms *g)
   gms_continue_leave(g);
 }
 
+/* Records that the member named in a LEAVE_REQ wants to leave. The coordinator then schedules a
+ * view without that member. Any other member forwards the request to the coordinator. */
 void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   struct neap_view *view = gms_view(g);
@@ -156,6 +167,8 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   gms_update_view_poll(g);
 }
 
+/* Completes this member's leave on receipt of the LEAVE_RSP `m`. Ignores the message if this member
+ * is not leaving or the sender is not in the view. */
 void gms_on_leave_rsp(struct gms *g, struct neap_msg *m)
 {
   if (g->state == GMS_LEAVING && neap_in_view(gms_view(g), m->from)) gms_finish_leave(g);
@@ -163,6 +176,8 @@ void gms_on_leave_rsp(struct gms *g, struct neap_msg *m)
 
 /* ---- Removing members as coordinator ---- */
 
+/* Returns the reason why the next view removes member `p`, as a static string such as "leave
+ * requested". */
 const char *gms_departure_reason(const struct gms_peer *p)
 {
   if (p->leaving) return "leave requested";
@@ -171,6 +186,8 @@ const char *gms_departure_reason(const struct gms_peer *p)
   return p->diverged ? "member of a competing view" : "its join digest is no longer held";
 }
 
+/* Notifies the members that the view `next` removes. A member that asked to leave gets LEAVE_RSP,
+ * and the others get an exclusion notice. Call this before installing that view. */
 void gms_notify_departing(struct gms *g, const struct neap_view *next)
 {
   const struct neap_view *view = gms_view(g);

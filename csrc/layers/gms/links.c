@@ -92,6 +92,8 @@ static void mark_unreachable_older_members(
   }
 }
 
+/* Stores a member's report of its silent links. The coordinator schedules the removal of one end of
+ * each link that the report shows to be bad. */
 void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report)
 {
   if (g->state != GMS_MEMBER || !neap_in_view(gms_view(g), report->peer)) return;
@@ -112,6 +114,8 @@ void gms_on_silent_links(struct gms *g, struct neap_silent_links_event *report)
   gms_on_departure(g);
 }
 
+/* Call this when a view is installed. Forgets the links of former members. Also forgets which
+ * members were to be removed; if a link is still bad, the next report decides that again. */
 void gms_prune_links(struct gms *g)
 {
   struct gms_peer *p;

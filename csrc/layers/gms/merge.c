@@ -74,6 +74,7 @@ static bool is_current(const struct gms *g, const struct neap_gms_hdr *hdr)
   return g->merge.role && has_id(hdr, &g->merge.id);
 }
 
+/* Returns a new message for `to`, owned by the caller, whose GMS header has `type` and `id`. */
 struct neap_msg *gms_merge_msg_new(
   struct gms *g, struct neap_peer *to, int type, struct gms_merge_id id)
 {
@@ -112,6 +113,7 @@ static void send_with_extension(struct gms *g, struct neap_msg *m, const uint8_t
   gms_send(g, m);
 }
 
+/* Sends the last installed merge view and its digest, as a VIEW or INSTALL_MERGE message. */
 void gms_send_merge_view(struct gms *g, struct neap_peer *to, int type)
 {
   uint8_t bytes[NEAP_SLAB_BYTES];
@@ -165,6 +167,7 @@ static void send_response(struct gms *g)
 
 /* ---- Beginning and ending ---- */
 
+/* Returns the candidate for `peer`, or NULL. The result is valid until a candidate is added. */
 struct gms_candidate *gms_find_candidate(const struct gms *g, const struct neap_peer *peer)
 {
   for (uint32_t i = 0; i < g->merge.count; i++)
@@ -172,6 +175,7 @@ struct gms_candidate *gms_find_candidate(const struct gms *g, const struct neap_
   return NULL;
 }
 
+/* Adds a candidate and returns it. Returns NULL if it exists or there are too many. */
 struct gms_candidate *gms_add_candidate(
   struct gms *g, struct neap_peer *peer, struct neap_view *view)
 {
@@ -183,6 +187,7 @@ struct gms_candidate *gms_add_candidate(
   return c;
 }
 
+/* Enters a merge, and starts to obtain this member's seqno from the lower layers. */
 void gms_begin_merge(
   struct gms *g, enum gms_merge_role role, struct gms_merge_id id, struct neap_peer *requester)
 {
@@ -221,6 +226,8 @@ static void end_merge(struct gms *g)
   gms_schedule_view_change(g);
 }
 
+/* Withdraws from the current merge, if any, for a printf-style reason. Notifies the leader and the
+ * members that this one has asked. */
 void gms_cancel_merge(struct gms *g, const char *format, ...)
 {
   va_list list;
@@ -241,6 +248,7 @@ void gms_cancel_merge(struct gms *g, const char *format, ...)
   end_merge(g);
 }
 
+/* Frees all merge state without notifying anybody. Call this only when the stack closes. */
 void gms_free_merge(struct gms *g)
 {
   clear_merge(g);
@@ -251,6 +259,7 @@ void gms_free_merge(struct gms *g)
 
 /* ---- Collecting seqnos ---- */
 
+/* Returns true if a response from `c` is still expected. */
 bool gms_merge_awaits(const struct gms *g, const struct gms_candidate *c)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, c->peer);
@@ -281,6 +290,7 @@ static void advance_merge(struct gms *g)
     send_response(g);
 }
 
+/* Repeats unanswered merge messages, and ends waits that have exceeded their time limit. */
 void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -292,6 +302,7 @@ void gms_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
     send_response(g);
 }
 
+/* Takes the answer to the prepare_merge query. */
 void gms_on_merge_prepared(struct gms *g, const struct neap_prepare_merge_event *event)
 {
   const struct neap_digest_entry *entry = neap_digest_find(event->digest, gms_self(g));
@@ -397,6 +408,7 @@ static void send_lineage(struct gms *g, struct neap_peer *to, int type)
   gms_send(g, m);
 }
 
+/* Returns true if `peer` has yet to confirm that it installed the last merge view. */
 bool gms_is_unconfirmed(const struct gms *g, const struct neap_peer *peer)
 {
   const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
@@ -411,6 +423,7 @@ static void count_confirmation(struct gms *g, struct gms_peer *p)
     p->acked = g->last_merge.number;
 }
 
+/* Records which merge view the sender of `m` has installed, and replies if it asks for that. */
 void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *ext)
 {
   if (g->state != GMS_MEMBER || neap_peer_is_jgroups(m->from) || m->from->self) return;
@@ -426,6 +439,8 @@ void gms_on_lineage(struct gms *g, struct neap_msg *m, const struct neap_gms_ext
     gms_request_view(g, m->from);
 }
 
+/* Asks for missing confirmations of a merge view. After twice merge_timeout, marks the members that
+ * have not confirmed it for removal. */
 void gms_on_confirm_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -538,6 +553,8 @@ static void announce_merge_view(struct gms *g)
   if (g->is_coordinator) gms_await_acks(g);
 }
 
+/* Installs and announces the view of the current merge, which ends. `body` is the valid encoding of
+ * `view` and `digest`. */
 void gms_install_merge_view(
   struct gms *g, struct neap_view *view, struct neap_digest *digest, struct neap_slice body)
 {
@@ -595,6 +612,8 @@ static bool can_install(
   return neap_digest_find(digest, gms_self(g))->delivered >= g->merge.candidates[0].entry.delivered;
 }
 
+/* Installs the merge view in `m` if this member is waiting for it. Returns false if `m` does not
+ * contain a valid merge view. */
 bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_slice body = {m->body, m->len};
@@ -624,6 +643,7 @@ bool gms_on_merge_view(struct gms *g, struct neap_msg *m)
   return true;
 }
 
+/* Handles MERGE_REQ, MERGE_RSP, INSTALL_MERGE, CANCEL_MERGE, GET_DIGEST and DIGEST_RSP. */
 void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   char name[NEAP_ADDR_TEXT];

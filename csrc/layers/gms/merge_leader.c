@@ -62,6 +62,7 @@ static void send_merge_req(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+/* Sends MERGE_REQ to new candidates and, with `repeat`, to Neap members that have not answered. */
 void gms_send_merge_reqs(struct gms *g, bool repeat)
 {
   for (uint32_t i = 1; i < g->merge.count; i++) {
@@ -82,6 +83,7 @@ static bool is_outdated(const struct gms *g, const struct neap_member_list *repo
   return false;
 }
 
+/* Starts to merge the reported views. Does nothing during a join, a leave or another merge. */
 void gms_lead_merge(struct gms *g, const struct neap_member_list *reports)
 {
   if (g->state != GMS_MEMBER || g->merge.role || is_outdated(g, reports)) return;
@@ -117,6 +119,7 @@ static void record_response(
   }
 }
 
+/* Records a response to the merge that this member leads. A refusal cancels the merge. */
 void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
   struct neap_view_digest payload;
@@ -295,6 +298,8 @@ static void cancel_futile_merge(struct gms *g)
   }
 }
 
+/* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
+ * no other subgroup has answered. */
 void gms_complete_merge(struct gms *g)
 {
   struct part parts[NEAP_MEMBERS_MAX];

@@ -41,6 +41,8 @@ static bool is_deferring(const struct gms *g)
   return !g->has_delivered_view || g->deferred.view;
 }
 
+/* Queues a copy of an event from below and returns true, if it must not overtake a view that has
+ * yet to be passed up, or the messages behind that view. */
 bool gms_defer_event(struct gms *g, const struct neap_event *event)
 {
   if (!is_deferring(g)) return false;
@@ -52,6 +54,8 @@ bool gms_defer_event(struct gms *g, const struct neap_event *event)
   return true;
 }
 
+/* Sets whether incoming application unicasts may skip this layer. Normally they may. While a view
+ * has yet to be passed up they may not, because this layer must queue them behind that view. */
 void gms_update_bypass(struct gms *g)
 {
   g->layer.bypass_disabled = is_deferring(g);
@@ -72,6 +76,8 @@ static void deliver_deferred(struct gms *g)
   neap_queue_pass_all(&g->deferred.queue, &g->layer, neap_pass_up);
 }
 
+/* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
+ * for those that are still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -89,11 +95,15 @@ void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, g->params.name_timeout / MAX_LOOKUPS);
 }
 
+/* A view is deferred while the names of its new members are being looked up. This passes such a
+ * view up at once, followed by the events and messages queued behind it. */
 void gms_flush_deferred(struct gms *g)
 {
   if (g->deferred.view) deliver_deferred(g);
 }
 
+/* Passes `view` up the stack once the names and physical addresses of its new members are known,
+ * or after name_timeout at the latest. */
 void gms_deliver_view(struct gms *g, struct neap_view *view)
 {
   /* Only one view can wait for name lookups. If an earlier view is waiting, pass it up now. */
@@ -104,6 +114,8 @@ void gms_deliver_view(struct gms *g, struct neap_view *view)
   gms_on_name_timer(&g->layer, &g->deferred.timer);
 }
 
+/* Records that discovery has found the name or physical address of `peer`. If a view was waiting
+ * only for this lookup, passes that view up. */
 void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer)
 {
   gms_peer_state(g, peer)->resolved = true;
@@ -111,6 +123,9 @@ void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer)
   if (g->deferred.view && all_resolved(g, g->deferred.view)) deliver_deferred(g);
 }
 
+/* Passes the messages in `batch` up the stack. Messages must not overtake a view, so they are
+ * queued instead before the first view, and while a new view waits for its members' names to be
+ * looked up. Takes ownership of the messages and leaves `batch` empty. */
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch)
 {
   if (!is_deferring(g)) {

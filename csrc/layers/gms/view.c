@@ -52,6 +52,8 @@ static bool accept_view_id(struct gms *g, const struct neap_addr *creator, uint6
   return false;
 }
 
+/* Creates a view, owned by the caller, from an encoded address list. Returns NULL if the view id
+ * is invalid, or if the list is empty, too long or has a duplicate or unusable address. */
 struct neap_view *gms_decode_view(
   struct gms *g, const struct neap_addr *creator, uint64_t number, struct neap_slice members)
 {
@@ -61,6 +63,7 @@ struct neap_view *gms_decode_view(
 
 /* ---- Sending views and acks ---- */
 
+/* Sends VIEW_ACK for the current view, unless `to` is this member. */
 void gms_send_ack(struct gms *g, struct neap_peer *to)
 {
   if (to->self) return;
@@ -71,6 +74,8 @@ void gms_send_ack(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+/* Adds this member's lineage, if it has one, to the VIEW message `m`. It takes the place of the
+ * merge id, because a JGroups member outside the view could not parse a Neap header. */
 void gms_put_lineage(struct gms *g, struct neap_msg *m)
 {
   if (!g->lineage) return;
@@ -80,6 +85,7 @@ void gms_put_lineage(struct gms *g, struct neap_msg *m)
   *neap_gms_hdr_put(m, &g->layer) = hdr;
 }
 
+/* Unicasts the current view to `to`, as a complete member list rather than a delta. */
 void gms_send_view(struct gms *g, struct neap_peer *to)
 {
   if (gms_view(g)->merged) {
@@ -110,6 +116,8 @@ void gms_on_connection_reset(struct gms *g, struct neap_peer *to)
   if (is_creator && gms_peer_state(g, to)->acked < view->number) gms_send_view(g, to);
 }
 
+/* Sends GET_VIEW to the member `to`. That member replies with its view, unless both members have
+ * the same view. */
 void gms_request_view(struct gms *g, struct neap_peer *to)
 {
   if (!gms_view(g) || to->self) return;
@@ -123,6 +131,7 @@ void gms_request_view(struct gms *g, struct neap_peer *to)
   gms_send(g, m);
 }
 
+/* Answers the GET_VIEW request `m` with the current view, unless the sender already has it. */
 void gms_on_get_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_addr creator;
@@ -139,6 +148,8 @@ void gms_on_get_view(struct gms *g, struct neap_msg *m)
 
 /* ---- Exclusion ---- */
 
+/* Tells `peer` that the members of `view` have gone on without it. Sends nothing to a JGroups
+ * member, which would not understand the message. */
 void gms_send_excluded(struct gms *g, struct neap_peer *peer, const struct neap_view *view)
 {
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
@@ -164,6 +175,8 @@ static bool is_former_member(const struct gms *g, const struct neap_peer *peer)
   return false;
 }
 
+/* Tells a former member that it has been excluded (see gms_send_excluded()). Returns false, and
+ * sends nothing, if `peer` is not one of the remembered former members. */
 bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
 {
   if (neap_in_view(gms_view(g), peer) || !is_former_member(g, peer)) return false;
@@ -185,6 +198,8 @@ static void restart_join(struct gms *g)
   neap_event_up(&g->layer, &event);
 }
 
+/* Acts on a notice that a view has excluded this member. See gms_on_view_without_self(). A member
+ * whose join has not completed starts again under a new address. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
   if (g->state == GMS_JOINING && m->from == g->join.target) restart_join(g);
@@ -219,6 +234,7 @@ static void remove_members_of(struct gms *g, const struct neap_view *view)
   gms_on_departure(g);
 }
 
+/* Stops waiting for a merge after this member's exclusion. Does nothing if it is not waiting. */
 void gms_clear_exclusion(struct gms *g)
 {
   neap_timer_stop(&g->exclusion.timer);
@@ -226,6 +242,7 @@ void gms_clear_exclusion(struct gms *g)
   g->exclusion.view = NULL;
 }
 
+/* Fires if no merge has followed this member's exclusion, and removes the other members. */
 void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
@@ -233,6 +250,11 @@ void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
   gms_clear_exclusion(g);
 }
 
+/* Called when the member `from` has sent a view that omits this member. Unless that view is
+ * outdated, marks its members for removal from the local view. A leaver completes its leave.
+ *
+ * If that would leave this member alone, as after a pause, it first waits up to merge_timeout for a
+ * merge. Otherwise the application would briefly act as the coordinator of a group of one. */
 void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap_view *view)
 {
   /* Views from before this member joined or merged naturally lack it. A view with such a low number
@@ -340,6 +362,8 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   }
 }
 
+/* Returns true if `view` can be sent as a delta, which lists only the members that joined or left
+ * since `previous`. That requires the remaining members to come first and to keep their order. */
 bool gms_is_delta(const struct neap_view *previous, const struct neap_view *view)
 {
   uint32_t at = 0;
@@ -407,6 +431,7 @@ static struct neap_view *read_view(
   return view;
 }
 
+/* Returns the digest attached to a view (owned by the caller), or NULL if absent or malformed. */
 struct neap_digest *gms_read_digest(
   struct gms *g, const struct neap_view_digest *payload, const struct neap_view *view)
 {
@@ -439,6 +464,9 @@ static void leave_foreign_view(struct gms *g, struct neap_msg *m)
   }
 }
 
+/* Installs and acks the view in the VIEW message `m` if it is newer than the current view. A view
+ * that omits this member splits the group instead. A view from a competing coordinator can
+ * trigger a new view with a higher number. The top of view.c lists all cases. */
 void gms_on_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_view_digest payload;
@@ -468,6 +496,7 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
 
 /* ---- Installing views ---- */
 
+/* Refreshes the `view` and `coordinator` gauges after the view or a member's name has changed. */
 void gms_update_view_gauges(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -504,6 +533,9 @@ static void explain_departures(const struct gms *g, const struct neap_view *view
   }
 }
 
+/* Makes `view` the current view and announces it to the other layers. The view must include this
+ * member and be newer than the current one. Takes ownership of one reference to `view`. If `digest`
+ * is not NULL, the lower layers get it before the view, to initialize each sender's seqnos. */
 void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest *digest)
 {
   struct neap_view *previous = gms_view(g);
@@ -546,6 +578,9 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
 
 /* ---- Polling for an overdue view ---- */
 
+/* Starts the view_poll timer if the coordinator is leaving or being excluded and another member
+ * must succeed it. Stops the timer otherwise. The timer periodically asks the successor for its
+ * view, in case this member has missed that view. */
 void gms_update_view_poll(struct gms *g)
 {
   const struct neap_view *view = gms_view(g);
@@ -559,6 +594,8 @@ void gms_update_view_poll(struct gms *g)
   }
 }
 
+/* Fires while this member waits for a view from the successor of a departing coordinator. Asks the
+ * successor for its view, and restarts the timer with exponential backoff. */
 void gms_on_view_poll_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;

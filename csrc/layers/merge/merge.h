@@ -74,19 +74,10 @@ static inline uint64_t merge_evidence_lifetime(const struct merge *mg)
   return round_trips * mg->min_interval;
 }
 
-/* Returns true if `peer` is known to have a view with another id than `view`. */
 bool merge_has_other_view(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view);
-
-/* Returns the first member of the subgroup that has `view` (borrowed), or NULL if it is empty. */
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view);
-
-/* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this
- * member's subgroup can merge with no other, or if another member should lead. Warns once per
- * view if a parameter or a lasting network fault keeps subgroups apart. */
 struct neap_member_list *merge_plan(struct merge *mg);
-
-/* Implements the `subgroups` operation. */
 int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct neap_result *result);
 
 #endif

@@ -60,6 +60,7 @@ static bool is_view_id_known(const struct merge *mg, const struct neap_peer *pee
   return peer->self || (p && neap_now(&mg->layer) < p->view_id_expires_at);
 }
 
+/* Returns true if `peer` is known to have a view with another id than `view`. */
 bool merge_has_other_view(
   const struct merge *mg, const struct neap_peer *peer, const struct neap_view *view)
 {
@@ -103,6 +104,7 @@ static bool is_in_subgroup(
                                     : !is_abandoned(mg, view);
 }
 
+/* Returns the first member of the subgroup that has `view` (borrowed), or NULL if it is empty. */
 struct neap_peer *merge_head_of(const struct merge *mg, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->count; i++)
@@ -269,6 +271,9 @@ static void warn_of(struct merge *mg, struct neap_peer *head, struct obstacle ob
   }
 }
 
+/* Returns the members and views for a `merge` event, owned by the caller. Returns NULL if this
+ * member's subgroup can merge with no other, or if another member should lead. Warns once per
+ * view if a parameter or a lasting network fault keeps subgroups apart. */
 struct neap_member_list *merge_plan(struct merge *mg)
 {
   struct merge_peer *p;
@@ -354,6 +359,7 @@ static void describe_subgroup(const struct merge *mg, const struct neap_view *ow
   neap_result_end(result);
 }
 
+/* Implements the `subgroups` operation. */
 int merge_op_subgroups(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct merge *mg = (const struct merge *)layer;

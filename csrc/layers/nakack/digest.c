@@ -114,6 +114,9 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
   if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(n, replay, s->win.hd, true);
 }
 
+/* Accepts the duplicate multicast `m` if it must be delivered again because the state being
+ * transferred lacks it. In that case, takes ownership of `m`, appends the messages that are now in
+ * order to `out` and returns true. Otherwise returns false, and the caller keeps `m`. */
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
@@ -145,6 +148,9 @@ bool nakack_replay_accept(
   return true;
 }
 
+/* Frees s->replay, if it exists. That temporary stream delivers multicasts a second time because a
+ * transferred state lacks them. Unless the transfer was `aborted`, acks to the sender do not
+ * advance until the application has processed those multicasts again. */
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted)
 {
   struct stream *replay = s->replay;
@@ -180,6 +186,9 @@ static void add_entry(struct nakack *n, struct neap_digest *digest, struct neap_
                           });
 }
 
+/* Returns a new digest with the highest seqnos that this member has processed and received from
+ * `member`. If `member` is NULL, the digest lists every member of the view in order, or every known
+ * sender before the first view. The caller owns the digest. */
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member)
 {
   const struct neap_view *view = n->layer.view;
@@ -198,6 +207,8 @@ struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member
   return digest;
 }
 
+/* Returns true if this member can serve a state request: it is not fetching a state itself, and its
+ * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n)
 {
   const struct stream *s;
@@ -224,6 +235,7 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
   nakack_learn_seqno(n, s, neap_max(entry->received, s->win.hd), false);
 }
 
+/* Creates the receive windows that do not exist yet, at the seqnos of `digest`. */
 void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) install_entry(n, &digest->entries[i]);
@@ -248,6 +260,8 @@ void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
  * Invariant: a stream never moves backwards, even if it was closed in between. While views overlap,
  * a member can deliver messages beyond the digest and then remove their sender before the merge. */
 
+/* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
+ * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
 struct neap_digest *nakack_prepare_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t hold_id)
 {
@@ -276,6 +290,7 @@ struct departure {
 /* The number of former members that the operation `departed` lists, which bounds its result. */
 enum { MAX_LISTED_DEPARTURES = 32 };
 
+/* Closes the stream of a member that has left, and remembers how far it was delivered. */
 void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap_view *view)
 {
   struct departure departure = {
@@ -289,6 +304,7 @@ void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap
   nakack_stream_close(n, s);
 }
 
+/* Like nakack_stream_open(), but never starts before the position of an archived stream. */
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
 {
   struct departure departure = {0};
@@ -296,6 +312,7 @@ void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *
   nakack_stream_open(n, s, peer, neap_max(at, departure.highest));
 }
 
+/* Implements the operation `departed`. */
 int nakack_list_departed(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct nakack *n = (const struct nakack *)layer;
@@ -348,6 +365,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   nakack_on_progress(n, s);
 }
 
+/* Skips the missing messages up to `low`, and warns that their sender has purged them. */
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
 {
   char name[NEAP_ADDR_TEXT];
@@ -357,11 +375,13 @@ void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
   skip_to(n, s, low);
 }
 
+/* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
   if (low > s->win.hd && low <= s->merge_seqno) nakack_skip_with_warning(n, s, low);
 }
 
+/* Opens or advances the streams of the members that the merge view `view` reunites. */
 void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view)
 {
@@ -383,11 +403,15 @@ void nakack_merge_digest(
 
 /* ---- State transfer ---- */
 
+/* Sends a replay_status event up. */
 void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase)
 {
   neap_event_up(&n->layer, &NEAP_EVENT(replay_status, .replay_id = n->replay_id, .phase = phase));
 }
 
+/* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
+ * again. If none is missing any more, this function reports NEAP_REPLAY_CAUGHT_UP, which allows
+ * the transfer to complete. It does so only once per transfer. */
 void nakack_notify_if_caught_up(struct nakack *n)
 {
   struct stream *s;
@@ -398,6 +422,9 @@ void nakack_notify_if_caught_up(struct nakack *n)
   nakack_report_replay(n, NEAP_REPLAY_CAUGHT_UP);
 }
 
+/* Called after messages were passed up during a state transfer. Sends the acks that are now due.
+ * Also calls nakack_notify_if_caught_up(), because the transfer may have been waiting for those
+ * messages. */
 void nakack_on_transfer_progress(struct nakack *n)
 {
   struct stream *s;
@@ -443,6 +470,7 @@ static void end_state_transfer(struct nakack *n, bool aborted)
   nakack_report_replay(n, NEAP_REPLAY_ENDED);
 }
 
+/* Starts, commits or aborts the replay for a state transfer to this member. */
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
 {
   if (event->action != NEAP_REPLAY_START)

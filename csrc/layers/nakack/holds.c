@@ -27,6 +27,8 @@ struct hold {
   bool holds_new_streams;     /* A stream that the digest lacks is held at its start. */
 };
 
+/* Returns the highest seqno of `s` that the holds allow to be acked or purged, or UINT64_MAX if
+ * there is no limit. */
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s)
 {
   uint64_t limit = UINT64_MAX;
@@ -40,6 +42,7 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s)
   return limit;
 }
 
+/* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
 void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest)
 {
   for (struct neap_digest_entry *e = digest->entries; e < digest->entries + digest->count; e++) {
@@ -86,6 +89,10 @@ static void end_hold(struct nakack *n, struct hold **link)
   neap_event_up(&n->layer, &NEAP_EVENT(release));
 }
 
+/* Retains the multicasts with seqnos above `digest` (borrowed) until nakack_release() is called
+ * with the same `origin` and `id` or, if the hold `expires`, for hold_timeout. A second call renews
+ * the hold and replaces its digest. If `digest` is NULL, a new hold uses the current seqnos, and an
+ * existing one keeps its digest. */
 void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   struct neap_digest *digest, bool expires)
 {
@@ -107,12 +114,14 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   update_limits(n);
 }
 
+/* Ends a hold, so that its multicasts can be acked and purged again. Ignores an unknown id. */
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id)
 {
   struct hold **link = find_hold(n, origin, id);
   if (*link) end_hold(n, link);
 }
 
+/* Ends the holds that have expired, with a warning. */
 void nakack_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
@@ -132,6 +141,7 @@ void nakack_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
 }
 
+/* Sets the fields held_by and held_for, if there is a hold. */
 void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_status_event *status)
 {
   if (!n->holds) return;
@@ -139,11 +149,13 @@ void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_st
   status->held_for = neap_now(&n->layer) - n->holds->since;
 }
 
+/* Frees all holds when the layer closes. */
 void nakack_free_holds(struct nakack *n)
 {
   while (n->holds) free_hold(n, &n->holds);
 }
 
+/* Asserts the invariants of the holds. */
 void nakack_check_holds(const struct nakack *n)
 {
   uint64_t count = 0;

@@ -9,12 +9,16 @@
 
 /* ---- Sending ---- */
 
+/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
 bool nakack_needs_jgroups_votes(const struct nakack *n)
 {
   return !n->all_neap && nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4;
 }
 
-/* A round with JGroups members is expensive (see stable.c), and counts only the first vote of each
+/* Requests a stability round if the send window blocks a send and only such a round with JGroups
+ * members can free it.
+ *
+ * A round with JGroups members is expensive (see stable.c), and counts only the first vote of each
  * member. It is therefore requested only once the window is full, when it can free all of it. */
 void nakack_request_jgroups_votes(struct nakack *n)
 {
@@ -22,7 +26,9 @@ void nakack_request_jgroups_votes(struct nakack *n)
     nakack_request_stability(n);
 }
 
-/* NAKACK4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a multicast
+/* Returns the highest seqno that all JGroups members have room for in ack mode, or UINT64_MAX.
+ *
+ * NAKACK4 has a fixed capacity, in which each fragment takes a place. JGroups 5.5 drops a multicast
  * beyond it. In 5.4 the receiving thread blocks, and so never repairs a gap (JGRP-2906). */
 uint64_t nakack_jgroups_window_end(const struct nakack *n)
 {
@@ -65,6 +71,7 @@ void nakack_on_purge_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Receiving ---- */
 
+/* Infers from the header of `m` whether its JGroups sender expects acks: only NAKACK4 does. */
 void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m)
 {
   if (!neap_nak_hdr_get(m, &n->layer)) return;

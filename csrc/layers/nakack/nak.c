@@ -218,6 +218,8 @@ static uint64_t highest_requestable(const struct nakack *n, const struct stream 
   return neap_seqno_after(s->nak.highest_known, max) ? max : s->nak.highest_known;
 }
 
+/* Schedules a first or repeated NAK if messages from the sender of `s` are missing. A first NAK
+ * normally waits for gap_delay plus a random time; with `urgent`, it waits only the random time. */
 void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent)
 {
   uint64_t limit = highest_requestable(n, s);
@@ -252,6 +254,9 @@ static void start_repair_sample(struct nakack *n, struct stream *s, uint64_t seq
   if (s->nak.repair_seqno) s->nak.repair_start = neap_now(&n->layer);
 }
 
+/* Ends the timing of a loss if the missing message s->nak.repair_seqno has arrived. The time since
+ * the loss was detected is averaged into the repair_time gauge. Call only while a loss is being
+ * timed (s->nak.repair_start is nonzero). */
 void nakack_sample_repair_time(struct nakack *n, struct stream *s)
 {
   if (neap_seqno_after(s->nak.repair_seqno, s->win.hd) &&
@@ -266,6 +271,8 @@ void nakack_sample_repair_time(struct nakack *n, struct stream *s)
   s->nak.lateness = elapsed;
 }
 
+/* Records that the sender has sent at least up to `seqno`, and schedules a NAK for any missing
+ * messages. With `urgent`, the NAK does not wait for gap_delay. */
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent)
 {
   /* No sender can be more than NAKACK_MAX_WINDOW_SPAN ahead, so clamp a corrupt or forged seqno. */
@@ -282,6 +289,8 @@ void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool
   nakack_schedule_nak(n, s, urgent);
 }
 
+/* Updates the NAK timers after the highest delivered seqno has advanced, and stops them if no gap
+ * remains. */
 void nakack_on_window_advanced(struct nakack *n, struct stream *s)
 {
   if (nakack_has_gap(s)) {
@@ -413,6 +422,8 @@ void nakack_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   nakack_schedule_nak(n, s, false);
 }
 
+/* Requests the stream's missing messages without waiting for a timer: `max_outstanding` at first,
+ * and more as these arrive. */
 void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding)
 {
   if (!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured) return;
@@ -439,6 +450,8 @@ static void apply_xmit_interval(struct nakack *n, struct stream *s)
   neap_timer_stop(&s->nak.retry_timer);
 }
 
+/* Applies a new xmit_interval to the timers that repeat NAKs and announce the highest sent seqno.
+ * An interval of 0 stops them. */
 void nakack_on_xmit_interval_changed(struct nakack *n)
 {
   struct stream *s;
@@ -452,6 +465,8 @@ void nakack_on_xmit_interval_changed(struct nakack *n)
 
 /* ---- Responses to NAKs ---- */
 
+/* Records that the missing message `seqno` arrived as a retransmission. If the NAK delays were
+ * lengthened after unnecessary NAKs, they are halved again on every BACKOFF_DECAY_REPAIRS calls. */
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
 {
   n->metrics.repaired++;
@@ -463,7 +478,11 @@ void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno)
   }
 }
 
-/* The RTT is measured from a NAK to the retransmission that answers it. With multicast NAKs, any
+/* Called when message `seqno` arrives. If the NAK for that message started a round-trip
+ * measurement, updates s->nak.rtt with the elapsed time. `is_xmit` is true if the message arrived
+ * as a unicast retransmission.
+ *
+ * The RTT is measured from a NAK to the retransmission that answers it. With multicast NAKs, any
  * copy of `seqno` counts as the answer, because a multicast retransmission looks like the
  * original. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
@@ -475,6 +494,8 @@ void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool 
   s->nak.probe_start = 0;
 }
 
+/* Counts a duplicate of message `seqno`; `is_xmit` is true if it is a retransmission. If the
+ * duplicate shows that a NAK was sent too early, lengthens the delay of later NAKs. */
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit)
 {
   bool was_repaired = s->nak.repaired[seqno % NAKACK_RECENT_REPAIRS] == seqno;
@@ -490,6 +511,8 @@ void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, boo
   if (s->nak.gap_backoff < MAX_BACKOFF) s->nak.gap_backoff++;
 }
 
+/* Suppresses this member's pending NAK for the seqnos [from, to], because another member has just
+ * multicast a NAK for them. Schedules a retry in case the retransmissions do not arrive here. */
 void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to)
 {
   if (n->params.gap_delay == GAP_DELAY_TICK) return;
@@ -522,6 +545,9 @@ static bool mark_unrecoverable(struct stream *s, uint64_t low)
   return true;
 }
 
+/* Called when the sender reports that it has purged its messages up to seqno `low`. If this member
+ * still lacks one of them, the gap cannot be filled, so NAKs to that sender stop until the next
+ * view or digest. `excluded` is true if this member is not in the sender's view. */
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded)
 {
   n->metrics.purge_notices_received++;

@@ -271,6 +271,7 @@ static const struct neap_attr nakack_attrs[] = {
 
 /* ---- Streams ---- */
 
+/* Initializes the zeroed stream `s` for messages from `peer`, expecting seqno at + 1 next. */
 void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at)
 {
   NEAP_ASSERT(!s->is_open);
@@ -290,6 +291,7 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   neap_timer_init_background(&n->layer, &s->merge_timer, nakack_on_merge_timer);
 }
 
+/* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
 void nakack_stream_close(struct nakack *n, struct stream *s)
 {
   if (!s->is_open) return;
@@ -355,6 +357,8 @@ static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
   if (n->mode_change.awaited) finish_mode_change(n, NEAP_TIMEOUT);
 }
 
+/* Sets the mode_pending gauge to the number of members that have not acked this member's switch
+ * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
@@ -411,6 +415,9 @@ static void change_mode(struct nakack *n)
   nakack_update_mode_change(n);
 }
 
+/* Records that the sender of `s` has switched between ack and nak mode, and arranges an ack to
+ * confirm the switch. `m` is the MODE message that announces the switch; it must be the next
+ * message to deliver from that sender. Takes ownership of `m`. */
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);

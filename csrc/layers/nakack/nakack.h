@@ -433,19 +433,9 @@ static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
 
 /* ---- nakack.c ---- */
 
-/* Initializes the zeroed stream `s` for messages from `peer`, expecting seqno at + 1 next. */
 void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
-
-/* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
 void nakack_stream_close(struct nakack *n, struct stream *s);
-
-/* Sets the mode_pending gauge to the number of members that have not acked this member's switch
- * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n);
-
-/* Records that the sender of `s` has switched between ack and nak mode, and arranges an ack to
- * confirm the switch. `m` is the MODE message that announces the switch; it must be the next
- * message to deliver from that sender. Takes ownership of `m`. */
 void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t seqno);
 
 /* ---- sender.c ---- */
@@ -453,105 +443,34 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
 /* The callbacks of nakack.pacer. */
 extern const struct neap_pacer_ops nakack_pacer_ops;
 
-/* Assigns seqnos to a batch of multicasts, retains them and passes them down. Takes ownership. */
 void nakack_send(struct nakack *n, struct neap_batch *batch);
-
-/* Multicasts one internal message reliably, without local delivery. Takes ownership of `m`. */
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
-
-/* Frees the multicasts in the send window that every member, including this one, has processed. The
- * freed space allows blocked sends to continue. */
 void nakack_purge(struct nakack *n);
-
-/* Recomputes the two limits at which sends block: the size of the send window, and the bytes that
- * may be in transit. Both depend on the parameters and on the members' receive buffers. */
 void nakack_update_limits(struct nakack *n);
-
-/* Adapts the sender to a new view. Recomputes the limits on the send window and on the data in
- * transit, and purges the messages that only departed members still needed. */
 void nakack_sender_on_view(struct nakack *n);
-
-/* Returns true if this sender currently asks for acks when it announces its highest sent seqno.
- * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
 bool nakack_solicits_acks(const struct nakack *n);
-
-/* Returns false while a request for acks would come too soon for the size of the group. */
 bool nakack_may_request_acks(const struct nakack *n);
-
-/* Returns true if there is reason to announce the highest sent seqno, because another member has
- * not acked it yet, or a JGroups member may need it again. Returns false if xmit_interval is 0,
- * which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n);
-
-/* Multicasts the highest sent seqno, so that receivers can detect lost messages. If the send window
- * is more than half full in nak mode, also requests a stability round to free space. */
 void nakack_announce(struct nakack *n);
-
-/* Asks the stability layer for a round now. */
 void nakack_request_stability(struct nakack *n);
-
-/* Schedules an announcement of this member's highest sent seqno after new members have joined. It
- * lets them detect missing multicasts, and asks for their first ack. */
 void nakack_announce_to_joiners(struct nakack *n);
-
-/* Restarts the repeated announcement of the highest sent seqno, as if a message had been sent. */
 void nakack_restart_announcements(struct nakack *n);
-
-/* Updates the timer that announces the highest sent seqno. Stops it if all members have acked that
- * seqno. Otherwise starts it if announcements are needed to ask the members for acks. */
 void nakack_update_announce_timer(struct nakack *n);
-
-/* Timer callback that announces the highest sent seqno. */
 neap_timer_fn nakack_on_announce_timer;
-
-/* Records that the sender of the ack `m` has confirmed this member's multicasts up to `seqno`, and
- * frees those that all members have now confirmed. `s` is the state kept for the acking member, or
- * NULL if there is none. An ack from a non-member is ignored. */
 void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno);
-
-/* Records that every member has processed this member's multicasts up to `seqno`, and purges the
- * send window accordingly. Called with the result of a stability round. */
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno);
-
-/* Retransmits the messages that the NAK `m` requests from this member. If `m` is a multicast NAK
- * meant for another sender, suppresses this member's own NAK for the same messages instead. */
 void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr);
 
 /* ---- receiver.c ---- */
 
-/* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those
- * that follow a gap and drops duplicates. NAKs, acks and other control messages are consumed. Takes
- * ownership of the messages. */
 void nakack_receive(struct nakack *n, struct neap_batch *batch);
-
-/* Handles the multicasts that have waited for a view as if they had just arrived. Called when a
- * view is installed. */
 void nakack_receive_early(struct nakack *n);
-
-/* Drops the multicasts from non-members that have waited for a view in vain. */
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Passes up the buffered messages that are next in order after a gap was skipped. */
 void nakack_deliver_after_skip(struct nakack *n, struct stream *s);
-
-/* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
- * `in_order` is true if no earlier message is missing. `is_new` is true if this is the first such
- * event for `m`. */
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
-
-/* Returns true if the window entry at `seqno` is a placeholder. An OOB message is passed up on
- * arrival, and leaves a placeholder so that it is neither requested nor delivered again. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
-
-/* Sends or schedules an ack to the sender of `s` if one is due. For this member's own multicasts,
- * purges the send window instead. Call it whenever the result of nakack_ackable() may have changed,
- * for example after the application has processed messages. */
 void nakack_on_progress(struct nakack *n, struct stream *s);
-
-/* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that
- * only other members have received. In each entry of `digest`, `delivered` is the minimum over all
- * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
 /* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer requests dropped
@@ -561,51 +480,16 @@ neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stabi
 
 /* ---- nak.c ---- */
 
-/* Schedules a first or repeated NAK if messages from the sender of `s` are missing. A first NAK
- * normally waits for gap_delay plus a random time; with `urgent`, it waits only the random time. */
 void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
-
-/* Records that the sender has sent at least up to `seqno`, and schedules a NAK for any missing
- * messages. With `urgent`, the NAK does not wait for gap_delay. */
 void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent);
-
-/* Updates the NAK timers after the highest delivered seqno has advanced, and stops them if no gap
- * remains. */
 void nakack_on_window_advanced(struct nakack *n, struct stream *s);
-
-/* Requests the stream's missing messages without waiting for a timer: `max_outstanding` at first,
- * and more as these arrive. */
 void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding);
-
-/* Applies a new xmit_interval to the timers that repeat NAKs and announce the highest sent seqno.
- * An interval of 0 stops them. */
 void nakack_on_xmit_interval_changed(struct nakack *n);
-
-/* Ends the timing of a loss if the missing message s->nak.repair_seqno has arrived. The time since
- * the loss was detected is averaged into the repair_time gauge. Call only while a loss is being
- * timed (s->nak.repair_start is nonzero). */
 void nakack_sample_repair_time(struct nakack *n, struct stream *s);
-
-/* Called when message `seqno` arrives. If the NAK for that message started a round-trip
- * measurement, updates s->nak.rtt with the elapsed time. `is_xmit` is true if the message arrived
- * as a unicast retransmission. */
 void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
-
-/* Records that the missing message `seqno` arrived as a retransmission. If the NAK delays were
- * lengthened after unnecessary NAKs, they are halved again on every BACKOFF_DECAY_REPAIRS calls. */
 void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
-
-/* Counts a duplicate of message `seqno`; `is_xmit` is true if it is a retransmission. If the
- * duplicate shows that a NAK was sent too early, lengthens the delay of later NAKs. */
 void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
-
-/* Suppresses this member's pending NAK for the seqnos [from, to], because another member has just
- * multicast a NAK for them. Schedules a retry in case the retransmissions do not arrive here. */
 void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to);
-
-/* Called when the sender reports that it has purged its messages up to seqno `low`. If this member
- * still lacks one of them, the gap cannot be filled, so NAKs to that sender stop until the next
- * view or digest. `excluded` is true if this member is not in the sender's view. */
 void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded);
 
 /* Timer callbacks. The gap timer sends the first NAK for newly missing messages. The retry timer
@@ -614,80 +498,31 @@ neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
 
 /* ---- digest.c ---- */
 
-/* Returns a new digest with the highest seqnos that this member has processed and received from
- * `member`. If `member` is NULL, the digest lists every member of the view in order, or every known
- * sender before the first view. The caller owns the digest. */
 struct neap_digest *nakack_get_digest(struct nakack *n, struct neap_peer *member);
-
-/* Creates the receive windows that do not exist yet, at the seqnos of `digest`. */
 void nakack_set_digest(struct nakack *n, const struct neap_digest *digest);
-
-/* Returns a new digest with this member's entry for a merge, and retains the multicasts that follow
- * it until nakack_release() is called with `hold_id`. The caller owns the digest. */
 struct neap_digest *nakack_prepare_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t hold_id);
-
-/* Opens or advances the streams of the members that the merge view `view` reunites. */
 void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view);
-
-/* Closes the stream of a member that has left, and remembers how far it was delivered. */
 void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap_view *view);
-
-/* Like nakack_stream_open(), but never starts before the position of an archived stream. */
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
-
-/* Implements the operation `departed`. */
 int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-
-/* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
-
-/* Skips the missing messages up to `low`, and warns that their sender has purged them. */
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low);
-
-/* Returns true if this member can serve a state request: it is not fetching a state itself, and its
- * application has processed every message that it has confirmed in an ack or digest. */
 bool nakack_can_provide_state(const struct nakack *n);
-
-/* Accepts the duplicate multicast `m` if it must be delivered again because the state being
- * transferred lacks it. In that case, takes ownership of `m`, appends the messages that are now in
- * order to `out` and returns true. Otherwise returns false, and the caller keeps `m`. */
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
-
-/* Frees s->replay, if it exists. That temporary stream delivers multicasts a second time because a
- * transferred state lacks them. Unless the transfer was `aborted`, acks to the sender do not
- * advance until the application has processed those multicasts again. */
 void nakack_end_replay(struct nakack *n, struct stream *s, bool aborted);
-
-/* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
- * again. If none is missing any more, this function reports NEAP_REPLAY_CAUGHT_UP, which allows
- * the transfer to complete. It does so only once per transfer. */
 void nakack_notify_if_caught_up(struct nakack *n);
-
-/* Called after messages were passed up during a state transfer. Sends the acks that are now due.
- * Also calls nakack_notify_if_caught_up(), because the transfer may have been waiting for those
- * messages. */
 void nakack_on_transfer_progress(struct nakack *n);
-
-/* Starts, commits or aborts the replay for a state transfer to this member. */
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event);
-
-/* Sends a replay_status event up. */
 void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
-/* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
 bool nakack_needs_jgroups_votes(const struct nakack *n);
-
-/* Requests a stability round if the send window blocks a send and only such a round with JGroups
- * members can free it. */
 void nakack_request_jgroups_votes(struct nakack *n);
-
-/* Returns the highest seqno that all JGroups members have room for in ack mode, or UINT64_MAX. */
 uint64_t nakack_jgroups_window_end(const struct nakack *n);
 
 /* Returns how much of the acked multicasts up to `to` may be purged now. The timer callback purges
@@ -695,7 +530,6 @@ uint64_t nakack_jgroups_window_end(const struct nakack *n);
 uint64_t nakack_delay_purge(struct nakack *n, uint64_t to);
 neap_timer_fn nakack_on_purge_timer;
 
-/* Infers from the header of `m` whether its JGroups sender expects acks: only NAKACK4 does. */
 void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);
 
 /* Called after a merge digest. If a JGroups sender owes messages from before the merge, starts a
@@ -705,33 +539,14 @@ neap_timer_fn nakack_on_merge_timer;
 
 /* ---- holds.c ---- */
 
-/* Retains the multicasts with seqnos above `digest` (borrowed) until nakack_release() is called
- * with the same `origin` and `id` or, if the hold `expires`, for hold_timeout. A second call renews
- * the hold and replaces its digest. If `digest` is NULL, a new hold uses the current seqnos, and an
- * existing one keeps its digest. */
 void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   struct neap_digest *digest, bool expires);
-
-/* Ends a hold, so that its multicasts can be acked and purged again. Ignores an unknown id. */
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
-
-/* Returns the highest seqno of `s` that the holds allow to be acked or purged, or UINT64_MAX if
- * there is no limit. */
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
-
-/* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
 void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);
-
-/* Sets the fields held_by and held_for, if there is a hold. */
 void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_status_event *status);
-
-/* Ends the holds that have expired, with a warning. */
 neap_timer_fn nakack_on_hold_timer;
-
-/* Frees all holds when the layer closes. */
 void nakack_free_holds(struct nakack *n);
-
-/* Asserts the invariants of the holds. */
 void nakack_check_holds(const struct nakack *n);
 
 #endif

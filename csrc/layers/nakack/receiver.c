@@ -37,6 +37,8 @@ static bool has_header(const struct nakack *n, const struct neap_msg *m, unsigne
   return m->present >> n->layer.slots[header] & 1;
 }
 
+/* Returns true if the window entry at `seqno` is a placeholder. An OOB message is passed up on
+ * arrival, and leaves a placeholder so that it is neither requested nor delivered again. */
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno)
 {
   const struct neap_msg *m = neap_window_get(w, seqno);
@@ -97,6 +99,9 @@ void nakack_on_backpressure_timer(struct neap_layer *layer, struct neap_timer *t
 
 /* ---- Ordering and delivery ---- */
 
+/* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
+ * `in_order` is true if no earlier message is missing. `is_new` is true if this is the first such
+ * event for `m`. */
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new)
 {
@@ -182,6 +187,7 @@ static void notify_backlog(struct nakack *n, struct stream *s)
   neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
 }
 
+/* Passes up the buffered messages that are next in order after a gap was skipped. */
 void nakack_deliver_after_skip(struct nakack *n, struct stream *s)
 {
   struct neap_batch out = {0};
@@ -269,6 +275,7 @@ static void on_unknown_sender(struct nakack *n, struct neap_msg *m)
   if (n->layer.view) neap_timer_reduce(&n->layer, &n->receiver.early_timer, NON_MEMBER_WAIT);
 }
 
+/* Drops the multicasts from non-members that have waited for a view in vain. */
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
@@ -467,6 +474,9 @@ static bool try_fast_path(
   return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
 
+/* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those
+ * that follow a gap and drops duplicates. NAKs, acks and other control messages are consumed. Takes
+ * ownership of the messages. */
 void nakack_receive(struct nakack *n, struct neap_batch *batch)
 {
   struct neap_msg *m = batch->first;
@@ -486,6 +496,8 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch)
   if (n->awaiting_state) nakack_on_transfer_progress(n);
 }
 
+/* Handles the multicasts that have waited for a view as if they had just arrived. Called when a
+ * view is installed. */
 void nakack_receive_early(struct nakack *n)
 {
   struct neap_batch early = n->receiver.early, out = {0};
@@ -566,6 +578,9 @@ static uint64_t staggered_ack_delay(const struct nakack *n)
   return n->params.ack_delay / 2 + n->params.ack_delay / 2 * (uint64_t)rank / view->count;
 }
 
+/* Sends or schedules an ack to the sender of `s` if one is due. For this member's own multicasts,
+ * purges the send window instead. Call it whenever the result of nakack_ackable() may have changed,
+ * for example after the application has processed messages. */
 void nakack_on_progress(struct nakack *n, struct stream *s)
 {
   if (s->replay_receipts && !neap_seqno_after(s->replay_last, s->replay_receipts->applied)) {
@@ -621,6 +636,9 @@ static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint
     neap_timer_start(&n->layer, &n->receiver.stability_timer, n->params.xmit_interval + NEAP_MS(1));
 }
 
+/* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that
+ * only other members have received. In each entry of `digest`, `delivered` is the minimum over all
+ * members and `received` is the maximum. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {

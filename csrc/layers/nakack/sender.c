@@ -81,9 +81,11 @@ static uint64_t received_by_all(const struct nakack *n)
   return received;
 }
 
-/* Recomputes the effective window_bytes and max_in_flight_bytes. The latter's `auto` value depends
- * on the smallest receive window among the other members. A member that has not advertised its
- * receive window is assumed to have the same as this member. */
+/* Recomputes the two limits at which sends block: the size of the send window, and the bytes that
+ * may be in transit. Both depend on the parameters and on the members' receive buffers.
+ *
+ * The `auto` value of max_in_flight_bytes depends on the smallest receive window among the other
+ * members. A member that has not advertised its window is assumed to have the same as this one. */
 void nakack_update_limits(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
@@ -159,6 +161,8 @@ enum {
   SMALL_GROUP_RECEIVERS = 4,
 };
 
+/* Returns true if this sender currently asks for acks when it announces its highest sent seqno.
+ * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
 bool nakack_solicits_acks(const struct nakack *n)
 {
   if (n->sender.mode == NAKACK_ACK) return true;
@@ -178,7 +182,9 @@ static bool announcement_is_acked(const struct nakack *n)
   return nakack_solicits_acks(n) || (n->all_neap && announces_until_received(n));
 }
 
-/* All members may be sending, and each request is answered by all, so the wait grows with the
+/* Returns false while a request for acks would come too soon for the size of the group.
+ *
+ * All members may be sending, and each request is answered by all, so the wait grows with the
  * square of the group size. */
 bool nakack_may_request_acks(const struct nakack *n)
 {
@@ -189,6 +195,9 @@ bool nakack_may_request_acks(const struct nakack *n)
          neap_now(&n->layer) - since >= others * others * GROUP_ACK_INTERVAL;
 }
 
+/* Returns true if there is reason to announce the highest sent seqno, because another member has
+ * not acked it yet, or a JGroups member may need it again. Returns false if xmit_interval is 0,
+ * which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n)
 {
   if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->params.xmit_interval) return false;
@@ -246,12 +255,15 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   return m;
 }
 
+/* Asks the stability layer for a round now. */
 void nakack_request_stability(struct nakack *n)
 {
   n->metrics.stability_requests++;
   neap_event_up(&n->layer, &NEAP_EVENT(request_stable));
 }
 
+/* Multicasts the highest sent seqno, so that receivers can detect lost messages. If the send window
+ * is more than half full in nak mode, also requests a stability round to free space. */
 void nakack_announce(struct nakack *n)
 {
   bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
@@ -263,6 +275,7 @@ void nakack_announce(struct nakack *n)
     nakack_request_stability(n);
 }
 
+/* Timer callback that announces the highest sent seqno. */
 void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
@@ -307,6 +320,8 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
   nakack_announce(n);
 }
 
+/* Schedules an announcement of this member's highest sent seqno after new members have joined. It
+ * lets them detect missing multicasts, and asks for their first ack. */
 void nakack_announce_to_joiners(struct nakack *n)
 {
   if (!nakack_announcement_needed(n)) return;
@@ -318,6 +333,7 @@ void nakack_announce_to_joiners(struct nakack *n)
     &n->layer, &n->announce.timer, n->params.announce_delay + nakack_stagger(n, ANNOUNCE_STAGGER));
 }
 
+/* Restarts the repeated announcement of the highest sent seqno, as if a message had been sent. */
 void nakack_restart_announcements(struct nakack *n)
 {
   n->announce.count = 0;
@@ -325,6 +341,8 @@ void nakack_restart_announcements(struct nakack *n)
     neap_timer_reduce(&n->layer, &n->announce.timer, first_announce_delay(n));
 }
 
+/* Updates the timer that announces the highest sent seqno. Stops it if all members have acked that
+ * seqno. Otherwise starts it if announcements are needed to ask the members for acks. */
 void nakack_update_announce_timer(struct nakack *n)
 {
   if (!nakack_announcement_needed(n)) {
@@ -401,6 +419,7 @@ static void send_sequenced(struct nakack *n, struct neap_batch *batch)
   if (neap_pacer_is_gate_stale(&n->pacer, transmitted_charge(n))) update_gate(&n->pacer);
 }
 
+/* Multicasts one internal message reliably, without local delivery. Takes ownership of `m`. */
 void nakack_send_internal(struct nakack *n, struct neap_msg *m)
 {
   if (!reserve_window(n, 1)) {
@@ -479,6 +498,7 @@ static void send_unreliable(struct nakack *n, struct neap_batch *batch)
   *batch = reliable;
 }
 
+/* Assigns seqnos to a batch of multicasts, retains them and passes them down. Takes ownership. */
 void nakack_send(struct nakack *n, struct neap_batch *batch)
 {
   struct neap_batch loopback = {0};
@@ -510,6 +530,8 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
  * The local member sends itself no acks, so the last seqno that its application processed is used.
  * That seqno can decrease when a state transfer delivers messages again. */
 
+/* Frees the multicasts in the send window that every member, including this one, has processed. The
+ * freed space allows blocked sends to continue. */
 void nakack_purge(struct nakack *n)
 {
   struct neap_window *w = &n->own->win;
@@ -552,6 +574,8 @@ static void update_min_acked(struct nakack *n)
   }
 }
 
+/* Adapts the sender to a new view. Recomputes the limits on the send window and on the data in
+ * transit, and purges the messages that only departed members still needed. */
 void nakack_sender_on_view(struct nakack *n)
 {
   update_min_acked(n);
@@ -621,6 +645,9 @@ static void record_window(struct nakack *n, struct stream *s, const struct neap_
   nakack_update_limits(n);
 }
 
+/* Records that the sender of the ack `m` has confirmed this member's multicasts up to `seqno`, and
+ * frees those that all members have now confirmed. `s` is the state kept for the acking member, or
+ * NULL if there is none. An ack from a non-member is ignored. */
 void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
@@ -637,6 +664,8 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
   if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->metrics.malformed++;
 }
 
+/* Records that every member has processed this member's multicasts up to `seqno`, and purges the
+ * send window accordingly. Called with the result of a stability round. */
 void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
 {
   struct stream *s;
@@ -781,6 +810,8 @@ static void answer_nak(struct nakack *n, struct neap_seqnos *seqnos, struct requ
   n->metrics.xmit_not_found += any_unknown;
 }
 
+/* Retransmits the messages that the NAK `m` requests from this member. If `m` is a multicast NAK
+ * meant for another sender, suppresses this member's own NAK for the same messages instead. */
 void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_hdr *hdr)
 {
   struct neap_peer *sender = neap_peer_find(n->layer.stack, &hdr->sender);

@@ -150,11 +150,7 @@ struct rsvp {
 
 /* ---- sender.c ---- */
 
-/* Creates the request that tracks the acks of a synchronous send, with the timeout and ack
- * condition in `event`. Nothing is sent until neap_rsvp_send() is called with the message. */
 void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event);
-
-/* Fails a request whose message another layer has dropped. */
 void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id);
 
 /* Starts the synchronous send of `m`: determines which members must ack, adds the RSVP headers and

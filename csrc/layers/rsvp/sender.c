@@ -320,12 +320,15 @@ static void refuse_request(struct rsvp *r, struct request *req)
   finish_request(r, req, NEAP_REFUSED);
 }
 
+/* Creates the request that tracks the acks of a synchronous send, with the timeout and ack
+ * condition in `event`. Nothing is sent until neap_rsvp_send() is called with the message. */
 void neap_rsvp_create_request(struct rsvp *r, const struct neap_rsvp_request_event *event)
 {
   r->admitted++;
   request_new(r, event);
 }
 
+/* Fails a request whose message another layer has dropped. */
 void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id)
 {
   struct request *req = request_id ? find_by_request_id(r, request_id) : NULL;

@@ -88,6 +88,9 @@ static struct request *enqueue_request(struct settings *s, struct neap_peer *req
   return r;
 }
 
+/* Queues a copy of a member's request to change the group settings, and starts its two-phase commit
+ * if possible. Replies with an error instead if this member is not the coordinator, the queue is
+ * full or `text` is malformed. */
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
@@ -196,6 +199,7 @@ static void send_phase(struct settings *s)
   settings_send_all(s, &hdr, phase_body(s, buffer));
 }
 
+/* Unicasts the current PREPARE or COMMIT to the members that have not responded. */
 void settings_resend_phase(struct settings *s)
 {
   struct neap_settings_ext_hdr hdr = phase_hdr(s);
@@ -304,6 +308,9 @@ static bool refuse_if_layer_missing(struct settings *s, struct request *r)
   return reason.len > 0;
 }
 
+/* Starts the two-phase commit for the first valid change request in the queue, and fails the
+ * invalid ones before it. Starts nothing while another change is in progress, or until every member
+ * has reported its settings in this view. */
 void settings_process_queue(struct settings *s)
 {
   char name[NEAP_ADDR_TEXT], text[SETTINGS_REASON_SIZE];
@@ -324,6 +331,8 @@ void settings_process_queue(struct settings *s)
   }
 }
 
+/* Cancels a requested settings change because `requester` has timed out and sent ABORT. A change
+ * that is already committed is not affected. */
 void settings_on_withdrawal(
   struct settings *s, const struct neap_peer *requester, uint32_t request_id)
 {
@@ -357,6 +366,8 @@ static bool accept_response(
   return true;
 }
 
+/* Records a member's vote on the proposed settings. A negative hdr->code is a refusal, explained by
+ * `reason`. After the last vote, commits the change, or aborts it if any member refused. */
 void settings_on_vote(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice reason)
 {
@@ -366,6 +377,8 @@ void settings_on_vote(struct settings *s, struct neap_peer *from,
   settings_process_queue(s);
 }
 
+/* Records a member's confirmation (DONE) that it has applied the committed settings change. After
+ * the last confirmation, reports success to the requester and starts the next queued change. */
 void settings_on_done(
   struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr)
 {
@@ -409,6 +422,9 @@ static void on_all_statuses(struct settings *s)
   }
 }
 
+/* Compares the coordinator's group settings with `table`, which the member `from` reported in a
+ * STATUS message. If the member's version is newer, the coordinator adopts and distributes it. If
+ * the member's version is older, the coordinator replies with its own. */
 void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
@@ -453,6 +469,10 @@ static void update_round_for_view(struct settings *s)
   if (!s->missing_responses || !s->is_coordinator || s->layer.view->merged) finish_round(s, text);
 }
 
+/* Updates the coordinator's state after a view change. Aborts an uncommitted settings change and
+ * drops the requests of members that left. If this member is no longer coordinator, fails all
+ * queued requests. Also forgets which members have reported their settings, so every member must
+ * call this before settings_member_on_view() makes the first report of the new view. */
 void settings_coordinator_on_view(struct settings *s)
 {
   const struct neap_view *view = s->layer.view;
@@ -490,6 +510,9 @@ static void expire_request(struct settings *s, struct request *r)
   fail_request(s, r, NEAP_TIMEOUT, text);
 }
 
+/* Ends the coordinator's active and queued settings changes whose deadline has passed. Each
+ * requester gets NEAP_TIMEOUT, or NEAP_REFUSED if a member had voted against its change. A change
+ * that was already committed stays in effect. */
 void settings_expire_queue(struct settings *s, uint64_t now)
 {
   char text[SETTINGS_REASON_SIZE];
@@ -510,6 +533,7 @@ void settings_expire_queue(struct settings *s, uint64_t now)
   }
 }
 
+/* Frees the coordinator's queue of requested settings changes without notifying the requesters. */
 void settings_free_queue(struct settings *s)
 {
   while (first_request(s)) free_request(s, first_request(s));

@@ -19,11 +19,13 @@
 
 #include <string.h>
 
+/* Returns true if a flush that is running or requested may still change the layers. */
 bool settings_layers_may_change(const struct settings *s)
 {
   return s->unflushed || neap_layout_pending(settings_layouts(s));
 }
 
+/* Fills in all fields of `layout` but the text from the settings that are committed with it. */
 void settings_label_layout(struct neap_layout *layout, const struct table *table)
 {
   layout->epoch = table->epoch;
@@ -33,6 +35,8 @@ void settings_label_layout(struct neap_layout *layout, const struct table *table
   layout->undo = table->undo;
 }
 
+/* Fills in s->round.table and s->round.layout for the edit `r`. The table's version must be set.
+ * Returns 0, or a negative error code with an explanation in `reason`. */
 int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason)
 {
   struct table *table = &s->round.table;
@@ -63,6 +67,8 @@ static void confirm(struct settings *s)
     settings_send(s, coordinator, &done, (struct neap_slice){0});
 }
 
+/* Adopts the committed `table` and `layout` unless this member has newer ones. Once the layout is
+ * applied, confirms `round` to the coordinator. */
 void settings_commit_layout(
   struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round)
 {
@@ -101,6 +107,7 @@ static void resolve_orphaned_edits(struct settings *s)
   }
 }
 
+/* Handles the end of a flush. */
 void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event)
 {
   if (s->unflushed && neap_view_same_id(s->unflushed, event->view)) {

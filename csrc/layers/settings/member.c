@@ -66,6 +66,8 @@ static bool reject_locally(struct settings *s, const struct neap_settings_reques
   return code < 0;
 }
 
+/* Sends the application's request to change group settings to the coordinator. A settings_done
+ * event reports the outcome, even if the request is rejected immediately. */
 void settings_submit(struct settings *s, struct neap_settings_request_event *event)
 {
   if (reject_locally(s, event)) return;
@@ -103,6 +105,8 @@ static void name_awaited(const struct settings *s, struct neap_text *names)
   neap_event_release(&query);
 }
 
+/* Ends a settings change that this member requested, and reports `outcome` in a settings_done
+ * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome)
 {
   struct local_request *request = s->requests;
@@ -128,6 +132,7 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   neap_event_up(&s->layer, &event);
 }
 
+/* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table)
 {
   if (!table->request_id || !neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr))
@@ -137,6 +142,7 @@ struct local_request *settings_find_request(struct settings *s, const struct tab
   return NULL;
 }
 
+/* Like settings_resolve_orphans(), for one request of any kind. */
 void settings_resolve_orphan(struct settings *s, const struct local_request *request)
 {
   struct outcome outcome = {.request_id = request->request_id, .epoch = request->epoch};
@@ -147,6 +153,10 @@ void settings_resolve_orphan(struct settings *s, const struct local_request *req
   settings_complete(s, &outcome);
 }
 
+/* Completes the change requests that this member sent to a coordinator that has since been
+ * replaced. A request succeeds if this member has adopted its change, and fails with NEAP_RESET
+ * otherwise. Call this only when this member has the newest settings, or a committed change could
+ * be reported as failed. Changes of layers are left to the end of the flush. */
 void settings_resolve_orphans(struct settings *s)
 {
   for (const struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++)
@@ -164,6 +174,8 @@ static void withdraw_request(struct settings *s, uint32_t request_id)
     settings_send(s, view->members[0], &hdr, (struct neap_slice){0});
 }
 
+/* Cancels this member's requests to change group settings if their deadline has passed. They fail
+ * with NEAP_TIMEOUT. */
 void settings_expire_local_requests(struct settings *s, uint64_t now)
 {
   char name[NEAP_ADDR_TEXT];
@@ -182,6 +194,8 @@ void settings_expire_local_requests(struct settings *s, uint64_t now)
 
 /* ---- Prepare phase ---- */
 
+/* Forgets the settings change that this member voted for, if any, so that it no longer blocks
+ * conflicting local parameter changes. */
 void settings_clear_prepared(struct settings *s)
 {
   s->prepared.deadline = 0;
@@ -189,6 +203,10 @@ void settings_clear_prepared(struct settings *s)
   settings_layouts(s)->voted = false;
 }
 
+/* Checks that this member can apply the proposed group settings in `table`, and the layers in
+ * `layout` unless its epoch is 0. If so, returns 0, and the stack rejects conflicting local changes
+ * until settings_clear_prepared(). Otherwise returns a negative error code and appends an
+ * explanation to `reason`. */
 int settings_prepare(struct settings *s, const struct table *table,
   const struct neap_layout *layout, struct neap_text *reason)
 {
@@ -212,6 +230,8 @@ int settings_prepare(struct settings *s, const struct table *table,
   return 0;
 }
 
+/* Answers the coordinator's PREPARE with a VOTE. The vote accepts the proposed settings in `table`
+ * if this member can apply them. Otherwise it refuses them and gives the reason. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table,
   const struct neap_layout *layout)
@@ -229,6 +249,8 @@ void settings_on_prepare(struct settings *s, struct neap_peer *from,
 
 /* ---- View changes ---- */
 
+/* Sends this member's copy of the group settings to the coordinator in a STATUS message, so that
+ * the coordinator can find the newest version. Only the first such message in each view counts. */
 void settings_send_status(struct settings *s)
 {
   struct neap_peer *coordinator = s->layer.view->members[0];
@@ -245,6 +267,9 @@ void settings_send_status(struct settings *s)
     settings_resolve_orphans(s);
 }
 
+/* Call this after a view change. Discards any uncommitted settings change and reports this member's
+ * settings to the coordinator. Requests that this member sent to a previous coordinator are
+ * flagged, so that settings_resolve_orphans() determines their outcome later. */
 void settings_member_on_view(struct settings *s)
 {
   const struct neap_addr *coordinator = &s->layer.view->members[0]->addr;

@@ -147,6 +147,8 @@ static const struct neap_op settings_ops[] = {
 
 /* ---- Sending ---- */
 
+/* Returns the header for a message that carries `table`, one version of the group's settings.
+ * `type` is the NEAP_SETTINGS_ message type. */
 struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct table *table)
 {
   return (struct neap_settings_ext_hdr){.type = (uint8_t)type,
@@ -157,6 +159,8 @@ struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct tabl
     .requester = table->requester};
 }
 
+/* Sends a message to `to`, or multicasts it if `to` is NULL. Adds the current view number to the
+ * header and truncates the body to max_payload. */
 void settings_send(struct settings *s, struct neap_peer *to,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice body)
 {
@@ -168,6 +172,8 @@ void settings_send(struct settings *s, struct neap_peer *to,
   neap_pass_down_msg(&s->layer, m);
 }
 
+/* Sends a message to all other Neap members. Uses unicasts if a JGroups member is present, which
+ * could not parse the header. */
 void settings_send_all(
   struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body)
 {
@@ -182,6 +188,7 @@ void settings_send_all(
       settings_send(s, view->members[i], hdr, body);
 }
 
+/* Returns the first member of the view that does not run Neap (borrowed), or NULL if all do. */
 struct neap_peer *settings_find_jgroups_member(const struct settings *s)
 {
   const struct neap_view *view = s->layer.view;

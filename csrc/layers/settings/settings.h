@@ -183,8 +183,6 @@ NEAP_HEADER_ACCESSORS(neap_settings_ext_hdr, 0);
 
 /* ---- settings.c ---- */
 
-/* Returns the header for a message that carries `table`, one version of the group's settings.
- * `type` is the NEAP_SETTINGS_ message type. */
 struct neap_settings_ext_hdr settings_table_hdr(unsigned type, const struct table *table);
 
 /* Returns the payload for a message that carries `table`. It points into the table. */
@@ -193,56 +191,23 @@ static inline struct neap_slice settings_table_body(const struct table *table)
   return (struct neap_slice){(const uint8_t *)table->text, table->len};
 }
 
-/* Sends a message to `to`, or multicasts it if `to` is NULL. Adds the current view number to the
- * header and truncates the body to max_payload. */
 void settings_send(struct settings *s, struct neap_peer *to,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
-
-/* Sends a message to all other Neap members. Uses unicasts if a JGroups member is present, which
- * could not parse the header. */
 void settings_send_all(
   struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
-
-/* Returns the first member of the view that does not run Neap (borrowed), or NULL if all do. */
 struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 
 /* ---- table.c ---- */
 
-/* Compares two versions of the group settings. Returns a negative value if `a` is older than `b`, 0
- * if they are the same, and a positive value if `a` is newer. Equal version numbers (epochs) are
- * ordered by the address of the coordinator that created them. */
 int settings_compare(const struct table *a, const struct table *b);
-
-/* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
- * text and length to `into`. Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into);
-
-/* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
 bool settings_is_valid(const char *text);
-
-/* Returns the number of entries in the text of a settings table. */
 uint32_t settings_count(const char *text);
-
-/* Appends a record with `name` and `value` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result);
-
-/* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
- * `text`. Applies nothing. `text` must satisfy settings_is_valid(). Settings that are invalid for
- * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
-
-/* Copies `table` into the current group settings, sets this member's parameters accordingly, and
- * sends a settings_changed event up. Skips, with a warning, any setting that this stack rejects. */
 void settings_adopt(struct settings *s, const struct table *table);
-
-/* Applies the current group settings again after a flush, which may have added layers. */
 void settings_reapply(struct settings *s);
-
-/* Discards the saved local values of the parameters that `table` does not set, so that adopting it
- * does not restore them. */
 void settings_forget_dropped(struct settings *s, const struct table *table);
-
-/* Removes the settings of the layer called `layer` from `table`. */
 void settings_drop_layer(struct table *table, const char *layer);
 
 /* ---- layers.c ---- */
@@ -253,128 +218,47 @@ static inline struct neap_layouts *settings_layouts(const struct settings *s)
   return s->layer.stack->owner->layouts;
 }
 
-/* Returns true if a flush that is running or requested may still change the layers. */
 bool settings_layers_may_change(const struct settings *s);
-
-/* Fills in s->round.table and s->round.layout for the edit `r`. The table's version must be set.
- * Returns 0, or a negative error code with an explanation in `reason`. */
 int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason);
-
-/* Fills in all fields of `layout` but the text from the settings that are committed with it. */
 void settings_label_layout(struct neap_layout *layout, const struct table *table);
-
-/* Adopts the committed `table` and `layout` unless this member has newer ones. Once the layout is
- * applied, confirms `round` to the coordinator. */
 void settings_commit_layout(
   struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round);
-
-/* Handles the end of a flush. */
 void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event);
 
 /* ---- member.c ---- */
 
-/* Sends the application's request to change group settings to the coordinator. A settings_done
- * event reports the outcome, even if the request is rejected immediately. */
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
-
-/* Ends a settings change that this member requested, and reports `outcome` in a settings_done
- * event. If the request id is unknown, only increments the `stale` counter. */
 void settings_complete(struct settings *s, const struct outcome *outcome);
-
-/* Completes the change requests that this member sent to a coordinator that has since been
- * replaced. A request succeeds if this member has adopted its change, and fails with NEAP_RESET
- * otherwise. Call this only when this member has the newest settings, or a committed change could
- * be reported as failed. Changes of layers are left to the end of the flush. */
 void settings_resolve_orphans(struct settings *s);
-
-/* Like settings_resolve_orphans(), for one request of any kind. */
 void settings_resolve_orphan(struct settings *s, const struct local_request *request);
-
-/* Returns this member's pending request that produced or proposes `table`, or NULL. */
 struct local_request *settings_find_request(struct settings *s, const struct table *table);
-
-/* Cancels this member's requests to change group settings if their deadline has passed. They fail
- * with NEAP_TIMEOUT. */
 void settings_expire_local_requests(struct settings *s, uint64_t now);
-
-/* Checks that this member can apply the proposed group settings in `table`, and the layers in
- * `layout` unless its epoch is 0. If so, returns 0, and the stack rejects conflicting local changes
- * until settings_clear_prepared(). Otherwise returns a negative error code and appends an
- * explanation to `reason`. */
 int settings_prepare(struct settings *s, const struct table *table,
   const struct neap_layout *layout, struct neap_text *reason);
-
-/* Forgets the settings change that this member voted for, if any, so that it no longer blocks
- * conflicting local parameter changes. */
 void settings_clear_prepared(struct settings *s);
-
-/* Answers the coordinator's PREPARE with a VOTE. The vote accepts the proposed settings in `table`
- * if this member can apply them. Otherwise it refuses them and gives the reason. */
 void settings_on_prepare(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table,
   const struct neap_layout *layout);
-
-/* Sends this member's copy of the group settings to the coordinator in a STATUS message, so that
- * the coordinator can find the newest version. Only the first such message in each view counts. */
 void settings_send_status(struct settings *s);
-
-/* Call this after a view change. Discards any uncommitted settings change and reports this member's
- * settings to the coordinator. Requests that this member sent to a previous coordinator are
- * flagged, so that settings_resolve_orphans() determines their outcome later. */
 void settings_member_on_view(struct settings *s);
 
 /* ---- coordinator.c ---- */
 
-/* Queues a copy of a member's request to change the group settings, and starts its two-phase commit
- * if possible. Replies with an error instead if this member is not the coordinator, the queue is
- * full or `text` is malformed. */
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text);
-
-/* Cancels a requested settings change because `requester` has timed out and sent ABORT. A change
- * that is already committed is not affected. */
 void settings_on_withdrawal(
   struct settings *s, const struct neap_peer *requester, uint32_t request_id);
-
-/* Compares the coordinator's group settings with `table`, which the member `from` reported in a
- * STATUS message. If the member's version is newer, the coordinator adopts and distributes it. If
- * the member's version is older, the coordinator replies with its own. */
 void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table);
-
-/* Records a member's vote on the proposed settings. A negative hdr->code is a refusal, explained by
- * `reason`. After the last vote, commits the change, or aborts it if any member refused. */
 void settings_on_vote(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice reason);
-
-/* Records a member's confirmation (DONE) that it has applied the committed settings change. After
- * the last confirmation, reports success to the requester and starts the next queued change. */
 void settings_on_done(
   struct settings *s, struct neap_peer *from, const struct neap_settings_ext_hdr *hdr);
-
-/* Resends the settings table, which may have been lost when the connection to `to` was reset. */
 void settings_resend_table(struct settings *s, struct neap_peer *to);
-
-/* Unicasts the current PREPARE or COMMIT to the members that have not responded. */
 void settings_resend_phase(struct settings *s);
-
-/* Starts the two-phase commit for the first valid change request in the queue, and fails the
- * invalid ones before it. Starts nothing while another change is in progress, or until every member
- * has reported its settings in this view. */
 void settings_process_queue(struct settings *s);
-
-/* Ends the coordinator's active and queued settings changes whose deadline has passed. Each
- * requester gets NEAP_TIMEOUT, or NEAP_REFUSED if a member had voted against its change. A change
- * that was already committed stays in effect. */
 void settings_expire_queue(struct settings *s, uint64_t now);
-
-/* Frees the coordinator's queue of requested settings changes without notifying the requesters. */
 void settings_free_queue(struct settings *s);
-
-/* Updates the coordinator's state after a view change. Aborts an uncommitted settings change and
- * drops the requests of members that left. If this member is no longer coordinator, fails all
- * queued requests. Also forgets which members have reported their settings, so every member must
- * call this before settings_member_on_view() makes the first report of the new view. */
 void settings_coordinator_on_view(struct settings *s);
 
 #endif

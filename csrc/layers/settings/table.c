@@ -83,6 +83,7 @@ static void append_entry(struct neap_text *text, struct entry entry)
     (int)entry.value.len, (const char *)entry.value.at);
 }
 
+/* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
 bool settings_is_valid(const char *text)
 {
   struct entry entry;
@@ -92,6 +93,7 @@ bool settings_is_valid(const char *text)
   return !*at && (at == text || at[-1] == '\n');
 }
 
+/* Returns the number of entries in the text of a settings table. */
 uint32_t settings_count(const char *text)
 {
   struct entry entry;
@@ -100,6 +102,7 @@ uint32_t settings_count(const char *text)
   return count;
 }
 
+/* Appends a record with `name` and `value` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result)
 {
   struct entry entry;
@@ -113,12 +116,17 @@ void settings_describe(const char *text, struct neap_result *result)
 
 /* ---- Comparing and merging tables ---- */
 
+/* Compares two versions of the group settings. Returns a negative value if `a` is older than `b`, 0
+ * if they are the same, and a positive value if `a` is newer. Equal version numbers (epochs) are
+ * ordered by the address of the coordinator that created them. */
 int settings_compare(const struct table *a, const struct table *b)
 {
   if (a->epoch != b->epoch) return a->epoch < b->epoch ? -1 : 1;
   return a->epoch ? neap_addr_compare(&a->creator, &b->creator) : 0;
 }
 
+/* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
+ * text and length to `into`. Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into)
 {
   struct neap_text text = neap_text_of(into->text, sizeof into->text);
@@ -137,6 +145,7 @@ bool settings_merge(const struct table *table, const char *change, struct table 
   return !text.truncated;
 }
 
+/* Removes the settings of the layer called `layer` from `table`. */
 void settings_drop_layer(struct table *table, const char *layer)
 {
   char kept[SETTINGS_TEXT_SIZE];
@@ -202,6 +211,9 @@ static const char *format_current_value(const struct neap_change *change, char *
   return neap_attr_text(change->attr, &value, text, VALUE_SIZE);
 }
 
+/* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
+ * `text`. Applies nothing. `text` must satisfy settings_is_valid(). Settings that are invalid for
+ * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
 {
   char value[VALUE_SIZE];
@@ -261,6 +273,8 @@ static void save_local_values(struct settings *s, const char *text)
   memcpy(s->local_values, saved, sizeof saved);
 }
 
+/* Discards the saved local values of the parameters that `table` does not set, so that adopting it
+ * does not restore them. */
 void settings_forget_dropped(struct settings *s, const struct table *table)
 {
   save_local_values(s, table->text);
@@ -306,6 +320,7 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
   }
 }
 
+/* Applies the current group settings again after a flush, which may have added layers. */
 void settings_reapply(struct settings *s)
 {
   struct plan plan;
@@ -322,6 +337,8 @@ void settings_reapply(struct settings *s)
   if (plan.count) apply_plan(s, &plan, &s->current);
 }
 
+/* Copies `table` into the current group settings, sets this member's parameters accordingly, and
+ * sends a settings_changed event up. Skips, with a warning, any setting that this stack rejects. */
 void settings_adopt(struct settings *s, const struct table *table)
 {
   struct plan plan;

@@ -38,6 +38,7 @@ static struct neap_msg *new_message(
   return m;
 }
 
+/* Asks `to` for its state. */
 void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to)
 {
   unsigned flags = NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_SKIP_BARRIER;
@@ -52,6 +53,7 @@ static struct neap_slice slice_of(const char *text)
   return (struct neap_slice){(const uint8_t *)text, (uint32_t)strlen(text)};
 }
 
+/* Makes the pending getState call of `to` throw an exception with the message `reason`. */
 void state_jgroups_send_exception(
   struct state_transfer *s, struct neap_peer *to, const char *reason)
 {
@@ -75,7 +77,9 @@ void state_jgroups_send_exception(
   neap_pass_down_msg(&s->layer, m);
 }
 
-/* JGroups wraps the application's exception in one of its own, so this reports the last cause. */
+/* Writes a description of the exception in `m`, which may be malformed, to `reason`.
+ *
+ * JGroups wraps the application's exception in one of its own, so this reports the last cause. */
 void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t size)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
@@ -95,6 +99,7 @@ void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t
 
 /* ---- Building the response ---- */
 
+/* Appends bytes to the state in *collected, which may be NULL and is replaced if it is full. */
 void state_jgroups_append(
   struct state_transfer *s, struct neap_slab **collected, const void *bytes, uint32_t len)
 {
@@ -112,12 +117,15 @@ void state_jgroups_append(
   (*collected)->used = used + len;
 }
 
+/* Frees *collected, if any, and sets it to NULL. */
 void state_jgroups_free_collected(struct state_transfer *s, struct neap_slab **collected)
 {
   if (*collected) neap_slab_free(neap_world_of(&s->layer), *collected);
   *collected = NULL;
 }
 
+/* Sends the collected state and its digest to `to`, and frees *collected. The layer gets a
+ * msg_consumed event with `tag` when the message has been acked or discarded. */
 void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
   struct neap_slab **collected, const struct neap_digest *start_digest, uint64_t tag)
 {
@@ -138,6 +146,8 @@ void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
 
 /* ---- Digests of a JGroups provider ---- */
 
+/* Returns the digest of the response `m`, owned by the caller. Returns NULL and counts the message
+ * as malformed if the digest is missing or invalid. */
 struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const struct neap_msg *m)
 {
   struct neap_slice bytes = neap_state_hdr_get(m, &s->layer)->digest;
@@ -147,6 +157,7 @@ struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const st
   return digest;
 }
 
+/* Returns true if `digest` lacks a multicast that `held_digest` covers. */
 bool state_jgroups_is_behind(
   const struct neap_digest *held_digest, const struct neap_digest *digest)
 {
@@ -168,6 +179,8 @@ static void raise_to_buffered(struct neap_digest *digest, const struct neap_batc
   }
 }
 
+/* Returns an estimate of the end digest, owned by the caller. It covers the multicasts that the
+ * provider had received at the start, and those in the requester's `buffer`. */
 struct neap_digest *state_jgroups_end_digest(
   const struct neap_digest *start_digest, const struct neap_queue *buffer)
 {

@@ -23,6 +23,8 @@
  * for one flush per member of a large group that joins at once, and is otherwise a guess. */
 enum { DEFERRED_VIEWS_MAX = 256 };
 
+/* Takes ownership of a batch during a pause. Defers its reliable multicasts, and passes the other
+ * messages up. */
 void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
 {
   struct neap_batch out = {0};
@@ -36,6 +38,7 @@ void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
   neap_pass_up(&s->layer, &out);
 }
 
+/* Queues a copy of `event` behind the deferred multicasts, for state_update_pause() to pass up. */
 void state_defer_event(struct state_transfer *s, const struct neap_event *event)
 {
   neap_queue_push_event(&s->pause.deferred, event);
@@ -52,6 +55,8 @@ static void pass_first(struct state_transfer *s)
   neap_queue_pass_first(&s->pause.deferred, &s->layer, state_deliver);
 }
 
+/* Passes deferred multicasts and events up until a transfer needs a pause, and serves the requests
+ * that wait for them. */
 void state_update_pause(struct state_transfer *s)
 {
   if (s->pause.deferred_views > DEFERRED_VIEWS_MAX) {

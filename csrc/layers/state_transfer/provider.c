@@ -33,6 +33,7 @@
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 
+/* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
 {
   const struct provider *p = s->provider;
@@ -233,6 +234,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
   state_update(p->shared);
 }
 
+/* Continues a transfer in PROVIDE_AWAIT_DRAINED, or refuses it if `code` is negative. */
 void state_provide_on_drained(struct provider *p, int code)
 {
   if (code < 0) {
@@ -260,6 +262,8 @@ static uint64_t next_request(const struct provider *p)
   return index;
 }
 
+/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
+ * runs only while chunks are unacknowledged and another requester is waiting. */
 void state_update_stall_timer(struct provider *p)
 {
   bool has_unacked = p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
@@ -282,6 +286,7 @@ static bool record_request(struct provider *p, struct neap_peer *peer, uint32_t 
   return true;
 }
 
+/* Starts to serve the next request, unless one is being served or none can be served yet. */
 void state_serve_next(struct provider *p)
 {
   uint64_t index = next_request(p);
@@ -374,6 +379,9 @@ static void add_request(struct provider *p, struct request request)
   }
 }
 
+/* Queues another member's request for the state, and starts serving it if no other request is being
+ * served. Refuses the request if the queue is full or this member is fetching a state itself.
+ * Ignores duplicate requests. */
 void state_provide_on_request(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
@@ -381,7 +389,9 @@ void state_provide_on_request(
   add_request(p, (struct request){m->from, hdr->view, hdr->number, mode});
 }
 
-/* The request names no view. That of a non-member waits for the next one, which may add it. */
+/* Like state_provide_on_request(), for a requester that runs JGroups.
+ *
+ * The request names no view. That of a non-member waits for the next one, which may add it. */
 void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer)
 {
   const struct state_peer *member = neap_peer_state_find(p->layer, peer);
@@ -409,6 +419,7 @@ static bool needs_pause(const struct provider *p, const struct request *r)
   return r->mode == STATE_FLUSH && r->view == p->shared->pause.delivered_view;
 }
 
+/* Returns true if a request in mode flush needs the state as of the view last passed up. */
 bool state_provide_needs_pause(const struct provider *p)
 {
   for (uint64_t i = 0; i < p->queued; i++)
@@ -416,11 +427,13 @@ bool state_provide_needs_pause(const struct provider *p)
   return needs_pause(p, &p->current) && !p->state_was_read;
 }
 
+/* Tells the requesters that need the current pause to start again. */
 void state_provide_end_pause(struct provider *p, const char *reason)
 {
   while (p->step && state_provide_needs_pause(p)) refuse_current(p, NEAP_RESET, reason);
 }
 
+/* Ends the current and the queued transfers, because the layer is being removed at all members. */
 void state_provide_on_removal(struct provider *p)
 {
   while (p->queued) neap_peer_unref(p->queue[--p->queued].peer);
@@ -429,12 +442,15 @@ void state_provide_on_removal(struct provider *p)
   neap_timer_stop(&p->linger_timer);
 }
 
+/* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
 void state_provide_on_block(struct provider *p)
 {
   if (p->step && p->current.mode != STATE_FLUSH)
     refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
+/* Called at the state provider on a view change. Drops the state requests of members that left, and
+ * starts serving a request that was waiting for this view. */
 void state_provide_on_view(struct provider *p)
 {
   if (p->layer->view->merged) p->merge_view = p->layer->view->number;
@@ -465,6 +481,9 @@ void state_provide_on_reset(struct provider *p, struct neap_peer *peer)
   if (p->current.peer == peer) abort_transfer(p);
 }
 
+/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
+ * request. */
 void state_provide_on_barrier(struct provider *p, int code)
 {
   if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
@@ -587,6 +606,7 @@ static void send_end(struct provider *p)
   if (!p->hold_id) finish_request(p);
 }
 
+/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
 void state_provide_on_response_acked(struct provider *p, uint64_t provide_id)
 {
   if (p->step != PROVIDE_ENDED || provide_id != p->provide_id) return;
@@ -594,6 +614,10 @@ void state_provide_on_response_acked(struct provider *p, uint64_t provide_id)
   finish_request(p);
 }
 
+/* Turns an event from the provider's application into a message to the state requester.
+ * state_read_begin sends the digest, state_write a chunk or the END message, and
+ * state_stop a refusal. state_read_end only records the digest that END will carry. If a chunk is
+ * sent, takes ownership of the event's message. */
 void state_provide_on_event(struct provider *p, struct neap_event *event)
 {
   if (!p->step || neap_event_key(event) != p->provide_id) return;
@@ -617,6 +641,9 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
   }
 }
 
+/* Processes a message from a state requester. STORED confirms that the requester has the multicasts
+ * that the state lacks, so purging may resume. CHUNK_ACK lets the application write more state.
+ * CANCEL aborts the transfer or removes the request from the queue. */
 void state_provide_on_msg(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
@@ -646,6 +673,7 @@ void state_provide_on_msg(
 
 /* ---- Lifecycle ---- */
 
+/* Initializes a zeroed provider. */
 void state_provide_open(struct provider *p, struct state_transfer *shared)
 {
   p->shared = shared;
@@ -657,6 +685,7 @@ void state_provide_open(struct provider *p, struct state_transfer *shared)
   neap_timer_init(p->layer, &p->linger_timer, on_linger_timer);
 }
 
+/* Frees what the provider owns. */
 void state_provide_close(struct provider *p)
 {
   state_jgroups_free_collected(p->shared, &p->collected);
@@ -665,6 +694,7 @@ void state_provide_close(struct provider *p)
   for (uint64_t i = 0; i < p->queued; i++) neap_peer_unref(p->queue[i].peer);
 }
 
+/* Asserts the role's invariants. */
 void state_provide_check(const struct provider *p)
 {
   NEAP_ASSERT(!p->queued || p->queue_timer.armed);

@@ -82,71 +82,25 @@ struct provider {
   struct neap_timer linger_timer;
 };
 
-/* Initializes a zeroed provider. */
 void state_provide_open(struct provider *p, struct state_transfer *shared);
-
-/* Frees what the provider owns. */
 void state_provide_close(struct provider *p);
-
-/* Asserts the role's invariants. */
 void state_provide_check(const struct provider *p);
-
-/* Returns true if a request in mode flush needs the state as of the view last passed up. */
 bool state_provide_needs_pause(const struct provider *p);
-
-/* Tells the requesters that need the current pause to start again. */
 void state_provide_end_pause(struct provider *p, const char *reason);
-
-/* Ends the current and the queued transfers, because the layer is being removed at all members. */
 void state_provide_on_removal(struct provider *p);
-
-/* Called when a flush begins. Tells a requester in mode applied or barrier to start again. */
 void state_provide_on_block(struct provider *p);
-
-/* Continues a transfer in PROVIDE_AWAIT_DRAINED, or refuses it if `code` is negative. */
 void state_provide_on_drained(struct provider *p, int code);
-
-/* Starts to serve the next request, unless one is being served or none can be served yet. */
 void state_serve_next(struct provider *p);
-
-/* Queues another member's request for the state, and starts serving it if no other request is being
- * served. Refuses the request if the queue is full or this member is fetching a state itself.
- * Ignores duplicate requests. */
 void state_provide_on_request(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
-
-/* Like state_provide_on_request(), for a requester that runs JGroups. */
 void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer);
-
-/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
 void state_provide_on_response_acked(struct provider *p, uint64_t provide_id);
-
-/* Processes a message from a state requester. STORED confirms that the requester has the multicasts
- * that the state lacks, so purging may resume. CHUNK_ACK lets the application write more state.
- * CANCEL aborts the transfer or removes the request from the queue. */
 void state_provide_on_msg(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
-
-/* Called at the state provider on a view change. Drops the state requests of members that left, and
- * starts serving a request that was waiting for this view. */
 void state_provide_on_view(struct provider *p);
-
-/* Tells `peer` to restart its last transfer after the connection to it was reset. */
 void state_provide_on_reset(struct provider *p, struct neap_peer *peer);
-
-/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
- * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
- * request. */
 void state_provide_on_barrier(struct provider *p, int code);
-
-/* Turns an event from the provider's application into a message to the state requester.
- * state_read_begin sends the digest, state_write a chunk or the END message, and
- * state_stop a refusal. state_read_end only records the digest that END will carry. If a chunk is
- * sent, takes ownership of the event's message. */
 void state_provide_on_event(struct provider *p, struct neap_event *event);
-
-/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
- * runs only while chunks are unacknowledged and another requester is waiting. */
 void state_update_stall_timer(struct provider *p);
 
 #endif

@@ -51,6 +51,7 @@ static bool is_fetching(const struct requester *r)
   return r->step != FETCH_IDLE;
 }
 
+/* True while this member is fetching a state. */
 bool state_is_fetching(const struct state_transfer *s)
 {
   return is_fetching(s->requester);
@@ -93,12 +94,18 @@ static bool in_state(struct requester *r, struct neap_msg *m)
   return false;
 }
 
+/* After a state transfer, incoming multicasts are filtered to drop those that the state already
+ * includes. This function ends the filtering for sender `p`. */
 void state_stop_filtering(struct requester *r, struct state_peer *p)
 {
   r->filtered_senders -= p->filtering;
   p->filtering = false;
 }
 
+/* Corrects `digest` before this member sends it with its state. If this member once fetched a state
+ * itself, that state may include multicasts that have not arrived here yet. Raises the seqnos of
+ * `digest` to cover them: those certainly included if `is_start` is true, or else all that may be
+ * included. */
 void state_advance_digest(const struct state_transfer *s, struct neap_digest *digest, bool is_start)
 {
   for (struct neap_digest_entry *entry = digest->entries; entry < digest->entries + digest->count;
@@ -394,6 +401,7 @@ static void send_request(struct requester *r)
       .view = r->layer->view->number});
 }
 
+/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
 void state_fetch_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer)
 {
   if (r->step != FETCH_REQUESTED || answer->query_id != r->number) return;
@@ -479,6 +487,8 @@ static bool lists_link(const struct requester *r, const struct neap_silent_links
   return report->peer == peer && neap_member_list_contains(report->members, neap_self(r->layer));
 }
 
+/* Turns to another provider if the transfer is stuck and the link with the current one is
+ * reported as silent. */
 void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_links_event *report)
 {
   const struct neap_view *view = r->layer->view;
@@ -511,6 +521,9 @@ static const char *validate_request(const struct requester *r)
   return NULL;
 }
 
+/* Starts fetching the state for the application's get_state call, by sending a request to another
+ * member. If the transfer cannot start, sends the application a state_failed event with the
+ * reason. */
 void state_fetch_start(struct requester *r, const struct neap_get_state_event *event)
 {
   const char *reason = validate_request(r);
@@ -533,6 +546,8 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
     send_request(r);
 }
 
+/* Aborts the state transfer in progress at the application's request, and tells the provider to
+ * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
 void state_fetch_cancel(struct requester *r, uint32_t request_id)
 {
   if (is_fetching(r) && request_id == r->request_id)
@@ -584,6 +599,9 @@ static void on_start_digest(
   prepare_rewind(r);
 }
 
+/* Called at the state requester with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`
+ * is negative, get_state fails with that code. */
 void state_fetch_on_barrier(struct requester *r, int code)
 {
   if (code < 0 && (r->step == FETCH_REWIND || r->step == FETCH_READING)) {
@@ -605,6 +623,7 @@ void state_fetch_on_barrier(struct requester *r, int code)
 
 /* ---- Virtual synchrony ---- */
 
+/* Returns true if nothing more may be passed up until the state being fetched is installed. */
 bool state_fetch_needs_pause(const struct requester *r)
 {
   if (r->mode == STATE_FLUSH)
@@ -613,16 +632,20 @@ bool state_fetch_needs_pause(const struct requester *r)
   return r->step == FETCH_INSTALLING && r->shared->pause.app_blocked;
 }
 
+/* Restarts the fetch if it needs a pause, unless the application is installing the state. */
 void state_fetch_end_pause(struct requester *r, const char *reason)
 {
   if (state_fetch_needs_pause(r) && r->step < FETCH_INSTALLING) restart(r, reason, NEAP_RESET);
 }
 
+/* Fails the application's request, if any, because the layer is being removed. */
 void state_fetch_on_removal(struct requester *r)
 {
   if (is_fetching(r)) fail(r, NEAP_REFUSED, "the state transfer layer was removed");
 }
 
+/* Called when a flush begins or ends. A transfer in mode applied or barrier restarts after the
+ * flush. */
 void state_fetch_on_flush(struct requester *r)
 {
   if (!is_fetching(r) || r->mode == STATE_FLUSH) return;
@@ -755,6 +778,7 @@ static void on_replay_caught_up(struct requester *r)
   install_if_complete(r);
 }
 
+/* Follows nakack's replay of the multicasts that the provider's state lacks. */
 void state_fetch_on_replay_status(struct requester *r, const struct neap_replay_status_event *event)
 {
   if (event->phase == NEAP_REPLAY_ENDED) r->replaying = r->aborted = false;
@@ -767,6 +791,8 @@ void state_fetch_on_replay_status(struct requester *r, const struct neap_replay_
     restart(r, "multicasts that follow the state are no longer available", NEAP_RESET);
 }
 
+/* Called when the application has processed the messages that preceded the transfer, or more of the
+ * incoming state. Acks the total byte count to the provider, which can then send more chunks. */
 void state_fetch_on_consumed(struct requester *r, const struct neap_state_consumed_event *event)
 {
   if (!r->begin_sent || event->request_id != r->request_id) return;
@@ -786,6 +812,8 @@ void state_fetch_on_consumed(struct requester *r, const struct neap_state_consum
   install_if_complete(r);
 }
 
+/* Completes the transfer after the application has installed the fetched state. Delivers the
+ * multicasts that were buffered meanwhile, except those that the state includes. */
 void state_fetch_on_installed(struct requester *r, uint32_t request_id)
 {
   if (r->step != FETCH_INSTALLING || request_id != r->request_id) return;
@@ -812,6 +840,10 @@ static void on_refusal(
   fail_over(r, code < 0 ? code : NEAP_REFUSED, reason);
 }
 
+/* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
+ * refetch of the multicasts that the state lacks. CHUNK is passed to the application. END marks the
+ * state as complete. REFUSE restarts or fails the transfer. Messages of earlier transfers are
+ * dropped. */
 void state_fetch_on_msg(
   struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
 {
@@ -869,6 +901,7 @@ static void on_jgroups_response(struct requester *r, const struct neap_msg *m)
   prepare_rewind(r);
 }
 
+/* Processes the response or the exception of a JGroups provider. */
 void state_fetch_on_jgroups_msg(struct requester *r, const struct neap_msg *m, int type)
 {
   char reason[NEAP_EVENT_TEXT];
@@ -921,6 +954,9 @@ static void on_connection_lost(struct requester *r)
     fail(r, NEAP_RESET, "the connection to the state provider was reset too many times");
 }
 
+/* Called when the unicast connection to `peer` is reset, which may lose messages. If this member is
+ * receiving a state from `peer`, restarts the transfer, or fails it after too many resets.
+ * Otherwise cancels the last state request sent to `peer`, in case `peer` is still serving it. */
 void state_fetch_on_reset(struct requester *r, struct neap_peer *peer)
 {
   const struct state_peer *p = neap_peer_state_find(r->layer, peer);
@@ -941,6 +977,7 @@ void state_fetch_on_connection(struct requester *r, const struct neap_peer *peer
 
 /* ---- Lifecycle ---- */
 
+/* Initializes a zeroed requester. */
 void state_fetch_open(struct requester *r, struct state_transfer *shared)
 {
   r->shared = shared;
@@ -949,6 +986,7 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
   neap_timer_init(r->layer, &r->retry_timer, on_retry_timer);
 }
 
+/* Frees what the requester owns. */
 void state_fetch_close(struct requester *r)
 {
   if (r->response) neap_msg_free(r->response);
@@ -960,6 +998,7 @@ void state_fetch_close(struct requester *r)
   neap_peer_unref(r->provider);
 }
 
+/* Asserts the role's invariants. */
 void state_fetch_check(const struct requester *r)
 {
   const struct state_peer *p;

@@ -98,56 +98,20 @@ struct requester {
   uint64_t filtered_senders;
 };
 
-/* Initializes a zeroed requester. */
 void state_fetch_open(struct requester *r, struct state_transfer *shared);
-
-/* Frees what the requester owns. */
 void state_fetch_close(struct requester *r);
-
-/* Asserts the role's invariants. */
 void state_fetch_check(const struct requester *r);
-
-/* Returns true if nothing more may be passed up until the state being fetched is installed. */
 bool state_fetch_needs_pause(const struct requester *r);
-
-/* Restarts the fetch if it needs a pause, unless the application is installing the state. */
 void state_fetch_end_pause(struct requester *r, const char *reason);
-
-/* Fails the application's request, if any, because the layer is being removed. */
 void state_fetch_on_removal(struct requester *r);
-
-/* Called when a flush begins or ends. A transfer in mode applied or barrier restarts after the
- * flush. */
 void state_fetch_on_flush(struct requester *r);
-
-/* Starts fetching the state for the application's get_state call, by sending a request to another
- * member. If the transfer cannot start, sends the application a state_failed event with the
- * reason. */
 void state_fetch_start(struct requester *r, const struct neap_get_state_event *event);
-
-/* Aborts the state transfer in progress at the application's request, and tells the provider to
- * stop sending. Does nothing unless `request_id` identifies the current get_state call. */
 void state_fetch_cancel(struct requester *r, uint32_t request_id);
-
-/* Called when the application has processed the messages that preceded the transfer, or more of the
- * incoming state. Acks the total byte count to the provider, which can then send more chunks. */
 void state_fetch_on_consumed(struct requester *r, const struct neap_state_consumed_event *event);
-
-/* Completes the transfer after the application has installed the fetched state. Delivers the
- * multicasts that were buffered meanwhile, except those that the state includes. */
 void state_fetch_on_installed(struct requester *r, uint32_t request_id);
-
-/* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
- * refetch of the multicasts that the state lacks. CHUNK is passed to the application. END marks the
- * state as complete. REFUSE restarts or fails the transfer. Messages of earlier transfers are
- * dropped. */
 void state_fetch_on_msg(
   struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
-
-/* Processes the response or the exception of a JGroups provider. */
 void state_fetch_on_jgroups_msg(struct requester *r, const struct neap_msg *m, int type);
-
-/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
 void state_fetch_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
 
 /* Called at the state requester on a view change. Continues the transfer if it was waiting for this
@@ -158,34 +122,17 @@ void state_fetch_on_view(struct requester *r);
  * one when it returns in a merge, so that its new multicasts are not flagged as replayed. */
 void state_fetch_on_skipped(struct requester *r, const struct neap_skipped_event *event);
 
-/* Called at the state requester with the result of closing the barrier, which pauses delivery. If
- * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`
- * is negative, get_state fails with that code. */
 void state_fetch_on_barrier(struct requester *r, int code);
-
-/* Called when the unicast connection to `peer` is reset, which may lose messages. If this member is
- * receiving a state from `peer`, restarts the transfer, or fails it after too many resets.
- * Otherwise cancels the last state request sent to `peer`, in case `peer` is still serving it. */
 void state_fetch_on_reset(struct requester *r, struct neap_peer *peer);
-
-/* Called when `peer` opens a new unicast connection to this member. If `peer` is in the middle of
- * sending its state, restarts the transfer, because chunks may have been lost or repeated. */
 void state_fetch_on_connection(struct requester *r, const struct neap_peer *peer);
-
-/* Follows nakack's replay of the multicasts that the provider's state lacks. */
 void state_fetch_on_replay_status(
   struct requester *r, const struct neap_replay_status_event *event);
-
-/* Turns to another provider if the transfer is stuck and the link with the current one is
- * reported as silent. */
 void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_links_event *report);
 
 /* Takes ownership of a non-empty batch of application messages and passes them up. Multicasts are
  * buffered during a transfer, and dropped if the installed state includes them. */
 neap_queue_deliver_fn state_deliver;
 
-/* After a state transfer, incoming multicasts are filtered to drop those that the state already
- * includes. This function ends the filtering for sender `p`. */
 void state_stop_filtering(struct requester *r, struct state_peer *p);
 
 #endif

@@ -179,11 +179,15 @@ static const struct neap_constraint state_transfer_constraints[] = {
 
 /* ---- Helpers ---- */
 
+/* Sends an event up to the application. Takes ownership of the references in the event. */
 void state_notify(struct state_transfer *s, struct neap_event event)
 {
   neap_event_up(&s->layer, &event);
 }
 
+/* Returns a new state transfer message for `to` with the header `hdr`. The caller owns the message.
+ * The message bypasses flow control. It also bypasses the receiver's barrier layer, which may block
+ * other messages until the transfer ends. */
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
@@ -192,11 +196,15 @@ struct neap_msg *state_msg_new(
   return m;
 }
 
+/* Sends a message that consists of the header `hdr`. Does nothing if `to` runs JGroups, whose
+ * protocol has no such messages. */
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr)
 {
   if (neap_peer_is_neap(to)) neap_pass_down_msg(&s->layer, state_msg_new(s, to, hdr));
 }
 
+/* Returns true if `peer` was not separated from this member by the last view change. Requires
+ * virtual synchrony. */
 bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer)
 {
   const struct neap_view *view = s->layer.view;
@@ -208,6 +216,8 @@ bool state_is_transitional(const struct state_transfer *s, const struct neap_pee
 /* An annotation holds the provider's address and the transfer number (u32). */
 enum { ANNOTATION_BYTES_MAX = 64 };
 
+/* Makes later flushes carry the request number `number` for the state of `provider`. If `provider`
+ * is NULL, withdraws the request. */
 void state_annotate(struct state_transfer *s, const struct neap_peer *provider, uint32_t number)
 {
   struct neap_event event = NEAP_EVENT(annotate, .topic = NEAP_EXT_STATE);
@@ -222,6 +232,8 @@ void state_annotate(struct state_transfer *s, const struct neap_peer *provider, 
   neap_event_down(&s->layer, &event);
 }
 
+/* Decodes a request made with state_annotate(), and returns the provider (borrowed). Returns NULL
+ * if the annotation is something else, or names no other member of the current view. */
 struct neap_peer *state_read_annotation(
   const struct state_transfer *s, const struct neap_annotation *annotation, uint32_t *number)
 {
@@ -237,6 +249,7 @@ struct neap_peer *state_read_annotation(
   return NULL;
 }
 
+/* Completes a handler: starts or ends a pause, and updates the gauges and the stall timer. */
 void state_update(struct state_transfer *s)
 {
   state_update_pause(s);
@@ -245,7 +258,10 @@ void state_update(struct state_transfer *s)
   state_update_stall_timer(s->provider);
 }
 
-/* Appends two fields per sender to the standard digest encoding: the number of times the sender has
+/* Encodes `digest` as the payload of `m`. The encoding includes each sender's retransmission mode
+ * (ack or nak) and the number of times that mode has changed.
+ *
+ * Appends two fields per sender to the standard digest encoding: the number of times the sender has
  * changed its retransmission mode (u32), and its current mode, ack or nak (u8). */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
 {
@@ -260,6 +276,8 @@ void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
 }
 
+/* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
+ * as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);

@@ -107,105 +107,45 @@ static inline uint64_t state_keepalive_interval(uint64_t timeout)
 
 /* ---- state_transfer.c ---- */
 
-/* Sends an event up to the application. Takes ownership of the references in the event. */
 void state_notify(struct state_transfer *s, struct neap_event event);
-
-/* Completes a handler: starts or ends a pause, and updates the gauges and the stall timer. */
 void state_update(struct state_transfer *s);
-
-/* Returns true if `peer` was not separated from this member by the last view change. Requires
- * virtual synchrony. */
 bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer);
-
-/* Makes later flushes carry the request number `number` for the state of `provider`. If `provider`
- * is NULL, withdraws the request. */
 void state_annotate(struct state_transfer *s, const struct neap_peer *provider, uint32_t number);
-
-/* Decodes a request made with state_annotate(), and returns the provider (borrowed). Returns NULL
- * if the annotation is something else, or names no other member of the current view. */
 struct neap_peer *state_read_annotation(
   const struct state_transfer *s, const struct neap_annotation *annotation, uint32_t *number);
-
-/* Returns a new state transfer message for `to` with the header `hdr`. The caller owns the message.
- * The message bypasses flow control. It also bypasses the receiver's barrier layer, which may block
- * other messages until the transfer ends. */
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
-
-/* Sends a message that consists of the header `hdr`. Does nothing if `to` runs JGroups, whose
- * protocol has no such messages. */
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
-
-/* Encodes `digest` as the payload of `m`. The encoding includes each sender's retransmission mode
- * (ack or nak) and the number of times that mode has changed. */
 void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
-
-/* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
- * as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m);
 
 /* ---- jgroups.c ---- */
 
-/* Asks `to` for its state. */
 void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to);
-
-/* Makes the pending getState call of `to` throw an exception with the message `reason`. */
 void state_jgroups_send_exception(
   struct state_transfer *s, struct neap_peer *to, const char *reason);
-
-/* Writes a description of the exception in `m`, which may be malformed, to `reason`. */
 void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t size);
-
-/* Appends bytes to the state in *collected, which may be NULL and is replaced if it is full. */
 void state_jgroups_append(
   struct state_transfer *s, struct neap_slab **collected, const void *bytes, uint32_t len);
-
-/* Frees *collected, if any, and sets it to NULL. */
 void state_jgroups_free_collected(struct state_transfer *s, struct neap_slab **collected);
-
-/* Sends the collected state and its digest to `to`, and frees *collected. The layer gets a
- * msg_consumed event with `tag` when the message has been acked or discarded. */
 void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
   struct neap_slab **collected, const struct neap_digest *start_digest, uint64_t tag);
-
-/* Returns the digest of the response `m`, owned by the caller. Returns NULL and counts the message
- * as malformed if the digest is missing or invalid. */
 struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const struct neap_msg *m);
-
-/* Returns true if `digest` lacks a multicast that `held_digest` covers. */
 bool state_jgroups_is_behind(
   const struct neap_digest *held_digest, const struct neap_digest *digest);
-
-/* Returns an estimate of the end digest, owned by the caller. It covers the multicasts that the
- * provider had received at the start, and those in the requester's `buffer`. */
 struct neap_digest *state_jgroups_end_digest(
   const struct neap_digest *start_digest, const struct neap_queue *buffer);
 
 /* ---- pause.c ---- */
 
-/* Takes ownership of a batch during a pause. Defers its reliable multicasts, and passes the other
- * messages up. */
 void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch);
-
-/* Queues a copy of `event` behind the deferred multicasts, for state_update_pause() to pass up. */
 void state_defer_event(struct state_transfer *s, const struct neap_event *event);
-
-/* Passes deferred multicasts and events up until a transfer needs a pause, and serves the requests
- * that wait for them. */
 void state_update_pause(struct state_transfer *s);
 
 /* ---- What each role needs from the other ---- */
 
-/* True while this member is fetching a state. */
 bool state_is_fetching(const struct state_transfer *s);
-
-/* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s);
-
-/* Corrects `digest` before this member sends it with its state. If this member once fetched a state
- * itself, that state may include multicasts that have not arrived here yet. Raises the seqnos of
- * `digest` to cover them: those certainly included if `is_start` is true, or else all that may be
- * included. */
 void state_advance_digest(
   const struct state_transfer *s, struct neap_digest *digest, bool is_start);
 

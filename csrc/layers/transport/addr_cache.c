@@ -59,6 +59,8 @@ static void look_up(struct neap_transport *t, struct neap_addr_entry *p, struct 
     &t->layer, &NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(peer), .refresh = p->known));
 }
 
+/* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the
+ * discovery layer for it, unless it has recently done so. */
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to)
 {
   struct neap_addr_entry *p = neap_peer_state(&t->layer, to);
@@ -71,6 +73,7 @@ struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct 
   return NULL;
 }
 
+/* Asks the discovery layer to confirm a cached address, unless it has recently done so. */
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p)
 {
   if (is_lookup_due(t, p)) look_up(t, p, p->peer);
@@ -99,6 +102,9 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }
 
+/* Event handler for transports. For add_physical_addr and add_seed, stores the address and
+ * returns NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
+ * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
@@ -193,6 +199,7 @@ void neap_transport_on_relayed_refusal(
   if (is_local_member(t, from)) report_refusal(t, to, true);
 }
 
+/* Starts the periodic eviction of unused addresses. */
 void neap_transport_cache_open(struct neap_transport *t)
 {
   neap_timer_init_background(&t->layer, &t->relay_timer, on_relay_timer);
@@ -200,6 +207,8 @@ void neap_transport_cache_open(struct neap_transport *t)
   neap_timer_start(&t->layer, &t->reaper, REAP_INTERVAL);
 }
 
+/* Called when the stack discards its state for `peer`. Sends the partly filled packet for that
+ * peer, if any, and removes the peer from the count of cached addresses. */
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
@@ -208,6 +217,8 @@ void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, 
   if (p->known) t->metrics.cached_addresses--;
 }
 
+/* Implements the `list_addresses` operation: adds each peer with a known physical address, and that
+ * address, to `result`. Ignores `argument` and always returns 0. */
 int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {

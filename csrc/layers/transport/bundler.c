@@ -123,6 +123,8 @@ static uint8_t *make_single(struct neap_transport *t, struct neap_bundle *b)
   return begin;
 }
 
+/* Sends `hdr` and `body` in a packet of their own to the transport of `to`, or of all members if
+ * `to` is NULL. If body.at is NULL, the whole packet is padded with zeros to body.len bytes. */
 void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,
   const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background)
 {
@@ -198,11 +200,13 @@ static void bundle_release(struct neap_transport *t, struct neap_bundle *b)
   b->to = NULL;
 }
 
+/* Sends all partly filled packets. */
 void neap_transport_flush(struct neap_transport *t)
 {
   while (t->bundler.open) bundle_release(t, &t->bundler.bundles[__builtin_ctz(t->bundler.open)]);
 }
 
+/* Sends the partly filled packet for one member, if there is one. */
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p)
 {
   if (p->bundle) bundle_release(t, &t->bundler.bundles[p->bundle]);
@@ -321,6 +325,8 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
   neap_batch_free_first(batch, count);
 }
 
+/* Encodes the messages of `batch` into outgoing packets and frees them. Messages addressed to this
+ * member are passed back up the stack instead of being sent. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct neap_transport *t = (struct neap_transport *)layer;
@@ -352,6 +358,8 @@ static uint32_t write_list_hdr(
   return (uint32_t)(w.at - hdr);
 }
 
+/* Encodes the multicast and unicast packet headers once, for copying into each outgoing packet.
+ * t->cluster and t->version must already be set. */
 void neap_transport_bundler_open(struct neap_transport *t)
 {
   t->bundler.mcast_hdr_len = write_list_hdr(t, t->bundler.mcast_hdr, NULL);
@@ -364,6 +372,7 @@ void neap_transport_bundler_open(struct neap_transport *t)
   t->rx_fastpath.excluded = (uint64_t)1 << t->layer.slots[1];
 }
 
+/* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t)
 {
   neap_transport_flush(t);
@@ -371,6 +380,8 @@ void neap_transport_bundler_close(struct neap_transport *t)
   t->bundler.spare_slab = NULL;
 }
 
+/* Asserts that the packets being filled agree with the t->bundler.open bit mask and with the
+ * address cache entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t)
 {
   for (uint32_t i = 0; i < NEAP_BUNDLES; i++) {

@@ -57,6 +57,8 @@ static void configure(struct neap_transport *t, struct neap_port_spec *spec)
   snprintf(spec->interface, sizeof spec->interface, "%s", t->interface);
 }
 
+/* Sets t->version, spec->interface and spec->bind from the parameters. Calls `open_port` for each
+ * port of the range until the result is not NEAP_ADDRESS, and returns the last result. */
 int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
   neap_transport_open_fn *open_port, struct neap_error *err)
 {
@@ -70,6 +72,7 @@ int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
   }
 }
 
+/* Records the address to which the transport is bound, and derives the advertised one. */
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr)
 {
   t->local_addr = t->physical_addr = *addr;
@@ -78,6 +81,7 @@ void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_a
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
 }
 
+/* Warns about a new outage of `port`. If it has moved, announces its address and returns true. */
 bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port)
 {
   char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
@@ -93,6 +97,8 @@ bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port
   return true;
 }
 
+/* Adds physical_address, local_address, multicast and, if it is set, observed_address to the record
+ * of a `status` operation. */
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result)
 {
   char text[NEAP_ADDR_TEXT];

@@ -62,6 +62,8 @@ static void add_to_table(struct neap_transport *t, struct neap_seed_table *table
   if (expires_at > seed->expires_at) seed->expires_at = expires_at;
 }
 
+/* Makes `addr` a seed for at least `lifetime` ns, or for ever if that is 0. Port 0 stands for
+ * bind_port. Does nothing with IP multicast, or if the address has another IP version. */
 void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime)
 {
   if (!addr.port) addr.port = (uint16_t)t->bind_port;
@@ -80,6 +82,7 @@ static bool is_configured_seed(const struct neap_transport *t, const struct neap
   return false;
 }
 
+/* Implements the `list_seeds` operation. Ignores `argument` and always returns 0. */
 int neap_transport_list_seeds(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
@@ -169,6 +172,8 @@ static void send_to_all(struct neap_transport *t, const struct neap_addr *to,
     t->send_packet(t, &t->destinations[i], slab, at, len, background);
 }
 
+/* Sends the packet of `len` bytes at `at`, inside the borrowed buffer `slab`, or multicasts it if
+ * `to` is NULL. `marks` may have NEAP_BACKGROUND and NEAP_TO_SEEDS. */
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {
@@ -189,6 +194,7 @@ void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
 
 /* ---- Lifecycle ---- */
 
+/* Sends the partly filled packets to the previous view, and later multicasts to `view`. */
 void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view)
 {
   if (!t->fan_out) return;
@@ -205,6 +211,7 @@ void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *vie
   t->fan_out_view = view;
 }
 
+/* Frees the seeds and releases the view. */
 void neap_transport_fan_out_close(struct neap_transport *t)
 {
   neap_view_unref(t->fan_out_view);

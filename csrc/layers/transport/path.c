@@ -80,12 +80,15 @@ static void update_limit(struct neap_transport *t)
 
 /* ---- Unreachable addresses ---- */
 
+/* Returns true, at most once a minute, if the address of `p` may be checked or reported. */
 bool neap_transport_is_address_check_due(struct neap_transport *t, struct neap_addr_entry *p)
 {
   return neap_rate_limit_allow(
     &p->path.address_checks, neap_now(&t->layer), ADDRESS_CHECK_INTERVAL);
 }
 
+/* Warns that `p`, whose packets come from `source`, cannot be reached at its advertised address.
+ * Tells it so with a packet to `reply_to`. */
 void neap_transport_report_unreachable(struct neap_transport *t, const struct neap_addr_entry *p,
   const struct neap_addr *source, const struct neap_addr *reply_to)
 {
@@ -100,6 +103,7 @@ void neap_transport_report_unreachable(struct neap_transport *t, const struct ne
   neap_transport_send_control(t, &to, &hdr, (struct neap_slice){0}, true);
 }
 
+/* Handles such a packet. */
 void neap_transport_on_unreachable(
   struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source)
 {
@@ -166,6 +170,8 @@ static void start_check(
   neap_timer_reduce(&t->layer, &t->round_timer, TICK);
 }
 
+/* Checks whether the advertised address of `p` is reachable, because a packet of that peer has come
+ * from the different address `source`. */
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
@@ -304,6 +310,7 @@ void neap_transport_on_query(
 
 /* ---- Observing traffic ---- */
 
+/* Schedules a check after a packet above NEAP_PACKET_MIN was sent. `to` is NULL for a multicast. */
 void neap_transport_path_sent(
   struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission)
 {
@@ -316,6 +323,7 @@ void neap_transport_path_sent(
   neap_timer_reduce(&t->layer, &t->check_timer, neap_max(due, t->check_allowed_at) - now);
 }
 
+/* Records the arrival of a packet of `len` bytes from a peer whose address is known. */
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
 {
@@ -336,6 +344,7 @@ void neap_transport_path_received(
 
 /* ---- Lifecycle ---- */
 
+/* Removes the packet size limits of the members that have left. */
 void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view)
 {
   for (uint32_t i = 0; i < view->left_count; i++) {
@@ -345,6 +354,7 @@ void neap_transport_path_view(struct neap_transport *t, const struct neap_view *
   if (t->path_limit) update_limit(t);
 }
 
+/* Initializes the timers for path checks. */
 void neap_transport_path_open(struct neap_transport *t)
 {
   neap_timer_init_background(&t->layer, &t->check_timer, on_check_timer);

@@ -114,6 +114,7 @@ static inline void accept_msg(
   neap_batch_push(batch, m);
 }
 
+/* Counts a fault in the packet that is being decoded, and logs it at a limited rate. */
 void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
 {
   /* Groups may share a port, and a restarted member receives its predecessor's packets. */
@@ -422,6 +423,9 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
   return is_valid;
 }
 
+/* Decodes the packet of `len` bytes at `at`, received from the physical address `from`, and passes
+ * its messages up. Each message takes its own reference to `slab`, which contains the packet.
+ * Returns true if the packet was well-formed and came from another member of this cluster. */
 bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
@@ -451,6 +455,7 @@ static bool looped_above(const struct neap_stack *stack)
   return false;
 }
 
+/* Recomputes effective_max_packet after a change of max_packet, auto_packet or path_limit. */
 void neap_transport_update_max_packet(struct neap_transport *t)
 {
   uint64_t limit = t->max_packet ? t->max_packet : t->auto_packet;
@@ -467,6 +472,9 @@ void neap_transport_update_max_packet(struct neap_transport *t)
     (uint32_t)limit - HEADER_RESERVE - 2 * t->cluster.len - neap_transport_overhead(t);
 }
 
+/* Initializes the bundler and the address cache of `t`. The caller must first open its socket with
+ * neap_transport_bind() and neap_transport_set_local_addr(), and set the fields send_packet,
+ * flush, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t)
 {
   struct neap_stack *stack = t->layer.stack;
@@ -483,6 +491,8 @@ void neap_transport_open(struct neap_transport *t)
   neap_transport_path_open(t);
 }
 
+/* Sends the partly filled packets and frees the transport's buffers. Call this function while the
+ * socket is still open. */
 void neap_transport_close(struct neap_transport *t)
 {
   neap_transport_bundler_close(t);
@@ -492,6 +502,7 @@ void neap_transport_close(struct neap_transport *t)
   t->sender = NULL;
 }
 
+/* Asserts the invariants of the address cache and the bundler. */
 void neap_transport_check(const struct neap_transport *t)
 {
   const struct neap_addr_entry *p;

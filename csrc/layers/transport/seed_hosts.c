@@ -106,6 +106,7 @@ static const char *describe(const struct host *host, char buffer[HOST_TEXT])
   return buffer;
 }
 
+/* Implements the `list_seed_hosts` operation. Ignores `argument` and always returns 0. */
 int neap_transport_list_seed_hosts(
   struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
@@ -153,6 +154,7 @@ static void on_report_timer(struct neap_layer *layer, struct neap_timer *timer)
   free(hosts);
 }
 
+/* Schedules or cancels the warning of a founder. Call it before `view` becomes fan_out_view. */
 void neap_transport_seed_hosts_view(struct neap_transport *t, const struct neap_view *view)
 {
   if (!t->fan_out_view) neap_timer_init_background(&t->layer, &t->report_timer, on_report_timer);

@@ -27,6 +27,7 @@ static uint32_t packet_id(const uint8_t *at, uint32_t len)
   return hash;
 }
 
+/* Sends a copy of `packet` in segments that fit the packet size. `to` is NULL for a multicast. */
 void neap_transport_send_segments(
   struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background)
 {
@@ -51,11 +52,14 @@ static void clear_slot(struct neap_transport *t, struct neap_segments *s)
   *s = (struct neap_segments){0};
 }
 
+/* Frees all incomplete packets. */
 void neap_transport_discard_segments(struct neap_transport *t)
 {
   for (unsigned i = 0; i < NEAP_SEGMENT_SLOTS; i++) clear_slot(t, &t->segments[i]);
 }
 
+/* Validates and stores a segment. If it completes a packet, returns that as a slab which the caller
+ * must free. Otherwise returns NULL. */
 struct neap_slab *neap_transport_add_segment(
   struct neap_transport *t, const struct neap_tp_ext_hdr *hdr, struct neap_slice body)
 {

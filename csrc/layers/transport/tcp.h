@@ -161,86 +161,37 @@ static inline const struct neap_world_class *tcp_world(const struct tcp *tcp)
 
 /* ---- tcp_route.c ---- */
 
-/* Returns the member of the view that has the physical address `addr`, or NULL. */
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr);
-
-/* The transport's send_packet: queues a frame, or drops it if the queue is full. */
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
-
-/* The transport's flush: writes the queued frames, and starts the connections that they need. */
 void tcp_flush(struct neap_transport *t);
-
-/* Makes `c` the active connection of `r`, which has no spare. The previous one becomes the spare,
- * or is closed if it is connecting or in the middle of a frame. */
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
-
-/* Attaches the newly identified connection `c` to its route. Returns false, after closing `c`, if
- * there is no space for a route or its address is unreachable. */
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
-
-/* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
-
-/* Called when a valid packet has arrived on the spare of `r`. May close the active connection. */
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);
-
-/* The callback of queue_timer: ends the connects to seeds that have had their time. */
 void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer);
-
-/* Removes `c`, which is being closed, from its route. */
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c);
-
-/* Records that a connect has failed with the errno value `error`, and drops the queued frames. */
 void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error);
-
-/* Frees the routes to non-members that have been unused for idle_timeout. */
 void tcp_reap_routes(struct tcp *tcp);
-
-/* Frees all routes and their connections, after writing the frames that need not wait. */
 void tcp_free_routes(struct tcp *tcp);
-
-/* The transport's seed_state. */
 enum neap_seed_state tcp_seed_state(
   struct neap_transport *t, const struct neap_addr *addr, int *error);
-
-/* Implements the `list_connections` operation. Ignores `argument` and always returns 0. */
 int tcp_list_connections(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-
-/* Asserts the invariants of the routes. */
 void tcp_check_routes(const struct tcp *tcp);
 
 /* ---- tcp_connection.c ---- */
 
-/* The callback of the listener and of all connections. */
 void tcp_on_stream(
   struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
-
-/* The port's callback, which gets each packet that has arrived. */
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
-
-/* Counts and captures a packet that has been written completely. */
 void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet);
-
-/* The transport's send_answer: writes to the connection whose packet is being decoded. */
 void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background);
-
-/* Starts a connect and makes it the active connection of `r`. If that fails at once, calls
- * tcp_route_on_connect_failed(). */
 void tcp_connect(struct tcp *tcp, struct tcp_route *r);
-
-/* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */
 void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c);
-
-/* Closes `c`, which is connecting, and calls tcp_route_on_connect_failed(). */
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error);
-
-/* Counts and logs `fault`, and closes `c`. */
 void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault);
-
-/* Closes all unidentified connections. */
 void tcp_close_unidentified(struct tcp *tcp);
 
 #endif

@@ -38,6 +38,7 @@ static void unlist(struct tcp *tcp, struct tcp_connection *c)
   neap_link_remove(&c->link);
 }
 
+/* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */
 void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
 {
   uint8_t bytes[NEAP_FRAME_PREFIX];
@@ -55,6 +56,7 @@ void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
   free(c);
 }
 
+/* Counts and logs `fault`, and closes `c`. */
 void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
 {
   struct neap_layer *layer = &tcp->t.layer;
@@ -73,6 +75,7 @@ void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
   tcp_close_connection(tcp, c);
 }
 
+/* Closes all unidentified connections. */
 void tcp_close_unidentified(struct tcp *tcp)
 {
   while (!neap_list_empty(&tcp->unidentified))
@@ -95,6 +98,7 @@ static bool evict_unidentified(struct tcp *tcp)
   return true;
 }
 
+/* Closes `c`, which is connecting, and calls tcp_route_on_connect_failed(). */
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
@@ -119,6 +123,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Output ---- */
 
+/* Counts and captures a packet that has been written completely. */
 void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet)
 {
   struct neap_world *world = neap_world_of(&tcp->t.layer);
@@ -127,6 +132,7 @@ void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_sl
   if (world->capture) neap_capture_sent(world, &tcp->t.local_addr, to, packet.at, packet.len);
 }
 
+/* The transport's send_answer: writes to the connection whose packet is being decoded. */
 void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background)
 {
   struct tcp *tcp = (struct tcp *)t;
@@ -157,6 +163,7 @@ static bool is_relayed(const struct tcp *tcp, const struct tcp_connection *c)
   return p && p->known && !neap_addr_equal(&p->physical_addr, &c->addr);
 }
 
+/* The port's callback, which gets each packet that has arrived. */
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from)
 {
@@ -322,6 +329,8 @@ static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream
   return c;
 }
 
+/* Starts a connect and makes it the active connection of `r`. If that fails at once, calls
+ * tcp_route_on_connect_failed(). */
 void tcp_connect(struct tcp *tcp, struct tcp_route *r)
 {
   struct neap_stream *stream;
@@ -389,6 +398,7 @@ static void on_ended(struct tcp *tcp, struct tcp_connection *c)
   tcp_close_connection(tcp, c);
 }
 
+/* The callback of the listener and of all connections. */
 void tcp_on_stream(struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data)
 {
   struct tcp *tcp = (struct tcp *)stream->layer;

@@ -32,6 +32,7 @@ enum {
 
 #define ROUTE_OF(node) NEAP_CONTAINER_OF(node, struct tcp_route, link)
 
+/* Returns the member of the view that has the physical address `addr`, or NULL. */
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr)
 {
   const struct neap_view *view = tcp->t.layer.view;
@@ -101,6 +102,7 @@ static void route_free(struct tcp *tcp, struct tcp_route *r)
   free(r);
 }
 
+/* Frees the routes to non-members that have been unused for idle_timeout. */
 void tcp_reap_routes(struct tcp *tcp)
 {
   for (struct neap_link *l = tcp->routes.next, *next; l != &tcp->routes; l = next) {
@@ -149,6 +151,7 @@ static struct tcp_frame *push_frame(struct tcp_route *r)
   return &r->frames[r->end++];
 }
 
+/* The transport's send_packet: queues a frame, or drops it if the queue is full. */
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background)
 {
@@ -233,6 +236,7 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
   advance(tcp, r, written);
 }
 
+/* Frees all routes and their connections, after writing the frames that need not wait. */
 void tcp_free_routes(struct tcp *tcp)
 {
   while (!neap_list_empty(&tcp->routes)) {
@@ -278,6 +282,7 @@ static void serve_connect_queue(struct tcp *tcp)
     neap_timer_reduce(&tcp->t.layer, &tcp->queue_timer, SEED_CONNECT_TIME);
 }
 
+/* The callback of queue_timer: ends the connects to seeds that have had their time. */
 void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
@@ -304,6 +309,7 @@ static void flush_route(struct tcp *tcp, struct tcp_route *r)
   if (has_foreground_frame(r)) neap_timer_promote(r->active ? &r->active->timer : &r->retry_timer);
 }
 
+/* The transport's flush: writes the queued frames, and starts the connections that they need. */
 void tcp_flush(struct neap_transport *t)
 {
   struct tcp *tcp = (struct tcp *)t;
@@ -337,6 +343,8 @@ static void set_spare(struct tcp *tcp, struct tcp_route *r, struct tcp_connectio
   neap_timer_start(&tcp->t.layer, &c->timer, tcp->connect_timeout);
 }
 
+/* Makes `c` the active connection of `r`, which has no spare. The previous one becomes the spare,
+ * or is closed if it is connecting or in the middle of a frame. */
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c)
 {
   if (r->active && (r->written || r->active->state == TCP_CONNECTING))
@@ -375,6 +383,8 @@ static bool needs_address_check(
   return tcp->t.sender && neap_peer_is_neap(tcp->t.sender) && !tcp_member_at(tcp, &c->addr);
 }
 
+/* Attaches the newly identified connection `c` to its route. Returns false, after closing `c`, if
+ * there is no space for a route or its address is unreachable. */
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = route_to(tcp, &c->addr);
@@ -401,6 +411,7 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
   return true;
 }
 
+/* Called when a valid packet has arrived on the spare of `r`. May close the active connection. */
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r)
 {
   uint64_t silent_for = neap_now(&tcp->t.layer) - r->active->valid_packet_at;
@@ -408,6 +419,7 @@ void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r)
     tcp_close_connection(tcp, r->active);
 }
 
+/* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
   r->has_connected |= r->active->outgoing;
@@ -421,6 +433,7 @@ static void back_off(struct tcp *tcp, struct tcp_route *r)
   r->retry_at = neap_now(&tcp->t.layer) + neap_min(delay, MAX_BACKOFF);
 }
 
+/* Removes `c`, which is being closed, from its route. */
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
@@ -467,6 +480,7 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
     neap_addr_text(&r->addr, addr), strerror(r->error));
 }
 
+/* Records that a connect has failed with the errno value `error`, and drops the queued frames. */
 void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error)
 {
   if (!r->error) r->failing_since = neap_now(&tcp->t.layer);
@@ -490,6 +504,7 @@ static const char *state_of(const struct tcp_route *r)
   return r->active->state == TCP_CONNECTING ? "connecting" : "connected";
 }
 
+/* The transport's seed_state. */
 enum neap_seed_state tcp_seed_state(
   struct neap_transport *t, const struct neap_addr *addr, int *error)
 {
@@ -502,6 +517,7 @@ enum neap_seed_state tcp_seed_state(
   return r->active ? NEAP_SEED_CONNECTING : NEAP_SEED_UNKNOWN;
 }
 
+/* Implements the `list_connections` operation. Ignores `argument` and always returns 0. */
 int tcp_list_connections(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   const struct tcp *tcp = (const struct tcp *)layer;
@@ -530,6 +546,7 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
   return 0;
 }
 
+/* Asserts the invariants of the routes. */
 void tcp_check_routes(const struct tcp *tcp)
 {
   uint64_t bytes = 0, connections = tcp->unidentified_connections;

@@ -386,45 +386,24 @@ const char *neap_transport_validate_version(const char *text);
 typedef int neap_transport_open_fn(
   struct neap_transport *t, const struct neap_port_spec *spec, struct neap_error *err);
 
-/* Sets t->version, spec->interface and spec->bind from the parameters. Calls `open_port` for each
- * port of the range until the result is not NEAP_ADDRESS, and returns the last result. */
 int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
   neap_transport_open_fn *open_port, struct neap_error *err);
-
-/* Warns about a new outage of `port`. If it has moved, announces its address and returns true. */
 bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port);
-
-/* Records the address to which the transport is bound, and derives the advertised one. */
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr);
-
-/* Adds physical_address, local_address, multicast and, if it is set, observed_address to the record
- * of a `status` operation. */
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result);
 
 /* ---- fanout.c ---- */
 
-/* Sends the packet of `len` bytes at `at`, inside the borrowed buffer `slab`, or multicasts it if
- * `to` is NULL. `marks` may have NEAP_BACKGROUND and NEAP_TO_SEEDS. */
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks);
-
-/* Makes `addr` a seed for at least `lifetime` ns, or for ever if that is 0. Port 0 stands for
- * bind_port. Does nothing with IP multicast, or if the address has another IP version. */
 void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime);
-
-/* Implements the `list_seeds` operation. Ignores `argument` and always returns 0. */
 int neap_transport_list_seeds(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-
-/* Sends the partly filled packets to the previous view, and later multicasts to `view`. */
 void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view);
-
-/* Frees the seeds and releases the view. */
 void neap_transport_fan_out_close(struct neap_transport *t);
 
 /* ---- seed_hosts.c ---- */
 
-/* Implements the `list_seed_hosts` operation. Ignores `argument` and always returns 0. */
 int neap_transport_list_seed_hosts(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 
@@ -437,93 +416,42 @@ int neap_transport_list_seed_hosts(
       neap_transport_list_seed_hosts                                                               \
   }
 
-/* Schedules or cancels the warning of a founder. Call it before `view` becomes fan_out_view. */
 void neap_transport_seed_hosts_view(struct neap_transport *t, const struct neap_view *view);
 
 /* ---- receive.c ---- */
 
-/* Initializes the bundler and the address cache of `t`. The caller must first open its socket with
- * neap_transport_bind() and neap_transport_set_local_addr(), and set the fields send_packet,
- * flush, fan_out, auto_packet and max_datagram. */
 void neap_transport_open(struct neap_transport *t);
-
-/* Sends the partly filled packets and frees the transport's buffers. Call this function while the
- * socket is still open. */
 void neap_transport_close(struct neap_transport *t);
-
-/* Asserts the invariants of the address cache and the bundler. */
 void neap_transport_check(const struct neap_transport *t);
-
-/* Recomputes effective_max_packet after a change of max_packet, auto_packet or path_limit. */
 void neap_transport_update_max_packet(struct neap_transport *t);
-
-/* Counts a fault in the packet that is being decoded, and logs it at a limited rate. */
 void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault);
-
-/* Decodes the packet of `len` bytes at `at`, received from the physical address `from`, and passes
- * its messages up. Each message takes its own reference to `slab`, which contains the packet.
- * Returns true if the packet was well-formed and came from another member of this cluster. */
 bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 
 /* ---- bundler.c ---- */
 
-/* Encodes the messages of `batch` into outgoing packets and frees them. Messages addressed to this
- * member are passed back up the stack instead of being sent. */
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
-
-/* Sends `hdr` and `body` in a packet of their own to the transport of `to`, or of all members if
- * `to` is NULL. If body.at is NULL, the whole packet is padded with zeros to body.len bytes. */
 void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,
   const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background);
-
-/* Sends all partly filled packets. */
 void neap_transport_flush(struct neap_transport *t);
-
-/* Sends the partly filled packet for one member, if there is one. */
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
-
-/* Encodes the multicast and unicast packet headers once, for copying into each outgoing packet.
- * t->cluster and t->version must already be set. */
 void neap_transport_bundler_open(struct neap_transport *t);
-
-/* Sends all partly filled packets and frees the spare packet buffer. */
 void neap_transport_bundler_close(struct neap_transport *t);
-
-/* Asserts that the packets being filled agree with the t->bundler.open bit mask and with the
- * address cache entries of their destinations. */
 void neap_transport_bundler_check(const struct neap_transport *t);
 
 /* ---- path.c ---- */
 
-/* Initializes the timers for path checks. */
 void neap_transport_path_open(struct neap_transport *t);
-
-/* Removes the packet size limits of the members that have left. */
 void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view);
-
-/* Schedules a check after a packet above NEAP_PACKET_MIN was sent. `to` is NULL for a multicast. */
 void neap_transport_path_sent(
   struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission);
-
-/* Records the arrival of a packet of `len` bytes from a peer whose address is known. */
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast);
-
-/* Checks whether the advertised address of `p` is reachable, because a packet of that peer has come
- * from the different address `source`. */
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source);
-
-/* Returns true, at most once a minute, if the address of `p` may be checked or reported. */
 bool neap_transport_is_address_check_due(struct neap_transport *t, struct neap_addr_entry *p);
-
-/* Warns that `p`, whose packets come from `source`, cannot be reached at its advertised address.
- * Tells it so with a packet to `reply_to`. */
 void neap_transport_report_unreachable(struct neap_transport *t, const struct neap_addr_entry *p,
   const struct neap_addr *source, const struct neap_addr *reply_to);
-
-/* Handles such a packet. */
 void neap_transport_on_unreachable(
   struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source);
 
@@ -535,26 +463,15 @@ void neap_transport_on_report(
 
 /* ---- segment.c ---- */
 
-/* Sends a copy of `packet` in segments that fit the packet size. `to` is NULL for a multicast. */
 void neap_transport_send_segments(
   struct neap_transport *t, struct neap_addr_entry *to, struct neap_slice packet, bool background);
-
-/* Validates and stores a segment. If it completes a packet, returns that as a slab which the caller
- * must free. Otherwise returns NULL. */
 struct neap_slab *neap_transport_add_segment(
   struct neap_transport *t, const struct neap_tp_ext_hdr *hdr, struct neap_slice body);
-
-/* Frees all incomplete packets. */
 void neap_transport_discard_segments(struct neap_transport *t);
 
 /* ---- addr_cache.c ---- */
 
-/* Starts the periodic eviction of unused addresses. */
 void neap_transport_cache_open(struct neap_transport *t);
-
-/* Event handler for transports. For add_physical_addr and add_seed, stores the address and
- * returns NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
- * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
 enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_event *event, bool up);
 
 /* Raises port_refused for the members of the view that have the physical address `to`. */
@@ -563,19 +480,9 @@ void neap_transport_on_refused(struct neap_layer *layer, const struct neap_addr 
 void neap_transport_on_relayed_refusal(
   struct neap_transport *t, const struct neap_addr_entry *from, const struct neap_addr *to);
 
-/* Called when the stack discards its state for `peer`. Sends the partly filled packet for that
- * peer, if any, and removes the peer from the count of cached addresses. */
 void neap_transport_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);
-
-/* Returns the cache entry of `to` (borrowed). If the address is unknown, returns NULL and asks the
- * discovery layer for it, unless it has recently done so. */
 struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct neap_peer *to);
-
-/* Asks the discovery layer to confirm a cached address, unless it has recently done so. */
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p);
-
-/* Implements the `list_addresses` operation: adds each peer with a known physical address, and that
- * address, to `result`. Ignores `argument` and always returns 0. */
 int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 
