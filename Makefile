@@ -110,7 +110,8 @@ check-libraries:
 deps:
 	@$(DEPS) build
 
-built: deps
+# The goals of a command such as `make -j all doc` must not run two builds at the same time.
+built: deps $(filter all format,$(MAKECMDGOALS))
 	@[ -e $(BUILD)/lib/neap/core.so ] || echo "neap: building with $(JOBS) jobs" >&2
 	+@$(SUBMAKE) all
 
@@ -200,7 +201,7 @@ C_FILES = $(shell find csrc spec examples -name '*.[ch]')
 WITH_SANITIZERS = NEAP_LIB=$(BUILD)/san/lib NEAP_SAN=1 UBSAN_OPTIONS=halt_on_error=1 \
   LD_PRELOAD=$$(gcc -print-file-name=libasan.so):$$(gcc -print-file-name=libubsan.so)
 
-built-for-tests:
+built-for-tests: $(filter all format doc,$(MAKECMDGOALS))
 	@$(DEPS) build test
 	+@$(SUBMAKE) WERROR=1 all bench-programs
 
