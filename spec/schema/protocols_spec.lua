@@ -20,7 +20,8 @@ end
 
 local function read_header(bytes)
   local packet = dissect.packet(PREFIX .. EMPTY .. bytes)
-  assert.is_nil(packet.fault)
+  assert.is_nil(packet.fault, ("cannot decode the header %s; if its fields have changed, update "
+    .. "spec/golden/own.hex"):format(Field.hex(bytes)))
   return packet.messages[1].headers[1], packet
 end
 
@@ -185,7 +186,8 @@ describe("headers and payloads", function()
     end
     for _, def in ipairs(dissect.headers()) do
       if def.protocol >= 1024 and def.protocol < 1100 then -- higher ids: examples and checkers
-        assert(seen[def.protocol], ("no vector for %s %d"):format(def.name, def.protocol))
+        assert(seen[def.protocol],
+          ("own.hex has no vector for %s %d"):format(def.name, def.protocol))
       end
     end
   end)
