@@ -20,7 +20,8 @@
 /* Buffer slots per sender, which take 2 kB. This is also the upper limit of `window`. */
 enum { MAX_WINDOW = 256 };
 
-/* The header's name, protocol id and class id. Its fields are declared in schema/protocols.h. */
+/* The header's name, protocol id and class id. Its fields are declared in schema/protocols.h, and
+ * schema/protocols.c lists it again for the decoding tools. */
 static const struct neap_header fifo_headers[] = {
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno of a multicast"),
   {0},
