@@ -78,7 +78,7 @@ end
 
 local function count(text, pattern) return select(2, text:gsub(pattern, "")) end
 
-describe("tcp on a real network #real", function()
+describe("tcp on a real network #real #serial", function()
   for _, ipv6 in ipairs { false, true } do
     it("carries a flood and detects a crash over " .. (ipv6 and "IPv6" or "IPv4"),
       on_hosts(function(group, net)
