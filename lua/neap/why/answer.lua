@@ -49,10 +49,14 @@ local function add_unique(list, text)
   list[#list + 1] = text
 end
 
+local function add_evidence(answer, text)
+  if text ~= answer.summary then add_unique(answer.evidence, text) end
+end
+
 --- Adds a line of supporting evidence to the diagnosis. Returns self.
 ---@param format string formatted with `...`
 function Answer:add(format, ...)
-  add_unique(self.evidence, format:format(...))
+  add_evidence(self, format:format(...))
   return self
 end
 
@@ -76,7 +80,7 @@ end
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
     self.cause = self.cause or finding.cause
-    add_unique(self.evidence, finding.text)
+    add_evidence(self, finding.text)
     if finding.try then add_unique(self.try, finding.try) end
   end
   return self
@@ -87,8 +91,9 @@ end
 function Answer:include(other)
   if not other then return self end
   self.cause = self.cause or other.cause
-  if self.summary ~= other.summary then add_unique(self.evidence, other.summary) end
-  for _, field in ipairs { "responsible", "evidence", "try" } do
+  add_evidence(self, other.summary)
+  for _, text in ipairs(other.evidence) do add_evidence(self, text) end
+  for _, field in ipairs { "responsible", "try" } do
     for _, text in ipairs(other[field]) do add_unique(self[field], text) end
   end
   return self

@@ -13,6 +13,18 @@ local function blames(answer, name, ...)
   has(answer, ...)
 end
 
+describe("why(channel)", function()
+  it("does not repeat its summary as evidence", function()
+    local g = group.new { stack = "total" }
+    g.sim:kill("ann", { silent = true })
+    g.bob:send("x", { rsvp = true, wait = false })
+    g.sim:run "3s"
+    local answer = why(g.bob)
+    has(answer.summary, "waiting for an ORDER message")
+    for _, line in ipairs(answer.evidence) do assert.not_equal(answer.summary, line) end
+  end)
+end)
+
 describe("why, during a flush,", function()
   local g
   before_each(function() g = group.new { stack = "vsync" } end)
