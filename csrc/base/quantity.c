@@ -164,6 +164,8 @@ static const struct unit *read_unit(
   else if (units == sizes && (equal_nocase("m", name, len) || equal_nocase("k", name, len) ||
                                equal_nocase("g", name, len)))
     neap_text_add(&text, ": use \"%cB\" (decimal) or \"%ciB\" (binary)", *name & ~32, *name & ~32);
+  else
+    neap_text_add(&text, ": the units are %s", unit_list(units));
   return NULL;
 }
 

@@ -43,21 +43,22 @@ const struct neap_attr *neap_attr_find(const struct neap_class *class, const cha
   return NULL;
 }
 
-/* JGroups properties that have a different name in Neap. Used only for suggestions. */
+/* JGroups properties and common guesses that have another name in Neap. Only for suggestions. */
 static const struct {
   const char *property, *name;
-} jgroups_names[] = {
+} other_names[] = {
   {"desired_avg_gossip", "interval"},
   {"ack_on_delivery", "ack_on"},
   {"mcast_addr", "group"},
   {"mcast_port", "group"},
+  {"port", "bind_port"},
 };
 
 const char *neap_attr_nearest(const struct neap_class *class, const char *name)
 {
-  for (size_t i = 0; i < sizeof jgroups_names / sizeof *jgroups_names; i++)
-    if (!strcmp(jgroups_names[i].property, name) && neap_attr_find(class, jgroups_names[i].name))
-      return jgroups_names[i].name;
+  for (size_t i = 0; i < sizeof other_names / sizeof *other_names; i++)
+    if (!strcmp(other_names[i].property, name) && neap_attr_find(class, other_names[i].name))
+      return other_names[i].name;
   struct neap_suggestion nearest = neap_suggestion_for(name);
   for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++)
     if (a->kind == NEAP_PARAM && a->visibility != NEAP_HIDDEN)

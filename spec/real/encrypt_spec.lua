@@ -36,7 +36,8 @@ describe("encrypt on a real network #real", function()
   end
 
   it("refuses to run without a usable key file", function()
-    for path, message in pairs { [""] = "no key file: create one with `neap keygen FILE`",
+    for path, message in pairs { [""] = "no key file: create one with `neap keygen FILE`, and "
+      .. "name it in key_file, or in NEAP_KEY_FILE",
       ["/none"] = "key file /none: No such file or directory" } do
       local text, status = run_member(path)
       assert.equal(1, status)

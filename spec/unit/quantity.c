@@ -48,6 +48,7 @@ void test_quantity(void)
   assert_rejects("2m", "bytes", "use \"MB\"");
   assert_rejects("500", "ns", "a number needs a unit (ns us ms s min h)");
   assert_rejects("10 parsecs", "ns", "cannot read \"10 parsecs\" as a time such as \"50ms\"");
+  assert_rejects("3 sec", "ns", "the units are ns us ms s min h");
   assert_rejects("-1", "messages", "it cannot be negative");
   assert_rejects("", "messages", "a number such as 100");
   assert_parses("33.333333333333ms", "ns", 33333333);

@@ -148,8 +148,8 @@ int encrypt_keyring_load(
 {
   if (!*path && !is_simulated)
     return neap_error(err, NEAP_CONFIG,
-      "no key file: create one with `neap keygen FILE`, and set key_file (NEAP_KEY_FILE for the "
-      "stack secure)");
+      "no key file: create one with `neap keygen FILE`, and name it in key_file, or in "
+      "NEAP_KEY_FILE if the stack uses encrypted {}");
   struct encrypt_keyring *keyring = allocate(sizeof *keyring, err);
   if (!keyring) return NEAP_MEMORY;
   keyring->count = 1; /* The built-in key has the id 0. */

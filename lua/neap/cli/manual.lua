@@ -30,7 +30,7 @@ Every command accepts
 
 local ENVIRONMENT = {
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
-  { "NEAP_KEY_FILE", "The key file of the stack secure; see `neap keygen`." },
+  { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },
   { "NEAP_LAYERS", "Directories to search for layers, separated by colons." },
   { "NEAP_LOG", "The log level: off, error, warning, info or debug." },
   { "NEAP_LOG_FORMAT", "The log format: text or json." },

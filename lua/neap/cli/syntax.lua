@@ -145,7 +145,7 @@ new:argument("name", "Lower-case letters, digits and underscores.")
 
 add_command("keygen", "Add a new key to a key file for the encrypt layer.", [[
 Creates the file with mode 0600 or appends to it, and prints the id of the new key. Existing keys
-are never changed. Give every member a copy, and name it in NEAP_KEY_FILE for the stack secure.]])
+are never changed. Give every member a copy, and name it in NEAP_KEY_FILE.]])
   :argument("file", "The key file.")
 
 local decode = add_command("decode", "Print the packets in a capture file.",

@@ -52,6 +52,9 @@ end
 
 -- ---- Layers and edits ----
 
+-- The names of the functions that a stack file calls as `name { ... }`, by function.
+local constructor_names = setmetatable({}, { __mode = "k" })
+
 -- Converts the table in `udp { ... }` to a list of parameter settings, sorted by name. Also returns
 -- the value of its key `as`, which gives the layer another name.
 local function parse_settings(class, params, at, problems)
@@ -68,6 +71,13 @@ local function parse_settings(class, params, at, problems)
       report(problems, at, "%s: expected name = value, got %s", class.name, tostring(value))
     elseif name:find "%z" then
       report(problems, at, "parameter name %q contains a NUL byte", name)
+    elseif constructor_names[value] then
+      report(problems, at, "%s.%s: a string needs quotes; write %s = %q", class.name, name, name,
+        constructor_names[value])
+    elseif type(value) == "table" and value.unknown_global then
+      -- The global was not meant as a layer, so replace the message which says that there is none.
+      problems[value.problem_index] = ("%s: %s.%s: '%s' is undefined; for a string, write %s = %q")
+        :format(at, class.name, name, value.unknown_global, name, value.unknown_global)
     else
       settings[#settings + 1] = { name = name, value = value, at = at }
     end
@@ -87,9 +97,6 @@ end
 local function is_layer(value) return type(value) == "table" and value.settings ~= nil end
 
 local function is_placeholder(value) return type(value) == "table" and value.invalid end
-
--- The names of the functions that a stack file calls as `name { ... }`, by function.
-local constructor_names = setmetatable({}, { __mode = "k" })
 
 -- Reports a layer that is written without its table of parameters, as in `gms` for `gms {}`.
 -- Returns true if `value` is one.
@@ -223,7 +230,14 @@ local function apply_over_tcp(layers, edit, problems)
       table.insert(tcp.settings, setting)
     end
   end
-  merge_settings(tcp, edit.layer.settings)
+  for _, setting in ipairs(edit.layer.settings) do
+    if setting.name == "initial_hosts" then
+      report(problems, edit.at, "over_tcp: initial_hosts is a parameter of tcpping; add "
+        .. "tcpping { initial_hosts = ... } after over_tcp {}")
+    else
+      merge_settings(tcp, { setting })
+    end
+  end
   layers[index] = tcp
 
   local ping = find_class(layers, "ping")
@@ -389,6 +403,14 @@ local function extend(base, list, at, file, problems)
         type(entry))
     end
   end
+  if original.summary and description.summary == original.summary then
+    -- An inherited summary would hide that the stack cannot talk to its base.
+    for _, class in ipairs { "tcp", "encrypt" } do
+      if find_class(description.layers, class) and not find_class(original.layers, class) then
+        description.summary = ("%s With %s."):format(description.summary, class)
+      end
+    end
+  end
   return description
 end
 
@@ -447,7 +469,7 @@ end
 -- Returns a dummy to use in place of an invalid layer or layer constructor, so that the stack file
 -- can continue and its other problems are found too.
 local function placeholder()
-  return setmetatable({ invalid = true }, { __call = function(t) return t end })
+  return setmetatable({ invalid = true }, { __call = placeholder })
 end
 
 -- Returns the error message for a global that a stack file does not have.
@@ -521,7 +543,9 @@ local function environment(file, problems, locate, stack_dir)
       if class then return constructor(class, locate, problems) end
       if failed then return placeholder() end
       report(problems, locate(), "%s", describe_unknown_global(name))
-      return placeholder()
+      local dummy = placeholder()
+      dummy.unknown_global, dummy.problem_index = name, #problems
+      return dummy
     end,
     __newindex = function(_, name)
       report(problems, locate(), "cannot assign to global '%s'; write local %s = ...", name, name)

@@ -123,8 +123,16 @@ describe("a stack file", function()
   it("reports the expected format of an invalid value", function()
     local problem = only_problem(
       'return stack "x" { "S.",\n  fifo { gap_timeout = "20 parsecs" }, udp {} }')
-    assert.equal('mine.lua:2: fifo.gap_timeout: cannot read "20 parsecs" as a time such as "50ms"',
-      problem)
+    assert.equal('mine.lua:2: fifo.gap_timeout: cannot read "20 parsecs" as a time such as "50ms"'
+      .. ": the units are ns us ms s min h", problem)
+  end)
+
+  it("suggests quotes for a word that is given as a value", function()
+    assert.equal("mine.lua:1: nakack.retransmission: 'ack' is undefined; for a string, write "
+      .. 'retransmission = "ack"',
+      only_problem 'return extend("lan", { nakack { retransmission = ack } })')
+    assert.equal('mine.lua:1: state_transfer.mode: a string needs quotes; write mode = "flush"',
+      only_problem 'return extend("vsync", { state_transfer { mode = flush } })')
   end)
 
   it("reports all problems together", function()
@@ -382,6 +390,16 @@ return extend("lan", {
   it("reports a parameter that tcp lacks", function()
     assert.matches("^mine.lua:2: tcp has no parameter 'ip_ttl'",
       only_problem 'return extend("lan", {\n  over_tcp { ip_ttl = 2 } })')
+    assert.matches("did you mean 'bind_port'",
+      only_problem 'return extend("lan", { over_tcp { port = 7800 } })')
+    assert.matches("add tcpping { initial_hosts = ... } after over_tcp",
+      only_problem 'return extend("lan", { over_tcp { initial_hosts = "a" } })')
+  end)
+
+  it("shows in an inherited summary, as does encrypted", function()
+    assert.matches("same order%. With tcp%. With encrypt%.$",
+      loaded('return extend("total", { over_tcp {}, encrypted {} })').summary)
+    assert.equal("Mine.", loaded('return extend("total", { "Mine.", over_tcp {} })').summary)
   end)
 end)
 
