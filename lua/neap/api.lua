@@ -21,6 +21,7 @@ local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
 
+---@class Neap
 local neap = {}
 
 -- The virtual time (ns) that neap.sleep(0) takes. If it took none, a loop that polls a condition

@@ -19,6 +19,7 @@ local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+---@class Neap
 local neap = require "neap.api"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"

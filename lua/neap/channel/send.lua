@@ -64,10 +64,10 @@ local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NE
 ---@field reliable? boolean If false, the message is not retransmitted and may be lost.
 ---@field loopback? boolean If false, a multicast is not delivered to its sender.
 ---@field block? boolean If false, return "would block" instead of waiting for capacity.
----@field rsvp? boolean|string Makes the send synchronous, and selects when a target acknowledges:
----  "reception" (it has buffered the message), "completion" (it also has all earlier messages of
----  the stream) or "delivery" (its callbacks for all of these have returned). `true` uses the
----  parameter rsvp.ack_on.
+---@field rsvp? boolean|"reception"|"completion"|"delivery" Makes the send synchronous, and selects
+---  when a target acknowledges: "reception" (it has buffered the message), "completion" (it also
+---  has all earlier messages of the stream) or "delivery" (its callbacks for all of these have
+---  returned). `true` uses the parameter rsvp.ack_on.
 ---@field timeout? neap.DurationLike With `rsvp`: time limit from the call; 0 for none. Default:
 ---  rsvp.timeout.
 ---@field wait? boolean With `rsvp`: if false, return a neap.Handle instead of waiting.

@@ -53,22 +53,21 @@ local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", mi
   max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
   visibility = "any" }
 
-local function attr_constructor(kind)
-  return function(t)
-    if type(t) ~= "table" or type(t[1]) ~= "string" then
-      errors.raise("%s: expected a table whose first element is the attribute's name, for example "
-        .. "%s { \"size\", doc = \"...\" }", kind, kind)
-    end
-    Options.check(("%s '%s'"):format(kind, t[1]), t,
-      kind == "param" and PARAM_OPTIONS or METRIC_OPTIONS)
-    local attr = keys.copy(t)
-    attr.kind, attr.name = kind, t[1]
-    return attr
+local function new_attr(kind, t)
+  if type(t) ~= "table" or type(t[1]) ~= "string" then
+    errors.raise("%s: expected a table whose first element is the attribute's name, for example "
+      .. "%s { \"size\", doc = \"...\" }", kind, kind)
   end
+  Options.check(("%s '%s'"):format(kind, t[1]), t,
+    kind == "param" and PARAM_OPTIONS or METRIC_OPTIONS)
+  local attr = keys.copy(t)
+  attr.kind, attr.name = kind, t[1]
+  return attr
 end
 
---- The declaration of a parameter. The first element of the table is its name.
+--- The declaration of a parameter.
 ---@class neap.ParamOptions: NeapStrict
+---@field [1] string The parameter's name.
 ---@field doc string What the parameter controls, what 0 means, and when a change takes effect.
 ---@field default? number|string|boolean Also determines the parameter's type. Default: 0.
 ---@field unit? string "ns" for a duration, "bytes" for a size, or a label such as "messages".
@@ -90,21 +89,21 @@ end
 ---@api neap.param
 ---@param declaration neap.ParamOptions
 ---@return table attribute
-layer.param = attr_constructor "param"
+function layer.param(declaration) return new_attr("param", declaration) end
 
 --- Declares a metric that can go up and down, such as a queue length, in a layer's `attrs`.
 --- The layer maintains it as `self.NAME`, a non-negative integer that starts at 0.
 ---@api neap.gauge
 ---@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
 ---@return table attribute
-layer.gauge = attr_constructor "gauge"
+function layer.gauge(declaration) return new_attr("gauge", declaration) end
 
 --- Declares a metric that only increases, in a layer's `attrs`.
 --- The layer maintains it as `self.NAME`, an integer that starts at 0.
 ---@api neap.counter
 ---@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
 ---@return table attribute
-layer.counter = attr_constructor "counter"
+function layer.counter(declaration) return new_attr("counter", declaration) end
 
 -- ---- Instances ----
 
@@ -126,8 +125,9 @@ local function publish_metrics(instance)
     local value = object[metric.name]
     if type(value) == "number" then value = math.floor(value) end
     if not argument.is_integer(value, 0, 2 ^ 64) then
-      errors.raise("%s: the metric self.%s must be a non-negative number, got %s",
-        instance.class.name, metric.name, argument.describe(value))
+      -- The callback has returned, so no line is known. The report of the error names the layer.
+      error(("the metric self.%s must be a non-negative number, got %s")
+        :format(metric.name, argument.describe(value)), 0)
     end
     values[metric.index].number = value
   end

@@ -17,6 +17,7 @@ ann:on("message", function(msg) print(msg.form) end) -- Undefined field `form`
 ann:on("mesage", print) -- "message"
 ann:send("x", { to = "bob", rsvp = true, timeout = "1s" })
 ann:send("x", { rsvb = true }) -- unknown option
+ann:send("x", { rsvp = "delivry" }) -- Cannot assign
 ann:leave { wiat = false } -- unknown option
 ann:sned "x" -- unknown method
 ann.stable.interval = "5s"
@@ -26,8 +27,11 @@ neap.run(function()
   local map = neap.assert(neap.map("m", { stack = "state", watch = print }))
   map:put("key", map.channel:ladder())
   map:putt("key", "value") -- Undefined field `putt`
+  neap.slep "1s" -- Undefined field `slep`
   neap.sleep(50) -- Cannot assign
 end)
+neap.param { "a", default = 1, doc = "A." }
+neap.param { "a", defualt = 1, doc = "A." } -- unknown option
 neap.layer "mine" {
   doc = "A layer.",
   down = function(self, batch)

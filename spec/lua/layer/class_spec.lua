@@ -85,3 +85,19 @@ describe("neap.layer", function()
     assert.equal("lax", ann.stack.wary.mode)
   end)
 end)
+
+describe("a metric that is not a number", function()
+  it("is reported with the layer's name once, and without a location", function()
+    local unset = neap.layer "unset" { doc = "Sets its gauge to nil.",
+      attrs = { neap.gauge { "highest", doc = "Highest seqno." } },
+      each_down = function(self) self.highest = nil end }
+    local sim = neap.sim {}
+    fails("layer unset stopped its stack: the metric self.highest must be a non-negative number",
+      function()
+        local stack = function(s) return s.extend("bare", { s.before("udp", unset {}) }) end
+        sim:join("g", { stack = stack }):send "x"
+        sim:run "1s"
+      end)
+    sim:close()
+  end)
+end)
