@@ -106,10 +106,11 @@ local function describe_event(name, width)
   local event, rows = events.describe(name), {}
   if not event then return nil end
   for _, field in ipairs(event.fields) do
-    table.insert(rows, { field.name, field.type, field.doc })
+    local role = field.result and ", result" or field.optional and ", optional" or ""
+    table.insert(rows, { field.name, field.type .. role, field.doc })
   end
-  return ("event %s - %s\nDirection: %s.%s"):format(name, event.doc, event.direction,
-    rows[1] and "\n\n" .. format.columns(rows, width) or "")
+  return ("event %s - %s\nDirection: %s%s.%s"):format(name, event.doc, event.direction,
+    event.query and " (query)" or "", rows[1] and "\n\n" .. format.columns(rows, width) or "")
 end
 
 local function overview(width)
