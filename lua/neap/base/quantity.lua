@@ -225,6 +225,8 @@ function quantity.time(ns) return kinds.ns.type(ns) end
 ---
 ---     neap.sleep(neap.duration(math.max(deadline - neap.now(), 0)))
 ---     local backoff = neap.duration(math.random() * 100, "ms")
+---
+--- `neap run` seeds math.random. A program that is started otherwise must call math.randomseed.
 ---@api neap.duration
 ---@param amount number|neap.DurationLike a number of `unit`, or a duration such as "50ms"
 ---@param unit? "ns"|"us"|"ms"|"s"|"min"|"h" for a number (default "ns", the unit of neap.now)

@@ -122,6 +122,7 @@ function repl.main(options)
     return require("neap.repl.client").main(options.target, options.write)
   end
   options.stack = options.target or "lan"
+  require("neap.cli.run").seed_random()
   return (options.live and run_live or run_simulated)(options)
 end
 

@@ -1,6 +1,7 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
 local Run = require "neap.runtime.run"
+local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 
@@ -14,6 +15,16 @@ local function add_traceback(value)
   if rethrown and rawequal(rethrown.value, value) then return rethrown.traceback end
   if type(value) == "string" and value:find "\nstack traceback:" then return value end
   return (debug.traceback(errors.text(value), 2))
+end
+
+--- Seeds math.random differently in each process, and lets each new simulation seed it again.
+--- Only a command may do this: a program that loads Neap as a library owns the generator.
+function run.seed_random()
+  local file, seed = assert(io.open("/dev/urandom", "rb")), 0
+  for byte in file:read(6):gmatch "." do seed = seed * 256 + byte:byte() end
+  file:close()
+  math.randomseed(seed)
+  Sim.seeds_math_random = true
 end
 
 --- Runs a script, prints its error, if any, to standard error, and closes its simulations.
@@ -50,6 +61,7 @@ function run.main(args)
   Run.repl_by_default = args.repl or false
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
   Run.own_process()
+  run.seed_random()
   local ok = run.script(args.file, args.args)
   local has_left = Run.leave_before_exit() -- After neap.start, channels can outlive the script.
   return ok and has_left and 0 or 1

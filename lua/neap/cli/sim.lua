@@ -13,8 +13,10 @@ function sim.main(args)
   local chunk, load_error = loadfile(args.file) -- Report a syntax error once, not for every seed.
   if not chunk then return 1, load_error end
   local failures = 0
+  run.seed_random()
   for seed = args.seeds.first, args.seeds.last do
     Sim.default_seed = seed
+    math.randomseed(seed) -- The script may draw numbers before it creates its simulation.
     if not run.script(args.file, args.args) then
       failures = failures + 1
       io.stderr:write(("seed %d failed; to reproduce: neap sim %s --seeds %d\n")

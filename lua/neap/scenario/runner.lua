@@ -140,6 +140,7 @@ end
 --- Builds the test case for one seed.
 ---@return table case `seed`, `members`, `net` and `steps`
 function runner.new_case(spec, seed)
+  math.randomseed(seed)
   local given = spec.schedule or {}
   if type(given) == "function" then given = given(Random.new(seed)) end
   local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given) }
@@ -351,6 +352,7 @@ end
 ---@return table|nil failure nil if the case passed
 ---@return table run with the simulation `sim`, which the caller must close, and its `channels`
 function runner.run_case(spec, case, options)
+  math.randomseed(case.seed) -- Handlers and steps may use math.random.
   local latency = case.net.latency or "1ms"
   local run = { spec = spec, case = case, channels = {}, names = {},
     always = conditions(spec.always), never = conditions(spec.never),

@@ -41,6 +41,9 @@ local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` ne
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
 
+--- Whether a new simulation also seeds math.random. The `neap` commands set this.
+Sim.seeds_math_random = false
+
 -- ---- Creation and settings ----------------------------------------------------------------------
 
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
@@ -117,6 +120,12 @@ function Sim:set(settings)
   return true
 end
 
+local function add_host(sim, name)
+  if sim.has_host[name] then return end
+  sim.has_host[name] = true
+  table.insert(sim.hosts, name)
+end
+
 -- Options of neap.sim other than network settings. If one affects the simulation's behaviour,
 -- Recorder.new must write it to the recording.
 local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "record", "follow" }
@@ -174,6 +183,7 @@ function Sim.new(options)
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
   Logger.warn_of_luajit()
+  if Sim.seeds_math_random then math.randomseed(seed) end
   local handle, env = core.sim(seed, log)
   local world = World.new(handle, env, true)
   world.is_sim, world.seed, world.log_size = true, seed, log
@@ -192,6 +202,7 @@ function Sim.new(options)
     rules = {}, -- drop, delay and duplicate rules by id, including cleared ones
   }, Sim)
   world.sim = sim
+  world:add_observer { on_open = function(_, channel) add_host(sim, channel.name) end }
   if options.record then Recorder.new(world) end
   sim:set(settings)
   sim.settings, sim.initial_hash = settings, sim:hash()
@@ -203,12 +214,6 @@ end
 
 -- ---- Members ------------------------------------------------------------------------------------
 
-local function add_host(sim, name)
-  if sim.has_host[name] then return end
-  sim.has_host[name] = true
-  table.insert(sim.hosts, name)
-end
-
 --- Adds a member. Unlike neap.join, it returns at once; the member joins as time advances.
 ---@api sim:join
 ---@param group string group name
@@ -217,9 +222,7 @@ end
 ---@return string? code
 ---@return string? detail
 function Sim:join(group, options)
-  local channel, code, detail = Channel.open(self.world, group, options)
-  if channel then add_host(self, channel.name) end
-  return channel, code, detail
+  return Channel.open(self.world, group, options)
 end
 
 local function to_result(code)

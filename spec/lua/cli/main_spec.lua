@@ -35,6 +35,11 @@ describe("neap help", function()
       (neap "help nakack"))
   end)
 
+  it("marks a query and its results", function()
+    assert.matches("Direction: down %(query%)%..* addr +address, result ",
+      (neap "help get_physical_addr"))
+  end)
+
   it("describes a hidden parameter only when asked for it", function()
     assert.not_matches("first_seqno", (neap "help nakack"))
     assert.not_matches("first_seqno", (neap "show lan"))
@@ -192,6 +197,20 @@ describe("neap run and neap sim", function()
     build.write("shadow/neap.lua", "error 'loaded instead of the library'")
     local text, code = neap("run " .. build.write("shadow/x.lua", "print(require('neap').sim)"))
     assert(code == 0, text)
+  end)
+
+  it("seed math.random differently in each process, and from the seed in a simulation", function()
+    local path = build.write("random.lua",
+      "print(math.random()); require('neap').sim {}; print(math.random())")
+    local real, simulated = neap("run " .. path):match "(.-)\n(.*)"
+    local other_real, other_simulated = neap("run " .. path):match "(.-)\n(.*)"
+    assert.not_equal(real, other_real)
+    assert.equal(simulated, other_simulated)
+    local function draws(seeds)
+      return neap(("sim %s --seeds %s"):format(path, seeds)):match "(.*\n)%d+ seeds"
+    end
+    assert.not_equal(draws "1", draws "2")
+    assert.equal(draws "1" .. draws "2", draws "1..2")
   end)
 
   it("run a script once per seed and print how to reproduce a failure", function()

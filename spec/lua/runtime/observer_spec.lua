@@ -12,6 +12,7 @@ describe("an observer of a world", function()
         calls[#calls + 1] = event .. " " .. channel.name
       end
     end
+    local sim_observer = sim.world.observers.on_open[1]
     sim.world:add_observer(observer)
     local ann = sim:join("g", { stack = "lan", name = "ann", on = { message = function() end } })
     sim:run "3s"
@@ -24,7 +25,7 @@ describe("an observer of a world", function()
     sim:join("g", { stack = "lan", name = "bob" })
     assert.same({ "open ann", "view ann", "send ann", "deliver ann", "assign ann", "close ann" },
       calls)
-    assert.same({}, sim.world.observers)
+    assert.same({ on_open = { sim_observer } }, sim.world.observers)
     sim:close()
   end)
 end)

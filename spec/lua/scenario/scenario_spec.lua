@@ -220,3 +220,17 @@ describe("a scenario without traffic", function()
     os.remove(failed.recording)
   end)
 end)
+
+describe("math.random in a scenario", function()
+  it("depends only on the seed", function()
+    local function last_draws(seeds)
+      local in_schedule, in_run
+      scenario { "draws", members = { "ann" }, seeds = seeds,
+        schedule = function() in_schedule = math.random(); return {} end,
+        eventually = function() in_run = math.random(); return true end }
+      return { in_schedule, in_run }
+    end
+    assert.same(last_draws { 2 }, last_draws { 1, 2 })
+    assert.not_same(last_draws { 1 }, last_draws { 2 })
+  end)
+end)

@@ -18,6 +18,21 @@ local function lossy_run(seed)
 end
 
 describe("a simulation", function()
+  it("leaves math.random to a program that loads Neap as a library", function()
+    math.randomseed(99)
+    local expected = math.random()
+    math.randomseed(99)
+    neap.sim {}:close()
+    assert.equal(expected, math.random())
+  end)
+
+  it("has a ladder lane for a member that neap.join creates", function()
+    local sim = neap.sim { log = 100 }
+    sim:spawn(function() neap.join("g", { stack = "lan", name = "ann" }) end)
+    sim:run "3s"
+    assert.matches("^ +ms  ann\n", sim:ladder())
+  end)
+
   it("gives the same run for the same seed and a different run for another seed", function()
     local hash, received = lossy_run(7)
     local hash_again, received_again = lossy_run(7)
