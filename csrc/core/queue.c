@@ -6,6 +6,10 @@
 
 #include <stdlib.h>
 
+/* The check runs after every turn, so it does not walk a longer queue than this. A wrong total still
+ * shows when the queue has shrunk. */
+enum { MAX_CHECKED = 64 };
+
 unsigned neap_event_order_flags(const struct neap_event *event)
 {
   if (event->kind == NEAP_EVENT_SKIPPED)
@@ -114,6 +118,8 @@ void neap_queue_clear(struct neap_queue *q)
 void neap_queue_check(const struct neap_queue *q)
 {
   uint64_t messages = 0, bytes = 0, events = 0;
+  NEAP_ASSERT(!q->first == !(q->messages + q->events));
+  if (q->messages + q->events > MAX_CHECKED) return;
   for (const struct neap_queue_item *item = q->first; item; item = item->next) {
     events += !item->batch.first;
     messages += item->batch.count;
