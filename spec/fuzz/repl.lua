@@ -18,7 +18,7 @@ fuzz.awkward = {
   "for l in io.lines() do end", "io.stdin:read()", "debug.debug()", "debug.sethook()", "_G = nil",
   "print = nil", "string = nil", "string.format = nil", "table.concat = nil", "math.floor = nil",
   "setfenv(1, {})", "rawset(_G, 'tostring', error)", "collectgarbage 'stop'", "coroutine.yield()",
-  "coroutine.yield(1, 2)",
+  "coroutine.yield(1, 2)", "require('os').exit()", "getmetatable('').__index = string.sub",
   "error()", "error(nil)", "error({})", "error(setmetatable({}, { __tostring = error }))",
   "error(print)", "error(('x'):rep(1e6))", "assert(false)", "return", "return return", "...",
   "setmetatable({}, { __tostring = function() return 5 end })",

@@ -18,7 +18,7 @@ local LIBRARIES = { "string", "table", "math", "bit", "coroutine", "os", "io", "
 local READONLY_LIBRARIES = { "string", "table", "math", "bit", "coroutine" }
 local BASE_FUNCTIONS = { "error", "ipairs", "next", "pairs", "pcall", "rawequal",
   "rawget", "select", "tonumber", "tostring", "type", "unpack", "xpcall", "setmetatable",
-  "getmetatable", "rawset", "_VERSION" }
+  "rawset", "_VERSION" }
 
 local function refused(message) return function() errors.raise("%s", message) end end
 
@@ -50,6 +50,10 @@ local function restrict(lib, session)
   function lib.io.write(...) session.write(...) end
   lib.debug.debug = refused(STDIN_ERROR)
   lib.debug.sethook = refused "debug.sethook is disabled in the REPL: Ctrl-C needs the hook"
+  function lib.require(name)
+    local is_copied = type(lib[name]) == "table" and _G[name] == package.loaded[name]
+    return is_copied and lib[name] or require(name)
+  end
 end
 
 -- Makes xpcall skip the user's error handler after an interrupt. The handler would run inside the
@@ -110,6 +114,11 @@ return function(session)
   function lib.assert(...)
     local _, code, detail = ...
     return (type(code) == "string" and detail ~= nil and api.assert or assert)(...)
+  end
+  -- All strings of the process share one metatable, and Lua programmers like to extend it.
+  function lib.getmetatable(value)
+    if type(value) == "string" then return { __index = lib.string } end
+    return not session.readonly and getmetatable(value) or nil
   end
   add_output(lib, session)
   guard_xpcall(lib)

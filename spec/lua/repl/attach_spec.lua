@@ -78,6 +78,7 @@ describe("an attached REPL #real", function()
     text = attach("", "os.execute 'true'\nrequire 'ffi'\nio.open 'x'\nneap.stop()\n1 + 1\n")
     has(text, "attempt to call field 'execute' (a nil value)")
     has(text, "2\n")
+    has(attach("", "getmetatable('').__index = nil\n('still'):upper()\n"), "STILL")
   end)
 
   it("changes parameters and injects faults with --write", function()
