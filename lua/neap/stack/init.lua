@@ -392,6 +392,10 @@ local function extend(base, list, at, file, problems)
     report(problems, at, "extend: expected a table of changes, got %s", type(list))
     return description
   end
+  if list.edit or is_layer(list) then
+    report(problems, at, "extend: the changes must be in a table, as in extend(base, { change })")
+    return description
+  end
   check_sequence(list, at, problems)
   for index, entry in ipairs(list) do
     if type(entry) == "string" then
@@ -495,8 +499,11 @@ local function environment(file, problems, locate, stack_dir)
     local where = locate()
     return function(list) return new_stack(name, list, where, file, problems) end
   end
-  function globals.extend(base, list)
+  function globals.extend(base, list, extra)
     local where = locate()
+    if extra ~= nil then
+      report(problems, where, "extend: too many arguments; put all changes into one table")
+    end
     if list ~= nil then return extend(base, list, where, file, problems) end
     return function(more) return extend(base, more, where, file, problems) end
   end

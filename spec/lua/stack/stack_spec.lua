@@ -93,6 +93,15 @@ describe("a stack file", function()
       .. 'return stack "x" { "S.", layer, udp {} }')
   end)
 
+  it("reports changes that are not in one table", function()
+    for _, change in ipairs { "over_tcp {}", 'gms { join_timeout = "1s" }', 'remove "rsvp"' } do
+      assert.matches("the changes must be in a table",
+        only_problem(('return extend("lan", %s)'):format(change)))
+    end
+    assert.matches("put all changes into one table",
+      only_problem 'return extend("lan", { over_tcp {} }, { encrypted {} })')
+  end)
+
   it("explains that a standard global is not available", function()
     assert.equal("mine.lua:1: Lua's 'os' is not available in a stack file; "
       .. 'to read an environment variable, use env("NAME", default)',
