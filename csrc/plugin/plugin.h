@@ -13,7 +13,8 @@
  * the functions that are marked NEAP_EXPORT in the headers below, which the dynamic linker resolves
  * when the loader (bind/plugin.c) opens it.
  *
- * The loader rejects a plug-in that was built with a different NEAP_ABI or NEAP_LAYOUT_HASH. */
+ * The loader rejects a plug-in that was built with a different NEAP_ABI or NEAP_LAYOUT_HASH. If a
+ * process has both the Lua module and libneap, only the first of them can load plug-ins. */
 
 #ifndef NEAP_PLUGIN_PLUGIN_H
 #define NEAP_PLUGIN_PLUGIN_H
