@@ -474,18 +474,6 @@ static int loop_fd(lua_State *L)
   return 1;
 }
 
-/* core.loop_next(world) -> time
- * Returns the time (ns) at which an external event loop must call core.step even if there is no
- * I/O. Returns math.huge if no timer is running and no work is queued. */
-static int loop_next(lua_State *L)
-{
-  struct neap_bind *bind = neap_bind_enter(L);
-  uint64_t at = neap_real_next(bind->world);
-  neap_bind_leave(bind);
-  lua_pushnumber(L, at == UINT64_MAX ? HUGE_VAL : (lua_Number)at);
-  return 1;
-}
-
 /* Calls neap_real_arm(). `deadline` may be infinite. */
 NEAP_EXPORT int neap_bind_loop_arm(struct neap_world *world, double deadline)
 {
@@ -501,6 +489,5 @@ NEAP_EXPORT void neap_bind_loop_wake(struct neap_world *world)
 
 const luaL_Reg neap_bind_loop_functions[] = {
   {"loop_fd", loop_fd},
-  {"loop_next", loop_next},
   {NULL, NULL},
 };

@@ -275,13 +275,6 @@ static struct neap_msg **link_at(struct neap_batch *batch, uint32_t index)
   return index && *link ? link : NULL;
 }
 
-struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t index)
-{
-  struct neap_batch *batch = neap_held(world);
-  struct neap_msg **link = batch ? link_at(batch, index) : NULL;
-  return link ? *link : NULL;
-}
-
 static struct neap_msg **find_held(
   const struct neap_world *world, uint32_t index, char *reason, size_t size)
 {

@@ -139,9 +139,6 @@ void neap_breakpoints_on_stack_close(struct neap_stack *stack);
 
 /* Returns the message batch (borrowed) at which the simulation is halted, or NULL if none. */
 struct neap_batch *neap_held(const struct neap_world *world);
-/* Returns message `index` (1-based, borrowed) of the batch at which the simulation is halted, or
- * NULL if there is none. */
-struct neap_msg *neap_held_at(const struct neap_world *world, uint32_t index);
 
 /* A new value for a header field. */
 struct neap_held_field {

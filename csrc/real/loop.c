@@ -210,9 +210,7 @@ static bool spin(struct real *real)
       neap_real_read(real->last_active);
     else
       poll_all(real);
-    if (!real->saw_traffic && !real->watcher_called) continue;
-    real->counts.yielded++;
-    return true;
+    if (real->saw_traffic || real->watcher_called) return true;
   }
   if (spin_limit == LONG_SPIN) real->spin_backoff = SPIN_BACKOFF;
   return false;

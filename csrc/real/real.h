@@ -67,7 +67,6 @@ int neap_real_arm(struct neap_world *world, uint64_t until);
 struct neap_real_counts {
   uint64_t rounds;  /* Loop iterations. */
   uint64_t blocked; /* Iterations that blocked in the kernel. */
-  uint64_t yielded; /* Iterations that found work after sched_yield(), without blocking. */
 };
 
 /* Returns the event loop statistics. The pointer is valid until the world is freed. */

@@ -174,13 +174,6 @@ void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
   maybe_shrink(w, steps);
 }
 
-uint64_t neap_window_contiguous(const struct neap_window *w)
-{
-  uint64_t end = w->hd;
-  while (end != w->high && *ring_entry(w, end + 1)) end++;
-  return end;
-}
-
 uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to)
 {
   if (!neap_seqno_after(from, w->hd)) from = w->hd + 1;

@@ -68,14 +68,6 @@ const char *neap_sim_hash(const struct neap_world *world, char *text)
   return text;
 }
 
-void neap_sim_hash_app_event(
-  struct neap_world *world, const char *name, const void *bytes, size_t len)
-{
-  struct sim *sim = neap_sim_of(world);
-  neap_sim_hash_event(
-    sim, SIM_APP_EVENT, neap_sim_host_find(sim, name), neap_sim_checksum(bytes, len));
-}
-
 const struct neap_sim_counts *neap_sim_counts(const struct neap_world *world)
 {
   return &neap_sim_of(world)->counts;

@@ -201,10 +201,6 @@ void neap_sim_pending(const struct neap_world *world, char *text, size_t size);
  * covers the time and contents of all packet events, timer expiries and injected faults so far, so
  * equal hashes show that a simulation was reproduced. */
 const char *neap_sim_hash(const struct neap_world *world, char *text);
-/* Mixes an application event at member `name`, such as a delivery, into the hash that shows whether
- * two simulation runs were identical. `bytes` describes the event. */
-void neap_sim_hash_app_event(
-  struct neap_world *world, const char *name, const void *bytes, size_t len);
 
 /* Reasons for packet loss. Do not reorder them: the values are included in the hash that verifies
  * the replay of a recorded simulation. */

@@ -79,10 +79,8 @@ static void compare(struct neap_window *w, struct model *model)
   }
   NEAP_ASSERT(!neap_window_get(w, model->low) && !neap_window_get(w, model->high + 1));
   NEAP_ASSERT(w->stored == stored && w->waiting == waiting);
-  uint64_t end = model->hd, missing = model->hd + 1;
-  while (end != model->high && *model_entry(model, end + 1)) end++;
+  uint64_t missing = model->hd + 1;
   while (missing != model->high + 1 && *model_entry(model, missing)) missing++;
-  NEAP_ASSERT(neap_window_contiguous(w) == end);
   if (missing) /* neap_window_missing() cannot report seqno 0, which means "none". */
     NEAP_ASSERT(neap_window_missing(w, model->low, model->high) ==
                 (missing == model->high + 1 ? 0 : missing));

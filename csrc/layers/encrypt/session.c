@@ -205,10 +205,10 @@ static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_sessio
 }
 
 static void raise_repeat_request(
-  struct encrypt *e, struct encrypt_session *s, const struct neap_addr *from)
+  struct encrypt *e, struct encrypt_session *s)
 {
   s->needs_event = false;
-  neap_event_up(&e->layer, &NEAP_EVENT(repeat_request, .addr = *from));
+  neap_event_up(&e->layer, &NEAP_EVENT(repeat_request));
   neap_stack_ready(e->layer.stack);
 }
 
@@ -251,7 +251,7 @@ static enum neap_unseal_result on_handshake(
     }
   }
   /* The other side accepts what follows a reply, so a request can be repeated right behind it. */
-  if (answer->slab || (s->windows && s->needs_event)) raise_repeat_request(e, s, packet->from);
+  if (answer->slab || (s->windows && s->needs_event)) raise_repeat_request(e, s);
   return NEAP_UNSEAL_HANDSHAKE;
 }
 
