@@ -46,7 +46,7 @@ enum neap_fault {
 };
 
 /* Returns the name of a fault, such as "short", as a static string. */
-const char *neap_fault_text(enum neap_fault fault);
+NEAP_EXPORT const char *neap_fault_text(enum neap_fault fault);
 
 /* A read position in a borrowed buffer, and the first decoding error encountered. */
 struct neap_reader {

@@ -121,11 +121,6 @@ NEAP_EXPORT struct neap_journal_entry *neap_bind_journal(struct neap_channel *ch
   return neap_journal_at(journal, journal->written - 1 - (uint64_t)back);
 }
 
-NEAP_EXPORT void neap_bind_journal_undone(struct neap_channel *channel, uint64_t set)
-{
-  neap_journal_mark_undone(&channel->journal, set);
-}
-
 /* Stores the latest view event, so that Lua's pointers to the view's members stay valid. Takes
  * ownership of `event`, which may be NULL, and frees the event stored before. */
 NEAP_EXPORT void neap_bind_retain_view(struct neap_channel *channel, struct neap_event *event)
@@ -136,6 +131,7 @@ NEAP_EXPORT void neap_bind_retain_view(struct neap_channel *channel, struct neap
   if (previous) neap_channel_free_event(previous);
 }
 
+/* Returns a double, because LuaJIT's interpreter would allocate an int64_t for each message. */
 NEAP_EXPORT double neap_bind_send(struct neap_channel *channel, const struct neap_send *send)
 {
   return (double)neap_channel_send(channel, send);
@@ -170,12 +166,6 @@ NEAP_EXPORT double neap_bind_flush_sent(
 {
   return (double)(to ? neap_channel_flush_sent(channel, to, timeout)
                      : neap_channel_flush_sent_all(channel, timeout));
-}
-
-NEAP_EXPORT double neap_bind_request_flush(
-  struct neap_channel *channel, uint64_t timeout, const char **reason)
-{
-  return (double)neap_channel_flush(channel, timeout, reason);
 }
 
 NEAP_EXPORT void neap_bind_msg_free(struct neap_msg *m)
@@ -278,25 +268,7 @@ NEAP_EXPORT const char *neap_bind_guarantee(int index, const char **doc)
   return neap_guarantees[index].name;
 }
 
-/* Returns true if the stack of `layer` provides `guarantee` to the application. */
-NEAP_EXPORT bool neap_bind_provides(const struct neap_layer *layer, const char *guarantee)
-{
-  return neap_stack_provides(layer->stack, guarantee);
-}
-
-/* ---- State transfer and view policy ---- */
-
-NEAP_EXPORT double neap_bind_get_state(
-  struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason)
-{
-  return (double)neap_channel_get_state(channel, provider, timeout, reason);
-}
-
-NEAP_EXPORT double neap_bind_write_state(struct neap_channel *channel, uint32_t request_id,
-  const char *data, size_t len, uint64_t total_bytes)
-{
-  return (double)neap_channel_write_state(channel, request_id, data, len, total_bytes);
-}
+/* ---- Digests ---- */
 
 /* core.state_digest(world, channel_id, event_kind, request_id) -> code
  * Reports that the application starts or has finished reading its state for a transfer. The event

@@ -228,12 +228,6 @@ NEAP_EXPORT int neap_wire_builtin_header(int n, struct neap_wire_hdr *hdr)
   return 0;
 }
 
-/* Returns the name of a message type, such as "msg" for nakack's type 1, or NULL. */
-NEAP_EXPORT const char *neap_wire_type_name(const struct neap_wire_hdr *hdr, int type)
-{
-  return neap_header_type_name(hdr->header, type);
-}
-
 /* Fills in `hdr` with the definition of a structure that is sent in message payloads, such as
  * "view" or "join_rsp". Returns 1, or 0 if `name` is unknown. Before encoding or decoding, the
  * caller must point hdr->data at hdr->size zeroed bytes. */

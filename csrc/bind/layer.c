@@ -494,12 +494,6 @@ NEAP_EXPORT void neap_bind_timer_stop(struct neap_bind_layer *l, int number)
   neap_timer_stop(&l->timers[number]->timer);
 }
 
-/* Records that the layer has Lua state for `peer`, so that its peer_gone handler is called. */
-NEAP_EXPORT void neap_bind_peer_track(struct neap_layer *layer, struct neap_peer *peer)
-{
-  neap_peer_state(layer, peer);
-}
-
 NEAP_EXPORT double neap_bind_layer_random(struct neap_layer *layer, double bound)
 {
   return (double)neap_layer_random(layer, (uint64_t)bound);

@@ -32,11 +32,6 @@ NEAP_EXPORT void neap_bind_msg_redirect(
   neap_msg_set_to(m, to);
 }
 
-NEAP_EXPORT double neap_bind_pending_arrival(const struct neap_msg *m)
-{
-  return (double)neap_custody_pending_arrival(m);
-}
-
 NEAP_EXPORT struct neap_msg *neap_bind_msg_unpack(
   struct neap_layer *layer, const char *bytes, int len)
 {

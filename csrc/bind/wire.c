@@ -52,12 +52,6 @@ NEAP_EXPORT void neap_wire_free(struct neap_wire *wire)
   free(wire);
 }
 
-/* Returns the description of an enum neap_fault. */
-NEAP_EXPORT const char *neap_wire_fault(int fault)
-{
-  return neap_fault_text((enum neap_fault)fault);
-}
-
 /* ---- Decoding ---- */
 
 /* Decodes the header of a packet; neap_wire_next() then decodes its messages. `bytes` is not copied

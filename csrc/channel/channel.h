@@ -305,7 +305,7 @@ enum { NEAP_FLUSH_TIMEOUT_SECONDS = 30 };
  * NEAP_TIMEOUT_DEFAULT. Returns a positive request id, for which one flush_done event follows
  * unless the stack closes first. The errors are NEAP_NOT_JOINED, NEAP_CLOSED and NEAP_REFUSED.
  * `*reason` is a static text for the last, and else NULL. */
-int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const char **reason);
+NEAP_EXPORT int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const char **reason);
 
 /* ---- Receiving ---- */
 
@@ -402,7 +402,7 @@ struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool f
  * Returns the positive request id that the events carry, or 0 if there is nothing to fetch because
  * this member is alone or is `provider`. The errors are NEAP_NOT_JOINED, NEAP_CLOSED,
  * NEAP_NOT_A_MEMBER and NEAP_REFUSED. `*reason` is a static text for these two, and else NULL. */
-int64_t neap_channel_get_state(
+NEAP_EXPORT int64_t neap_channel_get_state(
   struct neap_channel *channel, struct neap_peer *provider, uint64_t timeout, const char **reason);
 
 /* Copies as much of `data` as flow control allows into chunks, and sends them to the requester.
@@ -410,7 +410,7 @@ int64_t neap_channel_get_state(
  *
  * Returns the number of bytes accepted. If that is less than `len`, write the rest after the next
  * state_credit event. Returns NEAP_CLOSED if the transfer has ended. */
-int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_id,
+NEAP_EXPORT int64_t neap_channel_write_state(struct neap_channel *channel, uint32_t request_id,
   const void *data, size_t len, uint64_t total_bytes);
 
 /* The arguments of neap_channel_send_state. */

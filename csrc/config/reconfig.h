@@ -103,7 +103,7 @@ struct neap_journal_entry *neap_journal_at(const struct neap_journal *journal, u
 
 /* Records that a group of parameter changes was reverted, by setting `undone` in every journal
  * entry whose `set` field equals `set`. */
-void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set);
+NEAP_EXPORT void neap_journal_mark_undone(struct neap_journal *journal, uint64_t set);
 
 /* Frees all entries and leaves the journal empty. */
 void neap_journal_free(struct neap_journal *journal);

@@ -61,7 +61,7 @@ void neap_custody_take_batch(struct neap_layer *layer, struct neap_batch *batch,
 
 /* Returns 0 unless `m` has a pending record. Otherwise returns its position in the order of
  * arrival, from 1, which is negated for a message from above. */
-int64_t neap_custody_pending_arrival(const struct neap_msg *m);
+NEAP_EXPORT int64_t neap_custody_pending_arrival(const struct neap_msg *m);
 
 /* Prepares a message for leaving the layer, and ends its custody if it has a record. */
 void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up);

@@ -62,6 +62,6 @@ int neap_find_provider(struct neap_layer *const *layers, unsigned count, const c
 
 /* Returns true if a running stack, with its current parameters, provides the property `guarantee`
  * (such as "mcast_fifo") to the application. */
-bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);
+NEAP_EXPORT bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);
 
 #endif

@@ -588,7 +588,7 @@ struct neap_type_name_table {
 extern const struct neap_type_name_table neap_type_name_tables[];
 
 /* Returns the static name for the value `type` of a header's type field, or NULL if it has none. */
-const char *neap_header_type_name(const struct neap_header *header, int64_t type);
+NEAP_EXPORT const char *neap_header_type_name(const struct neap_header *header, int64_t type);
 
 /* Returns true if `name` is the name of `type`, ignoring case. */
 bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name);

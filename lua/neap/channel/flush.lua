@@ -22,7 +22,7 @@ function flush.start(private, limit)
   if private.closed or private.layer_error then return C.NEAP_CLOSED, private.layer_error end
   private.world:input { "flush", private.label, limit }
   local reason = ffi.new "const char *[1]"
-  local id = C.neap_bind_request_flush(private.pointer, limit, reason)
+  local id = tonumber(C.neap_channel_flush(private.pointer, limit, reason))
   return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
 end
 

@@ -249,7 +249,7 @@ end
 local function mark_undone(channel, set)
   local private = channel[PRIVATE]
   private.world:input { "undone", private.label, tonumber(set) }
-  C.neap_bind_journal_undone(private.pointer, set)
+  C.neap_journal_mark_undone(private.pointer.journal, set)
 end
 
 -- ---- Mode switches ------------------------------------------------------------------------------

@@ -79,8 +79,8 @@ end
 ---@param total number size of the whole state, or 0
 ---@return integer accepted bytes, or a negative error code
 function State:try_write(request_id, text, offset, total)
-  local accepted = C.neap_bind_write_state(self.private.pointer, request_id,
-    ffi.cast("const char *", text) + offset, #text - offset, total)
+  local accepted = tonumber(C.neap_channel_write_state(self.private.pointer, request_id,
+    ffi.cast("const char *", text) + offset, #text - offset, total))
   if accepted > 0 and self.world.tracks_input then
     self.world:input { "state", self.private.label, "state_write", request_id,
       bytes = text:sub(offset + 1, offset + accepted), time = tonumber(total) }
@@ -355,7 +355,7 @@ end
 ---@return string? reason
 function State:start(provider, limit)
   local reason = ffi.new "const char *[1]"
-  local id = C.neap_bind_get_state(self.private.pointer, provider, limit, reason)
+  local id = tonumber(C.neap_channel_get_state(self.private.pointer, provider, limit, reason))
   if id > 0 then
     self.world:input { "state", self.private.label, "get_state", id, time = limit,
       to = provider and message.address(provider) }

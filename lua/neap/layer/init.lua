@@ -248,7 +248,7 @@ end
 local function pass_held(self)
   local boxes, arrivals = {}, {}
   for _, box in ipairs(self[INSTANCE].held) do
-    local arrival = C.neap_bind_pending_arrival(box.m)
+    local arrival = tonumber(C.neap_custody_pending_arrival(box.m))
     if arrival ~= 0 and not boxes[arrival] then table.insert(arrivals, arrival) end
     if not boxes[arrival] or box.arrival ~= 0 then boxes[arrival] = box end
   end

@@ -649,7 +649,7 @@ end
 local function create_state(instance, peer)
   local create = instance.class.definition.peer
   local state = create and create(instance.object, message.name(peer)) or {}
-  C.neap_bind_peer_track(pointer(instance), peer)
+  C.neap_peer_state_create(pointer(instance), peer)
   instance.states[peer.slot] = state
   instance.names[peer.slot], instance.peers[peer.slot] = message.name(peer), peer
   instance.max_slot = math.max(instance.max_slot, peer.slot)
@@ -1034,7 +1034,7 @@ end
 -- for an event and close it when the layer closes. C only borrows `peer`, so the tracker is also
 -- closed when that is gone.
 local function new_tracker(instance, c, peer, class)
-  C.neap_bind_peer_track(pointer(instance), peer)
+  C.neap_peer_state_create(pointer(instance), peer)
   local tracker = { c = c, key = tostring(c), instance = instance, slot = peer.slot,
     address = message.address(peer) }
   setmetatable(tracker, class)

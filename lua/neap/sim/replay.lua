@@ -221,7 +221,7 @@ end
 -- run.
 function actions.undone(self, entry)
   local _, private = channel_of(self, entry)
-  if private.pointer then C.neap_bind_journal_undone(private.pointer, entry[3]) end
+  if private.pointer then C.neap_journal_mark_undone(private.pointer.journal, entry[3]) end
 end
 
 function actions.op(self, entry)

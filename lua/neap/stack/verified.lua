@@ -28,7 +28,7 @@ local function provided_by(description, layers)
   local provided = keys.set(core.guarantees(prepared.spec, prepared))
   for _, layer in ipairs(layers or {}) do
     for _, name in ipairs(keys.sorted(guarantees.of(layer.class, "provides"))) do
-      if C.neap_bind_provides(layer.pointer, name) then provided[name] = true end
+      if C.neap_stack_provides(layer.pointer.stack, name) then provided[name] = true end
     end
   end
   provided.jgroups5 = nil -- It describes the wire format, not the behaviour in a run.

@@ -77,7 +77,8 @@ local function label_of(hdr) return hdr.label ~= nil and ffi.string(hdr.label) o
 
 local function to_header(hdr)
   local fields, order = Field.fields(hdr)
-  local type_name = type(fields.type) == "number" and C.neap_wire_type_name(hdr, fields.type)
+  local type_name = type(fields.type) == "number"
+    and C.neap_header_type_name(hdr.header, fields.type)
   return {
     name = ffi.string(hdr.name), protocol = hdr.protocol, class = hdr.class_, label = label_of(hdr),
     type_name = type_name and type_name ~= nil and ffi.string(type_name) or nil,
@@ -384,7 +385,7 @@ local function read_declaration(hdr)
       doc = ffi.string(value.doc) }, value, fields)
   end
   for type = 0, HEADER_TYPE_MAX do
-    local type_name = hdr.protocol > 0 and C.neap_wire_type_name(hdr, type) or nil
+    local type_name = hdr.protocol > 0 and C.neap_header_type_name(hdr.header, type) or nil
     if type_name ~= nil then
       type_names = type_names or {}
       type_names[type] = ffi.string(type_name)

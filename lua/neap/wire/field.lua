@@ -50,7 +50,7 @@ Field.scratch = scratch
 ---@param number integer error code of the C codec
 ---@return string
 function Field.fault(number)
-  return ffi.string(C.neap_wire_fault(number))
+  return ffi.string(C.neap_fault_text(number))
 end
 
 --- Converts bytes to hexadecimal.
