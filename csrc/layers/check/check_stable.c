@@ -16,21 +16,11 @@
  * all members' checkers share (debug/oracle.h). */
 
 #include "debug/oracle.h"
+#include "layers/check/pending.h"
 
 #include <stdlib.h>
 
-/* A multicast that was passed up and that the application has not finished processing. */
-struct pending {
-  struct pending *next;
-  uint64_t seqno;
-  /* True if this member fetched a state while the multicast was unprocessed. A state transfer acks
-   * multicasts before they are processed, so the checker allows this one to become stable early. */
-  bool exempt;
-};
-
 struct peer {
-  /* This sender's multicasts that the application has not finished processing. Owned, unordered
-   * list. */
   struct pending *pending;
 };
 
@@ -104,13 +94,9 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to || !neap_msg_is_reliable(m)) continue;
     struct peer *p = neap_peer_state(layer, m->from);
-    struct pending *b = calloc(1, sizeof *b);
-    NEAP_ASSERT(b);
-    *b = (struct pending){p->pending, m->seqno, c->awaiting_state};
-    p->pending = b;
+    pending_add(layer, &p->pending, m)->exempt = c->awaiting_state;
     c->unapplied++;
     c->delivered++;
-    neap_msg_watch(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }
@@ -118,14 +104,7 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
 static void on_consumed(struct check_stable *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
-  for (struct pending **at = p ? &p->pending : NULL; at && *at; at = &(*at)->next) {
-    if ((*at)->seqno != event->tag) continue;
-    struct pending *b = *at;
-    *at = b->next;
-    free(b);
-    c->unapplied--;
-    return;
-  }
+  if (p && pending_remove(&p->pending, event->tag)) c->unapplied--;
 }
 
 /* ---- Holds ---- */
@@ -281,12 +260,7 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
 {
   struct check_stable *c = (struct check_stable *)layer;
   struct peer *p = state;
-  while (p->pending) {
-    struct pending *next = p->pending->next;
-    free(p->pending);
-    p->pending = next;
-    c->unapplied--;
-  }
+  c->unapplied -= pending_clear(&p->pending);
 }
 
 const struct neap_class neap_check_stable = {

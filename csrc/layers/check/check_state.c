@@ -19,18 +19,9 @@
  * (debug/oracle.h). */
 
 #include "debug/oracle.h"
-
-#include <stdlib.h>
-
-/* A multicast that was passed up and that the application has not finished processing. */
-struct pending {
-  struct pending *next;
-  uint64_t seqno;
-};
+#include "layers/check/pending.h"
 
 struct peer {
-  /* This sender's multicasts that the application has not finished processing. Owned, unordered
-   * list. */
   struct pending *pending;
   uint64_t highest_applied;
   /* A merge has skipped the stream to this seqno. Digests say nothing about earlier multicasts. */
@@ -233,14 +224,10 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
     /* A checker that was inserted at run time does not know the digests of an earlier state. */
     if (!layer->inserted || c->fetching || c->states_received) check_delivery(c, m);
     struct peer *p = neap_peer_state(layer, m->from);
-    struct pending *b = calloc(1, sizeof *b);
-    NEAP_ASSERT(b);
-    *b = (struct pending){p->pending, m->seqno};
-    p->pending = b;
+    pending_add(layer, &p->pending, m);
     c->unapplied++;
     c->delivered++;
     c->delivered_in_view++;
-    neap_msg_watch(layer, m, m->seqno, 0);
   }
   neap_pass_up(layer, batch);
 }
@@ -248,15 +235,9 @@ static void check_state_up(struct neap_layer *layer, struct neap_batch *batch)
 static void on_consumed(struct check_state *c, const struct neap_msg_consumed_event *event)
 {
   struct peer *p = neap_peer_state_find(&c->layer, event->peer);
-  for (struct pending **at = p ? &p->pending : NULL; at && *at; at = &(*at)->next) {
-    if ((*at)->seqno != event->tag) continue;
-    struct pending *b = *at;
-    *at = b->next;
-    if (b->seqno > p->highest_applied) p->highest_applied = b->seqno;
-    free(b);
-    c->unapplied--;
-    return;
-  }
+  if (!p || !pending_remove(&p->pending, event->tag)) return;
+  if (event->tag > p->highest_applied) p->highest_applied = event->tag;
+  c->unapplied--;
 }
 
 static enum neap_verdict check_state_event(
@@ -292,12 +273,7 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
 {
   struct check_state *c = (struct check_state *)layer;
   struct peer *p = state;
-  while (p->pending) {
-    struct pending *next = p->pending->next;
-    free(p->pending);
-    p->pending = next;
-    c->unapplied--;
-  }
+  c->unapplied -= pending_clear(&p->pending);
 }
 
 const struct neap_class neap_check_state = {
