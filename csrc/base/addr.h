@@ -80,6 +80,13 @@ static inline bool neap_addr_is_group(const struct neap_addr *a)
          (a->size == 4 ? (a->bytes[0] & 0xf0) == 0xe0 : a->bytes[0] == 0xff);
 }
 
+/* Returns true if the IP address `a` is in 127.0.0.0/8 or is ::1. */
+static inline bool neap_addr_is_loopback(const struct neap_addr *a)
+{
+  static const uint8_t ipv6[16] = {[15] = 1};
+  return a->size == 4 ? a->bytes[0] == 127 : !memcmp(a->bytes, ipv6, sizeof ipv6);
+}
+
 /* Returns -1, 0 or 1 if `a` sorts before, with or after `b`. UUIDs compare as two signed 64-bit
  * halves, as in JGroups, so that all members of a mixed group elect the same leader. */
 NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);

@@ -27,6 +27,12 @@ struct neap_slice {
   uint32_t len;
 };
 
+/* Returns the bytes of a C string, without the terminator. */
+static inline struct neap_slice neap_text_slice(const char *text)
+{
+  return (struct neap_slice){(const uint8_t *)text, (uint32_t)strlen(text)};
+}
+
 /* Reasons for rejecting a packet; the transport counts each. Keep in sync with neap_fault_text. */
 enum neap_fault {
   NEAP_FAULT_NONE,

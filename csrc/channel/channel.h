@@ -305,7 +305,8 @@ enum { NEAP_FLUSH_TIMEOUT_SECONDS = 30 };
  * NEAP_TIMEOUT_DEFAULT. Returns a positive request id, for which one flush_done event follows
  * unless the stack closes first. The errors are NEAP_NOT_JOINED, NEAP_CLOSED and NEAP_REFUSED.
  * `*reason` is a static text for the last, and else NULL. */
-NEAP_EXPORT int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const char **reason);
+NEAP_EXPORT int64_t neap_channel_flush(
+  struct neap_channel *channel, uint64_t timeout, const char **reason);
 
 /* ---- Receiving ---- */
 

@@ -119,6 +119,12 @@ bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
   return neap_addr_compare(&a->addr, &b->addr) > 0;
 }
 
+bool neap_peer_has_name(const struct neap_peer *peer, const char *name)
+{
+  char text[NEAP_ADDR_TEXT];
+  return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
+}
+
 const char *neap_peer_text(const struct neap_peer *peer, char *text)
 {
   if (!peer->name[0]) return neap_addr_text(&peer->addr, text);

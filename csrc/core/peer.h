@@ -126,6 +126,9 @@ NEAP_EXPORT void neap_peer_release(struct neap_layer *layer, struct neap_peer *p
  * buffer must hold NEAP_ADDR_TEXT bytes. */
 NEAP_EXPORT const char *neap_peer_text(const struct neap_peer *peer, char *text);
 
+/* Returns true if `name` is the name of `peer`, or its address as text. */
+bool neap_peer_has_name(const struct neap_peer *peer, const char *name);
+
 /* Sets the logical name. A name that is too long is truncated at a UTF-8 character boundary. */
 void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len);
 

@@ -3,6 +3,7 @@
 #include "debug/match.h"
 
 #include "base/text.h"
+#include "core/stack.h"
 #include "core/attr.h"
 #include "base/error.h"
 #include "wire/packet.h"
@@ -434,4 +435,20 @@ int neap_rule_parse(
       return NEAP_CONFIG;
   }
   return count;
+}
+
+static bool address_of(const void *context, const char *name, struct neap_addr *addr)
+{
+  const struct neap_stack *stack = context;
+  const struct neap_view *view = stack->view;
+  const struct neap_peer *found = neap_peer_has_name(stack->self, name) ? stack->self : NULL;
+  for (uint32_t i = 0; view && i < view->count && !found; i++)
+    if (neap_peer_has_name(view->members[i], name)) found = view->members[i];
+  if (found) *addr = found->addr;
+  return found != NULL;
+}
+
+struct neap_rule_context neap_rule_context_of(const struct neap_stack *stack)
+{
+  return (struct neap_rule_context){&stack->registry, address_of, stack};
 }

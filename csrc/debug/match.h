@@ -68,6 +68,9 @@ struct neap_rule_context {
   const void *context;
 };
 
+/* Returns the context in which a name means the member of `stack` or a member of its view. */
+struct neap_rule_context neap_rule_context_of(const struct neap_stack *stack);
+
 /* Builds a rule from copies of `terms`, validating their names and types against the headers in
  * `registry`. Returns 0, or a negative code with a message in `error` and nothing to free. */
 int neap_rule_init(struct neap_rule *rule, const struct neap_registry *registry,

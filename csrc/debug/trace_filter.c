@@ -28,29 +28,12 @@ enum {
 
 /* ---- Matching ---- */
 
-static bool has_name(const struct neap_peer *peer, const char *name)
-{
-  char text[NEAP_ADDR_TEXT];
-  return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
-}
-
-static bool address_of(const void *context, const char *name, struct neap_addr *addr)
-{
-  const struct neap_stack *stack = context;
-  const struct neap_view *view = stack->view;
-  const struct neap_peer *found = has_name(stack->self, name) ? stack->self : NULL;
-  for (uint32_t i = 0; view && i < view->count && !found; i++)
-    if (has_name(view->members[i], name)) found = view->members[i];
-  if (found) *addr = found->addr;
-  return found != NULL;
-}
-
 bool neap_filter_matches_msg(const struct neap_filter *filter, const struct neap_msg *m)
 {
   const struct neap_rule *rule = &filter->rule;
-  struct neap_rule_context ctx = {&m->stack->registry, address_of, m->stack};
-  if (rule->from && !has_name(m->from, rule->from)) return false;
-  if (rule->to && !(m->to && has_name(m->to, rule->to))) return false;
+  struct neap_rule_context ctx = neap_rule_context_of(m->stack);
+  if (rule->from && !neap_peer_has_name(m->from, rule->from)) return false;
+  if (rule->to && !(m->to && neap_peer_has_name(m->to, rule->to))) return false;
   return neap_rule_matches(rule, &ctx, m);
 }
 

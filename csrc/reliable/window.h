@@ -132,7 +132,6 @@ NEAP_EXPORT void neap_window_purge(struct neap_window *w, uint64_t seqno, bool f
 NEAP_EXPORT void neap_window_release(
   struct neap_window *w, uint64_t seqno, uint64_t *bytes, uint64_t *messages);
 
-
 /* Returns the first seqno in [from, to] that is neither delivered nor stored, or 0 if there is
  * none. Seqnos after `high` count as missing, which detects the loss of the last messages of a
  * burst. */

@@ -24,12 +24,6 @@ static void add_addr(struct neap_dns_query *query, struct neap_addr addr, uint16
   if (query->count < NEAP_DNS_MAX_ADDRS) query->addrs[query->count++] = addr;
 }
 
-static bool is_loopback(const struct neap_addr *addr)
-{
-  static const uint8_t ipv6[16] = {[15] = 1};
-  return addr->size == 4 ? addr->bytes[0] == 127 : !memcmp(addr->bytes, ipv6, sizeof ipv6);
-}
-
 /* Adds the addresses of `name`, which is an IP address or the name of a host. Members that bind to
  * loopback get the addresses of their hosts, so a loopback address stands for all of these. */
 static void add_host(
@@ -37,7 +31,7 @@ static void add_host(
 {
   struct neap_addr addr;
   bool is_numeric = neap_addr_parse_host(name, &addr);
-  bool is_local = is_numeric ? is_loopback(&addr) : !strcmp(name, "localhost");
+  bool is_local = is_numeric ? neap_addr_is_loopback(&addr) : !strcmp(name, "localhost");
   if (is_numeric && !is_local) {
     if (addr.size == query->addr_size || !strcmp(name, query->name)) add_addr(query, addr, port);
     return;

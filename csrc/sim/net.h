@@ -242,7 +242,7 @@ enum sim_event {
   SIM_RESUMED,
   SIM_KILLED,
   SIM_INJECTED,
-  SIM_UNUSED, /* Keeps the values below, on which the hashes of recordings depend. */
+  SIM_UNUSED,       /* Keeps the values below, on which the hashes of recordings depend. */
   SIM_STEPPED,      /* A paused member was single-stepped. */
   SIM_MAILBOX_EDIT, /* The user modified a queued message at a breakpoint. */
   SIM_STREAM,

@@ -204,8 +204,7 @@ static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_sessio
     e, cause->key, NEAP_SEALED_HANDSHAKE, false, (struct neap_slice){bytes, sizeof bytes});
 }
 
-static void raise_repeat_request(
-  struct encrypt *e, struct encrypt_session *s)
+static void raise_repeat_request(struct encrypt *e, struct encrypt_session *s)
 {
   s->needs_event = false;
   neap_event_up(&e->layer, &NEAP_EVENT(repeat_request));

@@ -62,25 +62,15 @@ static void update_gauges(struct delay *d)
 }
 
 /* Passes on the messages that are due and schedules the timer for the next one. */
-static void release_due(struct delay *d, struct neap_delay_queue *queue)
+static void release_due(struct neap_delay_queue *queue)
 {
+  struct delay *d = (struct delay *)queue->layer;
   struct neap_batch out = {0};
   uint64_t now = neap_now(&d->layer);
   neap_delay_queue_pop(queue, now, UINT32_MAX, &out);
   neap_delay_queue_pass(queue, &out);
   neap_delay_queue_schedule(queue, neap_delay_queue_min_key(queue) - now);
   update_gauges(d);
-}
-
-static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  release_due((struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, timer));
-}
-
-static void on_background_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  release_due(
-    (struct delay *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, background_timer));
 }
 
 static void resize(struct delay *d, struct neap_delay_queue *queue)
@@ -92,8 +82,8 @@ static void resize(struct delay *d, struct neap_delay_queue *queue)
 static int delay_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct delay *d = (struct delay *)layer;
-  neap_delay_queue_open(&d->up_queue, layer, true, on_timer, on_background_timer);
-  neap_delay_queue_open(&d->down_queue, layer, false, on_timer, on_background_timer);
+  neap_delay_queue_open(&d->up_queue, layer, true, release_due);
+  neap_delay_queue_open(&d->down_queue, layer, false, release_due);
   resize(d, &d->up_queue);
   resize(d, &d->down_queue);
   return neap_selector_open(layer, &d->selector, d->when, err);

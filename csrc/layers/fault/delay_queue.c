@@ -41,16 +41,28 @@ static struct neap_msg *pop_min(struct neap_delay_queue *queue)
   return m;
 }
 
-/* Initializes a queue, for incoming messages if `up` is set and for outgoing ones otherwise. Call
- * neap_delay_queue_resize before queueing messages. `fire` is called when a message's delay has
- * passed, and should pass on the messages that are due. `fire_background` does the same for
- * periodic traffic such as heartbeats. */
-void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
-  neap_timer_fn *fire, neap_timer_fn *fire_background)
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  *queue = (struct neap_delay_queue){.layer = layer, .up = up};
-  neap_timer_init(layer, &queue->timer, fire);
-  neap_timer_init_background(layer, &queue->background_timer, fire_background);
+  struct neap_delay_queue *queue = NEAP_CONTAINER_OF(timer, struct neap_delay_queue, timer);
+  queue->release(queue);
+}
+
+static void on_background_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_delay_queue *queue =
+    NEAP_CONTAINER_OF(timer, struct neap_delay_queue, background_timer);
+  queue->release(queue);
+}
+
+/* Initializes a queue, for incoming messages if `up` is set and for outgoing ones otherwise. Call
+ * neap_delay_queue_resize before queueing messages. `release` is called when a message's delay has
+ * passed, and should pass on the messages that are due. */
+void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
+  void (*release)(struct neap_delay_queue *queue))
+{
+  *queue = (struct neap_delay_queue){.layer = layer, .up = up, .release = release};
+  neap_timer_init(layer, &queue->timer, on_timer);
+  neap_timer_init_background(layer, &queue->background_timer, on_background_timer);
 }
 
 /* Sets the capacity, 1 to NEAP_DELAY_QUEUE_MAX. Messages that no longer fit are taken from the
@@ -67,11 +79,6 @@ void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity)
   queue->capacity = capacity;
 }
 
-static void arm(struct neap_delay_queue *queue, struct neap_timer *timer, uint64_t delay)
-{
-  neap_timer_reduce(queue->layer, timer, delay);
-}
-
 /* Queues m, taking ownership, and makes the queue's timer fire within `delay` ns. Messages leave in
  * ascending order of `key`, such as a due time or a random number. The queue must not be full. */
 void neap_delay_queue_push(
@@ -83,8 +90,7 @@ void neap_delay_queue_push(
   for (; i > 1 && before(&queue->heap[i], &queue->heap[i / 2]); i /= 2)
     swap(&queue->heap[i], &queue->heap[i / 2]);
   if (key > queue->max_key) queue->max_key = key;
-  arm(queue, neap_world_of(queue->layer)->background ? &queue->background_timer : &queue->timer,
-    delay);
+  neap_delay_queue_schedule(queue, delay);
 }
 
 /* Returns the sort key of the next message to be released, or UINT64_MAX if the queue is empty. In
@@ -128,8 +134,8 @@ void neap_delay_queue_flush(struct neap_delay_queue *queue)
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 {
   if (!queue->count) return;
-  arm(queue, neap_world_of(queue->layer)->background ? &queue->background_timer : &queue->timer,
-    delay);
+  bool is_background = neap_world_of(queue->layer)->background;
+  neap_timer_reduce(queue->layer, is_background ? &queue->background_timer : &queue->timer, delay);
 }
 
 /* Frees the queued messages and the heap. */

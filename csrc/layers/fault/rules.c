@@ -196,7 +196,7 @@ static int drop_open(struct neap_layer *layer, struct neap_error *err)
 
 static bool is_selected(struct fault *f, const struct neap_msg *m, bool up)
 {
-  if (up && f->from && *f->from && !neap_selector_is_peer(m->from, f->from)) return false;
+  if (up && f->from && *f->from && !neap_peer_has_name(m->from, f->from)) return false;
   if (!neap_random_bool(&f->layer.stack->random, up ? f->up : f->down)) return false;
   for (uint32_t r = 0; r < f->rules; r++)
     if (neap_selector_match(&f->layer, &f->entries[r].selector, m, up)) return true;

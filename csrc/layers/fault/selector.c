@@ -9,34 +9,13 @@ enum { REASON_MAX = 256 };
 
 /* ---- Matching ---- */
 
-/* Returns true if `name` is the name of `peer`, or its address as text. */
-bool neap_selector_is_peer(const struct neap_peer *peer, const char *name)
-{
-  char text[NEAP_ADDR_TEXT];
-  return !strcmp(peer->name, name) || !strcmp(neap_addr_text(&peer->addr, text), name);
-}
-
-/* Looks up a member by the name or address text used in a match rule, and stores its address in
- * *addr. Returns false if `name` matches neither this member nor a member of the view. */
-static bool address_of(const void *context, const char *name, struct neap_addr *addr)
-{
-  const struct neap_layer *layer = context;
-  const struct neap_view *view = layer->stack->view;
-  const struct neap_peer *found =
-    neap_selector_is_peer(neap_self(layer), name) ? neap_self(layer) : NULL;
-  for (uint32_t i = 0; view && i < view->count && !found; i++)
-    if (neap_selector_is_peer(view->members[i], name)) found = view->members[i];
-  if (found) *addr = found->addr;
-  return found != NULL;
-}
-
 static bool endpoints_match(
   const struct neap_layer *layer, const struct neap_rule *rule, const struct neap_msg *m, bool up)
 {
-  if (rule->from && !neap_selector_is_peer(m->from, rule->from)) return false;
+  if (rule->from && !neap_peer_has_name(m->from, rule->from)) return false;
   if (!rule->to) return true;
   const struct neap_peer *to = m->to ? m->to : up ? neap_self(layer) : NULL;
-  return to && neap_selector_is_peer(to, rule->to);
+  return to && neap_peer_has_name(to, rule->to);
 }
 
 /* Returns true if `m` matches the selector's rule. `up` is true for an incoming message. Each match
@@ -44,7 +23,7 @@ static bool endpoints_match(
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up)
 {
-  struct neap_rule_context context = {&layer->stack->registry, address_of, layer};
+  struct neap_rule_context context = neap_rule_context_of(layer->stack);
   if (!(up ? selector->up : selector->down)) return false;
   if (selector->all) return true;
   return endpoints_match(layer, &selector->rule, m, up) &&

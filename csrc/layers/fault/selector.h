@@ -28,7 +28,6 @@ struct neap_selector {
 int neap_selector_parse(struct neap_layer *layer, struct neap_selector *selector, const char *text,
   char *reason, size_t size);
 void neap_selector_free(struct neap_selector *selector);
-bool neap_selector_is_peer(const struct neap_peer *peer, const char *name);
 bool neap_selector_match(
   struct neap_layer *layer, struct neap_selector *selector, const struct neap_msg *m, bool up);
 int neap_selector_open(struct neap_layer *layer, struct neap_selector *selector, const char *when,
@@ -64,14 +63,15 @@ struct neap_delay_queue {
   uint64_t next_id;
   uint64_t max_key; /* Highest sort key, such as a due time, of any message queued so far. */
   bool up;          /* The queue holds incoming messages. */
-  /* Both timers release queued messages. background_timer is used for periodic traffic, such as
+  void (*release)(struct neap_delay_queue *queue);
+  /* Both timers call `release`. background_timer is used for periodic traffic, such as
    * heartbeats, because the simulator ignores that timer when it decides whether the group is
    * idle. */
   struct neap_timer timer, background_timer;
 };
 
 void neap_delay_queue_open(struct neap_delay_queue *queue, struct neap_layer *layer, bool up,
-  neap_timer_fn *fire, neap_timer_fn *fire_background);
+  void (*release)(struct neap_delay_queue *queue));
 void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity);
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay);

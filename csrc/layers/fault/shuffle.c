@@ -51,38 +51,27 @@ static void update_gauges(struct shuffle *s)
 
 /* Passes all queued messages to the next layer. They leave in random order, because each was queued
  * with a random sort key. */
-static void release_shuffled(struct shuffle *s, struct neap_delay_queue *queue)
+static void release_shuffled(struct neap_delay_queue *queue)
 {
+  struct shuffle *s = (struct shuffle *)queue->layer;
   s->shuffled += queue->count;
   s->batches += queue->count != 0;
   neap_delay_queue_flush(queue);
   update_gauges(s);
 }
 
-static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  release_shuffled(
-    (struct shuffle *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, timer));
-}
-
-static void on_background_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  release_shuffled(
-    (struct shuffle *)layer, NEAP_CONTAINER_OF(timer, struct neap_delay_queue, background_timer));
-}
-
 /* Sets how many messages are shuffled together. If that many are queued, passes them on first. */
 static void resize(struct shuffle *s, struct neap_delay_queue *queue, uint64_t size)
 {
-  if (queue->count >= size) release_shuffled(s, queue);
+  if (queue->count >= size) release_shuffled(queue);
   neap_delay_queue_resize(queue, size ? (uint32_t)size : 1);
 }
 
 static int shuffle_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct shuffle *s = (struct shuffle *)layer;
-  neap_delay_queue_open(&s->up_queue, layer, true, on_timer, on_background_timer);
-  neap_delay_queue_open(&s->down_queue, layer, false, on_timer, on_background_timer);
+  neap_delay_queue_open(&s->up_queue, layer, true, release_shuffled);
+  neap_delay_queue_open(&s->down_queue, layer, false, release_shuffled);
   resize(s, &s->up_queue, s->up);
   resize(s, &s->down_queue, s->down);
   return neap_selector_open(layer, &s->selector, s->when, err);
@@ -105,7 +94,7 @@ static void collect(
     neap_delay_queue_push(queue, m, neap_random_next(&s->layer.stack->random), s->max_time);
     if (queue->count < size) continue;
     neap_delay_queue_pass(queue, &out);
-    release_shuffled(s, queue);
+    release_shuffled(queue);
   }
   neap_delay_queue_pass(queue, &out);
   update_gauges(s);
@@ -126,7 +115,7 @@ static void shuffle_up(struct neap_layer *layer, struct neap_batch *batch)
 static enum neap_verdict shuffle_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct shuffle *s = (struct shuffle *)layer;
-  if (event->kind == NEAP_EVENT_VIEW) release_shuffled(s, up ? &s->up_queue : &s->down_queue);
+  if (event->kind == NEAP_EVENT_VIEW) release_shuffled(up ? &s->up_queue : &s->down_queue);
   return NEAP_PASS;
 }
 
@@ -141,8 +130,8 @@ static void shuffle_changed(struct neap_layer *layer, const struct neap_attr *at
 static void shuffle_removing(struct neap_layer *layer)
 {
   struct shuffle *s = (struct shuffle *)layer;
-  release_shuffled(s, &s->up_queue);
-  release_shuffled(s, &s->down_queue);
+  release_shuffled(&s->up_queue);
+  release_shuffled(&s->down_queue);
 }
 
 static void shuffle_close(struct neap_layer *layer)

@@ -21,11 +21,6 @@
 #define OUTCOME_UNKNOWN                                                                            \
   "the coordinator was lost during the change; it may have been committed in another partition"
 
-static struct neap_slice slice_of(const char *text)
-{
-  return (struct neap_slice){(const uint8_t *)text, (uint32_t)strlen(text)};
-}
-
 /* ---- Local requests ---- */
 
 static void report_failure(
@@ -126,7 +121,7 @@ void settings_complete(struct settings *s, const struct outcome *outcome)
   struct neap_text names = neap_text_of(text, sizeof text);
   if (outcome->code == NEAP_TIMEOUT && outcome->epoch && neap_layout_pending(settings_layouts(s)))
     name_awaited(s, &names);
-  struct neap_slice detail = names.len ? slice_of(text) : outcome->text;
+  struct neap_slice detail = names.len ? neap_text_slice(text) : outcome->text;
   if (detail.len)
     event.settings_done.detail = neap_msg_new_bytes(s->layer.stack, detail.at, detail.len);
   neap_event_up(&s->layer, &event);
@@ -148,7 +143,7 @@ void settings_resolve_orphan(struct settings *s, const struct local_request *req
   struct outcome outcome = {.request_id = request->request_id, .epoch = request->epoch};
   if (!request->epoch) {
     outcome.code = NEAP_RESET;
-    outcome.text = slice_of(request->voted ? OUTCOME_UNKNOWN : SETTINGS_VIEW_CHANGED);
+    outcome.text = neap_text_slice(request->voted ? OUTCOME_UNKNOWN : SETTINGS_VIEW_CHANGED);
   }
   settings_complete(s, &outcome);
 }
@@ -188,7 +183,7 @@ void settings_expire_local_requests(struct settings *s, uint64_t now)
     settings_complete(s, &(struct outcome){.request_id = request_id,
                            .code = NEAP_TIMEOUT,
                            .epoch = s->requests[i].epoch,
-                           .text = slice_of(coordinator)});
+                           .text = neap_text_slice(coordinator)});
   }
 }
 
@@ -244,7 +239,7 @@ void settings_on_prepare(struct settings *s, struct neap_peer *from,
   if (request && !code) request->voted = true;
   struct neap_settings_ext_hdr vote = {
     .type = NEAP_SETTINGS_VOTE, .round = hdr->round, .code = (int16_t)code};
-  settings_send(s, from, &vote, slice_of(code ? text : ""));
+  settings_send(s, from, &vote, neap_text_slice(code ? text : ""));
 }
 
 /* ---- View changes ---- */

@@ -48,11 +48,6 @@ void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to)
 
 /* ---- Exceptions ---- */
 
-static struct neap_slice slice_of(const char *text)
-{
-  return (struct neap_slice){(const uint8_t *)text, (uint32_t)strlen(text)};
-}
-
 /* Makes the pending getState call of `to` throw an exception with the message `reason`. */
 void state_jgroups_send_exception(
   struct state_transfer *s, struct neap_peer *to, const char *reason)
@@ -63,8 +58,8 @@ void state_jgroups_send_exception(
   snprintf(text, sizeof text, "%s", reason);
   for (char *at = text; *at; at++)
     if (*at & 0x80) *at = '?'; /* Java rejects a string that is not valid modified UTF-8. */
-  struct neap_exception exception = {.class = slice_of(EXCEPTION_CLASS),
-    .message = slice_of(text),
+  struct neap_exception exception = {.class = neap_text_slice(EXCEPTION_CLASS),
+    .message = neap_text_slice(text),
     .frames = {no_frames, sizeof no_frames}};
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   unsigned count;

@@ -42,12 +42,6 @@ struct host {
   bool is_local;
 };
 
-static bool is_loopback(const struct neap_addr *addr)
-{
-  static const uint8_t ipv6[16] = {[15] = 1};
-  return addr->size == 4 ? addr->bytes[0] == 127 : !memcmp(addr->bytes, ipv6, sizeof ipv6);
-}
-
 static bool is_cached(const struct neap_transport *t, const struct neap_addr *addr)
 {
   const struct neap_addr_entry *p;
@@ -58,10 +52,10 @@ static bool is_cached(const struct neap_transport *t, const struct neap_addr *ad
 
 static struct host examine(struct neap_transport *t, const struct neap_addr *addr)
 {
-  struct host host = {*addr, .is_local = is_loopback(addr) ||
+  struct host host = {*addr, .is_local = neap_addr_is_loopback(addr) ||
                                          neap_addr_same_host(addr, &t->local_addr) ||
                                          neap_addr_same_host(addr, &t->physical_addr)};
-  if (!host.is_local && is_loopback(&t->local_addr))
+  if (!host.is_local && neap_addr_is_loopback(&t->local_addr))
     host.state = NEAP_SEED_LOOPBACK;
   else if (t->seed_state)
     host.state = t->seed_state(t, addr, &host.error);
