@@ -107,6 +107,9 @@ static const struct neap_class class = {.name = NAME, .doc = "Drops the second m
   .breaks = "jgroups5 mcast_reliable ucast_reliable mcast_fifo ucast_fifo",
   .size = sizeof(struct counting), .headers = headers, .attrs = attrs, .open = begin, .down = down,
   .up = up};
+#ifdef OWN_COPY /* With -Bsymbolic, this stands for a second copy of Neap in the process. */
+void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch) {}
+#endif
 #ifndef VERSION
 NEAP_PLUGIN(class);
 #elif VERSION
@@ -142,6 +145,7 @@ describe("a plug-in", function()
       counting = "-DID=2401", low = "-DID=60", older = "-DID=2401 -DVERSION=0",
       shape = "-DID=2401 -DVERSION=1", unit = "-DID=2401 -DUNIT=0",
       outside = "-DID=2401 -DSHIFT=200", inside = "-DID=2401 -DSHIFT=-200",
+      second = "-DID=2401 -DOWN_COPY -Wl,-Bsymbolic",
     } do
       commands[#commands + 1] = ("LD_PRELOAD= cc -w -O0 -fPIC -shared -Icsrc -DNAME='\"%s\"' "
         .. "%s -o %s%s.so %s"):format(name, options, dir, name, source)
@@ -193,6 +197,7 @@ describe("a plug-in", function()
       { "plugin 'older.so'",
         ("plug-in has ABI version %d, expected %d"):format(C.NEAP_ABI + 1, C.NEAP_ABI) },
       { "plugin 'shape.so'", "plug-in was built against incompatible Neap headers" },
+      { "plugin 'second.so'", "plug-in was linked to another copy of Neap in this process" },
       { "plugin 'low.so'", "low: the header id 60 (class 60) is below 2048" },
       { "plugin 'unit.so'",
         "unit.rounds has a NULL unit; use \"\" for an attribute without a unit" },
