@@ -44,13 +44,6 @@ local JOIN_ATTEMPTS = 3
 local POLL_SECONDS = 0.05
 local REPORTED_LINES = 12 -- Per member, in the message of a failed wait.
 
-local function read_file(path)
-  local file = assert(io.open(path))
-  local text = file:read "*a"
-  file:close()
-  return text
-end
-
 local function write_file(path, text)
   local file = assert(io.open(path, "w"))
   file:write(text)
@@ -314,7 +307,7 @@ end
 local function java_command(cluster, name, options, prefix)
   local config = cluster.setting.xml -- JGroups finds it in its jar.
   if options.xml then
-    local original = read_file(interop.xml_path(cluster.setting))
+    local original = build.read(interop.xml_path(cluster.setting))
     local derived = options.xml(original)
     assert(derived ~= original, "the option xml has changed nothing")
     config = write_file(prefix .. ".xml", derived)

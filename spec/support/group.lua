@@ -290,6 +290,20 @@ function Group:call(f)
   return unpack(self:run_until(function() return result end, "100ms", 1000), 1, 8)
 end
 
+--- Like Group:call, but returns the milliseconds that f took before its results.
+function Group:timed(f)
+  return self:call(function()
+    local started = neap.now()
+    local result = { f() }
+    return (neap.now() - started) / 1e6, unpack(result, 1, 7)
+  end)
+end
+
+--- Sends from ann. Returns the elapsed milliseconds, then the results of the send.
+function Group:timed_send(body, options)
+  return self:timed(function() return self.ann:send(body, options) end)
+end
+
 --- Stops loss, duplication and reordering, and runs until all gaps are repaired. This includes a
 --- stability round, which in nak mode is the last resort for detecting a lost last message.
 function Group:quiesce()

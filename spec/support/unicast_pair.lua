@@ -16,6 +16,17 @@ function pair.new(options)
   return group.new(options)
 end
 
+--- Like pair.new, with `defaults` for the parameters of unicast. Runs the group until it is idle.
+function pair.settled(defaults, options)
+  options = options or {}
+  options.with = options.with or {}
+  for name, value in pairs(options.with.unicast or {}) do defaults[name] = value end
+  options.with.unicast = defaults
+  local g = pair.new(options)
+  g.sim:settle()
+  return g
+end
+
 --- Sends the numbers from `first` to `last`, one unicast each.
 function pair.send(g, from, to, first, last) g:send(from, first, last, { to = to }) end
 

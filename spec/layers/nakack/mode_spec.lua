@@ -1,27 +1,14 @@
 -- Switching nakack between nak and ack mode at run time.
 
 local group = require "support.group"
+local nakack_group = require "support.nakack_group"
 local neap = require "neap"
 
-local MS = 1e6
-
-local function new(options)
-  local g = group.new(options or {})
-  g.sim:run "1s"
-  return g
-end
-
-local function nakack(g, name) return g[name].stack.nakack end
+local new, nakack = nakack_group.new, nakack_group.layer
 
 -- Sets a member's mode. Returns the elapsed milliseconds, followed by the results of `set`.
 local function set_mode(g, name, mode)
-  local started, ended, ok, code, detail
-  g:call(function()
-    started = neap.now()
-    ok, code, detail = g[name].stack:set { nakack = { retransmission = mode } }
-    ended = neap.now()
-  end)
-  return (ended - started) / MS, ok, code, detail
+  return g:timed(function() return g[name].stack:set { nakack = { retransmission = mode } } end)
 end
 
 describe("a nakack mode change", function()

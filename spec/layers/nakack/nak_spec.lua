@@ -1,14 +1,11 @@
 -- When nakack sends NAKs, how it retries them, and how the sender responds.
 
 local group = require "support.group"
+local nakack_group = require "support.nakack_group"
+
+local new, nakack = nakack_group.new, nakack_group.layer
 
 local MS = 1e6
-
-local function new(options)
-  local g = group.new(options or {})
-  g.sim:run "1s"
-  return g
-end
 
 -- Drops one of ann's messages once for every receiver.
 local function lose_everywhere(g, body)
@@ -16,8 +13,6 @@ local function lose_everywhere(g, body)
     if name ~= "ann" then g.sim:drop { from = "ann", to = name, body = body, times = 1 } end
   end
 end
-
-local function nakack(g, name) return g[name].stack.nakack end
 
 -- Returns the increase of a member's counter while f runs.
 local function increase(g, name, counter, f)

@@ -2,24 +2,18 @@
 -- for joiners. The other specs in this directory cover individual mechanisms.
 
 local group = require "support.group"
+local nakack_group = require "support.nakack_group"
 local seeds = require "support.seeds"
 
-local MODES = { "nak", "ack" }
+local new, nakack = nakack_group.new, nakack_group.layer
 
--- Creates a group and runs it until the traffic caused by joining has ended.
-local function new(options)
-  local g = group.new(options or {})
-  g.sim:run "1s"
-  return g
-end
+local MODES = { "nak", "ack" }
 
 local function numbers(first, last)
   local list = {}
   for i = first, last do list[#list + 1] = tostring(i) end
   return table.concat(list, " ")
 end
-
-local function nakack(g, name) return g[name].stack.nakack end
 
 -- Returns the highest seqno that the member has sent.
 local function seqno_of(g, name) return nakack(g, name).current_seqno end

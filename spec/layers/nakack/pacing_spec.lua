@@ -1,32 +1,12 @@
 -- nakack's limit on the data that has been sent but not yet received by every member.
 
 local group = require "support.group"
+local nakack_group = require "support.nakack_group"
 local neap = require "neap"
 local random = require "support.random"
 
-local function nakack(g, name) return g[name].stack.nakack end
-
-local function new(options)
-  local g = group.new(options)
-  g.sim:run "1s"
-  return g
-end
-
--- Multicasts `count` messages from ann in a coroutine. g.admitted counts the completed sends.
-local function start_sender(g, count)
-  g.admitted = 0
-  g.sim:spawn(function()
-    for i = 1, count do
-      assert(g.ann:send(("%d %s"):format(i, ("x"):rep(1000))))
-      g.admitted = i
-    end
-  end)
-end
-
-local function assert_in_order(list, count)
-  assert.equal(count, #list)
-  for i, body in ipairs(list) do assert.equal(i, tonumber(body:match "%d+")) end
-end
+local new, nakack = nakack_group.new, nakack_group.layer
+local assert_in_order, start_sender = nakack_group.assert_in_order, nakack_group.start_sender
 
 describe("nakack pacing", function()
   for _, mode in ipairs { "nak", "ack" } do

@@ -1,32 +1,11 @@
 -- nakack's send window: when it blocks the sender and when it is purged.
 
 local group = require "support.group"
+local nakack_group = require "support.nakack_group"
 local neap = require "neap"
 
-local function new(options)
-  local g = group.new(options or {})
-  g.sim:run "1s"
-  return g
-end
-
-local function nakack(g, name) return g[name].stack.nakack end
-
--- Multicasts `count` numbered messages from ann in a coroutine, each with `size` bytes of padding.
--- g.admitted counts the completed sends.
-local function start_sender(g, count, size)
-  g.admitted = 0
-  g.sim:spawn(function()
-    for i = 1, count do
-      assert(g.ann:send(("%d %s"):format(i, ("x"):rep(size))))
-      g.admitted = i
-    end
-  end)
-end
-
-local function assert_in_order(list, count)
-  assert.equal(count, #list)
-  for i, body in ipairs(list) do assert.equal(i, tonumber(body:match "%d+")) end
-end
+local new, nakack = nakack_group.new, nakack_group.layer
+local assert_in_order, start_sender = nakack_group.assert_in_order, nakack_group.start_sender
 
 describe("the nakack send window", function()
   for _, mode in ipairs { "nak", "ack" } do

@@ -6,17 +6,6 @@ local neap = require "neap"
 local SLOW_FD = { timeout = "1000s" } -- fd_all settings under which no member is suspected.
 local MODES = { "nak", "ack" }
 
--- Sends from ann. Returns the elapsed milliseconds, then the results of the send.
-local function timed_send(g, body, options)
-  local elapsed, ok, code, detail
-  g:call(function()
-    local started = neap.now()
-    ok, code, detail = g.ann:send(body, options)
-    elapsed = (neap.now() - started) / 1e6
-  end)
-  return elapsed, ok, code, detail
-end
-
 describe("an rsvp receiver", function()
   it("acks within one round trip, plus the callback time for delivery", function()
     for _, mode in ipairs(MODES) do
@@ -27,9 +16,9 @@ describe("an rsvp receiver", function()
             if msg.body == "slow" and name == "eve" then neap.sleep "7ms" end
             table.insert(g.bodies[name], msg.body)
           end }
-        assert.equal(2, (timed_send(g, "x", { rsvp = ack_on })))
-        assert.equal(ack_on == "delivery" and 9 or 2, (timed_send(g, "slow", { rsvp = ack_on })))
-        assert.equal(2, (timed_send(g, "y", { rsvp = ack_on, to = "dee" })))
+        assert.equal(2, (g:timed_send("x", { rsvp = ack_on })))
+        assert.equal(ack_on == "delivery" and 9 or 2, (g:timed_send("slow", { rsvp = ack_on })))
+        assert.equal(2, (g:timed_send("y", { rsvp = ack_on, to = "dee" })))
         g.sim:close()
       end
     end
@@ -43,10 +32,10 @@ describe("an rsvp receiver", function()
           if msg.body == "callback failed" then error "no good" end
         end }
       for _, name in ipairs(g.names) do g[name]:on("error", function() end) end
-      local elapsed, ok = timed_send(g, "bad", { rsvp = "delivery" })
+      local elapsed, ok = g:timed_send("bad", { rsvp = "delivery" })
       assert.is_true(ok)
       assert.equal(102, elapsed)
-      assert.equal(2, (timed_send(g, "bad", { rsvp = "reception" })))
+      assert.equal(2, (g:timed_send("bad", { rsvp = "reception" })))
       g.sim:close()
     end
   end))
@@ -146,7 +135,7 @@ describe("an rsvp receiver", function()
           nakack = { retransmission = MODES[seed % 2 + 1] } },
         message = function(_, name) if name == "cho" then neap.sleep "500ms" end end }
       local to = seed % 3 == 0 and "cho" or nil
-      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery", to = to })
+      local elapsed, ok = g:timed_send("x", { rsvp = "delivery", to = to })
       assert.is_true(ok)
       assert.equal(502, elapsed)
       assert(g.ann.stack.rsvp.beacons_sent >= 9)

@@ -21,23 +21,12 @@ local function drop_once(g, body)
   g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = body, times = 1 }
 end
 
--- Sends from ann. Returns the elapsed milliseconds, then the send's result and error code.
-local function timed_send(g, body, options)
-  local elapsed, ok, code
-  g:call(function()
-    local started = neap.now()
-    ok, code = g.ann:send(body, options)
-    elapsed = (neap.now() - started) / 1e6
-  end)
-  return elapsed, ok, code
-end
-
 describe("rsvp with resend = payload", function()
   it("reveals a tail loss by resending the payload, which is delivered only once", function()
     group.each_seed(20, function(seed)
       local g = quiet_group(seed, { resend = "payload" })
       drop_once(g, "x")
-      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery" })
+      local elapsed, ok = g:timed_send("x", { rsvp = "delivery" })
       assert.is_true(ok)
       assert(elapsed >= 200 and elapsed < 220, elapsed)
       assert.equal(1, g.ann.stack.rsvp.payloads_sent)
@@ -119,7 +108,7 @@ describe("rsvp beacons", function()
     } do
       local g = quiet_group(1, { resend = case[1], timeout = "2s" })
       drop_once(g, "x")
-      local elapsed, ok, code = timed_send(g, "x", { rsvp = case[2] or true })
+      local elapsed, ok, code = g:timed_send("x", { rsvp = case[2] or true })
       if case[1] == "off" then
         assert.equal("timeout", code)
         assert.equal(2000, elapsed)
@@ -190,10 +179,10 @@ describe("rsvp beacons", function()
         unicast = { retransmission = mode, xmit_interval = "10s",
           tail_delay = mode == "nak" and "10s" or nil },
         rsvp = { resend_interval = "200ms", timeout = "60s" } } }
-      timed_send(g, "warm", { rsvp = true, to = "cho" })
+      g:timed_send("warm", { rsvp = true, to = "cho" })
       g.sim:run "1s"
       g.sim:drop { from = "ann", to = "cho", layer = "unicast", body = "x", times = 1 }
-      local elapsed, ok = timed_send(g, "x", { rsvp = "delivery", to = "cho" })
+      local elapsed, ok = g:timed_send("x", { rsvp = "delivery", to = "cho" })
       assert.is_true(ok)
       local beacons = g.ann.stack.rsvp.beacons_sent
       -- rsvp's beacon (an empty message) reveals the loss. Without it, the retransmission would

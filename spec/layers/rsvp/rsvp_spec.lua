@@ -5,22 +5,11 @@ local neap = require "neap"
 
 local function ms(ns) return ns / 1e6 end
 
--- Sends from ann. Returns the elapsed milliseconds, then the results of the send.
-local function timed_send(g, body, options)
-  local started, ended, ok, code, detail
-  g:call(function()
-    started = neap.now()
-    ok, code, detail = g.ann:send(body, options)
-    ended = neap.now()
-  end)
-  return ms(ended - started), ok, code, detail
-end
-
 describe("rsvp", function()
   it("completes in one round trip for every ack_on when nothing is lost", function()
     local g = group.new { with = { rsvp = { timeout = "3s" } } }
     for _, ack_on in ipairs { "reception", "completion", "delivery" } do
-      local elapsed, ok, detail = timed_send(g, ack_on, { rsvp = ack_on })
+      local elapsed, ok, detail = g:timed_send(ack_on, { rsvp = ack_on })
       assert.is_true(ok)
       assert.equal(2, elapsed)
       assert.same({}, detail.left)
@@ -49,11 +38,11 @@ describe("rsvp", function()
     local g = group.new {
       message = function(g, name) if name == "bob" then neap.sleep "1s" end; g.slept = true end,
     }
-    local elapsed, ok = timed_send(g, "completion", { rsvp = "completion" })
+    local elapsed, ok = g:timed_send("completion", { rsvp = "completion" })
     assert.is_true(ok)
     assert.equal(2, elapsed)
     g.sim:run "2s"
-    elapsed, ok = timed_send(g, "delivery", { rsvp = "delivery" })
+    elapsed, ok = g:timed_send("delivery", { rsvp = "delivery" })
     assert.is_true(ok)
     assert.equal(1002, elapsed)
   end)
@@ -65,15 +54,15 @@ describe("rsvp", function()
       }
       local rsvp = g.ann.stack.rsvp
       rsvp.ack_on = "reception"
-      assert.equal(2, (timed_send(g, "x", { rsvp = true })))
+      assert.equal(2, (g:timed_send("x", { rsvp = true })))
       -- This send returns only after the message callbacks for both "x" and "y" have finished.
-      local elapsed = timed_send(g, "y", { rsvp = "delivery" })
+      local elapsed = g:timed_send("y", { rsvp = "delivery" })
       assert(elapsed > 1800 and elapsed <= 2002, elapsed)
       rsvp.ack_on = "delivery"
       local before = g.ann:send("z", { rsvp = true, wait = false })
       g.sim:run "1us" -- Let the message pass down the stack.
       rsvp.ack_on = "reception"
-      assert.equal(2, (timed_send(g, "then", { rsvp = true })))
+      assert.equal(2, (g:timed_send("then", { rsvp = true })))
       -- Message "z" was sent before ack_on was set to "reception", so it still uses "delivery".
       assert.same({ "bob" }, before.missing)
       g.sim:run "1s"
@@ -87,7 +76,7 @@ describe("rsvp", function()
       end,
     }
     g.ann:send "slow"
-    local elapsed, ok = timed_send(g, "fast", { rsvp = "delivery" })
+    local elapsed, ok = g:timed_send("fast", { rsvp = "delivery" })
     assert.is_true(ok)
     assert.equal(1002, elapsed)
   end)
@@ -103,7 +92,7 @@ describe("rsvp", function()
         end
         for i = 1, 4 do g.ann:send(tostring(i)) end
         local at_return
-        local elapsed, ok = timed_send(g, "5", { rsvp = ack_on })
+        local elapsed, ok = g:timed_send("5", { rsvp = ack_on })
         at_return = g:received "cho"
         assert.is_true(ok)
         assert(elapsed < 1000, elapsed)
@@ -134,7 +123,7 @@ describe("rsvp", function()
   it("times out and lists exactly the members that have not acked", group.modes(function()
     local g = group.new { with = { rsvp = { timeout = "3s" } } }
     g.sim:pause "cho"
-    local elapsed, ok, code, detail = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok, code, detail = g:timed_send("x", { rsvp = true })
     assert.is_nil(ok)
     assert.equal("timeout", code)
     assert.same({ "cho" }, detail.missing)
@@ -144,7 +133,7 @@ describe("rsvp", function()
     assert.equal(1, g.ann.stack.rsvp.timeouts)
     assert.equal(1, g.ann.stack.rsvp.completed)
     -- An ack that arrives after its send has timed out does not affect the next send.
-    assert.is_true((select(2, timed_send(g, "y", { rsvp = true }))))
+    assert.is_true((select(2, g:timed_send("y", { rsvp = true }))))
     assert.equal("x y", g:received "cho")
   end))
 
@@ -152,7 +141,7 @@ describe("rsvp", function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
     g.sim:kill("cho", { silent = true })
-    local elapsed, ok, detail = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok, detail = g:timed_send("x", { rsvp = true })
     assert.is_true(ok)
     assert.same({ "cho" }, detail.left)
     assert(elapsed < 6000, elapsed)
@@ -162,7 +151,7 @@ describe("rsvp", function()
     local g = group.new { with = { rsvp = { timeout = "60s" },
       fd_all = { timeout = "2s", interval = "500ms" } } }
     g.sim:kill("cho", { silent = true })
-    local _, ok, code = timed_send(g, "x", { rsvp = true, to = "cho" })
+    local _, ok, code = g:timed_send("x", { rsvp = true, to = "cho" })
     assert.is_nil(ok)
     assert(code == "left" or code == "reset", code)
     assert.equal(0, g.ann.stack.rsvp.pending)
@@ -170,13 +159,13 @@ describe("rsvp", function()
 
   it("includes the sender as a target unless loopback is disabled", function()
     local g = group.new { names = { "ann" } }
-    local elapsed, ok = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok = g:timed_send("x", { rsvp = true })
     assert.is_true(ok)
     assert.equal(0, elapsed)
-    elapsed, ok = timed_send(g, "y", { rsvp = true, loopback = false })
+    elapsed, ok = g:timed_send("y", { rsvp = true, loopback = false })
     assert.is_true(ok)
     assert.equal(0, elapsed)
-    elapsed, ok = timed_send(g, "z", { rsvp = true, to = "ann" })
+    elapsed, ok = g:timed_send("z", { rsvp = true, to = "ann" })
     assert.is_true(ok)
     assert.equal(0, elapsed)
     assert.equal("x z", g:received "ann")
@@ -242,7 +231,7 @@ describe("rsvp", function()
     local g = group.new { with = { rsvp = { resend_interval = "300ms" } } }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "highest" }
     g.sim:drop { from = "ann", to = "cho", layer = "nakack", type = "msg", body = "x", times = 1 }
-    local elapsed, ok = timed_send(g, "x", { rsvp = true })
+    local elapsed, ok = g:timed_send("x", { rsvp = true })
     assert.is_true(ok)
     assert(elapsed > 300 and elapsed < 700, elapsed)
     assert.equal("x", g:received "cho")
@@ -266,7 +255,7 @@ describe("rsvp", function()
       with = { rsvp = { resend_interval = "100ms" } },
       message = function(_, name) if name == "cho" then neap.sleep "1s" end end,
     }
-    local elapsed, ok = timed_send(g, "x", { rsvp = "delivery" })
+    local elapsed, ok = g:timed_send("x", { rsvp = "delivery" })
     assert.is_true(ok)
     assert.equal(1002, elapsed)
     assert(g.ann.stack.rsvp.beacons_sent >= 9)
@@ -323,9 +312,9 @@ describe("rsvp", function()
     local g = group.new { names = { "ann", "bob" }, with = { rsvp = { timeout = "1s" } } }
     local late = g.sim:delay { from = "bob", to = "ann", layer = "rsvp", type = "response",
       by = "30s" }
-    assert.is_nil((select(2, timed_send(g, "0", { rsvp = true }))))
+    assert.is_nil((select(2, g:timed_send("0", { rsvp = true }))))
     g.sim:clear(late)
-    for i = 1, 200 do assert.is_true((select(2, timed_send(g, tostring(i), { rsvp = true })))) end
+    for i = 1, 200 do assert.is_true((select(2, g:timed_send(tostring(i), { rsvp = true })))) end
     g.sim:run "60s"
     assert(g.ann.stack.rsvp.stale > 0)
     assert.equal(201, g.ann.stack.rsvp.completed)

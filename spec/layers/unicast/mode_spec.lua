@@ -5,30 +5,16 @@ local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, send = unicast_pair.new, unicast_pair.send
+local send = unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
 
-local MS = 1e6
-
 local function new_group(mode, options)
-  options = options or {}
-  options.with = options.with or {}
-  options.with.unicast = options.with.unicast or {}
-  options.with.unicast.retransmission = mode
-  local g = pair(options)
-  g.sim:settle()
-  return g
+  return unicast_pair.settled({ retransmission = mode }, options)
 end
 
 -- Sets `retransmission` at a member. Returns the elapsed ms, then the results of stack:set.
 local function set_mode(g, name, mode)
-  local started, ended, ok, code, detail
-  g:call(function()
-    started = neap.now()
-    ok, code, detail = g[name].stack:set { unicast = { retransmission = mode } }
-    ended = neap.now()
-  end)
-  return (ended - started) / MS, ok, code, detail
+  return g:timed(function() return g[name].stack:set { unicast = { retransmission = mode } } end)
 end
 
 -- Returns the modes of a member's outgoing and incoming connections with `peer`.

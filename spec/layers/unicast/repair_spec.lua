@@ -6,7 +6,7 @@ local group = require "support.group"
 local neap = require "neap"
 local unicast_pair = require "support.unicast_pair"
 
-local pair, send = unicast_pair.new, unicast_pair.send
+local send = unicast_pair.send
 local assert_drained, await_count = unicast_pair.assert_drained, unicast_pair.await_count
 local ONE_TO_TEN = group.sequence(10)
 local MODES = { "ack", "nak" }
@@ -14,14 +14,7 @@ local MODES = { "ack", "nak" }
 local function unicast(g, name) return g[name].stack.unicast end
 
 local function new_group(mode, options)
-  options = options or {}
-  options.with = options.with or {}
-  options.with.unicast = options.with.unicast or {}
-  options.with.unicast.retransmission = mode
-  options.with.unicast.stable_interval = options.with.unicast.stable_interval or "50ms"
-  local g = pair(options)
-  g.sim:settle()
-  return g
+  return unicast_pair.settled({ retransmission = mode, stable_interval = "50ms" }, options)
 end
 
 describe("unicast", function()

@@ -11,13 +11,7 @@ local ONE_TO_TEN = group.sequence(10)
 local METHODS = { "timestamp", "handshake" }
 
 local function new_group(method, options)
-  options = options or {}
-  options.with = options.with or {}
-  options.with.unicast = options.with.unicast or {}
-  options.with.unicast.sync = method
-  local g = pair(options)
-  g.sim:settle()
-  return g
+  return unicast_pair.settled({ sync = method }, options)
 end
 
 local function unicast(g, name) return g[name].stack.unicast end
