@@ -6,8 +6,8 @@
 
 #include <stdlib.h>
 
-/* The check runs after every turn, so it does not walk a longer queue than this. A wrong total still
- * shows when the queue has shrunk. */
+/* The check runs after every turn, so it does not walk a longer queue than this. A wrong total
+ * still shows when the queue has shrunk. */
 enum { MAX_CHECKED = 64 };
 
 unsigned neap_event_order_flags(const struct neap_event *event)
