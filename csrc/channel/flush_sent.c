@@ -264,7 +264,7 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; i < view->count; i++)
     if (!view->members[i]->leave_backlog) view->members[i]->leave_backlog = backlog.unacked[i];
   free(backlog.unacked);
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(request_stable));
+  neap_stack_event_down(channel->stack, &NEAP_EVENT(request_acks));
 }
 
 /* Returns true if a slow link or one of the `missing` members has made progress during a

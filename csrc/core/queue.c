@@ -10,14 +10,6 @@
  * still shows when the queue has shrunk. */
 enum { MAX_CHECKED = 64 };
 
-unsigned neap_event_order_flags(const struct neap_event *event)
-{
-  if (event->kind == NEAP_EVENT_SKIPPED)
-    return event->skipped.is_unicast ? NEAP_EVF_AFTER_UCASTS_UP : NEAP_EVF_AFTER_MCASTS_UP;
-  return neap_event_describe(event->kind)->flags &
-         (NEAP_EVF_AFTER_MCASTS_UP | NEAP_EVF_AFTER_UCASTS_UP);
-}
-
 /* Inserts an empty item after `previous`, or at the front if that is NULL. */
 static struct neap_queue_item *insert_item(struct neap_queue *q, struct neap_queue_item *previous)
 {
@@ -63,7 +55,7 @@ bool neap_queue_defer(struct neap_queue *q, const struct neap_event *event)
   /* A `stored` event may precede its unicast, but not the event that opens the connection. */
   bool must_wait = event->kind == NEAP_EVENT_STORED
                      ? event->stored.msg->to && q->events
-                     : neap_event_order_flags(event) & q->blocked_flags;
+                     : neap_event_describe(event->kind)->flags & q->blocked_flags;
   if (must_wait) neap_queue_push_event(q, event);
   return must_wait;
 }

@@ -29,10 +29,6 @@ struct neap_queue {
 /* Takes ownership of a non-empty batch on its way up, as neap_pass_up() does. */
 typedef void neap_queue_deliver_fn(struct neap_layer *layer, struct neap_batch *batch);
 
-/* Returns which of the flags NEAP_EVF_AFTER_MCASTS_UP and NEAP_EVF_AFTER_UCASTS_UP apply to an
- * event. Those are the flags of its kind, except that a `skipped` event concerns one stream. */
-unsigned neap_event_order_flags(const struct neap_event *event);
-
 /* Appends a message, and takes ownership of it. */
 void neap_queue_push(struct neap_queue *q, struct neap_msg *m);
 

@@ -164,7 +164,7 @@ static void buffer_message(struct barrier *b, struct neap_msg *m)
 static bool follows_multicasts(const struct barrier *b, const struct neap_event *event)
 {
   if (event->kind != NEAP_EVENT_REPLAY_STATUS)
-    return neap_event_order_flags(event) & NEAP_EVF_AFTER_MCASTS_UP;
+    return neap_event_describe(event->kind)->flags & NEAP_EVF_AFTER_MCASTS_UP;
   return event->replay_status.phase == NEAP_REPLAY_ENDED ||
          (event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP && b->barrier_id & MANUAL_CLOSE);
 }

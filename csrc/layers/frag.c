@@ -435,20 +435,20 @@ static void on_connection_ended(struct frag *f, struct neap_peer *peer)
 
 /* True if `t` has no fragment beyond the skipped seqno. A later multicast is kept: if the views
  * overlapped, its sender may have sent it after it installed the merge view. */
-static bool is_skipped(const struct partial *t, const struct neap_skipped_event *event)
+static bool is_skipped(const struct partial *t, uint64_t seqno, bool is_unicast)
 {
-  bool is_in_stream = event->is_unicast
+  bool is_in_stream = is_unicast
                         ? !(t->kind & KIND_MCAST) && t->frags && neap_msg_is_reliable(t->frags)
                         : (t->kind & ~KIND_OOB) == KIND_MCAST;
-  return is_in_stream && !neap_seqno_after(t->frags ? t->frags->seqno : t->seqno, event->seqno);
+  return is_in_stream && !neap_seqno_after(t->frags ? t->frags->seqno : t->seqno, seqno);
 }
 
-static void on_skipped(struct frag *f, const struct neap_skipped_event *event)
+static void on_skipped(struct frag *f, struct neap_peer *sender, uint64_t seqno, bool is_unicast)
 {
-  struct peer *p = neap_peer_state_find(&f->layer, event->peer);
+  struct peer *p = neap_peer_state_find(&f->layer, sender);
   for (struct partial *t = p ? p->first : NULL, *next; t; t = next) {
     next = t->next;
-    if (is_skipped(t, event)) abandon(f, t);
+    if (is_skipped(t, seqno, is_unicast)) abandon(f, t);
   }
 }
 
@@ -799,7 +799,10 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
     if (event->answered) on_queued_arrived(f, event->await_queued.peer);
     break;
   case NEAP_EVENT_SKIPPED:
-    on_skipped(f, &event->skipped);
+    on_skipped(f, event->skipped.peer, event->skipped.seqno, false);
+    break;
+  case NEAP_EVENT_UNICASTS_SKIPPED:
+    on_skipped(f, event->unicasts_skipped.peer, event->unicasts_skipped.seqno, true);
     break;
   case NEAP_EVENT_CONNECTION_CHANGED:
     on_connection_ended(f, event->connection_changed.peer);

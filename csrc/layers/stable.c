@@ -985,13 +985,10 @@ static enum neap_verdict stable_event(struct neap_layer *layer, struct neap_even
     on_digest(s, event);
     return NEAP_STOP;
   case NEAP_EVENT_REQUEST_STABLE:
-    if (!up) return NEAP_PASS;
     request_round(s, REQUEST_SPACE);
     return NEAP_STOP;
-  case NEAP_EVENT_HOLD:
-  case NEAP_EVENT_RELEASE:
-    if (!up) return NEAP_PASS;
-    s->has_holds = event->kind == NEAP_EVENT_HOLD;
+  case NEAP_EVENT_HOLDS_CHANGED:
+    s->has_holds = event->holds_changed.has_holds;
     resume_voting(s);
     return NEAP_STOP;
   default:

@@ -733,8 +733,8 @@ return {
       to = "0 :" },
     { id = 3310, specs = { "layers/reunion_spec" },
       doc = "Partial messages survive when the rest of their stream is skipped.",
-      from = "on_skipped(f, &event->skipped);",
-      to = "if (false) on_skipped(f, &event->skipped);" },
+      from = "on_skipped(f, event->skipped.peer,",
+      to = "if (false) on_skipped(f, event->skipped.peer," },
   },
   ["csrc/layers/gms/coordinator.c"] = {
     { id = 501, specs = { "layers/gms/coordinator_spec" },

@@ -235,11 +235,10 @@ static enum neap_verdict check_stable_event(
   if (event->kind == NEAP_EVENT_REPLAY) on_replay(c, &event->replay);
   if (event->kind == NEAP_EVENT_VIEW && layer->view->reunited_count && c->purged_attr)
     c->purged_before_merge = neap_attr_get(c->purging_layer, c->purged_attr).number;
-  if (event->kind == NEAP_EVENT_SKIPPED && !event->skipped.is_unicast)
+  if (event->kind == NEAP_EVENT_SKIPPED)
     exempt_pending(neap_peer_state(layer, event->skipped.peer));
-  if (event->kind == NEAP_EVENT_HOLD && !up) add_hold(c, event);
-  if (event->kind == NEAP_EVENT_RELEASE && !up)
-    remove_hold(c, event->origin, event->release.hold_id);
+  if (event->kind == NEAP_EVENT_HOLD) add_hold(c, event);
+  if (event->kind == NEAP_EVENT_RELEASE) remove_hold(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct neap_checker *remote = neap_checker_find(layer, &layer->view->members[i]->addr);

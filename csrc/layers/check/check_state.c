@@ -148,7 +148,7 @@ static void on_layer_event(struct check_state *c, const struct neap_event *event
     if (c->providing_at_view) p->provided_in_view = c->layer.view->number;
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
     c->providing_at_view = false;
-  } else if (event->kind == NEAP_EVENT_SKIPPED && !event->skipped.is_unicast) {
+  } else if (event->kind == NEAP_EVENT_SKIPPED) {
     struct peer *p = neap_peer_state(&c->layer, event->skipped.peer);
     p->skipped_to = event->skipped.seqno;
     p->returned = true;

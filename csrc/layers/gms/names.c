@@ -46,7 +46,7 @@ static bool is_deferring(const struct gms *g)
 bool gms_defer_event(struct gms *g, const struct neap_event *event)
 {
   if (!is_deferring(g)) return false;
-  unsigned flags = neap_event_order_flags(event);
+  unsigned flags = neap_event_describe(event->kind)->flags;
   /* These events must follow the view, even if no message is queued. */
   if (event->kind != NEAP_EVENT_STORED && !(flags & NEAP_EVF_AFTER_MCASTS_UP))
     return neap_queue_defer(&g->deferred.queue, event);

@@ -86,7 +86,7 @@ static void end_hold(struct nakack *n, struct hold **link)
   update_limits(n);
   if (n->holds) return;
   neap_timer_stop(&n->hold_timer);
-  neap_event_up(&n->layer, &NEAP_EVENT(release));
+  neap_event_up(&n->layer, &NEAP_EVENT(holds_changed, .has_holds = false));
 }
 
 /* Retains the multicasts with seqnos above `digest` (borrowed) until nakack_release() is called
@@ -103,7 +103,8 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
     NEAP_ASSERT(h);
     *h = (struct hold){.origin = origin, .id = id, .since = now};
     snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the channel");
-    if (!n->metrics.holds++) neap_event_up(&n->layer, &NEAP_EVENT(hold));
+    if (!n->metrics.holds++)
+      neap_event_up(&n->layer, &NEAP_EVENT(holds_changed, .has_holds = true));
   }
   h->until = expires ? now + n->params.hold_timeout : NEVER;
   if (expires) neap_timer_reduce(&n->layer, &n->hold_timer, n->params.hold_timeout);

@@ -688,8 +688,8 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_SEND_BLOCKED:
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
-  case NEAP_EVENT_REQUEST_STABLE:
-    if (!up && layer->view && n->metrics.current_seqno) nakack_announce(n);
+  case NEAP_EVENT_REQUEST_ACKS:
+    if (layer->view && n->metrics.current_seqno) nakack_announce(n);
     return NEAP_PASS;
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;

@@ -485,7 +485,7 @@ static enum neap_verdict state_transfer_event(
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SKIPPED:
-    if (!event->skipped.is_unicast) state_fetch_on_skipped(s->requester, &event->skipped);
+    state_fetch_on_skipped(s->requester, &event->skipped);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:
     state_fetch_on_replay_status(s->requester, &event->replay_status);

@@ -239,8 +239,8 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
   if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
   if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;
-  neap_event_up(&u->layer,
-    &NEAP_EVENT(skipped, .peer = neap_peer_ref(p->peer), .seqno = low, .is_unicast = true));
+  neap_event_up(
+    &u->layer, &NEAP_EVENT(unicasts_skipped, .peer = neap_peer_ref(p->peer), .seqno = low));
 }
 
 bool neap_unicast_is_stale_conn(const struct recv_conn *in, uint16_t conn)
