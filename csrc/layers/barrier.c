@@ -62,7 +62,8 @@ struct barrier {
 
 /* Id of the `hold` event with which a full barrier stops this member from acking multicasts. */
 enum { BACKPRESSURE_HOLD = 1 };
-/* Set in barrier_id if the application closed the barrier with the `close` operation. */
+/* Set in barrier_id if the application closed the barrier with the `close` operation. The id goes
+ * up in drain and returns in drained, so it must differ from those that the layers above choose. */
 #define MANUAL_CLOSE ((uint64_t)1 << 44)
 
 #define AT(member) offsetof(struct barrier, member)
@@ -123,8 +124,9 @@ static void set_backpressure(struct barrier *b, bool backpressure)
   if (b->backpressure == backpressure) return;
   b->backpressure = backpressure;
   b->backpressure_events += backpressure;
-  struct neap_event event = backpressure ? NEAP_EVENT(hold, .hold_id = BACKPRESSURE_HOLD)
-                                         : NEAP_EVENT(release, .hold_id = BACKPRESSURE_HOLD);
+  struct neap_event event =
+    backpressure ? NEAP_EVENT(hold, .hold_id = BACKPRESSURE_HOLD, .until_release = true)
+                 : NEAP_EVENT(release, .hold_id = BACKPRESSURE_HOLD);
   neap_event_down(&b->layer, &event);
 }
 
@@ -206,7 +208,6 @@ static void renew_barrier(struct barrier *b)
     neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
   else
     neap_timer_stop(&b->max_close_timer);
-  if (b->backpressure) neap_event_down(&b->layer, &NEAP_EVENT(hold, .hold_id = BACKPRESSURE_HOLD));
 }
 
 static void open_barrier(struct barrier *b)

@@ -767,7 +767,7 @@ return {
       to = "" },
     { id = 860, specs = { "layers/gms/join_spec" }, asserts = true,
       doc = "Holds get the same id.",
-      from = "{.id = ++g->coordinator.last_hold_id, .view",
+      from = "{.id = g->coordinator.last_hold_id, .view",
       to = "{.id = g->coordinator.last_hold_id + 1, .view" },
     { id = 861, specs = { "layers/gms/join_spec" }, asserts = true,
       doc = "Active holds are not counted.",

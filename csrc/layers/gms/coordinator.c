@@ -767,8 +767,9 @@ static void on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
     commit_view(g, NULL);
     return;
   }
+  g->coordinator.last_hold_id = ++g->holds_taken;
   *hold = (struct gms_hold){
-    .id = ++g->coordinator.last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
+    .id = g->coordinator.last_hold_id, .view = VIEW_PENDING, .deadline = UINT64_MAX};
   g->metrics.active_holds++;
   g->coordinator.awaiting_digest = true;
   /* The joiners will need every multicast after the digest in their join response. Stop the purging

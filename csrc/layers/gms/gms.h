@@ -255,7 +255,6 @@ struct gms_merge {
   uint32_t cancelled_in_a_row; /* Merges cancelled since the last one that succeeded. */
   uint64_t started_at, priority;
   uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */
-  uint64_t holds_taken;        /* Number of such holds so far; makes their ids unique. */
   bool responded;              /* This member has sent its seqno to `requester`. */
   char failure[GMS_TEXT_SIZE]; /* Why the last merge was cancelled; empty if it succeeded. */
   struct neap_timer timer;     /* Repeats messages and checks the time limits. */
@@ -341,6 +340,8 @@ struct gms {
   struct gms_exclusion exclusion;     /* view.c */
   struct gms_deferred deferred;       /* names.c */
   struct gms_digest_poll digest_poll; /* jgroups.c */
+
+  uint64_t holds_taken; /* Number of holds for joins and merges so far; makes their ids unique. */
 };
 
 /* Returns the installed view (borrowed), or NULL before this member has joined. */

@@ -53,9 +53,6 @@ enum { STALE_MERGES = 4 };
  * has doubled. Fewer are normal while several leaders compete. Must be a power of two; a guess. */
 enum { WARN_AFTER_CANCELLED = 4 };
 
-/* Keeps the ids of merge holds apart from those of join holds, which count from 1. */
-#define FIRST_HOLD_ID (UINT64_C(1) << 40)
-
 /* ---- Messages ---- */
 
 static struct gms_merge_id id_of(const struct neap_gms_hdr *hdr)
@@ -200,7 +197,7 @@ void gms_begin_merge(
   gms_add_candidate(g, gms_self(g), gms_view(g));
   neap_timer_start(&g->layer, &g->merge.timer, g->params.merge_timeout / RETRIES_PER_TIMEOUT);
   g->merge.priority = g->params.merge_priority;
-  g->merge.hold_id = FIRST_HOLD_ID + ++g->merge.holds_taken;
+  g->merge.hold_id = ++g->holds_taken;
   neap_query_down(&g->layer, &NEAP_EVENT(prepare_merge, .hold_id = g->merge.hold_id));
 }
 

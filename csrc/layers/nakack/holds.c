@@ -6,7 +6,8 @@
  * are. With several holds, the lowest seqno of each stream applies.
  *
  * A hold that is not renewed for hold_timeout expires, so that a stuck operation does not block the
- * group's senders for ever.
+ * group's senders for ever. One that lasts `until_release` does not: its owner either has its own
+ * time limit, or relies on the hold to bound a buffer.
  *
  * Invariant: the timer is running whenever a hold can expire. */
 

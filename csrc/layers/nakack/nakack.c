@@ -677,7 +677,8 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     nakack_on_replay(n, &event->replay);
     return NEAP_STOP;
   case NEAP_EVENT_HOLD:
-    nakack_hold(n, event->origin, event->hold.hold_id, event->hold.digest, true);
+    nakack_hold(
+      n, event->origin, event->hold.hold_id, event->hold.digest, !event->hold.until_release);
     return NEAP_PASS;
   case NEAP_EVENT_RELEASE:
     nakack_release(n, event->origin, event->release.hold_id);

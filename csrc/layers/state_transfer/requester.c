@@ -146,8 +146,9 @@ static void set_backpressure(struct requester *r, bool backpressure)
   if (r->backpressure == backpressure) return;
   r->backpressure = backpressure;
   r->shared->metrics.backpressure_events += backpressure;
-  struct neap_event event = backpressure ? NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD)
-                                         : NEAP_EVENT(release, .hold_id = STATE_BACKPRESSURE_HOLD);
+  struct neap_event event =
+    backpressure ? NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD, .until_release = true)
+                 : NEAP_EVENT(release, .hold_id = STATE_BACKPRESSURE_HOLD);
   neap_event_down(r->layer, &event);
 }
 
@@ -390,7 +391,8 @@ static void send_request(struct requester *r)
   r->step = FETCH_REQUESTED;
   if (neap_peer_is_jgroups(r->provider)) { /* state_fetch_on_own_digest() continues. */
     r->provider_view = r->layer->view->number;
-    neap_event_down(r->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD));
+    neap_event_down(
+      r->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD, .until_release = true));
     neap_query_down(r->layer, &NEAP_EVENT(get_digest, .query_id = r->number));
     return;
   }
@@ -435,10 +437,6 @@ static void record_progress(struct requester *r)
 {
   r->progress_at = neap_now(r->layer);
   neap_timer_start(r->layer, &r->progress_timer, r->shared->params.stall_timeout);
-  if (r->backpressure)
-    neap_event_down(r->layer, &NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD));
-  if (r->held_digest && !r->caught_up)
-    neap_event_down(r->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD));
   if (r->mode == STATE_BARRIER && r->step > FETCH_CLOSING) close_barrier(r);
 }
 
