@@ -462,6 +462,7 @@ NEAP_EXPORT void neap_bind_event_pass(struct neap_bind_layer *l)
 {
   /* A local event is for this layer only. Its neighbours would take the tracker for their own. */
   if (neap_event_describe(l->event->kind)->flags & NEAP_EVF_LOCAL) return;
+  if (l->event->asked) return; /* It goes on to the next layer when the handler returns. */
   struct neap_event copy = neap_event_copy(l->event);
   flush(l);
   neap_event_forward(&l->layer, &copy, l->event_up);

@@ -202,10 +202,11 @@ NEAP_EVENT_FIELD_TYPES(X)
 #undef FIELD
 
 struct neap_event {
-  uint16_t kind;             /* enum neap_event_kind, or a result of neap_event_register. */
-  bool query;                /* The sender expects an answer. */
-  bool answered;             /* The query is on its way back to `origin`. */
-  bool unhandled;            /* No layer answered the query, so its result fields are not set. */
+  uint16_t kind;  /* enum neap_event_kind, or a result of neap_event_register. */
+  bool query;     /* The sender expects an answer. */
+  bool asked;     /* The query came by neap_ask_up() or neap_ask_down(), not through a mailbox. */
+  bool answered;  /* The query is on its way back to `origin`. */
+  bool unhandled; /* No layer answered the query, so its result fields are not set. */
   struct neap_layer *origin; /* The sender (borrowed); NULL for the channel. */
   struct neap_event *next;   /* Link for whichever list currently stores the event. */
   union {

@@ -223,7 +223,9 @@ NEAP_EXPORT void neap_event_forward(struct neap_layer *layer, struct neap_event 
  *     struct neap_event query = NEAP_EVENT(get_max_members);
  *     if (neap_ask_up(layer, &query)) limit = query.get_max_members.count;
  *
- * A handler that is being asked may itself ask only in the same direction. */
+ * A handler that is being asked sees `asked` set. It may answer, send messages and other events,
+ * and itself ask in the same direction. It cannot stop or delay the query: NEAP_STOP counts as
+ * NEAP_PASS, and it must not forward or queue a copy. */
 NEAP_EXPORT bool neap_ask_up(const struct neap_layer *layer, struct neap_event *query);
 NEAP_EXPORT bool neap_ask_down(const struct neap_layer *layer, struct neap_event *query);
 

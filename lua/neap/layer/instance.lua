@@ -789,7 +789,9 @@ function Layer:event_up(kind, fields) send_event(self, kind, fields, true) end
 function Layer:event_down(kind, fields) send_event(self, kind, fields, false) end
 
 --- Puts a query that only reads to the layers below, and returns the answer at once. It overtakes
---- the messages and events that are on their way, and traces do not show it.
+--- the messages and events that are on their way, and traces do not show it. An `event`
+--- callback that is asked can answer, but cannot stop or delay the query: "stop" counts as "pass",
+--- and self:pass_event does nothing.
 ---
 ---     local transport = self:ask_down "get_physical_addr"
 ---@api self:ask_down
@@ -807,7 +809,8 @@ function Layer:ask_up(kind, fields) return ask(self, kind, fields, true) end
 
 --- Forwards the current event now, ahead of anything that the handler sends afterwards. Allowed
 --- only in the `event` callback, whose default result then is "stop" instead of "pass". An
---- event of the layer's own trackers, such as "applied", is never forwarded.
+--- event of the layer's own trackers, such as "applied", is never forwarded. Neither is a query
+--- from self:ask_down or self:ask_up, which goes on by itself unless the callback answers it.
 ---@api self:pass_event
 function Layer:pass_event()
   local c = instance_of(self).c

@@ -63,6 +63,15 @@ describe("a query that is asked", function()
     end)
   end)
 
+  it("is not queued by pass_event, which would answer it twice", function()
+    local late = {}
+    local function record(_, e) late[#late + 1] = e.answered and e.kind or nil end
+    run({ event = record }, { event = function(self) self:pass_event() end }, function(self)
+      assert.is_string(self:ask_down("get_physical_addr").addr)
+    end)
+    assert.same({}, late)
+  end)
+
   it("does not enter the asking layer again", function()
     local asked_back = false
     local function answer(_, e)
