@@ -689,7 +689,7 @@ static void on_suspend_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 /* The held_back_by operation lists what keeps multicasts from being purged, in this order:
  *
- * 1. A local suspension of stability rounds, and the oldest of nakack's holds.
+ * 1. A local suspension of stability rounds, and nakack's holds.
  * 2. Members that have not processed all of this member's multicasts, according to nakack. In nak
  *    mode, nakack knows only the members that it polled because its window was filling up.
  * 3. At the coordinator: members that have not voted, and the slowest receiver of each sender. */
@@ -729,7 +729,7 @@ static void describe_lag(struct neap_result *result, const struct neap_peer *mem
   neap_result_end(result);
 }
 
-/* Appends to `result` the oldest hold, and the members that have not processed all of this member's
+/* Appends to `result` the holds, and the members that have not processed all of this member's
  * multicasts. Omits those for which nakack has no current ack, and returns the number omitted. */
 static unsigned describe_send_status(const struct stable *s, struct neap_result *result)
 {
@@ -738,9 +738,9 @@ static unsigned describe_send_status(const struct stable *s, struct neap_result 
   const struct neap_get_send_status_event *status = &query.get_send_status;
   neap_ask_down(&s->layer, &query);
   if (status->held_by[0]) {
-    begin_blocker(result, neap_self(&s->layer), "unconfirmed_digest");
+    begin_blocker(result, neap_self(&s->layer), "hold");
     neap_result_duration(result, "age", floor_to_ms(status->held_for));
-    neap_result_string(result, "layer", status->held_by);
+    neap_result_string(result, "layers", status->held_by);
     neap_result_end(result);
   }
   for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++) {
@@ -834,7 +834,7 @@ static const struct neap_op stable_ops[] = {
   {"held_back_by",
     "Lists what prevents this member from purging sent messages; at the coordinator, what prevents "
     "any member. Each entry has a member, a reason (lagging, no_vote, suspended, "
-    "unconfirmed_digest or ask_coordinator) and, where known, an age.",
+    "hold or ask_coordinator) and, where known, an age.",
     held_back_by},
   {"suspend",
     "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "

@@ -13,6 +13,8 @@
 
 #include "layers/nakack/nakack.h"
 
+#include "base/text.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -144,10 +146,15 @@ void nakack_on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Sets the fields held_by and held_for, if there is a hold. */
-void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_status_event *status)
+void nakack_describe_holds(const struct nakack *n, struct neap_get_send_status_event *status)
 {
   if (!n->holds) return;
-  snprintf(status->held_by, sizeof status->held_by, "%s", n->holds->origin_name);
+  struct neap_text text = neap_text_of(status->held_by, sizeof status->held_by);
+  for (const struct hold *h = n->holds; h; h = h->next) {
+    const struct hold *first = n->holds;
+    while (first->origin != h->origin) first = first->next;
+    if (first == h) neap_text_add(&text, "%s%s", h == n->holds ? "" : ", ", h->origin_name);
+  }
   status->held_for = neap_now(&n->layer) - n->holds->since;
 }
 

@@ -695,7 +695,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;
     get_send_status(n, &event->get_send_status);
-    nakack_describe_oldest_hold(n, &event->get_send_status);
+    nakack_describe_holds(n, &event->get_send_status);
     return NEAP_ANSWER;
   default:
     return NEAP_PASS;

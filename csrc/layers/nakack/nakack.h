@@ -544,7 +544,7 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
 void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);
-void nakack_describe_oldest_hold(const struct nakack *n, struct neap_get_send_status_event *status);
+void nakack_describe_holds(const struct nakack *n, struct neap_get_send_status_event *status);
 neap_timer_fn nakack_on_hold_timer;
 void nakack_free_holds(struct nakack *n);
 void nakack_check_holds(const struct nakack *n);

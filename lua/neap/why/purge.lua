@@ -16,7 +16,7 @@ local BLOCKERS = {
   lagging = "$member has applied $sender#$applied of #$sent, with no progress for $age",
   no_vote = "$member has not voted in this round; its last vote was $age ago",
   suspended = "stability rounds were suspended $age ago and resume within $expires_in",
-  unconfirmed_digest = "$layer handed out a digest $age ago that not all members have confirmed",
+  hold = "purging is delayed by $layers; the oldest hold began $age ago",
   ask_coordinator = "only the coordinator, $member, knows which votes are missing",
 }
 

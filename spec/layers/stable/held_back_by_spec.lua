@@ -88,17 +88,29 @@ describe("stable held_back_by", function()
       local acks = g.sim:drop { to = coord.name, layer = "gms", type = "view_ack" }
       g:join("dee", { with = quiet(nil, { nakack = { retransmission = mode } }) })
       g.sim:run "1500ms"
-      local hold, index = blocker(coord, coord.name, "unconfirmed_digest")
-      assert.same({ 1, "gms", 1 }, { index, hold.layer, math.floor(hold.age / "1s") })
+      local hold, index = blocker(coord, coord.name, "hold")
+      assert.same({ 1, "gms", 1 }, { index, hold.layers, math.floor(hold.age / "1s") })
       g.sim:clear(acks)
       g.sim:run "10s"
       coord.stack.stable:suspend "1min"
       g.sim:run "10s"
       hold, index = blocker(coord, coord.name, "suspended")
       assert.same({ 1, 10e9, 50e9 }, { index, hold.age.ns, hold.expires_in.ns })
-      assert.is_nil(hold.layer)
+      assert.is_nil(hold.layers)
     end)
   end
+
+  it("names each layer that has a hold, once", function()
+    local g = group.new { stack = "state", with = { barrier = { max_buffered_bytes = "1kB" } } }
+    local coord = coordinator(g)
+    g.sim:drop { to = coord.name, layer = "gms", type = "view_ack" }
+    g:join "dee"
+    g.sim:run "500ms"
+    coord.barrier:close()
+    g.dee:send(("x"):rep(2000))
+    g.sim:run "500ms"
+    assert.equal("gms, barrier", blocker(coord, coord.name, "hold").layers)
+  end)
 
   it("works inside a callback and fails before the first view", function()
     local blockers
