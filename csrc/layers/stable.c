@@ -98,7 +98,8 @@ struct stable {
 
   /* Parameters and metrics, described in stable_attrs. */
   uint64_t interval, max_bytes, min_interval, filler_rate;
-  uint64_t bytes_since_vote, missing_votes, suspensions;
+  uint64_t bytes_since_vote, missing_votes;
+  bool suspended;
   uint64_t votes_sent, votes_received, duplicate_votes, votes_skipped, rounds;
   uint64_t stability_received, stability_requests, dropped, dropped_suspended, suspend_timeouts;
   uint64_t filler_bytes;
@@ -144,7 +145,7 @@ struct stable {
   /* nakack's last digest was unusable, for example because it lacked a member of the view, and is
    * being requested again. If the second attempt also fails, the stability vote is skipped. */
   bool digest_retried;
-  /* A stability vote became due while voting was blocked, for example by the `suspend` operation.
+  /* A stability vote became due while is_suspended() was true.
    * resume_voting() sends the vote later. */
   bool vote_deferred;
   uint64_t last_vote_time;
@@ -177,7 +178,7 @@ struct stable {
   /* Stability rounds were suspended, so incoming votes may have been dropped. When rounds resume,
    * the coordinator asks the members to vote again. */
   bool was_suspended;
-  struct neap_timer suspend_timer; /* Runs while `suspensions` is 1. */
+  struct neap_timer suspend_timer; /* Runs while `suspended` is set. */
 };
 
 #define AT(member) offsetof(struct stable, member)
@@ -207,8 +208,8 @@ static const struct neap_attr stable_attrs[] = {
   {NEAP_GAUGE, "missing_votes", AT(missing_votes), "members",
     .doc = "Number of other members whose stability vote (STABLE gossip) this coordinator still "
            "needs before it can send the next STABILITY message."},
-  {NEAP_GAUGE, "suspensions", AT(suspensions), "suspensions",
-    .doc = "1 while the `suspend` operation keeps this member out of stability rounds, or else 0."},
+  {NEAP_GAUGE, "suspended", AT(suspended), "", .type = NEAP_BOOL,
+    .doc = "True while the `suspend` operation keeps this member out of stability rounds."},
   {NEAP_COUNTER, "votes_sent", AT(votes_sent), "messages",
     .doc = "Number of stability votes (STABLE gossip) cast by this member, including those that "
            "it recorded locally because it was the coordinator."},
@@ -258,7 +259,7 @@ static bool is_coordinator(const struct stable *s)
  * while a join or state transfer needs multicasts to be retained. */
 static bool is_suspended(const struct stable *s)
 {
-  return s->suspensions || (s->has_holds && s->view && !neap_view_all_neap(s->view));
+  return s->suspended || (s->has_holds && s->view && !neap_view_all_neap(s->view));
 }
 
 /* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Arrays of
@@ -653,8 +654,8 @@ static void request_round(struct stable *s, enum request request)
  * A suspended member does not vote, and drops votes and STABILITY. If any votes became due in the
  * meantime, a single one is sent afterwards. */
 
-/* Sends the stability vote and the request for a round that were postponed while voting was
- * blocked, for example by the `suspend` operation. Does nothing if voting is still blocked. */
+/* Sends the stability vote and the request for a round that were postponed while rounds were
+ * suspended. Does nothing if they still are. */
 static void resume_voting(struct stable *s)
 {
   if (is_suspended(s)) return;
@@ -669,7 +670,7 @@ static void resume_voting(struct stable *s)
 
 static void end_suspension(struct stable *s)
 {
-  s->suspensions = 0;
+  s->suspended = false;
   s->was_suspended = true;
   neap_timer_stop(&s->suspend_timer);
   resume_voting(s);
@@ -787,7 +788,7 @@ static int held_back_by(struct neap_layer *layer, const char *argument, struct n
   struct stable *s = (struct stable *)layer;
   if (!s->view) return NEAP_NOT_JOINED;
   neap_result_list(result, NULL);
-  if (s->suspensions) describe_suspension(s, result);
+  if (s->suspended) describe_suspension(s, result);
   unsigned unknown = describe_send_status(s, result);
   if (is_coordinator(s)) {
     describe_votes(s, result);
@@ -813,8 +814,8 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
   if (*argument &&
       neap_quantity_parse(argument, "ns", &time, result->error, sizeof result->error) < 0)
     return NEAP_REFUSED;
-  if (!s->suspensions) s->suspended_at = neap_now(layer);
-  s->suspensions = 1;
+  if (!s->suspended) s->suspended_at = neap_now(layer);
+  s->suspended = true;
   s->has_duration = time != 0;
   if (!time) time = DEFAULT_SUSPENSION;
   s->suspended_until = neap_now(layer) + time;
@@ -825,7 +826,7 @@ static int suspend(struct neap_layer *layer, const char *argument, struct neap_r
 static int resume(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct stable *s = (struct stable *)layer;
-  if (s->suspensions) end_suspension(s);
+  if (s->suspended) end_suspension(s);
   return 0;
 }
 
@@ -1024,7 +1025,7 @@ static void stable_check(const struct neap_layer *layer)
   NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing_votes == count - 1 - votes));
   NEAP_ASSERT(!s->repeating_vote || s->vote_timer.armed);
   NEAP_ASSERT(s->request == REQUEST_NONE || !s->view || s->request_timer.armed || is_suspended(s));
-  NEAP_ASSERT(s->suspensions == s->suspend_timer.armed);
+  NEAP_ASSERT(s->suspended == s->suspend_timer.armed);
 }
 
 const struct neap_class neap_stable = {

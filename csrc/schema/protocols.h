@@ -206,7 +206,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
     "identifies the last merge view in the ancestry of the sender's view")                         \
   WHEN(clong, founder, type, NEAP_IN(1) | NEAP_IN(4), "identifies the founder of the group")       \
   WHEN(clong, age, type, NEAP_IN(1) | NEAP_IN(4), "nanoseconds since the group was founded")       \
-  WHEN(clong, priority, type, NEAP_IN(4), "merge.priority of the sender")
+  WHEN(clong, priority, type, NEAP_IN(4), "gms.merge_priority of the sender")
 NEAP_HEADER(neap_gms_ext_hdr, NEAP_GMS_EXT_HDR)
 
 enum {

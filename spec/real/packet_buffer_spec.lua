@@ -117,7 +117,7 @@ describe("the packet buffer #real", function()
       send(bob, "hello")
       local ladder = ann:ladder { timeout = "200ms" }
       assert_has(ladder, "<%-+o%-+%? +rsvp request[^\n]*nakack msg seqno=1")
-      assert_has(ladder, "no packets from cho: no answer in 200ms")
+      assert_has(ladder, "no packets from cho: timed out after 200ms")
       assert_has(ladder, "the packet buffer is off at bob;")
       ann:packet_buffer(false)
       assert.is_nil(read_buffer(ann))

@@ -179,8 +179,8 @@ void gms_check_acks(struct gms *g)
       release_hold(g, &g->coordinator.holds[i]);
   update_hold_timer(g);
   /* The synchronous send waits for departing members too, and only the next view can release it. */
-  if (g->coordinator.sync_id && any_departing(g)) g->coordinator.sync_id = 0;
-  if (!g->coordinator.awaiting_acks || g->coordinator.sync_id) return;
+  if (g->coordinator.rsvp_view && any_departing(g)) g->coordinator.rsvp_view = 0;
+  if (!g->coordinator.awaiting_acks || g->coordinator.rsvp_view) return;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (!view->members[i]->self && p->acked < min_acked && !gms_is_departing(p))
@@ -206,22 +206,22 @@ void gms_await_acks(struct gms *g)
 }
 
 /* Asks the rsvp layer to confirm that all members have received this member's multicasts, including
- * the new view. The result arrives in gms_on_synced(). */
-static void start_sync(struct gms *g)
+ * the new view. The result arrives in gms_on_rsvp_done(). */
+static void start_rsvp(struct gms *g)
 {
-  g->coordinator.sync_id = gms_view(g)->number;
-  neap_event_up(&g->layer, &NEAP_EVENT(flush_sent, .request_id = (uint32_t)g->coordinator.sync_id,
+  g->coordinator.rsvp_view = gms_view(g)->number;
+  neap_event_up(&g->layer, &NEAP_EVENT(flush_sent, .request_id = (uint32_t)g->coordinator.rsvp_view,
                              .timeout = g->params.ack_timeout, .view = neap_view_ref(gms_view(g))));
 }
 
 /* Records that the synchronous (RSVP) multicast after a new view has finished, successfully or not.
  * The coordinator needs the view acks in both cases. Success proves only that the view message
  * arrived; a member may still be unable to install it if it is a delta. */
-void gms_on_synced(struct gms *g, const struct neap_rsvp_done_event *event)
+void gms_on_rsvp_done(struct gms *g, const struct neap_rsvp_done_event *event)
 {
   /* Ignore the result of a synchronous send that was started for an earlier view. */
-  if (!g->coordinator.sync_id || event->request_id != (uint32_t)g->coordinator.sync_id) return;
-  g->coordinator.sync_id = 0;
+  if (!g->coordinator.rsvp_view || event->request_id != (uint32_t)g->coordinator.rsvp_view) return;
+  g->coordinator.rsvp_view = 0;
   gms_check_acks(g);
 }
 
@@ -240,7 +240,7 @@ static void on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (!gms_is_departing(p)) gms_send_view(g, p->peer);
   }
   g->coordinator.awaiting_acks = false;
-  g->coordinator.sync_id = 0;
+  g->coordinator.rsvp_view = 0;
   gms_schedule_view_change(g);
   gms_continue_leave(g);
 }
@@ -695,8 +695,8 @@ static void commit_view(struct gms *g, struct neap_digest *digest)
     hold->digest = neap_digest_ref(digest);
     set_hold_deadline(g, hold);
   }
-  g->coordinator.sync_id = 0;
-  if (g->params.view_ack == GMS_ACK_RSVP && count > 1) start_sync(g);
+  g->coordinator.rsvp_view = 0;
+  if (g->params.view_ack == GMS_ACK_RSVP && count > 1) start_rsvp(g);
   gms_await_acks(g);
 }
 
@@ -722,7 +722,7 @@ void gms_yield_coordination(struct gms *g)
 {
   struct gms_coordinator *c = &g->coordinator;
   c->can_send_delta = c->awaiting_acks = c->must_renumber = false;
-  c->sync_id = 0;
+  c->rsvp_view = 0;
   neap_timer_stop(&c->ack_timer);
   reconcile_acks(g);
   if (!gms_is_acting_coordinator(g)) clear_joiners(g);
@@ -826,7 +826,7 @@ void gms_stop_coordinator(struct gms *g)
   neap_timer_stop(&c->ack_timer);
   neap_timer_stop(&c->hold_timer);
   c->awaiting_digest = c->awaiting_acks = false;
-  c->sync_id = 0;
+  c->rsvp_view = 0;
   gms_cancel_proposal(g);
 }
 

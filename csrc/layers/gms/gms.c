@@ -643,7 +643,7 @@ static enum neap_verdict on_event_down(struct gms *g, struct neap_event *event)
     gms_set_policy(g, event->set_policy.enabled);
     return NEAP_STOP;
   case NEAP_EVENT_RSVP_DONE:
-    gms_on_synced(g, &event->rsvp_done);
+    gms_on_rsvp_done(g, &event->rsvp_done);
     return NEAP_STOP;
   case NEAP_EVENT_VIEW_ORDERED:
     gms_on_view_ordered(g, &event->view_ordered);

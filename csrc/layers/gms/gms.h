@@ -213,7 +213,7 @@ struct gms_coordinator {
   bool awaiting_acks; /* The current view has not been acked by all members yet. */
   /* With view_ack = "rsvp", the coordinator asks the rsvp layer to confirm that all members have
    * received a new view. This is the number of that view, or 0 if no confirmation is pending. */
-  uint64_t sync_id;
+  uint64_t rsvp_view;
   uint64_t view_sent_at; /* When this member last multicast a view. */
   /* Another member has installed a conflicting view. This coordinator must supersede that view by
    * creating one with a higher number, even if the membership is unchanged. */
@@ -413,7 +413,7 @@ void gms_schedule_view_change(struct gms *g);
 void gms_on_digest(struct gms *g, struct neap_digest *digest);
 void gms_on_view_ack(struct gms *g, struct neap_msg *m);
 uint64_t gms_detection_time(const struct gms *g);
-void gms_on_synced(struct gms *g, const struct neap_rsvp_done_event *event);
+void gms_on_rsvp_done(struct gms *g, const struct neap_rsvp_done_event *event);
 void gms_check_acks(struct gms *g);
 void gms_on_view_ordered(struct gms *g, const struct neap_view_ordered_event *event);
 void gms_cancel_proposal(struct gms *g);

@@ -151,7 +151,7 @@ local function new_query(channel, name, limit)
     local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
     if not code then return value end
     if code == "timeout" then
-      errors.raise("no answer in %s", tostring(quantity.time(quantity.ns(limit))))
+      errors.raise("timed out after %s", tostring(quantity.time(quantity.ns(limit))))
     end
     errors.raise("%s", format.printable(tostring(detail or code), MAX_ERROR_BYTES))
   end

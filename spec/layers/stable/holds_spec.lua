@@ -1,5 +1,5 @@
--- The two ways in which other layers delay purging: a hold limits the seqnos that a member reports
--- as stable, and a suspension stops its reports (votes) altogether.
+-- How stable delays purging: a hold in nakack limits the seqnos that a member reports as stable,
+-- and the suspend operation stops its reports (votes) altogether.
 
 local jgroups_member = require "fixtures.jgroups_member"
 local group = require "support.group"
@@ -55,7 +55,7 @@ describe("stable", function()
       assert.equal(votes, total(g, "votes_sent"))
       assert.is_false(all_purged(g))
       for _, name in ipairs(g.names) do
-        assert.equal(1, g[name].stack.stable.suspensions)
+        assert.is_true(g[name].stack.stable.suspended)
         g[name].stack.stable.interval = "1h"
         g[name].stack.stable:resume()
       end
@@ -117,7 +117,7 @@ describe("stable", function()
       g.sim:run(mode == "timed" and "2900ms" or "199900ms")
       assert.is_false(all_purged(g))
       g.sim:run "200ms"
-      assert.equal(0, g.ann.stack.stable.suspensions)
+      assert.is_false(g.ann.stack.stable.suspended)
       assert.is_true(all_purged(g), mode)
       assert.equal(mode == "timed" and 0 or 3, total(g, "suspend_timeouts"))
       if mode == "untimed" then
@@ -129,12 +129,12 @@ describe("stable", function()
   it("replaces a suspension with a later one", function()
     local g = group.new { with = quiet() }
     g.ann.stack.stable:suspend()
-    assert.equal(1, g.ann.stack.stable.suspensions)
+    assert.is_true(g.ann.stack.stable.suspended)
     g.ann.stack.stable:suspend "2s"
     g.sim:run "1s"
-    assert.equal(1, g.ann.stack.stable.suspensions)
+    assert.is_true(g.ann.stack.stable.suspended)
     g.sim:run "2s"
-    assert.equal(0, g.ann.stack.stable.suspensions)
+    assert.is_false(g.ann.stack.stable.suspended)
     local ok, code, detail = g.ann.stack.stable:suspend "2 parsecs"
     assert.is_nil(ok)
     assert.equal("refused", code)

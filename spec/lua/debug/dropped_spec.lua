@@ -1,7 +1,6 @@
 -- Messages dropped by a layer. The packet log shows them as arrived, so traces, breakpoints, follow
 -- and reports must show the drop.
 
-local follow = require "neap.debug.follow"
 local neap = require "neap"
 local sample = require "fixtures.sample_report"
 
@@ -35,8 +34,7 @@ describe("a message dropped by a layer", function()
   local sim, m, first
 
   before_each(function()
-    sim, m = sample.group(sample.options { report = true }, nil, stack)
-    follow.prepare(sim)
+    sim, m = sample.group(sample.options { report = true, follow = true }, nil, stack)
     m.bob.careless.limit = 3
     first = m.ann.nakack.current_seqno + 1
     for _, body in ipairs { "ignored", "kept", "freed", "last in batch" } do m.ann:send(body) end

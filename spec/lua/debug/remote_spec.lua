@@ -79,8 +79,8 @@ describe("a remote member", function()
     g:call(function()
       local start = neap.now()
       local bob = remote.member(g.ann, "bob", { timeout = "500ms" })
-      fails("no answer in 500ms", function() return bob.nakack end)
-      fails("no answer in 500ms", function() return bob:view() end)
+      fails("timed out after 500ms", function() return bob.nakack end)
+      fails("timed out after 500ms", function() return bob:view() end)
       assert(neap.now() - start <= 5e8 + 1) -- One deadline covers all requests.
     end)
   end)
@@ -124,11 +124,11 @@ describe("the commands on and all", function()
     local rows = env.all "view.id"
     assert.same({
       { name = "ann", value = g.ann:view().id, error = "" },
-      { name = "bob", value = "", error = "no answer in 2s" },
+      { name = "bob", value = "", error = "timed out after 2s" },
       { name = "cho", value = g.ann:view().id, error = "" },
     }, rows)
     assert.equal(2e9, g.sim:now() - start)
-    assert.same({ n = 2, nil, "no answer in 1s" }, { n = 2, env.on("bob", "view.id",
+    assert.same({ n = 2, nil, "timed out after 1s" }, { n = 2, env.on("bob", "view.id",
       { timeout = "1s" }) })
   end)
 end)
@@ -182,7 +182,7 @@ describe("diff", function()
     g.sim:pause "bob"
     local rows, problem = session_of(g, { "ann" }).diff("ann", "bob")
     assert.is_nil(rows)
-    assert.equal("bob: no answer in 2s", problem)
+    assert.equal("bob: timed out after 2s", problem)
   end)
 end)
 

@@ -42,7 +42,7 @@ describe("a REPL with its own group #real", function()
     t:expect "ann   20s\n  bob   20s\n"
     bob:signal(19) -- SIGSTOP. A member that exits would be excluded at once.
     t:type "all 'stable.interval'\r"
-    t:expect "bob   no answer in 2s"
+    t:expect "bob   timed out after 2s"
     bob:signal(18) -- SIGCONT
   end)
 

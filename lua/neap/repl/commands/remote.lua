@@ -123,7 +123,7 @@ local function gather(session, names, f, timeout)
   end
   for _, result in ipairs(results) do
     if result.ok == nil then
-      result.ok, result.value = false, "no answer in " .. tostring(timeout)
+      result.ok, result.value = false, "timed out after " .. tostring(timeout)
     end
   end
   return results
