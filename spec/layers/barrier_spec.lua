@@ -5,7 +5,7 @@ local neap = require "neap"
 
 local function members(options)
   options = options or {}
-  options.stack = "state"
+  options.stack = options.stack or "state"
   return group.new(options)
 end
 
@@ -42,8 +42,9 @@ describe("barrier", function()
   local LARGE = group.sequence(5000)
 
   -- Closes bob's barrier between the fragments of a multicast from cho, which then sends another.
-  local function close_within_message()
-    local g = members { mtu = "1472B", with = { barrier = { max_close_time = "10min" } } }
+  local function close_within_message(stack)
+    local g = members { stack = stack, mtu = "1472B",
+      with = { barrier = { max_close_time = "10min" } } }
     g.sim:set { from = "cho", to = "bob", capacity = "100kB" }
     g.cho:send(LARGE)
     g.cho:send "next"
@@ -59,6 +60,25 @@ describe("barrier", function()
     g.sim:run "5min"
     g.bob.barrier:open()
     g.sim:run "1s"
+    assert.same({ LARGE, "next" }, g.bodies.bob)
+  end)
+
+  it("completes a former member's multicast whose fragments a Lua layer above delays", function()
+    local layer = neap.layer "slow_above_barrier" { doc = "Delays messages once `slow` is set.",
+      attrs = { neap.param { "slow", default = false, live = "now", doc = "Delays by 1 s." } },
+      each_up = function(self, m)
+        if not self.slow then return self:pass_up(m) end
+        local held = self:hold(m)
+        self:after("1s", function() self:pass_up(held) end)
+      end }
+    local g = close_within_message(neap.stack(function(s)
+      return s.extend("state", { "Test.", s.before("barrier", layer {}) })
+    end))
+    assert(g:call(function() return g.cho:leave() end))
+    g.sim:run "5s"
+    g.bob.slow_above_barrier.slow = true
+    g.bob.barrier:open()
+    g.sim:run "5s"
     assert.same({ LARGE, "next" }, g.bodies.bob)
   end)
 
@@ -159,6 +179,20 @@ describe("barrier", function()
     assert.is_nil(ok)
     assert.equal("refused", code)
   end)
+
+  for _, mode in ipairs { "ack", "nak" } do
+    it("keeps up its backpressure beyond nakack.hold_timeout, in " .. mode .. " mode", function()
+      local g = members { with = { barrier = { max_buffered_bytes = "1kB", max_close_time = 0 },
+        nakack = { retransmission = mode } } }
+      g.bob.barrier:close()
+      g.ann:send(("x"):rep(2000))
+      g.sim:run "10min"
+      assert.same({ 1, 0 }, { g.bob.nakack.holds, g.bob.nakack.hold_timeouts })
+      g.bob.barrier:open()
+      g.sim:run "1min"
+      assert.same({ 0, 0 }, { g.bob.nakack.holds, g.ann.nakack.retained })
+    end)
+  end
 
   it("blocks senders above max_buffered_bytes and loses no message", group.seeds(function()
     local g = members { with = { barrier = { max_buffered_bytes = "20kB" },

@@ -161,3 +161,28 @@ describe("the barrier of a state transfer", function()
     state_group.assert_transferred(g, result)
   end)
 end)
+
+describe("a state transfer that stalls for longer than nakack.hold_timeout", function()
+  for _, mode in ipairs { "ack", "nak" } do
+    it("keeps the senders from purging what it has buffered, in " .. mode .. " mode", function()
+      local g = state_group.new { with = { nakack = { retransmission = mode },
+        unicast = { conn_expiry_timeout = "1h" },
+        state_transfer = { stall_timeout = "1h", max_buffered_bytes = "1kB" } } }
+      g.ann:on("state_request", function(out)
+        neap.sleep "10min"
+        out:write(state_group.STATE)
+      end)
+      local result = state_group.get(g, "bob")
+      g.sim:run "1s"
+      g.ann:send(("x"):rep(5000))
+      g.sim:run "1s"
+      g.ann:send "after the limit"
+      g.sim:run "9min"
+      assert.same({ 1, 0 }, { g.bob.nakack.holds, g.bob.nakack.hold_timeouts })
+      assert.is_true(g.ann.nakack.retained > 0)
+      g.sim:run "3min"
+      state_group.assert_transferred(g, result)
+      assert.same({ 0, 0 }, { g.bob.nakack.holds, g.ann.nakack.retained })
+    end)
+  end
+end)
