@@ -71,6 +71,22 @@ describe("C dependencies #once", function()
     end
   end))
 
+  it("let a plug-in link with the inline functions of plugin.h", source.rule(function(report)
+    -- Only inline functions that are meant for the engine call these.
+    local usable = { neap_logger_report_suppressed = true, neap_time_slice_check = true }
+    for name in build.run(("nm -DP --defined-only %s/lib/neap/core.so"):format(build.dir))
+      :gmatch "neap_[%w_]+" do
+      usable[name] = true
+    end
+    local path = build.write("inline.c", '#include "plugin/plugin.h"\n')
+    local text, code = build.run(("env -u LD_PRELOAD ${CC:-cc} -std=c11 -D_GNU_SOURCE -Icsrc "
+      .. "'-Dinline=__attribute__((used))' -c -o %s.o %s && nm -uP %s.o"):format(path, path, path))
+    assert(code == 0 and text:find "neap_msg_payload_slow", text)
+    for name in text:gmatch "neap_[%w_]+" do
+      if not usable[name] then report("%s is not marked NEAP_EXPORT", name) end
+    end
+  end))
+
   it("confine Lua, libuv, sockets and libedit to their directories", source.rule(function(report)
     for _, path in ipairs(files) do
       for header in source.read(path):gmatch "#include <([^>]+)>" do
