@@ -43,6 +43,13 @@ describe("the FFI declarations", function()
     for name in names:gmatch "C%.(%S+)" do assert.truthy(C[name]) end
   end)
 
+  it("say why they leave out a function with a 32-bit unsigned result", function()
+    local path = build.write("narrow.i",
+      '# 1 "csrc/narrow.h"\n__attribute__((visibility("default"))) uint32_t neap_narrow(void);\n')
+    local text = build.run("${LUAJIT:-luajit} csrc/bind/cdef.lua < " .. path)
+    assert.matches("Left out: uint32_t neap_narrow.* all 64 bits", text)
+  end)
+
   it("are not declared again when the module is reloaded", function()
     package.loaded["neap.base.cdef"] = nil
     assert.truthy(require "neap.base.cdef")
