@@ -108,6 +108,25 @@ describe("a limit", function()
     assert.equal(0, views)
   end))
 
+  it("on the address cache does not delay a merge #once", function()
+    local NONMEMBERS_MAX = 1024
+    local g = group.new { names = { "ann", "bob", "cho", "dan" }, direct = true }
+    -- The invariant checks visit every peer, which is too slow here.
+    g.sim.world.pointer.checking = false
+    g.sim:partition({ "ann", "bob", "eve" }, { "cho", "dan" })
+    g.sim:run "3min"
+    for _ = 1, NONMEMBERS_MAX + 6 do -- Each join uses a new address.
+      g:join "eve"
+      g.sim:run "20ms"
+      g.sim:spawn(function() g.eve:leave() end)
+      g.sim:run "20ms"
+    end
+    assert.is_true(g.ann.udp.cached_addresses >= NONMEMBERS_MAX)
+    g.sim:heal()
+    g.sim:run "25s"
+    assert.equal(4, #g.ann:view().members)
+  end)
+
   it("on blocking cannot be disabled, because differing credits depend on it", function()
     assert.error_matches(function() group.new { with = { mfc = { max_block_time = 0 } } } end,
       "max_block_time: .* is outside")
