@@ -3,7 +3,7 @@
 local build = require "support.build"
 local dnsmasq = require "support.dnsmasq"
 local fs = require "neap.base.fs"
-local has = require("support.expect").has
+local has = require("support.expect").has_all
 local netns = require "support.netns"
 
 local TIMEOUT = 30 -- seconds
@@ -346,7 +346,7 @@ describe("neap doctor #real", function()
       host:replay "udp-drops"
       host:await_doctor("jgroups_udp", "ok group 'gold'")
       has(host:await_doctor("jgroups_udp_new", "warning group 'gold'"), "stack jgroups_udp fits",
-        "this stack cannot join it, because it lacks the group's nakack")
+        "this stack cannot join it, because it lacks the group's ", "nakack")
     end))
 
     it("a JGroups cluster that no shipped stack fits", on_hosts(function(host)

@@ -1,7 +1,7 @@
 -- What a member that stays alone says about the hosts of its seeds.
 
 local build = require "support.build"
-local has = require("support.expect").has
+local has = require("support.expect").has_all
 local namespace = require "support.namespace"
 local neap = require "neap"
 local why = require "neap.why"

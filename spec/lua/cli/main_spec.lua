@@ -1,7 +1,7 @@
 -- The neap command, run as a process: output, exit status and usage errors of its subcommands.
 
 local build = require "support.build"
-local has = require("support.expect").has
+local has = require("support.expect").has_all
 
 local function neap(arguments, input)
   local command = ("timeout 60 %s %s"):format(build.neap, arguments)

@@ -4,7 +4,7 @@
 local build = require "support.build"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
-local has = require("support.expect").has
+local has = require("support.expect").has_all
 local lfs = require "lfs"
 local pty = require "support.pty"
 
@@ -113,7 +113,7 @@ describe("an attached REPL #real", function()
     has(text, "refusing to write")
     assert.is_nil(lfs.attributes(path))
     has(attach("bob", "packet_buffer '1MB'\nladder { history = {} }\n"),
-      "attach with --write", "'history'")
+      "attach with --write", 'expected a size such as "4MB", got table')
     has(attach("bob", "packet_buffer(false)\npacket_buffer()\n"), "attach with --write",
       "bob   16MiB")
     has(attach("bob --write", "packet_buffer(false)\n"), "bob   off")

@@ -2,7 +2,7 @@
 
 local build = require "support.build"
 local dkjson = require "dkjson"
-local has = require("support.expect").has
+local has = require("support.expect").has_all
 local neap = require "neap"
 
 local records, lines
