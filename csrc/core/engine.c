@@ -351,7 +351,8 @@ static bool ask(struct neap_stack *stack, const struct neap_layer *origin, int p
 {
   uint32_t pending = stack->pending;
   enum neap_verdict verdict = NEAP_PASS;
-  NEAP_ASSERT(neap_event_describe(query->kind)->flags & NEAP_EVF_QUERY);
+  unsigned flags = neap_event_describe(query->kind)->flags;
+  NEAP_ASSERT(flags & NEAP_EVF_QUERY && !(flags & NEAP_EVF_QUEUED));
   query->query = query->asked = true;
   query->origin = (struct neap_layer *)(uintptr_t)origin;
   for (int i = position; i >= 0 && i < (int)stack->count && verdict != NEAP_ANSWER;

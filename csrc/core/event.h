@@ -109,6 +109,8 @@ enum neap_event_flags {
   NEAP_EVF_AFTER_UCASTS_DOWN = 256,
   /* Any new layer must consider the event, so the reference lists it first. */
   NEAP_EVF_COMMON = 512,
+  /* A query that has effects or marks a position, and so must travel through the mailboxes. */
+  NEAP_EVF_QUEUED = 1024,
   NEAP_EVF_AFTER_MESSAGES = NEAP_EVF_AFTER_MCASTS_UP | NEAP_EVF_AFTER_UCASTS_UP |
                             NEAP_EVF_AFTER_MCASTS_DOWN | NEAP_EVF_AFTER_UCASTS_DOWN,
 };

@@ -47,6 +47,7 @@ local function read_definition(kind, c)
     direction = up and down and "both" or up and "up" or down and "down" or "local",
     query = has(C.NEAP_EVF_QUERY), to_application = has(C.NEAP_EVF_APP),
     follows_messages = has(C.NEAP_EVF_AFTER_MESSAGES), is_common = has(C.NEAP_EVF_COMMON),
+    is_queued = has(C.NEAP_EVF_QUEUED),
     builtin = kind < C.NEAP_EVENTS, payload_type = payload_type(ffi.string(c.name), fields),
   }
 end

@@ -86,6 +86,9 @@ describe("a query that is asked", function()
   it("must be a query with valid fields", function()
     run({}, {}, function(self)
       expect.fails("event 'disconnect' is not a query", self.ask_down, self, "disconnect")
+      for _, kind in ipairs { "close_barrier", "prepare_merge", "await_queued" } do
+        expect.fails("does more than read", self.ask_down, self, kind)
+      end
       expect.fails("unknown field 'pear'", self.ask_down, self, "get_digest", { pear = "ann" })
     end)
   end)

@@ -31,7 +31,7 @@ end, { repl = os.getenv "NEAP_SAN" and "1s" or "300ms" })
 print "quit"
 ]]
 
-describe("an attached REPL #real", function()
+describe("an attached REPL #real #serial", function()
   local home, member
 
   -- Pipes `lines` to an attached REPL, then `more` after a delay. Returns output and exit status.
