@@ -167,7 +167,10 @@ describe("the packet buffer #real", function()
   it("is bounded, and finds an old message at all members", function()
     with_group("lan", "", function(ann, bob)
       ann:packet_buffer("1MiB", { all = true })
-      for n = 1, 20000 do neap.assert(bob:send(("%06d"):format(n):rep(10))) end
+      -- In one long burst, a message could be delivered more than the history after its arrival.
+      for n = 1, 20000 do
+        neap.assert(bob:send(("%06d"):format(n):rep(10), { rsvp = n % 200 == 0 }))
+      end
       send(bob, "last")
       local part = read_buffer(ann)
       assert.is_true(part.truncated and #part.bytes <= 2 ^ 20 and #part.bytes > 2 ^ 19)
