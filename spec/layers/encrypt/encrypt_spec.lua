@@ -390,7 +390,7 @@ describe("the position of encrypt", function()
     expect.has(problem(function(s) return s.extend("lan", { s.before("ping", s.encrypt {}) }) end),
       "encrypt must be directly above the transport, but ping is below it")
     expect.has(problem(function(s) return s.extend("lan", { s.after("udp", s.encrypt {}) }) end),
-      "encrypt must be directly above the transport")
+      "encrypt is below the transport udp")
     expect.has(problem(function(s)
       return s.extend("secure", { s.before("udp", s.encrypt { as = "again" }) })
     end), "but again is below it")
