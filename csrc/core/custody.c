@@ -445,7 +445,7 @@ void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy)
 
 void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
 {
-  const unsigned inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND;
+  const uint16_t inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND;
   if (m->custody || !original->custody) return;
   m->seqno = original->seqno;
   m->marks |= original->marks & inherited;
