@@ -132,7 +132,7 @@ return {
     { id = 5602, specs = { "layers/settings/layers_spec" },
       doc = "A unicast that is created during a change passes the old layers.",
       from = "layer->cork = NEAP_CORK_ALL;",
-      to = "" },
+      to = ";" },
   },
   ["csrc/core/gate.c"] = {
     { id = 1142, specs = { "layers/flow/mfc_spec" },
