@@ -8,13 +8,29 @@ interop.each("basics #short", { versions = jgroups.VERSIONS }, function(setting)
   lazy_setup(function() cluster = interop.cluster(setting):form() end)
   lazy_teardown(function() if cluster then cluster:close() end end)
 
+  -- JGroups also suspects a neighbor, even one that runs JGroups, after a view has removed it. Only
+  -- the failure of a member of the view counts.
+  local function assert_no_member_failed(since)
+    for _, member in ipairs(cluster.started) do
+      for _, failure in ipairs(member:events("failed", since)) do
+        local members = {}
+        for _, view in ipairs(member:events "view") do
+          if view.time <= failure.time then members = view.members end
+        end
+        for _, name in ipairs(members) do
+          if name == failure.peer then error(member.name .. ": " .. failure.line, 2) end
+        end
+      end
+    end
+  end
+
   -- The others must not have to detect that the member is gone.
   local function leave(member)
     local since = interop.now()
     assert.is_true(member:leave())
     local view = cluster:await_view()
     cluster:exchange()
-    cluster:assert_no("failed", since)
+    assert_no_member_failed(since)
     for _, other in ipairs(member.is_java and {} or cluster:members()) do
       for _, warning in ipairs(other:events("warning", since)) do
         assert.is_nil(warning.text:match ".*IllegalArgumentException.*") -- A close frame, in 5.4.
