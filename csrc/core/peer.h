@@ -28,6 +28,17 @@ enum { NEAP_NO_RANK = -1 };
 struct neap_layer;
 struct neap_stack;
 
+/* When data last moved between this member and a peer, in the reliable multicasts or unicasts; 0 if
+ * it never has. A request or its answer can wait behind any amount of such data. A timeout that
+ * waits for the peer therefore counts from the progress of the streams that carry them.
+ *
+ * Heartbeats, duplicates, empty messages and messages that a full application queue refuses are not
+ * progress, so a stuck peer makes none once the send windows are full. */
+struct neap_progress {
+  uint64_t received_at; /* A new message or fragment from the peer was stored, in any order. */
+  uint64_t sent_at;     /* The peer took more data, while further data was waiting to be sent. */
+};
+
 struct neap_peer {
   struct neap_addr addr;
   struct neap_stack *stack;
@@ -43,6 +54,7 @@ struct neap_peer {
   bool was_admitted;
   uint64_t arrival;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
+  struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
@@ -67,6 +79,12 @@ static inline bool neap_peer_is_neap(const struct neap_peer *peer)
 static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
 {
   return peer->generation == 0;
+}
+
+/* Returns the time of the latest progress in either direction. */
+static inline uint64_t neap_progress_at(struct neap_progress progress)
+{
+  return progress.received_at > progress.sent_at ? progress.received_at : progress.sent_at;
 }
 
 /* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.

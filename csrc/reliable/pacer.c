@@ -282,6 +282,11 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (!path->peer) return true;
   path->awaited_since = 0;
   if (report.sent < path->cleared) return true;
+  struct neap_progress *progress =
+    p->ops->is_multicast ? &path->peer->mcast_progress : &path->peer->ucast_progress;
+  if (report.received > path->received && neap_pacer_has_backlog(p))
+    progress->sent_at = neap_now(p->layer);
+  path->received = report.received;
 
   uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
   neap_rtt_sample(&path->rtt, rtt);

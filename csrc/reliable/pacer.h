@@ -55,6 +55,7 @@ struct neap_path {
   struct neap_rtt rtt;
   uint64_t cleared;       /* The part of pacer->sent that is no longer in flight on this path. */
   uint64_t direct;        /* Total bytes retransmitted to this receiver alone. */
+  uint64_t received;      /* From the latest report. */
   uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
   uint64_t recent_rtt;    /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
@@ -83,6 +84,7 @@ struct neap_pacer_ops {
   /* Returns how many of the waiting messages the receivers have room for, or UINT64_MAX if they
    * have no limit. Used only without paths. The layer calls neap_pacer_run() when it grows. */
   uint64_t (*receive_window)(const struct neap_pacer *pacer);
+  bool is_multicast; /* Selects the receivers' struct neap_progress. */
 };
 
 struct neap_pacer {

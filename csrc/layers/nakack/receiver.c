@@ -234,6 +234,7 @@ static void on_data(
     neap_msg_free(m);
   } else {
     n->metrics.received++;
+    if (m->len) s->peer->mcast_progress.received_at = neap_now(&n->layer);
     if (s->nak.outstanding && !neap_seqno_after(seqno, s->nak.highest_requested))
       s->nak.outstanding--;
     if (is_xmit) nakack_on_repaired(n, s, seqno);
@@ -424,6 +425,7 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   n->receiver.turn_bytes += bytes;
   s->ack.received_size += neap_pacer_size(bytes, count);
   n->metrics.received += count;
+  if (bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
   if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
   if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
@@ -443,6 +445,7 @@ static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter 
   s->ack.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
   n->metrics.buffered += seqno - first;
   n->metrics.received += seqno - first;
+  if (bytes > batch->bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
   nakack_learn_seqno(n, s, seqno - 1, false);
   if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;

@@ -485,7 +485,8 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   return limit - neap_min(limit, highest_transmitted(n));
 }
 
-const struct neap_pacer_ops nakack_pacer_ops = {transmit, new_probe, update_gate, receive_window};
+const struct neap_pacer_ops nakack_pacer_ops = {
+  transmit, new_probe, update_gate, receive_window, .is_multicast = true};
 
 /* Removes the unreliable multicasts from `batch` and passes them down. They are not paced. */
 static void send_unreliable(struct nakack *n, struct neap_batch *batch)

@@ -146,6 +146,7 @@ void neap_unicast_store(
   }
   NEAP_ASSERT(neap_window_add(&in->window, seqno, entry) == NEAP_ADDED);
   u->metrics.received++;
+  if (m->len) p->peer->ucast_progress.received_at = neap_now(&u->layer);
   u->metrics.buffered++;
   if (neap_seqno_after(seqno, in->highest_known)) in->highest_known = seqno;
   if (seqno == in->rtt_seqno) {
@@ -243,6 +244,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   u->bytes_this_turn += batch->bytes;
   p->received_size += neap_pacer_size(batch->bytes, batch->count);
   u->metrics.received += batch->count;
+  if (batch->bytes) p->peer->ucast_progress.received_at = neap_now(&u->layer);
   return true;
 }
 

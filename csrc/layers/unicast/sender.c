@@ -224,7 +224,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
-  transmit, new_probe, update_gate, receive_window};
+  transmit, new_probe, update_gate, receive_window, .is_multicast = false};
 
 void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
