@@ -13,6 +13,35 @@ Comparison.__index = Comparison
 local MAX_LISTED_FAILURES = 10 -- In the text; the CSV and the page have all of them.
 local LEGEND = "\np50, p99: latency; xmits, control: messages; peak, mean: retained memory"
 
+local function summarize(cell, measures)
+  cell.failed, cell.undelivered, cell.failed_sends = 0, 0, 0
+  for _, run in ipairs(cell.runs) do
+    cell.failed = cell.failed + (run.failure and 1 or 0)
+    cell.undelivered = cell.undelivered + (run.values.undelivered or 0)
+    cell.failed_sends = cell.failed_sends + (run.values.failed_sends or 0)
+  end
+  cell.median, cell.min, cell.max = {}, {}, {}
+  for _, measure in ipairs(measures) do
+    local name, list = measure.name, {}
+    for _, run in ipairs(cell.runs) do
+      if not run.failure then list[#list + 1] = run.values[name] end
+    end
+    table.sort(list)
+    cell.min[name], cell.max[name] = list[1], list[#list]
+    cell.median[name] = list[1]
+      and (list[math.ceil(#list / 2)] + list[math.floor(#list / 2) + 1]) / 2
+  end
+end
+
+--- Turns measurements into a neap.Comparison, by adding the statistics of each cell's `runs`.
+---@package
+---@param result table `title`, `axes`, `seeds`, `measures` and `cells`
+---@return neap.Comparison result
+function Comparison.new(result)
+  for _, cell in ipairs(result.cells) do summarize(cell, result.measures) end
+  return setmetatable(result, Comparison)
+end
+
 -- Returns what went wrong in a cell, or "" if nothing did.
 local function problems_of(cell)
   local list = {}

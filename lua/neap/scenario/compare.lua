@@ -262,26 +262,6 @@ local function measure_run(spec, seed, measures, sources, drain)
   return { seed = seed, values = values, failure = failure and failure.summary }
 end
 
-local function summarize(cell, measures)
-  cell.failed, cell.undelivered, cell.failed_sends = 0, 0, 0
-  for _, run in ipairs(cell.runs) do
-    cell.failed = cell.failed + (run.failure and 1 or 0)
-    cell.undelivered = cell.undelivered + (run.values.undelivered or 0)
-    cell.failed_sends = cell.failed_sends + (run.values.failed_sends or 0)
-  end
-  cell.median, cell.min, cell.max = {}, {}, {}
-  for _, measure in ipairs(measures) do
-    local name, list = measure.name, {}
-    for _, run in ipairs(cell.runs) do
-      if not run.failure then list[#list + 1] = run.values[name] end
-    end
-    table.sort(list)
-    cell.min[name], cell.max[name] = list[1], list[#list]
-    cell.median[name] = list[1]
-      and (list[math.ceil(#list / 2)] + list[math.floor(#list / 2) + 1]) / 2
-  end
-end
-
 --- Implements scenario.compare, which documents the options and results.
 return function(options)
   check_options(options)
@@ -303,10 +283,9 @@ return function(options)
       progress((round - 1) * #cells + index, total)
     end
   end
-  for _, cell in ipairs(cells) do summarize(cell, measures) end
 
-  local result = setmetatable({ title = options[1], axes = axes, seeds = seeds,
-    measures = measures, cells = cells }, Comparison)
+  local result = Comparison.new { title = options[1], axes = axes, seeds = seeds,
+    measures = measures, cells = cells }
   local problem
   for _, name in ipairs(FORMATS) do
     if options[name] then
