@@ -45,6 +45,9 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Drops all TCP segments, refuses new TCP connections, or drops ICMP errors."},
   {NEAP_PARAM, "multicast_black_hole", AT(multicast_black_hole), "bytes", 0, 0, DATAGRAM_MAX,
     .live = NEAP_NOW, .doc = "Like `black_hole`, but for multicasts only."},
+  {NEAP_PARAM, "loss_burst", AT(loss_burst), "", 0, 0, 1000000, .live = NEAP_NOW,
+    .doc = "Mean number of consecutive packets that `loss` drops; their share stays the same. A "
+           "burst also ends when the link is idle for 100ms. With 0, losses are independent."},
   {NEAP_END},
 };
 

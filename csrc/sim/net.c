@@ -27,6 +27,10 @@ enum { FIRST_PORT = 40000 };
  * this many ns. The constant makes reordering possible even on a link without latency. */
 enum { MIN_REORDER_SPREAD = 1000000 };
 
+/* A link that is idle for this long forgets a burst of loss. Otherwise a burst that lasts
+ * milliseconds under load would last many seconds on a link that carries only heartbeats. */
+#define BURST_IDLE_TIME NEAP_MS(100)
+
 /* ICMP errors that Linux sends to a host before it limits their rate. */
 enum { ICMP_BURST = 6 };
 
@@ -307,12 +311,24 @@ static bool enqueue(struct sim *sim, struct link *link, const struct net_config 
   return !queue->overflowed;
 }
 
-/* Decides whether random loss hits any IP fragment of a packet of `len` bytes. */
-static bool draw_loss(struct link *link, const struct net_config *spec, uint32_t len)
+/* Decides whether random loss hits one IP packet. Bursts follow Gilbert's two-state model: a packet
+ * either shares the fate of the previous one, or gets an independent draw. */
+static bool draw_frame_loss(uint64_t now, struct link *link, const struct net_config *spec)
 {
-  bool lost = neap_random_bool(&link->random, spec->loss);
+  double packets_per_draw = (double)spec->loss_burst * (1 - spec->loss);
+  if (packets_per_draw <= 1 || spec->loss == 0 || now >= link->correlated_until ||
+      neap_random_bool(&link->random, 1 / packets_per_draw))
+    link->last_lost = neap_random_bool(&link->random, spec->loss);
+  link->correlated_until = now + BURST_IDLE_TIME;
+  return link->last_lost;
+}
+
+/* Decides whether random loss hits any IP fragment of a packet of `len` bytes. */
+static bool draw_loss(uint64_t now, struct link *link, const struct net_config *spec, uint32_t len)
+{
+  bool lost = draw_frame_loss(now, link, spec);
   for (uint64_t offset = spec->mtu; offset < len && !lost; offset += spec->mtu)
-    lost = neap_random_bool(&link->random, spec->loss);
+    lost = draw_frame_loss(now, link, spec);
   return lost;
 }
 
@@ -335,7 +351,7 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
   if (to->host != packet.from) {
     struct link *link = neap_sim_link(sim, packet.from, to->host);
     const struct net_config *spec = link->config ? link->config : &sim->defaults;
-    bool lost = draw_loss(link, spec, packet.len);
+    bool lost = draw_loss(sim->world.now, link, spec, packet.len);
     bool too_large = hits_black_hole(spec, &packet);
     bool duplicate = neap_random_bool(&link->random, spec->duplicate);
     bool reorder = neap_random_bool(&link->random, spec->reorder);

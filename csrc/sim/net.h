@@ -37,6 +37,7 @@ enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_
 struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
   uint64_t black_hole, multicast_black_hole;
+  uint64_t loss_burst;
   uint64_t firewall; /* enum firewall */
   double loss, duplicate, reorder;
 };
@@ -58,6 +59,9 @@ struct link {
   struct net_config *config; /* Owned. NULL if the link uses the default settings. */
   uint32_t overrides;        /* Bit i is set if the link overrides neap_sim_attrs[i]. */
   bool cut;
+  /* The state of `loss_burst`: whether the latest packet was lost, and until when that matters. */
+  bool last_lost;
+  uint64_t correlated_until;
   uint64_t icmp_refilled_at; /* When the sender may again send a full burst of ICMP errors. */
 };
 

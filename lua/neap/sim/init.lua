@@ -69,6 +69,8 @@ end
 ---@field jitter? neap.DurationLike maximum random delay added to the latency; does not reorder
 ---  packets
 ---@field loss? number probability, from 0 to 1, that a packet or one of its IP fragments is lost
+---@field loss_burst? integer Mean number of consecutive packets that `loss` drops; their share
+---  stays the same. With 0, the default, losses are independent.
 ---@field duplicate? number probability that a packet arrives twice
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
 ---@field capacity? number|neap.SizeLike bandwidth of each link in bytes per second (default 0:
