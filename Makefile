@@ -258,6 +258,12 @@ conformance: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/conformance/main.lua $(JOBS) $(or $(SEED),1) \
 	  "$(STACKS)" "$(CHANGES)"
 
+## sweep: measure loss recovery on many networks (RANDOM=500 SEED=1, ONLY, POINT, REAL=1)
+sweep: built
+	@$(if $(REAL),$(DEPS) network wirefilter)
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/sweep/main.lua --jobs=$(JOBS) --random=$(RANDOM) \
+	  --seed=$(SEED) --only="$(ONLY)" --point="$(POINT)" --with="$(WITH)" $(if $(REAL),--real)
+
 ## equivalence: compare packets and deliveries with those of commit BASE (default HEAD; SEEDS=3)
 equivalence: built
 	+@luajit spec/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)
@@ -392,5 +398,5 @@ help:
 
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
   conformance deps doc equivalence format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help \
-  install install-lua interop lint lint-c lint-lua mutant mutants repl run shrink sim soak test \
-  test-full test-san uninstall FORCE
+  install install-lua interop lint lint-c lint-lua mutant mutants repl run shrink sim soak sweep \
+  test test-full test-san uninstall FORCE

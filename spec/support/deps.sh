@@ -78,6 +78,7 @@ probe() {
     program javac default-jdk-headless
     program mvn maven
     ;;
+  wirefilter) program wirefilter vde-wirefilter && program vde_switch vde-switch ;;
   systemd) program systemd-analyze systemd ;;
   prometheus) program promtool prometheus ;;
   format) program clang-format clang-format ;;

@@ -1,0 +1,124 @@
+-- Runs the sweep; see README.md.
+--
+--     neap run spec/sweep/main.lua [--jobs=N] [--random=N] [--seed=N] [--only=TERMS] [--with=LIST]
+--     neap run spec/sweep/main.lua --point=NAME [--only=CHECKS] [--with=LIST] [--real]
+--     neap run spec/sweep/main.lua --real
+--
+-- Each point runs in a child process (--child=INDEX), so that a crash does not end the sweep.
+
+package.path = "spec/?.lua;" .. package.path
+io.stdout:setvbuf "line"
+
+local build = require "support.build"
+local fs = require "neap.base.fs"
+local points = require "sweep.points"
+local properties = require "sweep.properties"
+local serialize = require "neap.base.serialize"
+local summary = require "sweep.summary"
+
+local MAX_CPU_SECONDS = 120 -- For one point, which normally takes about one.
+
+local flags = {}
+for _, word in ipairs(arg) do
+  local name, value = word:match "^%-%-(%a+)=?(.*)$"
+  flags[assert(name, "expected --name=value")] = (value ~= "" or not word:find "=") and value or nil
+end
+
+local checks, terms, with = {}, {}, {}
+for word in (flags.only or ""):gmatch "[^, ]+" do
+  if word:find "^R%d" then checks[word] = true else table.insert(terms, word) end
+end
+for layer, parameter, value in (flags.with or ""):gmatch "([%w_]+)%.([%w_]+)=([^, ]+)" do
+  with[layer] = points.with(with[layer] or {}, { [parameter] = tonumber(value) or value })
+end
+
+local function measure(point, testbed, verbose)
+  return properties.measure(point,
+    { testbed = require("sweep." .. testbed), checks = checks, with = with, verbose = verbose })
+end
+
+local function run_point(point)
+  local results = measure(point, flags.real and "real" or "simulated", true)
+  for _, check in ipairs(properties.CHECKS) do
+    if results[check.name] then print(summary.line(check.name, results[check.name])) end
+  end
+  return summary.worst { results = results } <= 1
+end
+
+local function result_path(directory, index) return ("%s/%d.result"):format(directory, index) end
+
+local function run_child(point)
+  local results = measure(point, "simulated")
+  assert(fs.write_file(flags.child, assert(serialize.write { results, os.clock() })))
+  return true
+end
+
+-- Measures the entries in parallel, and sets the `results` or `failure` and `seconds` of each.
+local function measure_all(entries)
+  local directory, commands = build.temp_dir(), {}
+  for index, entry in ipairs(entries) do
+    local path = result_path(directory, index)
+    commands[index] = ("ulimit -t %d; %s run spec/sweep/main.lua --child=%s --point=%s --only='%s' "
+      .. "--with='%s' >%s.log 2>&1 || echo status $? >>%s.log"):format(MAX_CPU_SECONDS, build.neap,
+      path, points.name(entry.point), flags.only or "", flags.with or "", path, path)
+  end
+  assert(fs.write_file(directory .. "/jobs", table.concat(commands, "\n")))
+  os.execute(("xargs -r -d '\\n' -n 1 -P %d -a %s/jobs sh -c"):format(flags.jobs or 1, directory))
+  for index, entry in ipairs(entries) do
+    local path = result_path(directory, index)
+    local text = fs.read_file(path)
+    entry.results, entry.seconds = unpack(text and serialize.read(text) or { {}, 0 })
+    entry.failure = not text and build.read(path .. ".log"):gsub("%s+", " "):sub(1, 300) or nil
+  end
+  build.run("rm -r " .. directory)
+end
+
+local function select_entries(entries, prefix, list)
+  local selected = {}
+  for index, point in ipairs(list) do
+    if points.matches(point, terms) then
+      table.insert(selected, { id = prefix .. " " .. index, point = point })
+      table.insert(entries, selected[#selected])
+    end
+  end
+  return selected
+end
+
+-- Lists every result, with the number by which the report refers to each point.
+local function list_results(entries)
+  local lines = {}
+  for index, entry in ipairs(entries) do
+    table.insert(lines, ("%d. %s (%.1f s of CPU)"):format(index, points.name(entry.point),
+      entry.seconds))
+    for _, check in ipairs(properties.CHECKS) do
+      local result = entry.results[check.name]
+      if result then table.insert(lines, summary.line(check.name, result)) end
+    end
+  end
+  return table.concat(lines, "\n") .. "\n"
+end
+
+local function run_sweep()
+  local entries, seed, seconds = {}, tonumber(flags.seed or 1), 0
+  local grid = select_entries(entries, "grid", points.grid())
+  local random = select_entries(entries, "random", points.random(tonumber(flags.random or 0), seed))
+  if not entries[1] then error("sweep: no point matches " .. flags.only, 0) end
+  measure_all(entries)
+  for _, entry in ipairs(entries) do seconds = seconds + entry.seconds end
+  print(summary.misses(entries))
+  if grid[1] then print(summary.table("Grid", grid)) end
+  if random[1] then print(summary.table("Random, seed " .. seed, random)) end
+  assert(fs.write_file(build.dir .. "/sweep.txt", list_results(entries)))
+  assert(fs.write_file(build.dir .. "/sweep.html", summary.comparison(entries):html()))
+  print(("%.0f s of CPU. Results: %s/sweep.txt and sweep.html. One point: make sweep POINT=...")
+    :format(seconds, build.dir))
+  return summary.passes(grid) and summary.passes(random)
+end
+
+local passed
+if flags.point then
+  passed = (flags.child and run_child or run_point)(points.parse(flags.point))
+else
+  passed = run_sweep()
+end
+os.exit(passed and 0 or 1)
