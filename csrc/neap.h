@@ -465,8 +465,9 @@ NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int tim
  * that this member sent before the call. The stack must contain the `flush` layer, as "vsync" and
  * "total" do. Each member gets the callbacks `block`, `view` and `unblock`.
  * @param member     The member that requests the flush.
- * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for 30 seconds. The flush continues after a
- *   timeout, and `done` names the members for which it waits.
+ * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for 30 seconds. It restarts while data
+ *   arrives that the flush needs. The flush continues after a timeout, and `done` names the members
+ *   for which it waits.
  * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` if the layer is
  *   missing or 1024 requests are in progress. Other errors are `NEAP_E_NOT_JOINED`, `NEAP_E_CLOSED`
  *   and `NEAP_E_INVALID`. */

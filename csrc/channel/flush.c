@@ -2,7 +2,8 @@
  * the application requests. For waiting until sent messages have arrived, see flush_sent.c.
  *
  * The flush layer answers only the newest request that a view has covered. This file turns that
- * into one flush_done event per request, and applies the time limits.
+ * into one flush_done event per request, and applies the time limits. They restart while the data
+ * for which the flush waits is moving.
  *
  * Invariant: the warning timer runs only while has_blocked_sender is set. */
 
@@ -26,6 +27,7 @@ struct request {
   struct neap_link link; /* In channel->flush_requests. */
   struct neap_channel *channel;
   uint32_t id;
+  uint64_t timeout;
   struct neap_timer timer;
 };
 
@@ -106,6 +108,15 @@ static void request_free(struct request *request)
 static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct request *request = NEAP_CONTAINER_OF(timer, struct request, timer);
+  struct neap_world *world = request->channel->world;
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(request->channel->stack, &query);
+  uint64_t deadline = query.get_awaited.progress_at + request->timeout;
+  neap_event_release(&query);
+  if (deadline > world->now) {
+    neap_timers_start(&world->timers, timer, deadline);
+    return;
+  }
   struct neap_member_list *missing = awaited_members(request->channel);
   neap_delivery_add_event(request->channel,
     &NEAP_EVENT(flush_done, .request_id = request->id, .code = NEAP_TIMEOUT, .missing = missing));
@@ -132,6 +143,7 @@ int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const
   neap_link_insert_before(&channel->flush_requests, &request->link);
   channel->flush_request_count++;
   if (timeout == NEAP_TIMEOUT_DEFAULT) timeout = NEAP_S(NEAP_FLUSH_TIMEOUT_SECONDS);
+  request->timeout = timeout;
   if (timeout && timeout < UINT64_MAX - world->now)
     neap_timers_start(&world->timers, &request->timer, world->now + timeout);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_request, .request_id = request->id));

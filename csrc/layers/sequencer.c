@@ -284,10 +284,21 @@ static void sequencer_end_turn(struct neap_layer *layer)
   send_order((struct sequencer *)layer);
 }
 
+/* Returns when the data last arrived for which this member's own multicasts wait, or 0. Their ORDER
+ * follows the sequencer's own multicasts. */
+static uint64_t order_progress_at(const struct sequencer *q)
+{
+  int rank = neap_rank(q->view, neap_self(&q->layer));
+  if (rank < 0 || !q->senders[rank].queue.first) return 0;
+  return q->view->members[q->run.count ? q->run.rank : 0]->mcast_progress.received_at;
+}
+
 static enum neap_verdict sequencer_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct sequencer *q = (struct sequencer *)layer;
+  if (event->kind == NEAP_EVENT_GET_AWAITED && !up)
+    event->get_awaited.progress_at = order_progress_at(q);
   if (!up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_BLOCK) {
     /* This is the last chance to multicast in the view that the runs refer to. */

@@ -518,7 +518,7 @@ enum neap_flush_type {
   NEAP_FLUSH_FORWARD,
   NEAP_FLUSH_STABLE,
   NEAP_FLUSH_QUIESCED,
-  NEAP_FLUSH_DRAINING, /* The sender is still receiving the unicasts that precede a QUIESCED. */
+  NEAP_FLUSH_DRAINING, /* The sender is still receiving data that its READY must wait for. */
 };
 
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body

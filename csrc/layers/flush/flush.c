@@ -32,7 +32,10 @@
  * they can because they stored its cut before READY.
  *
  * A timeout never unblocks senders. It makes the membership layer suspect the members that hold up
- * the flush, which leads to a newer proposed view.
+ * the flush, which leads to a newer proposed view. It measures only the lack of progress: REPORT,
+ * FORWARD and QUIESCED can wait behind any amount of data, so it restarts while that data moves
+ * (struct neap_progress). A member that waits for such data multicasts DRAINING, which restarts the
+ * timeouts of the members that wait for its READY.
  *
  * Invariants: nothing is delivered between REPORT and the end of the flush except a pending cut. A
  * copy is freed only when all members of its view have the multicast, or with the view itself.
@@ -72,7 +75,8 @@ static const struct neap_attr flush_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
     .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which the members that hold up a flush are suspected, and "
-           "so excluded. A member that has reported may be waiting for another; if it still "
+           "so excluded. Data that the flush waits for counts as progress while it arrives, at "
+           "any member. A member that has reported may be waiting for another; if it still "
            "responds, it gets three times as long. Senders stay blocked until a flush succeeds. A "
            "change applies within a quarter of the old value."},
   {NEAP_GAUGE, "retained", AT(retained), "messages",
@@ -300,25 +304,39 @@ static struct flush_stream *find_stream(struct flush *f, const struct neap_flush
   return stream_of(f, neap_peer_find(f->layer.stack, &hdr->sender));
 }
 
+/* Lets `member` fetch the same multicasts again, because those forwarded to it may be lost. */
+void flush_forget_forwarded(struct flush *f, const struct neap_peer *member)
+{
+  int rank = neap_rank(f->installed, member);
+  for (uint32_t i = 0; rank != NEAP_NO_RANK && i < f->installed->count; i++)
+    if (f->streams[i].forwarded) f->streams[i].forwarded[rank] = 0;
+}
+
+/* Forwards the requested multicasts, except those that are already on their way. A FETCH is
+ * repeated after an outage and when the flush restarts. */
 static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_control_hdr hdr)
 {
-  const struct flush_stream *s = find_stream(f, &hdr);
+  struct flush_stream *s = find_stream(f, &hdr);
   if (!s || f->phase == FLUSH_IDLE || !neap_in_view(f->installed, from)) return;
   if (hdr.last - hdr.count >= FLUSH_FETCH_COUNT) {
     f->malformed++;
     return;
   }
-  uint64_t last = neap_min(hdr.last, s->stored);
+  if (!s->forwarded) s->forwarded = calloc(f->installed->count, sizeof *s->forwarded);
+  NEAP_ASSERT(s->forwarded);
+  uint64_t *forwarded = &s->forwarded[neap_rank(f->installed, from)];
+  uint64_t last = neap_min(hdr.last, s->stored), skipped = neap_max(s->stable, *forwarded);
   hdr.type = NEAP_FLUSH_FORWARD;
-  for (hdr.count = neap_max(hdr.count, s->stable + 1); hdr.count <= last; hdr.count++) {
+  for (hdr.count = neap_max(hdr.count, skipped + 1); hdr.count <= last; hdr.count++) {
     const struct flush_copy *copy = flush_stream_at(s, hdr.count);
     hdr.original_seqno = copy->seqno;
     struct neap_msg *m = flush_control_new(f, from, f->installed, hdr);
     flush_copy_encode(copy, m);
     neap_pass_down_msg(&f->layer, m);
+    *forwarded = hdr.count;
     f->forwarded++;
+    f->idle_ticks = 0;
   }
-  f->idle_ticks = 0;
 }
 
 /* Stores the multicast inside a FORWARD as the stream's next. Takes ownership of `carrier`. */
@@ -396,11 +414,6 @@ static void on_control(
  * installed the pending view, and the message must not overtake it. Takes ownership of `m`. */
 static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
-  /* The sender's QUIESCED follows its backlog of unicasts. */
-  if (m->to && f->phase == FLUSH_FETCHING && flush_layers_await(f, m->from)) {
-    f->idle_ticks = 0;
-    f->is_draining = true;
-  }
   if (f->installed && !f->pending) {
     flush_layers_pass_up(f, m, out);
   } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.messages >= MAX_DEFERRED) {
@@ -523,6 +536,8 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     return NEAP_STOP;
   case NEAP_EVENT_GET_AWAITED:
     event->get_awaited.members = flush_awaited_members(f);
+    event->get_awaited.progress_at =
+      neap_max(event->get_awaited.progress_at, neap_max(flush_transfer_time(f), f->draining_at));
     return NEAP_ANSWER;
   case NEAP_EVENT_ANNOTATE:
     flush_annotate(f, event->annotate.topic, event->annotate.msg);
@@ -531,6 +546,11 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     on_purged(f, &event->purged);
     return NEAP_STOP;
   default:
+    if (event->kind == NEAP_EVENT_CONNECTION_RESET)
+      flush_forget_forwarded(f, event->connection_reset.peer);
+    /* Other unicasts on the new connection would otherwise pass for the lost answer's progress. */
+    if (event->kind == NEAP_EVENT_CONNECTION_RESET || event->kind == NEAP_EVENT_CONNECTION_CHANGED)
+      flush_repeat_fetch(f);
     if (up && neap_queue_defer(&f->deferred, event)) return NEAP_STOP;
     return flush_layers_event(f, event, up);
   }

@@ -59,6 +59,8 @@ struct flush_stream {
   struct neap_batch held; /* Owned; the multicasts that arrived during the flush. */
   /* Owned, or NULL; FORWARD messages that arrived early, at position % FLUSH_FETCH_COUNT. */
   struct neap_msg **forwards;
+  /* Owned, or NULL; by rank in the installed view, the highest position forwarded to a member. */
+  uint64_t *forwarded;
   struct flush_copy *copies; /* Owned ring, indexed by position modulo `capacity`. */
   uint64_t capacity;         /* A power of two, or 0. */
   /* The latest copies that share one slab: their number, and about how much of it they occupy. */
@@ -146,8 +148,9 @@ struct flush {
   uint32_t covered_request_id; /* The id to confirm when this flush ends, or 0. */
   uint64_t wanted_view_number; /* At the coordinator: a member wants a view with this number. */
   struct neap_timer retry_timer;
-  unsigned idle_ticks; /* Expirations of retry_timer since the flush last made progress. */
-  bool is_draining;    /* Since the last one, a unicast has arrived ahead of a missing QUIESCED. */
+  unsigned idle_ticks;  /* Expirations of retry_timer since the flush last made progress. */
+  uint64_t ticked_at;   /* When retry_timer was last started. */
+  uint64_t draining_at; /* When another member last said that its data is moving, or 0. */
 
   uint32_t version;    /* Identifies the applied layout. */
   bool changes_layers; /* This flush changes the layers of a member, so unicasts wait too. */
@@ -179,6 +182,7 @@ static inline bool flush_refers_to(
 struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   const struct neap_view *view, struct neap_flush_control_hdr hdr);
 void flush_set_installed(struct flush *f, struct neap_view *view);
+void flush_forget_forwarded(struct flush *f, const struct neap_peer *member);
 void flush_release_messages(struct flush *f);
 void flush_release_deferred(struct flush *f);
 void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m);
@@ -195,7 +199,9 @@ void flush_install_pending(struct flush *f);
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr);
 void flush_on_progress(struct flush *f);
+void flush_repeat_fetch(struct flush *f);
 void flush_request(struct flush *f, uint32_t request_id);
+uint64_t flush_transfer_time(const struct flush *f);
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
 struct neap_member_list *flush_awaited_members(const struct flush *f);
 int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);

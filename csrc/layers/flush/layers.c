@@ -14,8 +14,7 @@
  *   - If the flush changes the layers of a member, all members hold their other messages in the
  *     same way, and block the application's unicasts. Each then unicasts QUIESCED to every member,
  *     and sends READY only when it has QUIESCED from all. Unicasts are FIFO, so the old layers have
- *     seen all that were sent to them. A member that is still receiving such a backlog multicasts
- *     DRAINING, so that the others do not time out while they wait for its READY.
+ *     seen all that were sent to them.
  *   - Unicasts and unreliable multicasts carry the version of the layers, once those have changed.
  *     A message of another version is dropped. It is unreliable, or it crossed a partition.
  *

@@ -142,5 +142,6 @@ void flush_stream_close(struct flush *f, struct flush_stream *s)
   for (unsigned i = 0; s->forwards && i < FLUSH_FETCH_COUNT; i++)
     if (s->forwards[i]) neap_msg_free(s->forwards[i]);
   free(s->forwards);
+  free(s->forwarded);
   free(s->copies);
 }

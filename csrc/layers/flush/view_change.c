@@ -28,6 +28,7 @@ enum {
 
 static void start_retry_timer(struct flush *f)
 {
+  f->ticked_at = neap_now(&f->layer);
   neap_timer_start(&f->layer, &f->retry_timer, f->timeout / TICKS_PER_TIMEOUT);
 }
 
@@ -85,6 +86,23 @@ static bool awaits_any(const struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->count; i++)
     if (awaits(f, f->layer.view->members[i])) return true;
   return false;
+}
+
+/* Returns when the data last moved that is ahead of the messages for which this phase waits, or 0.
+ * Nothing else can delay them: a member multicasts no data between its REPORT and its READY. */
+uint64_t flush_transfer_time(const struct flush *f)
+{
+  uint64_t latest = 0;
+  if (f->phase != FLUSH_REPORTING && f->phase != FLUSH_FETCHING) return 0;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    const struct neap_peer *member = f->layer.view->members[i];
+    if (!awaits(f, member)) continue;
+    if (f->phase == FLUSH_REPORTING)
+      latest = neap_max(latest, member->mcast_progress.received_at);
+    else /* The FETCH can also wait behind this member's own unicasts. */
+      latest = neap_max(latest, neap_progress_at(member->ucast_progress));
+  }
+  return latest;
 }
 
 /* Returns a member that has reported for a view that is newer than the proposed one, or NULL. */
@@ -189,6 +207,14 @@ void flush_on_progress(struct flush *f)
   advance(f);
 }
 
+/* Requests the missing multicasts again. Their holder ignores this unless it has lost them. */
+void flush_repeat_fetch(struct flush *f)
+{
+  if (f->phase != FLUSH_FETCHING) return;
+  for (uint32_t i = 0; f->installed && i < f->installed->count; i++) f->next->cut[i].requested = 0;
+  advance(f);
+}
+
 /* Several merges can precede one successful flush. Its parts are then ranked by the latest merge,
  * and parts that were already together in that one by the merge before. */
 static void record_merge_rank(struct flush *f, const struct neap_view *view)
@@ -203,6 +229,9 @@ static void record_merge_rank(struct flush *f, const struct neap_view *view)
 void flush_on_view(struct flush *f)
 {
   record_merge_rank(f, f->layer.view);
+  /* A member drops the FORWARD messages of a sender that is not in its view. */
+  for (uint32_t i = 0; i < f->layer.view->reunited_count; i++)
+    flush_forget_forwarded(f, f->layer.view->reunited[i]);
   f->idle_ticks = 0;
   start_retry_timer(f);
   if (f->phase == FLUSH_IDLE) {
@@ -274,7 +303,9 @@ void flush_on_control(
     return;
   }
   if (hdr->type == NEAP_FLUSH_DRAINING) {
-    if (flush_refers_to(hdr, f->layer.view)) f->idle_ticks = 0;
+    if (!flush_refers_to(hdr, f->layer.view)) return;
+    f->idle_ticks = 0;
+    f->draining_at = neap_now(&f->layer);
     return;
   }
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
@@ -363,17 +394,15 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     serve_requests(f);
     return;
   }
-  if (f->phase == FLUSH_FETCHING && f->idle_ticks) {
-    for (uint32_t i = 0; f->installed && i < f->installed->count; i++)
-      f->next->cut[i].requested = 0;
-    advance(f);
-  }
-  if (f->idle_ticks) flush_layers_send_quiesced(f);
-  if (f->is_draining && f->phase == FLUSH_FETCHING) {
+  if (flush_transfer_time(f) > f->ticked_at) {
     struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINING};
     neap_pass_down_msg(layer, flush_control_new(f, NULL, layer->view, hdr));
+    f->idle_ticks = 0;
   }
-  f->is_draining = false;
+  if (f->idle_ticks) {
+    flush_repeat_fetch(f);
+    flush_layers_send_quiesced(f);
+  }
   /* While the application's queue is full, this member drops the others' reports itself. */
   if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
   start_retry_timer(f);
