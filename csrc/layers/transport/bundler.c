@@ -179,7 +179,7 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else
     neap_transport_send(t, b->to ? &b->physical_addr : NULL, b->slab, begin, len,
-      (b->marks & NEAP_TO_SEEDS) | (b->background ? NEAP_BACKGROUND : 0));
+      (b->marks & (NEAP_TO_SEEDS | NEAP_EXPEDITED)) | (b->background ? NEAP_BACKGROUND : 0));
 }
 
 static void packet_send(struct neap_transport *t, struct neap_bundle *b)
@@ -289,8 +289,9 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     t->metrics.dropped_no_address++;
     return;
   }
-  /* Other multicasts must not go to the seeds with one that is meant for them. */
-  bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS);
+  /* Other multicasts must not go to the seeds with one that is meant for them, and other unicasts must not overtake a send queue. */
+  bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS) ||
+               (m->marks & NEAP_EXPEDITED && t->layer.stack->transport.over_streams);
   if (alone && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {

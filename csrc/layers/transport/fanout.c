@@ -159,21 +159,23 @@ static void send_to_all(struct neap_transport *t, const struct neap_addr *to,
   static const struct neap_addr group = {.kind = NEAP_ADDR_NONE};
   struct neap_stack *stack = t->layer.stack;
   bool background = marks & NEAP_BACKGROUND;
+  enum neap_lane lane = to ? NEAP_LANE_UNICAST : NEAP_LANE_MULTICAST;
+  if (marks & NEAP_EXPEDITED) lane = NEAP_LANE_EXPEDITED;
   if (to || !t->fan_out) {
     if (NEAP_BUFFERED(stack))
       neap_packet_buffer_add(stack, NEAP_BUFFER_SENT, to ? to : &group, 1, plain);
-    t->send_packet(t, to, slab, at, len, background);
+    t->send_packet(t, to, slab, at, len, background, lane);
     return;
   }
   uint32_t count = marks & NEAP_TO_SEEDS || !t->fan_out_view ? collect_all(t) : collect_members(t);
   if (NEAP_BUFFERED(stack))
     neap_packet_buffer_add(stack, NEAP_BUFFER_SENT, t->destinations, count, plain);
   for (uint32_t i = 0; i < count; i++)
-    t->send_packet(t, &t->destinations[i], slab, at, len, background);
+    t->send_packet(t, &t->destinations[i], slab, at, len, background, lane);
 }
 
 /* Sends the packet of `len` bytes at `at`, inside the borrowed buffer `slab`, or multicasts it if
- * `to` is NULL. `marks` may have NEAP_BACKGROUND and NEAP_TO_SEEDS. */
+ * `to` is NULL. `marks` may have NEAP_BACKGROUND, NEAP_TO_SEEDS and NEAP_EXPEDITED. */
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {

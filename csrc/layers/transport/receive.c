@@ -412,7 +412,7 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
   if (answer.slab && t->send_answer) {
     t->send_answer(t, &answer, background);
   } else if (answer.slab) {
-    t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background);
+    t->send_packet(t, t->source, answer.slab, answer.at, answer.len, background, NEAP_LANE_UNICAST);
     t->flush(t);
   }
   neap_buffer_free(stack->world, &answer);

@@ -9,6 +9,9 @@
  * full queue drops whole frames. A connection that ends takes its buffered bytes with it, so the
  * layers above must still retransmit. The end of a connection raises no suspicion.
  *
+ * In a long queue, multicasts and unicasts take turns, so that neither waits behind megabytes of the
+ * other, and expedited packets go first. This is start-time fair queueing (Goyal et al., 1996).
+ *
  * A route writes to its "active" connection. It may also have a "spare" one, which it only reads.
  *
  *     connect               established
@@ -97,6 +100,7 @@ struct tcp_connection {
 struct tcp_frame {
   struct neap_slab *slab; /* Owned reference that keeps `packet` valid. */
   struct neap_slice packet;
+  uint64_t start; /* Virtual start time, in bytes. The queue is sorted by it. */
   uint8_t prefix[NEAP_FRAME_PREFIX];
   bool background;
 };
@@ -111,6 +115,7 @@ struct tcp_route {
   struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
   uint32_t first, end, capacity;
   uint32_t written; /* Bytes of the first frame, with its prefix, that have been written. */
+  uint64_t lane_end[NEAP_LANE_EXPEDITED]; /* Virtual end time of each lane's last frame. */
   uint64_t queued_bytes, dropped;
   uint64_t used_at;       /* Time of the last packet in either direction. */
   uint64_t blocked_since; /* Time of the last write; valid while `active` is blocked. */
@@ -163,7 +168,7 @@ static inline const struct neap_world_class *tcp_world(const struct tcp *tcp)
 
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr);
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
-  const uint8_t *at, uint32_t len, bool background);
+  const uint8_t *at, uint32_t len, bool background, enum neap_lane lane);
 void tcp_flush(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);

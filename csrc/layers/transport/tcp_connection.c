@@ -139,7 +139,8 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
   struct tcp_connection *c = tcp->reading;
   /* A packet that the simulator has delayed has no connection. */
   if (!c || is_active(c)) {
-    tcp_send_packet(t, t->source, answer->slab, answer->at, answer->len, background);
+    tcp_send_packet(
+      t, t->source, answer->slab, answer->at, answer->len, background, NEAP_LANE_UNICAST);
     tcp_flush(t);
     return;
   }

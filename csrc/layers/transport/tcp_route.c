@@ -17,6 +17,7 @@ enum {
   QUEUE_RESERVE = 64000, /* Bytes beyond send_queue for heartbeats and other periodic traffic. */
   /* A packet below this size is copied if it has to wait, so that it does not pin a whole slab. */
   COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
+  FIFO_BYTES = 64000,   /* Up to this size, a queue keeps the order of frames of different lanes. */
   FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
 };
 
@@ -85,7 +86,9 @@ static void pop_frame(struct tcp *tcp, struct tcp_route *r)
   r->queued_bytes -= frame->packet.len + FRAME_COST;
   tcp->queued_bytes -= frame->packet.len + FRAME_COST;
   neap_slab_free(neap_world_of(&tcp->t.layer), frame->slab);
-  if (r->first == r->end) r->first = r->end = 0;
+  if (r->first < r->end) return;
+  r->first = r->end = 0;
+  memset(r->lane_end, 0, sizeof r->lane_end);
 }
 
 static void route_free(struct tcp *tcp, struct tcp_route *r)
@@ -140,7 +143,20 @@ static bool is_writable(const struct tcp_route *r)
   return r->active && r->active->state == TCP_ESTABLISHED && !r->active->blocked;
 }
 
-static struct tcp_frame *push_frame(struct tcp_route *r)
+/* Returns the virtual start time of a new frame of `len` bytes, and charges it to its lane. It is
+ * never before that of the first frame, which may be partly written. */
+static uint64_t schedule_frame(struct tcp_route *r, enum neap_lane lane, uint32_t len)
+{
+  uint64_t start = 0;
+  if (r->end) start = r->frames[r->queued_bytes > FIFO_BYTES ? r->first : r->end - 1].start;
+  if (lane == NEAP_LANE_EXPEDITED) return start;
+  start = neap_max(start, r->lane_end[lane]);
+  r->lane_end[lane] = start + len;
+  return start;
+}
+
+/* Returns a new entry of the queue, behind all frames that start no later than `start`. */
+static struct tcp_frame *insert_frame(struct tcp_route *r, uint64_t start)
 {
   if (r->end == r->capacity && r->first > r->capacity / 2) {
     r->end -= r->first;
@@ -148,12 +164,14 @@ static struct tcp_frame *push_frame(struct tcp_route *r)
     r->first = 0;
   }
   NEAP_ARRAY_RESERVE(r->frames, r->capacity, r->end + 1);
-  return &r->frames[r->end++];
+  uint32_t at = r->end++;
+  for (; at > r->first && r->frames[at - 1].start > start; at--) r->frames[at] = r->frames[at - 1];
+  return &r->frames[at];
 }
 
 /* The transport's send_packet: queues a frame, or drops it if the queue is full. */
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
-  const uint8_t *at, uint32_t len, bool background)
+  const uint8_t *at, uint32_t len, bool background, enum neap_lane lane)
 {
   struct tcp *tcp = (struct tcp *)t;
   struct tcp_route *r = route_to(tcp, to);
@@ -163,8 +181,9 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
     if (r) r->dropped++;
     return;
   }
-  struct tcp_frame *frame = push_frame(r);
-  *frame = (struct tcp_frame){.packet = {at, len}, .background = background};
+  uint64_t start = schedule_frame(r, lane, len);
+  struct tcp_frame *frame = insert_frame(r, start);
+  *frame = (struct tcp_frame){.packet = {at, len}, .start = start, .background = background};
   neap_write_u32(
     &(struct neap_writer){frame->prefix, frame->prefix + NEAP_FRAME_PREFIX, false}, len);
   if (is_writable(r) || len >= COPY_THRESHOLD) {
@@ -419,10 +438,22 @@ void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r)
     tcp_close_connection(tcp, r->active);
 }
 
+/* Records that the member at the other end has taken more of the lanes that have a backlog. The
+ * reliable layers do not learn that in time, because their probes wait in the same queue. */
+static void record_progress(struct tcp *tcp, const struct tcp_route *r)
+{
+  struct neap_peer *member = r->end ? tcp_member_at(tcp, &r->addr) : NULL;
+  if (!member) return;
+  uint64_t start = r->frames[r->first].start, now = neap_now(&tcp->t.layer);
+  if (r->lane_end[NEAP_LANE_MULTICAST] > start) member->mcast_progress.sent_at = now;
+  if (r->lane_end[NEAP_LANE_UNICAST] > start) member->ucast_progress.sent_at = now;
+}
+
 /* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
   r->has_connected |= r->active->outgoing;
+  if (r->queued_bytes > FIFO_BYTES) record_progress(tcp, r);
   clear_error(r);
   flush_route(tcp, r);
 }

@@ -21,6 +21,9 @@
 #include "wire/packet.h"
 #include "core/view.h"
 
+/* Packets of one lane stay in order in a send queue. Those of different lanes need not. */
+enum neap_lane { NEAP_LANE_MULTICAST, NEAP_LANE_UNICAST, NEAP_LANE_EXPEDITED };
+
 enum {
   /* Lowest packet size limit, in bytes. It leaves space for a packet header with the longest
    * cluster name. */
@@ -187,7 +190,7 @@ struct neap_transport {
    * which it never is with `fan_out`. Only neap_transport_send() calls this function.
    * `background` is true if the packet has only periodic traffic, such as heartbeats. */
   void (*send_packet)(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
-    const uint8_t *at, uint32_t len, bool background);
+    const uint8_t *at, uint32_t len, bool background, enum neap_lane lane);
   /* Sends the sealer's borrowed answer back the way that the packet being decoded has come. If this
    * is NULL, the answer is a unicast to `source`. */
   void (*send_answer)(struct neap_transport *t, const struct neap_buffer *answer, bool background);

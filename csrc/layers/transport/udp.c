@@ -183,7 +183,7 @@ static void update_counters(struct udp *u)
 }
 
 static void send_packet(struct neap_transport *t, const struct neap_addr *to,
-  struct neap_slab *slab, const uint8_t *at, uint32_t len, bool background)
+  struct neap_slab *slab, const uint8_t *at, uint32_t len, bool background, enum neap_lane lane)
 {
   struct neap_world *world = neap_world_of(&t->layer);
   struct udp *u = (struct udp *)t;
