@@ -8,6 +8,10 @@
  *   5. Wait for the acks, for at most view_ack_collection_timeout. With view_ack = "rsvp", also
  *      wait for a synchronous send, which reveals a lost view message as a gap (JGRP-1389).
  *
+ * Backlogs. The view follows the coordinator's earlier multicasts, which can take minutes on a slow
+ * link. During step 5, a member that is still receiving those is therefore sent copies of the view
+ * that overtake them. Only the flush layer orders multicasts relative to views.
+ *
  * Holds. A joiner needs every multicast above its join digest, but a sender that has not installed
  * the new view does not know that and could purge them. The coordinator prevents this by holding
  * its own acks and stability votes at the digest until every member has acked that view or a later
@@ -37,6 +41,10 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 /* The digest for a join response must list every member. If the lower layers return an incomplete
  * one, the coordinator retries the view change after this delay. The value is a guess. */
 #define DIGEST_RETRY_DELAY NEAP_MS(100)
+
+/* The wait for view acks is divided into this many steps, after each of which the view can be sent
+ * ahead of a backlog. By default a step outlasts the backlog of a fast link. */
+enum { ACK_STEPS = 8 };
 
 static neap_timer_fn on_change_timer;
 
@@ -115,12 +123,15 @@ uint64_t gms_detection_time(const struct gms *g)
   return neap_ask_down(&g->layer, &query) ? query.get_detection_time.time : 0;
 }
 
-static bool can_renew(const struct gms *g, const struct gms_hold *hold)
+static bool can_renew(struct gms *g, const struct gms_hold *hold)
 {
   uint64_t now = neap_now(&g->layer);
   /* After a pause of this process, the hold may already have expired in the lower layers. */
   if (now - hold->deadline >= g->params.hold_timeout / 2) return false;
-  return now - hold->started_at < neap_max(g->params.hold_timeout, gms_detection_time(g));
+  /* The ack can wait behind unicasts, and so can a view that was sent again. */
+  const struct neap_peer *late = find_missing_ack(g, hold->view);
+  uint64_t since = neap_max(hold->started_at, late ? neap_progress_at(late->ucast_progress) : 0);
+  return now - since < neap_max(g->params.hold_timeout, gms_detection_time(g));
 }
 
 static void cancel_joins(struct gms *g, const struct gms_hold *hold)
@@ -194,13 +205,22 @@ void gms_check_acks(struct gms *g)
   gms_schedule_view_change(g);
 }
 
+static void start_ack_timer(struct gms *g)
+{
+  struct gms_coordinator *c = &g->coordinator;
+  uint64_t step = (c->acks_due_at - c->view_sent_at) / ACK_STEPS + 1;
+  c->acks_checked_at = neap_now(&g->layer);
+  neap_timer_start(&g->layer, &c->ack_timer, neap_min(step, c->acks_due_at - c->acks_checked_at));
+}
+
 /* Delays the next view change until all members have acked the current view, or until
  * view_ack_collection_timeout. */
 void gms_await_acks(struct gms *g)
 {
   g->coordinator.awaiting_acks = true;
   g->coordinator.view_sent_at = neap_now(&g->layer);
-  neap_timer_start(&g->layer, &g->coordinator.ack_timer, g->params.ack_timeout);
+  g->coordinator.acks_due_at = g->coordinator.view_sent_at + g->params.ack_timeout;
+  start_ack_timer(g);
   /* If no ack is outstanding, as when this member is alone, this completes the view change. */
   gms_check_acks(g);
 }
@@ -225,12 +245,29 @@ void gms_on_rsvp_done(struct gms *g, const struct neap_rsvp_done_event *event)
   gms_check_acks(g);
 }
 
-/* Timer callback that ends the wait for view acks. Resends the view by unicast to each member that
- * has not acked it, unless that member is leaving or being excluded. */
+/* Sends the view to the members that have not acked it and are still taking earlier multicasts. */
+static void overtake_backlogs(struct gms *g)
+{
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct gms_peer *p = gms_peer_state(g, view->members[i]);
+    if (p->peer->self || p->acked >= view->number || gms_is_departing(p)) continue;
+    if (p->peer->mcast_progress.sent_at > g->coordinator.acks_checked_at)
+      gms_expedite_view(g, p->peer);
+  }
+}
+
+/* Timer callback for each step of the wait for view acks. After the last, resends the view by
+ * unicast to each member that has not acked it, unless that member is leaving or being excluded. */
 static void on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
   const struct neap_view *view = gms_view(g);
+  if (neap_now(layer) < g->coordinator.acks_due_at) {
+    overtake_backlogs(g);
+    start_ack_timer(g);
+    return;
+  }
   for (uint32_t i = 0; i < view->count; i++) {
     const struct gms_peer *p = gms_peer_state(g, view->members[i]);
     if (p->peer->self || p->acked >= view->number) continue;

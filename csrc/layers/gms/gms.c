@@ -22,6 +22,7 @@
  * Source: pbcast.GMS in JGroups 5, whose messages this layer uses. The differences are:
  *
  *   - Multicasts above a join digest are retained until all members have acked the view.
+ *   - A view that waits behind the coordinator's multicasts is also sent ahead of them.
  *   - A coordinator whose view conflicts with a member's is sent that member's view.
  *   - An excluded member that is still alive is notified, and removes the others from its view.
  *   - A merge view has disjoint, ranked parts, and its installation is confirmed (see merge.c).
@@ -79,8 +80,9 @@ static const struct neap_attr gms_attrs[] = {
     NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Time that the coordinator keeps multicasts available for retransmission to a joiner "
            "while it waits for all members to ack the new view. The wait is extended until failure "
-           "detection has had time to remove a crashed member (three times fd_all.timeout). The "
-           "joiner is then excluded, with a warning."},
+           "detection has had time to remove a crashed member (three times fd_all.timeout), and "
+           "while unicasts "
+           "move that may be ahead of an ack. The joiner is then excluded, with a warning."},
   {NEAP_PARAM, "policy_timeout", AT(params.policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "
@@ -255,9 +257,10 @@ struct neap_msg *gms_msg_new(
   return m;
 }
 
-/* Passes `m` down the stack. Takes ownership of it. */
+/* Passes `m` down the stack. Takes ownership of it. An unreliable unicast waits behind no data. */
 void gms_send(struct gms *g, struct neap_msg *m)
 {
+  if (m->to && m->flags & NEAP_NO_RELIABILITY) m->marks |= NEAP_EXPEDITED;
   neap_pass_down_msg(&g->layer, m);
 }
 

@@ -214,7 +214,9 @@ struct gms_coordinator {
   /* With view_ack = "rsvp", the coordinator asks the rsvp layer to confirm that all members have
    * received a new view. This is the number of that view, or 0 if no confirmation is pending. */
   uint64_t rsvp_view;
-  uint64_t view_sent_at; /* When this member last multicast a view. */
+  uint64_t view_sent_at;    /* When this member last multicast a view. */
+  uint64_t acks_due_at;     /* The end of the wait for its acks. */
+  uint64_t acks_checked_at; /* When ack_timer was last started. */
   /* Another member has installed a conflicting view. This coordinator must supersede that view by
    * creating one with a higher number, even if the membership is unchanged. */
   bool must_renumber;
@@ -442,6 +444,7 @@ void gms_install_view(struct gms *g, struct neap_view *view, struct neap_digest 
 void gms_update_view_gauges(struct gms *g);
 void gms_on_view(struct gms *g, struct neap_msg *m);
 void gms_send_view(struct gms *g, struct neap_peer *to);
+void gms_expedite_view(struct gms *g, struct neap_peer *to);
 void gms_send_ack(struct gms *g, struct neap_peer *to);
 void gms_request_view(struct gms *g, struct neap_peer *to);
 void gms_on_get_view(struct gms *g, struct neap_msg *m);

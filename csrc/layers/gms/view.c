@@ -85,21 +85,32 @@ void gms_put_lineage(struct gms *g, struct neap_msg *m)
   *neap_gms_hdr_put(m, &g->layer) = hdr;
 }
 
-/* Unicasts the current view to `to`, as a complete member list rather than a delta. */
-void gms_send_view(struct gms *g, struct neap_peer *to)
+static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
 {
-  if (gms_view(g)->merged) {
-    gms_send_merge_view(g, to, NEAP_GMS_VIEW);
-    return;
-  }
   uint8_t bytes[NEAP_SLAB_BYTES / 2];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_view_digest(&w, gms_view(g), NULL);
   NEAP_ASSERT(!w.full);
-  struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC, NEAP_GMS_VIEW, NULL);
+  struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   gms_send(g, m);
+}
+
+/* Unicasts the current view to `to`, as a complete member list rather than a delta. */
+void gms_send_view(struct gms *g, struct neap_peer *to)
+{
+  if (gms_view(g)->merged)
+    gms_send_merge_view(g, to, NEAP_GMS_VIEW);
+  else
+    send_full_view(g, to, 0);
+}
+
+/* Sends an unreliable copy of the current view, which overtakes all data that waits for `to`. A
+ * merge view needs none, because it is not multicast. */
+void gms_expedite_view(struct gms *g, struct neap_peer *to)
+{
+  if (neap_peer_is_neap(to) && !gms_view(g)->merged) send_full_view(g, to, NEAP_NO_RELIABILITY);
 }
 
 /* Resends the view or view ack that a reset of the unicast connection to `to` may have discarded.
