@@ -456,7 +456,8 @@ NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t
  * @param member     The sender.
  * @param to         Name or address of a member, to wait only for the unicasts to it. NULL waits
  *   for all multicasts and unicasts.
- * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout.
+ * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout. It restarts
+ *   while the messages keep arriving.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
 NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms);
 

@@ -168,6 +168,12 @@ NEAP_EXPORT double neap_bind_flush_sent(
                      : neap_channel_flush_sent_all(channel, timeout));
 }
 
+/* See neap_channel_idle_time(). */
+NEAP_EXPORT double neap_bind_idle_time(struct neap_channel *channel, struct neap_peer *to)
+{
+  return (double)neap_channel_idle_time(channel, to);
+}
+
 NEAP_EXPORT void neap_bind_msg_free(struct neap_msg *m)
 {
   neap_msg_free(m);

@@ -162,8 +162,6 @@ struct neap_channel {
   struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
   bool leave_requested;
   bool sent_before_leave; /* If false, a failed confirmation before the leave has lost nothing. */
-  /* Messages that congestion control held back when the leave's last confirmation ended. */
-  uint64_t leave_backlog;
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
@@ -204,6 +202,10 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
  * rsvp_done event with request id 0 that lists the members that have not confirmed. */
 void neap_channel_leave(struct neap_channel *channel);
+
+/* Returns the time since the data last moved behind which a unicast to `to` would wait, or a
+ * multicast if `to` is NULL. */
+uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
 
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on
  * sends of its own that were blocked. */

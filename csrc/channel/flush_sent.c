@@ -6,8 +6,9 @@
  * unicast stream needs a request if it has messages that have not been confirmed yet.
  *
  * Invariant: the timer of a confirmation with a deadline is running while one of its requests waits
- * to start. A request that has started is timed by the rsvp layer. */
+ * to start. A request that has started is timed by the rsvp layer, which restarts the timeout while data moves. */
 
+#include "base/minmax.h"
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -29,7 +30,6 @@ struct confirmation {
   uint32_t request_id; /* 0 before a leave, where the application does not see it. */
   uint64_t deadline;   /* 0 for none. */
   struct neap_timer timer;
-  struct neap_timer probe_timer;    /* Only before a leave; see on_probe_timer. */
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   uint32_t count, started, finished;
@@ -47,7 +47,6 @@ static void confirmation_free(struct confirmation *c)
 {
   neap_link_remove(&c->link);
   neap_timer_stop(&c->timer);
-  neap_timer_stop(&c->probe_timer);
   for (uint32_t i = 0; i < c->count; i++) neap_peer_unref(c->streams[i].to);
   neap_member_list_unref(c->members);
   free(c);
@@ -208,6 +207,21 @@ int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeo
   return id;
 }
 
+uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to)
+{
+  if (to) return channel->world->now - to->ucast_progress.sent_at;
+  if (!channel->stack) return channel->world->now;
+  const struct neap_view *view = channel->stack->view;
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(channel->stack, &query);
+  uint64_t latest = query.get_awaited.progress_at;
+  neap_event_release(&query);
+  for (uint32_t i = 0; view && i < view->count; i++)
+    if (!view->members[i]->self)
+      latest = neap_max(latest, view->members[i]->mcast_progress.sent_at);
+  return channel->world->now - latest;
+}
+
 void neap_flush_sent_clear(struct neap_channel *channel)
 {
   while (!neap_list_empty(&channel->confirmations))
@@ -217,75 +231,6 @@ void neap_flush_sent_clear(struct neap_channel *channel)
 
 /* ---- Leaving ---- */
 
-/* The messages that the reliable layers still have to get across. */
-struct backlog {
-  uint64_t waiting;  /* Held back by congestion control. */
-  uint64_t *unacked; /* By index in the view. */
-};
-
-/* Adds the backlog of the unicasts to `to`, or of the multicasts if it is NULL. */
-static void add_backlog(struct neap_stack *stack, struct neap_peer *to, struct backlog *backlog)
-{
-  struct neap_event query = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(to));
-  const struct neap_get_send_status_event *status = &query.get_send_status;
-  neap_stack_ask_down(stack, &query);
-  backlog->waiting += status->waiting;
-  for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++) {
-    const struct neap_member_info *laggard = &status->laggards->entries[i];
-    int rank = neap_rank(stack->view, laggard->peer);
-    if (rank != NEAP_NO_RANK) backlog->unacked[rank] += status->highest_sent - laggard->seqno;
-  }
-  neap_event_release(&query);
-}
-
-/* The caller frees `unacked`. */
-static struct backlog get_backlog(struct neap_channel *channel)
-{
-  struct neap_stack *stack = channel->stack;
-  struct backlog backlog = {.unacked = calloc(stack->view->count, sizeof(uint64_t))};
-  NEAP_ASSERT(backlog.unacked);
-  add_backlog(stack, NULL, &backlog);
-  for (uint32_t i = 0; i < stack->view->count; i++)
-    if (stack->view->members[i]->unicasts_sent)
-      add_backlog(stack, stack->view->members[i], &backlog);
-  return backlog;
-}
-
-/* Halfway through a confirmation, takes the first measurement of each member's backlog. At the
- * start, the messages may not have reached the reliable layers. Also asks for acks, because nakack
- * does so less and less often. */
-static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct neap_channel *channel =
-    NEAP_CONTAINER_OF(timer, struct confirmation, probe_timer)->channel;
-  const struct neap_view *view = channel->stack->view;
-  if (channel->stack->paused) return;
-  struct backlog backlog = get_backlog(channel);
-  for (uint32_t i = 0; i < view->count; i++)
-    if (!view->members[i]->leave_backlog) view->members[i]->leave_backlog = backlog.unacked[i];
-  free(backlog.unacked);
-  neap_stack_event_down(channel->stack, &NEAP_EVENT(request_acks));
-}
-
-/* Returns true if a slow link or one of the `missing` members has made progress during a
- * confirmation. */
-static bool has_progressed(struct neap_channel *channel, const struct neap_member_list *missing)
-{
-  const struct neap_view *view = channel->stack->view;
-  struct backlog backlog = get_backlog(channel);
-  uint64_t previous = channel->leave_backlog;
-  bool progressed = previous ? backlog.waiting < previous : backlog.waiting > 0;
-  channel->leave_backlog = backlog.waiting;
-  for (uint32_t i = 0; i < view->count; i++) {
-    struct neap_peer *peer = view->members[i];
-    if (backlog.unacked[i] >= peer->leave_backlog) continue;
-    peer->leave_backlog = backlog.unacked[i];
-    progressed |= neap_member_list_contains(missing, peer);
-  }
-  free(backlog.unacked);
-  return progressed;
-}
-
 static uint64_t leave_timeout(const struct neap_channel *channel)
 {
   return neap_requests_param(channel, "view", "leave_timeout", NEAP_LEAVE_TIMEOUT);
@@ -294,11 +239,7 @@ static uint64_t leave_timeout(const struct neap_channel *channel)
 static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)
 {
   uint64_t limit = leave_timeout(channel);
-  uint64_t timeout = limit > waited ? limit - waited : 1;
-  struct neap_world *world = channel->world;
-  struct confirmation *c = confirm_all(channel, 0, timeout);
-  c->probe_timer = (struct neap_timer){.world = world, .fire = on_probe_timer};
-  neap_timers_start(&world->timers, &c->probe_timer, world->now + timeout / 2);
+  confirm_all(channel, 0, limit > waited ? limit - waited : 1);
 }
 
 static void disconnect(struct neap_channel *channel)
@@ -361,16 +302,11 @@ static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
   return done->code == NEAP_TIMEOUT;
 }
 
-/* Leaves after a confirmation with the result `done`, or tries again if it failed but made
- * progress. */
+/* Leaves after a confirmation with the result `done`. */
 static void continue_leave(struct neap_channel *channel, const struct neap_event *done)
 {
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
-  if (result->code < 0 && has_progressed(channel, result->members)) {
-    confirm_before_leave(channel, 0);
-    return;
-  }
   if (is_unconfirmed(result) && channel->sent_before_leave) {
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);

@@ -36,7 +36,7 @@ struct neap_stack;
  * progress, so a stuck peer makes none once the send windows are full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer was stored, in any order. */
-  uint64_t sent_at;     /* The peer took more data, while further data was waiting to be sent. */
+  uint64_t sent_at;     /* The peer received or acked more data, and further data was waiting. */
 };
 
 struct neap_peer {
@@ -63,8 +63,6 @@ struct neap_peer {
   /* The remaining fields belong to the channel. */
   /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
   uint64_t unicasts_sent, unicasts_confirmed;
-  /* For a leaving channel: the lowest number of unacked messages measured for this peer, or 0. */
-  uint64_t leave_backlog;
   uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
   bool name_reported;   /* A warning has said so. */
 };

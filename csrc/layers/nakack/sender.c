@@ -607,6 +607,8 @@ static void raise_acked(struct nakack *n, struct stream *s, uint64_t seqno)
   if (!neap_seqno_after(seqno, s->remote.highest_acked)) return;
   s->remote.highest_acked = seqno;
   s->remote.acked_at = neap_now(&n->layer);
+  const struct neap_msg *next = neap_window_get(&n->own->win, seqno + 1);
+  if (next && next->len) s->peer->mcast_progress.sent_at = neap_now(&n->layer);
 }
 
 /* Records that the member of stream `s` has acked our multicasts up to `seqno`. The lowest ack of

@@ -21,7 +21,8 @@
  * layers report them with `stored` events.
  *
  * The `flush_sent` event starts a request that consists only of a beacon. It completes
- * when the targets have received everything sent before it; gms can use this to install views.
+ * when the targets have received everything sent before it; gms can use this to install views. For
+ * the application, its timeout restarts while the data ahead of the beacon moves.
  *
  * Invariants: request.waiting equals the number of targets in state WAITING, and the timer is
  * running while any request in flight has a deadline or a scheduled beacon.
@@ -43,7 +44,8 @@ static const struct neap_header rsvp_headers[] = {
 static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .visibility = NEAP_COMMON,
-    .doc = "Default time that a synchronous send waits for acks. 0 means no limit. A change "
+    .doc = "Default time that a synchronous send waits for acks, and that flush_sent waits without "
+           "progress. 0 means no limit. A change "
            "applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery", .visibility = NEAP_COMMON,
@@ -78,7 +80,8 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Number of synchronous sends waiting for acks."},
   {NEAP_GAUGE, "lingering", AT(lingering), "requests",
     .doc = "Number of finished synchronous sends whose id cannot be reused yet, because a late "
-           "ack from a JGroups member might still arrive."},
+           "ack from a JGroups member might still arrive, or because it is a flush_sent that timed "
+           "out at a full send window."},
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},

@@ -58,7 +58,11 @@ struct request {
   uint64_t seqno;       /* Assigned to the message by the reliability layer; 0 if unknown. */
   uint64_t view_number; /* The view from which the targets were taken. */
   uint64_t started_at;
-  uint64_t deadline;  /* Time at which the request fails; 0 for no timeout. */
+  uint64_t timeout;  /* 0 for none. */
+  uint64_t deadline; /* Time at which the request fails; 0 for no timeout. */
+  /* For the application's flush_sent with a timeout, which restarts while data moves: the time at
+   * which to look for progress next. Otherwise 0. */
+  uint64_t poll_at;
   uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
   uint64_t interval;  /* Current interval between reminders to ack. */
   /* A lower layer made the request, as gms does to confirm that all members have received a view.
@@ -75,7 +79,8 @@ struct request {
   /* True if any receiver runs JGroups. Neap's extension header is then omitted, so acks are matched
    * by the 16-bit `id` alone. */
   bool id_only;
-  bool in_flight; /* The request has been sent. */
+  bool is_uncharged; /* Its first beacon has bypassed a full send gate. */
+  bool in_flight;    /* The request has been sent. */
   /* True once the result has been reported. A finished request is kept only to reserve `id`, so
    * that a late ack cannot be mistaken for the ack of a new request. */
   bool finished;

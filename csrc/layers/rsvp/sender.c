@@ -19,6 +19,10 @@
  * A beacon is never OOB, so it reaches the receiver's rsvp layer after the request, and its payload
  * can be discarded. JGroups members do not ack beacons.
  *
+ * Beacons count against the send limits, and are skipped if a send would block. The first beacon of
+ * flush_sent is its only message, so it is sent anyway. Such a request lingers too, which bounds the
+ * beacons that a stuck member can accumulate.
+ *
  * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
  * free. This also bounds sends whose result the application never waits for. */
 
@@ -34,7 +38,7 @@
 #define MAX_BEACON_BACKOFF NEAP_S(60)
 
 static void start_timers(struct rsvp *r, struct request *req);
-static void send_beacon(struct rsvp *r, struct request *req);
+static void send_first_beacon(struct rsvp *r, struct request *req);
 static void expedite_beacon(struct rsvp *r, struct request *req);
 
 static struct request *request_of(struct neap_link *link)
@@ -135,7 +139,7 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   req->finished = true;
   req->beacon_at = 0;
   drop_payload(req);
-  if (!req->id_only || !req->waiting) request_free(r, req);
+  if (!(req->id_only || req->is_uncharged) || !req->waiting) request_free(r, req);
   neap_rsvp_update_gate(r);
 }
 
@@ -256,6 +260,7 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
   req->request_id = event->request_id;
   req->call_view = neap_view_ref(event->view);
   req->started_at = neap_now(&r->layer);
+  req->timeout = timeout;
   req->deadline = timeout ? req->started_at + timeout : 0;
   if (timeout) neap_timer_reduce(&r->layer, &r->timer, timeout); /* A layer above may hold it. */
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
@@ -367,7 +372,15 @@ static void start_beacon_request(struct rsvp *r, struct request *req)
     return;
   }
   start_request(r, req);
-  if (has_targets) send_beacon(r, req);
+  if (has_targets) send_first_beacon(r, req);
+}
+
+/* Sets req->poll_at, halfway through the timeout, and returns the time until then. */
+static uint64_t schedule_poll(struct rsvp *r, struct request *req)
+{
+  uint64_t delay = req->timeout / 2 + 1;
+  req->poll_at = neap_now(&r->layer) + delay;
+  return delay;
 }
 
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
@@ -378,6 +391,7 @@ void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
     .timeout = event->timeout,
     .view = event->view};
   struct request *req = request_new(r, &request);
+  if (req->timeout) neap_timer_reduce(&r->layer, &r->timer, schedule_poll(r, req));
   set_targets(r, req, r->layer.view, event->peer, true);
   start_beacon_request(r, req);
 }
@@ -492,7 +506,7 @@ static uint64_t initial_interval(const struct rsvp *r, const struct request *req
   if (uses_backoff(r, req)) return neap_max(interval, MIN_BEACON_BACKOFF);
   /* If the request would time out before the first reminder is sent, shorten the interval to a
    * third of the timeout. */
-  uint64_t third = req->deadline ? (req->deadline - req->started_at) / 3 : 0;
+  uint64_t third = req->timeout / 3;
   return third && interval >= 3 * third ? third : interval;
 }
 
@@ -545,10 +559,40 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   return NULL;
 }
 
-/* Reminds the receivers to ack, unless a send would block, and schedules the next reminder. */
+/* Returns when a member whose ack is missing last took more data of the request's stream, or 0. */
+static uint64_t transfer_time(const struct request *req)
+{
+  uint64_t latest = 0;
+  for (const struct target *t = req->targets; t < req->targets + req->count; t++) {
+    if (t->state != WAITING) continue;
+    latest =
+      neap_max(latest, (req->to ? t->peer->ucast_progress : t->peer->mcast_progress).sent_at);
+  }
+  return latest;
+}
+
+/* Restarts the timeout of flush_sent from the latest progress. A multicast beacon can also wait for
+ * the data of other members, in a flush or at the sequencer. */
+static void extend_deadline(struct rsvp *r, struct request *req)
+{
+  uint64_t progress_at = transfer_time(req);
+  if (!req->to) {
+    struct neap_event query = NEAP_EVENT(get_awaited);
+    neap_ask_down(&r->layer, &query);
+    progress_at = neap_max(progress_at, query.get_awaited.progress_at);
+    neap_event_release(&query);
+  }
+  req->deadline = neap_max(req->deadline, progress_at + req->timeout);
+}
+
+/* Reminds the receivers to ack, unless a send would block, and schedules the next reminder.
+ * The payload is not repeated while the original may still be on its way. */
 static void send_beacon(struct rsvp *r, struct request *req)
 {
-  bool with_payload = req->payload && r->resend == RESEND_PAYLOAD;
+  uint64_t progress_at = transfer_time(req);
+  bool is_under_way =
+    progress_at > req->started_at && neap_now(&r->layer) - progress_at < req->interval;
+  bool with_payload = req->payload && r->resend == RESEND_PAYLOAD && !is_under_way;
   struct neap_msg *m = with_payload ? new_payload_beacon(r, req) : new_empty_beacon(r, req);
   if (uses_backoff(r, req)) req->interval = neap_min(req->interval * 2, MAX_BEACON_BACKOFF);
   req->beacon_at = req->interval ? neap_now(&r->layer) + req->interval : 0;
@@ -561,23 +605,47 @@ static void send_beacon(struct rsvp *r, struct request *req)
   neap_pass_down_msg(&r->layer, m);
 }
 
+/* Sends the beacon that starts a flush_sent request. */
+static void send_first_beacon(struct rsvp *r, struct request *req)
+{
+  struct neap_msg *m = new_empty_beacon(r, req);
+  if (!m && r->lingering >= r->max_pending) {
+    r->payloads_skipped++;
+    return;
+  }
+  req->is_uncharged = !m;
+  if (!m) m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
+  r->beacons_sent++;
+  put_headers(r, m, req, NEAP_RSVP_BEACON);
+  neap_pass_down_msg(&r->layer, m);
+}
+
 void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, timer);
   uint64_t now = neap_now(layer), due = UINT64_MAX;
+  bool needs_acks = false;
   for (struct neap_link *at = r->requests.next, *next; at != &r->requests; at = next) {
     struct request *req = request_of(at);
     next = at->next;
     if (req->finished) continue;
+    if (req->poll_at && req->deadline <= now) extend_deadline(r, req);
     if (req->deadline && req->deadline <= now) {
       r->timeouts++;
       finish_request(r, req, NEAP_TIMEOUT);
       continue;
     }
     if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);
+    if (req->poll_at && req->poll_at <= now) {
+      needs_acks |= !req->to;
+      schedule_poll(r, req);
+    }
+    if (req->poll_at && req->poll_at < due) due = req->poll_at;
     if (req->deadline && req->deadline < due) due = req->deadline;
     if (req->beacon_at && req->beacon_at < due) due = req->beacon_at;
   }
+  /* In nak mode, only acks on request show that a slow application is catching up. */
+  if (needs_acks) neap_event_down(layer, &NEAP_EVENT(request_acks));
   if (due != UINT64_MAX) neap_timer_start(layer, timer, due - now);
 }
 

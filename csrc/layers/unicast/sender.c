@@ -280,6 +280,8 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
     out->rtt_seqno = out->timeouts = 0;
   }
   neap_unicast_purge(u, p, seqno);
+  const struct neap_msg *next = neap_window_get(&out->window, seqno + 1);
+  if (next && next->len) p->peer->ucast_progress.sent_at = now;
   out->last_progress = out->unacked_since = now;
   if (neap_unicast_has_unacked(out))
     neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */

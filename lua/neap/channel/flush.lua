@@ -38,9 +38,8 @@ function flush.run(private, options)
   if private.sender.outbox_bytes > 0 then
     -- The sends may be waiting for a member that hangs, which a preliminary flush excludes.
     if not private.pointer.is_blocked then flush.start(private, limit) end
-    local began = private.world:now()
     local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
-    if limit > 0 then limit = math.max(limit - (private.world:now() - began), 1) end
+    if timed_out then limit = 1 end
     if timed_out and not private.pointer.is_blocked then
       return nil, "timeout", { missing = timed_out }
     end

@@ -338,7 +338,8 @@ end
 --- waited, may lack messages too, and only the views report them.
 ---@api channel:flush_sent
 ---@param options? { to?: string, timeout?: neap.DurationLike, [string]: "unknown option" }
----  `to`: wait only for the unicasts to this member; `timeout`: time limit (default: rsvp.timeout)
+---  `to`: wait only for the unicasts to this member; `timeout`: time limit (default: rsvp.timeout),
+---  which restarts while the messages keep arriving
 ---@return any ... the results of a synchronous channel:send
 function methods:flush_sent(options)
   return private_of(self, "flush_sent").sender:flush_sent(options)
@@ -351,8 +352,8 @@ end
 --- not from a callback. It does not wait for callbacks that have yielded, even at this member.
 ---@api channel:flush_group
 ---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
----  `timeout`: time limit (default "30s"; 0 for none), after which the flush continues in the
----  background
+---  `timeout`: time limit (default "30s"; 0 for none), which restarts while data arrives that the
+---  flush needs. After a timeout, the flush continues in the background.
 ---@return true|nil ok
 ---@return string? code "timeout", "refused", "not joined", "closed" or "reset"
 ---@return table|string|nil detail after a timeout, `{ missing }`: the names of the members for
@@ -423,17 +424,16 @@ function methods:get_state(options)
   return private_of(self, "get_state").state:get(options)
 end
 
--- Waits for the sends that flow control has queued, for as long as they make progress. Returns the
--- part of gms.leave_timeout that this has used, in nanoseconds, or nil if no send was queued.
+-- Waits for the sends that flow control has queued, for as long as they make progress. If they
+-- stall, returns gms.leave_timeout in nanoseconds, which is then used up.
 local function send_queued_before_leave(channel)
-  local sender, world = channel[PRIVATE].sender, channel[PRIVATE].world
+  local sender = channel[PRIVATE].sender
   if sender:count_queued() == 0 then return nil end
   local limit = channel.gms and quantity.ns(channel.gms.leave_timeout) or C.NEAP_LEAVE_TIMEOUT
   while true do
-    local queued, began = sender:count_queued(), world:now()
-    if not sender:wait_for_queued(limit) or sender:count_queued() >= queued then
-      return world:now() - began
-    end
+    local queued = sender:count_queued()
+    if not sender:wait_for_queued(limit) then return nil end
+    if sender:count_queued() >= queued then return tonumber(limit) end
   end
 end
 

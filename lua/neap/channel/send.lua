@@ -606,6 +606,7 @@ function Sender:send_queued(queue)
     queue[queue.first] = nil
     queue.first = queue.first + 1
     release(self, queue, entry)
+    if entry.is_marker then entry.has_passed = true end
     if entry.waiter then
       if code then entry.waiter.wake(self:outcome(entry, code)) end
     elseif code < 0 then
@@ -702,12 +703,25 @@ function Sender:count_queued()
   return count
 end
 
+-- Yields until `marker` has reached the front of its queue, and returns true. Returns false once
+-- `limit` ns have passed since both the time `began` and the last progress of its stream.
+local function wait_for_marker(self, marker, began, limit)
+  local left = limit and math.max(began + limit - self.world:now(), 1)
+  while select(2, self.world:wait(marker.waiter, left)) == "timeout" and not marker.has_passed do
+    if self.private.closed then return false end
+    left = limit - C.neap_bind_idle_time(self.private.pointer, marker.to)
+    if left <= 0 then return false end
+    marker.waiter = self.world:waiter()
+  end
+  return true
+end
+
 --- Yields until the sends that are queued now have been passed to the stack, or have failed.
----@param limit? number time limit in nanoseconds
+---@param limit? number time limit in nanoseconds, which restarts while earlier data moves
 ---@param only? string a stream; by default, all of them
 ---@return string[]|nil missing after a timeout, the destinations of the sends that still wait
 function Sender:wait_for_queued(limit, only)
-  local deadline, markers, missing, seen = limit and self.world:now() + limit, {}, nil, {}
+  local began, markers, missing, seen = self.world:now(), {}, nil, {}
   for _, stream in ipairs(self.streams) do
     local queue = self.queues[stream]
     if has_entries(queue) and (only or stream) == stream then
@@ -718,8 +732,7 @@ function Sender:wait_for_queued(limit, only)
     end
   end
   for _, marker in ipairs(markers) do
-    local left = deadline and math.max(deadline - self.world:now(), 1)
-    if not marker.waiter.done and select(2, self.world:wait(marker.waiter, left)) == "timeout" then
+    if not wait_for_marker(self, marker, began, limit) then
       withdraw(self, marker.queue, marker)
       missing = missing or {}
       for _, name in ipairs(self:targets(marker)) do
@@ -741,14 +754,18 @@ function Sender:flush_sent(options)
     { to = options.to, rsvp = "completion", timeout = options.timeout, loopback = false })
   if not entry then return nil, code, detail end
   entry.flush = true
-  if not entry.to and self:count_queued() > 0 then -- It must follow the sends of all queues.
-    local began, limit = self.world:now(), limit_of(entry)
-    local missing = self:wait_for_queued(limit)
+  local result = WOULD_BLOCK
+  if self:count_queued() > 0 then -- It must follow the sends that are queued, but not later ones.
+    local missing = self:wait_for_queued(limit_of(entry), entry.to and entry.stream)
     if missing then return nil, "timeout", self:unsent_result(entry, missing) end
-    if limit then entry.timeout = math.max(limit - (self.world:now() - began), 1) end
+    result = self:try(entry)
   end
   local handle
-  handle, code, detail = self:push(entry, true)
+  if result == WOULD_BLOCK then
+    handle, code, detail = self:push(entry, true)
+  else
+    handle, code, detail = self:outcome(entry, result)
+  end
   if not handle then return nil, code, detail end
   return handle:wait()
 end
