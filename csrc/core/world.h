@@ -261,7 +261,8 @@ struct neap_world_class {
   uint32_t (*stream_write)(
     struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
   /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive probe has
-   * stayed unacknowledged for `timeout` ns. */
+   * stayed unacknowledged for `timeout` ns. To use that time well, a connection with little data
+   * in flight, such as heartbeats, backs off only after several retransmissions. */
   void (*stream_set_timeout)(struct neap_stream *stream, uint64_t timeout);
   /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
    * input causes a reset. */

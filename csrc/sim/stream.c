@@ -32,6 +32,9 @@ enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction. */
 #define MIN_RTO NEAP_MS(200)
 #define MAX_RTO NEAP_S(120)
 enum { SYN_RETRIES = 6, DATA_RETRIES = 15 };
+/* TCP_THIN_LINEAR_TIMEOUTS, which stream_set_timeout enables: with fewer than four full segments in
+ * flight, the first retransmissions do not back off. */
+enum { THIN_BYTES = 3 * 1448, THIN_RETRIES = 6 };
 
 /* A connection whose segment was lost this many times no longer keeps the simulation busy. */
 enum { STALLED_RETRIES = 5 };
@@ -271,7 +274,10 @@ static void on_segment_lost(struct end *e)
     probe_window(e->other);
     return;
   }
-  uint64_t rto = (e->arrived.syn ? MIN_RTO : SYN_RTO) << e->retries++;
+  bool is_thin = e->timeout && e->arrived.syn && e->sent.bytes - e->arrived.bytes < THIN_BYTES;
+  unsigned doublings = e->retries - (is_thin ? (unsigned)neap_min(e->retries, THIN_RETRIES) : 0);
+  uint64_t rto = (e->arrived.syn ? MIN_RTO : SYN_RTO) << doublings;
+  e->retries++;
   send_segment(e, neap_min(neap_min(rto, MAX_RTO), deadline - now));
 }
 
