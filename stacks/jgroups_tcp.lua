@@ -11,5 +11,6 @@ return extend("tcp", {
   unicast { protocol = "UNICAST3" },
   nakack  { protocol = "NAKACK2" },
   verify_suspect { timeout = "1.5s" },
+  fd_all  { timeout = "40s" },
   tcp     { version = env("NEAP_JGROUPS_VERSION", "5.5.6") },
 })

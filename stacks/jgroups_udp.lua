@@ -10,5 +10,6 @@ return extend("state", {
   unicast { protocol = "UNICAST3" },
   nakack  { protocol = "NAKACK2" },
   verify_suspect { timeout = "1.5s" },
+  fd_all  { timeout = "40s" },
   udp     { group = "239.8.8.8:45588", version = env("NEAP_JGROUPS_VERSION", "5.5.6") },
 })

@@ -13,7 +13,7 @@ return stack "lan" {
   unicast  { retransmission = "ack" },                          -- Reliable unicast
   nakack   { retransmission = "nak", xmit_interval = "500ms" }, -- Reliable multicast
   verify_suspect {},                                            -- Verification of suspicions
-  fd_all   { timeout = "40s" },                                 -- Failure detection by heartbeats
+  fd_all   { timeout = "8s" },                                  -- Failure detection by heartbeats
   fd_sock  {},                                                  -- Fast detection of crashes
   merge    {},                                                  -- Merging after a partition
   ping     {},                                                  -- Discovery

@@ -1,8 +1,7 @@
 /* Failure detection by multicast heartbeats.
  *
  * A timer ticks once per `interval`. At each tick a member multicasts a heartbeat, unless it has
- * sent another multicast since the previous tick. Any message counts as a heartbeat, except
- * for the link messages below, which show only that the sender was alive; see record_alive().
+ * just sent another multicast. Any message shows that its sender is alive.
  *
  * At each tick a member also suspects those that have been silent for `timeout`. A crash is thus
  * detected between timeout and timeout + interval after the last message.
@@ -21,16 +20,22 @@
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
  *
- *   PROBE, REPLY  A member probes a peer from which it has had no multicast, or none of these
- *                 unicasts, for half the timeout. It continues until it has both.
- *   REPORT        Lists the sender's silent links: those with unanswered probes. It goes to all
- *                 members, and raises a silent_links event at each.
+ *   PROBE, REPLY  A member probes a peer whose heartbeat is overdue, or from which it has had no
+ *                 unicast for a while. It continues until it has a multicast and a unicast, and
+ *                 speeds up after SLOW_PROBES. Over TCP, any message counts as both.
+ *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
+ *                 all members, and raises a silent_links event at each.
  *   VOUCH         Answers a report with those of its members whose multicasts the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
  *
- * A link is bad once probes have failed for `timeout` while the peer was known to be alive, which
+ * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
  * is between one and two timeouts after it broke. The membership layer then removes one end.
+ *
+ * False exclusions. About 100 probes in a row must fail before a member is suspected and verified,
+ * and 136 before a link is bad. At 30% loss in each direction a probe fails with probability 0.51,
+ * so 100 fail with 6e-30; at 50%, with 3e-13. A group of 64 starts at most 2e8 such series a day.
+ * An outage of 5 s on a round trip of 600 ms leaves at least 35 probes of a series (6e-11, 4e-5).
  *
  * Invariant: the timers are running if and only if the view has more than one member. */
 
@@ -43,9 +48,8 @@
 enum {
   HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
   HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
-  /* The heartbeat interval is capped at `timeout` divided by this number. A member skips a
-   * heartbeat after any other multicast, so a healthy member can be silent for two intervals. The
-   * cap keeps that silence within half of `timeout`, which avoids false suspicions. */
+  /* The heartbeat interval is capped at `timeout` divided by this number, which leaves most of the
+   * timeout for probing a member whose heartbeat is overdue. */
   MIN_TICKS_PER_TIMEOUT = 4,
   /* Heartbeat intervals per `timeout` if `interval` is auto, as in the defaults of JGroups. */
   AUTO_TICKS_PER_TIMEOUT = 5,
@@ -53,11 +57,18 @@ enum {
    * 2.5 times `timeout` to suspect it (see effective_timeout()). This is the answer to
    * get_detection_time, and the time after which a remaining suspect causes a warning. */
   MAX_DETECTION_TIMEOUTS = 3,
-  /* Probes sent over a silent link per `timeout`. At 50% packet loss, the probability that all of
-   * them fail is 1 in 10,000. */
-  PROBES_PER_TIMEOUT = 32,
-  /* Silent links are reported, and working links examined, once per this many probe intervals. */
-  PROBES_PER_REPORT = 4,
+  /* The first probes of a series, which take a quarter of the timeout. They are far enough apart
+   * that a long round trip or a full queue causes few needless ones. */
+  SLOW_PROBES = 8,
+  SLOW_PROBES_PER_TIMEOUT = 32,
+  /* The rate on a silent link. It makes a false exclusion improbable; see the file comment. */
+  FAST_PROBES_PER_TIMEOUT = 128,
+  /* More silent links than this share their probes, so that a partition causes no flood. */
+  MAX_FAST_LINKS = 8,
+  /* Working links whose unicasts a member tests per half timeout. In a larger group, each link is
+   * tested less often, so that a member's idle traffic does not grow with the group. */
+  MAX_TESTED_LINKS = 12,
+  REPORTS_PER_TIMEOUT = 8,
 };
 
 static const struct neap_header fd_all_headers[] = {
@@ -81,13 +92,14 @@ struct fd_peer {
   uint64_t joined_at;      /* When the peer entered this member's view. */
   uint64_t joined_in;      /* The number of that view. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
-  uint64_t last_unicast;   /* Time of its last link message since then, or 0. */
+  uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   /* Probes sent since the link last worked. They decide whether it is silent. */
   uint64_t unanswered_probes;
-  /* The latest run of those that were sent while the peer seemed alive. It decides whether the link
-   * is bad. */
-  uint64_t unanswered_while_alive;
+  uint64_t probe_allowed_at; /* Earliest time for the next of those probes. */
+  /* How long the link has been silent while the peer seemed alive. It decides whether the link is
+   * bad. It is a sum of probe intervals, so a pause of this process does not count. */
+  uint64_t silent_for;
 };
 
 struct history_entry {
@@ -108,9 +120,7 @@ struct fd_all {
   /* When the heartbeat timer should fire. If it fires a whole interval later, this process was
    * paused, and the other members' timeouts restart. */
   uint64_t tick_due;
-  /* An upper layer has sent a multicast in the current heartbeat interval. Receivers treat any
-   * message as a sign of life, so the next heartbeat is skipped. */
-  bool sent_multicast;
+  uint64_t multicast_at; /* When an upper layer last sent a multicast, or 0. */
   uint64_t history_count;
   /* Ring buffer of recent suspicions and their withdrawals. The next entry is stored at index
    * history_count % HISTORY_SIZE. */
@@ -120,16 +130,18 @@ struct fd_all {
   uint64_t heartbeat_allowed_at; /* Earliest time for a heartbeat that a probe requests. */
   uint64_t report_allowed_at;    /* Earliest time for the next report. */
   bool has_silent_links;         /* The latest report was not empty. */
+  /* When another member last reported that most of the view is silent, or 0. */
+  uint64_t silent_majority_at;
   struct neap_timer link_timer;
 };
 
 #define AT(member) offsetof(struct fd_all, member)
 static const struct neap_attr fd_all_attrs[] = {
-  {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(40), NEAP_MS(1), NEAP_S(86400),
+  {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(8), NEAP_MS(1), NEAP_S(86400),
     .live = NEAP_TIMER, .visibility = NEAP_COMMON,
     .doc = "Time without traffic from a member after which it is suspected. Extended by a factor "
-           "of up to 2.5 while most members are silent, since this member may be the isolated "
-           "one."},
+           "of up to 2.5 while most members are silent and no other member confirms that, since "
+           "this member may be the isolated one."},
   {NEAP_PARAM, "interval", AT(interval), "ns", 0, NEAP_MS(1), NEAP_S(86400), .words = "auto=0",
     .live = NEAP_TIMER,
     .doc = "Interval between heartbeats and between timeout checks, capped at a quarter of the "
@@ -262,7 +274,8 @@ static void schedule_tick(struct fd_all *f)
  *
  *   - By up to half a timeout, so that all silent members are suspected together.
  *   - By another full timeout if some member is still reachable. The majority can then exclude the
- *     local member before it creates a view that splits the reachable members from the rest. */
+ *     local member before it creates a view that splits the reachable members from the rest. This
+ *     does not apply if another member reports a silent majority too, as after a crash of many. */
 static uint64_t effective_timeout(const struct fd_all *f)
 {
   const struct neap_view *view = f->layer.view;
@@ -276,7 +289,8 @@ static uint64_t effective_timeout(const struct fd_all *f)
   }
   if (2 * silent <= view->count) return f->timeout;
   bool has_contact = silent + 1 < view->count;
-  uint64_t limit = has_contact ? 2 * f->timeout : f->timeout;
+  bool is_confirmed = f->silent_majority_at && now - f->silent_majority_at < f->timeout / 2;
+  uint64_t limit = has_contact && !is_confirmed ? 2 * f->timeout : f->timeout;
   return shortest < limit ? limit + f->timeout / 2 : limit;
 }
 
@@ -287,13 +301,13 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t now = neap_now(layer), limit = effective_timeout(f);
   bool paused = now - f->tick_due >= effective_interval(f);
   f->local_pauses += paused;
-  if (f->sent_multicast) {
+  /* An older multicast would leave a gap in which the other members start to probe. */
+  if (f->multicast_at && now - f->multicast_at <= effective_interval(f) / 4) {
     f->heartbeats_suppressed++;
   } else {
     f->heartbeats_sent++;
     send_heartbeat(f);
   }
-  f->sent_multicast = false;
   neap_each_peer (layer, p) {
     if (p->suspected) warn_if_not_removed(f, p);
     if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
@@ -305,11 +319,6 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
 
 /* ---- Links ---- */
 
-static uint64_t probe_interval(const struct fd_all *f)
-{
-  return f->timeout / PROBES_PER_TIMEOUT;
-}
-
 /* Returns the state of the link with `peer`, or NULL unless that is another Neap member of the
  * view. `peer` may be NULL. */
 static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer *peer)
@@ -318,47 +327,62 @@ static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer 
   return neap_peer_state_find(&f->layer, peer);
 }
 
-/* True if traffic that last arrived from the peer at `time` should have been repeated by now. */
-static bool is_overdue(const struct fd_all *f, const struct fd_peer *p, uint64_t time)
+/* Returns the time from which the peer's next multicast is overdue. */
+static uint64_t multicast_deadline(const struct fd_all *f, const struct fd_peer *p)
 {
-  return neap_now(&f->layer) - neap_max(time, p->joined_at) > f->timeout / 2;
+  uint64_t interval = effective_interval(f);
+  return neap_max(p->last_multicast, p->joined_at) +
+         neap_max(interval + interval / 2, f->timeout / 4);
+}
+
+/* Returns the time from which the peer's unicasts need a test. */
+static uint64_t unicast_deadline(const struct fd_all *f, const struct fd_peer *p)
+{
+  uint64_t links = neap_max(f->layer.view->count - 1, MAX_TESTED_LINKS);
+  return neap_max(p->last_unicast, p->joined_at) + f->timeout / 2 * links / MAX_TESTED_LINKS;
 }
 
 /* True if the peer has recently shown signs of life. The limit is above the half timeout by which
- * record_alive() backdates, and below the timeout, so that a crash never makes a link bad. */
+ * on_vouch() backdates, and below the timeout, so that a crash never makes a link bad. */
 static bool seems_alive(const struct fd_all *f, const struct fd_peer *p)
 {
   return time_since_alive(f, p) < f->timeout - f->timeout / 4;
 }
 
-/* True if the link should be reported. If multicasts are missing, one unanswered probe is enough.
- * Otherwise the probes are only the periodic test of unicasts, and a few may be lost. */
-static bool is_silent(const struct fd_all *f, const struct fd_peer *p)
+static bool is_silent(const struct fd_peer *p)
 {
-  return p->unanswered_probes > (is_overdue(f, p, p->last_multicast) ? 1 : PROBES_PER_REPORT);
+  return p->unanswered_probes > SLOW_PROBES;
 }
 
-static bool is_bad(const struct fd_peer *p)
+static bool is_bad(const struct fd_all *f, const struct fd_peer *p)
 {
-  return p->unanswered_while_alive > PROBES_PER_TIMEOUT;
+  return p->silent_for >= f->timeout;
 }
 
 /* Names what does not arrive over a silent link, for diagnostics. */
 static const char *missing_traffic(const struct fd_all *f, const struct fd_peer *p)
 {
-  if (!is_overdue(f, p, p->last_multicast)) return "replies";
-  return is_overdue(f, p, p->last_unicast) ? "traffic" : "multicasts";
+  uint64_t now = neap_now(&f->layer);
+  if (now < multicast_deadline(f, p)) return "replies";
+  return now - p->last_unicast > f->timeout / 4 ? "traffic" : "multicasts";
 }
 
-/* Records that a link message shows the peer to be alive. A VOUCH can rest on a multicast that is
- * half a timeout old. The time is backdated by that much, so that a crash is not detected later. */
-static void record_alive(struct fd_all *f, struct fd_peer *p)
+/* Records that a link message shows the peer to have been alive at `time`. */
+static void record_alive(struct fd_all *f, struct fd_peer *p, uint64_t time)
 {
-  uint64_t now = neap_now(&f->layer);
-  p->alive_at = now - neap_min(now, f->timeout / 2);
+  p->alive_at = neap_max(p->alive_at, time);
   if (!p->suspected) return;
   withdraw_suspicion(f, p);
   raise_unsuspect_event(f, p->peer, "link monitoring shows that it is alive");
+}
+
+static void record_unicast(struct fd_all *f, struct fd_peer *p)
+{
+  /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
+  if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->silent_for = 0;
+  p->last_unicast = neap_now(&f->layer);
+  /* Over TCP, multicasts and unicasts share a connection, in which a reply can wait behind data. */
+  if (f->layer.stack->transport.over_streams) p->last_multicast = p->last_unicast;
 }
 
 /* Sends a link message. `members` fills the header's list, and is NULL for types that have none. */
@@ -381,20 +405,19 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
   neap_pass_down_msg(&f->layer, m);
 }
 
-static void probe_if_overdue(struct fd_all *f, struct fd_peer *p)
+/* Sends a probe, and allows the next one after `interval`. */
+static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
 {
-  struct neap_link_hdr probe = {
-    .type = NEAP_LINK_PROBE, .wants_heartbeat = is_overdue(f, p, p->last_multicast)};
-  if (!probe.wants_heartbeat && !is_overdue(f, p, p->last_unicast)) {
-    p->unanswered_probes = p->unanswered_while_alive = 0;
-    return;
-  }
-  bool was_bad = is_bad(p);
+  uint64_t now = neap_now(&f->layer);
+  struct neap_link_hdr probe = {.type = NEAP_LINK_PROBE,
+    .wants_heartbeat = now >= multicast_deadline(f, p) && !f->layer.stack->transport.over_streams};
+  bool was_bad = is_bad(f, p);
+  p->silent_for = is_silent(p) && seems_alive(f, p) ? p->silent_for + interval : 0;
   p->unanswered_probes++;
-  p->unanswered_while_alive = seems_alive(f, p) ? p->unanswered_while_alive + 1 : 0;
+  p->probe_allowed_at = now + interval;
   f->probes_sent++;
   send_link_message(f, p->peer, probe, NULL);
-  if (was_bad || !is_bad(p)) return;
+  if (was_bad || !is_bad(f, p)) return;
   f->bad_links++;
   f->report_allowed_at = 0;
   neap_warn(&f->layer, p->peer,
@@ -402,15 +425,28 @@ static void probe_if_overdue(struct fd_all *f, struct fd_peer *p)
     missing_traffic(f, p), p->peer->name);
 }
 
+/* Probes the peer if that is due. Returns the time at which to examine its link again. */
+static uint64_t examine_link(struct fd_all *f, struct fd_peer *p, uint64_t fast_interval)
+{
+  uint64_t now = neap_now(&f->layer);
+  uint64_t deadline = neap_min(multicast_deadline(f, p), unicast_deadline(f, p));
+  if (now < deadline) {
+    p->unanswered_probes = p->silent_for = p->probe_allowed_at = 0;
+    return deadline;
+  }
+  if (now >= p->probe_allowed_at)
+    send_probe(f, p, is_silent(p) ? fast_interval : f->timeout / SLOW_PROBES_PER_TIMEOUT);
+  return p->probe_allowed_at;
+}
+
 /* Appends to `list` the silent links that are bad, or those that are not. */
 static void list_silent_links(const struct fd_all *f, struct neap_member_list *list, bool bad)
 {
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     const struct fd_peer *p = link_with(f, f->layer.view->members[i]);
-    if (!p || !is_silent(f, p) || is_bad(p) != bad) continue;
+    if (!p || !is_silent(p) || is_bad(f, p) != bad) continue;
     neap_member_list_add(
-      list, (struct neap_member_info){.peer = p->peer,
-              .silent_for = bad ? p->unanswered_while_alive * probe_interval(f) : 0});
+      list, (struct neap_member_info){.peer = p->peer, .silent_for = bad ? p->silent_for : 0});
   }
 }
 
@@ -427,24 +463,37 @@ static void report_silent_links(struct fd_all *f)
     if (p && seems_alive(f, p)) send_link_message(f, p->peer, hdr, list);
   }
   f->has_silent_links = list->count > 0;
-  f->report_allowed_at = neap_now(&f->layer) + PROBES_PER_REPORT * probe_interval(f);
+  f->report_allowed_at = neap_now(&f->layer) + f->timeout / REPORTS_PER_TIMEOUT;
   neap_event_up(&f->layer, &NEAP_EVENT(silent_links, .peer = neap_peer_ref(neap_self(&f->layer)),
                              .members = list, .timeout = f->timeout));
+}
+
+static uint32_t count_silent_links(const struct fd_all *f)
+{
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    const struct fd_peer *p = link_with(f, f->layer.view->members[i]);
+    count += p && is_silent(p);
+  }
+  return count;
 }
 
 static void on_link_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_all *f = (struct fd_all *)layer;
-  bool is_probing = false, must_report = f->has_silent_links;
+  uint64_t now = neap_now(layer), next = now + f->timeout / 4;
+  uint64_t min_interval = f->timeout / FAST_PROBES_PER_TIMEOUT;
+  uint64_t fast_interval =
+    min_interval * neap_max(count_silent_links(f), MAX_FAST_LINKS) / MAX_FAST_LINKS;
+  bool must_report = f->has_silent_links;
   for (uint32_t i = 0; i < layer->view->count; i++) {
     struct fd_peer *p = link_with(f, layer->view->members[i]);
     if (!p) continue;
-    probe_if_overdue(f, p);
-    is_probing |= p->unanswered_probes > 0;
-    must_report |= is_silent(f, p);
+    next = neap_min(next, examine_link(f, p, fast_interval));
+    must_report |= is_silent(p);
   }
-  if (must_report && neap_now(layer) >= f->report_allowed_at) report_silent_links(f);
-  neap_timer_start(layer, timer, (is_probing ? 1 : PROBES_PER_REPORT) * probe_interval(f));
+  if (must_report && now >= f->report_allowed_at) report_silent_links(f);
+  neap_timer_start(layer, timer, neap_max(next - now, min_interval));
 }
 
 static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
@@ -452,7 +501,7 @@ static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap
   uint64_t now = neap_now(&f->layer);
   send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_REPLY}, NULL);
   if (!hdr->wants_heartbeat || now < f->heartbeat_allowed_at) return;
-  f->heartbeat_allowed_at = now + probe_interval(f) / 2;
+  f->heartbeat_allowed_at = now + f->timeout / FAST_PROBES_PER_TIMEOUT / 2;
   send_heartbeat(f);
 }
 
@@ -484,6 +533,7 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     if (p && p->last_multicast && neap_now(&f->layer) - p->last_multicast <= hdr->timeout / 2)
       neap_member_list_add(heard, link);
   }
+  if (2 * silent->count > f->layer.view->count) f->silent_majority_at = neap_now(&f->layer);
   if (heard->count)
     send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_VOUCH}, heard);
   neap_member_list_unref(heard);
@@ -491,13 +541,16 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
                              .timeout = hdr->timeout));
 }
 
+/* A VOUCH can rest on a multicast that is half a timeout old. It is backdated by that much, so that
+ * a crash is not detected later. */
 static void on_vouch(struct fd_all *f, const struct neap_link_hdr *hdr)
 {
+  uint64_t now = neap_now(&f->layer), alive_at = now - neap_min(now, f->timeout / 2);
   struct neap_addr addr;
   struct neap_addrs it = neap_addrs_of(hdr->members);
   while (neap_addrs_next(&it, &addr)) {
     struct fd_peer *p = link_with(f, neap_peer_find(f->layer.stack, &addr));
-    if (p) record_alive(f, p);
+    if (p) record_alive(f, p, alive_at);
   }
 }
 
@@ -509,10 +562,8 @@ static void on_link_message(
     f->malformed++;
     return;
   }
-  /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
-  if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->unanswered_while_alive = 0;
-  p->last_unicast = neap_now(&f->layer);
-  record_alive(f, p);
+  record_unicast(f, p);
+  record_alive(f, p, neap_now(&f->layer));
   if (hdr->type == NEAP_LINK_PROBE) on_probe(f, from, hdr);
   if (hdr->type == NEAP_LINK_REPORT) on_report(f, from, hdr);
   if (hdr->type == NEAP_LINK_VOUCH) on_vouch(f, hdr);
@@ -532,7 +583,7 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
     neap_result_address(result, "member_address", p->peer);
     neap_result_duration(result, "age", neap_now(layer) - p->last_heard);
     neap_result_bool(result, "suspected", p->suspected);
-    if (is_silent(f, p)) neap_result_string(result, "missing", missing_traffic(f, p));
+    if (is_silent(p)) neap_result_string(result, "missing", missing_traffic(f, p));
     neap_result_end(result);
   }
   return 0;
@@ -572,7 +623,7 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   struct fd_all *f = (struct fd_all *)layer;
   /* A multicast from this member replaces its next heartbeat. Checking the first message is enough,
    * because a batch has one sender and never mixes multicasts with unicasts. */
-  f->sent_multicast |= !batch->first->to && batch->first->from->self;
+  if (!batch->first->to && batch->first->from->self) f->multicast_at = neap_now(layer);
   neap_pass_down(layer, batch);
 }
 
@@ -603,6 +654,7 @@ static void on_traffic(struct fd_all *f, const struct neap_msg *m)
   p->peer = peer;
   p->last_heard = neap_now(&f->layer);
   if (!m->to) p->last_multicast = p->last_heard;
+  if (m->to || f->layer.stack->transport.over_streams) record_unicast(f, p);
   if (!p->suspected) return;
   withdraw_suspicion(f, p);
   raise_unsuspect_event(f, peer, "traffic received");
@@ -641,7 +693,9 @@ static void start_timers(struct fd_all *f)
 {
   schedule_tick(f);
   f->heartbeat_allowed_at = f->report_allowed_at = 0;
-  neap_timer_reduce(&f->layer, &f->link_timer, PROBES_PER_REPORT * probe_interval(f));
+  struct fd_peer *p;
+  neap_each_peer (&f->layer, p) p->probe_allowed_at = 0;
+  neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / 4);
 }
 
 static void stop_timers(struct fd_all *f)
@@ -727,8 +781,7 @@ static void fd_all_check(const struct neap_layer *layer)
   neap_each_peer (layer, p) {
     suspects += p->suspected;
     NEAP_ASSERT(p->last_heard <= neap_now(layer));
-    NEAP_ASSERT(
-      p->alive_at <= neap_now(layer) && p->unanswered_while_alive <= p->unanswered_probes);
+    NEAP_ASSERT(p->alive_at <= neap_now(layer) && (!p->silent_for || is_silent(p)));
     NEAP_ASSERT(!p->suspected || neap_in_view(layer->view, p->peer));
   }
   NEAP_ASSERT(suspects == f->suspects);

@@ -184,7 +184,8 @@ CASE(is_not_affected_by_the_cleanup_of_a_forked_child)
 }
 
 /* Without fd_sock, the others notice a crash only after fd_all.timeout, which exceeds PATIENCE. */
-static const char SLOW_DETECTION[] = "return extend('lan', { remove 'fd_sock' })";
+static const char SLOW_DETECTION[] =
+  "return extend('lan', { remove 'fd_sock', fd_all { timeout = '40s' } })";
 
 static void *join_and_free(void *unused)
 {

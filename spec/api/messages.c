@@ -266,7 +266,7 @@ CASE(describes_a_merge_and_fails_a_send_across_it)
   EQUAL(neap_set(bob.member, "fd_all.interval", "100ms"), 0);
   EQUAL(neap_set(bob.member, "fd_all.timeout", "500ms"), 0);
   RUN_UNTIL(bob.view_size == 1);
-  EQUAL(neap_set(bob.member, "fd_all.timeout", "40s"), 0);
+  EQUAL(neap_set(bob.member, "fd_all.timeout", "8s"), 0);
   EQUAL(neap_set(bob.member, "discard.up", "0"), 0);
   EQUAL(neap_set(bob.member, "discard.down", "0"), 0);
   RUN_UNTIL(bob.view_size == 2);

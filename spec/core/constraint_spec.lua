@@ -77,7 +77,7 @@ describe("a constraint between parameters", function()
     sim:run "3s"
     local reason = refusal(ann, { fd_all = { timeout = "5s" } }, { all = true })
     assert.matches("fd_all.interval (8s) must not exceed fd_all.timeout (5s)", reason, 1, true)
-    assert.equal("40s", tostring(ann.fd_all.timeout))
+    assert.equal("8s", tostring(ann.fd_all.timeout))
   end)
 
   it("is mentioned in the descriptions of both parameters", function()

@@ -108,7 +108,7 @@ describe("a dropped message", function()
     g.sim:spawn(function()
       while g.ann:send(("x"):rep(1000)) do sent = sent + 1 end
     end)
-    g.sim:run "12s"
+    g.sim:run "6s"
     assert.equal(20, sent)
   end)
 end)

@@ -56,12 +56,14 @@ describe("fd_all", function()
     g.sim:spawn(function()
       for _ = 1, 20 do
         g.bob:send("to you", { to = "ann" })
+        g.bob:send "to all"
+        g.ann:send "to all"
         require("neap").sleep "1s"
       end
     end)
     g:run "20s"
     assert.equal(0, fd(g, "ann").suspected)
-    g:close()
+    g:agree({ "ann", "bob" }):close()
   end)
 
   it("withdraws a suspicion when the suspect sends again (JGRP-1922)", function()
@@ -144,12 +146,14 @@ describe("fd_all", function()
     g:close()
   end)
 
-  it("suspects a silent majority together, one timeout later if a member is reachable", function()
-    for dead, limit in pairs { [3] = 8e9, [4] = 4e9 } do
+  it("suspects a silent majority together, later if a reachable member disagrees", function()
+    for _, case in ipairs { { 3, 8e9, unconfirmed = true }, { 3, 4e9 }, { 4, 4e9 } } do
+      local dead, limit = unpack(case)
       group.each_seed(20, function(seed)
         local names = { "ann", "bob", "cho", "dee", "eve" }
         local g = group.empty { seed = seed }
         g:form(names):run(seed * 97 .. "ms")
+        if case.unconfirmed then g.sim:drop { layer = "fd_all", type = "report" } end
         for n = 1, dead do
           assert(g[names[n]]:send "last")
           g:run("2ms"):kill(names[n]):run "300ms"

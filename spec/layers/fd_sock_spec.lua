@@ -137,7 +137,7 @@ describe("fd_sock", function()
 
   it("leaves a silent death to the heartbeats", with_group(THREE, function(g)
     g.sim:kill("cho", { silent = true })
-    assert.is_true(g:wait({ "ann", "bob" }, 60e9) > 30e9)
+    assert.is_true(g:wait({ "ann", "bob" }, 12e9) > 6e9)
     assert.equal(0, g:total("fd_sock", "suspected"))
   end))
 

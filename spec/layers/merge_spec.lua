@@ -127,7 +127,7 @@ describe("merge", function()
     for round = 1, 10 do split_and_merge(round <= 3 and 12e9 or 120e9) end
     assert.matches("merge with bob is delayed by %d+ s", warnings[#warnings])
     assert.is_true(#warnings < 10)
-    g:run "90s"
+    g:run "2min"
     split_and_merge(12e9)
     g:close()
   end)

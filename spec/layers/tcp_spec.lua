@@ -146,7 +146,8 @@ describe("tcp", function()
         assert.equal(n, #g.bodies.cho)
       end
       local stuck = route(g, "ann", BOB)
-      assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6)
+      -- Heartbeats and probes may exceed the limit.
+      assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6 + 4000)
       expect.has(tostring(why.suspected("bob", ann)), "the connection from ann to bob is backed up")
 
       -- Fill the last bytes with small packets. Heartbeats must still get in.
@@ -239,7 +240,8 @@ describe("tcp", function()
     g:close()
   end)
 
-  it("resumes soon after a long cut", with_group(TWO, {}, function(g)
+  local PATIENT = { with = { fd_all = { timeout = "40s" } } }
+  it("resumes soon after a long cut", with_group(TWO, PATIENT, function(g)
     g.sim:partition({ "ann" }, { "bob" })
     flood(g, "ann", 10, 1000)
     g:run "27s" -- TCP alone would next retransmit after 51 s.

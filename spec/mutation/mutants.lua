@@ -479,8 +479,8 @@ return {
   ["csrc/layers/fd_all.c"] = {
     { id = 3861, specs = { "scenarios/partial_links_spec" },
       doc = "A member is suspected although others vouch for it.",
-      from = "if (p) record_alive(f, p);",
-      to = "if (p && false) record_alive(f, p);" },
+      from = "if (p) record_alive(f, p, alive_at);",
+      to = "if (p && false) record_alive(f, p, alive_at);" },
     { id = 3862, specs = { "scenarios/partial_links_spec" },
       doc = "Unicasts count as evidence that multicasts arrive.",
       from = "  p->last_unicast = neap_now(&f->layer);",

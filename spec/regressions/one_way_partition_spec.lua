@@ -30,8 +30,8 @@ describe("a lasting one-way partition", function()
     g.sim:drop { layer = "fd_all", type = "report" }
     g.sim:run "5min"
     assert.equal(2, #log)
-    assert.matches("^cho .*send to the group blocked for a minute", log[1])
-    assert.matches("^bob .*no traffic from cho", log[2])
+    assert.matches("^cho .*send to the group blocked for a minute", log[2])
+    assert.matches("^bob .*no traffic from cho", log[1])
     g.sim:heal()
     g:quiesce()
     assert.equal(group.sequence(40), g:received "bob")

@@ -31,7 +31,8 @@ describe("a parameter that is set more often than a timer expires", function()
   end)
 
   it("does not stop the beacons of rsvp", function()
-    g = group.new { with = { rsvp = { resend = "beacon", resend_interval = "1s" } } }
+    g = group.new { with = { rsvp = { resend = "beacon", resend_interval = "1s" },
+      fd_all = { timeout = "1min" } } }
     g.sim:pause "cho"
     g.ann:send("x", { rsvp = true, wait = false, timeout = "1min" })
     assert.is_near(30, growth("rsvp", "beacons_sent", "resend_interval", "1s"), 1)

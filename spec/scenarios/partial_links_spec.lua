@@ -142,10 +142,10 @@ describe("a group with bad links", function()
     cut(g, "cho", "bob", "multicast")
     for round = 1, 3 do
       g.sim:pause "cho"
-      g:run "22s"
+      g:run "5s"
       if round == 3 then cuts = {} end
       g.sim:resume "cho"
-      g:run "2s"
+      g:run "400ms"
     end
     assert.same({ views, 0 }, { #g:run("1min").history, #g.warnings })
     g:close()

@@ -11,6 +11,7 @@ local function new_group(seed, mode)
     nakack = { retransmission = mode, xmit_interval = "200ms" },
     stable = { interval = "1s", max_bytes = "1GB" },
     rsvp = { timeout = "5s" },
+    fd_all = { timeout = "40s" },
   } }
 end
 

@@ -49,8 +49,9 @@ enum {
  * checks of all paths must not add much to the load. */
 #define CHECK_INTERVAL_PER_MEMBER NEAP_MS(250)
 #define RAISE_INTERVAL NEAP_S(600) /* PMTU_RAISE_TIMER in RFC 8899. */
-/* Longer than a healthy member goes without a multicast at the default heartbeat interval. */
-#define MULTICAST_SILENCE NEAP_S(20)
+/* Longer than a healthy member goes without a multicast at the default heartbeat interval, and
+ * short enough that the warning comes before fd_all excludes one end of the link. */
+#define MULTICAST_SILENCE NEAP_S(8)
 /* Minimum time between two checks of, or warnings about, an advertised address. A guess. */
 #define ADDRESS_CHECK_INTERVAL NEAP_S(60)
 

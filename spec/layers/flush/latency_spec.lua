@@ -35,7 +35,8 @@ describe("a paused member #slow", function()
       it(("limits a sender to a window on %s in %s mode, if it is %s"):format(stack, mode, paused),
         function()
           local m, sim = group.together { names = { "ann", "bob", "cho" }, checking = false,
-            with = { nakack = { retransmission = mode } }, stack = stack }
+            with = { nakack = { retransmission = mode }, fd_all = { timeout = "40s" } },
+            stack = stack }
           local observer, sent = m[paused == "ann" and "cho" or "ann"], 0
           sim:pause(paused)
           sim:spawn(function()

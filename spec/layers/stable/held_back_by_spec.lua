@@ -24,7 +24,8 @@ describe("stable held_back_by", function()
   for _, mode in ipairs { "nak", "ack" } do
     local function new(options)
       options = options or {}
-      options.with = quiet({ interval = "1s" }, { nakack = { retransmission = mode } })
+      options.with = quiet({ interval = "1s" },
+        { nakack = { retransmission = mode }, fd_all = { timeout = "40s" } })
       return group.new(options)
     end
 

@@ -87,8 +87,11 @@ for _, mode in ipairs { "applied", "barrier" } do
 end
 
 describe("a state transfer whose link to the provider fails", function()
+  -- With the default timeout, the failed link leads to an exclusion first.
+  local WITH = { fd_all = { timeout = "40s" } }
+
   local function interrupt(cut, options)
-    local g = state_group.new {}
+    local g = state_group.new { with = WITH }
     serve_slowly(g.ann, "1s")
     local result = state_group.get(g, "cho", options)
     g.sim:run "5s"
@@ -107,10 +110,11 @@ describe("a state transfer whose link to the provider fails", function()
   end
 
   it("skips other members whose links have failed too", function()
-    local g = state_group.new { names = { "ann", "bob", "cho", "dee" } }
+    local g = state_group.new { names = { "ann", "bob", "cho", "dee" }, with = WITH }
     serve_slowly(g.ann, "1s")
     local result = state_group.get(g, "dee")
     g.sim:run "5s"
+    g:send("ann", 1, 1):send("bob", 1, 1):run "5ms" -- Their links fall silent at the same time.
     for _, name in ipairs { "ann", "bob" } do g.sim:cut { from = name, to = "dee" } end
     g.sim:run "38s"
     assert.equal("cho", result.code.from)

@@ -62,7 +62,7 @@ describe("udp warns once", function()
     local warnings = warnings_of(g.bob)
     g.sim:interface("bob", { up = false })
     g.bob:send "during"
-    g.sim:run "10s"
+    g.sim:run "6s"
     assert.matches("bob has no network: .*link is down", tostring(why(g.bob)))
     g.sim:interface "bob"
     g.sim:run "10s"
@@ -89,7 +89,7 @@ describe("udp warns once", function()
     local g = group.new { names = { "ann", "bob" }, loss = 0.1 }
     local at_ann, at_bob = warnings_of(g.ann), warnings_of(g.bob)
     g.sim:interface("bob", { multicast = false })
-    for _ = 1, 60 do
+    for _ = 1, 12 do
       g.ann:send("x", { to = "bob" })
       g.sim:run "1s"
     end

@@ -30,7 +30,7 @@ describe("neap help", function()
     local common = neap("help"):match "Common parameters.-\nLayers "
     local _, count = common:gsub("\n  [%w_]+%.[%w_]+ ", "")
     assert(count >= 25 and count <= 35, count)
-    assert.matches("fd_all%.timeout +40s ", common)
+    assert.matches("fd_all%.timeout +8s ", common)
     assert.matches("Common parameters:.- window_bytes .-Advanced parameters:.- gap_delay ",
       (neap "help nakack"))
   end)

@@ -61,6 +61,7 @@ describe("the log", function()
     it("names the member that holds up a flush, and only the views that are delivered", function()
       local sim, group = start("ann bob cho", "total")
       local views = #logged("view", "ann")
+      for _, channel in pairs(group) do channel.fd_all.timeout = "1min" end
       sim:pause "cho"
       sim:spawn(function() group.ann:flush_group() end)
       sim:run "20s"
@@ -120,7 +121,7 @@ describe("the log", function()
 
     it("has a suspicion's retraction, and then forgets its reason", function()
       local sim, group = start "ann bob cho"
-      group.bob.stack.fd_all.timeout = "20s"
+      group.bob.stack.fd_all.timeout = "4s"
       sim:pause "cho"
       while #logged "suspect" == 0 do sim:run "100ms" end
       sim:resume "cho"
@@ -155,9 +156,9 @@ describe("the log", function()
       end)
       sim:run "3s"
       local own, shared = logged("setting", "bob")[1], last("setting", "ann")
-      assert.same({ "fd_all", "timeout", "40s", "20s", "bob", "local" },
+      assert.same({ "fd_all", "timeout", "8s", "20s", "bob", "local" },
         { own.layer, own.parameter, own.old, own.new, own.by, own.scope })
-      assert.same({ "fd_all.timeout changed from 40s to 30s", "bob", "group" },
+      assert.same({ "fd_all.timeout changed from 8s to 30s", "bob", "group" },
         { shared.text, shared.by, shared.scope })
     end)
 

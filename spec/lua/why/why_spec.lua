@@ -31,7 +31,7 @@ describe("why(send)", function()
     local answer = why(handle)
     assert.same({ "bob" }, answer.responsible)
     assert.matches("^waiting for bob to acknowledge ann#%d+, sent 1%.0 s ago; "
-      .. "last heard %d+%.%d m?s ago %(fd_all.timeout is 40s%)$", answer.summary)
+      .. "last heard %d+%.%d m?s ago %(fd_all.timeout is 8s%)$", answer.summary)
     assert.equal("paused", answer.cause)
     has(answer, "bob is paused", "Try: sim:resume \"bob\"")
     try(g, answer)
@@ -60,7 +60,7 @@ describe("why(send)", function()
     local time = answer.try[1]:match "^sim:run \"(%d+s)\""
     g.sim:run(time)
     assert.same({ "ann", "cho" }, g.ann:view().members)
-    has(why.suspected("bob", g.ann), "bob is not in any member's view: silent for 4",
+    has(why.suspected("bob", g.ann), "bob is not in any member's view: silent for 8",
       "join \"bob\"")
   end)
 
@@ -101,7 +101,7 @@ describe("why(send)", function()
     snapshot.sim, snapshot.channels, snapshot.by_name = nil, { g.ann }, {}
     snapshot.by_address[g.bob.address] = nil
     local answer = send.explain(snapshot, g.ann, snapshot:pending_sends(g.ann)[1])
-    has(answer, "waiting for bob", "(fd_all.timeout is 40s)", "bob runs in another process")
+    has(answer, "waiting for bob", "(fd_all.timeout is 8s)", "bob runs in another process")
     assert.is_nil(tostring(answer):find "paused")
   end)
 
@@ -346,7 +346,7 @@ describe("why, with the other members in other processes,", function()
     assert.not_matches("no progress", diagnosis())
     assert.not_matches('"why"', diagnosis())
     g.sim:pause "bob"
-    g.sim:run "20s"
+    g.sim:run "7s"
     assert.matches("bob has acknowledged up to #%d+, with no progress", diagnosis())
   end)
 

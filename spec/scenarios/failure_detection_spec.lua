@@ -1,0 +1,112 @@
+-- With the default settings, a dead host is excluded within 12 s, and a live member is not.
+
+local group = require "support.group"
+local neap = require "neap"
+
+local NAMES = { "ann", "bob", "cho", "dee", "eve" }
+
+-- Returns a group of the first `count` names, whose timers are out of phase.
+local function form(stack, count, seed)
+  local g = group.empty { stack = stack, seed = seed }
+  g.names = { unpack(NAMES, 1, count) }
+  for _, name in ipairs(g.names) do
+    g:join(name, { message = function() end }):run(2000 + seed * 337 % 1600 .. "ms")
+  end
+  return g:agree(g.names)
+end
+
+-- Returns a test body which asserts that faults(g) causes no view in a group of `count` members.
+local function keeps_view(stack, count, faults)
+  return function()
+    group.each_seed(3, function(seed)
+      local g = form(stack, count, seed)
+      local views = #g.history
+      faults(g)
+      assert.equal(views, #g:run("15s").history, table.concat(g.history, "\n"))
+    end)
+  end
+end
+
+describe("a dead host", function()
+  for _, stack in ipairs { "lan", "tcp", "vsync", "total" } do
+    for _, dead in ipairs { "eve", "ann", "ann bob dee", "bob cho dee eve" } do
+      it(("is excluded within 12 s on %s: %s"):format(stack, dead), function()
+        group.each_seed(5, function(seed)
+          local g, survivors = form(stack, 5, seed), {}
+          for name in dead:gmatch "%S+" do assert(g[name]:send "last") end
+          g:run "2ms"
+          for _, name in ipairs(NAMES) do
+            if dead:find(name) then g:kill(name) else table.insert(survivors, name) end
+          end
+          g:run("12s"):agree(survivors)
+          assert.same(survivors, g:last_view(survivors[1]).members)
+        end)
+      end)
+    end
+  end
+
+  it("has 40 s on the stacks for JGroups clusters", function()
+    for _, stack in ipairs { "jgroups_udp", "jgroups_udp_new", "jgroups_tcp" } do
+      local g = group.empty { stack = stack }:join "ann"
+      assert.equal("40s", tostring(g.ann.fd_all.timeout))
+      g:close()
+    end
+  end)
+end)
+
+describe("a live member", function()
+  it("stays in the view at 50% loss", keeps_view("lan", 2, function(g)
+    g.sim:set { loss = 0.5 }
+    g:run "30min"
+  end))
+
+  it("stays at 30% loss in bursts", keeps_view("lan", 2, function(g)
+    g.sim:set { loss = 0.3, loss_burst = 8 }
+    g:run "30min"
+  end))
+
+  for _, stack in ipairs { "lan", "tcp" } do
+    it("stays at 30% loss on " .. stack, keeps_view(stack, 2, function(g)
+      g.sim:set { loss = 0.3 }
+      g:run "30min"
+    end))
+
+    it("stays after pauses of 5 s on " .. stack, keeps_view(stack, 3, function(g)
+      for round = 1, 12 do
+        local paused = round % 4 == 0 and g.names or { g.names[round % 4] }
+        for _, name in ipairs(paused) do g.sim:pause(name) end
+        g:run "5s"
+        for _, name in ipairs(paused) do g.sim:resume(name) end
+        g:run(500 + 311 * round .. "ms")
+      end
+    end))
+
+    it("stays after outages of 5 s on a long path on " .. stack, keeps_view(stack, 2, function(g)
+      g.sim:set { latency = "300ms" }
+      for round = 1, 12 do
+        g:run(3000 + 311 * round .. "ms").sim:partition({ "ann" }, { "bob" })
+        g:run("5s").sim:heal()
+      end
+    end))
+
+    for _, to in ipairs { false, "ann" } do
+      it(("stays while its %s fills the link on %s"):format(to and "unicast" or "multicast", stack),
+        keeps_view(stack, 3, function(g)
+          g.sim:set { capacity = "125kB" }
+          g.sim:spawn(function() g.bob:send(("x"):rep(4e6), { to = to or nil }) end)
+          g:run "30s"
+        end))
+    end
+  end
+
+  it("stays while its data arrives, even if no probe is answered", keeps_view("lan", 2, function(g)
+    g.sim:drop { layer = "fd_all" }
+    for _, name in ipairs(g.names) do
+      g.sim:spawn(function()
+        local options = { to = name == "ann" and "bob" or "ann" }
+        while g[name]:send "all" and g[name]:send("one", options) do neap.sleep "1s" end
+      end)
+    end
+    g:run "1min"
+  end))
+end)
