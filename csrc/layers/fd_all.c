@@ -390,6 +390,7 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
   const struct neap_member_list *members)
 {
   struct neap_msg *m = neap_msg_new_internal(&f->layer, to, 0);
+  m->marks |= NEAP_EXPEDITED;
   if (members) {
     uint8_t bytes[NEAP_SLAB_BYTES / 2];
     struct neap_writer w = {bytes, bytes + sizeof bytes, false};

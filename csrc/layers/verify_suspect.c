@@ -17,8 +17,9 @@
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
  *
- * Over TCP, a request or its response can wait behind megabytes of data. Verification is therefore
- * extended, a limited number of times, while other packets of the suspect keep arriving.
+ * Over TCP, a request or its response can wait behind the data in socket buffers, or in the send
+ * queue of a JGroups member. Verification is therefore extended, a limited number of times, while
+ * other packets of the suspect keep arriving.
  *
  * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the use of refusals, spreads the requests over the
  * timeout, and restarts the timeout after this process was paused.
@@ -110,6 +111,7 @@ static const struct neap_attr verify_suspect_attrs[] = {
 static void send_message(struct verify_suspect *v, struct neap_peer *to, int16_t type)
 {
   struct neap_msg *m = neap_msg_new_internal(&v->layer, to, 0);
+  m->marks |= NEAP_EXPEDITED;
   *neap_verify_hdr_put(m, &v->layer) =
     (struct neap_verify_hdr){.type = type, .from = neap_self(&v->layer)->addr};
   neap_pass_down_msg(&v->layer, m);

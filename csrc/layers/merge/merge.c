@@ -162,6 +162,7 @@ static void send_info(struct merge *mg, struct neap_peer *to)
   struct neap_event transport = NEAP_EVENT(get_physical_addr, .addr.kind = NEAP_ADDR_NONE);
   neap_ask_down(&mg->layer, &transport);
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
+  if (to) m->marks |= NEAP_EXPEDITED;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *neap_merge_hdr_put(m, &mg->layer) = (struct neap_merge_hdr){
     .type = NEAP_MERGE_INFO,
@@ -270,6 +271,7 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
 static struct neap_msg *new_message(struct merge *mg, struct neap_peer *to, int8_t type)
 {
   struct neap_msg *m = neap_msg_new_internal(&mg->layer, to, 0);
+  if (to) m->marks |= NEAP_EXPEDITED;
   *neap_merge_hdr_put(m, &mg->layer) =
     (struct neap_merge_hdr){.type = type, .physical_addr = {.kind = NEAP_ADDR_NONE}};
   return m;

@@ -1,0 +1,69 @@
+-- Views and joins while the members' data waits for a slow link.
+
+local group = require "support.group"
+
+local THREE, FOUR = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dan" }
+local BACKLOG = ("x"):rep(2e6) -- 16 s at 1 Mbit/s.
+
+describe("gms with a backlog", function()
+  local g
+  after_each(function() g:close() end)
+
+  local function form(stack, with)
+    g = group.empty { stack = stack, with = with, mtu = "1472B" }:form(THREE):run "2s"
+    g.sim:set { capacity = "125kB", queue = "128kB" }
+  end
+
+  for _, stack in ipairs { "lan", "state", "tcp", "secure" } do
+    it(stack .. ": sends a view ahead of the coordinator's multicasts and unicasts", function()
+      form(stack)
+      assert(g.ann:send(BACKLOG))
+      assert(g.ann:send(BACKLOG, { to = "bob" }))
+      g:run "1s"
+      g.ann.gms:suspect "cho"
+      g:kill("cho"):wait({ "ann", "bob" }, 4e9)
+      assert.same({}, g.bodies.bob)
+      g:run_until(function() return #g.bodies.bob == 2 end, "100ms")
+    end)
+
+    it(stack .. ": admits a joiner over a round trip of 600 ms", function()
+      form(stack)
+      g.sim:set { latency = "300ms" }
+      assert(g.ann:send(BACKLOG))
+      g:run("3s"):join("dan"):wait(FOUR, 10e9)
+      assert.equal(1, #g.views.dan)
+    end)
+  end
+
+  it("admits a joiner behind a queue that outlasts join_timeout", function()
+    form("lan", { gms = { join_timeout = "200ms" }, nakack = { congestion = "off" } })
+    g.sim:set { bottleneck = 1 }
+    assert(g.ann:send(BACKLOG:sub(1, 1e5)))
+    g:join("dan"):wait(FOUR, 10e9)
+    assert.equal(1, #g.views.dan)
+  end)
+
+  it("founds a group in bounded time if the members that it hears cannot hear it", function()
+    form "lan"
+    g:join "dan"
+    g.sim:drop { from = "dan" }
+    assert(g.ann:send(BACKLOG))
+    assert.is_true(g:wait({ "dan" }, 11e9) > 5e9)
+  end)
+
+  it("keeps a joiner while a view ack waits behind unicasts", function()
+    form("lan", { gms = { hold_timeout = "2s" }, fd_all = { timeout = "3s" } })
+    assert(g.bob:send(BACKLOG, { to = "ann" }))
+    g:run("200ms"):join "dan"
+    g:run_until(function() return g.bodies.ann[1] end, "100ms")
+    g:run("1s"):agree(FOUR)
+    assert.same({ 0, 0 }, { g.ann.gms.hold_timeouts, g.ann.gms.holds })
+  end)
+
+  it("keeps a TCP link whose probes would wait behind unicasts", function()
+    form("tcp", { fd_all = { timeout = "4s" } })
+    assert(g.bob:send(BACKLOG, { to = "ann" }))
+    g:run_until(function() return g.bodies.ann[1] end, "100ms", 300)
+    assert.equal(1, #g.views.cho)
+  end)
+end)
