@@ -35,7 +35,7 @@ struct neap_stack;
  * Heartbeats, duplicates, empty messages and messages that a full application queue refuses are not
  * progress, so a stuck peer makes none once the send windows are full. */
 struct neap_progress {
-  uint64_t received_at; /* A new message or fragment from the peer was stored, in any order. */
+  uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
   uint64_t sent_at;     /* The peer received or acked more data, and further data was waiting. */
 };
 

@@ -194,6 +194,7 @@ struct stream {
    * far; a switch with the same or a lower number is ignored. */
   uint32_t epoch;
   struct neap_window win;
+  uint64_t highest_skipped; /* Highest seqno that has arrived although the window was past it. */
   /* Owned. Tracks which of the delivered messages the application has finished processing. */
   struct neap_receipts *receipts;
   /* Do not ack or purge beyond this seqno: a joiner or a state transfer needs the later

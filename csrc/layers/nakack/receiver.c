@@ -223,6 +223,11 @@ static void on_data(
       neap_warn(&n->layer, s->peer, "discarding multicasts of %.32s, whose first_seqno is lower",
         s->peer->name);
     }
+    /* A merge skips the sender's backlog, but its later multicasts still wait behind that. */
+    if (m->len && !is_xmit && seqno > s->highest_skipped) {
+      s->highest_skipped = seqno;
+      s->peer->mcast_progress.received_at = neap_now(&n->layer);
+    }
     nakack_on_duplicate(n, s, seqno, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {

@@ -1,0 +1,140 @@
+-- A flush waits for as long as the data that it needs keeps moving, and no longer.
+
+local group = require "support.group"
+local neap = require "neap"
+
+local THREE, FOUR = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dan" }
+
+-- 1 MB takes 8 s at this rate, which is four timeouts.
+local SLOW = { capacity = "125kB", queue = "32kB" }
+local WITH = { flush = { timeout = "2s" } }
+local LARGE = ("x"):rep(1e6)
+
+local TOTAL_OVER_TCP = neap.stack(function(s) return s.extend("total", { s.over_tcp {} }) end)
+
+describe("a flush behind a transfer", function()
+  local g
+  after_each(function() g:close() end)
+
+  local function form(names, stack, with)
+    g = group.synchronous(names, { stack = stack, with = with or WITH, mtu = "1472B" })
+  end
+
+  local function assert_no_exclusion(names)
+    for _, name in ipairs(names) do
+      for _, view in ipairs(g.views[name]) do
+        assert.is_true(#view.left == 0 and not view.merged, table.concat(g.history, "\n"))
+      end
+    end
+  end
+
+  for _, case in ipairs {
+    { "a member's large multicast", stack = "vsync", senders = { "bob" } },
+    { "the sequencer's large multicast", stack = "total", senders = { "ann" } },
+    { "three senders that share a link", stack = "total", senders = THREE, bottleneck = 1 },
+  } do
+    it("admits a joiner after " .. case[1], function()
+      form(THREE, case.stack)
+      g.sim:set { capacity = SLOW.capacity, queue = SLOW.queue, bottleneck = case.bottleneck }
+      for _, name in ipairs(case.senders) do assert(g[name]:send(LARGE)) end
+      g:run("200ms"):join("dan"):wait_idle(FOUR)
+      for _, name in ipairs(THREE) do assert.equal(#case.senders, #g.bodies[name]) end
+      assert_no_exclusion(FOUR)
+    end)
+  end
+
+  it("waits for a member that is still receiving a third member's data", function()
+    form(THREE, TOTAL_OVER_TCP, { flush = { timeout = "3s" } })
+    g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
+    assert(g.bob:send(LARGE .. LARGE))
+    g:run "200ms"
+    local elapsed, ok = g:timed(function() return g.ann:flush_group { timeout = "3s" } end)
+    assert.is_true(ok)
+    assert.is_true(elapsed > 9000)
+    g:wait_idle(THREE)
+    assert_no_exclusion(THREE)
+  end)
+
+  it("does not wait for a backlog of unicasts over TCP", function()
+    form(THREE, TOTAL_OVER_TCP, {})
+    g.sim:set { capacity = SLOW.capacity }
+    assert(g.bob:send(LARGE:rep(3), { to = "cho" }))
+    g:run "200ms"
+    local elapsed, ok = g:timed(function() return g.ann:flush_group() end)
+    assert.is_true(ok and elapsed < 5000)
+  end)
+
+  it("completes a merge that skips the backlog", function()
+    form({ "ann", "bob" }, "vsync")
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g:join "cho"
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g:wait_idle { "cho" }
+    g.sim:heal()
+    g.sim:set(SLOW)
+    assert(g.ann:send(LARGE:rep(4)))
+    assert(g.bob:send(LARGE:rep(4)))
+    g:run_until(function() return g:phase "cho" ~= "idle" end)
+    g:wait_idle(THREE)
+    assert.is_true(g.cho.flush.last_duration > neap.duration "4s")
+    assert.equal(0, g:total("flush", "timeouts"))
+  end)
+
+  describe("after the sender's crash", function()
+    local function start_forwarding(names)
+      form(names, "vsync")
+      g.sim:set { from = "ann", to = "cho", capacity = SLOW.capacity, queue = SLOW.queue }
+      g.sim:cut { from = "bob", to = "cho" }
+      assert(g.bob:send(LARGE))
+      g:run_until(function() return g.bodies.ann[1] end)
+      g.sim:kill "bob"
+      g:run_until(function() return g.ann.flush.forwarded > 0 end)
+    end
+
+    local function assert_forwarded_once(names)
+      g:wait_idle(names)
+      assert.is_true(g.bodies.cho[1] == LARGE)
+      assert.equal(1, g.ann.flush.forwarded)
+    end
+
+    it("forwards a large multicast once", function()
+      start_forwarding(THREE)
+      assert_forwarded_once { "ann", "cho" }
+    end)
+
+    it("does not forward it again when a join restarts the flush", function()
+      start_forwarding(THREE)
+      g:run("1s"):join "dan"
+      assert_forwarded_once { "ann", "cho", "dan" }
+      assert.is_true(g.cho.flush.restarts > 0)
+    end)
+
+    it("does not forward it again after an outage", function()
+      start_forwarding(THREE)
+      for _, name in ipairs { "ann", "cho" } do g[name].flush.timeout = "4s" end
+      g:run "1s"
+      g.sim:partition({ "ann" }, { "cho" })
+      g:run "2500ms"
+      g.sim:heal()
+      assert_forwarded_once { "ann", "cho" }
+    end)
+
+    it("forwards it again after a connection reset", function()
+      start_forwarding(THREE)
+      g:run "1s"
+      g.ann.unicast:close "cho"
+      g:wait_idle { "ann", "cho" }
+      assert.is_true(g.bodies.cho[1] == LARGE)
+      assert.equal(2, g.ann.flush.forwarded)
+    end)
+  end)
+
+  it("excludes a sender that hangs during its transfer", function()
+    form(THREE, "vsync")
+    g.sim:set(SLOW)
+    assert(g.bob:send(LARGE))
+    g:run("200ms"):join("dan"):run "4s"
+    g.sim:pause "bob"
+    assert.is_true(g:wait({ "ann", "cho", "dan" }, 4e9) > 1e9)
+  end)
+end)
