@@ -182,6 +182,8 @@ struct neap_transport_info {
   /* Current size limit of a packet, and the largest body that fits such a packet together with the
    * headers of the built-in layers. Both change with the path MTU. */
   uint32_t packet_size, packet_body;
+  /* When another member's packet last arrived, or a connection to a new address was made. */
+  uint64_t heard_at;
   bool over_streams; /* The transport uses TCP, which has its own congestion control. */
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
 };

@@ -16,6 +16,9 @@ enum { LINGER_FACTOR = 2 };
 /* Upper bound on the delay of a request that follows the confirmation of a session. A guess. */
 #define MAX_REPEAT_DELAY NEAP_MS(10)
 
+/* A round lasts at most this many timeouts, since a member that is heard may be unable to hear. */
+enum { MAX_ROUND_TIMEOUTS = 10 };
+
 /* ---- Sending ---- */
 
 /* Fills in the record of `peer`, which may be this member. The record borrows the peer's name.
@@ -199,12 +202,27 @@ bool discovery_is_found(const struct discovery *d, const struct discovery_peer *
   return d->round.running && entry->peer && entry->round == d->round.number;
 }
 
+static uint32_t count_found(const struct discovery *d)
+{
+  const struct discovery_peer *entry;
+  uint32_t count = 0;
+  neap_each_peer (&d->layer, entry) count += discovery_is_found(d, entry);
+  return count;
+}
+
+/* Restarts the timeout of a joiner's round without responses from the last sign of a member. */
+static void extend_round(struct discovery *d)
+{
+  if (d->layer.view || count_found(d)) return;
+  uint64_t heard_at = d->layer.stack->transport.heard_at;
+  uint64_t limit = d->round.started_at + MAX_ROUND_TIMEOUTS * d->round.timeout;
+  d->round.deadline = neap_min(heard_at + d->round.timeout, limit);
+}
+
 static void end_round(struct discovery *d)
 {
   struct discovery_peer *entry;
-  uint32_t count = 0;
-  neap_each_peer (&d->layer, entry) count += discovery_is_found(d, entry);
-  struct neap_member_list *list = neap_member_list_new(count);
+  struct neap_member_list *list = neap_member_list_new(count_found(d));
   neap_each_peer (&d->layer, entry) {
     if (!discovery_is_found(d, entry)) continue;
     neap_member_list_add(list, (struct neap_member_info){.peer = entry->peer,
@@ -238,6 +256,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
   if (discovery_awaits_source(d) && !d->round.found_coordinator)
     d->round.deadline = now + d->round.timeout;
+  if (now >= d->round.deadline) extend_round(d);
   if (now >= d->round.deadline) {
     end_round(d);
     return;

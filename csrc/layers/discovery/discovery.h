@@ -10,7 +10,9 @@
  * timeout and ends with members_found. It normally ends early, soon after a coordinator responds.
  * Its timeout does not start before the source has finished its first "refresh", which is one
  * attempt to find seeds, for example in DNS. A seed is only a place to ask, so stale seeds never
- * appear in the result.
+ * appear in the result. Until a member has responded, the timeout restarts on each sign that one
+ * exists: a packet, a new TCP connection or a step of the encryption handshake. Otherwise a joiner
+ * on a long or congested path would found a separate group.
  *
  * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
  * answer. The response raises peer_resolved. Lookups are not retried here.

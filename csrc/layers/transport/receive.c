@@ -48,6 +48,7 @@ static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_a
     t->sender = peer;
   }
   t->sender->heard_at = neap_now(&t->layer);
+  if (!t->sender->self) t->layer.stack->transport.heard_at = t->sender->heard_at;
   return t->sender;
 }
 
@@ -409,6 +410,7 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
   struct neap_stack *stack = t->layer.stack;
   struct neap_buffer plain, answer;
   stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
+  if (answer.slab) stack->transport.heard_at = neap_now(&t->layer); /* The packet is authentic. */
   if (answer.slab && t->send_answer) {
     t->send_answer(t, &answer, background);
   } else if (answer.slab) {

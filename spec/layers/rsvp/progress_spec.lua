@@ -1,0 +1,96 @@
+-- flush_sent starts at a full window, and its timeout measures the lack of progress.
+
+local group = require "support.group"
+local neap = require "neap"
+
+local LARGE = ("x"):rep(1e6) -- 8 s at 1 Mbit/s.
+
+describe("flush_sent", function()
+  local g
+  after_each(function() g:close() end)
+
+  local function form(stack, with)
+    g = group.empty { stack = stack, with = with, mtu = "1472B" }:form { "ann", "bob", "cho" }
+    g:run "1s"
+  end
+
+  local function slow_down() g.sim:set { capacity = "125kB", queue = "32kB" } end
+
+  local function flush_sent(name, to)
+    return g:timed(function() return g[name]:flush_sent { to = to, timeout = "2s" } end)
+  end
+
+  for _, to in ipairs { false, "bob" } do
+    to = to or nil
+    local kind = to and "unicasts" or "multicasts"
+
+    it("confirms a full window of " .. kind .. " without a reminder", function()
+      form("lan", { rsvp = { resend = "off" }, nakack = { window_messages = 64 },
+        unicast = { window_messages = 64 } })
+      local elapsed, ok = g:timed(function()
+        while g.ann:send("x", { to = to, block = false }) do end
+        return g.ann:flush_sent { to = to }
+      end)
+      assert.is_true(ok and elapsed < 50)
+    end)
+
+    for _, stack in ipairs { "lan", "tcp" } do
+      it(("waits for %s on a slow link (%s)"):format(kind, stack), function()
+        form(stack)
+        slow_down()
+        assert(g.ann:send(LARGE, { to = to }))
+        local elapsed, ok = flush_sent("ann", to)
+        assert.is_true(ok and elapsed > 6000)
+      end)
+    end
+
+    it("waits for " .. kind .. " that are queued behind a large one", function()
+      form "lan"
+      slow_down()
+      g.sim:spawn(function() for _ = 1, 3 do assert(g.ann:send(LARGE, { to = to })) end end)
+      g:run "10ms"
+      assert.is_true(select(2, flush_sent("ann", to)))
+    end)
+
+    it("times out when the receiver of " .. kind .. " hangs", function()
+      form "lan"
+      slow_down()
+      assert(g.ann:send(LARGE, { to = to }))
+      g.sim:spawn(function()
+        neap.sleep "3s"
+        g.sim:pause "bob"
+      end)
+      local elapsed, _, code = flush_sent("ann", to)
+      assert.equal("timeout", code)
+      assert.is_true(elapsed > 4500 and elapsed < 12000, elapsed)
+    end)
+  end
+
+  it("is answered ahead of the receiver's own unicasts", function()
+    form "lan"
+    slow_down()
+    assert(g.bob:send(LARGE, { to = "ann" }))
+    g:run("500ms"):send("ann", 1, 1)
+    local elapsed, ok = flush_sent "ann"
+    assert.is_true(ok and elapsed < 1000)
+  end)
+
+  it("waits for an order that follows the sequencer's backlog", function()
+    form "total"
+    slow_down()
+    assert(g.ann:send(LARGE))
+    g:run("100ms"):send("bob", 1, 1)
+    local elapsed, ok = flush_sent "bob"
+    assert.is_true(ok and elapsed > 6000)
+  end)
+
+  it("sends a bounded number of beacons past the window of a member that hangs", function()
+    form("lan", { rsvp = { max_pending = 4 }, nakack = { window_messages = 64 } })
+    g.sim:pause "bob"
+    g:call(function()
+      while g.ann:send("x", { block = false }) do end
+      for _ = 1, 20 do g.ann:flush_sent { timeout = "10ms" } end
+    end)
+    assert.equal(4, g.ann.rsvp.beacons_sent)
+  end)
+end)
