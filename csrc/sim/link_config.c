@@ -48,6 +48,10 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "loss_burst", AT(loss_burst), "", 0, 0, 1000000, .live = NEAP_NOW,
     .doc = "Mean number of consecutive packets that `loss` drops; their share stays the same. A "
            "burst also ends when the link is idle for 100ms. With 0, losses are independent."},
+  {NEAP_PARAM, "tcp_window", AT(tcp_window), "bytes", 0, 0, 1000000000, .live = NEAP_NOW,
+    .doc = "Bytes that a TCP connection may have in flight or unread. It then shares the link's "
+           "queue, and repairs a random loss in one round trip. With 0, it sends one segment of up "
+           "to 64KiB at a time, and every loss costs a timeout."},
   {NEAP_END},
 };
 

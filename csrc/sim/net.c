@@ -31,6 +31,9 @@ enum { MIN_REORDER_SPREAD = 1000000 };
  * milliseconds under load would last many seconds on a link that carries only heartbeats. */
 #define BURST_IDLE_TIME NEAP_MS(100)
 
+/* Consecutive losses of one packet of a TCP segment; Linux gives up after as many. */
+enum { SEGMENT_MAX_LOSSES = 15 };
+
 /* ICMP errors that Linux sends to a host before it limits their rate. */
 enum { ICMP_BURST = 6 };
 
@@ -285,6 +288,11 @@ static void drop_packet(
   if (sim->log) neap_sim_log_add(sim, packet, to, lost, sim->world.now);
 }
 
+static struct queue *queue_of(struct sim *sim, struct link *link, const struct net_config *spec)
+{
+  return spec->bottleneck ? &sim->bottlenecks[spec->bottleneck - 1] : &link->queue;
+}
+
 /* Models the link's bandwidth limit. Sets *out to the time at which the packet leaves the queue,
  * after those before it. Returns false if the queue had no room for one of its fragments; the
  * caller then drops the packet. */
@@ -293,7 +301,7 @@ static bool enqueue(struct sim *sim, struct link *link, const struct net_config 
 {
   uint64_t now = *out = sim->world.now;
   if (!spec->capacity) return true;
-  struct queue *queue = spec->bottleneck ? &sim->bottlenecks[spec->bottleneck - 1] : &link->queue;
+  struct queue *queue = queue_of(sim, link, spec);
   if (queue->packet_id != packet->id) {
     queue->packet_id = packet->id;
     queue->overflowed = false;
@@ -519,14 +527,45 @@ const struct neap_addr *neap_sim_inject(
 
 /* ---- Packets of the kernel ---- */
 
-bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to)
+bool neap_sim_reachable(struct sim *sim, struct host *from, struct host *to)
 {
   if (from->powered_off || to->powered_off) return false;
   if (from == to) return true;
   if (from->interface.down || to->interface.down) return false;
+  return !neap_sim_link(sim, from, to)->cut;
+}
+
+bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to)
+{
+  if (!neap_sim_reachable(sim, from, to)) return false;
+  if (from == to) return true;
   const struct link *link = neap_sim_link(sim, from, to);
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
-  return !link->cut && !neap_random_bool(&sim->kernel_random, spec->loss);
+  return !neap_random_bool(&sim->kernel_random, spec->loss);
+}
+
+uint64_t neap_sim_transmit_segment(
+  struct sim *sim, struct host *from, struct host *to, uint32_t len)
+{
+  struct link *link = neap_sim_link(sim, from, to);
+  const struct net_config *spec = link->config ? link->config : &sim->defaults;
+  uint64_t now = sim->world.now, out = now, packets = (len + spec->mtu - 1) / spec->mtu;
+  uint64_t retransmitted = 0, rounds = 0;
+  for (uint64_t i = 0; i < packets; i++) {
+    /* A retransmission comes a round trip later, and so is not part of the same burst. */
+    uint64_t losses = draw_frame_loss(now, link, spec);
+    while (losses && losses < SEGMENT_MAX_LOSSES && neap_random_bool(&link->random, spec->loss))
+      losses++;
+    retransmitted += losses;
+    rounds = neap_max(rounds, losses);
+  }
+  if (spec->capacity) {
+    struct queue *queue = queue_of(sim, link, spec);
+    uint64_t bytes = len + len * retransmitted / packets;
+    out = queue->free_at = neap_max(queue->free_at, now) + bytes * NEAP_S(1) / spec->capacity;
+  }
+  uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);
+  return out + neap_max(delay + rounds * (2 * spec->latency + spec->jitter), LOOPBACK_DELAY);
 }
 
 struct endpoint *neap_sim_route_refusal(

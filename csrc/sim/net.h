@@ -37,7 +37,7 @@ enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_
 struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
   uint64_t black_hole, multicast_black_hole;
-  uint64_t loss_burst;
+  uint64_t loss_burst, tcp_window;
   uint64_t firewall; /* enum firewall */
   double loss, duplicate, reorder;
 };
@@ -275,6 +275,13 @@ struct host *neap_sim_host(struct sim *sim, const char *name);
 struct host *neap_sim_host_find(const struct sim *sim, const char *name);
 /* Returns the first host that has the IP address of `addr`, or NULL. */
 struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr);
+/* True if nothing but random loss keeps a packet from getting from one host to another. */
+bool neap_sim_reachable(struct sim *sim, struct host *from, struct host *to);
+/* Sends `len` bytes of a TCP connection over a link with a `tcp_window`, and returns their arrival
+ * time. Each random loss delays them by a round trip. They never overflow the queue, because the
+ * window limits them. */
+uint64_t neap_sim_transmit_segment(
+  struct sim *sim, struct host *from, struct host *to, uint32_t len);
 /* Decides whether a TCP segment or an ICMP error gets from one host to another. */
 bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to);
 /* Decides whether the sender of a datagram that found no open port gets an ICMP error. If so,

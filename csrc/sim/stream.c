@@ -10,10 +10,15 @@
  *   - Its bytes occupy the writer's buffer until the reader has them, so a paused reader blocks
  *     the writer. The reader gets them in pieces of random size.
  *
+ * That limits a connection to 64 KiB per latency. On a link with a `tcp_window`, bytes instead
+ * travel in a pipeline of many segments, as with an ideal TCP: it shares the link's queue, repairs
+ * a random loss in one round trip, and is slowed down by its window alone. A segment that meets any
+ * other fault empties the pipeline, and its bytes are retransmitted as above.
+ *
  * The segment timer stands for the kernel: it runs while the member is paused and after it is
  * killed. The callback timer belongs to the layer, and so waits for a paused member.
  *
- * Acks, keepalive, congestion control and link queues are not modelled. A packet of a transport
+ * Acks, keepalive and congestion control are not modelled. A packet of a transport
  * meets the fault rules, the packet log and the trace when it has been read; see
  * neap_sim_port_deliver(). A delayed or duplicated message then bypasses the connection. */
 
@@ -25,7 +30,8 @@
 #include <errno.h>
 #include <stdlib.h>
 
-enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction. */
+enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction, unless `tcp_window` is set. */
+enum { PIPELINE_SEGMENT_BYTES = 8192 }; /* Several IP packets, to save events. */
 
 /* The retransmission timeouts and limits of Linux; see tcp(7). */
 #define SYN_RTO NEAP_S(1)
@@ -42,8 +48,15 @@ enum { STALLED_RETRIES = 5 };
 /* A position in the output of one end. */
 struct position {
   bool syn;
-  uint32_t bytes; /* Offset in the end's buffer. */
+  uint32_t bytes; /* Offset from the start of the end's buffer. */
   int end_code;   /* Once the output has ended: the code that the other end will report. */
+};
+
+/* A segment in the pipeline. */
+struct segment {
+  struct segment *next;
+  uint32_t len;
+  uint64_t sent_at, arrives_at;
 };
 
 enum end_state {
@@ -62,8 +75,9 @@ struct end {
   struct host *host;          /* NULL if no host has the address. */
   struct neap_addr host_addr; /* The host's address when this end was opened. */
   enum end_state state;
-  uint8_t *buffer; /* Owned. Written bytes that the other end has not read. */
-  uint32_t capacity;
+  uint8_t *buffer; /* Owned. From `start` on, written bytes that the other end has not read. */
+  uint32_t start, capacity;
+  struct segment *pipeline, *pipeline_last; /* Owned list, in the order of the bytes. */
   struct position written, sent, arrived;
   uint32_t foreground; /* Offset in the buffer after the last byte of foreground work. */
   unsigned retries;
@@ -100,6 +114,28 @@ static struct end *find_listener(struct sim *sim, const struct neap_addr *addr)
     if (neap_addr_equal(&c->addr, addr) && has_address(&c->client)) return &c->client;
   }
   return NULL;
+}
+
+/* Returns the settings of the link that carries the output of `e`. */
+static const struct net_config *config_of(const struct end *e)
+{
+  struct sim *sim = e->connection->sim;
+  const struct link *link = e->other->host ? neap_sim_link(sim, e->host, e->other->host) : NULL;
+  return link && link->config ? link->config : &sim->defaults;
+}
+
+/* Returns the number of bytes that `e` may have written and the other end not yet read. */
+static uint32_t window_of(const struct end *e)
+{
+  uint64_t window = config_of(e)->tcp_window;
+  return window ? (uint32_t)window : BUFFER_BYTES;
+}
+
+/* True if a blocked writer may continue. With a pipeline it waits until an eighth of its window is
+ * free, or its segments would become ever smaller (the silly window syndrome, RFC 813). */
+static bool is_writable(const struct end *e)
+{
+  return e->written.bytes + config_of(e)->tcp_window / 8 < window_of(e);
 }
 
 /* ---- Callbacks ---- */
@@ -142,13 +178,17 @@ static void read_bytes(struct end *e)
   uint8_t *bytes = e->stream.get_buffer ? e->stream.get_buffer(&e->stream, &size) : buffer;
   uint32_t len = (uint32_t)neap_min(writer->arrived.bytes, size);
   if (neap_random_bool(random, 0.5)) len = 1 + (uint32_t)neap_random_below(random, len);
-  memcpy(bytes, writer->buffer, len);
+  memcpy(bytes, writer->buffer + writer->start, len);
   e->connection->sim->world.background = !writer->foreground;
   writer->foreground -= (uint32_t)neap_min(writer->foreground, len);
   writer->written.bytes -= len;
   writer->sent.bytes -= len;
   writer->arrived.bytes -= len;
-  memmove(writer->buffer, writer->buffer + len, writer->written.bytes);
+  writer->start += len;
+  if (writer->start >= writer->written.bytes) {
+    memmove(writer->buffer, writer->buffer + writer->start, writer->written.bytes);
+    writer->start = 0;
+  }
   if (writer->awaiting_writable) schedule_callback(writer);
   notify(e, NEAP_STREAM_DATA, (struct neap_slice){bytes, len});
 }
@@ -169,7 +209,7 @@ static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer
     e->stream.end_code = end_code(e);
     e->stream.error = errno_of(e->stream.end_code);
     notify(e, NEAP_STREAM_ENDED, none);
-  } else if (e->awaiting_writable && e->written.bytes < BUFFER_BYTES) {
+  } else if (e->awaiting_writable && is_writable(e)) {
     e->awaiting_writable = false;
     notify(e, NEAP_STREAM_WRITABLE, none);
   }
@@ -187,18 +227,60 @@ static void open_end(
 
 /* ---- Segments ---- */
 
-/* Returns the settings of the link that carries the output of `e`. */
-static const struct net_config *config_of(const struct end *e)
-{
-  struct sim *sim = e->connection->sim;
-  const struct link *link = e->other->host ? neap_sim_link(sim, e->host, e->other->host) : NULL;
-  return link && link->config ? link->config : &sim->defaults;
-}
-
 /* True if the simulation must not settle before the output of `e` has arrived. */
 static bool has_foreground_output(const struct end *e)
 {
   return e->foreground > e->arrived.bytes && e->retries < STALLED_RETRIES;
+}
+
+static void await_pipeline(struct end *e)
+{
+  struct neap_world *world = &e->connection->sim->world;
+  e->sent_at = e->pipeline->sent_at;
+  e->segment_timer.background_now = !has_foreground_output(e);
+  neap_timers_start(
+    &world->timers, &e->segment_timer, neap_max(e->pipeline->arrives_at, world->now));
+}
+
+/* Appends the bytes that have not been sent to the pipeline. */
+static void fill_pipeline(struct end *e)
+{
+  struct sim *sim = e->connection->sim;
+  if (!e->pipeline) e->sent = e->arrived;
+  while (e->sent.bytes < e->written.bytes) {
+    struct segment *segment = calloc(1, sizeof *segment);
+    NEAP_ASSERT(segment);
+    segment->len = (uint32_t)neap_min(e->written.bytes - e->sent.bytes, PIPELINE_SEGMENT_BYTES);
+    segment->sent_at = sim->world.now;
+    segment->arrives_at = neap_sim_transmit_segment(sim, e->host, e->other->host, segment->len);
+    *(e->pipeline ? &e->pipeline_last->next : &e->pipeline) = segment;
+    e->pipeline_last = segment;
+    e->sent.bytes += segment->len;
+  }
+  if (!e->segment_timer.armed) await_pipeline(e);
+}
+
+/* Removes the first segment from the pipeline, and returns its length. */
+static uint32_t pop_segment(struct end *e)
+{
+  struct segment *first = e->pipeline;
+  uint32_t len = first->len;
+  e->pipeline = first->next;
+  free(first);
+  return len;
+}
+
+static void clear_pipeline(struct end *e)
+{
+  while (e->pipeline) pop_segment(e);
+}
+
+/* True if the bytes of `e` go through the pipeline. The SYN, the FIN and retransmissions do not. */
+static bool uses_pipeline(const struct end *e)
+{
+  if (e->pipeline) return true;
+  return config_of(e)->tcp_window && e->other->host != e->host && e->arrived.syn && !e->retries &&
+         !e->segment_timer.armed && e->written.bytes > e->arrived.bytes;
 }
 
 /* Sends the output that has not arrived, after `delay`, unless a segment is already in flight. */
@@ -206,7 +288,9 @@ static void send_segment(struct end *e, uint64_t delay)
 {
   struct sim *sim = e->connection->sim;
   uint32_t len = e->written.bytes - e->arrived.bytes;
-  if (e->segment_timer.armed || e->arrived.end_code) return;
+  if (e->arrived.end_code) return;
+  if (uses_pipeline(e)) fill_pipeline(e);
+  if (e->segment_timer.armed) return;
   if (!len && !e->written.end_code && e->written.syn == e->arrived.syn) return;
   const struct net_config *config = config_of(e);
   delay += config->latency + neap_random_below(&sim->kernel_random, config->jitter + 1);
@@ -228,6 +312,7 @@ static void end_output(struct end *e, int code)
 static void discard_output(struct end *e)
 {
   neap_timer_stop(&e->segment_timer);
+  clear_pipeline(e);
   e->written = e->sent = e->arrived;
   e->foreground = (uint32_t)neap_min(e->foreground, e->arrived.bytes);
 }
@@ -258,7 +343,8 @@ static void on_syn(struct connection *c)
  * reader is gone. Like TCP, it probes the zero window with one byte. */
 static void probe_window(struct end *writer)
 {
-  if (writer->arrived.bytes < BUFFER_BYTES || writer->stream.end_code) return;
+  if (!writer->arrived.bytes || writer->stream.end_code) return;
+  if (writer->arrived.bytes < writer->written.bytes || is_writable(writer)) return;
   writer->arrived.bytes--;
   send_segment(writer, 0);
 }
@@ -267,6 +353,7 @@ static void on_segment_lost(struct end *e)
 {
   uint64_t now = e->connection->sim->world.now;
   uint64_t deadline = e->timeout ? e->sent_at + e->timeout : UINT64_MAX;
+  clear_pipeline(e);
   if (e->retries == (e->arrived.syn ? DATA_RETRIES : SYN_RETRIES) || now >= deadline) {
     abort_end(e, NEAP_TIMEOUT);
     /* The client's own retransmissions, which are not modelled, have gone unanswered too. */
@@ -286,12 +373,16 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
   struct connection *c = e->connection;
   if (!has_address(e) || !has_address(to) || config_of(e)->firewall == FIREWALL_DROP_TCP ||
-      !neap_sim_kernel_packet_arrives(c->sim, e->host, to->host)) {
+      !(e->pipeline ? neap_sim_reachable(c->sim, e->host, to->host)
+                    : neap_sim_kernel_packet_arrives(c->sim, e->host, to->host))) {
     on_segment_lost(e);
     return;
   }
   bool is_syn = e == &c->client && !e->arrived.syn;
-  e->arrived = e->sent;
+  if (e->pipeline)
+    e->arrived.bytes += pop_segment(e);
+  else
+    e->arrived = e->sent;
   e->last_sent_at = e->sent_at;
   e->retries = 0;
   if (is_syn)
@@ -356,12 +447,13 @@ uint32_t neap_sim_stream_write(
   struct end *e = (struct end *)stream;
   uint32_t start = e->written.bytes;
   if (e->state != ESTABLISHED || stream->end_code || e->host->killed) return 0;
+  uint32_t limit = (uint32_t)neap_max(window_of(e), start);
   for (uint32_t i = 0; i < count; i++) {
-    uint32_t len = (uint32_t)neap_min(pieces[i].len, BUFFER_BYTES - e->written.bytes);
+    uint32_t len = (uint32_t)neap_min(pieces[i].len, limit - e->written.bytes);
     e->awaiting_writable |= len < pieces[i].len;
     if (!len) continue;
-    NEAP_ARRAY_RESERVE(e->buffer, e->capacity, e->written.bytes + len);
-    memcpy(e->buffer + e->written.bytes, pieces[i].at, len);
+    NEAP_ARRAY_RESERVE(e->buffer, e->capacity, e->start + e->written.bytes + len);
+    memcpy(e->buffer + e->start + e->written.bytes, pieces[i].at, len);
     e->written.bytes += len;
   }
   if (e->written.bytes == start) return 0;
@@ -416,6 +508,8 @@ void neap_sim_stream_close(struct neap_stream *stream)
     neap_timer_stop(&c->client.segment_timer);
     neap_timer_stop(&c->server.segment_timer);
     neap_link_remove(&c->link);
+    clear_pipeline(&c->client);
+    clear_pipeline(&c->server);
     free(c->client.buffer);
     free(c->server.buffer);
     free(c);

@@ -296,3 +296,88 @@ describe("the simulated network", function()
     assert.matches("must be given together", error_of { from = "ann", loss = 1 }, 1, true)
   end)
 end)
+
+describe("loss in bursts", function()
+  -- Returns the share of 20,000 packets that is lost, and the mean length of a burst.
+  local function measure(loss_burst, pause)
+    local sim, chans, received = new_group({ loss = 0.2, loss_burst = loss_burst }, "ann", "bob")
+    sim:spawn(function()
+      for n = 1, 20000 do
+        assert(chans.ann:send(tostring(n)))
+        neap.sleep(pause)
+      end
+    end)
+    sim:settle()
+    local bursts, previous = 0, 0
+    for _, entry in ipairs(received.bob) do
+      if tonumber(entry.body) > previous + 1 then bursts = bursts + 1 end
+      previous = tonumber(entry.body)
+    end
+    return 1 - #received.bob / 20000, (20000 - #received.bob) / bursts
+  end
+
+  it("has the configured mean length, and keeps the share of lost packets", function()
+    local share, length = measure(8, "1ms")
+    assert.near(0.2, share, 0.04)
+    assert.near(8, length, 1.4)
+  end)
+
+  it("ends when the link is idle", function()
+    local share, length = measure(8, "100ms")
+    assert.near(0.2, share, 0.02)
+    assert.near(1 / 0.8, length, 0.05)
+  end)
+end)
+
+describe("a TCP connection with a window", function()
+  local BODY, COUNT = ("x"):rep(10000), 200
+
+  -- Returns the seconds until cho has 2 MB from each sender. `during` is called after 100 ms.
+  local function transfer(settings, senders, during)
+    local sim, chans, left = neap.sim {}, {}, COUNT * #senders
+    for _, name in ipairs { "ann", "bob", "cho" } do
+      chans[name] = sim:join("wire", { stack = "tcp", name = name,
+        with = { unicast = { congestion = "off" } },
+        on = { message = function(m) left = left - (m.body == BODY and 1 or 0) end } })
+      sim:run "3s"
+    end
+    sim:set(settings)
+    local start = sim:now()
+    for _, name in ipairs(senders) do
+      sim:spawn(function()
+        for _ = 1, COUNT do assert(chans[name]:send(BODY, { to = "cho" })) end
+      end)
+    end
+    sim:run "100ms"
+    if during then during(sim) end
+    assert(sim:run_until(function() return left == 0 end, "1min"))
+    local seconds = (sim:now() - start) / 1e9
+    sim:close()
+    return seconds
+  end
+
+  it("carries one window per latency, instead of 64 KiB", function()
+    assert.near(0.55, transfer({ latency = "50ms", tcp_window = "200kB" }, { "ann" }), 0.1)
+    assert(transfer({ latency = "50ms" }, { "ann" }) > 1.5)
+  end)
+
+  it("shares a bottleneck with other connections", function()
+    local path = { latency = "10ms", capacity = "2MB", bottleneck = 1, tcp_window = "100kB" }
+    assert.near(1, transfer(path, { "ann" }), 0.1)
+    assert.near(2, transfer(path, { "ann", "bob" }), 0.2)
+  end)
+
+  it("spends capacity on a random loss, but no timeout", function()
+    local path = { capacity = "2MB", tcp_window = "100kB", mtu = "1472B", loss = 0.2 }
+    assert.near(1 / 0.8, transfer(path, { "ann" }), 0.1)
+  end)
+
+  it("continues after an outage, when its timeout expires", function()
+    local seconds = transfer({ capacity = "2MB", tcp_window = "100kB" }, { "ann" }, function(sim)
+      sim:cut { from = "ann", to = "cho" }
+      sim:run "1s"
+      sim:heal()
+    end)
+    assert(seconds > 1 + 0.2 + 0.4 + 0.8 and seconds < 3, seconds)
+  end)
+end)

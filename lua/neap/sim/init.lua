@@ -85,6 +85,9 @@ end
 ---@field multicast_black_hole? number|neap.SizeLike like `black_hole`, but for multicasts only
 ---@field buffer? number|neap.SizeLike default socket receive buffer size, for members that join
 ---  later
+---@field tcp_window? number|neap.SizeLike Bytes that a TCP connection may have in flight or unread.
+---  It then shares the link's queue, and repairs a random loss in one round trip. With 0, the
+---  default, it sends one segment of up to 64 KiB at a time, and every loss costs a timeout.
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
 ---@field from? string|neap.Channel with `to`: apply the settings only to this link, in this
 ---  direction
