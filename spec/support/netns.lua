@@ -28,7 +28,7 @@ int netns_clock_gettime(int clock, long *time) asm("clock_gettime");
 local SIGKILL, SIGTERM, SIGCONT, SIGSTOP = 9, 15, 18, 19
 local CLOCK_MONOTONIC = 1
 local POLL_SECONDS = 0.02
-local BRIDGE = "(bridge)" -- Takes the place of a host name for the namespace of the bridge.
+local BRIDGE = "_bridge" -- Takes the place of a host name for the namespace of the bridge.
 
 local netns = {}
 
@@ -217,12 +217,45 @@ function Net:heal() self:run(BRIDGE, "nft flush ruleset") end
 ---@param mbits number|false the rate in Mbit/s, or false to remove the limit
 ---@param queue? integer size of the drop-tail queue in bytes (default 64000)
 function Net:limit(host, mbits, queue)
-  local root = ("dev p%d root"):format(self.index[host])
+  local root = ("dev %s%d root"):format(self.delayed[host] and "near" or "p", self.index[host])
   if not mbits then return self:run(BRIDGE, "tc qdisc del " .. root) end
   -- A bucket of 1 ms keeps the link busy when the kernel's timer is late.
   local burst = math.max(2 * self.mtu, mbits * 125)
   self:run(BRIDGE, ("tc qdisc replace %s tbf rate %gmbit burst %d limit %d")
     :format(root, mbits, burst, queue or 64000))
+end
+
+--- Delays a host's link in both directions, for good. It needs no netem in the kernel, but the
+--- programs wirefilter and vde_switch. Call it before Net:limit.
+---
+---     br0 -- near ==wirefilter== far -- second bridge -- p2 -- host
+---
+--- The second bridge applies the host's faults, so a lost frame has used its share of a limit.
+---@param delay number one-way delay in ms
+---@param jitter number maximum of a random extra delay in ms, which does not reorder frames
+function Net:delay(host, delay, jitter)
+  local index = self.index[host]
+  local hub = ("%s/hub%d"):format(self.dir, index)
+  self:run(BRIDGE, (([[
+    ip link add br# up promisc on type bridge mcast_snooping 0
+    ip tuntap add near# mode tap; ip link set near# master br0 txqueuelen 10000 up
+    ip tuntap add far# mode tap; ip link set far# master br# txqueuelen 10000 up
+    ip link set p# master br#]]):gsub("#", index)))
+  -- Both programs exit at the end of their input, which a FIFO that they can write never reaches.
+  local function start(command)
+    self:spawn(BRIDGE, ("sh -c 'exec %s <>%s.input'"):format(command, hub))
+  end
+  self:run(BRIDGE, ("mkfifo %s.input"):format(hub))
+  start(("vde_switch --hub --tap far%d --sock %s"):format(index, hub))
+  self:await(5, function() return select(2, build.run("test -S " .. hub .. "/ctl")) == 0 end,
+    "vde_switch did not start")
+  start(("wirefilter -v %s:tap://near%d -d %g+%g"):format(hub, index, delay + jitter / 2,
+    jitter / 2))
+  self:await(5, function()
+    return self:run(BRIDGE, "ip -d link show near" .. index):find "state forwarding"
+      and self:run(BRIDGE, "ip -d link show far" .. index):find "state forwarding"
+  end, "wirefilter did not start")
+  self.delayed[host] = true
 end
 
 -- ---- Lifecycle ----------------------------------------------------------------------------------
@@ -241,7 +274,7 @@ end
 function netns.new(hosts)
   local bridge = namespace.create() or error("creating network namespaces is not permitted", 0)
   local net = setmetatable({ mtu = hosts.mtu or 1500, namespaces = { [BRIDGE] = bridge },
-    index = {}, processes = {}, dir = build.temp_dir() }, Net)
+    index = {}, delayed = {}, processes = {}, dir = build.temp_dir() }, Net)
   local ok, problem = pcall(function()
     -- br_netfilter, if it is loaded, would pass bridged frames through the IP layer.
     -- A promiscuous bridge forwards copies of the frames. The originals would count against the

@@ -4,7 +4,7 @@
 --     neap run spec/sweep/main.lua --point=NAME [--only=CHECKS] [--with=LIST] [--real]
 --     neap run spec/sweep/main.lua --real
 --
--- Each point runs in a child process (--child=INDEX), so that a crash does not end the sweep.
+-- Each point runs in a child process (--child=RESULT_FILE), so that a crash does not end the sweep.
 
 package.path = "spec/?.lua;" .. package.path
 io.stdout:setvbuf "line"
@@ -17,6 +17,15 @@ local serialize = require "neap.base.serialize"
 local summary = require "sweep.summary"
 
 local MAX_CPU_SECONDS = 120 -- For one point, which normally takes about one.
+
+-- Slow enough for wirefilter, which copies each frame through two processes.
+local REAL_POINTS = {
+  "udp,mcast,nak,one,members=3,mbit=10,rtt=100,loss=5,outage=5",
+  "udp,mcast,ack,one,members=5,size=30000,mbit=20,rtt=4,jitter=3,loss=10",
+  "udp,ucast,nak,one,mbit=5,rtt=20,loss=20,outage=1,rate=200",
+  "udp,ucast,ack,one,size=1000000,mbit=10,rtt=250,loss=1,outage=0.2",
+  "tcp,mcast,nak,one,members=3,mbit=10,rtt=50,outage=1",
+}
 
 local flags = {}
 for _, word in ipairs(arg) do
@@ -45,8 +54,6 @@ local function run_point(point)
   return summary.worst { results = results } <= 1
 end
 
-local function result_path(directory, index) return ("%s/%d.result"):format(directory, index) end
-
 local function run_child(point)
   local results = measure(point, "simulated")
   assert(fs.write_file(flags.child, assert(serialize.write { results, os.clock() })))
@@ -57,7 +64,7 @@ end
 local function measure_all(entries)
   local directory, commands = build.temp_dir(), {}
   for index, entry in ipairs(entries) do
-    local path = result_path(directory, index)
+    local path = directory .. "/" .. index
     commands[index] = ("ulimit -t %d; %s run spec/sweep/main.lua --child=%s --point=%s --only='%s' "
       .. "--with='%s' >%s.log 2>&1 || echo status $? >>%s.log"):format(MAX_CPU_SECONDS, build.neap,
       path, points.name(entry.point), flags.only or "", flags.with or "", path, path)
@@ -65,7 +72,7 @@ local function measure_all(entries)
   assert(fs.write_file(directory .. "/jobs", table.concat(commands, "\n")))
   os.execute(("xargs -r -d '\\n' -n 1 -P %d -a %s/jobs sh -c"):format(flags.jobs or 1, directory))
   for index, entry in ipairs(entries) do
-    local path = result_path(directory, index)
+    local path = directory .. "/" .. index
     local text = fs.read_file(path)
     entry.results, entry.seconds = unpack(text and serialize.read(text) or { {}, 0 })
     entry.failure = not text and build.read(path .. ".log"):gsub("%s+", " "):sub(1, 300) or nil
@@ -115,10 +122,33 @@ local function run_sweep()
   return summary.passes(grid) and summary.passes(random)
 end
 
+-- Measures each point with real sockets and in the simulator, and compares the ratios.
+local function run_real()
+  local agrees = true
+  for _, name in ipairs(REAL_POINTS) do
+    local point = points.parse(name)
+    if points.matches(point, terms) then
+      print(points.name(point))
+      local real, simulated = measure(point, "real"), measure(point, "simulated")
+      for _, check in ipairs(properties.CHECKS) do
+        local a, b = real[check.name], simulated[check.name]
+        if a then
+          local is_close = summary.agree(a.ratio, b.ratio)
+          print(("  real      %s%s\n  simulated %s"):format(summary.line(check.name, a),
+            is_close and "" or "  DISAGREES", summary.line("", b)))
+          agrees = agrees and is_close
+        end
+      end
+    end
+  end
+  print(agrees and "Real sockets agree with the simulator." or "Real sockets DISAGREE.")
+  return agrees
+end
+
 local passed
 if flags.point then
   passed = (flags.child and run_child or run_point)(points.parse(flags.point))
 else
-  passed = run_sweep()
+  passed = (flags.real and run_real or run_sweep)()
 end
 os.exit(passed and 0 or 1)

@@ -20,7 +20,8 @@ function Member.layer(point) return point.cast == "mcast" and "nakack" or "unica
 
 --- Creates a member. The caller joins with `member.options`, and sets `member.channel`.
 ---@param with table parameters by layer, which replace those of the shipped stack
-function Member.new(point, name, with)
+---@param seed string the host of m1
+function Member.new(point, name, with, seed)
   local member = setmetatable({ point = point, name = name, bytes = {}, size = 0 }, Member)
   local bytes, on = member.bytes, {}
   function on.message(msg) bytes[msg.from] = (bytes[msg.from] or 0) + msg.len end
@@ -29,6 +30,7 @@ function Member.new(point, name, with)
     member.size = math.max(member.size, #view.members)
   end
   local settings = { [Member.layer(point)] = { retransmission = point.mode } }
+  if point.transport == "tcp" then settings.tcpping = { initial_hosts = seed } end
   for layer, values in pairs(with) do
     settings[layer] = settings[layer] or {}
     for parameter, value in pairs(values) do settings[layer][parameter] = value end

@@ -15,6 +15,7 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local CREDITS = 4e6 -- `max_credits` of mfc and ufc in the shipped stacks.
+local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
 local function mbits(rate) return ("%.3g Mbit/s"):format(rate / 125000) end
@@ -25,12 +26,16 @@ local function ratio_of(a, b) return b > 0 and a / b or math.huge end
 -- what has been delivered in order, so they wait for the unluckiest packet of a flight.
 local function rate_limit(point, rate, loss)
   local round_trip = points.round_trip(point)
-  if point.size <= CREDITS and CREDITS / round_trip < rate then
+  if CREDITS / round_trip < rate then
     return "credits allow " .. mbits(CREDITS / round_trip)
   end
-  local packets = CREDITS / 1400 * (point.bad == "all" and points.receivers(point) or 1)
+  local reno = loss > 0 and 1.22 * PACKET / round_trip / math.sqrt(loss) -- Mathis et al. 1997
+  if point.transport == "tcp" and reno and reno < rate then
+    return "TCP Reno would reach " .. mbits(reno)
+  end
+  local packets = CREDITS / PACKET * (point.bad == "all" and points.receivers(point) or 1)
   local rounds = loss > 0 and 0.5 + math.log(packets) / -math.log(loss) or 1
-  if point.size <= CREDITS and CREDITS / round_trip / rounds < rate then
+  if CREDITS / round_trip / rounds < rate then
     return ("credits allow about %s with %.1f transmissions of a flight's unluckiest packet")
       :format(mbits(CREDITS / round_trip / rounds), rounds)
   end
@@ -46,7 +51,7 @@ local function check_recovery(trials, point)
   if result.missing == 0 then return result.seconds / result.bound, text end
   -- The trial has given up, so the ratio is extrapolated.
   return result.seconds / result.bound * ratio_of(result.backlog, result.backlog - result.missing),
-    ("%s, %.0f B still missing"):format(text, result.missing)
+    ("%s, %.0f B still missing; %s"):format(text, result.missing, result.exclusion or "same view")
 end
 
 local function judge_needless(result)
@@ -111,10 +116,10 @@ local function check_quiet(trials, point)
     :format(result.feedback, result.rate, result.example and ", such as " .. result.example or "")
 end
 
--- Uses the views of all trials so far. Outages are exempt, because the links do not work then.
+-- Uses the views of all trials so far.
 local function check_views(trials, point)
   if not next(trials.saturated) then trials:saturation(point) end
-  return trials.excluded and math.huge or 0, trials.excluded or "no exclusion"
+  return trials.exclusion and math.huge or 0, trials.exclusion or "no exclusion"
 end
 
 --- The checks, in the order in which they run.

@@ -13,10 +13,13 @@ Simulated.__index = Simulated
 
 local LAN_LATENCY, ETHERNET_MTU = "100us", "1472B"
 local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
+local MAX_TCP_WINDOW = 4 * 2 ^ 20 -- The default maximum of tcp_wmem in Linux.
 local LOG_SIZE = 500000
 local DATA_TYPES = { nakack = { "msg", "xmit_rsp" }, unicast = { "data" } }
 
 local function duration(seconds) return ("%.0fns"):format(seconds * 1e9) end
+
+local function size(bytes) return ("%.0fB"):format(bytes) end
 
 -- The seed depends only on the point, so that the point's name reproduces a run.
 local function seed_of(point)
@@ -46,7 +49,7 @@ end
 
 local function form_group(bed, with)
   for index = 1, bed.point.members do
-    local member = Member.new(bed.point, "m" .. index, with)
+    local member = Member.new(bed.point, "m" .. index, with, "m1")
     member.channel = assert(bed.sim:join("sweep", member.options))
     bed.members[member.name] = member
     if index == 1 then bed:run(FOUNDING_SECONDS) end
@@ -61,9 +64,13 @@ end
 local function add_path(bed)
   local point = bed.point
   set_bad_links(bed, { jitter = duration(point.jitter / 1000), loss_burst = point.burst })
+  bed.sim:set { tcp_window = size(MAX_TCP_WINDOW) }
   if point.mbit > 0 then
-    set_bad_links(bed, { capacity = ("%.0fB"):format(points.capacity(point)),
-      queue = ("%.0fB"):format(points.queue(point)) })
+    -- Like a kernel's, the window is just enough to fill the path and the queue.
+    local capacity, queue = points.capacity(point), points.queue(point)
+    local window = capacity * (point.rtt / 2 + point.jitter) / 1000 + queue
+    set_bad_links(bed, { capacity = size(capacity), queue = size(queue),
+      tcp_window = size(math.min(MAX_TCP_WINDOW, window)) })
     each_bad_link(bed, function(from, to, index)
       bed.sim:set { from = from, to = to, bottleneck = index }
     end)
@@ -113,12 +120,14 @@ end
 
 function Simulated:heal() self.sim:heal() end
 
-function Simulated:packets(since)
-  local log, list = self.sim:log(), {}
-  assert(log[1].sent <= since * 1e9, "the packet log is too small")
+function Simulated:observe() self.observed_since = self.sim:now() end
+
+function Simulated:packets()
+  local log, list, since = self.sim:log(), {}, self.observed_since
+  assert(log[1].sent <= since, "the packet log is too small")
   for _, packet in ipairs(log) do
     -- An IP multicast has an entry for each destination.
-    if packet.sent >= since * 1e9 and (not packet.multicast or packet.to == self.senders[1]) then
+    if packet.sent >= since and (not packet.multicast or packet.to == self.senders[1]) then
       table.insert(list, packet)
     end
   end

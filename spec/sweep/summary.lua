@@ -37,6 +37,12 @@ function summary.passes(entries)
   return held >= properties.MIN_SHARE * count and far == 0
 end
 
+--- Tests whether two ratios for the same clause agree: the clause holds for both, or they are
+--- within a factor of 1.5. A low ratio can vary much more, with the phase of a timer for example.
+function summary.agree(a, b)
+  return math.max(a, b) <= 1.5 * math.min(a, b) or math.max(a, b) <= 1
+end
+
 --- Formats one result.
 function summary.line(name, result)
   return ("%7.2f  %-12s  %s%s"):format(result.ratio, name, result.text,

@@ -7,7 +7,7 @@
 --     status(name)                Member:status
 --     set_faults(loss, reorder)   in percent, on the bad links
 --     cut(both_ways), heal()      an outage of the bad links from, or also to, the sender
---     packets(since)              the packets sent since then, each with `from` and `summaries`
+--     observe(), packets()        the packets sent between the two, with `from` and `summaries`
 --     describe(name)              the metrics of the member's reliable layer, as text
 --
 -- The work of a trial is bounded by scaling its traffic to the link and to the number of receivers.
@@ -20,6 +20,7 @@ local Trials = {}
 Trials.__index = Trials
 
 local PACKET = 1400 -- Payload bytes in a full packet.
+Trials.PACKET = PACKET
 local HEADERS = 100 -- Upper bound for the headers of a message that is sent alone.
 
 --- Prepares the trials of one point.
@@ -67,7 +68,8 @@ local function show_progress(trials, samples)
   end
 end
 
--- Returns the result of f(testbed), and notes exclusions in `trials.excluded`.
+-- Returns the result of f(testbed), with the first `exclusion` from a view. `trials.exclusion` is
+-- the first of all trials, except for those in which outages break the links.
 local function run(trials, title, point, options, f)
   local with = keys.copy(trials.options.with or {})
   if options.congestion then
@@ -81,10 +83,11 @@ local function run(trials, title, point, options, f)
   local ok, result = xpcall(function()
     local result = f(bed)
     for index = 1, point.members do
-      local excluded = not options.has_outages and bed:status("m" .. index).excluded
-      trials.excluded = trials.excluded
-        or excluded and ("m%d lost %s in the trial '%s'"):format(index, excluded, title)
+      local name = bed:status("m" .. index).excluded
+      result.exclusion = result.exclusion
+        or name and ("m%d's view lost %s in the trial '%s'"):format(index, name, title)
     end
+    if not options.has_outages then trials.exclusion = trials.exclusion or result.exclusion end
     for _, name in ipairs(trials.options.verbose and { first, bed.target } or {}) do
       say(trials, "  %s: %s", name, bed:describe(name))
     end
@@ -265,9 +268,9 @@ end
 
 -- Returns the highest number of packets with other than periodic messages that a receiver has sent,
 -- and the summary of such a message.
-local function count_feedback(bed, since)
+local function count_feedback(bed)
   local counts, most, example = {}, 0, nil
-  for _, packet in ipairs(bed:packets(since)) do
+  for _, packet in ipairs(bed:packets()) do
     for _, summary in ipairs(packet.from ~= bed.senders[1] and packet.summaries or {}) do
       if not is_periodic(summary) then
         counts[packet.from] = (counts[packet.from] or 0) + 1
@@ -290,6 +293,7 @@ function Trials:stream(point)
   self.streamed = self.streamed or run(self, "stream", point, { observes = observes }, function(bed)
     bed:set_faults(0, point.reorder)
     warm_up(bed, point.size, rate)
+    if observes then bed:observe() end
     local samples = { sample(bed) }
     bed:send(bed.senders[1], { size = point.size, count = count, interval = 1 / rate })
     for index = 2, 11 do
@@ -299,7 +303,7 @@ function Trials:stream(point)
     show_progress(self, samples)
     local result = { rate = rate, retransmissions = retransmissions(samples[1], samples[11]) }
     if observes then
-      local packets, example = count_feedback(bed, samples[1].time)
+      local packets, example = count_feedback(bed)
       result.feedback, result.example = packets / count, example
     end
     return result
