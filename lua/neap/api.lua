@@ -57,8 +57,9 @@ function neap.join(group, options)
 end
 
 --- Joins a group as a replica of a map from strings to strings.
---- Yields until the current contents have been fetched from another member. The stack must contain
---- state_transfer, as the stacks "state", "vsync" and "total" do.
+--- Yields until the current contents have been fetched from another member. If no member of the
+--- view has the map any more, the oldest joiner starts an empty one, with a warning.
+--- The stack must contain state_transfer, as the stacks "state", "vsync" and "total" do.
 ---@api neap.map
 ---@param group string group name
 ---@param options neap.MapOptions

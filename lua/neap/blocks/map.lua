@@ -1,4 +1,5 @@
--- A replicated map. Every member holds a full copy; a joiner fetches it by state transfer.
+-- A replicated map. Every member holds a full copy; a joiner fetches it by state transfer
+-- (map_loader.lua).
 --
 --     local prices = neap.map("prices", { stack = "state", name = "ann" })
 --     prices:put("tea", "3")                    -- asynchronous
@@ -9,13 +10,13 @@
 -- map_sync.lua then copies the entries that differ. A replica is only ever combined with another,
 -- never replaced, so a member cannot lose its entries to members that have none.
 
+local Loader = require "neap.blocks.map_loader"
 local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.blocks.map_store"
 local Sync = require "neap.blocks.map_sync"
 local World = require "neap.runtime.world"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
-local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 
 --- A replicated map, created by neap.map.
@@ -26,8 +27,6 @@ Map.__index = Map
 
 -- Key of a map's private state.
 local REPLICA = setmetatable({}, { __tostring = function() return "(private)" end })
-
-local MAX_ATTEMPTS, RETRY_NS = 100, 100e6 -- Retries of get_state while all providers refuse it.
 
 -- ---- Watchers -----------------------------------------------------------------------------------
 
@@ -136,19 +135,7 @@ end
 ---@return true|nil ok
 ---@return string? code an error code of channel:get_state
 ---@return string? detail
-function Map:refresh(progress)
-  local replica = self[REPLICA]
-  local world = introspect.world(replica.channel)
-  local ok, code, detail
-  for _ = 1, MAX_ATTEMPTS do
-    ok, code, detail = replica.channel:get_state { progress = progress }
-    if ok or code ~= "refused" or not replica.channel:is_open() then break end
-    -- The provider may still be fetching the state itself.
-    world:wait(world:waiter(), RETRY_NS)
-  end
-  if ok then return true end
-  return nil, code, detail
-end
+function Map:refresh(progress) return self[REPLICA].loader:refresh(progress) end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
@@ -180,7 +167,8 @@ local function handlers_of(map, given)
   end
   local replica, on = map[REPLICA], {}
   function on.message(msg)
-    replica.sync:on_message(msg.body or "", msg.from_address)
+    local body, from = msg.body or "", msg.from_address
+    if not replica.loader:on_message(body, from) then replica.sync:on_message(body, from) end
     report_errors(replica)
   end
   function on.state(text)
@@ -196,6 +184,7 @@ local function handlers_of(map, given)
     on[event] = given[event]
   end
   function on.view(view)
+    replica.loader:on_view()
     replica.sync:on_view(view)
     if given.view then given.view(view) end
   end
@@ -214,8 +203,11 @@ return function(join, group, options)
   local map = setmetatable({}, Map)
   local world = World.current()
   local store = Store.new(world, function(...) notify(map, ...) end)
+  local function warn(text, peer)
+    map.channel[PRIVATE].dispatcher:warn { text = text, peer = peer }
+  end
   local replica = {
-    store = store, sync = Sync.new(world, store),
+    store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
     watchers = {},
     problems = {}, -- errors that have not been reported yet
   }
@@ -235,10 +227,10 @@ return function(join, group, options)
     channel:close()
     errors.raise("map: the stack must contain state_transfer; use stack = \"state\"")
   end
-  replica.channel, replica.sync.channel = channel, channel
+  replica.channel, replica.sync.channel, replica.loader.channel = channel, channel, channel
   map.channel = channel
   local ok
-  ok, code, detail = map:refresh(progress)
+  ok, code, detail = replica.loader:load(progress)
   if ok then -- Serving the state any earlier could hand an empty map to another joiner.
     channel:on("state_request", function() return store:snapshot() end)
     replica.sync:start()

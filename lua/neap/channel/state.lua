@@ -152,12 +152,18 @@ local function serve(self, session, handler)
   if not session.stopped then self:send_event("state_write", session.request_id) end
 end
 
+--- Returns the detail with which get_state fails if the provider has no "state_request" handler.
+---@param name string the provider's name
+---@return string detail
+function State.no_handler_reason(name)
+  return ("the provider %s has no state_request handler"):format(name)
+end
+
 local function on_request(self, payload)
   if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
   if not handler then
-    self:send_event("state_stop", payload.request_id,
-      ("the provider %s has no state_request handler"):format(self.channel.name))
+    self:send_event("state_stop", payload.request_id, State.no_handler_reason(self.channel.name))
     return
   end
   local session = { request_id = payload.request_id, total = 0 }
