@@ -271,7 +271,7 @@ static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
   return size;
 }
 
-void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
+static void move_to_own_slab(struct neap_msg *m, const void *bytes, uint32_t len)
 {
   /* The old slab also keeps the data of the headers alive, so that moves to the new one. */
   struct neap_slab *slab = neap_slab_new_exact(m->stack->world, move_header_slices(m, NULL) + len);
@@ -282,6 +282,23 @@ void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
   m->slab = slab;
   m->body = body;
   m->len = len;
+}
+
+void neap_msg_compact(struct neap_msg *m)
+{
+  if (m->slab && m->slab->size / 2 > m->len) move_to_own_slab(m, m->body, m->len);
+  for (struct neap_msg *origin = m->origin; origin; origin = origin->next) {
+    if (origin->refs > 1 || !origin->slab) continue;
+    neap_slab_free(m->stack->world, origin->slab);
+    origin->slab = NULL;
+    origin->body = NULL;
+    origin->present = origin->len = 0;
+  }
+}
+
+void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
+{
+  move_to_own_slab(m, bytes, len);
   if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
   m->flags &= (uint16_t)~NEAP_SERIALIZED;
   m->marks &= (uint16_t)~NEAP_NULL_BODY;

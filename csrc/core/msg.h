@@ -247,6 +247,10 @@ NEAP_EXPORT void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32
  * variable-length header fields may be freed with the old body. */
 NEAP_EXPORT void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
+/* Makes an incoming message that will be kept for long stop sharing a much larger slab, and frees
+ * the bodies and headers of its origins. */
+void neap_msg_compact(struct neap_msg *m);
+
 /* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */
 NEAP_EXPORT struct neap_slice neap_msg_store(struct neap_msg *m, const void *bytes, uint32_t len);
 

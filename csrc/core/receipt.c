@@ -30,7 +30,6 @@ static void tracker_free(struct neap_stack *stack, struct neap_completion *track
   NEAP_ASSERT(stack->pools.completions_in_use && !tracker->queued);
   stack->pools.completions_in_use--;
   tracker->layer->trackers--;
-  stack->abandoned_receipts -= tracker->abandoned;
   if (tracker->event == NEAP_EVENT_APPLIED) free(((struct neap_receipts *)(void *)tracker)->bits);
   free(tracker);
 }
@@ -72,9 +71,10 @@ static inline void tracker_detach(
   tracker->outstanding--;
   if (!tracker->closed) {
     if (advanced && !tracker->queued) tracker_enqueue(stack, tracker);
-  } else if (unreferenced(tracker)) {
-    tracker_free(stack, tracker);
+    return;
   }
+  stack->abandoned_receipts -= tracker->abandoned;
+  if (unreferenced(tracker)) tracker_free(stack, tracker);
 }
 
 /* ---- Receipts ---- */
@@ -98,7 +98,7 @@ void neap_receipts_close(struct neap_receipts *receipts)
 void neap_receipts_abandon(struct neap_receipts *receipts)
 {
   receipts->completion.abandoned = true;
-  receipts->completion.layer->stack->abandoned_receipts++;
+  receipts->completion.layer->stack->abandoned_receipts += receipts->completion.outstanding;
   tracker_close(&receipts->completion);
 }
 
@@ -213,14 +213,27 @@ void neap_msg_watch(struct neap_layer *layer, struct neap_msg *m, uint64_t tag, 
 
 /* ---- Release and notification ---- */
 
+static inline void release_receipt(struct neap_msg *m)
+{
+  if (!m->receipts) return;
+  bool advanced = !m->receipts->completion.closed && mark(m->receipts, m->seqno);
+  if (advanced && !(m->marks & NEAP_BACKGROUND)) m->stack->foreground = true;
+  tracker_detach(m->stack, &m->receipts->completion, advanced);
+}
+
+void neap_msg_report_processed(struct neap_msg *m)
+{
+  release_receipt(m);
+  m->receipts = NULL;
+  count_bytes(m);
+  for (struct neap_msg *origin = m->origin; origin; origin = origin->next)
+    neap_msg_report_processed(origin);
+}
+
 void neap_msg_release_trackers(struct neap_msg *m)
 {
   struct neap_stack *stack = m->stack;
-  if (m->receipts) {
-    bool advanced = !m->receipts->completion.closed && mark(m->receipts, m->seqno);
-    if (advanced && !(m->marks & NEAP_BACKGROUND)) stack->foreground = true;
-    tracker_detach(stack, &m->receipts->completion, advanced);
-  }
+  release_receipt(m);
   count_bytes(m);
   for (struct neap_msg_watch *watch = m->watches, *next; watch; watch = next) {
     next = watch->next;

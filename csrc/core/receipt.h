@@ -38,7 +38,7 @@ struct neap_completion {
   /* The layer has closed this tracker and gets no more events from it. The tracker is freed once
    * nothing refers to it. */
   bool closed;
-  bool abandoned; /* Counted in stack->abandoned_receipts. */
+  bool abandoned; /* `outstanding` is counted in stack->abandoned_receipts. */
 };
 
 /* ---- Receipts ---- */
@@ -78,7 +78,7 @@ static inline bool neap_receipts_can_track(const struct neap_receipts *receipts,
 NEAP_EXPORT void neap_receipts_close(struct neap_receipts *receipts);
 
 /* Closes the tracker of a multicast stream that ends or skips ahead. No digest can describe its
- * unprocessed messages, so it counts in stack->abandoned_receipts until they have been freed. */
+ * unprocessed messages, so they count in stack->abandoned_receipts until they are freed. */
 void neap_receipts_abandon(struct neap_receipts *receipts);
 
 /* Resets the tracker so that exactly the seqnos up to `applied` count as processed, even if that
@@ -170,6 +170,10 @@ struct neap_msg_watch {
  * `seqno`, after `m` is freed. A message can have several watches. The core frees them. */
 NEAP_EXPORT void neap_msg_watch(
   struct neap_layer *layer, struct neap_msg *m, uint64_t tag, uint64_t seqno);
+
+/* Updates the receipts and byte counters of `m` and its origins now, instead of when it is freed,
+ * so that it no longer limits its sender. Watches still wait for that. */
+void neap_msg_report_processed(struct neap_msg *m);
 
 /* Updates the trackers that layers attached to `m`, and queues the events that tell those layers
  * that `m` has been processed. Called when the message is destroyed. */

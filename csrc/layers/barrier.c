@@ -16,6 +16,9 @@
  * OOB unicasts, messages flagged SKIP_BARRIER and unicasts from the member named in close_barrier
  * always pass. The layer belongs above gms, so membership and stability traffic is not buffered.
  *
+ * A state requester closes the barrier with unicasts_only. It buffers the multicasts itself, above
+ * flow control, and has its own way to wait for the application.
+ *
  * Multicasts that nakack replays for a state transfer are older than the other buffered messages
  * and are delivered first. A replay of a message that is still buffered is dropped.
  *
@@ -53,6 +56,7 @@ struct barrier {
   uint64_t barrier_id;
   /* The peer whose unicasts pass even a closed barrier. Owned reference, or NULL. */
   struct neap_peer *exempt_peer;
+  bool unicasts_only;      /* From the same event. */
   struct neap_queue queue; /* The messages and events that wait for the barrier to open. */
   /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
    * stability votes then stop advancing, so senders block when their windows fill. */
@@ -80,7 +84,8 @@ static const struct neap_attr barrier_attrs[] = {
   {NEAP_PARAM, "max_buffered_bytes", AT(max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of bytes of incoming messages that the closed barrier buffers before it "
-           "applies backpressure to the senders."},
+           "applies backpressure to the senders. A state requester uses "
+           "`state_transfer.max_buffered_bytes` instead."},
   {NEAP_GAUGE, "closed", AT(closed), "", .type = NEAP_BOOL,
     .doc = "True while the barrier is closed."},
   {NEAP_GAUGE, "drained", AT(drained), "", .type = NEAP_BOOL,
@@ -116,7 +121,7 @@ static const struct neap_attr barrier_attrs[] = {
 static bool may_pass(const struct barrier *b, const struct neap_msg *m)
 {
   if (!neap_msg_is_reliable(m) || m->flags & NEAP_SKIP_BARRIER) return true;
-  return m->to && (neap_oob(m) || m->from == b->exempt_peer);
+  return m->to ? neap_oob(m) || m->from == b->exempt_peer : b->unicasts_only;
 }
 
 static void set_backpressure(struct barrier *b, bool backpressure)
@@ -161,14 +166,13 @@ static void buffer_message(struct barrier *b, struct neap_msg *m)
   (is_replay ? neap_queue_push_ahead : neap_queue_push)(&b->queue, m);
 }
 
-/* Returns true if an event from below must stay behind the buffered multicasts. A state transfer
- * that has closed the barrier must follow its replay, and opens the barrier only afterwards. */
-static bool follows_multicasts(const struct barrier *b, const struct neap_event *event)
+/* Returns true if an event from below must stay behind the buffered multicasts. */
+static bool follows_multicasts(const struct neap_event *event)
 {
   if (event->kind != NEAP_EVENT_REPLAY_STATUS)
     return neap_event_describe(event->kind)->flags & NEAP_EVF_AFTER_MCASTS_UP;
   return event->replay_status.phase == NEAP_REPLAY_ENDED ||
-         (event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP && b->barrier_id & MANUAL_CLOSE);
+         event->replay_status.phase == NEAP_REPLAY_CAUGHT_UP;
 }
 
 /* Queues the answer to an await_queued query behind the buffered messages. */
@@ -195,9 +199,14 @@ static void close_barrier(struct barrier *b, const struct neap_close_barrier_eve
   b->exempt_peer = neap_peer_ref(close->peer);
   b->closed = true;
   b->drained = false;
+  b->unicasts_only = close->unicasts_only;
   b->closes++;
-  if (timeout) neap_timer_start(&b->layer, &b->drain_timer, timeout);
   if (b->max_close_time) neap_timer_start(&b->layer, &b->max_close_timer, b->max_close_time);
+  if (b->unicasts_only) {
+    send_close_result(b, 0);
+    return;
+  }
+  if (timeout) neap_timer_start(&b->layer, &b->drain_timer, timeout);
   neap_event_up(&b->layer,
     &NEAP_EVENT(drain, .barrier_id = b->barrier_id, .suspend_delivery = close->suspend_delivery));
 }
@@ -242,8 +251,7 @@ static void on_max_close_time(struct neap_layer *layer, struct neap_timer *timer
     open_barrier(b);
   } else {
     /* Report the timeout, but leave the barrier closed. The layer that closed it will abort its
-     * state transfer and then open it. Opening it now would release the old multicasts that nakack
-     * redelivered for the transfer, and the application could process them twice. */
+     * state transfer and then open it. */
     send_close_result(b, NEAP_TIMEOUT);
   }
 }
@@ -276,7 +284,7 @@ static void barrier_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &out);
-  if (b->queue.bytes > b->max_buffered_bytes) set_backpressure(b, true);
+  if (b->queue.bytes > b->max_buffered_bytes && !b->unicasts_only) set_backpressure(b, true);
 }
 
 static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_event *event, bool up)
@@ -305,7 +313,7 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
     defer_answer(b, event);
     return NEAP_STOP;
   default:
-    if (up && follows_multicasts(b, event) && neap_queue_defer(&b->queue, event)) return NEAP_STOP;
+    if (up && follows_multicasts(event) && neap_queue_defer(&b->queue, event)) return NEAP_STOP;
     return NEAP_PASS;
   }
 }

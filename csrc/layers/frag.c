@@ -654,7 +654,7 @@ static struct neap_msg *reassemble(struct frag *f, struct partial *t)
 /* Returns true if this member will never receive fragment 0 of the message that `m` is part of.
  *
  * A member receives a sender's multicasts only from the seqno given by a digest. That seqno can lie
- * in the middle of a message, because fragments are acked one by one during a state transfer.
+ * in the middle of a message, because JGroups members ack fragments one by one.
  * Fragments have consecutive seqnos, so fragment 0 has the seqno m->seqno - hdr->index.
  *
  * A unicast connection can resume after its expiry has discarded the first fragments. The rest

@@ -11,17 +11,22 @@
  *
  * A sender owes nothing to the members outside its view. What it purged before a merge view, and
  * what a member was still processing when it skipped ahead in that sender's stream, is exempt.
+ * So is what a state transfer has buffered, which it may ack before the application processes it.
  *
  * The layer belongs between stable and nakack. It reports violations to the oracle, a record that
  * all members' checkers share (debug/oracle.h). */
 
+#include "base/minmax.h"
 #include "debug/oracle.h"
 #include "layers/check/pending.h"
 
 #include <stdlib.h>
+#include <string.h>
 
 struct peer {
   struct pending *pending;
+  uint64_t highest_exempt; /* The pending multicasts up to this seqno may become stable. */
+  uint64_t highest;        /* The highest seqno passed up. */
 };
 
 /* A hold asks senders to retain all multicasts newer than a given digest, because a join or a state
@@ -40,7 +45,6 @@ struct check_stable {
   uint64_t delivered, entries_checked, purges_checked; /* counters */
   /* Owned list of this member's active requests that senders keep multicasts for retransmission. */
   struct hold *first;
-  bool awaiting_state; /* This member is fetching a state. */
   /* Borrowed. The layer that purges multicasts, recognized by its highest_purged gauge. */
   const struct neap_layer *purging_layer;
   const struct neap_attr *purged_attr;
@@ -80,10 +84,6 @@ static int check_stable_open(struct neap_layer *layer, struct neap_error *err)
     c->highest_purged = neap_attr_get(c->purging_layer, c->purged_attr).number;
     c->purged_before_merge = c->highest_purged;
   }
-  for (uint32_t i = 0; i < layer->position; i++) { /* A state transfer may be in progress. */
-    const struct neap_attr *attr = neap_attr_find(layer->stack->layers[i]->class, "fetching");
-    if (attr && neap_attr_get(layer->stack->layers[i], attr).number) c->awaiting_state = true;
-  }
   neap_checker_open(&c->checker, layer);
   return 0;
 }
@@ -94,7 +94,8 @@ static void check_stable_up(struct neap_layer *layer, struct neap_batch *batch)
   for (struct neap_msg *m = batch->first; m; m = m->next) {
     if (m->to || !neap_msg_is_reliable(m)) continue;
     struct peer *p = neap_peer_state(layer, m->from);
-    pending_add(layer, &p->pending, m)->exempt = c->awaiting_state;
+    pending_add(layer, &p->pending, m);
+    p->highest = neap_max(p->highest, m->seqno);
     c->unapplied++;
     c->delivered++;
   }
@@ -132,11 +133,31 @@ static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   }
 }
 
+/* Returns true if a state transfer above `layer` holds multicasts. */
+static bool is_buffering(const struct neap_layer *layer)
+{
+  for (uint32_t i = 0; i < layer->position; i++) {
+    const struct neap_layer *above = layer->stack->layers[i];
+    if (strcmp(above->class->name, "state_transfer") != 0) continue;
+    return neap_attr_get(above, neap_attr_find(above->class, "buffered")).number ||
+           neap_attr_get(above, neap_attr_find(above->class, "deferred")).number;
+  }
+  return false;
+}
+
+static void exempt_buffered(const struct neap_layer *layer)
+{
+  struct peer *p;
+  if (!is_buffering(layer)) return;
+  neap_each_peer (layer, p) p->highest_exempt = p->highest;
+}
+
 /* If this member has purged its send window, checks that no member had asked to retain the purged
  * multicasts. */
 static void check_stable_end_turn(struct neap_layer *layer)
 {
   struct check_stable *c = (struct check_stable *)layer;
+  exempt_buffered(layer);
   uint64_t highest_purged =
     c->purged_attr ? neap_attr_get(c->purging_layer, c->purged_attr).number : 0;
   if (highest_purged == c->highest_purged) return;
@@ -199,29 +220,14 @@ static void check_entry(
   const struct peer *p = sender ? neap_peer_state_find(remote->layer, sender) : NULL;
   char name[NEAP_ADDR_TEXT], member_name[NEAP_ADDR_TEXT];
   c->entries_checked++;
+  exempt_buffered(remote->layer); /* This member's own turn may not have ended yet. */
   check_holds(c, remote->layer, entry->peer, entry->delivered);
   for (const struct pending *b = p ? p->pending : NULL; b; b = b->next)
-    if (!b->exempt && b->seqno <= entry->delivered)
+    if (b->seqno > p->highest_exempt && b->seqno <= entry->delivered)
       neap_checker_violation(&c->layer,
         "%s's multicast #%llu was declared stable, but %s has not applied #%llu",
         neap_peer_text(entry->peer, name), (unsigned long long)entry->delivered,
         neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
-}
-
-static void exempt_pending(struct peer *p)
-{
-  for (struct pending *b = p->pending; b; b = b->next) b->exempt = true;
-}
-
-/* During a state transfer, a member may ack multicasts before its application has processed them.
- * At its start, marks the unprocessed multicasts as exempt, so that the checker does not report
- * them when they become stable. */
-static void on_replay(struct check_stable *c, const struct neap_replay_event *event)
-{
-  struct peer *p;
-  c->awaiting_state = event->action == NEAP_REPLAY_START;
-  if (!c->awaiting_state) return;
-  neap_each_peer (&c->layer, p) exempt_pending(p);
 }
 
 static enum neap_verdict check_stable_event(
@@ -232,11 +238,12 @@ static enum neap_verdict check_stable_event(
     on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_REPLAY) on_replay(c, &event->replay);
   if (event->kind == NEAP_EVENT_VIEW && layer->view->reunited_count && c->purged_attr)
     c->purged_before_merge = neap_attr_get(c->purging_layer, c->purged_attr).number;
-  if (event->kind == NEAP_EVENT_SKIPPED)
-    exempt_pending(neap_peer_state(layer, event->skipped.peer));
+  if (event->kind == NEAP_EVENT_SKIPPED) {
+    struct peer *p = neap_peer_state(layer, event->skipped.peer);
+    p->highest_exempt = p->highest;
+  }
   if (event->kind == NEAP_EVENT_HOLD) add_hold(c, event);
   if (event->kind == NEAP_EVENT_RELEASE) remove_hold(c, event->origin, event->release.hold_id);
   if (event->kind != NEAP_EVENT_STABLE || up) return NEAP_PASS;

@@ -11,19 +11,16 @@
 struct pending {
   struct pending *next; /* Owned. */
   uint64_t seqno;
-  bool exempt; /* check_stable allows the multicast to become stable before it is processed. */
 };
 
 /* Adds `m` to the list, and requests a msg_consumed event whose tag is its seqno. */
-static inline struct pending *pending_add(
-  struct neap_layer *layer, struct pending **list, struct neap_msg *m)
+static inline void pending_add(struct neap_layer *layer, struct pending **list, struct neap_msg *m)
 {
   struct pending *entry = malloc(sizeof *entry);
   NEAP_ASSERT(entry);
   *entry = (struct pending){.next = *list, .seqno = m->seqno};
   *list = entry;
   neap_msg_watch(layer, m, m->seqno, 0);
-  return entry;
 }
 
 /* Returns false if `seqno` is not in the list. */

@@ -176,7 +176,7 @@ static void add_entry(struct nakack *n, struct neap_digest *digest, struct neap_
   struct stream *s = neap_peer_state_find(&n->layer, peer);
   if (!s || !s->is_open) return;
   bool own = s == n->own;
-  s->highest_published = neap_max(s->highest_published, nakack_progress(n, s));
+  s->highest_published = neap_max(s->highest_published, nakack_highest_applied(s));
   neap_digest_add(digest, (struct neap_digest_entry){
                             .peer = peer,
                             .delivered = s->highest_published,
@@ -422,14 +422,10 @@ void nakack_notify_if_caught_up(struct nakack *n)
   nakack_report_replay(n, NEAP_REPLAY_CAUGHT_UP);
 }
 
-/* Called after messages were passed up during a state transfer. Sends the acks that are now due.
- * Also calls nakack_notify_if_caught_up(), because the transfer may have been waiting for those
- * messages. */
+/* Called after messages were passed up during a state transfer. Reports how far the replay has
+ * come. */
 void nakack_on_transfer_progress(struct nakack *n)
 {
-  struct stream *s;
-  neap_each_peer (&n->layer, s)
-    if (s->is_open && s != n->own) nakack_on_progress(n, s);
   if (n->replay_advanced) nakack_report_replay(n, NEAP_REPLAY_ADVANCED);
   n->replay_advanced = false;
   nakack_notify_if_caught_up(n);
@@ -447,14 +443,9 @@ static void begin_state_transfer(struct nakack *n, uint32_t id, const struct nea
   }
   n->awaiting_state = true;
   n->replay_caught_up = false;
-  neap_each_peer (&n->layer, s)
-    /* Setting awaiting_state may allow a higher ack: during a state transfer, messages are acked
-     * once they have been passed up, without waiting for the application. */
-    if (s->is_open) nakack_on_progress(n, s);
   nakack_notify_if_caught_up(n);
 }
 
-/* From now on, messages are again acked only after the application has processed them. */
 static void end_state_transfer(struct nakack *n, bool aborted)
 {
   struct stream *s;

@@ -402,20 +402,12 @@ static inline uint64_t nakack_highest_applied(const struct stream *s)
   return s->replay_receipts ? neap_min(applied, s->replay_receipts->applied) : applied;
 }
 
-/* Returns the seqno up to which this member needs no retransmission from the stream `s`. Normally
- * this is the highest seqno that the application has processed. While this member awaits a state,
- * it is the highest seqno passed up, because a higher layer then queues all messages. */
-static inline uint64_t nakack_progress(const struct nakack *n, const struct stream *s)
-{
-  return n->awaiting_state && s != n->own ? s->win.hd : nakack_highest_applied(s);
-}
-
 /* Returns the highest seqno that this member may ack to the sender of `s`. This is normally the
- * last message that the application has processed (see nakack_progress()). It is lower while a
+ * last message that the application has processed. It is lower while a
  * joiner or state requester needs messages that an ack would let the sender purge. */
 static inline uint64_t nakack_ackable(const struct nakack *n, const struct stream *s)
 {
-  return neap_min(nakack_progress(n, s), s->hold_limit);
+  return neap_min(nakack_highest_applied(s), s->hold_limit);
 }
 
 /* Returns true if a message of the stream is known to be missing. */

@@ -11,8 +11,8 @@
  * block passes at once, and unblock waits for the deferred views. The application therefore never
  * sends a multicast in a view that it has not seen.
  *
- * Deferred multicasts do not count as applied, so their senders' windows limit the queue. Only
- * members that come and go can extend it further, which DEFERRED_VIEWS_MAX limits.
+ * max_buffered_bytes and the senders' windows limit the queue (buffer.c). Only members that come
+ * and go can extend it further, which DEFERRED_VIEWS_MAX limits.
  *
  * Invariant: between handlers, the queue is empty unless `paused` is set. */
 
@@ -30,10 +30,12 @@ void state_defer_multicasts(struct state_transfer *s, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (state_is_reliable_mcast(m))
-      neap_queue_push(&s->pause.deferred, m);
-    else
+    if (!state_is_reliable_mcast(m)) {
       neap_batch_push(&out, m);
+      continue;
+    }
+    neap_queue_push(&s->pause.deferred, m);
+    state_on_buffered(s, m);
   }
   neap_pass_up(&s->layer, &out);
 }

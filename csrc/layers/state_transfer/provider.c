@@ -8,6 +8,7 @@
  *
  * DRAINING is used after a merge. The digest then covers all earlier multicasts of the reunited
  * members, so the application must process those that it has received before it reads its state.
+ * The same applies to the multicasts that this member has buffered for a transfer (buffer.c).
  *
  * With virtual synchrony, AWAIT_DRAINED replaces DRAINING and follows every view. A request in mode
  * flush is served when the view that carried it has been passed up. Delivery then pauses until the
@@ -198,6 +199,13 @@ static void continue_request(struct provider *p)
       .timeout = p->shared->params.drain_timeout, .suspend_delivery = true));
 }
 
+/* Returns the number of unprocessed multicasts that a digest would count as processed. */
+static uint64_t count_undrained(const struct provider *p)
+{
+  if (p->current.mode == STATE_FLUSH) return 0;
+  return p->shared->unprocessed + (p->must_drain ? p->layer->stack->abandoned_receipts : 0);
+}
+
 static void start_request(struct provider *p)
 {
   bool has_vsync = state_has_virtual_synchrony(p->layer->view);
@@ -213,9 +221,10 @@ static void start_request(struct provider *p)
     p->step = PROVIDE_AWAIT_DRAINED;
     p->barrier_id = ++p->shared->last_barrier_id;
     state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id));
-  } else if (p->must_drain) {
-    if (p->step != PROVIDE_DRAINING)
+  } else if (count_undrained(p)) {
+    if (p->step != PROVIDE_DRAINING || count_undrained(p) < p->undrained)
       p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
+    p->undrained = count_undrained(p);
     p->step = PROVIDE_DRAINING;
     neap_timer_start(p->layer, &p->drain_timer, DRAIN_POLL_INTERVAL);
   } else {
@@ -223,11 +232,11 @@ static void start_request(struct provider *p)
   }
 }
 
-/* Continues a transfer in PROVIDE_DRAINING, or refuses it after drain_timeout. */
+/* Continues a transfer in PROVIDE_DRAINING, or refuses it after drain_timeout without progress. */
 static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  if (layer->stack->abandoned_receipts && neap_now(layer) >= p->drain_deadline)
+  if (count_undrained(p) >= p->undrained && neap_now(layer) >= p->drain_deadline)
     refuse_current(p, NEAP_REFUSED, "the state provider's callbacks did not return in time");
   else
     start_request(p);

@@ -14,7 +14,7 @@ enum provide_step {
   PROVIDE_IDLE, /* No request is being served. */
   /* The requester has a newer view. The provider waits until it has installed that view too. */
   PROVIDE_AWAIT_VIEW,
-  PROVIDE_DRAINING, /* Waiting for the application to process multicasts from before a merge. */
+  PROVIDE_DRAINING, /* Waiting for the application to process what no digest describes. */
   /* With virtual synchrony: waiting for the application to process the earlier views. */
   PROVIDE_AWAIT_DRAINED,
   PROVIDE_CLOSING,   /* Waiting for the barrier to close. */
@@ -71,7 +71,8 @@ struct provider {
   /* Multicasts that no digest describes may be unprocessed: those from before the last merge or,
    * with virtual synchrony, from before the last view. */
   bool must_drain;
-  uint64_t drain_deadline;       /* When PROVIDE_DRAINING fails. */
+  uint64_t undrained;            /* The number of multicasts for which PROVIDE_DRAINING waits. */
+  uint64_t drain_deadline;       /* When that step fails, unless the number falls. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 
   /* With a JGroups requester */

@@ -66,10 +66,7 @@ bool state_is_fetching(const struct state_transfer *s)
  *   transfer aborted   delivered, unless they were delivered before the transfer
  *
  * nakack replays the multicasts after the start digest that it had already passed up. They precede
- * the new ones, so they go to the front of the buffer.
- *
- * During a transfer nakack acks buffered multicasts although they are not applied yet. Above
- * max_buffered_bytes a hold stops these acks, so the senders block when their windows fill. */
+ * the new ones, so they go to the front of the buffer. */
 
 /* Returns true if the installed state certainly includes the multicast `m`, so that `m` must be
  * dropped. Otherwise returns false. If it is uncertain whether the state includes `m`, also sets
@@ -141,17 +138,6 @@ static void filter_and_pass_up(struct neap_layer *layer, struct neap_batch *batc
   neap_pass_up(r->layer, &out);
 }
 
-static void set_backpressure(struct requester *r, bool backpressure)
-{
-  if (r->backpressure == backpressure) return;
-  r->backpressure = backpressure;
-  r->shared->metrics.backpressure_events += backpressure;
-  struct neap_event event =
-    backpressure ? NEAP_EVENT(hold, .hold_id = STATE_BACKPRESSURE_HOLD, .until_release = true)
-                 : NEAP_EVENT(release, .hold_id = STATE_BACKPRESSURE_HOLD);
-  neap_event_down(r->layer, &event);
-}
-
 void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct requester *r = ((struct state_transfer *)layer)->requester;
@@ -165,22 +151,20 @@ void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
   struct neap_batch out = {0};
   struct neap_msg *m;
   while ((m = neap_batch_pop(batch))) {
-    if (!state_is_reliable_mcast(m) || r->mode != STATE_APPLIED)
+    if (!state_is_reliable_mcast(m)) {
       neap_batch_push(&out, m);
-    else if (m->marks & NEAP_REPLAYED)
-      neap_queue_push_ahead(&r->buffer, m);
-    else
-      neap_queue_push(&r->buffer, m);
+      continue;
+    }
+    (m->marks & NEAP_REPLAYED ? neap_queue_push_ahead : neap_queue_push)(&r->buffer, m);
+    state_on_buffered(r->shared, m);
   }
   neap_pass_up(r->layer, &out);
-  if (r->buffer.bytes > r->shared->params.max_buffered_bytes) set_backpressure(r, true);
 }
 
 static void flush_buffer(struct requester *r)
 {
   r->rewound = false;
   neap_queue_pass_all(&r->buffer, r->layer, filter_and_pass_up);
-  set_backpressure(r, false);
 }
 
 static struct state_peer *start_filtering(struct requester *r, struct neap_peer *peer)
@@ -238,9 +222,8 @@ static void abort_rewind(struct requester *r)
 /* Closes the barrier, or restarts its time limit if this transfer has closed it already. */
 static void close_barrier(struct requester *r)
 {
-  neap_query_down(
-    r->layer, &NEAP_EVENT(close_barrier, .barrier_id = r->barrier_id,
-                .peer = neap_peer_ref(r->provider), .timeout = r->shared->params.drain_timeout));
+  neap_query_down(r->layer, &NEAP_EVENT(close_barrier, .barrier_id = r->barrier_id,
+                              .peer = neap_peer_ref(r->provider), .unicasts_only = true));
 }
 
 static void reopen_barrier(struct requester *r)
@@ -597,7 +580,7 @@ static void on_start_digest(
   prepare_rewind(r);
 }
 
-/* Called at the state requester with the result of closing the barrier, which pauses delivery. If
+/* Called at the state requester with the result of closing the barrier, which holds unicasts. If
  * `code` is 0, asks nakack to redeliver the multicasts that the provider's state lacks. If `code`
  * is negative, get_state fails with that code. */
 void state_fetch_on_barrier(struct requester *r, int code)
@@ -611,10 +594,7 @@ void state_fetch_on_barrier(struct requester *r, int code)
   }
   if (r->step != FETCH_CLOSING) return;
   if (code < 0)
-    fail(r, code,
-      code == NEAP_REFUSED
-        ? "the state requester's barrier layer is missing or already closed"
-        : "the state requester's message callbacks did not return within drain_timeout");
+    fail(r, code, "the state requester's barrier layer is missing or already closed");
   else
     rewind_streams(r);
 }

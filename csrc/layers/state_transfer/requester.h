@@ -84,9 +84,6 @@ struct requester {
   /* The multicasts that wait until the transfer ends. Those that nakack delivered a second time,
    * because the fetched state may lack them, are ahead of the others. */
   struct neap_queue buffer;
-  /* True while more than max_buffered_bytes are buffered. This member's multicast acks and
-   * stability votes then stop advancing, so senders block when their windows fill. */
-  bool backpressure;
   /* True while nakack may still redeliver old multicasts for a state transfer. Such copies can
    * arrive even after the transfer has ended. */
   bool replaying;

@@ -22,8 +22,8 @@
  * reads its state without yielding and no message callback is running.
  *
  * The requester chooses the mode. In applied mode the provider keeps delivering. In barrier mode
- * the provider closes the `barrier` layer while it takes D, and the requester closes it until the
- * state is installed.
+ * the provider closes the `barrier` layer while it takes D, and the requester closes it to
+ * unicasts until the state is installed.
  *
  * Mode flush needs virtual synchrony, and uses no digests, holds or replays. The requester puts its
  * request into a flush as an annotation, so both members find it in the same view W. Both pass W up
@@ -93,8 +93,9 @@ static const struct neap_attr state_transfer_attrs[] = {
            "retransmission intervals. Senders whose windows fill up meanwhile are blocked."},
   {NEAP_PARAM, "drain_timeout", AT(shared.params.drain_timeout), "ns", NEAP_S(5), NEAP_MS(1),
     NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "Time to wait for the application's running message callbacks to return before the "
-           "transfer fails. Used after a merge, and if the `mode` parameter is `barrier`."},
+    .doc = "A provider refuses a request if it must first let its application process messages, "
+           "and none is finished for this long. That is necessary after a merge, after a transfer "
+           "to the provider itself, and if the `mode` parameter is `barrier`."},
   {NEAP_PARAM, "stall_timeout", AT(shared.params.stall_timeout), "ns", NEAP_S(60), NEAP_MS(10),
     NEAP_S(86400), .live = NEAP_TICK, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
@@ -103,9 +104,10 @@ static const struct neap_attr state_transfer_attrs[] = {
            "must arrive within this time."},
   {NEAP_PARAM, "max_buffered_bytes", AT(shared.params.max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
-    .doc = "Number of multicast bytes that the requester buffers during a transfer before it "
-           "applies backpressure to the senders. In mode `flush`, the senders' windows are the "
-           "limit instead."},
+    .doc = "Number of multicast bytes that the requester buffers during a transfer without "
+           "slowing down the senders; a message counts as at least 64 bytes. Beyond it, each "
+           "sender blocks when its window or its credits are used up. In mode `flush`, it also "
+           "applies to the provider while that reads its state."},
   {NEAP_PARAM, "window_bytes", AT(shared.params.window_bytes), "bytes", 256000, 1000, 4000000,
     .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
@@ -124,6 +126,8 @@ static const struct neap_attr state_transfer_attrs[] = {
     .doc = "Size of the multicasts buffered until the state is installed."},
   {NEAP_GAUGE, "buffered", AT(requester.buffer.messages), "messages",
     .doc = "Number of multicasts buffered until the state is installed."},
+  {NEAP_GAUGE, "backpressure", AT(shared.backpressure), "", .type = NEAP_BOOL,
+    .doc = "True while more than `max_buffered_bytes` are buffered or deferred."},
   {NEAP_GAUGE, "paused", AT(shared.pause.paused), "", .type = NEAP_BOOL,
     .doc = "True while multicasts and views are deferred until a state has been read or "
            "installed. This happens only with virtual synchrony."},
@@ -253,6 +257,7 @@ struct neap_peer *state_read_annotation(
 void state_update(struct state_transfer *s)
 {
   state_update_pause(s);
+  state_update_backpressure(s);
   s->metrics.fetching = state_is_fetching(s);
   s->metrics.providing = s->provider->step != PROVIDE_IDLE;
   state_update_stall_timer(s->provider);
@@ -438,6 +443,10 @@ static enum neap_verdict state_transfer_event(
     state_fetch_on_own_digest(s->requester, &event->get_digest);
     break;
   case NEAP_EVENT_MSG_CONSUMED:
+    if (event->msg_consumed.tag == STATE_BUFFERED_TAG) {
+      s->unprocessed--;
+      return NEAP_STOP;
+    }
     state_provide_on_response_acked(s->provider, event->msg_consumed.tag);
     break;
   case NEAP_EVENT_VIEW:
@@ -499,6 +508,11 @@ static enum neap_verdict state_transfer_event(
   }
   state_update(s);
   return verdict;
+}
+
+static void state_transfer_changed(struct neap_layer *layer, const struct neap_attr *attr)
+{
+  state_update_backpressure((struct state_transfer *)layer);
 }
 
 /* Ends all transfers, and passes up what they have held back. */
@@ -587,6 +601,7 @@ const struct neap_class neap_state_transfer = {
   .up = state_transfer_up,
   .bypass = NEAP_BYPASS_DOWN_MCAST | NEAP_BYPASS_DOWN_UCAST,
   .event = state_transfer_event,
+  .changed = state_transfer_changed,
   .removing = state_transfer_removing,
   .close = state_transfer_close,
   .check = state_transfer_check,

@@ -3,6 +3,7 @@
  *   state_transfer.c   protocol description, attributes, digest encoding, dispatch
  *   requester.c        fetches a state and buffers the multicasts that arrive meanwhile
  *   provider.c         queues requests and serves them one at a time
+ *   buffer.c           limits the multicasts that wait for a transfer
  *   pause.c            defers multicasts and views, on a stack with virtual synchrony
  *   jgroups.c          the messages for a requester or provider that runs JGroups
  *
@@ -78,13 +79,18 @@ struct state_transfer {
   struct state_params params;
   struct state_metrics metrics;
   struct state_pause pause;
-  uint64_t last_barrier_id;    /* The last id used in a close_barrier or drain event. */
+  bool backpressure;        /* More than max_buffered_bytes are waiting; see buffer.c. */
+  uint64_t unprocessed;     /* Multicasts that wait or have waited, and have not been freed yet. */
+  uint64_t last_barrier_id; /* The last id used in a close_barrier or drain event. */
   struct requester *requester; /* Borrowed; see requester.h. */
   struct provider *provider;   /* Borrowed; see provider.h. */
 };
 
 /* Ids of this layer's holds. The provider numbers its holds from STATE_FIRST_PROVIDER_HOLD. */
-enum { STATE_BACKPRESSURE_HOLD = 1, STATE_REQUESTER_HOLD, STATE_FIRST_PROVIDER_HOLD };
+enum { STATE_REQUESTER_HOLD = 1, STATE_FIRST_PROVIDER_HOLD };
+
+/* The tag of the watch on a buffered multicast. Other watches have a provide_id, which is not 0. */
+enum { STATE_BUFFERED_TAG = 0 };
 
 /* True for a reliable multicast, including one that was reassembled or that a flush forwarded. */
 static inline bool state_is_reliable_mcast(const struct neap_msg *m)
@@ -135,6 +141,11 @@ bool state_jgroups_is_behind(
   const struct neap_digest *held_digest, const struct neap_digest *digest);
 struct neap_digest *state_jgroups_end_digest(
   const struct neap_digest *start_digest, const struct neap_queue *buffer);
+
+/* ---- buffer.c ---- */
+
+void state_on_buffered(struct state_transfer *s, struct neap_msg *m);
+void state_update_backpressure(struct state_transfer *s);
 
 /* ---- pause.c ---- */
 

@@ -341,13 +341,15 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   -- The coordinator is the default provider, so it would know of a transfer.
   local may_be_fetching = not channel and view and not view.merged and age < RECENT_JOIN_NS
     and view.members[#view.members] == name and view.coordinator ~= observer.name
+  local advice = "wait for the transfer, or give synchronous sends a longer timeout"
+  if channel and snapshot:read(channel, "state_transfer", "backpressure") then
+    advice = ("wait for the transfer, or raise state_transfer.max_buffered_bytes at %s"):format(name)
+  end
   if provider then
-    add_fault(findings, "state transfer",
-      "wait for the transfer, or give synchronous sends a longer timeout",
+    add_fault(findings, "state transfer", advice,
       "%s is fetching the state from %s and delivers no multicasts until it has it", name, provider)
   elseif channel and snapshot:read(channel, "state_transfer", "paused") then
-    add_fault(findings, "state transfer",
-      "wait for the transfer, or give synchronous sends a longer timeout",
+    add_fault(findings, "state transfer", advice,
       "%s delivers no multicasts until it has read its state for %s", name,
       snapshot:inspect(channel, "state_transfer", "status").requester)
   elseif may_be_fetching then

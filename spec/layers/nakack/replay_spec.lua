@@ -263,28 +263,28 @@ end)
 describe("a member that joins in the middle of a fragmented message", function()
   it("discards the remaining fragments, whether regular or OOB", function()
     seeds.each(20, function(seed)
-      local c = counters.new { seed = seed, names = { "bob", "ann" }, filler = 100000,
-        write_delay = "100ms", with = { frag = { frag_size = "1kB" },
+      local c = counters.new { seed = seed, names = { "bob", "ann" },
+        with = { frag = { frag_size = "1kB" },
           nakack = { retransmission = seed % 2 == 0 and "nak" or "ack" } } }
       local rule = c.sim:drop { from = "ann", layer = "frag", index = 5 }
-      local result = c:get("bob", { timeout = "1min" })
-      c.sim:run "50ms"
       c.sim:spawn(function()
         c.members.ann:send(("x"):rep(20000), { oob = seed % 4 < 2 })
       end)
-      -- bob lacks one fragment of ann's message. Because he is waiting for a state, he acks the
-      -- fragments that he has without waiting for the message to be reassembled.
+      -- bob lacks one fragment of ann's message. He discards and so acks those that he has, which
+      -- gives him the digest that a JGroups coordinator would have.
       c.sim:run "20ms"
+      c.members.bob.frag:clear()
+      c.sim:run "1ms"
       c:join "cho"
       c.sim:run "300ms"
       assert(c.members.cho:view())
       c.sim:clear(rule)
+      c.sim:run "5s"
+      c.members.bob.frag:clear()
       c:quiesce()
-      assert(result.ok, result.code)
       assert(c.members.cho.frag.abandoned > 0ULL)
       assert.equal(0, tonumber(c.members.cho.frag.partials))
       assert.equal(0, tonumber(c.members.ann.nakack.retained))
-      c:check { "ann", "bob" }
     end)
   end)
 end)

@@ -17,7 +17,7 @@ end
 for _, mode in ipairs { "applied", "barrier" } do
   describe("a state transfer in mode " .. mode, function()
     local function new()
-      return state_group.new { with = { barrier = { max_buffered_bytes = "1kB" },
+      return state_group.new { with = {
         state_transfer = { mode = mode, max_buffered_bytes = "1kB" } } }
     end
 
@@ -28,7 +28,7 @@ for _, mode in ipairs { "applied", "barrier" } do
       g.sim:run "1s"
       g.ann:send(("x"):rep(5000))
       g.sim:run "390s"
-      assert.equal(1, g.bob.nakack.holds) -- The backpressure has not expired.
+      assert.is_true(g.ann.nakack.retained > 0) -- The backpressure has not expired.
       g.sim:run "410s"
       state_group.assert_transferred(g, first)
       state_group.assert_transferred(g, second)
@@ -182,7 +182,6 @@ describe("a state transfer that stalls for longer than nakack.hold_timeout", fun
       g.sim:run "1s"
       g.ann:send "after the limit"
       g.sim:run "9min"
-      assert.same({ 1, 0 }, { g.bob.nakack.holds, g.bob.nakack.hold_timeouts })
       assert.is_true(g.ann.nakack.retained > 0)
       g.sim:run "3min"
       state_group.assert_transferred(g, result)

@@ -384,19 +384,13 @@ describe("state request", function()
       local c = counters.new { names = ALL, with = { state_transfer = { mode = mode } } }
       local arrived, done
       c.members.cho:on("message", function(msg)
-        if msg.body == "nap" then neap.sleep "50ms" end
         if msg.body == "I am here" then arrived = true end
         while msg.body == "wait" and not arrived do neap.sleep "10ms" end
         done = done or msg.body == "wait"
       end)
-      c.members.bob:send "nap"
-      if mode == "applied" then c.members.ann:send("wait", { to = "cho" }) end
+      c.members.ann:send("wait", { to = "cho" })
       c.sim:run "10ms"
       local result = c:get("cho", { from = "ann", timeout = "1s" })
-      -- In barrier mode, cho's barrier layer now starts to buffer incoming messages. It still
-      -- passes up unicasts from the provider, ann.
-      c.sim:run "10ms"
-      if mode == "barrier" then c.members.ann:send("wait", { to = "cho" }) end
       c.sim:run "100ms"
       c.members.bob:send "I am here"
       c.sim:run "500ms"
