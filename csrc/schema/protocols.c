@@ -121,7 +121,7 @@ static const char *const fd_all_ext[] = {"probe", "reply", "report", "vouch", NU
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {"request", "digest", "chunk", "end", "refuse", "stored",
-  "chunk_ack", "cancel", "queued", "renew", NULL};
+  "chunk_ack", "cancel", "queued", "renew", "stalled", NULL};
 static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
 static const char *const settings[] = {

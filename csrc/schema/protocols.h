@@ -266,8 +266,11 @@ enum neap_state_type {
   NEAP_STATE_STORED = 6,
   NEAP_STATE_CHUNK_ACK = 7, /* The requester acks chunks, for flow control. */
   NEAP_STATE_CANCEL = 8,    /* The requester cancels the transfer. */
-  NEAP_STATE_QUEUED = 9,    /* The request is still waiting for its turn at the provider. */
-  NEAP_STATE_RENEW = 10,    /* The requester is still receiving multicasts; STORED will follow. */
+  NEAP_STATE_QUEUED = 9,    /* The request waits for its turn, or the provider is catching up. */
+  NEAP_STATE_RENEW = 10,    /* The requester is still receiving multicasts, or is flushing. */
+  /* The sender has waited for stall_timeout, and not because of the network. Its other unicasts
+   * do not count as progress of the transfer. */
+  NEAP_STATE_STALLED = 11,
 };
 
 /* JGroups STATE and STATE_SOCK, which stream the state. */

@@ -43,6 +43,22 @@ bool state_is_providing(const struct state_transfer *s)
   return p->step && !awaits_ack;
 }
 
+static void record_progress(struct provider *p)
+{
+  p->progress_at = neap_now(p->layer);
+  p->requester_has_stalled = p->stalled_sent = false;
+}
+
+/* Restarts an expired timer, and returns true, if the messages to or from the requester have been
+ * waiting behind something that made progress within `timeout`. */
+static bool extend_timeout(struct provider *p, struct neap_timer *timer, uint64_t timeout)
+{
+  if (p->requester_has_stalled) return false;
+  uint64_t idle = neap_now(p->layer) - state_delayed_at(p->shared, p->current.peer);
+  if (idle < timeout) neap_timer_start(p->layer, timer, timeout - idle);
+  return idle < timeout;
+}
+
 /* ---- Holds ---- */
 
 /* Keeps senders from purging the multicasts after `digest`, which the state requester still needs.
@@ -154,6 +170,12 @@ static void refuse_current(struct provider *p, int code, const char *reason)
 static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
+  /* A JGroups requester is sent nothing until the state is complete. */
+  bool has_sent = p->step >= (neap_peer_is_neap(p->current.peer) ? PROVIDE_READING : PROVIDE_ENDED);
+  if (has_sent && extend_timeout(p, timer, p->shared->params.hold_timeout)) {
+    set_hold(p, NULL); /* A renewal. */
+    return;
+  }
   p->shared->metrics.hold_timeouts++;
   refuse_current(p, NEAP_RESET, "the state provider's hold_timeout expired");
   state_update(p->shared);
@@ -165,6 +187,7 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
+  if (extend_timeout(p, timer, p->shared->params.stall_timeout)) return;
   refuse_current(
     p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
   state_update(p->shared);
@@ -271,13 +294,17 @@ static uint64_t next_request(const struct provider *p)
   return index;
 }
 
+static bool has_unacked_chunks(const struct provider *p)
+{
+  return p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
+         p->send_offset + p->send_window > p->send_limit;
+}
+
 /* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
  * runs only while chunks are unacknowledged and another requester is waiting. */
 void state_update_stall_timer(struct provider *p)
 {
-  bool has_unacked = p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
-                     p->send_offset + p->send_window > p->send_limit;
-  if (!has_unacked || (next_request(p) == p->queued && !p->shared->pause.paused))
+  if (!has_unacked_chunks(p) || (next_request(p) == p->queued && !p->shared->pause.paused))
     neap_timer_stop(&p->stall_timer);
   else if (!p->stall_timer.armed)
     neap_timer_start(p->layer, &p->stall_timer, p->shared->params.stall_timeout);
@@ -307,6 +334,7 @@ void state_serve_next(struct provider *p)
   p->queued--;
   for (uint64_t i = index; i < p->queued; i++) p->queue[i] = p->queue[i + 1];
   if (!++p->provide_id) p->provide_id = 1;
+  record_progress(p);
   start_request(p);
 }
 
@@ -343,23 +371,72 @@ static void remove_requests(struct provider *p, const struct neap_peer *peer)
   p->queued = kept;
 }
 
-static void schedule_queue_notice(struct provider *p)
+static void schedule_notices(struct provider *p)
 {
-  if (p->queued)
+  if (p->queued || p->step)
     neap_timer_reduce(
-      p->layer, &p->queue_timer, state_keepalive_interval(p->shared->params.stall_timeout));
+      p->layer, &p->notice_timer, state_keepalive_interval(p->shared->params.stall_timeout));
+}
+
+/* Returns true if the next view may be on its way: a flush is running, or the coordinator's
+ * multicasts, which precede its views, are arriving. */
+static bool is_receiving_view(const struct provider *p)
+{
+  uint64_t at = p->layer->view->members[0]->mcast_progress.received_at;
+  return p->shared->pause.in_flush ||
+         (at && neap_now(p->layer) - at < p->shared->params.stall_timeout / 4);
+}
+
+/* Returns a number that changes whenever the application has processed a multicast. */
+static uint64_t read_catch_up_mark(struct provider *p)
+{
+  struct neap_event query = NEAP_EVENT(get_digest);
+  const struct neap_digest *digest =
+    neap_ask_down(p->layer, &query) ? query.get_digest.digest : NULL;
+  uint64_t mark = -p->shared->unprocessed;
+  for (uint32_t i = 0; digest && i < digest->count; i++) mark += digest->entries[i].delivered;
+  neap_event_release(&query);
+  return mark;
+}
+
+/* Returns true if this member is advancing towards the point at which it can read its state. */
+static bool is_catching_up(struct provider *p)
+{
+  if (p->step == PROVIDE_AWAIT_VIEW) return is_receiving_view(p);
+  if (p->step != PROVIDE_AWAIT_DRAINED) return p->step == PROVIDE_DRAINING; /* Has its own limit. */
+  uint64_t before = p->catch_up_mark;
+  p->catch_up_mark = read_catch_up_mark(p);
+  return p->catch_up_mark != before;
+}
+
+/* Tells the current requester if this member is catching up, flushing or causing a stall. */
+static void notify_requester(struct provider *p)
+{
+  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = p->current.number};
+  if (is_catching_up(p)) {
+    record_progress(p);
+  } else if (!p->stalled_sent && !has_unacked_chunks(p) &&
+             neap_now(p->layer) - p->progress_at >= p->shared->params.stall_timeout) {
+    p->stalled_sent = true;
+    hdr.type = NEAP_STATE_STALLED;
+  } else if (p->stalled_sent || !p->shared->pause.in_flush) {
+    return;
+  }
+  state_send(p->shared, p->current.peer, hdr);
 }
 
 /* Tells the waiting requesters that their requests are still queued. The wait is finite, because
  * one side aborts the current transfer if it stalls. */
-static void on_queue_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
+  if (p->step && p->step < PROVIDE_ENDED) notify_requester(p);
   for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
     struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
-    if (neap_in_view(layer->view, r->peer)) state_send(p->shared, r->peer, hdr);
+    if (neap_in_view(layer->view, r->peer) || is_receiving_view(p))
+      state_send(p->shared, r->peer, hdr);
   }
-  schedule_queue_notice(p);
+  schedule_notices(p);
 }
 
 /* Queues or refuses a request. Borrows request.peer. */
@@ -384,7 +461,7 @@ static void add_request(struct provider *p, struct request request)
     neap_peer_ref(peer);
     p->queue[p->queued++] = request;
     state_serve_next(p);
-    schedule_queue_notice(p);
+    schedule_notices(p);
   }
 }
 
@@ -630,6 +707,7 @@ void state_provide_on_response_acked(struct provider *p, uint64_t provide_id)
 void state_provide_on_event(struct provider *p, struct neap_event *event)
 {
   if (!p->step || neap_event_key(event) != p->provide_id) return;
+  record_progress(p);
   if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && p->step == PROVIDE_AWAIT_APP) {
     on_read_begin(p, event->state_read_begin.digest);
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
@@ -666,8 +744,11 @@ void state_provide_on_msg(
     p->shared->metrics.stale++;
   } else if (hdr->type == NEAP_STATE_CANCEL) {
     abort_transfer(p);
-  } else if (hdr->type == NEAP_STATE_RENEW && p->hold_id) {
-    renew_hold(p);
+  } else if (hdr->type == NEAP_STATE_STALLED) {
+    p->requester_has_stalled = true;
+  } else if (hdr->type == NEAP_STATE_RENEW) {
+    if (p->hold_id) renew_hold(p);
+    if (p->current.mode == STATE_FLUSH) neap_timer_stop(&p->stall_timer);
   } else if (hdr->type == NEAP_STATE_STORED && p->step >= PROVIDE_READING) {
     release_hold(p);
     if (p->step == PROVIDE_ENDED) finish_request(p);
@@ -675,6 +756,7 @@ void state_provide_on_msg(
     if (hdr->bytes > p->send_offset || hdr->bytes + p->send_window <= p->send_limit) return;
     p->send_limit = hdr->bytes + p->send_window;
     neap_timer_stop(&p->stall_timer);
+    record_progress(p);
     state_notify(
       p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
   }
@@ -689,7 +771,7 @@ void state_provide_open(struct provider *p, struct state_transfer *shared)
   p->layer = &shared->layer;
   neap_timer_init(p->layer, &p->hold_timer, on_hold_timeout);
   neap_timer_init(p->layer, &p->stall_timer, on_stall_timeout);
-  neap_timer_init_background(p->layer, &p->queue_timer, on_queue_timer);
+  neap_timer_init_background(p->layer, &p->notice_timer, on_notice_timer);
   neap_timer_init(p->layer, &p->drain_timer, on_drain_timer);
   neap_timer_init(p->layer, &p->linger_timer, on_linger_timer);
 }
@@ -706,7 +788,7 @@ void state_provide_close(struct provider *p)
 /* Asserts the role's invariants. */
 void state_provide_check(const struct provider *p)
 {
-  NEAP_ASSERT(!p->queued || p->queue_timer.armed);
+  NEAP_ASSERT((!p->queued && !p->step) || p->notice_timer.armed);
   NEAP_ASSERT(p->drain_timer.armed == (p->step == PROVIDE_DRAINING));
   NEAP_ASSERT(!p->hold_id == !p->hold_timer.armed && !p->current.peer == !p->step);
   NEAP_ASSERT(p->linger_timer.armed == !!p->lingering_holds[0]);

@@ -44,6 +44,7 @@ enum { CONNECTION_RESETS_MAX = 8 };
 #define JGROUPS_RETRY_DELAY NEAP_MS(200)
 
 static void send_request(struct requester *r);
+static void record_progress(struct requester *r);
 static struct neap_peer *choose_provider(struct requester *r);
 
 static bool is_fetching(const struct requester *r)
@@ -358,8 +359,7 @@ static void send_request(struct requester *r)
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
   r->mode = neap_peer_is_neap(r->provider) ? (uint8_t)r->shared->params.mode : STATE_APPLIED;
   p->last_request_sent = ++r->number;
-  r->progress_at = neap_now(r->layer);
-  neap_timer_start(r->layer, &r->progress_timer, r->shared->params.stall_timeout);
+  record_progress(r);
   if (r->shared->pause.in_flush && r->mode != STATE_FLUSH) {
     r->step = FETCH_BLOCKED;
     return;
@@ -415,12 +415,35 @@ static void fail_over(struct requester *r, int code, const char *reason)
     fail(r, code, reason);
 }
 
+static void notify_provider(struct requester *r, enum neap_state_type type)
+{
+  state_send(r->shared, r->provider,
+    (struct neap_state_ext_hdr){.type = (uint8_t)type, .number = r->number});
+}
+
+static void renew_barrier(struct requester *r)
+{
+  if (r->mode == STATE_BARRIER && r->step > FETCH_CLOSING) close_barrier(r);
+}
+
 /* Restarts every timeout that limits the transfer at this member. */
 static void record_progress(struct requester *r)
 {
   r->progress_at = neap_now(r->layer);
-  neap_timer_start(r->layer, &r->progress_timer, r->shared->params.stall_timeout);
-  if (r->mode == STATE_BARRIER && r->step > FETCH_CLOSING) close_barrier(r);
+  r->provider_has_stalled = r->stalled_sent = false;
+  neap_timer_start(
+    r->layer, &r->progress_timer, state_keepalive_interval(r->shared->params.stall_timeout));
+  renew_barrier(r);
+}
+
+/* Returns the time for which neither the transfer nor anything ahead of it has advanced. */
+static uint64_t idle_time(const struct requester *r)
+{
+  /* A JGroups member sends no STALLED, so its other unicasts could prolong the wait for ever. */
+  bool may_be_delayed =
+    !r->provider_has_stalled && !r->end_received && neap_peer_is_neap(r->provider);
+  uint64_t delayed_at = may_be_delayed ? state_delayed_at(r->shared, r->provider) : 0;
+  return neap_now(r->layer) - neap_max(r->progress_at, delayed_at);
 }
 
 /* True if the local application must act next, so that another provider would not help. */
@@ -448,16 +471,27 @@ static void on_provider_stalled(struct requester *r)
   fail_over(r, NEAP_TIMEOUT, reason);
 }
 
-/* Gives up on a provider that has kept this member waiting for stall_timeout. */
-static void on_progress_timeout(struct neap_layer *layer, struct neap_timer *timer)
+/* Gives up on a provider that has kept this member waiting for stall_timeout. If the local
+ * application has caused such a stall instead, tells the provider. */
+static void on_progress_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct requester *r = ((struct state_transfer *)layer)->requester;
+  uint64_t timeout = r->shared->params.stall_timeout, interval = state_keepalive_interval(timeout);
+  neap_timer_start(layer, timer, interval);
   /* A flush has its own timeout, after which it suspects the members that hold it up. */
-  if (awaits_application(r) || r->step < FETCH_REQUESTED)
-    neap_timer_start(layer, timer, r->shared->params.stall_timeout);
-  else
+  if (r->step < FETCH_REQUESTED) return;
+  if (awaits_application(r)) {
+    if (r->stalled_sent || r->end_received || neap_now(layer) - r->progress_at < timeout) return;
+    r->stalled_sent = true;
+    notify_provider(r, NEAP_STATE_STALLED);
+  } else if (idle_time(r) >= timeout) {
     on_provider_stalled(r);
-  state_update(r->shared);
+    state_update(r->shared);
+  } else {
+    neap_timer_reduce(layer, timer, timeout - idle_time(r));
+    if (idle_time(r) < interval) renew_barrier(r);
+    if (r->shared->pause.in_flush) notify_provider(r, NEAP_STATE_RENEW);
+  }
 }
 
 /* True if `report` lists the link between this member and `peer`. Either end may report it. */
@@ -482,7 +516,7 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
   if (involves_self) r->silent_link_until = now + report->timeout / 2;
   if (r->fixed_provider || awaits_application(r) || !lists_link(r, report, r->provider)) return;
   /* A congested link can lose probes and still carry the state. The fraction is a guess. */
-  if (now - r->progress_at < report->timeout / 4) return;
+  if (idle_time(r) < report->timeout / 4) return;
   for (uint32_t i = 0; i < view->count; i++) {
     if (!is_candidate(r, view->members[i]) || lists_link(r, report, view->members[i])) continue;
     for (uint32_t k = 0; k < i; k++) /* Skip the older candidates, whose links are silent too. */
@@ -742,8 +776,7 @@ static void on_replay_advanced(struct requester *r)
   record_progress(r);
   if (now - r->renewed_at < state_keepalive_interval(r->shared->params.hold_timeout)) return;
   r->renewed_at = now;
-  state_send(r->shared, r->provider,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_RENEW, .number = r->number});
+  notify_provider(r, NEAP_STATE_RENEW);
 }
 
 /* Sends STORED, so that the provider lets the senders purge the replayed multicasts. */
@@ -751,8 +784,7 @@ static void on_replay_caught_up(struct requester *r)
 {
   r->caught_up = true;
   release_own_hold(r);
-  state_send(r->shared, r->provider,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_STORED, .number = r->number});
+  notify_provider(r, NEAP_STATE_STORED);
   install_if_complete(r);
 }
 
@@ -828,6 +860,11 @@ void state_fetch_on_msg(
   bool is_current = is_fetching(r) && m->from == r->provider && hdr->number == r->number;
   bool reading =
     is_current && r->step > FETCH_REQUESTED && r->step < FETCH_INSTALLING && !r->end_received;
+  if (is_current && hdr->type == NEAP_STATE_STALLED) {
+    r->provider_has_stalled = true;
+    neap_msg_free(m);
+    return;
+  }
   if (is_current) record_progress(r);
   if (reading && hdr->type == NEAP_STATE_CHUNK) {
     if (r->step == FETCH_READING)
@@ -960,7 +997,7 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
 {
   r->shared = shared;
   r->layer = &shared->layer;
-  neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timeout);
+  neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timer);
   neap_timer_init(r->layer, &r->retry_timer, on_retry_timer);
 }
 

@@ -67,10 +67,12 @@ struct requester {
   /* Chunks of state that arrived before the application was told to expect them. They are passed to
    * the application when the transfer reaches FETCH_READING. */
   struct neap_batch early_chunks;
-  struct neap_timer progress_timer; /* Fires after stall_timeout without progress. */
+  struct neap_timer progress_timer; /* Checks periodically for a stall. */
   uint64_t silent_link_until;       /* Until then, one of this member's links counts as silent. */
-  uint64_t progress_at; /* When progress_timer was last restarted because of progress. */
-  uint64_t renewed_at;  /* When the digest arrived or RENEW was last sent. */
+  uint64_t progress_at;             /* When the transfer itself last advanced. */
+  /* Since then, STALLED has arrived from the provider, or has been sent to it. */
+  bool provider_has_stalled, stalled_sent;
+  uint64_t renewed_at; /* When the digest arrived or RENEW was last sent. */
 
   /* With a JGroups provider */
   /* This member's digest when it made the request. It holds the later multicasts until they have

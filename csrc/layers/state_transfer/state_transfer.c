@@ -38,7 +38,12 @@
  *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
- * requesters that wait for their turn.
+ * requesters that wait for their turn, or for it to catch up. A flush holds back unicasts and has
+ * its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
+ *
+ * Each message of the protocol can wait behind any amount of other unicasts, so their progress
+ * (core/peer.h) counts too. They must not hide a stuck application, however. A member that is
+ * itself the cause of a stall therefore sends STALLED, after which they no longer count.
  *
  * Chunks are not numbered, so a transfer must complete within one unicast connection. It restarts
  * if the connection is reset or expires.
@@ -84,7 +89,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     NEAP_S(3600), .live = NEAP_NOW,
     .doc = "The state provider prevents the purging of multicasts that are newer than the state "
            "it sent, until the requester has them. If the requester receives none of them for "
-           "this long, it must restart the transfer."},
+           "this long, and no unicasts move between the two, it must restart the transfer."},
   {NEAP_PARAM, "jgroups_hold_time", AT(shared.params.jgroups_hold_time), "ns", NEAP_S(5),
     NEAP_MS(1), NEAP_S(3600), .live = NEAP_TICK,
     .doc = "A JGroups member does not report when it has the multicasts that are newer than the "
@@ -100,8 +105,10 @@ static const struct neap_attr state_transfer_attrs[] = {
     NEAP_S(86400), .live = NEAP_TICK, .visibility = NEAP_COMMON,
     .doc = "Time without progress after which a requester turns to the next provider, or fails "
            "if none is left. A provider aborts a stalled transfer after this time if other "
-           "requesters are waiting. A JGroups provider shows no progress, so its whole state "
-           "must arrive within this time."},
+           "requesters are waiting. Other unicasts between the two members count as progress, "
+           "because the transfer may be waiting behind them, until one reports that its "
+           "application has been stuck for this time. A JGroups provider cannot report that, so "
+           "its whole state must arrive within this time."},
   {NEAP_PARAM, "max_buffered_bytes", AT(shared.params.max_buffered_bytes), "bytes", 8000000, 1000,
     (uint64_t)1 << 40, .live = NEAP_NOW,
     .doc = "Number of multicast bytes that the requester buffers during a transfer without "
@@ -215,6 +222,14 @@ bool state_is_transitional(const struct state_transfer *s, const struct neap_pee
   for (uint32_t i = 0; i < view->transitional_count; i++)
     if (view->transitional[i] == peer) return true;
   return false;
+}
+
+/* Returns the last time at which a message to or from `peer` may have been waiting for something
+ * that made progress: a flush or other unicasts. */
+uint64_t state_delayed_at(const struct state_transfer *s, const struct neap_peer *peer)
+{
+  if (s->pause.in_flush) return neap_now(&s->layer);
+  return neap_max(s->pause.flushed_at, neap_progress_at(peer->ucast_progress));
 }
 
 /* An annotation holds the provider's address and the transfer number (u32). */
@@ -343,6 +358,13 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
   case NEAP_STATE_REFUSE:
     state_fetch_on_msg(s->requester, m, &hdr);
     return;
+  case NEAP_STATE_STALLED: /* A member has only one role at a time. */
+    if (state_is_fetching(s)) {
+      state_fetch_on_msg(s->requester, m, &hdr);
+      return;
+    }
+    state_provide_on_msg(s->provider, m, &hdr);
+    break;
   case NEAP_STATE_REQUEST:
     state_provide_on_request(s->provider, m, &hdr);
     break;
@@ -457,6 +479,7 @@ static enum neap_verdict state_transfer_event(
     break;
   case NEAP_EVENT_UNBLOCK:
     s->pause.in_flush = false;
+    s->pause.flushed_at = neap_now(layer);
     state_fetch_on_flush(s->requester);
     break;
   case NEAP_EVENT_END_OF_VIEW:

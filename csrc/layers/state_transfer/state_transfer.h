@@ -68,6 +68,7 @@ struct state_pause {
   bool paused;
   bool in_flush;           /* block has arrived from below, and unblock has not. */
   bool app_blocked;        /* block was passed up, and unblock was not. */
+  uint64_t flushed_at;     /* When the last unblock arrived. */
   uint64_t delivered_view; /* Number of the last view that was passed up. */
   struct neap_queue deferred;
   uint64_t deferred_views; /* Number of views in `deferred`. */
@@ -116,6 +117,7 @@ static inline uint64_t state_keepalive_interval(uint64_t timeout)
 void state_notify(struct state_transfer *s, struct neap_event event);
 void state_update(struct state_transfer *s);
 bool state_is_transitional(const struct state_transfer *s, const struct neap_peer *peer);
+uint64_t state_delayed_at(const struct state_transfer *s, const struct neap_peer *peer);
 void state_annotate(struct state_transfer *s, const struct neap_peer *provider, uint32_t number);
 struct neap_peer *state_read_annotation(
   const struct state_transfer *s, const struct neap_annotation *annotation, uint32_t *number);

@@ -343,7 +343,7 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
     and view.members[#view.members] == name and view.coordinator ~= observer.name
   local advice = "wait for the transfer, or give synchronous sends a longer timeout"
   if channel and snapshot:read(channel, "state_transfer", "backpressure") then
-    advice = ("wait for the transfer, or raise state_transfer.max_buffered_bytes at %s"):format(name)
+    advice = "wait for the transfer, or raise state_transfer.max_buffered_bytes at " .. name
   end
   if provider then
     add_fault(findings, "state transfer", advice,

@@ -154,6 +154,84 @@ describe("a state transfer over a slow link", function()
   end)
 end)
 
+describe("a state transfer behind other data", function()
+  local function new(stack, mode)
+    local g = state_group.new { stack = stack, mtu = "1472B", with = {
+      barrier = { max_close_time = "3s" }, nakack = { hold_timeout = "4s" },
+      gms = { hold_timeout = "4s" },
+      state_transfer = { mode = mode, stall_timeout = "3s", hold_timeout = "3s" } } }
+    g.sim:set { capacity = "125kB", queue = "16kB" }
+    return g
+  end
+
+  local function expect_one_request(g, result)
+    g:run_until(function() return result.code ~= "get_state has not returned" end, "1s", 200)
+    state_group.assert_transferred(g, result)
+    assert.same({ 1, 0 }, { g.cho.state_transfer.requests_sent, g.ann.nakack.hold_timeouts })
+  end
+
+  for _, case in ipairs { { "state", "applied" }, { "state", "barrier" }, { "total", "flush" } } do
+    local stack, mode = unpack(case)
+    for _, link in ipairs { { "ann", "cho" }, { "cho", "ann" } } do
+      for _, is_midway in ipairs { false, true } do
+        it(("waits for the unicasts of %s %s, in mode %s"):format(link[1],
+          is_midway and "midway" or "at the start", mode), function()
+          local g = new(stack, mode)
+          serve_slowly(g.ann, "10ms")
+          local result = is_midway and state_group.get(g, "cho")
+          g:run "200ms"
+          g[link[1]]:send(("x"):rep(1500000), { to = link[2] })
+          expect_one_request(g, result or state_group.get(g, "cho"))
+        end)
+      end
+    end
+
+    it("does not take unicasts for the progress of a stuck provider, in mode " .. mode, function()
+      local g = new(stack, mode)
+      serve_slowly(g.ann, "1h")
+      g.sim:spawn(function()
+        while g.ann:send("chat", { to = "cho" }) do neap.sleep "100ms" end
+      end)
+      local result = state_group.get(g, "cho")
+      state_group.assert_transferred(g, result)
+      assert.equal("bob", result.code.from)
+    end)
+
+    it("does not take unicasts for the progress of a stuck requester, in mode " .. mode, function()
+      local g = new(stack, mode)
+      g.cho.barrier.max_close_time = 0
+      g.cho:on("state", { chunk = function() neap.sleep "1h" end })
+      g.sim:spawn(function()
+        while g.cho:send("chat", { to = "ann" }) do neap.sleep "100ms" end
+      end)
+      state_group.get(g, "cho")
+      g:run "1s"
+      state_group.assert_transferred(g, state_group.get(g, "bob", { from = "ann" }))
+    end)
+  end
+
+  for _, name in ipairs { "ann", "cho" } do
+    it("waits for a flush that holds back the unicasts to " .. name, function()
+      local g = new("vsync", "flush")
+      serve_slowly(g.ann, "50ms")
+      local result = state_group.get(g, "cho")
+      g:run "500ms"
+      local rule = g:drop_flush("ready", "bob", name)
+      g.sim:spawn(function() g.bob:flush_group() end)
+      g:run "8s"
+      g.sim:clear(rule)
+      expect_one_request(g, result)
+    end)
+  end
+
+  it("waits for a provider whose application is catching up", function()
+    local g = new("total", "flush")
+    g.ann:on("message", function() neap.sleep "100ms" end)
+    g:send("bob", 1, 100):run "200ms"
+    expect_one_request(g, state_group.get(g, "cho"))
+  end)
+end)
+
 describe("the barrier of a state transfer", function()
   it("cannot be opened by the application", function()
     local g = state_group.new { with = { state_transfer = { mode = "barrier" } } }

@@ -53,7 +53,9 @@ for _, stack in ipairs { "state", "total" } do
         g.sim:kill "ann"
         g.sim:run "15s"
         assert.equal(1, #g.founders)
-        for n = 1, count do assert.equal("m" .. n == g.founders[1] and 0 or 1, g.sizes["m" .. n]) end
+        for n = 1, count do
+          assert.equal("m" .. n == g.founders[1] and 0 or 1, g.sizes["m" .. n])
+        end
         assert(g.views <= 8 + 3 * count, g.views)
       end)
     end

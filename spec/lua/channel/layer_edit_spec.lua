@@ -482,7 +482,9 @@ describe("changing layers during a state transfer", function()
   it("aborts the transfer, and loses or repeats nothing, if one is the closed barrier", function()
     local result = transfer(3, "barrier", function(members)
       local bob = members.bob
-      if bob.barrier and bob.barrier.buffered > 0 then assert(bob.stack:remove "barrier") end
+      if bob.barrier and bob.state_transfer.buffered > 0 then
+        assert(bob.stack:remove "barrier")
+      end
     end)
     assert.is_string(result.code)
   end)
