@@ -125,7 +125,10 @@ end
 local function complete(covered, row, random)
   local open, total = {}, 0
   for a = 1, #DIMENSIONS do
-    if not row[a] then table.insert(open, random:between(1, #open + 1), a) end
+    if not row[a] then
+      local position = random:between(1, #open + 1)
+      table.insert(open, position, a)
+    end
   end
   for _, a in ipairs(open) do
     local size, best, most = #DIMENSIONS[a], nil, -1
