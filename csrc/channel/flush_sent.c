@@ -6,7 +6,8 @@
  * unicast stream needs a request if it has messages that have not been confirmed yet.
  *
  * Invariant: the timer of a confirmation with a deadline is running while one of its requests waits
- * to start. A request that has started is timed by the rsvp layer, which restarts the timeout while data moves. */
+ * to start. A request that has started is timed by the rsvp layer, which restarts the timeout
+ * while data moves. */
 
 #include "base/minmax.h"
 #include "base/text.h"

@@ -289,7 +289,8 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     t->metrics.dropped_no_address++;
     return;
   }
-  /* Other multicasts must not go to the seeds with one that is meant for them, and other unicasts must not overtake a send queue. */
+  /* Other multicasts must not go to the seeds with one that is meant for them, and other
+   * unicasts must not overtake a send queue. */
   bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS) ||
                (m->marks & NEAP_EXPEDITED && t->layer.stack->transport.over_streams);
   if (alone && b->slab) packet_send(t, b);

@@ -9,8 +9,8 @@
  * full queue drops whole frames. A connection that ends takes its buffered bytes with it, so the
  * layers above must still retransmit. The end of a connection raises no suspicion.
  *
- * In a long queue, multicasts and unicasts take turns, so that neither waits behind megabytes of the
- * other, and expedited packets go first. This is start-time fair queueing (Goyal et al., 1996).
+ * In a long queue, multicasts and unicasts take turns, so that neither waits behind megabytes of
+ * the other. This is start-time fair queueing (Goyal et al., 1996). Expedited packets go first.
  *
  * A route writes to its "active" connection. It may also have a "spare" one, which it only reads.
  *

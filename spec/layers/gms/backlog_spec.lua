@@ -21,7 +21,7 @@ describe("gms with a backlog", function()
       assert(g.ann:send(BACKLOG, { to = "bob" }))
       g:run "1s"
       g.ann.gms:suspect "cho"
-      g:kill("cho"):wait({ "ann", "bob" }, 4e9)
+      g:kill("cho"):wait({ "ann", "bob" }, stack == "tcp" and 3e9 or 1e9)
       assert.same({}, g.bodies.bob)
       g:run_until(function() return #g.bodies.bob == 2 end, "100ms")
     end)
@@ -52,7 +52,7 @@ describe("gms with a backlog", function()
   end)
 
   it("keeps a joiner while a view ack waits behind unicasts", function()
-    form("lan", { gms = { hold_timeout = "2s" }, fd_all = { timeout = "3s" } })
+    form("tcp", { gms = { hold_timeout = "2s" }, fd_all = { timeout = "3s" } })
     assert(g.bob:send(BACKLOG, { to = "ann" }))
     g:run("200ms"):join "dan"
     g:run_until(function() return g.bodies.ann[1] end, "100ms")
