@@ -41,6 +41,9 @@ enum neap_flag {
   NEAP_RSVP_NB = 256,       /* Like NEAP_RSVP, but the sender does not wait. */
   NEAP_SKIP_BARRIER = 1024, /* Passes a closed barrier. */
   NEAP_SERIALIZED = 2048,   /* The body is a Java value; see wire/object.h. */
+  /* Not a flag of JGroups. The message is a retransmission for Neap members, whose reliable layer
+   * clears the flag. It tells a lost message from a late one; see reliable/repair.h. */
+  NEAP_REPAIR = 8192,
   /* Not a flag of JGroups. The message belongs to remote inspection (lua/neap/debug/remote.lua),
    * which traces and packet buffers omit. */
   NEAP_INSPECTION = 16384,

@@ -1,26 +1,29 @@
 /* The congestion controller, which decides how many bytes may be in flight to one receiver. It does
  * no I/O: reliable/pacer.h measures each round trip and enforces the window.
  *
- * The window starts at ten packets, doubles each round until the first loss, and then grows by one
- * packet per round. In mode `aimd`, loss halves it (RFC 9002). That wastes most of a path with
- * random loss or a short queue, so mode `auto` also estimates what the path holds without queueing:
+ * The window starts at ten packets and doubles each round until the first congestion. In mode
+ * `aimd`, any loss then halves it, and it grows by one packet per round (RFC 9002).
  *
- *     capacity = window * fraction delivered * minimum RTT / current RTT
+ * That wastes most of a path with random loss. Delay cannot tell such loss from an overflow, because
+ * jitter and busy hosts raise it as a queue does. Mode `auto` therefore tests the path: congestion
+ * ends when the sender slows down, while random loss and jitter stay.
  *
- *     loss, RTT raised   A queue overflowed. The window falls to the capacity, but at most by half,
- *                        which drains the queue (TCP Westwood, Mascolo et al. 2001).
- *     loss, RTT normal   The loss is taken as random (TCP Veno, Fu and Liew 2003). The window
- *                        becomes 1.25 * capacity, so it shrinks only above 20 % loss.
- *     no loss            The window rises to at least 1.25 * capacity. A loss of much less than a
- *                        packet counts as none.
+ *              loss above random_loss                the loss stays, with a raised RTT
+ *     GROW  ---------------------------->  DRAIN  <----------------------------------+
+ *      ^ ^                                 | | |                                     |
+ *      | +---- the loss ends: congestion --+ | +-------------------------------------+
+ *      +------ it stays, or had ended by ----+
+ *              itself: undo the reduction
  *
- * While the RTT is raised, and for some rounds after a large overflow, the capacity does not raise
- * the window. In both modes, a loss of over 75 % counts as an outage and restarts slow start.
+ * Loss that stays becomes the new random_loss, and the RTT the new base_rtt. Loss that ends before
+ * the reduction can have taken effect was a burst or an outage. After congestion, the window grows
+ * back to the capacity that was found, and then faster the further it gets beyond it.
  *
- * A short or moderate delay does not shrink the window, because a busy host looks the same as a
- * queue. If the RTT stays raised by hundreds of milliseconds for a second, the window falls
- * to the capacity, before a deep queue delays the membership protocols. The minimum RTT is then
- * measured again, because the route may have changed (compare ProbeRTT in BBR).
+ * Source: the loss threshold is that of BBR (draft-ietf-ccwg-bbr). Growth and undoing follow CUBIC
+ * (RFC 9438, sections 4.5 and 4.9), and the capacity is estimated as in TCP Westwood.
+ *
+ * A short or moderate delay does not shrink the window. If the RTT stays raised by hundreds of
+ * milliseconds for a second, the queue is drained before it delays the membership protocols.
  *
  * Many senders can overflow a queue with a few packets each. The window can then fall below
  * NEAP_MIN_FLIGHT_PACKETS, where it only sets the pacing rate (as in Swift, Kumar et al. 2020).
@@ -43,14 +46,20 @@ enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
 /* Sizes are in bytes and times in nanoseconds. */
 struct neap_congestion {
   uint64_t window;
-  /* The window of the previous round. The data that a round reports on was sent under it. Basing
-   * decisions on it keeps one overflow from reducing the window twice. */
+  /* The window of the previous round. The data that a round reports on was sent under it. */
   uint64_t previous_window;
-  uint64_t threshold;           /* Below this size the window doubles (slow start). */
-  uint64_t min_rtt, min_rtt_at; /* The lowest RTT, or 0, and when it was last confirmed. */
-  uint64_t delayed_since;       /* Since when the RTT has been far above the minimum, or 0. */
-  uint32_t cautious_rounds;     /* Rounds for which the window grows by only one packet. */
-  bool is_congested;            /* The latest loss was probably an overflow. */
+  uint64_t capacity;  /* The largest window without congestion; 0 if unknown (slow start). */
+  double random_loss; /* The fraction that is lost without congestion. */
+  uint64_t base_rtt;  /* The mean RTT without a queue, which includes jitter; 0 if unknown. */
+  /* The number of rounds in state DRAIN, or 0, and the values that undoing it restores. */
+  struct {
+    uint32_t rounds;
+    uint64_t window, capacity;
+  } drain;
+  /* The window and the mean RTT when delay last began to slow the growth, or 0. */
+  uint64_t slowed_window, slowed_rtt;
+  uint64_t delayed_since; /* Since when the RTT has been far above base_rtt, or 0. */
+  bool is_congested;      /* The latest loss was probably an overflow. */
 };
 
 struct neap_congestion_limits {
@@ -62,6 +71,7 @@ struct neap_congestion_limits {
 struct neap_congestion_round {
   uint64_t now;
   uint64_t sent, lost;    /* lost <= sent */
+  uint64_t flight;        /* The bytes sent per RTT. */
   uint64_t rtt, mean_rtt; /* The lowest sample of the round, and the mean; not 0. */
   bool may_grow;          /* The sender has use for a larger window. */
 };

@@ -4,6 +4,8 @@
 
 #include "base/minmax.h"
 
+#include <math.h>
+
 /* A burst lasts this long at the pacing rate, or has BURST_PACKETS if that is more. Shorter bursts
  * would defeat batching, and timers are not more precise on a busy host. */
 #define BURST_TIME NEAP_MS(1)
@@ -30,7 +32,10 @@
 
 enum {
   SILENT_TIMEOUTS = 4,
-  MAX_BACKOFF = 8, /* Doublings of the probe timeout; enough to reach MAX_TIMEOUT. */
+  MAX_BACKOFF = 1024, /* Enough to reach MAX_TIMEOUT. */
+  /* A window may grow to this size without being used. A sender that is not limited by it probes
+   * twice per window, so its receivers report on fewer than one in 20 packets. */
+  QUIET_WINDOW_PACKETS = 64,
   BURST_PACKETS = 4,
   /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
@@ -99,9 +104,11 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   }
   p->window = neap_min(p->window, window);
   p->rtt = neap_max(p->rtt, path->recent_rtt);
+  double delivered = 1 - path->congestion.random_loss; /* Reports are assumed to fare the same. */
+  p->answer_rate = fmin(p->answer_rate, delivered * delivered);
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
-  /* An RTT far above the minimum comes from a stall, or from a queue that can absorb bursts. */
-  uint64_t rtt = neap_min(path->recent_rtt, 2 * path->congestion.min_rtt);
+  /* An RTT far above the base comes from a stall, or from a queue that can absorb bursts. */
+  uint64_t rtt = neap_min(path->recent_rtt, 2 * path->congestion.base_rtt);
   if (path->congestion.window < window) { /* Only the rate can enforce so small a window. */
     window = path->congestion.window;
     rtt = path->recent_rtt;
@@ -122,6 +129,7 @@ static void follow_paths(struct neap_pacer *p)
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
   p->ns_per_byte = 0;
+  p->answer_rate = 1;
   for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
     if (!is_silent(p, path)) follow_path(p, path);
@@ -135,8 +143,9 @@ static void follow_paths(struct neap_pacer *p)
   }
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
+  p->max_probe_step = neap_min(p->window / 2, p->max_window / 4) + 1;
   p->probe_step = neap_max(p->window / probes, preferred_probe_step(p));
-  p->probe_step = neap_min(p->probe_step, neap_min(p->window / 2, p->max_window / 4)) + 1;
+  p->probe_step = neap_min((uint64_t)((double)p->probe_step * p->answer_rate), p->max_probe_step);
 }
 
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
@@ -167,6 +176,7 @@ bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
   probe->sent = neap_read_u64(&r);
   probe->common = neap_read_u64(&r);
   probe->rtt = neap_read_u64(&r);
+  probe->repairs = neap_read_u64(&r);
   probe->received = neap_read_u64(&r);
   return true;
 }
@@ -179,6 +189,7 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   neap_write_u64(&w, probe->sent);
   neap_write_u64(&w, probe->common);
   neap_write_u64(&w, probe->rtt);
+  neap_write_u64(&w, probe->repairs);
   neap_write_u64(&w, probe->received);
   neap_msg_init_body(m, body, sizeof body);
 }
@@ -186,7 +197,8 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
   uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
-  return neap_min(p->timeout << p->backoff, max);
+  double timeout = (double)p->timeout * p->answer_rate * p->backoff;
+  return neap_min(neap_max((uint64_t)timeout, MIN_TIMEOUT), max);
 }
 
 static void send_probe(struct neap_pacer *p)
@@ -194,30 +206,33 @@ static void send_probe(struct neap_pacer *p)
   uint64_t now = neap_now(p->layer);
   struct neap_msg *m = p->ops->new_probe(p);
   neap_probe_write(
-    &(struct neap_probe){.time = now, .sent = p->sent, .common = p->common, .rtt = p->rtt}, m);
+    &(struct neap_probe){
+      .time = now, .sent = p->sent, .common = p->common, .rtt = p->rtt, .repairs = p->repairs_sent},
+    m);
   neap_pass_down_msg(p->layer, m);
   for (struct neap_path *path = p->paths; path; path = path->next) {
     if (!path->awaited_since) path->awaited_since = now;
-    path->round.window_used |= p->sent - path->cleared >= window_of(p, path) / 2;
+    path->round.window_used |= p->was_limited && p->sent - path->cleared >= window_of(p, path) / 2;
   }
   p->probed = p->sent;
+  p->was_limited = neap_pacer_has_backlog(p);
   p->quiet_since = now;
   neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
 }
 
-void neap_pacer_probe(struct neap_pacer *p)
+static uint64_t probe_step(const struct neap_pacer *p)
 {
-  if (p->paths) send_probe(p);
+  return p->was_limited ? p->probe_step : p->max_probe_step;
 }
 
 static bool is_probe_due(const struct neap_pacer *p)
 {
-  return p->sent - p->probed >= p->probe_step && p->paths;
+  return p->sent - p->probed >= probe_step(p) && p->paths;
 }
 
 static bool needs_report(const struct neap_pacer *p)
 {
-  return p->paths && (neap_pacer_has_backlog(p) || p->sent - p->cleared >= p->probe_step);
+  return p->paths && (neap_pacer_has_backlog(p) || p->sent - p->cleared >= probe_step(p));
 }
 
 static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -228,7 +243,8 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
     neap_timer_start(layer, timer, probe_timeout(p));
     return;
   }
-  if (p->backoff < MAX_BACKOFF) p->backoff++;
+  /* A timeout says the less about the path, the more probes it loses anyway. */
+  p->backoff = fmin(p->backoff * (1 + p->answer_rate), MAX_BACKOFF);
   send_probe(p);
 }
 
@@ -257,7 +273,11 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
     .sent = excess(expected, path->round.expected),
     .rtt = path->round.rtt,
     .mean_rtt = path->round.rtt_sum / path->round.samples,
-    .may_grow = path->round.window_used || path->congestion.window < 2 * preferred_probe_step(p)};
+    .may_grow = path->round.window_used ||
+                path->congestion.window <
+                  neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p))};
+  uint64_t duration = neap_max(round.now - path->round.start, round.mean_rtt);
+  round.flight = (uint64_t)((double)round.sent * (double)round.mean_rtt / (double)duration);
   /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
   if (path->round.start && report->received >= path->round.received) {
     uint64_t received = report->received - path->round.received + path->surplus;
@@ -298,7 +318,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   path->cleared = report.sent;
   uint64_t edge = p->edge;
   follow_paths(p);
-  if (p->cleared > cleared || p->edge > edge) p->backoff = 0;
+  if (p->cleared > cleared || p->edge > edge) p->backoff = 1;
   neap_pacer_run(p);
   return true;
 }
@@ -346,6 +366,7 @@ static void send_repair(struct neap_pacer *p)
   struct neap_msg *m = neap_batch_pop(&p->repairs);
   uint64_t size = neap_pacer_size(m->len, 1);
   count_sent(p, size);
+  p->repairs_sent++;
   p->quiet_since = neap_now(p->layer);
   /* Record which receivers should report these bytes. None does if the message is retransmitted on
    * behalf of another member, because receivers count bytes by original sender. */
@@ -397,14 +418,11 @@ void neap_pacer_run(struct neap_pacer *p)
     if (size && p->repairs.first)
       send_repair(p);
     else if (p->queue.first && (size || is_control(p->queue.first)) && receive_window(p))
-      send_queued(p, p->paths ? neap_min(size, excess(p->probed + p->probe_step, p->sent)) : size);
+      send_queued(p, p->paths ? neap_min(size, excess(p->probed + probe_step(p), p->sent)) : size);
     else
       break;
   }
-  if (p->repairs.first)
-    p->repairs_due = UINT64_MAX;
-  else if (p->repairs_due == UINT64_MAX)
-    p->repairs_due = neap_now(p->layer) + p->rtt;
+  p->was_limited |= neap_pacer_has_backlog(p);
   if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
@@ -440,7 +458,7 @@ void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
     return;
   }
   if (neap_now(p->layer) - p->quiet_since > QUIET_TIME + p->timeout) expire_quiet_data(p);
-  if (!neap_pacer_has_backlog(p) && size <= p->probe_step && size <= budget(p)) {
+  if (!neap_pacer_has_backlog(p) && size <= probe_step(p) && size <= budget(p)) {
     count_common(p, size);
     p->ops->transmit(p, batch);
     if (is_probe_due(p)) neap_pacer_run(p);
@@ -456,20 +474,10 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p)
   return batch_size(&p->repairs) < neap_max(2 * p->window, MIN_BACKLOG);
 }
 
-uint64_t neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
+void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
 {
+  m->marks |= NEAP_RETRANSMITTED;
   neap_batch_push(&p->repairs, m);
-  return p->sent + batch_size(&p->repairs);
-}
-
-bool neap_pacer_is_pending(
-  const struct neap_pacer *p, const struct neap_path *path, uint64_t position)
-{
-  if (position > p->sent) return p->repairs.first != NULL;
-  if (!path || !path->peer || position <= path->cleared || is_silent(p, path)) return false;
-  if (neap_now(p->layer) <= p->repairs_due) return true;
-  /* Otherwise, only trust `cleared` if a report is about to advance it. */
-  return p->probe_timer.armed && (p->queue.first || position <= p->probed);
 }
 
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,
@@ -497,6 +505,7 @@ void neap_pacer_init(
 {
   p->layer = layer;
   p->ops = ops;
+  p->backoff = 1;
   neap_timer_init(layer, &p->probe_timer, on_probe_timer);
   neap_timer_init(layer, &p->pacing_timer, on_pacing_timer);
 }
@@ -512,6 +521,7 @@ void neap_pacer_configure(struct neap_pacer *p, enum neap_congestion_mode mode, 
 void neap_pacer_clear(struct neap_pacer *p)
 {
   neap_batch_free(&p->queue);
+  p->repairs_sent += p->repairs.count; /* They count as lost. */
   neap_batch_free(&p->repairs);
   p->queued_charge = 0;
   neap_timer_stop(&p->probe_timer);

@@ -44,6 +44,7 @@ struct neap_probe {
   uint64_t sent;     /* Total bytes sent before the probe. */
   uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
+  uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
 };
 
@@ -67,7 +68,8 @@ struct neap_path {
     uint64_t direct, expected, received; /* Byte totals at the start; see end_round(). */
     uint64_t rtt;                        /* The lowest sample. */
     uint64_t rtt_sum, samples;
-    bool window_used; /* At least half of the window was in flight when a probe was sent. */
+    /* At least half of the window was in flight when a probe was sent, and messages waited. */
+    bool window_used;
   } round;
 };
 
@@ -103,16 +105,18 @@ struct neap_pacer {
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
-  /* When the retransmissions that had to wait can have been answered; UINT64_MAX while any wait. */
-  uint64_t repairs_due;
-  uint32_t backoff; /* Number of probe timeouts without progress. */
+  uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */
+  double backoff;   /* Factor by which timeouts without progress have raised the probe timeout. */
+  bool was_limited; /* A message has had to wait since the last probe. */
 
   /* Derived from the paths. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rtt, timeout;           /* The highest of any path. */
-  uint64_t probe_step;             /* Bytes between probes. */
+  uint64_t probe_step;             /* Bytes between probes while messages have to wait. */
+  uint64_t max_probe_step;         /* The same while they do not. */
+  double answer_rate;              /* The fraction of probes that the lossiest path answers. */
   double ns_per_byte;              /* The inverse of the pacing rate, or 0 for no pacing. */
 
   struct neap_timer probe_timer, pacing_timer;
@@ -164,20 +168,12 @@ void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch);
 /* Returns false if so many retransmissions wait that further requests should be ignored. */
 bool neap_pacer_accepts_repair(const struct neap_pacer *p);
 
-/* Queues the retransmission `m` ahead of new messages, taking ownership, and returns its position
- * for neap_pacer_is_pending(). Call neap_pacer_run() after the last one. */
-uint64_t neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
-
-/* Returns true if the retransmission at `position` is known to be waiting or still in flight on
- * `path`, which may be NULL. */
-bool neap_pacer_is_pending(
-  const struct neap_pacer *p, const struct neap_path *path, uint64_t position);
+/* Queues the retransmission `m` ahead of new messages, taking ownership. Call neap_pacer_run() after
+ * the last one. */
+void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
 
 /* Sends as many waiting messages as the window and the rate allow. */
 void neap_pacer_run(struct neap_pacer *p);
-
-/* Sends a probe now, to measure the RTT. Does nothing without paths. */
-void neap_pacer_probe(struct neap_pacer *p);
 
 /* Processes the report in the body of `m`, from the receiver of `path`. Returns false if it is
  * malformed. */

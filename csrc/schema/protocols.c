@@ -52,7 +52,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,
     "RPC request with a list of excluded members"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices and receive windows"),
+    "mode changes, purge notices, receive windows and checkpoints"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
     "mode changes, NAK-mode acks and sync handshakes"),
   NEAP_HEADER_DEF(
@@ -99,10 +99,10 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 
 /* These names must stay in the order of the type values in protocols.h. */
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
-static const char *const nak_ext[] = {"mode", "purged", "window", NULL};
+static const char *const nak_ext[] = {"mode", "purged", "window", "echo", "checkpoint", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
-  "sync_ack", "epoch", "probe", "report", NULL};
+  "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};
 static const char *const tp_ext[] = {"query", "report", "padding", "segment", "refusal", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};

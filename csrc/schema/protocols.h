@@ -296,11 +296,18 @@ enum neap_nak_type {
 };
 enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT_4 };
 
+/* The fields of struct neap_checkpoint, for the two header types that carry it. */
+#define NEAP_CHECKPOINT_FIELDS(WHEN, echo, checkpoint)                                             \
+  WHEN(clong, time, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "clock of the NAK's sender in ns")  \
+  WHEN(clong, repairs, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "retransmissions sent so far")   \
+  WHEN(flag, deferred, type, NEAP_IN(checkpoint), "true if the NAK should be repeated")
+
 /* Neap's extension of the NAKACK header. Type MODE switches the sender between nak and ack mode,
  * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are
- * no longer stored. WINDOW accompanies an ack and advertises the receive window. */
+ * no longer stored. WINDOW accompanies an ack and advertises the receive window. ECHO
+ * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW")                                                    \
+  FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT")                              \
   WHEN(u32, epoch, type, NEAP_IN(1), "mode epoch, incremented by every mode change")               \
   WHEN(u8, mode, type, NEAP_IN(1), "0 nak, 1 ack")                                                 \
   WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
@@ -308,10 +315,17 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
   WHEN(flag, excluded, type, NEAP_IN(2), "true if the destination is not in the sender's view")    \
   WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
   WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
-  WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")
+  WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")  \
+  NEAP_CHECKPOINT_FIELDS(WHEN, 4, 5)
 NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
 
-enum { NEAP_NAK_MODE = 1, NEAP_NAK_PURGED = 2, NEAP_NAK_WINDOW = 3 };
+enum {
+  NEAP_NAK_MODE = 1,
+  NEAP_NAK_PURGED = 2,
+  NEAP_NAK_WINDOW = 3,
+  NEAP_NAK_ECHO = 4,
+  NEAP_NAK_CHECKPOINT = 5,
+};
 
 /* Reliable unicast. The variants are UNICAST3 and UNICAST4. */
 enum neap_uni_variant { NEAP_UNI_VARIANT_3, NEAP_UNI_VARIANT_4 };
@@ -336,16 +350,20 @@ enum neap_uni_type {
 #define NEAP_UNI_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type,                                                                                  \
     "1 MODE, 2 STABLE, 3 EMPTY, 4 NONE, 5 SYNC, 6 SYNC-OK, 7 SYNC-ACK, 8 epoch, "                  \
-    "9 probe, 10 report")                                                                          \
+    "9 probe, 10 report, 11 echo, 12 checkpoint, 13 highest")                                      \
   FIELD(i16, conn, "connection id")                                                                \
   FIELD(i16, base, "connection id with which the send window was opened")                          \
   FIELD(u32, epoch, "mode epoch, incremented by every mode change")                                \
   FIELD(u8, mode, "0 ack, 1 nak")                                                                  \
   FIELD(u32, stamp, "logical timestamp of this message or of the request it answers")              \
   WHEN(u32, nonce, type, NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(7), "random id of the handshake")       \
-  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(6),                        \
+  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(5) | NEAP_IN(6) | NEAP_IN(13),          \
     "highest seqno applied by the receiver, or purged by the sender")                              \
-  WHEN(clong, high, type, NEAP_IN(2) | NEAP_IN(3) | NEAP_IN(6), "highest seqno received or sent")
+  WHEN(                                                                                            \
+    clong, high, type, NEAP_IN(3) | NEAP_IN(6) | NEAP_IN(9) | NEAP_IN(13), "highest seqno sent")   \
+  WHEN(flag, first, type, NEAP_IN(13), "true if the receive window may start after `low`")         \
+  WHEN(flag, wants_ack, type, NEAP_IN(13), "true if the receiver should ack")                      \
+  NEAP_CHECKPOINT_FIELDS(WHEN, 11, 12)
 NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 
 /* Heartbeat of the fd_all failure detector. */

@@ -111,11 +111,17 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
   if (header->protocol == NEAP_EXT_GMS) return strcmp(field, "number") != 0;
   /* Without the position, consecutive multicasts have one prefix, and a ladder combines them. */
   if (header->protocol == NEAP_EXT_FLUSH) return strcmp(field, "view") != 0;
+  if (header->protocol == NEAP_EXT_NAKACK) return !strcmp(field, "time");
   if (header->protocol != NEAP_EXT_UNICAST) return false;
-  /* Congestion probes and reports use only the body. */
   const struct neap_uni_ext_hdr *unicast = hdr;
-  return neap_header_type_matches(header, unicast->type, "probe") ||
-         neap_header_type_matches(header, unicast->type, "report");
+  if (neap_header_type_matches(header, unicast->type, "highest"))
+    return strcmp(field, "high") && strcmp(field, "wants_ack");
+  /* Of the other types that belong to no connection, only two have a field of interest. */
+  static const char *const types[] = {"probe", "report", "echo", "checkpoint"};
+  for (size_t i = 0; i < sizeof types / sizeof *types; i++)
+    if (neap_header_type_matches(header, unicast->type, types[i]))
+      return strcmp(field, "repairs") != 0;
+  return false;
 }
 
 static void add_number(struct neap_text *text, const struct neap_header *header,

@@ -2,6 +2,7 @@
 
 #include "unit.h"
 
+#include "base/minmax.h"
 #include "reliable/congestion.h"
 #include "reliable/rtt.h"
 
@@ -24,82 +25,93 @@ void test_rtt(void)
   NEAP_ASSERT(rtt.smoothed > NEAP_MS(49) && rtt.smoothed <= NEAP_MS(50));
 }
 
-enum { PACKET = 1000, WINDOW = 100 * PACKET, MAX_WINDOW = 1000 * PACKET, BASE_MS = 48 };
+enum { PACKET = 1000, MAX_WINDOW = 1000 * PACKET, BASE_MS = 48 };
 
+/* A sender that always has data, on a path that holds `pipe` bytes and queues `queue` more. */
 struct flow {
   struct neap_congestion c;
   enum neap_congestion_mode mode;
-  uint64_t now;
+  uint64_t pipe, queue, rtt_ms, loss_percent;
+  uint64_t now, delivered, overflowed;
   bool is_idle;
 };
 
-/* Returns a flow that has left slow start. */
-static struct flow steady(enum neap_congestion_mode mode)
+static struct flow new_flow(uint64_t pipe_packets, uint64_t queue_packets)
 {
-  return (struct flow){
-    .c = {.window = WINDOW, .previous_window = WINDOW, .min_rtt = NEAP_MS(BASE_MS)}, .mode = mode};
+  struct flow f = {
+    .pipe = pipe_packets * PACKET, .queue = queue_packets * PACKET, .rtt_ms = BASE_MS};
+  neap_congestion_init(&f.c, PACKET);
+  return f;
 }
 
-/* Runs one round and returns the new window. */
-static uint64_t run_round(struct flow *f, uint64_t rtt_ms, uint64_t loss_percent)
+/* Runs some rounds, whose totals replace `delivered` and `overflowed`. Returns the new window. */
+static uint64_t run(struct flow *f, unsigned rounds)
 {
-  uint64_t sent = f->c.previous_window, rtt = NEAP_MS(rtt_ms);
-  f->now += rtt;
-  neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
-    &(struct neap_congestion_round){
-      f->now, sent, sent * loss_percent / 100, rtt, rtt, !f->is_idle});
+  f->delivered = f->overflowed = 0;
+  while (rounds--) {
+    uint64_t sent = f->c.previous_window, passed = neap_min(sent, f->pipe + f->queue);
+    uint64_t rtt = NEAP_MS(f->rtt_ms) * neap_max(passed, f->pipe) / f->pipe;
+    uint64_t lost = sent - passed * (100 - f->loss_percent) / 100;
+    f->now += rtt;
+    f->delivered += sent - lost;
+    f->overflowed += sent - passed;
+    neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
+      &(struct neap_congestion_round){.now = f->now,
+        .sent = sent,
+        .lost = lost,
+        .flight = sent,
+        .rtt = rtt,
+        .mean_rtt = rtt,
+        .may_grow = !f->is_idle});
+  }
   return f->c.window;
 }
 
 void test_congestion(void)
 {
-  struct flow f = {.is_idle = true};
-  neap_congestion_init(&f.c, PACKET);
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 10000);
+  struct flow f = new_flow(2000, 0);
+  f.is_idle = true;
+  NEAP_ASSERT(run(&f, 1) == 10 * PACKET);
   f.is_idle = false;
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 20000);
-  NEAP_ASSERT(run_round(&f, 300, 0) == 21000); /* Delay only pauses slow start. */
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 42000);
-  for (int i = 0; i < 10; i++) run_round(&f, BASE_MS, 0);
-  NEAP_ASSERT(f.c.window == MAX_WINDOW);
-  for (int i = 0; i < 30; i++) run_round(&f, BASE_MS, 70);
-  NEAP_ASSERT(f.c.window == 4 * PACKET);
-  for (int i = 0; i < 30; i++) run_round(&f, 2 * BASE_MS, 70);
-  NEAP_ASSERT(f.c.window < PACKET); /* Only a full queue takes the window this low. */
-  for (int i = 0; i < 4; i++) run_round(&f, BASE_MS, 0);
-  NEAP_ASSERT(f.c.window >= 4 * PACKET);
+  NEAP_ASSERT(run(&f, 2) == 40 * PACKET);
+  NEAP_ASSERT(run(&f, 5) == MAX_WINDOW);
 
-  f = steady(NEAP_CONGESTION_AUTO); /* A busy host loses much less than a packet. */
-  f.c.window = f.c.previous_window = 30 * PACKET;
-  NEAP_ASSERT(run_round(&f, 2 * BASE_MS, 1) == 31 * PACKET);
+  f.loss_percent = 100; /* An outage is undone when it has ended. */
+  NEAP_ASSERT(run(&f, 1) == NEAP_MIN_FLIGHT_PACKETS * PACKET);
+  f.loss_percent = 0;
+  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
 
-  f = steady(NEAP_CONGESTION_AIMD); /* One overflow spans two rounds, and halves once. */
-  NEAP_ASSERT(run_round(&f, BASE_MS, 1) == 50000);
-  NEAP_ASSERT(run_round(&f, BASE_MS, 1) == 50000);
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 51000);
+  for (uint64_t loss = 0; loss <= 50; loss += 10) {
+    f = new_flow(2000, 0); /* Random loss and jitter do not hold the window down. */
+    run(&f, 1);
+    f.loss_percent = loss;
+    f.rtt_ms = 5 * BASE_MS;
+    NEAP_ASSERT(run(&f, 40) == MAX_WINDOW);
 
-  f = steady(NEAP_CONGESTION_AUTO); /* Random loss. */
-  NEAP_ASSERT(run_round(&f, BASE_MS, 10) == 113500);
+    for (uint64_t queue = 0; queue <= 100; queue += 50) { /* A bottleneck does. */
+      f = new_flow(100, queue);
+      f.loss_percent = loss;
+      run(&f, 40);
+      run(&f, 100);
+      NEAP_ASSERT(f.delivered > 80 * f.pipe * (100 - loss) / 100);
+      NEAP_ASSERT(f.overflowed < f.delivered * (5 + loss) / 100);
+    }
+  }
 
-  f = steady(NEAP_CONGESTION_AUTO); /* An overflow, then cautious growth. */
-  NEAP_ASSERT(run_round(&f, 64, 10) == 68500);
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 69500);
+  f = new_flow(100, 0); /* In mode aimd, one overflow spans two rounds and halves once. */
+  f.mode = NEAP_CONGESTION_AIMD;
+  f.c.window = f.c.previous_window = 110 * PACKET;
+  NEAP_ASSERT(run(&f, 2) == 55 * PACKET);
+  NEAP_ASSERT(run(&f, 1) == 56 * PACKET);
 
-  f = steady(NEAP_CONGESTION_AUTO); /* An outage, then slow start. */
-  NEAP_ASSERT(run_round(&f, BASE_MS, 100) == 4000);
-  NEAP_ASSERT(run_round(&f, BASE_MS, 0) == 8000);
+  f = new_flow(10, 10000); /* A deep queue is drained before it overflows. */
+  run(&f, 20);
+  for (int i = 0; i < 200; i++) NEAP_ASSERT(run(&f, 1) < 150 * PACKET);
 
-  f = steady(NEAP_CONGESTION_AUTO); /* A deep queue is drained after a second. */
-  for (int i = 0; i < 3; i++) run_round(&f, 10 * BASE_MS, 0);
-  NEAP_ASSERT(f.c.window == 103000);
-  NEAP_ASSERT(run_round(&f, 10 * BASE_MS, 0) == 10300);
-  run_round(&f, BASE_MS, 0);
-  NEAP_ASSERT(f.c.min_rtt == NEAP_MS(BASE_MS));
-
-  f = steady(NEAP_CONGESTION_AUTO); /* One stall is not taken for a deep queue. */
-  NEAP_ASSERT(run_round(&f, 5000, 0) == WINDOW + PACKET);
-
-  f = steady(NEAP_CONGESTION_AUTO); /* A longer route is not mistaken for a queue for ever. */
-  for (int i = 0; i < 60; i++) run_round(&f, 200, 1);
-  NEAP_ASSERT(f.c.window > WINDOW);
+  f = new_flow(2000, 0); /* One stall is not taken for a deep queue. */
+  run(&f, 10);
+  f.rtt_ms = 5000;
+  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
+  f.rtt_ms = 600; /* A longer route is, but not for ever. */
+  NEAP_ASSERT(run(&f, 20) == MAX_WINDOW);
 }

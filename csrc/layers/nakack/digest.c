@@ -109,9 +109,9 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
   nakack_stream_open(n, replay, s->peer, from);
   replay->replay_last = last;
   replay->mode = s->mode;
-  replay->nak.rtt = s->nak.rtt;
+  replay->gaps.rtt = s->gaps.rtt;
   replay_stored(n, s, own ? from : neap_max(from, s->win.hd));
-  if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(n, replay, s->win.hd, true);
+  if (!own && neap_seqno_after(s->win.hd, from)) nakack_learn_seqno(replay, s->win.hd, true);
 }
 
 /* Accepts the duplicate multicast `m` if it must be delivered again because the state being
@@ -123,16 +123,13 @@ bool nakack_replay_accept(
   struct stream *replay = s->replay;
   uint64_t seqno = neap_nak_hdr_get(m, &n->layer)->seqno, before = replay ? replay->win.hd : 0;
   if (!replay || !neap_seqno_after(seqno, before) ||
-      neap_seqno_after(seqno, replay->nak.highest_known))
+      neap_seqno_after(seqno, replay->gaps.highest_known))
     return false;
   if (neap_window_get(&replay->win, seqno)) return false;
   enum neap_add_result added = neap_window_add(&replay->win, seqno, m);
   NEAP_ASSERT(added == NEAP_ADDED);
   n->replay_advanced = true;
   n->metrics.buffered++;
-  if (replay->nak.outstanding && !neap_seqno_after(seqno, replay->nak.highest_requested))
-    replay->nak.outstanding--;
-  if (is_xmit) nakack_on_repaired(n, replay, seqno);
   while ((m = neap_window_pop(&replay->win))) {
     n->metrics.buffered--;
     if (neap_nak_ext_hdr_get(m, &n->layer)) {
@@ -144,7 +141,7 @@ bool nakack_replay_accept(
     }
   }
   neap_window_end_pop(&replay->win, replay->win.hd - before);
-  nakack_on_window_advanced(n, replay);
+  neap_gaps_on_data(&replay->gaps, seqno, is_xmit);
   return true;
 }
 
@@ -231,8 +228,8 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
     s->mode = entry->mode;
     nakack_on_progress(n, s);
   }
-  s->nak.unrecoverable = false;
-  nakack_learn_seqno(n, s, neap_max(entry->received, s->win.hd), false);
+  s->unrecoverable = false;
+  nakack_learn_seqno(s, neap_max(entry->received, s->win.hd), false);
 }
 
 /* Creates the receive windows that do not exist yet, at the seqnos of `digest`. */
@@ -356,12 +353,10 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   s->receipts = neap_receipts_new(&n->layer, s->peer, seqno);
   for (uint64_t oob = seqno + 1; !neap_seqno_after(oob, w->high); oob++)
     if (nakack_is_placeholder(n, w, oob)) neap_receipt_release(s->receipts, oob);
-  s->nak.unrecoverable = false;
-  s->nak.highest_known = neap_max(s->nak.highest_known, seqno);
+  s->unrecoverable = false;
   notify_skipped(n, s);
   nakack_deliver_after_skip(n, s);
-  nakack_on_window_advanced(n, s);
-  if (n->params.xmit_interval) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
+  if (n->repair.xmit_interval) neap_gaps_request(&s->gaps, false);
   nakack_on_progress(n, s);
 }
 
@@ -417,7 +412,7 @@ void nakack_notify_if_caught_up(struct nakack *n)
   struct stream *s;
   if (!n->awaiting_state || n->replay_caught_up) return;
   neap_each_peer (&n->layer, s)
-    if (s->is_open && s->replay && nakack_has_gap(s->replay)) return;
+    if (s->is_open && s->replay && neap_gaps_exist(&s->replay->gaps)) return;
   n->replay_caught_up = true;
   nakack_report_replay(n, NEAP_REPLAY_CAUGHT_UP);
 }
@@ -454,8 +449,8 @@ static void end_state_transfer(struct nakack *n, bool aborted)
   neap_each_peer (&n->layer, s) {
     if (!s->is_open) continue;
     nakack_end_replay(n, s, aborted);
-    s->nak.unrecoverable = false;
-    if (s != n->own) nakack_schedule_nak(n, s, false);
+    s->unrecoverable = false;
+    if (s != n->own) neap_gaps_update(&s->gaps);
     nakack_on_progress(n, s);
   }
   nakack_report_replay(n, NEAP_REPLAY_ENDED);

@@ -100,7 +100,7 @@ static void start_merge_timer(struct nakack *n, struct stream *s)
   if (neap_peer_is_neap(s->peer) || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE))
     return;
   s->merge_progress = s->win.hd;
-  s->merge_known = s->nak.highest_known;
+  s->merge_known = s->gaps.highest_known;
   neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
 }
 
@@ -112,7 +112,7 @@ void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
   /* Progress in the first period proves nothing: the sender may not have installed the view. */
   if (s->merge_purge == PURGE_IN_PROGRESS)
     s->merge_purge = PURGE_POSSIBLE;
-  else if (has_advanced && !nakack_has_gap(s))
+  else if (has_advanced && !neap_gaps_exist(&s->gaps))
     s->merge_purge = PURGE_NONE;
   if (!has_advanced && !s->backpressured) {
     uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);

@@ -52,7 +52,7 @@ static const struct neap_header nakack_headers[] = {
   NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr,
     "NAKACK4 (ack mode): data, NAKs, announcements and acks"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices and receive windows"),
+    "mode changes, purge notices, receive windows and checkpoints"),
   {0},
 };
 
@@ -79,12 +79,12 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Maximum time that a join or state transfer may keep messages from being purged, "
            "without renewing its hold. Purging then resumes with a warning. A change applies when "
            "a hold is next taken or renewed."},
-  {NEAP_PARAM, "xmit_interval", AT(params.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+  {NEAP_PARAM, "xmit_interval", AT(repair.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap. An idle sender's announcements of its "
            "highest seqno back off to 16 times this interval. With 0, NAKs and announcements are "
            "sent only by the `trigger_xmit` and `announce_now` operations."},
-  {NEAP_PARAM, "gap_delay", AT(params.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
+  {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
     .doc = "Time to wait for a missing message before sending a NAK, in case it was only "
            "reordered. Random jitter is added, more in larger groups. 0 sends the NAK "
@@ -137,7 +137,7 @@ static const struct neap_attr nakack_attrs[] = {
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
            "In ack mode, also the number of fragments that JGroups members have room for."},
-  {NEAP_PARAM, "max_xmit_req_size", AT(params.max_xmit_req_size), "seqnos", 1024, 64,
+  {NEAP_PARAM, "max_xmit_req_size", AT(repair.max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 64,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Maximum seqno range covered by one NAK. A larger gap takes several NAKs."},
   {NEAP_PARAM, "use_mcast_xmit", AT(params.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
@@ -186,7 +186,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of multicasts of this member retained for retransmission."},
   {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
-  {NEAP_GAUGE, "repair_time", AT(metrics.repair_time), "ns",
+  {NEAP_GAUGE, "repair_time", AT(repair.repair_time), "ns",
     .doc = "Smoothed time from detecting a missing message to receiving it."},
   {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",
     .doc = "Number of messages queued until a view with their sender is installed."},
@@ -213,11 +213,11 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_COUNTER, "mode_changes_completed", AT(metrics.mode_changes_completed), "changes",
     .doc = "Number of changes of the `retransmission` parameter that were acked by all members "
            "or timed out."},
-  {NEAP_COUNTER, "xmit_reqs_sent", AT(metrics.xmit_reqs_sent), "messages",
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(repair.xmit_reqs_sent), "messages",
     .doc = "Number of retransmission requests (NAKs) sent."},
   {NEAP_COUNTER, "xmit_reqs_received", AT(metrics.xmit_reqs_received), "messages",
     .doc = "Number of retransmission requests (NAKs) received."},
-  {NEAP_COUNTER, "xmit_seqnos_requested", AT(metrics.xmit_seqnos_requested), "seqnos",
+  {NEAP_COUNTER, "xmit_seqnos_requested", AT(repair.xmit_seqnos_requested), "seqnos",
     .doc = "Number of seqnos listed in the NAKs sent."},
   {NEAP_COUNTER, "xmit_rsps_sent", AT(metrics.xmit_rsps_sent), "messages",
     .doc = "Number of messages retransmitted in response to a NAK."},
@@ -225,15 +225,15 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of retransmissions sent by multicast."},
   {NEAP_COUNTER, "xmit_rsps_received", AT(metrics.xmit_rsps_received), "messages",
     .doc = "Number of retransmissions received by unicast."},
-  {NEAP_COUNTER, "xmit_suppressed", AT(metrics.xmit_suppressed), "messages",
+  {NEAP_COUNTER, "xmit_suppressed", AT(repair.xmit_suppressed), "messages",
     .doc = "Number of NAKs and retransmissions omitted because an equivalent one was already in "
            "flight."},
   {NEAP_COUNTER, "xmit_not_found", AT(metrics.xmit_not_found), "messages",
     .doc = "Number of NAKs received for seqnos that were never sent."},
-  {NEAP_COUNTER, "repaired", AT(metrics.repaired), "messages",
+  {NEAP_COUNTER, "repaired", AT(repair.repaired), "messages",
     .doc = "Number of missing messages that arrived as unicast retransmissions, or "
            "from a JGroups member after a NAK."},
-  {NEAP_COUNTER, "spurious_xmits", AT(metrics.spurious_xmits), "messages",
+  {NEAP_COUNTER, "spurious_xmits", AT(repair.spurious_xmits), "messages",
     .doc = "Number of retransmissions that proved unnecessary because the original also arrived."},
   {NEAP_COUNTER, "duplicates", AT(metrics.duplicates), "messages",
     .doc = "Number of duplicate multicasts dropped."},
@@ -278,15 +278,12 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   if (at < n->params.first_seqno - 1) at = n->params.first_seqno - 1;
   s->peer = peer;
   s->is_open = true;
-  s->nak.stability_high = s->nak.highest_known = s->nak.highest_requested =
-    s->nak.highest_scheduled = s->ack.last_seqno = s->highest_published = at;
+  s->stability_high = s->ack.last_seqno = s->highest_published = at;
   s->remote.highest_acked = n->params.first_seqno - 1;
-  s->nak.max_outstanding = NAKACK_MAX_OUTSTANDING;
   neap_window_init(&s->win, at, NAKACK_MAX_WINDOW_SPAN);
   s->receipts = neap_receipts_new(&n->layer, peer, at);
   s->hold_limit = nakack_hold_limit(n, s);
-  neap_timer_init(&n->layer, &s->nak.gap_timer, nakack_on_gap_timer);
-  neap_timer_init(&n->layer, &s->nak.retry_timer, nakack_on_retry_timer);
+  neap_gaps_init(&s->gaps, &n->repair, &s->win, peer);
   neap_timer_init(&n->layer, &s->ack.timer, nakack_on_ack_timer);
   neap_timer_init_background(&n->layer, &s->merge_timer, nakack_on_merge_timer);
 }
@@ -298,8 +295,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   nakack_end_replay(n, s, true);
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->metrics.buffered -= s->win.waiting;
-  neap_timer_stop(&s->nak.gap_timer);
-  neap_timer_stop(&s->nak.retry_timer);
+  neap_timer_stop(&s->gaps.timer);
   neap_timer_stop(&s->ack.timer);
   neap_timer_stop(&s->merge_timer);
   neap_window_deinit(&s->win);
@@ -452,8 +448,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   struct stream *s = neap_peer_state(&n->layer, peer);
   if (s == n->own) return false;
   if (!s->is_open) nakack_resume_stream(n, s, peer, 0);
-  s->nak.unrecoverable = false;
-  nakack_schedule_nak(n, s, false);
+  s->unrecoverable = false;
   if (s->remote.in_view && !neap_is_reunited(n->layer.view, peer)) return false;
   neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member restarts its byte count. */
   s->remote.has_acked = false;
@@ -469,6 +464,7 @@ static void on_view(struct nakack *n, const struct neap_view *view)
   n->all_neap = neap_view_all_neap(view);
   close_departed_streams(n, view);
   for (uint32_t i = 0; i < view->count; i++) joined |= add_member(n, view->members[i]);
+  nakack_update_naks(n);
   nakack_sender_on_view(n);
   nakack_update_mode_change(n);
   send_pending_mode(n);
@@ -485,17 +481,17 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
-  uint64_t before = n->metrics.xmit_seqnos_requested;
+  uint64_t before = n->repair.xmit_seqnos_requested;
   neap_each_peer (layer, s)
-    if (s->is_open && s != n->own) nakack_send_naks_now(n, s, NAKACK_MAX_OUTSTANDING);
-  neap_result_uint(result, NULL, n->metrics.xmit_seqnos_requested - before);
+    if (s->is_open && s != n->own) neap_gaps_request(&s->gaps, false);
+  neap_result_uint(result, NULL, n->repair.xmit_seqnos_requested - before);
   return 0;
 }
 
 static int announce_now(struct neap_layer *layer, const char *argument, struct neap_result *result)
 {
   struct nakack *n = (struct nakack *)layer;
-  if (layer->view && n->metrics.current_seqno) nakack_announce(n);
+  nakack_request_acks(n);
   neap_result_uint(result, NULL, n->metrics.current_seqno);
   return 0;
 }
@@ -511,14 +507,13 @@ static void describe_stream(
   neap_result_uint(result, "low", s->win.low);
   neap_result_uint(result, "applied", nakack_highest_applied(s));
   neap_result_uint(result, "received", s->win.high);
-  neap_result_uint(result, "missing",
-    own ? 0 : neap_max(s->nak.highest_known, s->win.high) - s->win.hd - s->win.waiting);
+  neap_result_uint(result, "missing", neap_gaps_count(&s->gaps));
   neap_result_uint(result, "bytes", s->win.bytes);
   neap_result_string(
     result, "mode", (own ? n->sender.mode : s->mode) == NAKACK_ACK ? "ack" : "nak");
   neap_result_uint(result, "epoch", own ? n->sender.epoch : s->epoch);
   neap_result_uint(result, "acked", own ? nakack_ackable(n, s) : s->remote.highest_acked);
-  neap_result_bool(result, "unrecoverable", s->nak.unrecoverable);
+  neap_result_bool(result, "unrecoverable", s->unrecoverable);
   neap_result_bool(result, "full", s->backpressured);
   uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
   neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
@@ -612,6 +607,8 @@ static void get_send_status(const struct nakack *n, struct neap_get_send_status_
 static int nakack_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct nakack *n = (struct nakack *)layer;
+  n->repair.layer = layer;
+  n->repair.ops = &nakack_repair_ops;
   n->own = neap_peer_state(layer, neap_self(layer));
   nakack_stream_open(n, n->own, neap_self(layer), 0);
   n->metrics.current_seqno = n->metrics.highest_purged = n->own->win.high;
@@ -690,7 +687,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
   case NEAP_EVENT_REQUEST_ACKS:
-    if (layer->view && n->metrics.current_seqno) nakack_announce(n);
+    nakack_request_acks(n);
     return NEAP_PASS;
   case NEAP_EVENT_GET_SEND_STATUS:
     if (event->get_send_status.peer) return NEAP_PASS;
@@ -737,13 +734,14 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   } else if (attr->at == AT(params.window_bytes) || attr->at == AT(params.max_in_flight_bytes) ||
              attr->at == AT(params.window_messages) || attr->at == AT(params.congestion)) {
     nakack_update_limits(n);
-  } else if (attr->at == AT(params.xmit_interval)) {
-    nakack_on_xmit_interval_changed(n);
+  } else if (attr->at == AT(repair.xmit_interval)) {
+    nakack_restart_announcements(n);
   } else if (attr->at == AT(params.resend_last_seqno) ||
              (attr->at == AT(params.resend_last_seqno_max_times) &&
                !n->params.resend_last_seqno_max_times)) {
     nakack_restart_announcements(n);
   }
+  nakack_update_naks(n);
   nakack_update_announce_timer(n);
 }
 
@@ -751,6 +749,7 @@ static void nakack_close(struct neap_layer *layer)
 {
   struct nakack *n = (struct nakack *)layer;
   neap_pacer_clear(&n->pacer);
+  neap_repair_log_clear(&n->repair_log);
   neap_gate_clear_limit(layer, NULL);
   neap_batch_free(&n->receiver.early);
   nakack_free_holds(n);
@@ -781,10 +780,7 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(!neap_window_get(&s->win, s->win.hd + 1));
   NEAP_ASSERT(s->win.low == s->win.hd);
   NEAP_ASSERT(!neap_seqno_after(s->receipts->applied, s->win.hd));
-  NEAP_ASSERT(!neap_seqno_after(s->win.high, s->nak.highest_known) || !s->win.waiting);
-  /* Every gap has a NAK timer running, unless NAKs are suspended for the stream. */
-  NEAP_ASSERT(!nakack_has_gap(s) || s->nak.unrecoverable || s->backpressured ||
-              !n->params.xmit_interval || s->nak.gap_timer.armed || s->nak.retry_timer.armed);
+  neap_gaps_check(&s->gaps);
   NEAP_ASSERT(!s->backpressured || n->receiver.backpressure_timer.armed);
   /* If an ack is due, the ack timer is running. An ack for processed messages becomes due only once
    * this layer has been notified of the application's progress (`notified`). */
@@ -816,10 +812,9 @@ static void check_replay(const struct nakack *n, const struct stream *s)
 {
   const struct stream *r = s->replay;
   NEAP_ASSERT(n->awaiting_state && !r->replay && !r->replay_receipts);
-  NEAP_ASSERT(!nakack_has_gap(r) || !neap_seqno_after(r->nak.highest_known, s->win.hd));
-  NEAP_ASSERT(!neap_seqno_after(r->win.high, r->nak.highest_known));
-  NEAP_ASSERT(!nakack_has_gap(r) || r->nak.unrecoverable || !n->params.xmit_interval ||
-              r->nak.gap_timer.armed || r->nak.retry_timer.armed);
+  NEAP_ASSERT(!neap_gaps_exist(&r->gaps) || !neap_seqno_after(r->gaps.highest_known, s->win.hd));
+  NEAP_ASSERT(!neap_seqno_after(r->win.high, r->gaps.highest_known));
+  neap_gaps_check(&r->gaps);
 }
 
 static void nakack_check(const struct neap_layer *layer)

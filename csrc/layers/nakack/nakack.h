@@ -2,8 +2,7 @@
  *
  *     nakack.c     attributes, views, mode changes, operations, invariants, layer callbacks
  *     sender.c     send window, pacing, announcements, incoming acks, retransmission
- *     receiver.c   ordering, delivery, outgoing acks
- *     nak.c        gap detection and NAK timing
+ *     receiver.c   ordering, delivery, outgoing NAKs and acks
  *     digest.c     digests, replay during a state transfer
  *     holds.c      requests not to purge the messages that follow a digest
  *     jgroups.c    workarounds for members that run JGroups
@@ -18,8 +17,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "reliable/archive.h"
-#include "reliable/pacer.h"
-#include "reliable/window.h"
+#include "reliable/repair.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
@@ -55,22 +53,6 @@ _Static_assert(
   NEAP_GATE_SEQNOS(NAKACK_MAX_WINDOW_BYTES, NAKACK_MAX_WINDOW_MESSAGES) <= NAKACK_MAX_WINDOW_SPAN,
   "application sends must not overflow the window");
 
-/* Array sizes and limits. The values are guesses, not the result of measurements. */
-enum {
-  /* Number of sent retransmissions that are remembered, so that a burst of NAKs for one message
-   * does not retransmit it each time. It covers NAKACK_MAX_OUTSTANDING. */
-  NAKACK_RECENT_XMITS = 2048,
-  /* Number of received retransmissions that are remembered per sender. If a remembered message
-   * arrives again, a NAK was sent too early, and later NAKs are delayed for longer. */
-  NAKACK_RECENT_REPAIRS = 64,
-  /* Maximum seqnos per sender that NAKs have requested and that have not arrived. Further gaps are
-   * requested later. */
-  NAKACK_MAX_OUTSTANDING = 2048,
-  /* Maximum seqno ranges (struct nak_round) per sender that await retransmission. A further range
-   * is merged into the last one. */
-  NAKACK_MAX_ROUNDS = 32,
-};
-
 /* Indexes of this layer's two message headers: the NAKACK header that JGroups defines, and an
  * extension header that only Neap members understand. */
 enum { NAKACK_HDR, NAKACK_EXT_HDR };
@@ -78,75 +60,6 @@ NEAP_HEADER_ACCESSORS(neap_nak_hdr, NAKACK_HDR);
 NEAP_HEADER_ACCESSORS(neap_nak_ext_hdr, NAKACK_EXT_HDR);
 
 /* ---- Per-member state ---- */
-
-/* A seqno range whose missing messages were requested together and are retried together. */
-struct nak_round {
-  uint64_t from, to;
-  /* Time to wait for the retransmissions before the NAK is repeated. */
-  uint64_t interval;
-  /* Time at which the NAK for this range is next repeated. */
-  uint64_t due;
-  /* Number of seqnos in the range that this member requested; 0 if it has sent no NAK for them. */
-  uint32_t count;
-  bool was_retried;
-};
-
-/* State for detecting the missing multicasts of one sender, and for timing the NAKs that request
- * them. nak.c has a diagram of the first three fields. */
-struct nak_state {
-  uint64_t highest_requested; /* Gaps up to this seqno were requested at least once. */
-  /* When gap_timer fires, it sends the first NAK for the missing messages up to this seqno. */
-  uint64_t highest_scheduled;
-  /* Highest seqno that the sender is known to have sent. In-order delivery does not update this
-   * field, so it is meaningful only while it is above the highest delivered seqno. */
-  uint64_t highest_known;
-  /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
-   * It reveals lost messages that no later message follows. */
-  uint64_t stability_high;
-  uint64_t stability_seen; /* win.high when the stability timer last started. */
-  /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
-   * are sent until the next view or digest. */
-  bool unrecoverable;
-  struct neap_timer gap_timer;   /* Sends the first NAK for new gaps. */
-  struct neap_timer retry_timer; /* Repeats the NAK whose retry is due first. */
-
-  struct nak_round rounds[NAKACK_MAX_ROUNDS];
-  uint32_t round_count;
-  uint32_t outstanding; /* Number of seqnos requested and not yet received. */
-  /* Maximum number of seqnos that may be requested and not yet received. The limit is halved when
-   * most retransmissions are lost, to relieve a congested link. */
-  uint32_t max_outstanding;
-
-  struct neap_rtt rtt; /* Time from a NAK to the retransmission. */
-  /* The round-trip time is sampled on one missing message at a time, from its NAK to its
-   * retransmission. This is the seqno of that message. */
-  uint64_t probe_seqno;
-  /* Time of the NAK that started the current round-trip measurement; 0 if there is no
-   * measurement. */
-  uint64_t probe_start;
-  /* The current round-trip measurement started when another member's multicast NAK arrived here. It
-   * therefore covers only half a round trip, and the result is doubled. */
-  bool probe_overheard;
-  /* The repair_time gauge samples one missing message at a time, from the detection of the loss to
-   * the arrival of the message. This is the seqno of that message. */
-  uint64_t repair_seqno;
-  /* Time at which message repair_seqno was found missing; 0 if no recovery is being timed. */
-  uint64_t repair_start;
-  /* The last timed message that arrived without being retransmitted, and how late it was. */
-  uint64_t late_seqno, lateness;
-  /* Minimum delay before a first NAK. It is learned from late messages that were requested in vain,
-   * and halved by each real repair. */
-  uint64_t reorder_delay;
-  uint64_t spurious_at; /* When a message was last found to have been requested in vain. */
-
-  uint64_t repaired[NAKACK_RECENT_REPAIRS]; /* Seqnos recently received as retransmissions. */
-  /* The delay before the first NAK for a gap is gap_delay * 2^gap_backoff. The exponent rises by
-   * one when a requested message turns out to have been late rather than lost. */
-  uint8_t gap_backoff;
-  /* Counts the retransmissions that filled a gap. At BACKOFF_DECAY_REPAIRS, the count restarts and
-   * gap_backoff drops by one, which halves the delay before a first NAK. */
-  uint8_t gap_successes;
-};
 
 /* State of the acks that this member sends for the multicasts of one sender. */
 struct ack_state {
@@ -156,7 +69,6 @@ struct ack_state {
   uint64_t unacked_bytes; /* Body bytes passed up since the last ack. */
   /* The sender has asked for an ack. One is sent even if it only repeats the last acked seqno. */
   bool solicited;
-  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
   /* The answer to the sender's last probe, which the next ack carries, and when the probe came. */
   bool has_report;
   struct neap_probe report;
@@ -189,6 +101,9 @@ struct stream {
   /* A message from this sender was dropped because the application's queue was full. No NAKs are
    * sent until the queue has space again. */
   bool backpressured;
+  /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
+   * are sent until the next view or digest. */
+  bool unrecoverable;
   uint8_t mode; /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
   /* The sender numbers its switches between ack and nak mode. This is the highest number seen so
    * far; a switch with the same or a lower number is ignored. */
@@ -220,38 +135,41 @@ struct stream {
   uint64_t merge_seqno;
   struct neap_timer merge_timer; /* Skips those messages if the sender runs JGroups. */
   uint64_t merge_progress;       /* win.hd when merge_timer was started. */
-  uint64_t merge_known;          /* nak.highest_known at that time. */
+  uint64_t merge_known;          /* gaps.highest_known at that time. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
   enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
 
   struct ack_state ack;
   struct remote_receiver remote;
   struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
-  struct nak_state nak;
+  struct neap_gaps gaps;
+  /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
+   * It reveals lost messages that no later message follows. */
+  uint64_t stability_high;
+  uint64_t stability_seen; /* win.high when the stability timer last started. */
 };
 
 /* ---- Layer state ---- */
 
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_params {
-  uint64_t protocol, retransmission, mode_timeout, xmit_interval, announce_delay, gap_delay,
-    ack_delay, hold_timeout;
+  uint64_t protocol, retransmission, mode_timeout, announce_delay, ack_delay, hold_timeout;
   uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
-  uint64_t max_xmit_req_size, use_mcast_xmit_req, become_server_queue_size, first_seqno;
+  uint64_t use_mcast_xmit_req, become_server_queue_size, first_seqno;
   bool use_mcast_xmit, resend_last_seqno, force;
 };
 
 /* Gauges and counters, described in the attribute table in nakack.c. */
 struct nakack_metrics {
   uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
-  uint64_t received, purged, duplicates, repaired, repair_time, spurious_xmits;
+  uint64_t received, purged, duplicates;
   uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
   uint64_t announcements_sent, announcements_received, stability_requests, hold_timeouts;
   uint64_t acks_sent, acks_received, acks_non_member;
-  uint64_t xmit_reqs_sent, xmit_reqs_received, xmit_seqnos_requested;
+  uint64_t xmit_reqs_received;
   uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
-  uint64_t xmit_suppressed, xmit_not_found, purge_notices_sent, purge_notices_received;
+  uint64_t xmit_not_found, purge_notices_sent, purge_notices_received;
   uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member;
   uint64_t malformed;
 };
@@ -289,6 +207,7 @@ struct nakack_announce {
   uint64_t count;
   uint64_t last_send_time;
   uint64_t last_request_time; /* When an announcement last requested acks. */
+  uint64_t requested_seqno;   /* A layer above waits for the acks up to this seqno. */
   uint64_t mean_send_gap;     /* Smoothed time between sends; 0 at the start of a burst. */
   /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
    * acked. Used to report for how long a slow receiver has stalled. */
@@ -343,15 +262,6 @@ struct nakack_receiver {
   struct neap_timer stability_timer;
 };
 
-/* Records a retransmission, so that further NAKs for the message can be ignored while it is in
- * transit. A member is stored as its index in the peer table plus 1; 0 means no member. */
-struct recent_xmit {
-  uint64_t seqno, time;
-  uint64_t position;      /* From neap_pacer_add_repair(). */
-  uint32_t first, second; /* The first two members that asked for the message. */
-  bool multicast;         /* The message was retransmitted to all members. */
-};
-
 struct nakack {
   struct neap_layer layer;
   struct nakack_params params;
@@ -372,13 +282,14 @@ struct nakack {
 
   struct nakack_sender sender;
   struct neap_pacer pacer;
+  struct neap_repair_log repair_log;
+  struct neap_repair repair;
   struct nakack_announce announce;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
   struct hold *holds;           /* Owned list, oldest first; see holds.c. */
   struct neap_timer hold_timer; /* Ends the holds that expire. */
   struct neap_archive departed; /* How far the stream of each former member got. */
-  struct recent_xmit recent_xmits[NAKACK_RECENT_XMITS];
 };
 
 /* Returns the JGroups header format for the messages of a stream in the given `mode`. */
@@ -410,12 +321,6 @@ static inline uint64_t nakack_ackable(const struct nakack *n, const struct strea
   return neap_min(nakack_highest_applied(s), s->hold_limit);
 }
 
-/* Returns true if a message of the stream is known to be missing. */
-static inline bool nakack_has_gap(const struct stream *s)
-{
-  return neap_seqno_after(s->nak.highest_known, s->win.hd);
-}
-
 /* Returns a delay of `step` nanoseconds times this member's index in the view. Each member gets a
  * different delay, so members that react to the same event do not all send at the same moment. */
 static inline uint64_t nakack_stagger(const struct nakack *n, uint64_t step)
@@ -445,6 +350,7 @@ bool nakack_solicits_acks(const struct nakack *n);
 bool nakack_may_request_acks(const struct nakack *n);
 bool nakack_announcement_needed(const struct nakack *n);
 void nakack_announce(struct nakack *n);
+void nakack_request_acks(struct nakack *n);
 void nakack_request_stability(struct nakack *n);
 void nakack_announce_to_joiners(struct nakack *n);
 void nakack_restart_announcements(struct nakack *n);
@@ -456,6 +362,11 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
 
 /* ---- receiver.c ---- */
 
+/* The callbacks of nakack.repair. */
+extern const struct neap_repair_ops nakack_repair_ops;
+
+void nakack_learn_seqno(struct stream *s, uint64_t seqno, bool is_idle);
+void nakack_update_naks(struct nakack *n);
 void nakack_receive(struct nakack *n, struct neap_batch *batch);
 void nakack_receive_early(struct nakack *n);
 void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer);
@@ -470,24 +381,6 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
  * messages again once the application's queue has space. The stability timer schedules NAKs for
  * missing messages that a stability round has revealed. */
 neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stability_timer;
-
-/* ---- nak.c ---- */
-
-void nakack_schedule_nak(struct nakack *n, struct stream *s, bool urgent);
-void nakack_learn_seqno(struct nakack *n, struct stream *s, uint64_t seqno, bool urgent);
-void nakack_on_window_advanced(struct nakack *n, struct stream *s);
-void nakack_send_naks_now(struct nakack *n, struct stream *s, uint32_t max_outstanding);
-void nakack_on_xmit_interval_changed(struct nakack *n);
-void nakack_sample_repair_time(struct nakack *n, struct stream *s);
-void nakack_sample_rtt(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
-void nakack_on_repaired(struct nakack *n, struct stream *s, uint64_t seqno);
-void nakack_on_duplicate(struct nakack *n, struct stream *s, uint64_t seqno, bool is_xmit);
-void nakack_on_overheard_nak(struct nakack *n, struct stream *s, uint64_t from, uint64_t to);
-void nakack_on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded);
-
-/* Timer callbacks. The gap timer sends the first NAK for newly missing messages. The retry timer
- * repeats a NAK whose messages are still missing. */
-neap_timer_fn nakack_on_gap_timer, nakack_on_retry_timer;
 
 /* ---- digest.c ---- */
 

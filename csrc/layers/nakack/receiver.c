@@ -27,6 +27,9 @@ enum { TYPE_PLACEHOLDER = 0 };
  * cached because finding it requires inspecting every layer. */
 #define VOTES_CACHE_TIME NEAP_MS(100)
 
+/* With use_mcast_xmit_req = "auto", NAKs are multicast in views of at least this size. */
+enum { LARGE_GROUP = 32 };
+
 static struct stream *stream_of(struct nakack *n, const struct neap_peer *peer)
 {
   return neap_peer_state_find(&n->layer, peer);
@@ -45,12 +48,115 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
   return m && neap_nak_hdr_get(m, &n->layer)->type == TYPE_PLACEHOLDER;
 }
 
-/* ---- Backpressure ---- */
+/* ---- Requesting missing messages ----
+ *
+ * reliable/repair.h decides when to send a NAK. If the sender has purged a missing message, the
+ * stream stalls with a warning. Skipping the message would silently break reliability. */
 
-/* Messages requested at first when the application's queue has space again. The number doubles
- * while they fit. Requesting all would make the sender repeat its backlog for every few bytes of
- * space. */
-enum { RESUME_OUTSTANDING = 16 };
+static struct stream *stream_of_gaps(const struct neap_gaps *gaps)
+{
+  return NEAP_CONTAINER_OF(gaps, struct stream, gaps);
+}
+
+static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkpoint *echo)
+{
+  struct nakack *n = (struct nakack *)gaps->repair->layer;
+  struct neap_peer *to = n->repair.multicasts_naks ? NULL : gaps->sender;
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, to, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, stream_of_gaps(gaps)->mode)) =
+    (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = gaps->sender->addr};
+  if (echo)
+    *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
+      .type = NEAP_NAK_ECHO, .time = echo->time, .repairs = echo->repairs};
+  return m;
+}
+
+/* A message beyond the receive window would be dropped on arrival. */
+static uint64_t max_requestable(const struct neap_gaps *gaps)
+{
+  const struct nakack *n = (const struct nakack *)gaps->repair->layer;
+  const struct stream *s = stream_of_gaps(gaps);
+  return s->win.hd + (s->unrecoverable || s->backpressured ? 0 : 2 * n->params.window_messages);
+}
+
+static void schedule_solicited_ack(struct nakack *n, struct stream *s)
+{
+  s->ack.solicited = true;
+  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
+}
+
+/* Schedules an ack that carries the report. */
+static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
+{
+  struct nakack *n = (struct nakack *)gaps->repair->layer;
+  struct stream *s = stream_of_gaps(gaps);
+  s->ack.report = *report;
+  s->ack.probed_at = neap_now(&n->layer);
+  s->ack.has_report = true;
+  schedule_solicited_ack(n, s);
+}
+
+const struct neap_repair_ops nakack_repair_ops = {new_nak, max_requestable, send_report};
+
+/* No sender can be more than NAKACK_MAX_WINDOW_SPAN ahead, so this limits a forged seqno. */
+static uint64_t clamp_seqno(const struct stream *s, uint64_t seqno)
+{
+  uint64_t max = s->win.low + NAKACK_MAX_WINDOW_SPAN;
+  return neap_seqno_after(seqno, max) ? max : seqno;
+}
+
+/* Like neap_gaps_learn(), for a seqno that comes from the network. */
+void nakack_learn_seqno(struct stream *s, uint64_t seqno, bool is_idle)
+{
+  neap_gaps_learn(&s->gaps, clamp_seqno(s, seqno), is_idle);
+}
+
+/* Applies the view and the parameters to the NAKs of all streams. */
+void nakack_update_naks(struct nakack *n)
+{
+  const struct neap_view *view = n->layer.view;
+  struct stream *s;
+  bool is_large = view && view->count >= LARGE_GROUP && n->all_neap;
+  n->repair.multicasts_naks = n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_AUTO
+                                ? is_large && !n->layer.stack->transport.fan_out
+                                : view && n->params.use_mcast_xmit_req == NAKACK_MCAST_NAK_ON;
+  n->repair.omits_echo = n->repair.multicasts_naks && !n->all_neap;
+  neap_each_peer (&n->layer, s) {
+    if (s->is_open) neap_gaps_update(&s->gaps);
+    if (s->replay) neap_gaps_update(&s->replay->gaps);
+  }
+}
+
+/* Stops NAKs for the stream if it lacks a message that the sender has purged (a seqno up to `low`).
+ * Returns true if this call stopped them. */
+static bool mark_unrecoverable(struct stream *s, uint64_t low)
+{
+  if (s->unrecoverable || !neap_seqno_after(low, s->win.hd)) return false;
+  s->unrecoverable = true;
+  neap_gaps_update(&s->gaps);
+  return true;
+}
+
+/* Called when the sender reports that it has purged its messages up to seqno `low`. If this member
+ * still lacks one of them, the gap cannot be filled, so NAKs to that sender stop until the next
+ * view or digest. `excluded` is true if this member is not in the sender's view. */
+static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool excluded)
+{
+  n->metrics.purge_notices_received++;
+  /* A state transfer must redeliver the multicasts that the state does not include. If the sender
+   * has purged some of them, the transfer has to restart. */
+  if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
+    nakack_report_replay(n, NEAP_REPLAY_FAILED);
+  if (!excluded) nakack_skip_purged(n, s, low);
+  if (!mark_unrecoverable(s, low)) return;
+  if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
+  char name[NEAP_ADDR_TEXT];
+  neap_warn(&n->layer, s->peer,
+    "cannot recover multicasts: %.32s has already purged seqnos %llu..%llu",
+    neap_peer_text(s->peer, name), (unsigned long long)(s->win.hd + 1), (unsigned long long)low);
+}
+
+/* ---- Backpressure ---- */
 
 /* Returns true if the application's queue has more than `bytes` free. Messages passed up in the
  * current run of the stack have not reached the queue yet, so their size (turn_bytes) is deducted
@@ -71,10 +177,10 @@ static void begin_backpressure(struct nakack *n, struct stream *s, uint64_t seqn
 {
   n->metrics.dropped_backpressure++;
   s->backpressured = true;
-  nakack_learn_seqno(n, s, seqno, false);
+  nakack_learn_seqno(s, seqno, false);
   if (!n->receiver.backpressure_timer.armed)
     neap_timer_start(
-      &n->layer, &n->receiver.backpressure_timer, n->params.xmit_interval + NEAP_MS(1));
+      &n->layer, &n->receiver.backpressure_timer, n->repair.xmit_interval + NEAP_MS(1));
 }
 
 /* If the application has caught up, requests the messages that were dropped for lack of space. */
@@ -86,14 +192,14 @@ static void end_backpressure(struct nakack *n)
   neap_each_peer (&n->layer, s) {
     if (!s->backpressured) continue;
     s->backpressured = false;
-    if (n->params.xmit_interval) nakack_send_naks_now(n, s, RESUME_OUTSTANDING);
+    if (n->repair.xmit_interval) neap_gaps_request(&s->gaps, true);
   }
 }
 
 void nakack_on_backpressure_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  neap_timer_start(layer, timer, n->params.xmit_interval + NEAP_MS(1));
+  neap_timer_start(layer, timer, n->repair.xmit_interval + NEAP_MS(1));
   end_backpressure(n);
 }
 
@@ -151,7 +257,6 @@ static void deliver_buffered(
     deliver(n, s, m, out);
   }
   neap_window_end_pop(w, w->hd - before);
-  if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
 }
 
 /* Stores `m` in the receive window. Takes ownership of `m`. */
@@ -192,6 +297,7 @@ void nakack_deliver_after_skip(struct nakack *n, struct stream *s)
 {
   struct neap_batch out = {0};
   deliver_buffered(n, s, false, &out);
+  neap_gaps_update(&s->gaps);
   neap_pass_up(&n->layer, &out);
   notify_backlog(n, s);
 }
@@ -209,7 +315,7 @@ static bool is_out_of_window(
 
 /* Delivers the multicast `m` by appending it to `out`, or buffers it until earlier messages arrive.
  * Drops it if it is an unneeded duplicate, is too far ahead, or does not fit in the application's
- * queue. `is_xmit` is true for a unicast retransmission. Takes ownership of `m`. */
+ * queue. `is_xmit` is true for a retransmission. Takes ownership of `m`. */
 static void on_data(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out)
 {
@@ -228,11 +334,12 @@ static void on_data(
       s->highest_skipped = seqno;
       s->peer->mcast_progress.received_at = neap_now(&n->layer);
     }
-    nakack_on_duplicate(n, s, seqno, is_xmit);
+    n->metrics.duplicates++;
+    neap_gaps_on_duplicate(&s->gaps, seqno, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {
     n->metrics.dropped_out_of_window++;
-    nakack_learn_seqno(n, s, seqno, false);
+    nakack_learn_seqno(s, seqno, false);
     neap_msg_free(m);
   } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : s->win.bytes)) {
     begin_backpressure(n, s, seqno);
@@ -240,21 +347,14 @@ static void on_data(
   } else {
     n->metrics.received++;
     if (m->len) s->peer->mcast_progress.received_at = neap_now(&n->layer);
-    if (s->nak.outstanding && !neap_seqno_after(seqno, s->nak.highest_requested))
-      s->nak.outstanding--;
-    if (is_xmit) nakack_on_repaired(n, s, seqno);
-    if (s->nak.probe_start) nakack_sample_rtt(n, s, seqno, is_xmit);
     if (neap_oob(m) && !has_header(n, m, NAKACK_EXT_HDR)) {
       deliver_oob(n, s, m, seqno, out);
     } else {
       buffer_message(n, s, m, seqno);
       if (seqno != w->hd + 1) notify_if_rsvp(n, m, false, true);
     }
-    if (seqno == w->hd + 1)
-      deliver_buffered(n, s, true, out);
-    else
-      nakack_learn_seqno(n, s, seqno, false);
-    if (s->nak.repair_start) nakack_sample_repair_time(n, s);
+    if (seqno == w->hd + 1) deliver_buffered(n, s, true, out);
+    neap_gaps_on_data(&s->gaps, seqno, is_xmit);
   }
 }
 
@@ -290,49 +390,43 @@ void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_batch_free(&n->receiver.early);
 }
 
-/* Validates and frees `m`, a sender's notice that it has already purged the requested messages. If
- * this member still lacks one of them, it stops sending NAKs to that sender. */
-static void on_purge_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
+/* Processes and frees `m`, a sender's answer to a NAK: a checkpoint, or the notice that it has
+ * purged a requested message. */
+static void on_nak_answer(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
-  if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr))
+  bool is_remote = s && s->is_open && s != n->own;
+  if (ext->type == NEAP_NAK_CHECKPOINT) {
+    struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred};
+    if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
+    if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
+  } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
     n->metrics.malformed++;
-  else if (s && s->is_open)
-    nakack_on_purged(n, s, ext->low, ext->excluded);
+  } else if (s && s->is_open) {
+    on_purged(n, s, ext->low, ext->excluded);
+  }
   neap_msg_free(m);
 }
 
-static void schedule_solicited_ack(struct nakack *n, struct stream *s)
+/* Processes the announcement `m` of the sender's highest seqno, which may carry a congestion probe.
+ * If the sender asks for an ack, one is sent promptly. If the application has not processed `seqno`
+ * yet, a second ack follows when it has. */
+static void on_announcement(
+  struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno)
 {
-  s->ack.solicited = true;
-  neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
-}
-
-/* Schedules NAKs for any missing messages up to `seqno`, which the sender has announced as its
- * highest. If the sender asks for an ack (`solicits_ack`), one is sent promptly. If the application
- * has not processed `seqno` yet, a second ack follows when it has. */
-static void on_announcement(struct nakack *n, struct stream *s, uint64_t seqno, bool solicits_ack)
-{
+  struct neap_probe probe;
   n->metrics.announcements_received++;
   end_backpressure(n);
-  nakack_learn_seqno(n, s, seqno, true);
-  if (!solicits_ack) return;
-  if (neap_seqno_after(seqno, nakack_ackable(n, s)))
-    s->ack.due_seqno = neap_max(s->ack.due_seqno, neap_min(seqno, s->nak.highest_known));
-  schedule_solicited_ack(n, s);
-}
-
-/* Schedules an ack that answers the congestion probe in the body of the announcement `m`. */
-static void on_probe(struct nakack *n, struct stream *s, const struct neap_msg *m)
-{
-  if (!neap_probe_read(&s->ack.report, m)) {
+  if (!m->len || !neap_peer_is_neap(s->peer))
+    nakack_learn_seqno(s, seqno, true);
+  else if (neap_probe_read(&probe, m))
+    neap_gaps_on_probe(&s->gaps, &probe, clamp_seqno(s, seqno));
+  else
     n->metrics.malformed++;
-    return;
-  }
-  if (s->ack.report.rtt) neap_rtt_sample(&s->nak.rtt, s->ack.report.rtt);
-  s->ack.report.received = s->ack.received_size;
-  s->ack.probed_at = neap_now(&n->layer);
-  s->ack.has_report = true;
+  bool is_nakack4 = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4;
+  if (!(m->flags & NEAP_RSVP) && !(is_nakack4 && !n->all_neap && !m->len)) return;
+  if (neap_seqno_after(seqno, nakack_ackable(n, s)))
+    s->ack.due_seqno = neap_max(s->ack.due_seqno, clamp_seqno(s, seqno));
   schedule_solicited_ack(n, s);
 }
 
@@ -342,13 +436,10 @@ static void on_control(
   struct nakack *n, struct stream *s, struct neap_msg *m, const struct neap_nak_hdr *hdr)
 {
   bool is_remote = s && s->is_open && s != n->own;
-  uint8_t variant = neap_nak_hdr_variant(m, &n->layer);
   if (hdr->type == NEAP_NAK_XMIT_REQ) {
     nakack_on_nak(n, m, hdr);
   } else if (hdr->type == NEAP_NAK_HIGHEST) {
-    if (is_remote && m->len && neap_peer_is_neap(s->peer)) on_probe(n, s, m);
-    bool solicits_ack = (variant == NEAP_NAK_VARIANT_4 && !m->len) || m->flags & NEAP_RSVP;
-    if (is_remote) on_announcement(n, s, hdr->seqno, solicits_ack);
+    if (is_remote) on_announcement(n, s, m, hdr->seqno);
   } else if (hdr->type == NEAP_NAK_ACK) {
     nakack_on_ack(n, s, m, hdr->seqno);
   } else {
@@ -366,7 +457,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
 
   if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
     neap_pass_up(&n->layer, out); /* The notice can release messages that follow these. */
-    on_purge_notice(n, s, m);
+    on_nak_answer(n, s, m);
   } else if (!hdr) {
     neap_batch_push(out, m); /* Unicasts and unreliable multicasts pass through. */
   } else if (hdr->type != NEAP_NAK_MSG && hdr->type != NEAP_NAK_XMIT_RSP) {
@@ -383,10 +474,11 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
       nakack_set_type(n, m, NEAP_NAK_MSG);
       n->metrics.xmit_rsps_received++;
     }
-    /* JGroups retransmits by multicasting the original again. */
-    is_xmit |=
-      neap_peer_is_jgroups(m->from) && !neap_seqno_after(hdr->seqno, s->nak.highest_requested);
-    s->ack.received_size += neap_pacer_size(m->len, 1);
+    /* In a view with a JGroups member, a multicast retransmission looks like the original. */
+    is_xmit |= m->flags & NEAP_REPAIR ||
+               (!n->all_neap && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested));
+    m->flags &= (uint16_t)~NEAP_REPAIR;
+    s->gaps.received_size += neap_pacer_size(m->len, 1);
     on_data(n, s, m, is_xmit, out);
   }
 }
@@ -406,7 +498,7 @@ static inline bool continues_run(
 {
   const struct neap_nak_hdr *hdr = neap_nak_hdr_get(m, &n->layer);
   return (m->present & filter.mask) == filter.expected && hdr->type == NEAP_NAK_MSG &&
-         hdr->seqno == seqno && !(m->flags & NEAP_RSVP);
+         hdr->seqno == seqno && !(m->flags & (NEAP_RSVP | NEAP_REPAIR));
 }
 
 /* Moves the messages at the front of `batch` to `out`, without storing them, as long as each is the
@@ -428,11 +520,9 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   neap_window_skip(&s->win, count);
   s->ack.unacked_bytes += bytes;
   n->receiver.turn_bytes += bytes;
-  s->ack.received_size += neap_pacer_size(bytes, count);
+  s->gaps.received_size += neap_pacer_size(bytes, count);
   n->metrics.received += count;
   if (bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
-  if (s->nak.gap_timer.armed || s->nak.retry_timer.armed) nakack_on_window_advanced(n, s);
-  if (s->nak.repair_start) nakack_sample_repair_time(n, s);
   return true;
 }
 
@@ -447,12 +537,11 @@ static bool buffer_run(struct nakack *n, struct stream *s, struct header_filter 
   while (batch->first && continues_run(n, filter, batch->first, seqno))
     neap_window_put(&s->win, seqno++, neap_batch_pop(batch));
   if (seqno == first) return false;
-  s->ack.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
+  s->gaps.received_size += neap_pacer_size(bytes - batch->bytes, seqno - first);
   n->metrics.buffered += seqno - first;
   n->metrics.received += seqno - first;
   if (bytes > batch->bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
-  nakack_learn_seqno(n, s, seqno - 1, false);
-  if (s->nak.repair_start) nakack_sample_repair_time(n, s);
+  neap_gaps_on_data(&s->gaps, seqno - 1, false);
   return true;
 }
 
@@ -472,8 +561,7 @@ static bool try_fast_path(
   uint64_t ext_bit = (uint64_t)1 << n->layer.slots[NAKACK_EXT_HDR];
   struct header_filter filter = {.mask = hdr_bit | ext_bit, .expected = hdr_bit};
   if (!neap_receipts_can_track(s->receipts, seqno + batch->count)) return false;
-  /* A requested message must update the NAK state, even if it was retransmitted by multicast. */
-  if (!neap_seqno_after(seqno, s->nak.highest_requested)) return false;
+  if (!neap_seqno_after(seqno, s->gaps.highest_known)) return false; /* It may fill a gap. */
   if (seqno == w->hd + 1)
     return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
@@ -623,12 +711,12 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
   struct nakack *n = (struct nakack *)layer;
   struct stream *s;
   neap_each_peer (layer, s) {
-    if (!s->is_open || !neap_seqno_after(s->nak.stability_high, s->win.hd)) continue;
-    if (s->nak.stability_seen == s->win.high)
-      nakack_learn_seqno(n, s, s->nak.stability_high, false);
+    if (!s->is_open || !neap_seqno_after(s->stability_high, s->win.hd)) continue;
+    if (s->stability_seen == s->win.high)
+      nakack_learn_seqno(s, s->stability_high, false);
     else
-      neap_timer_start(layer, timer, n->params.xmit_interval + NEAP_MS(1));
-    s->nak.stability_seen = s->win.high;
+      neap_timer_start(layer, timer, n->repair.xmit_interval + NEAP_MS(1));
+    s->stability_seen = s->win.high;
   }
 }
 
@@ -638,10 +726,10 @@ static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint
 {
   struct stream *s = stream_of(n, peer);
   if (!s || !s->is_open || s == n->own) return;
-  if (!neap_seqno_after(s->nak.stability_high, s->win.hd)) s->nak.stability_seen = s->win.high;
-  if (neap_seqno_after(seqno, s->nak.stability_high)) s->nak.stability_high = seqno;
-  if (neap_seqno_after(s->nak.stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
-    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->params.xmit_interval + NEAP_MS(1));
+  if (!neap_seqno_after(s->stability_high, s->win.hd)) s->stability_seen = s->win.high;
+  if (neap_seqno_after(seqno, s->stability_high)) s->stability_high = seqno;
+  if (neap_seqno_after(s->stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
+    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->repair.xmit_interval + NEAP_MS(1));
 }
 
 /* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that

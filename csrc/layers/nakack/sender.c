@@ -122,7 +122,8 @@ static bool near_send_limit(const struct nakack *n)
  * when it becomes idle (JGRP-1904). It repeats the announcement with exponential backoff, so the
  * delay after an outage is at most about as long as the outage.
  *
- * An announcement with a NAKACK4 header or the RSVP flag solicits an ack, unless it is a probe.
+ * An announcement solicits an ack if it has the RSVP flag, or a NAKACK4 header in a view with a
+ * JGroups member.
  *
  * The sender needs acks in ack mode, and in nak mode during a mode change, until a joiner's first
  * ack and near a send limit. It then announces until all members have applied everything. Otherwise
@@ -130,8 +131,9 @@ static bool near_send_limit(const struct nakack *n)
  * themselves. JGroups' NAKACK2 does not ack, so in a mixed view the sender learns this from the
  * next stability round.
  *
- * Every member answers a request for acks. Unless a mode or a send limit depends on the acks, the
- * first announcements in a large group therefore request none; see nakack_may_request_acks().
+ * Every member answers a request for acks. Unless something waits for the acks, the first
+ * announcements therefore request none; see nakack_may_request_acks(). A steady stream in nak mode
+ * causes no acks at all.
  *
  * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
  * many times, once per xmit_interval.
@@ -154,12 +156,20 @@ enum {
   /* Maximum number of times that the announcement interval is doubled; prevents an integer
    * overflow. */
   MAX_DOUBLINGS = 20,
-  /* Longest interval between announcements of the highest sent seqno, as a multiple of
-   * xmit_interval. The value is a guess. */
+  /* Longest interval between announcements, as a multiple of xmit_interval, unless a Neap member
+   * may lack the last message. The value is a guess. */
   MAX_INTERVAL_FACTOR = 16,
   /* This many acks cost no more than the further announcements that they make unnecessary. */
   SMALL_GROUP_RECEIVERS = 4,
+  OVERDUE_ACK_DELAYS = 4, /* An ack is requested after this many times ack_delay. A guess. */
 };
+
+/* Returns true if a layer above, a mode change or a send limit is waiting for acks. */
+static bool are_acks_urgent(const struct nakack *n)
+{
+  return n->mode_change.seqno || near_send_limit(n) ||
+         n->announce.requested_seqno > n->sender.min_acked;
+}
 
 /* Returns true if this sender currently asks for acks when it announces its highest sent seqno.
  * It always does in ack mode. In nak mode it does so only when needed, as during a mode change. */
@@ -167,7 +177,7 @@ bool nakack_solicits_acks(const struct nakack *n)
 {
   if (n->sender.mode == NAKACK_ACK) return true;
   if (!n->all_neap) return false; /* JGroups' NAKACK2 does not send acks. */
-  return n->mode_change.seqno || n->sender.unacked_joiners || near_send_limit(n);
+  return n->sender.unacked_joiners || are_acks_urgent(n);
 }
 
 /* Returns true if announcements continue until the last message has reached all members. */
@@ -182,17 +192,22 @@ static bool announcement_is_acked(const struct nakack *n)
   return nakack_solicits_acks(n) || (n->all_neap && announces_until_received(n));
 }
 
-/* Returns false while a request for acks would come too soon for the size of the group.
+/* Returns false while a request for acks would come too soon.
  *
- * All members may be sending, and each request is answered by all, so the wait grows with the
- * square of the group size. */
+ * In ack mode, the acks are probably on their way. In nak mode, the sender needs only one
+ * confirmation when it has become idle. All members may be sending, and each request is answered by
+ * all, so that wait grows with the square of the group size. */
 bool nakack_may_request_acks(const struct nakack *n)
 {
-  if (n->sender.mode == NAKACK_ACK || n->mode_change.seqno || near_send_limit(n)) return true;
-  uint64_t others = n->layer.view ? n->layer.view->count - 1 : 0;
-  uint64_t since = neap_max(n->announce.last_send_time, n->announce.last_request_time);
+  const struct nakack_announce *a = &n->announce;
+  uint64_t now = neap_now(&n->layer), others = n->layer.view ? n->layer.view->count - 1 : 0;
+  if (are_acks_urgent(n)) return true;
+  if (n->sender.mode == NAKACK_ACK)
+    return !n->all_neap || now - a->last_send_time >= OVERDUE_ACK_DELAYS * n->params.ack_delay;
+  if (!n->sender.unacked_joiners && now - a->last_send_time < n->repair.xmit_interval) return false;
   return others <= SMALL_GROUP_RECEIVERS ||
-         neap_now(&n->layer) - since >= others * others * GROUP_ACK_INTERVAL;
+         now - neap_max(a->last_send_time, a->last_request_time) >=
+           others * others * GROUP_ACK_INTERVAL;
 }
 
 /* Returns true if there is reason to announce the highest sent seqno, because another member has
@@ -200,7 +215,7 @@ bool nakack_may_request_acks(const struct nakack *n)
  * which disables timed announcements. */
 bool nakack_announcement_needed(const struct nakack *n)
 {
-  if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->params.xmit_interval) return false;
+  if (!n->layer.view || n->sender.min_acked == UINT64_MAX || !n->repair.xmit_interval) return false;
   /* A JGroups member that installs a state forgets later messages, even those that it has acked. */
   if (!n->all_neap && n->own->hold_limit < n->own->win.high) return true;
   return neap_seqno_after(n->own->win.high, n->sender.min_acked);
@@ -223,7 +238,7 @@ static bool should_announce(const struct nakack *n)
 static uint64_t first_announce_delay(const struct nakack *n)
 {
   uint64_t delay = neap_min(
-    neap_max(n->params.announce_delay, 2 * n->announce.mean_send_gap), n->params.xmit_interval);
+    neap_max(n->params.announce_delay, 2 * n->announce.mean_send_gap), n->repair.xmit_interval);
   return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
 }
 
@@ -233,13 +248,15 @@ static uint64_t first_announce_delay(const struct nakack *n)
 static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
-  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->params.xmit_interval);
+  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->repair.xmit_interval);
   uint64_t initial = neap_max(n->params.announce_delay, NEAP_MS(1));
   if (!announcement_is_acked(n)) {
-    if (!announces_until_received(n)) return n->params.xmit_interval;
-    initial = n->params.xmit_interval / 2; /* No ack will end the series early, so start slowly. */
+    if (!announces_until_received(n)) return n->repair.xmit_interval;
+    initial = n->repair.xmit_interval / 2; /* No ack will end the series early, so start slowly. */
   }
-  return neap_min(initial << doublings, MAX_INTERVAL_FACTOR * n->params.xmit_interval);
+  bool may_be_lost = n->all_neap && neap_seqno_after(n->own->win.high, received_by_all(n));
+  uint64_t max = (may_be_lost ? 1 : MAX_INTERVAL_FACTOR) * n->repair.xmit_interval;
+  return neap_min(initial << doublings, max);
 }
 
 static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
@@ -248,7 +265,7 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   /* JGroups members outside the view get this too, and pass a message with the header of
    * another protocol to their application. The header is therefore always that of the data. */
   uint8_t variant = nakack_variant(n, n->sender.mode);
-  if (solicits_ack && variant != NEAP_NAK_VARIANT_4) m->flags |= NEAP_RSVP;
+  if (solicits_ack && (n->all_neap || variant != NEAP_NAK_VARIANT_4)) m->flags |= NEAP_RSVP;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
     (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
   n->metrics.announcements_sent++;
@@ -275,6 +292,15 @@ void nakack_announce(struct nakack *n)
     nakack_request_stability(n);
 }
 
+/* Asks for acks now, and until all members have acked what has been sent so far. */
+void nakack_request_acks(struct nakack *n)
+{
+  if (!n->layer.view || !n->metrics.current_seqno) return;
+  n->announce.requested_seqno = n->own->win.high;
+  nakack_announce(n);
+  nakack_update_announce_timer(n);
+}
+
 /* Timer callback that announces the highest sent seqno. */
 void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
@@ -290,7 +316,7 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   /* While messages wait, the pacer's probes serve as announcements. */
   if (!n->pacer.queue.first || !n->pacer.paths) nakack_announce(n);
   n->announce.count++;
-  uint64_t rtt = neap_min(n->pacer.rtt, n->params.xmit_interval);
+  uint64_t rtt = neap_min(n->pacer.rtt, n->repair.xmit_interval);
   if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
 }
 
@@ -683,80 +709,49 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
 
 /* ---- Retransmission ----
  *
- * Several members often miss the same message. Within a hold-off period of one round trip, the NAKs
- * for a seqno are answered as follows (with use_mcast_xmit):
- *
- *     first and second requester              one unicast each
- *     third requester, or a multicast NAK     one multicast
- *     later or repeated requests              nothing; a retransmission is already in flight
+ * reliable/repair.h decides which of the requested messages to retransmit. Several members often
+ * miss the same one. With use_mcast_xmit, the first two get a unicast each, and the third request or
+ * a multicast NAK is answered by multicast.
  *
  * On a congested path, the first request is already answered by multicast. All receivers behind the
  * queue have lost the same messages, and unicasts would take each through it up to three times.
  *
  * A retransmission keeps the header variant of the original. */
 
-/* Repeated NAKs for a message are ignored for one round trip, but at least for this long, which is
- * roughly a LAN round trip. */
-#define MIN_HOLD_OFF NEAP_MS(1)
+enum { MULTICAST_THRESHOLD = 3 };
 
-enum xmit_method { XMIT_SUPPRESS, XMIT_UNICAST, XMIT_MULTICAST };
-
-/* The origin of a NAK. */
-struct requester {
-  struct neap_peer *peer; /* The member that sent the NAK; borrowed. */
-  bool by_multicast;
-};
-
-/* Decides whether to retransmit `seqno` by unicast, by multicast or not at all. Remembers the
- * decision in `recent`, in order to suppress repeats within one round trip. */
-static enum xmit_method choose_xmit_method(
-  struct nakack *n, struct recent_xmit *recent, uint64_t seqno, struct requester requester)
+static unsigned multicast_threshold(const struct nakack *n, const struct neap_msg *nak)
 {
-  const struct stream *s = neap_peer_state_find(&n->layer, requester.peer);
-  uint64_t now = neap_now(&n->layer);
-  uint64_t hold_off =
-    neap_max(s ? neap_max(s->nak.rtt.smoothed, s->path.recent_rtt) : 0, MIN_HOLD_OFF);
-  bool is_pending = (recent->first && now - recent->time <= hold_off) ||
-                    neap_pacer_is_pending(&n->pacer, s ? &s->path : NULL, recent->position);
-  bool is_same = recent->seqno == seqno;
-  uint32_t slot = requester.peer->slot + 1;
-  bool is_congested = s && s->path.congestion.is_congested;
-  bool may_multicast = n->params.use_mcast_xmit && !n->layer.stack->transport.fan_out;
-  bool multicast = (requester.by_multicast || is_congested) && may_multicast;
-
-  /* A record that is in use for another message is kept. The requester will retry. */
-  if (!is_same && is_pending && n->pacer.paths) return XMIT_SUPPRESS;
-  if (!is_same || !is_pending) {
-    *recent =
-      (struct recent_xmit){.seqno = seqno, .time = now, .first = slot, .multicast = multicast};
-    return multicast ? XMIT_MULTICAST : XMIT_UNICAST;
-  }
-  if (recent->multicast || recent->first == slot || recent->second == slot) return XMIT_SUPPRESS;
-  if (!multicast && (!recent->second || !may_multicast)) {
-    recent->second = slot;
-    return XMIT_UNICAST;
-  }
-  recent->multicast = true;
-  return XMIT_MULTICAST;
+  const struct stream *s = neap_peer_state_find(&n->layer, nak->from);
+  if (!n->params.use_mcast_xmit || n->layer.stack->transport.fan_out) return 0;
+  return !nak->to || (s && s->path.congestion.is_congested) ? 1 : MULTICAST_THRESHOLD;
 }
 
-static uint64_t xmit_unicast(struct nakack *n, struct neap_msg *m, struct neap_peer *requester)
+/* Queues a copy of `m` for `to`, or for all members if that is NULL. */
+static void retransmit(struct nakack *n, const struct neap_msg *m, struct neap_peer *to)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
-  neap_msg_set_to(copy, requester);
-  copy->marks |= NEAP_RETRANSMITTED;
+  if (to) {
+    nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
+    neap_msg_set_to(copy, to);
+  } else if (n->all_neap) {
+    copy->flags |= NEAP_REPAIR;
+  }
   n->metrics.xmit_rsps_sent++;
-  return neap_pacer_add_repair(&n->pacer, copy);
+  n->metrics.xmit_rsps_multicast += !to;
+  neap_pacer_add_repair(&n->pacer, copy);
 }
 
-static uint64_t xmit_multicast(struct nakack *n, struct neap_msg *m)
+static void send_checkpoint(
+  struct nakack *n, struct neap_peer *to, const struct neap_checkpoint *checkpoint)
 {
-  struct neap_msg *copy = neap_msg_ref_or_clone(m);
-  copy->marks |= NEAP_RETRANSMITTED;
-  n->metrics.xmit_rsps_sent++;
-  n->metrics.xmit_rsps_multicast++;
-  return neap_pacer_add_repair(&n->pacer, copy);
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, to, NEAP_OOB | NEAP_NO_FC);
+  m->marks |= NEAP_OWN_PACKET; /* It is needed only if a repair is lost. */
+  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_CHECKPOINT,
+    .time = checkpoint->time,
+    .repairs = n->pacer.repairs_sent,
+    .deferred = checkpoint->deferred};
+  neap_pass_down_msg(&n->layer, m);
 }
 
 /* Tells `requester`, which sent a NAK, up to which seqno the send window has been purged. Does
@@ -773,43 +768,36 @@ static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* Queues one stored message for retransmission, unless an earlier retransmission is probably still
- * on its way to the requester. */
-static void retransmit(struct nakack *n, uint64_t seqno, struct requester requester)
+/* Retransmits the lost ones of the `seqnos` that the NAK `m` requests. If the pacer does not take
+ * them all, the requester asks for the rest again. `echo` is NULL if the NAK has none. */
+static void answer_nak(struct nakack *n, const struct neap_msg *m, struct neap_seqnos *seqnos,
+  const struct neap_checkpoint *echo)
 {
-  struct neap_msg *m = neap_window_get(&n->own->win, seqno);
-  struct recent_xmit *recent = &n->recent_xmits[seqno % NAKACK_RECENT_XMITS];
-  switch (choose_xmit_method(n, recent, seqno, requester)) {
-  case XMIT_SUPPRESS:
-    n->metrics.xmit_suppressed++;
-    break;
-  case XMIT_UNICAST:
-    recent->position = xmit_unicast(n, m, requester.peer);
-    break;
-  case XMIT_MULTICAST:
-    recent->position = xmit_multicast(n, m);
-    break;
-  }
-}
-
-/* Retransmits the seqnos that a NAK requests. If the pacer does not take them all, the requester
- * asks for the rest when it retries. */
-static void answer_nak(struct nakack *n, struct neap_seqnos *seqnos, struct requester requester)
-{
+  const struct neap_window *w = &n->own->win;
+  struct neap_nak nak = {m->from,
+    echo ? *echo : (struct neap_checkpoint){.repairs = n->pacer.repairs_sent},
+    multicast_threshold(n, m)};
   uint64_t seqno;
   bool any_purged = false, any_unknown = false;
   while (neap_pacer_accepts_repair(&n->pacer) && neap_seqnos_next(seqnos, &seqno)) {
     /* A digest can reveal messages that still wait for their first transmission. */
     if (n->pacer.queue.first && neap_seqno_after(seqno, highest_transmitted(n))) break;
-    if (neap_window_get(&n->own->win, seqno))
-      retransmit(n, seqno, requester);
-    else if (!neap_seqno_after(seqno, n->own->win.low))
-      any_purged = true;
+    const struct neap_msg *stored = neap_window_get(w, seqno);
+    if (!stored) {
+      any_unknown |= neap_seqno_after(seqno, w->low);
+      any_purged |= !neap_seqno_after(seqno, w->low);
+      continue;
+    }
+    enum neap_repair_method method =
+      neap_repair_log_request(&n->repair_log, w, &n->pacer, &nak, seqno);
+    if (method == NEAP_REPAIR_NONE)
+      n->repair.xmit_suppressed++;
     else
-      any_unknown = true;
+      retransmit(n, stored, method == NEAP_REPAIR_UNICAST ? m->from : NULL);
   }
   neap_pacer_run(&n->pacer);
-  if (any_purged) send_purge_notice(n, requester.peer);
+  if (echo) send_checkpoint(n, m->to || !n->all_neap ? m->from : NULL, &nak.checkpoint);
+  if (any_purged) send_purge_notice(n, m->from);
   n->metrics.xmit_not_found += any_unknown;
 }
 
@@ -819,15 +807,18 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
 {
   struct neap_peer *sender = neap_peer_find(n->layer.stack, &hdr->sender);
   struct stream *stream = sender ? neap_peer_state_find(&n->layer, sender) : NULL;
-  struct requester requester = {m->from, !m->to};
+  const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
+  bool has_echo = ext && ext->type == NEAP_NAK_ECHO && neap_peer_is_neap(m->from);
+  struct neap_checkpoint echo = {0};
   struct neap_seqnos seqnos;
   if (!stream || !stream->is_open || m->from->self) return;
+  if (has_echo) echo = (struct neap_checkpoint){.time = ext->time, .repairs = ext->repairs};
   if (!neap_seqnos_of(&seqnos, m) || !seqnos.bits) {
     n->metrics.malformed++;
   } else if (stream == n->own) {
     n->metrics.xmit_reqs_received++;
-    answer_nak(n, &seqnos, requester);
-  } else if (requester.by_multicast) {
-    nakack_on_overheard_nak(n, stream, seqnos.first, seqnos.first + seqnos.bits - 1);
+    answer_nak(n, m, &seqnos, has_echo ? &echo : NULL);
+  } else if (!m->to) {
+    neap_gaps_on_overheard_nak(&stream->gaps, m, has_echo ? &echo : NULL);
   }
 }

@@ -93,8 +93,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   p->left_at = neap_now(layer);
   p->in.has_tombstone = neap_archive_take(&u->tombstones, peer, &p->in.tombstone);
   neap_timer_init(layer, &p->out.tail_timer, neap_unicast_on_tail_timer);
-  neap_timer_init(layer, &p->in.nak_timer, neap_unicast_on_nak_timer);
-  neap_timer_init(layer, &p->in.nak_retry_timer, neap_unicast_on_nak_retry_timer);
+  neap_gaps_init(&p->in.gaps, &u->repair, &p->in.window, peer);
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
@@ -135,7 +134,7 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   /* The epoch counts the connection's switches between ack and nak mode. Receivers assume ack mode
    * at epoch 0, so starting in nak mode counts as one switch. */
   out->epoch = out->mode == NEAP_UNI_NAK_MODE;
-  out->backoff = out->rtt_seqno = out->mode_seqno = 0;
+  out->backoff = out->rtt_seqno = out->mode_seqno = out->requested_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
   neap_window_init(&out->window, u->params.first_seqno - 1, NEAP_UNI_SEQNOS);
@@ -152,6 +151,7 @@ static bool free_send_window(struct unicast *u, struct peer *p)
   if (!out->open) return false;
   neap_unicast_purge(u, p, out->window.high);
   neap_window_deinit(&out->window);
+  neap_repair_log_clear(&out->repair_log);
   neap_timer_stop(&out->tail_timer);
   out->open = out->syncing = false;
   out->mode_seqno = out->unacked_modes = 0;
@@ -190,8 +190,7 @@ static void free_recv_window(struct unicast *u, struct peer *p)
   in->receipts = NULL;
   in->open = in->closing = in->sender_closed = false;
   u->metrics.receive_connections--;
-  neap_timer_stop(&in->nak_timer);
-  neap_timer_stop(&in->nak_retry_timer);
+  neap_gaps_reset(&in->gaps);
   neap_timer_stop(&in->ack_timer);
 }
 
@@ -213,11 +212,11 @@ static void open_recv(struct unicast *u, struct peer *p, const struct window_sta
   in->conn = start->conn;
   in->base = start->base;
   in->open = true;
-  in->highest_known = in->highest_dropped = in->highest_requested = in->highest_acked = low;
-  in->last_foreground = low;
-  in->bytes_since_ack = in->backoff = in->rtt_seqno = in->ack_at_seqno = 0;
+  in->highest_acked = in->last_foreground = low;
+  in->bytes_since_ack = in->ack_at_seqno = 0;
   in->last_used = neap_now(&u->layer);
   neap_window_init(&in->window, low, NEAP_UNI_SEQNOS);
+  neap_gaps_reset(&in->gaps);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
   u->metrics.receive_connections++;
   hold_peer(u, p);
@@ -237,8 +236,6 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
   in->highest_acked = in->last_foreground = low;
   if (in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, low)) in->ack_at_seqno = low + 1;
-  if (neap_seqno_after(low, in->highest_known)) in->highest_known = low;
-  if (neap_seqno_after(low, in->highest_requested)) in->highest_requested = low;
   neap_event_up(
     &u->layer, &NEAP_EVENT(unicasts_skipped, .peer = neap_peer_ref(p->peer), .seqno = low));
 }
@@ -280,9 +277,10 @@ void neap_unicast_on_window_start(
   }
   neap_unicast_adopt_mode(u, p, start.epoch, start.mode);
   /* Acks are normally infrequent in nak mode. Ack the first message of a new connection promptly
-   * anyway, because the sender keeps retransmitting until it receives an ack. */
+   * anyway, because the sender keeps announcing its start until it receives an ack. */
   if (is_new && in->mode == NEAP_UNI_NAK_MODE) in->ack_at_seqno = in->window.hd + 1;
   neap_unicast_deliver_ready(u, p, in->window.hd, up);
+  neap_gaps_update(&in->gaps);
   /* The starting seqno is now known, so stop asking for it and process the messages that were
    * buffered meanwhile. However, a handshake in progress (nonce != 0) continues until the sender
    * replies with SYNC_OK or announces a new connection id. */
@@ -354,16 +352,13 @@ static void set_member(struct unicast *u, struct peer *p, bool is_member)
   neap_unicast_update_limits(u, p);
   if (is_member) {
     neap_unicast_arm_tail_timer(u, p);
-    if (p->in.open) neap_unicast_update_nak_timers(u, p);
   } else { /* Stop all retransmission, but keep the windows in case the peer returns. */
     p->left_at = neap_now(&u->layer);
-    p->out.xmit_deadline = p->left_at;
-    p->in.naks_suspended = true;
+    p->out.xmit_deadline = p->in.nak_deadline = p->left_at;
     neap_timer_stop(&p->out.tail_timer);
-    neap_timer_stop(&p->in.nak_timer);
-    neap_timer_stop(&p->in.nak_retry_timer);
     cancel_sync(u, p);
   }
+  neap_gaps_update(&p->in.gaps);
   neap_unicast_schedule_expiry(u, p);
 }
 
@@ -543,7 +538,7 @@ void neap_unicast_buffer_early(struct unicast *u, struct peer *p, struct neap_ms
     u->metrics.buffered_early++;
     neap_batch_push(&in->early, m);
   }
-  schedule_sync(u, p, u->params.gap_delay);
+  schedule_sync(u, p, u->repair.gap_delay);
 }
 
 static void send_sync(struct unicast *u, struct peer *p)
@@ -648,7 +643,26 @@ void neap_unicast_on_empty(
     return;
   }
   neap_unicast_on_window_start(u, p, &start, up);
-  neap_unicast_update_nak_timers(u, p);
+}
+
+void neap_unicast_on_highest(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up)
+{
+  struct recv_conn *in = &p->in;
+  struct window_start start = window_start_of(ext, ext->low);
+  if (!is_current_conn(in, start.conn) && neap_unicast_is_stale_conn(in, start.conn)) {
+    u->metrics.stale++;
+    return;
+  }
+  if (ext->first && (start.conn == in->conn || !is_current_conn(in, start.conn)))
+    neap_unicast_on_window_start(u, p, &start, up);
+  if (!is_current_conn(in, start.conn)) {
+    in->syncing = true;
+    schedule_sync(u, p, u->repair.gap_delay);
+    return;
+  }
+  neap_unicast_learn_seqno(u, p, ext->high, true);
+  if (ext->wants_ack) neap_unicast_on_ack_request(u, p, ext->high);
 }
 
 void neap_unicast_on_none(struct unicast *u, struct peer *p, uint32_t stamp)
@@ -751,10 +765,7 @@ void neap_unicast_on_sync_ok(
   in->completed_nonce = in->nonce;
   neap_unicast_on_window_start(u, p, &start, up);
   drain_early(u, p, up);
-  /* Request at most 2 * window_messages of the sender's unacked messages, because no more can be
-   * buffered. The rest are requested when later messages show that they are missing. */
-  if (span > 2 * u->params.window_messages) span = 2 * u->params.window_messages;
-  if (neap_seqno_after(ext->low + span, in->highest_known)) in->highest_known = ext->low + span;
-  neap_unicast_nak_now(u, p);
+  neap_unicast_learn_seqno(u, p, ext->high, true);
+  neap_gaps_request(&in->gaps, false);
   send_sync_ack(u, p, in->completed_nonce);
 }

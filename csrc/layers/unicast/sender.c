@@ -12,9 +12,10 @@
  *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
  * (the tail). When neither end of the window has moved for a timeout, the sender therefore
- * retransmits the last message, with exponential backoff. The backoff also applies to later
- * messages, until one is acked without a retransmission. During a sync handshake, the same timer
- * retransmits SYNC_OK instead.
+ * announces its highest seqno (JGRP-1904), with exponential backoff. In ack mode, it does so when
+ * the ack is overdue, and asks for one. In nak mode, it does so after tail_delay, and asks for an
+ * ack only after xmit_interval, unless something waits for it. A JGroups member and a non-member
+ * get the last message again instead. During a sync handshake, the same timer retransmits SYNC_OK.
  *
  * Invariant: `charged` and `freed` are the totals of bytes and messages that have entered and left
  * the window, so their difference equals its contents. */
@@ -23,16 +24,8 @@
 
 #include "base/minmax.h"
 
-/* Repeated NAKs for a message are ignored for one round trip, but at least for this long. */
-#define MIN_HOLD_OFF NEAP_MS(1)
-/* A prime that spreads equal seqnos of different peers over the recent_xmits table. */
-enum { PEER_STRIDE = 97 };
-/* A timeout below the RTT retransmits every last message, whose acks then give no sample to correct
- * it. After this many timeouts without a sample, a probe measures the RTT instead. A guess. */
-enum { TIMEOUTS_PER_PROBE = 4 };
-/* A message larger than an Ethernet frame can take longer to transmit than the timeout, which is
- * often measured with small ones. A copy per timeout would then fill the queue of a slow link. */
-enum { LARGE_MESSAGE_BYTES = 1500 };
+/* The time within which a reply is expected until the RTT is measured; generous for a LAN. */
+#define INITIAL_REPLY_TIMEOUT NEAP_MS(6)
 
 /* ---- Limiting the application's sends ---- */
 
@@ -80,9 +73,16 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
     u->metrics.unacked_bytes -= m->len;
   }
   neap_window_purge(&out->window, seqno, true);
+  if (!out->window.stored) neap_repair_log_clear(&out->repair_log);
 }
 
 /* ---- Sending ---- */
+
+/* True if the loss of the tail is detected with HIGHEST messages instead of by retransmitting it. */
+static bool takes_announcements(const struct peer *p)
+{
+  return p->is_member && neap_peer_is_neap(p->peer);
+}
 
 static void emit_sent(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
@@ -124,14 +124,15 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
   if (is_new) neap_unicast_put_epoch(u, p, m);
   out->mark_next_first = false;
   out->xmit_deadline = out->last_used + u->params.max_retransmit_time;
-  if (!out->rtt_seqno || out->mode == NEAP_UNI_NAK_MODE) {
-    /* In nak mode, only the last message of a burst is acked promptly. */
+  if (!out->rtt_seqno && out->mode == NEAP_UNI_ACK_MODE) {
     out->rtt_seqno = seqno;
     out->rtt_start = out->last_used;
   }
   u->metrics.sent++;
   m->refs++; /* One reference for the window and one for the layer below. */
-  if (!out->tail_timer.armed || out->tail_timer.background_now) neap_unicast_arm_tail_timer(u, p);
+  if (out->tail_timer.armed && !out->tail_timer.background_now && !out->backoff) return;
+  if (takes_announcements(p)) out->backoff = 0;
+  neap_unicast_arm_tail_timer(u, p);
 }
 
 static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
@@ -195,16 +196,19 @@ void neap_unicast_loopback(
 
 /* ---- Congestion probes ---- */
 
-static struct neap_msg *new_ext(struct peer *p, enum neap_uni_ext_type type)
+struct neap_msg *neap_unicast_new_ext(struct peer *p, struct neap_uni_ext_hdr ext)
 {
   struct neap_msg *m = neap_msg_new_internal(p->pacer.layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_ext_hdr_put(m, p->pacer.layer) = (struct neap_uni_ext_hdr){.type = (uint8_t)type};
+  *neap_uni_ext_hdr_put(m, p->pacer.layer) = ext;
   return m;
 }
 
 static struct neap_msg *new_probe(struct neap_pacer *pacer)
 {
-  return new_ext(NEAP_CONTAINER_OF(pacer, struct peer, pacer), NEAP_UNI_PROBE);
+  struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
+  return neap_unicast_new_ext(p, (struct neap_uni_ext_hdr){.type = NEAP_UNI_PROBE,
+                                   .conn = (int16_t)p->out.conn,
+                                   .high = p->out.open ? p->out.window.high : 0});
 }
 
 static void update_gate(struct neap_pacer *pacer)
@@ -225,20 +229,6 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
   transmit, new_probe, update_gate, receive_window, .is_multicast = false};
-
-void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m)
-{
-  struct neap_probe probe;
-  if (neap_peer_is_jgroups(p->peer) || !neap_probe_read(&probe, m)) {
-    u->metrics.malformed++;
-    return;
-  }
-  if (probe.rtt) neap_rtt_sample(&p->rtt, probe.rtt);
-  probe.received = p->received_size;
-  struct neap_msg *report = new_ext(p, NEAP_UNI_REPORT);
-  neap_probe_write(&probe, report);
-  neap_pass_down_msg(&u->layer, report);
-}
 
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m)
 {
@@ -274,15 +264,13 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
     uint64_t sample = now - out->rtt_start;
     if (sample > u->params.ack_delay) sample -= u->params.ack_delay;
     neap_rtt_sample(&p->rtt, sample);
-    /* Only a valid sample undoes the backoff (Karn's algorithm), and only as far as it justifies.
-     * The estimate can stay too low, because it rises slowly and probes may be faster than data. */
-    out->backoff = neap_min(out->backoff, u->params.ack_delay + 2 * sample);
-    out->rtt_seqno = out->timeouts = 0;
+    out->rtt_seqno = 0;
   }
   neap_unicast_purge(u, p, seqno);
   const struct neap_msg *next = neap_window_get(&out->window, seqno + 1);
   if (next && next->len) p->peer->ucast_progress.sent_at = now;
   out->last_progress = out->unacked_since = now;
+  out->backoff = 0;
   if (neap_unicast_has_unacked(out))
     neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */
   else
@@ -310,17 +298,6 @@ bool neap_unicast_on_ack(
   return true;
 }
 
-void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
-{
-  const struct send_conn *out = &p->out;
-  if (!neap_unicast_on_ack(u, p, (uint16_t)ext->conn, ext->stamp, ext->low)) return;
-  if (!neap_unicast_has_unacked(out) || !neap_seqno_after(out->window.high, ext->high)) return;
-  /* The receiver has not seen the last message. Retransmit it, unless it was sent less than one
-   * round trip ago: it may then have been in transit when the receiver sent this ack. */
-  if (neap_now(&u->layer) - out->last_used > neap_unicast_rtt_estimate(p))
-    neap_unicast_resend_tail(u, p);
-}
-
 /* ---- Retransmission ---- */
 
 /* Appends message `seqno` from the send window to `batch` for retransmission. Updates the
@@ -330,9 +307,10 @@ static void resend(
   struct unicast *u, struct peer *p, uint64_t seqno, bool first, struct neap_batch *batch)
 {
   struct send_conn *out = &p->out;
-  struct neap_msg *m = neap_msg_ref_or_clone(neap_window_get(&out->window, seqno));
+  struct neap_msg *m = neap_msg_clone(neap_window_get(&out->window, seqno));
   struct neap_uni_hdr hdr = *neap_uni_hdr_get(m, &u->layer);
   m->marks |= NEAP_RETRANSMITTED;
+  if (neap_peer_is_neap(p->peer)) m->flags |= NEAP_REPAIR;
   hdr.conn = (int16_t)out->conn;
   /* The `first` flag says that all lower seqnos are acked. That stays true, so never clear it. */
   hdr.first |= first;
@@ -344,38 +322,49 @@ static void resend(
   neap_batch_push(batch, m);
 }
 
-void neap_unicast_send_status(
-  struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce)
+/* Returns a header of the given type that describes the outgoing connection. */
+static struct neap_uni_ext_hdr status_of(const struct send_conn *out, enum neap_uni_ext_type type)
 {
-  const struct send_conn *out = &p->out;
-  struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_OOB | NEAP_NO_FC);
-  *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = (uint8_t)type,
+  return (struct neap_uni_ext_hdr){.type = (uint8_t)type,
     .conn = (int16_t)out->conn,
     .base = (int16_t)out->base,
     .epoch = out->epoch,
     .mode = out->mode,
-    .stamp = stamp,
-    .nonce = nonce,
     .low = out->window.low,
     .high = out->window.high};
-  neap_pass_down_msg(&u->layer, m);
 }
 
-/* Returns the retransmission timeout. Before backoff, it is the sum of the RTT, a margin for RTT
- * variation and the peer's ack delay, which is assumed to equal ours.
- *
- * It is capped at xmit_interval, because a slow application inflates the RTT. Probes do not wait
- * for the application, so the cap is raised if they confirm that the path itself is slower.
+void neap_unicast_send_status(
+  struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce)
+{
+  struct neap_uni_ext_hdr ext = status_of(&p->out, type);
+  ext.stamp = stamp;
+  ext.nonce = nonce;
+  neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
+}
+
+/* True if the sender expects a prompt ack. In nak mode, it does so only if something waits. */
+static bool awaits_ack(const struct unicast *u, const struct send_conn *out)
+{
+  return out->mode == NEAP_UNI_ACK_MODE || !out->confirmed || out->mode_seqno ||
+         out->requested_seqno > out->window.low || out->window.bytes > u->max_bytes / 2 ||
+         out->window.stored > u->params.window_messages / 2;
+}
+
+/* Returns the tail timeout. For an awaited ack and before backoff, it is the sum of the RTT, a
+ * margin for RTT variation and the peer's ack delay, which is assumed to equal ours. It is capped at
+ * xmit_interval, because a slow application inflates the RTT.
  *
  * A JGroups member acks sparse messages only once per xmit_interval, which is assumed to equal
  * ours. The margin of a quarter is a guess. */
 static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
-  if (neap_peer_is_jgroups(p->peer)) return u->params.xmit_interval + u->params.xmit_interval / 4;
-  uint64_t estimate = u->params.ack_delay + neap_unicast_reply_timeout(p);
-  uint64_t confirmed = neap_min(estimate, 2 * p->pacer.rtt);
-  uint64_t timeout = neap_max(neap_max(estimate, u->params.tail_delay), p->out.backoff);
-  return neap_min(timeout, neap_max(u->params.xmit_interval, confirmed));
+  uint64_t max = u->repair.xmit_interval, timeout = neap_max(u->params.tail_delay, p->out.backoff);
+  if (neap_peer_is_jgroups(p->peer)) return max + max / 4;
+  if (!takes_announcements(p) || p->out.syncing || awaits_ack(u, &p->out))
+    timeout =
+      neap_max(timeout, u->params.ack_delay + neap_rtt_timeout(&p->rtt, INITIAL_REPLY_TIMEOUT));
+  return neap_min(timeout, max);
 }
 
 static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
@@ -401,27 +390,44 @@ void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
   arm_tail_timer(u, out, tail_timeout(u, p));
 }
 
-void neap_unicast_resend_tail(struct unicast *u, struct peer *p)
+static void announce(struct unicast *u, struct peer *p)
+{
+  const struct send_conn *out = &p->out;
+  struct neap_uni_ext_hdr ext = status_of(out, NEAP_UNI_HIGHEST);
+  ext.first = !out->confirmed;
+  ext.wants_ack =
+    awaits_ack(u, out) || neap_now(&u->layer) - out->last_used >= u->repair.xmit_interval;
+  u->metrics.announcements_sent++;
+  neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
+}
+
+static void resend_tail(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
   struct neap_batch batch = {0};
-  out->last_progress = neap_now(&u->layer);
-  if (p->path.peer && p->path.cleared < out->large_tail_end) {
-    neap_pacer_probe(&p->pacer);
-    return;
-  }
   /* A peer that has never responded may need the first message to open its receive window. */
   if (!out->confirmed && out->window.low + 1 != out->window.high)
     resend(u, p, out->window.low + 1, true, &batch);
   resend(
     u, p, out->window.high, !out->confirmed && out->window.low + 1 == out->window.high, &batch);
   u->metrics.tail_xmits += batch.count;
-  bool is_large = batch.bytes > batch.count * LARGE_MESSAGE_BYTES;
   neap_pacer_count(&p->pacer, &batch);
   neap_pass_down(&u->layer, &batch);
-  if (!is_large) return;
-  out->large_tail_end = p->pacer.sent;
-  neap_pacer_probe(&p->pacer);
+}
+
+void neap_unicast_probe_tail(struct unicast *u, struct peer *p)
+{
+  if (takes_announcements(p))
+    announce(u, p);
+  else
+    resend_tail(u, p);
+}
+
+void neap_unicast_request_ack(struct unicast *u, struct peer *p)
+{
+  if (!neap_unicast_has_unacked(&p->out) || p->out.mode == NEAP_UNI_ACK_MODE) return;
+  p->out.requested_seqno = p->out.window.high + p->pacer.queue.count;
+  if (takes_announcements(p)) announce(u, p);
 }
 
 void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -445,8 +451,7 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   if (out->syncing)
     neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, 0, out->nonce);
   else
-    neap_unicast_resend_tail(u, p);
-  if (++out->timeouts % TIMEOUTS_PER_PROBE == 0) neap_pacer_probe(&p->pacer);
+    neap_unicast_probe_tail(u, p);
   out->backoff = 2 * timeout;
   out->last_progress = now;
   arm_tail_timer(u, out, tail_timeout(u, p));
@@ -473,26 +478,25 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
   }
 }
 
-/* Queues message `seqno` for retransmission, unless an earlier retransmission is probably still on
- * its way. */
-static void retransmit(struct unicast *u, struct peer *p, uint64_t seqno)
+/* Queues message `seqno` for retransmission, unless an earlier copy may still be on its way. */
+static void retransmit(struct unicast *u, struct peer *p, struct neap_nak *nak, uint64_t seqno)
 {
-  uint32_t slot = p->peer->slot;
-  uint64_t now = neap_now(&u->layer);
-  struct recent_xmit *recent =
-    &u->recent_xmits[(seqno + (uint64_t)PEER_STRIDE * slot) % NEAP_UNI_RECENT_XMITS];
-  if (recent->slot == slot && recent->conn == p->out.conn) {
-    uint64_t hold_off = neap_max(p->pacer.rtt ? p->pacer.rtt : p->rtt.smoothed, MIN_HOLD_OFF);
-    if (recent->seqno == seqno && now - recent->time < hold_off) return;
-    /* The entry may belong to another seqno with the same index. It must not be overwritten while
-     * that retransmission is pending, so the request is ignored; the receiver repeats it. */
-    if (p->path.peer && neap_pacer_is_pending(&p->pacer, &p->path, recent->position)) return;
-  }
   struct neap_batch batch = {0};
+  if (!neap_repair_log_request(&p->out.repair_log, &p->out.window, &p->pacer, nak, seqno)) return;
   resend(u, p, seqno, false, &batch);
-  uint64_t position = neap_pacer_add_repair(&p->pacer, neap_batch_pop(&batch));
-  *recent = (struct recent_xmit){seqno, now, position, slot, p->out.conn};
+  neap_pacer_add_repair(&p->pacer, neap_batch_pop(&batch));
   u->metrics.xmit_rsps_sent++;
+}
+
+static void send_checkpoint(struct peer *p, const struct neap_checkpoint *checkpoint)
+{
+  struct neap_msg *m =
+    neap_unicast_new_ext(p, (struct neap_uni_ext_hdr){.type = NEAP_UNI_CHECKPOINT,
+                              .time = checkpoint->time,
+                              .repairs = p->pacer.repairs_sent,
+                              .deferred = checkpoint->deferred});
+  m->marks |= NEAP_OWN_PACKET; /* It is needed only if a repair is lost. */
+  neap_pass_down_msg(p->pacer.layer, m);
 }
 
 void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_msg *m)
@@ -510,14 +514,20 @@ void neap_unicast_on_nak(struct unicast *u, struct peer *p, const struct neap_ms
     neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
     return;
   }
+  const struct neap_uni_ext_hdr *echo = neap_uni_ext_hdr_get(m, &u->layer);
+  bool has_echo = echo && echo->type == NEAP_UNI_ECHO && neap_peer_is_neap(p->peer);
+  struct neap_nak nak = {.from = p->peer, .checkpoint.repairs = p->pacer.repairs_sent};
+  if (has_echo)
+    nak.checkpoint = (struct neap_checkpoint){.time = echo->time, .repairs = echo->repairs};
   bool outside_window = false;
   uint64_t seqno;
   while (neap_seqnos_next(&it, &seqno)) {
     if (!neap_window_get(&out->window, seqno))
       outside_window = true;
     else if (neap_pacer_accepts_repair(&p->pacer))
-      retransmit(u, p, seqno);
+      retransmit(u, p, &nak, seqno);
   }
   neap_pacer_run(&p->pacer);
+  if (has_echo) send_checkpoint(p, &nak.checkpoint);
   if (outside_window) neap_unicast_send_window_start(u, p, 0);
 }

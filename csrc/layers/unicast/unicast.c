@@ -98,12 +98,12 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "the send window applies. There is no congestion control towards JGroups members."},
-  {NEAP_PARAM, "xmit_interval", AT(params.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+  {NEAP_PARAM, "xmit_interval", AT(repair.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
            "last unacked message. The latter are up to two round trips apart if congestion probes "
            "show that this is longer."},
-  {NEAP_PARAM, "gap_delay", AT(params.gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10),
+  {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
            "request. 0 sends it immediately."},
@@ -116,7 +116,7 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
            "disables the delay. In nak mode, a pause of this length prompts an ack."},
-  {NEAP_PARAM, "stable_interval", AT(params.stable_interval), "ns", NEAP_MS(500), NEAP_MS(1),
+  {NEAP_PARAM, "stable_interval", AT(params.stable_interval), "ns", NEAP_S(10), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc = "Interval between the acks for a continuous stream from a sender whose `retransmission` "
            "parameter is `nak`. A higher value saves acks, but the sender retains more messages."},
@@ -188,7 +188,9 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "tail_xmits", AT(metrics.tail_xmits), "messages",
     .doc = "Number of messages retransmitted because an ack was overdue or did not cover the "
            "last message."},
-  {NEAP_COUNTER, "xmit_reqs_sent", AT(metrics.xmit_reqs_sent), "messages",
+  {NEAP_COUNTER, "announcements_sent", AT(metrics.announcements_sent), "messages",
+    .doc = "Number of times this member announced the highest seqno that it has sent to a peer."},
+  {NEAP_COUNTER, "xmit_reqs_sent", AT(repair.xmit_reqs_sent), "messages",
     .doc = "Number of retransmission requests (NAKs) sent."},
   {NEAP_COUNTER, "xmit_reqs_received", AT(metrics.xmit_reqs_received), "messages",
     .doc = "Number of retransmission requests (NAKs) received."},
@@ -472,8 +474,9 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
   neap_result_uint(result, "epoch", in->epoch);
   neap_result_uint(result, "applied", in->receipts->applied);
   neap_result_uint(result, "received", in->window.high);
-  neap_result_uint(result, "highest_known", in->highest_known);
-  neap_result_uint(result, "missing", in->highest_known - in->window.hd - in->window.waiting);
+  neap_result_uint(
+    result, "highest_known", neap_gaps_exist(&in->gaps) ? in->gaps.highest_known : in->window.hd);
+  neap_result_uint(result, "missing", neap_gaps_count(&in->gaps));
   neap_result_uint(result, "acked", in->highest_acked);
   neap_result_bool(result, "closing", in->closing);
   neap_result_duration(
@@ -595,8 +598,8 @@ static int op_trigger_xmit(
   struct peer *p;
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
-    neap_unicast_nak_now(u, p);
-    if (neap_unicast_has_unacked(&p->out)) neap_unicast_resend_tail(u, p);
+    neap_gaps_request(&p->in.gaps, false);
+    if (neap_unicast_has_unacked(&p->out)) neap_unicast_probe_tail(u, p);
   }
   return 0;
 }
@@ -641,6 +644,9 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   struct unicast *u = (struct unicast *)layer;
   neap_compat_set_protocol(layer, unicast_headers[u->params.protocol].protocol);
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
+  u->repair.layer = layer;
+  u->repair.ops = &neap_unicast_repair_ops;
+  u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
   resolve_window_bytes(u);
   neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
@@ -710,7 +716,14 @@ static void dispatch_ext(
   const struct neap_uni_ext_hdr *ext = neap_uni_ext_hdr_get(m, &u->layer);
   switch (ext->type) {
   case NEAP_UNI_STABLE:
-    neap_unicast_on_stable(u, p, ext);
+    neap_unicast_on_ack(u, p, (uint16_t)ext->conn, ext->stamp, ext->low);
+    break;
+  case NEAP_UNI_HIGHEST:
+    neap_unicast_on_highest(u, p, ext, up);
+    break;
+  case NEAP_UNI_CHECKPOINT:
+    neap_gaps_on_checkpoint(
+      &p->in.gaps, &(struct neap_checkpoint){ext->time, ext->repairs, ext->deferred}, false);
     break;
   case NEAP_UNI_PROBE:
     neap_unicast_on_probe(u, p, m);
@@ -819,7 +832,6 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &up);
-  if (p->in.open) neap_unicast_update_nak_timers(u, p);
 }
 
 static void get_send_status(const struct peer *p, struct neap_get_send_status_event *status)
@@ -851,6 +863,9 @@ static enum neap_verdict unicast_event(struct neap_layer *layer, struct neap_eve
     } else {
       neap_unicast_on_applied(u, p);
     }
+  } else if (event->kind == NEAP_EVENT_REQUEST_ACKS) {
+    struct peer *p;
+    neap_each_peer (layer, p) neap_unicast_request_ack(u, p);
   } else if (event->kind == NEAP_EVENT_GET_SEND_STATUS && event->get_send_status.peer) {
     get_send_status(neap_unicast_peer(u, event->get_send_status.peer), &event->get_send_status);
     return NEAP_ANSWER;
@@ -884,6 +899,7 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
     if (attr->at == AT(params.window_messages) || attr->at == AT(params.window_bytes) ||
         attr->at == AT(params.congestion))
       neap_unicast_update_limits(u, p);
+    neap_gaps_update(&p->in.gaps);
     if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);
   }
 }
@@ -926,12 +942,9 @@ static void check_recv_conn(const struct peer *p)
   neap_window_check(&in->window);
   /* The next expected message must not be in the window: it should have been delivered. */
   NEAP_ASSERT(!neap_window_get(&in->window, in->window.hd + 1));
-  NEAP_ASSERT(!neap_seqno_after(in->receipts->applied, in->highest_known));
-  NEAP_ASSERT(!neap_seqno_after(in->window.high, in->highest_known));
-  /* If a message is missing, a NAK must be scheduled. If a processed message is still unacked, an
-   * ack must be scheduled. */
-  if (neap_seqno_after(in->highest_known, in->window.hd) && !in->naks_suspended)
-    NEAP_ASSERT(in->nak_timer.armed || in->nak_retry_timer.armed);
+  NEAP_ASSERT(!neap_seqno_after(in->receipts->applied, in->window.high));
+  neap_gaps_check(&in->gaps);
+  /* If a processed message is still unacked, an ack must be scheduled. */
   if (in->receipts->completion.queued) return;
   NEAP_ASSERT(in->receipts->applied == in->highest_acked || in->ack_timer.armed);
   NEAP_ASSERT(!in->ack_at_seqno || neap_seqno_after(in->ack_at_seqno, in->receipts->applied));

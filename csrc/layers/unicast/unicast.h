@@ -9,8 +9,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "reliable/archive.h"
-#include "reliable/pacer.h"
-#include "reliable/window.h"
+#include "reliable/repair.h"
 #include "schema/protocols.h"
 #include "wire/seqno_list.h"
 
@@ -31,7 +30,7 @@ enum neap_uni_ext_type {
    * acks). This message has a seqno, so it is ordered and retransmitted like data. */
   NEAP_UNI_MODE = 1,
   /* The ack that a receiver sends in nak mode. The header's `low` field acks all messages up to
-   * that seqno. Its `high` field is the highest seqno that the receiver knows to exist. */
+   * that seqno. */
   NEAP_UNI_STABLE = 2,
   /* The sender has no unacked messages. The receiver should start its window after the seqno in the
    * header's `high` field. */
@@ -46,18 +45,20 @@ enum neap_uni_ext_type {
   /* Accompanies the DATA message at which the receiver must start its window. The header carries
    * the connection's mode (ack or nak) and the id that it had before any resynchronization. */
   NEAP_UNI_EPOCH = 8,
-  /* A congestion probe and its answer. They belong to no connection; the body is a neap_probe. */
+  /* A congestion probe and its answer; the body is a neap_probe. A probe also announces `high`. */
   NEAP_UNI_PROBE = 9,
   NEAP_UNI_REPORT = 10,
+  /* The echo that accompanies a NAK, and the checkpoint that answers it; see reliable/repair.h. */
+  NEAP_UNI_ECHO = 11,
+  NEAP_UNI_CHECKPOINT = 12,
+  NEAP_UNI_HIGHEST = 13, /* An idle sender announces the range of its unacked seqnos. */
 };
 
 /* How often the receiver of a connection sends acks. Do not renumber the values: they are sent on
  * the wire, and they index the choices of the `retransmission` parameter. */
 enum neap_uni_mode {
-  NEAP_UNI_ACK_MODE, /* Prompt acks; the sender retransmits when one is overdue. */
-  /* Infrequent acks. They save traffic, but the sender takes longer to notice that its last message
-   * was lost. */
-  NEAP_UNI_NAK_MODE,
+  NEAP_UNI_ACK_MODE, /* Prompt acks; the sender announces its highest seqno when one is overdue. */
+  NEAP_UNI_NAK_MODE, /* Infrequent acks; the sender announces its highest seqno when it pauses. */
 };
 
 /* How a receiver that has lost its connection state learns at which seqno to resume. The order
@@ -98,7 +99,7 @@ struct send_conn {
    * window there. Set when a JGroups peer asks where to start while the send window is empty. */
   bool mark_next_first;
   /* True once the peer has acked something under the current connection id. Until then the peer may
-   * lack the first message, so a retransmission timeout resends that message too. */
+   * lack the first message, so the tail timer also tells it where the connection starts. */
   bool confirmed;
   /* True once the peer has sent an ack or a resynchronization request, so that `stamp` is valid. */
   bool has_stamp;
@@ -107,18 +108,16 @@ struct send_conn {
   uint32_t stamp;
   uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
   uint64_t xmit_deadline; /* If the peer is outside the view, retransmit only until this time. */
-  /* Time from which the retransmission timeout is measured. It is updated when a message is sent,
-   * when an ack frees messages, and when the last message is retransmitted. */
+  /* Time from which the tail timeout is measured. It is updated when a message is sent, when an ack
+   * frees messages, and when the timeout expires. */
   uint64_t last_progress;
-  uint64_t unacked_since; /* When the window last became non-empty, or an ack freed messages. */
-  uint64_t backoff;       /* Lower bound that backoff puts on the retransmission timeout, or 0. */
+  uint64_t unacked_since;   /* When the window last became non-empty, or an ack freed messages. */
+  uint64_t backoff;         /* Lower bound that backoff puts on the tail timeout, or 0. */
+  uint64_t requested_seqno; /* A layer above waits for the ack of this seqno; 0 if none. */
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
-  uint64_t timeouts; /* Retransmission timeouts since the last RTT sample. */
-  /* pacer.sent after the last tail retransmission of a large message. Until a report shows that
-   * this copy has left the network, timeouts send probes instead of further copies. */
-  uint64_t large_tail_end;
+  struct neap_repair_log repair_log;
   uint64_t last_foreground; /* Seqno of the latest message that is not background traffic. */
   /* True while this sender waits for the peer to confirm SYNC_OK, the reply to the peer's
    * resynchronization request. SYNC_OK is retransmitted meanwhile. */
@@ -131,7 +130,7 @@ struct send_conn {
   uint64_t sync_deadline;
   /* Total bytes and messages that have entered (`charged`) and left (`freed`) the send window. */
   struct neap_gate_position charged, freed;
-  /* Fires when an ack is overdue, and retransmits the last message. During a resynchronization
+  /* Fires when the last message may have been lost; see sender.c. During a resynchronization
    * handshake, it retransmits the handshake reply (SYNC_OK) instead. */
   struct neap_timer tail_timer;
 };
@@ -167,38 +166,19 @@ struct recv_conn {
   /* True if the sender has closed its end. Missing messages will never be retransmitted, so closing
    * this end does not wait for them. */
   bool sender_closed;
-  /* True if no NAKs are sent because the peer is outside the view and probably gone. NAKs resume
-   * when the peer sends data or returns to the view. */
-  bool naks_suspended;
-  /* Highest seqno that the peer is known to have sent. It includes messages that this member had to
-   * drop, so that NAKs request them again. */
-  uint64_t highest_known;
-  /* Highest seqno that was dropped for being too far ahead. highest_known follows it as the window
-   * advances. */
-  uint64_t highest_dropped;
-  /* Missing messages up to this seqno are requested again by nak_retry_timer. Missing messages
-   * above it still await their first NAK, which nak_timer sends. */
-  uint64_t highest_requested;
+  /* No NAKs are sent to a peer outside the view after this time, because it is probably gone. */
+  uint64_t nak_deadline;
+  struct neap_gaps gaps; /* Initialized with the peer, because it also answers congestion probes. */
   uint64_t highest_acked;   /* Seqno in the last ack sent. */
   uint64_t last_foreground; /* Highest seqno delivered that is not background traffic. */
   /* When the message with this seqno has been processed, an ack is sent without the usual delay.
    * The value 0 means that no such ack is needed. */
   uint64_t ack_at_seqno;
   uint64_t bytes_since_ack; /* Payload bytes delivered since the last ack. */
-  uint64_t acked_at;        /* When the last ack was sent. */
-  /* Current interval between repeated NAKs. It doubles while delivery makes no progress. The value
-   * 0 selects the initial interval, which is derived from the round-trip time. */
-  uint64_t backoff;
-  /* Highest seqno delivered when the last NAK was sent. If delivery has not advanced by the next
-   * retry, the retry interval doubles. */
-  uint64_t hd_at_last_nak;
-  /* The round-trip time is measured from a NAK to the arrival of the requested message. These are
-   * the seqno of that message (0 if none) and the time at which the NAK was sent. */
-  uint64_t rtt_seqno, rtt_start;
   /* Time from which the connection's expiry is computed. It is updated when a data message arrives,
    * and when a close is postponed because messages are still unprocessed. */
   uint64_t last_used;
-  struct neap_timer nak_timer, nak_retry_timer, ack_timer;
+  struct neap_timer ack_timer;
 
   bool has_tombstone;
   struct tombstone tombstone;
@@ -236,29 +216,18 @@ struct peer {
   /* Time at which the peer left the view, or was first seen if it has never left. The expiry of a
    * non-member's state is computed from it. */
   uint64_t left_at;
-  struct neap_rtt rtt; /* Sampled from acks, NAKs and congestion probes. */
+  struct neap_rtt rtt; /* Sampled from acks and congestion probes. */
   struct neap_pacer pacer;
   struct neap_path path;
-  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
   struct send_conn out;
   struct recv_conn in;
   struct neap_timer expiry_timer;
 };
 
-/* Records a retransmission, so that further NAKs for the message can be ignored while it waits or
- * is in transit. The number of records is a guess. */
-enum { NEAP_UNI_RECENT_XMITS = 1024 };
-struct recent_xmit {
-  uint64_t seqno, time;
-  uint64_t position; /* From neap_pacer_add_repair(). */
-  uint32_t slot;     /* The peer's index in the peer table. */
-  uint16_t conn;
-};
-
 /* Parameters, described in the attribute table in unicast.c. */
 struct unicast_params {
   uint64_t protocol, retransmission, mode_timeout, sync, congestion;
-  uint64_t window_messages, window_bytes, xmit_interval, gap_delay, tail_delay, ack_delay;
+  uint64_t window_messages, window_bytes, tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, sync_min_interval;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
@@ -272,7 +241,7 @@ struct unicast_metrics {
     mode_pending;
   /* Counters. */
   uint64_t sent, received, looped_back, acks_sent, acks_received, xmit_rsps_sent, tail_xmits;
-  uint64_t xmit_reqs_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
+  uint64_t announcements_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
     first_seqno_rsps_sent;
   uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes, mode_changes_completed;
   uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
@@ -302,7 +271,7 @@ struct unicast {
   /* An empty message, owned by the layer. An OOB message is delivered on arrival, and this
    * placeholder takes its slot in the receive window so that its seqno counts as received. */
   struct neap_msg *placeholder;
-  struct recent_xmit recent_xmits[NEAP_UNI_RECENT_XMITS];
+  struct neap_repair repair;
 };
 
 NEAP_HEADER_ACCESSORS(neap_uni_hdr, 0);
@@ -319,6 +288,12 @@ static inline bool conn_is_newer(uint16_t a, uint16_t b)
 static inline bool conn_in_range(uint16_t base, uint16_t last, uint16_t conn)
 {
   return (unsigned)(conn - base) % NEAP_UNI_CONNS <= (unsigned)(last - base) % NEAP_UNI_CONNS;
+}
+
+/* True if `conn` is the open connection's id, or an id that it had before a resynchronization. */
+static inline bool is_current_conn(const struct recv_conn *in, uint16_t conn)
+{
+  return in->open && conn_in_range(in->base, in->conn, conn);
 }
 
 /* True if `m` belongs to a synchronous send (RSVP). This layer notifies the rsvp layer when it
@@ -353,18 +328,6 @@ static inline bool enter_background_if_acked(
   bool previous = world->background;
   if (!neap_seqno_after(last_foreground, acked)) world->background = true;
   return previous;
-}
-
-/* Returns the peer's smoothed RTT, or 3 ms (a generous guess for a LAN) before the first sample. */
-static inline uint64_t neap_unicast_rtt_estimate(const struct peer *p)
-{
-  return p->rtt.smoothed ? p->rtt.smoothed : NEAP_MS(3);
-}
-
-/* Returns the time after which a reply from the peer is overdue. */
-static inline uint64_t neap_unicast_reply_timeout(const struct peer *p)
-{
-  return neap_rtt_timeout(&p->rtt, 2 * neap_unicast_rtt_estimate(p));
 }
 
 /* True if the connection is open and has unacked messages. */
@@ -437,6 +400,10 @@ void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stam
  * to `up`. Ignores an EMPTY from an outdated connection. */
 void neap_unicast_on_empty(
   struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
+/* Called for a HIGHEST message. Opens the incoming connection or asks for its start if necessary,
+ * and appends the messages that become deliverable to `up`. */
+void neap_unicast_on_highest(
+  struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext, struct neap_batch *up);
 /* Handles NONE, the sender's reply that it has no open connection to this member. Ends the
  * resynchronization and closes the incoming connection. Ignores the reply unless `stamp` is the
  * timestamp of this member's latest request to resynchronize. */
@@ -467,8 +434,8 @@ void neap_unicast_send_now(struct peer *p, struct neap_msg *m);
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p);
 /* Applies the parameters and the peer's membership to its pacer and to the send gate. */
 void neap_unicast_update_limits(struct unicast *u, struct peer *p);
-/* Answers the congestion probe `m`. */
-void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m);
+/* Returns a new control message to `p` with only an extension header. The caller owns it. */
+struct neap_msg *neap_unicast_new_ext(struct peer *p, struct neap_uni_ext_hdr ext);
 /* Processes `m`, the answer to a congestion probe. */
 void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap_msg *m);
 /* Handles a unicast from this member to itself. Stores `m` in the send window, taking ownership.
@@ -497,10 +464,6 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
  * timestamp `stamp` is no newer than the peer's previous one. */
 bool neap_unicast_on_ack(
   struct unicast *u, struct peer *p, uint16_t conn, uint32_t stamp, uint64_t seqno);
-/* Frees the sent messages that a STABLE message acks. STABLE is the infrequent ack of nak mode, and
- * also reports the highest seqno that the peer has seen. If the peer lacks the last message more
- * than a round trip after it was sent, retransmits that message. */
-void neap_unicast_on_stable(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext);
 /* Retransmits the messages whose seqnos are listed in the NAK `m`, as far as the pacer
  * takes them. If a requested seqno is not in the send window, also tells the peer where the
  * window starts. */
@@ -514,13 +477,15 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
  * from the resynchronization request being answered, or are 0. */
 void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
-/* Retransmits the last message. The connection must have unacked messages. */
-void neap_unicast_resend_tail(struct unicast *u, struct peer *p);
-/* Starts the retransmission timer if a message or a handshake reply (SYNC_OK) awaits the peer's
+/* Makes sure that the peer notices the last message, which must be unacked. */
+void neap_unicast_probe_tail(struct unicast *u, struct peer *p);
+/* Asks the peer for acks until it has acked all that was sent so far. */
+void neap_unicast_request_ack(struct unicast *u, struct peer *p);
+/* Starts the tail timer if a message or a handshake reply (SYNC_OK) awaits the peer's
  * ack. Does nothing if the peer is outside the view and its retransmission deadline has passed. */
 void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
-/* Timer callback that retransmits the last message when its ack is overdue, and doubles the
- * timeout. During a resynchronization handshake, it retransmits the reply (SYNC_OK) instead. */
+/* Timer callback that calls neap_unicast_probe_tail(), and doubles the timeout. During a
+ * resynchronization handshake, it retransmits the reply (SYNC_OK) instead. */
 neap_timer_fn neap_unicast_on_tail_timer;
 
 /* ---- receiver.c ---- */
@@ -544,17 +509,19 @@ void neap_unicast_store(
  * notification is skipped for message `seqno`, because the caller has already sent it. */
 void neap_unicast_deliver_ready(
   struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
-/* Schedules a NAK if messages from the peer are missing. If none are missing, cancels all scheduled
- * NAKs and resets their retry interval. */
-void neap_unicast_update_nak_timers(struct unicast *u, struct peer *p);
-/* Sends a NAK for the missing messages immediately, unless the application's queue is full. */
-void neap_unicast_nak_now(struct unicast *u, struct peer *p);
+/* The callbacks of unicast.repair. */
+extern const struct neap_repair_ops neap_unicast_repair_ops;
+/* Processes the congestion probe `m`. */
+void neap_unicast_on_probe(struct unicast *u, struct peer *p, const struct neap_msg *m);
+/* Records that the sender of the open connection has sent up to `seqno`; see neap_gaps_learn(). */
+void neap_unicast_learn_seqno(struct unicast *u, struct peer *p, uint64_t seqno, bool is_idle);
+/* Acks now, and again when the application has processed message `seqno`. */
+void neap_unicast_on_ack_request(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Called when the application has processed more of the peer's messages. Sends or schedules an ack.
  * If closing the connection had to wait for those messages, tries to close it again. */
 void neap_unicast_on_applied(struct unicast *u, struct peer *p);
-/* Timer callbacks of an incoming connection. They send, respectively, the first NAK for a gap, a
- * repeated NAK and a delayed ack. */
-neap_timer_fn neap_unicast_on_nak_timer, neap_unicast_on_nak_retry_timer, neap_unicast_on_ack_timer;
+/* Timer callback that sends a delayed ack. */
+neap_timer_fn neap_unicast_on_ack_timer;
 
 /* ---- unicast.c ---- */
 

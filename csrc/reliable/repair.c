@@ -1,0 +1,542 @@
+/* Loss detection, NAK timing and the choice of repairs; see repair.h. */
+
+#include "reliable/repair.h"
+
+#include "base/minmax.h"
+#include "wire/seqno_list.h"
+
+#include <stdlib.h>
+
+/* The RTT that is assumed until it is measured; longer than that of any LAN. */
+#define INITIAL_RTT NEAP_MS(10)
+/* NAKs are not repeated faster than timers fire (kGranularity in RFC 9002). */
+#define GRANULARITY NEAP_MS(1)
+/* The shortest retry interval for a JGroups sender, whose JVM can answer late. A guess. */
+#define JGROUPS_RETRY_INTERVAL NEAP_MS(100)
+/* The limit of the random delay that keeps unicast NAKs from arriving all at once. A guess. */
+#define MAX_JITTER NEAP_MS(10)
+/* A reordering window that has not been needed for this long is forgotten. A guess. */
+#define REORDER_MEMORY NEAP_S(60)
+
+enum {
+  /* At 50 % loss in both directions, one in four NAKs is answered. */
+  NAKS_PER_RTT = 4,
+  /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
+   * mean time to repair a message at 50 % loss would have no bound other than xmit_interval. */
+  BACKOFF_DIVISOR = 8,
+  /* Multicast NAKs are spread over this many round trips, which leaves under two per loss. */
+  SUPPRESSION_RTTS = 10,
+  MAX_NAK_PACKETS = 16, /* Sent at a time; they cover a default send window. */
+  /* The range of the number of messages that are requested from a JGroups sender at a time. */
+  MIN_OUTSTANDING = 16,
+  MAX_JGROUPS_OUTSTANDING = 2048,
+};
+
+static uint64_t now_of(const struct neap_gaps *g)
+{
+  return neap_now(g->repair->layer);
+}
+
+static bool uses_ticks(const struct neap_gaps *g)
+{
+  return g->repair->gap_delay == NEAP_GAP_DELAY_TICK;
+}
+
+/* True if NAKs carry an echo, so that the sender ignores repeated requests. */
+static bool uses_echo(const struct neap_gaps *g)
+{
+  const struct neap_repair *r = g->repair;
+  return neap_peer_is_neap(g->sender) && r->xmit_interval && !uses_ticks(g) && !r->omits_echo;
+}
+
+static bool may_request(const struct neap_gaps *g)
+{
+  return neap_gaps_exist(g) && neap_seqno_after(g->repair->ops->max_seqno(g), g->window->hd);
+}
+
+static uint64_t rtt_of(const struct neap_gaps *g)
+{
+  return g->rtt.smoothed ? g->rtt.smoothed : INITIAL_RTT;
+}
+
+/* ---- Evidence of loss ---- */
+
+static struct neap_evidence *evidence_at(struct neap_gaps *g, uint64_t index)
+{
+  return &g->evidence[index % NEAP_EVIDENCE_MAX];
+}
+
+static uint64_t reorder_window(const struct neap_gaps *g)
+{
+  return uses_ticks(g) ? 0 : neap_max(g->repair->gap_delay, g->reorder_window);
+}
+
+/* Answers the probe that waits in `e`, if any. The time `held` is not part of the round trip. */
+static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t held)
+{
+  if (!e->probe.time) return;
+  e->probe.time += held;
+  e->probe.received = g->received_size;
+  g->repair->ops->send_report(g, &e->probe);
+  e->probe.time = 0;
+}
+
+/* Acts on the evidence that is at least `age` old. */
+static void mature(struct neap_gaps *g, uint64_t age)
+{
+  uint64_t now = now_of(g);
+  for (; g->matured < g->added && now - evidence_at(g, g->matured)->at >= age; g->matured++) {
+    struct neap_evidence *e = evidence_at(g, g->matured);
+    g->highest_lost = e->seqno;
+    g->echo = e->repairs;
+    release_probe(g, e, now - e->at - neap_min(now - e->at, g->reorder_window));
+  }
+}
+
+/* Returns the entry in which to record what has just arrived. */
+static struct neap_evidence *add_evidence(struct neap_gaps *g)
+{
+  uint64_t now = now_of(g);
+  if (now - g->reordered_at > REORDER_MEMORY) g->reorder_window = 0;
+  mature(g, reorder_window(g));
+  struct neap_evidence *last = evidence_at(g, g->added - 1);
+  if (g->added - g->matured == NEAP_EVIDENCE_MAX ||
+      (g->added > g->matured && now - last->at <= reorder_window(g) / (NEAP_EVIDENCE_MAX / 2)))
+    return last;
+  struct neap_evidence *e = evidence_at(g, g->added++);
+  *e = (struct neap_evidence){.at = now, .seqno = last->seqno, .repairs = last->repairs};
+  return e;
+}
+
+/* Returns the oldest remembered evidence that `seqno` was missing, or NULL. */
+static const struct neap_evidence *find_evidence(struct neap_gaps *g, uint64_t seqno)
+{
+  for (uint64_t i = g->added - neap_min(g->added, NEAP_EVIDENCE_MAX); i < g->added; i++)
+    if (!neap_seqno_after(seqno, evidence_at(g, i)->seqno)) return evidence_at(g, i);
+  return NULL;
+}
+
+/* Widens the reordering window to cover the first transmission of `seqno`, which came late. */
+static void on_late_data(struct neap_gaps *g, uint64_t seqno)
+{
+  const struct neap_evidence *e = find_evidence(g, seqno);
+  if (!e) return;
+  uint64_t lateness = now_of(g) - e->at;
+  uint64_t max = neap_max(g->repair->xmit_interval, 2 * rtt_of(g));
+  g->reorder_window = neap_max(g->reorder_window, neap_min(lateness + lateness / 4, max));
+  if (lateness >= g->reorder_window / 2) g->reordered_at = now_of(g);
+}
+
+/* ---- Sending NAKs ---- */
+
+/* Returns a random delay for a NAK. For unicast NAKs it is uniformly distributed.
+ *
+ * One multicast NAK serves the whole group, so ideally one member sends early and the rest overhear
+ * it. The range of possible delays is therefore divided into about log2(members) slots. Each slot
+ * is twice as likely as the previous one, so that about one member picks the earliest (RFC 5401,
+ * section 3.2.2). */
+static uint64_t draw_jitter(const struct neap_gaps *g)
+{
+  const struct neap_repair *r = g->repair;
+  uint64_t members = r->layer->view ? r->layer->view->count : 1, slots = 1;
+  uint64_t max = neap_min(neap_min(r->gap_delay / 8, MAX_JITTER) * members, MAX_JITTER);
+  if (!r->multicasts_naks) return neap_layer_random(r->layer, max + 1);
+  max = neap_max(
+    max, neap_min(SUPPRESSION_RTTS * (g->rtt.smoothed + g->rtt.deviation), r->xmit_interval));
+  while (members >> slots) slots++;
+  uint64_t sample = neap_layer_random(r->layer, (1u << slots) - 1) + 1, slot = 0;
+  while (sample >> (slot + 1)) slot++;
+  return max * slot / slots + neap_layer_random(r->layer, max / slots + 1);
+}
+
+/* Starts to measure the RTT with the multicast NAK whose echo has this `time`. */
+static void time_nak(struct neap_gaps *g, uint64_t time, bool was_overheard)
+{
+  if (g->timed_nak.at && now_of(g) - g->timed_nak.at < 2 * g->repair->xmit_interval) return;
+  g->timed_nak.time = time;
+  g->timed_nak.at = now_of(g);
+  g->timed_nak.was_overheard = was_overheard;
+}
+
+/* Counts the missing seqnos in [from, *to], up to `max`. If there are more, lowers *to so that it
+ * excludes them. */
+static uint64_t count_missing(const struct neap_gaps *g, uint64_t from, uint64_t *to, uint64_t max)
+{
+  uint64_t count = 0;
+  for (; (from = neap_window_missing(g->window, from, *to)); from++) {
+    if (count == max) {
+      *to = from - 1;
+      break;
+    }
+    count++;
+  }
+  return count;
+}
+
+/* Sends NAKs for the missing seqnos in [from, to]. Returns the last seqno that they cover. */
+static uint64_t send_naks(struct neap_gaps *g, uint64_t from, uint64_t to)
+{
+  struct neap_repair *r = g->repair;
+  struct neap_checkpoint echo = {.time = now_of(g), .repairs = g->echo};
+  for (unsigned i = 0; i < MAX_NAK_PACKETS; i++) {
+    if (!(from = neap_window_missing(g->window, from, to))) return to;
+    struct neap_msg *m = r->ops->new_nak(g, uses_echo(g) ? &echo : NULL);
+    if (!m) return to;
+    uint64_t last =
+      neap_seqnos_write_missing(m, g->window, from, to, (uint32_t)r->max_xmit_req_size);
+    r->xmit_reqs_sent++;
+    r->xmit_seqnos_requested += count_missing(g, from, &last, UINT64_MAX);
+    if (!m->to) time_nak(g, echo.time, false);
+    neap_pass_down_msg(r->layer, m);
+    from = last + 1;
+  }
+  return from - 1;
+}
+
+/* Returns the highest seqno that the next NAK should cover, regardless of max_outstanding. */
+static uint64_t highest_due(const struct neap_gaps *g)
+{
+  uint64_t max = g->repair->ops->max_seqno(g);
+  uint64_t due = uses_ticks(g) ? g->known_at_tick : g->highest_lost;
+  return neap_seqno_after(due, max) ? max : due;
+}
+
+/* Records that all gaps up to highest_requested have just been requested. */
+static void note_nak(struct neap_gaps *g)
+{
+  g->nak_at = now_of(g);
+  if (!g->first_nak_at) g->first_nak_at = g->repaired_at = g->nak_at;
+  if (g->repeat_at <= g->nak_at) g->repeat_at = 0;
+  g->jitter = draw_jitter(g);
+}
+
+/* Requests the lost messages, or with `only_new`, those that have not been requested yet. */
+static void request_lost(struct neap_gaps *g, bool only_new)
+{
+  uint64_t hd = g->window->hd, to = highest_due(g);
+  only_new &= neap_seqno_after(g->highest_requested, hd);
+  uint64_t from = (only_new ? g->highest_requested : hd) + 1;
+  if (!only_new) g->outstanding = 0;
+  uint64_t space = g->max_outstanding - neap_min(g->outstanding, g->max_outstanding);
+  uint64_t count = count_missing(g, from, &to, space);
+  g->outstanding += count;
+  g->highest_requested = send_naks(g, from, to);
+  /* The rest must wait for the next NAK, like messages beyond max_outstanding. */
+  if (g->highest_requested != to) g->max_outstanding = g->outstanding = count / 2 + 1;
+  if (count && !only_new) note_nak(g);
+}
+
+/* Requests the messages that were already missing at the previous tick. */
+static void run_tick(struct neap_gaps *g)
+{
+  g->max_outstanding = MAX_JGROUPS_OUTSTANDING;
+  request_lost(g, false);
+  g->known_at_tick = g->highest_known;
+}
+
+/* ---- Timing ---- */
+
+/* Returns the time by which a NAK should have been answered. */
+static uint64_t answer_time(const struct neap_gaps *g)
+{
+  return rtt_of(g) + neap_max(4 * g->rtt.deviation, GRANULARITY) + reorder_window(g);
+}
+
+/* Returns the earliest time at which all gaps may be requested again. */
+static uint64_t earliest_nak(const struct neap_gaps *g)
+{
+  if (!g->first_nak_at || !uses_echo(g)) return 0;
+  return g->nak_at + (rtt_of(g) + g->reorder_window) / NAKS_PER_RTT;
+}
+
+/* Returns when to repeat the last NAK, or UINT64_MAX if no requested message is missing. */
+static uint64_t retry_time(const struct neap_gaps *g)
+{
+  if (!neap_seqno_after(g->highest_requested, g->window->hd)) return UINT64_MAX;
+  uint64_t waited = g->nak_at - neap_min(g->nak_at, g->repaired_at), at;
+  if (!uses_echo(g)) {
+    at = g->nak_at + neap_max(waited, JGROUPS_RETRY_INTERVAL);
+  } else {
+    at = neap_max(earliest_nak(g), g->nak_at + neap_max(waited / BACKOFF_DIVISOR, GRANULARITY));
+    /* A single loss needs no second NAK. A multicast NAK is never worth repeating early. */
+    at = neap_max(at, (g->repair->multicasts_naks ? g->nak_at : g->first_nak_at) + answer_time(g));
+    if (g->repeat_at) at = neap_min(at, neap_max(g->repeat_at, earliest_nak(g)));
+  }
+  return neap_min(at + g->jitter, g->nak_at + g->repair->xmit_interval);
+}
+
+/* Returns when to request the oldest gap that has not been requested, or UINT64_MAX. */
+static uint64_t first_request_time(struct neap_gaps *g)
+{
+  uint64_t hd = g->window->hd;
+  uint64_t next = (neap_seqno_after(g->highest_requested, hd) ? g->highest_requested : hd) + 1;
+  if (next != hd + 1 && g->outstanding >= g->max_outstanding) return UINT64_MAX;
+  if (neap_seqno_after(next, g->repair->ops->max_seqno(g))) return UINT64_MAX;
+  const struct neap_evidence *e = find_evidence(g, next);
+  if (!e) return UINT64_MAX;
+  uint64_t at = neap_seqno_after(next, g->highest_lost) ? e->at + reorder_window(g) : e->at;
+  return neap_max(at, earliest_nak(g)) + g->jitter;
+}
+
+void neap_gaps_update(struct neap_gaps *g)
+{
+  struct neap_layer *layer = g->repair->layer;
+  if (!neap_gaps_exist(g)) {
+    g->first_nak_at = g->repeat_at = g->outstanding = 0;
+    g->max_outstanding = neap_peer_is_neap(g->sender) ? UINT32_MAX : MAX_JGROUPS_OUTSTANDING;
+  }
+  if (!may_request(g) || !g->repair->xmit_interval) {
+    neap_timer_stop(&g->timer);
+    return;
+  }
+  uint64_t now = now_of(g);
+  uint64_t at =
+    uses_ticks(g) ? now + g->repair->xmit_interval : neap_min(retry_time(g), first_request_time(g));
+  NEAP_ASSERT(at != UINT64_MAX);
+  neap_timer_reduce(layer, &g->timer, at - neap_min(at, now));
+  if (!neap_world_of(layer)->background) neap_timer_promote(&g->timer);
+}
+
+/* Sends the NAK that is due, if any. */
+static void request_due(struct neap_gaps *g)
+{
+  bool is_new = first_request_time(g) <= now_of(g), is_retry = retry_time(g) <= now_of(g);
+  mature(g, reorder_window(g));
+  if (!is_new && !is_retry) return;
+  if (neap_window_missing(g->window, g->highest_requested + 1, highest_due(g))) {
+    g->reorder_window -= g->reorder_window / 4; /* Late data widens it again. */
+  } else if (!is_retry) {
+    g->highest_requested = highest_due(g); /* The new gaps have been filled. */
+    return;
+  }
+  if (is_retry && !uses_echo(g)) /* The repairs may have overflowed a queue. */
+    g->max_outstanding =
+      neap_max(neap_min(g->max_outstanding, g->outstanding) / 2, MIN_OUTSTANDING);
+  request_lost(g, !is_retry && !uses_echo(g));
+}
+
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_gaps *g = NEAP_CONTAINER_OF(timer, struct neap_gaps, timer);
+  if (may_request(g) && uses_ticks(g))
+    run_tick(g);
+  else if (may_request(g))
+    request_due(g);
+  neap_gaps_update(g);
+}
+
+void neap_gaps_request(struct neap_gaps *g, bool slowly)
+{
+  if (may_request(g) && uses_ticks(g)) {
+    run_tick(g);
+  } else if (may_request(g)) {
+    if (slowly) g->max_outstanding = MIN_OUTSTANDING;
+    mature(g, 0);
+    g->first_nak_at = 0;
+    request_lost(g, false);
+  }
+  neap_gaps_update(g);
+}
+
+/* ---- Arrivals ---- */
+
+void neap_gaps_learn(struct neap_gaps *g, uint64_t seqno, bool is_idle)
+{
+  bool had_gaps = neap_gaps_exist(g);
+  uint64_t known = had_gaps ? g->highest_known : g->window->hd;
+  if (neap_seqno_after(seqno, known)) {
+    g->highest_known = seqno;
+    uint64_t missing = neap_window_missing(g->window, known + 1, seqno);
+    if (missing) add_evidence(g)->seqno = seqno;
+    if (missing && !g->timed_seqno) {
+      g->timed_seqno = missing;
+      g->timed_at = now_of(g);
+    }
+    if (!had_gaps) g->jitter = draw_jitter(g);
+  }
+  if (is_idle && !g->reorder_window) mature(g, 0);
+  /* As in JGroups, an announced seqno does not wait for a tick. */
+  if (is_idle && uses_ticks(g) && may_request(g) && g->repair->xmit_interval &&
+      neap_seqno_after(seqno, g->window->high))
+    send_naks(g, seqno, seqno);
+  neap_gaps_update(g);
+}
+
+/* Adds the timed loss to the gauge `repair_time` if its message has arrived or was skipped. */
+static void sample_repair_time(struct neap_gaps *g)
+{
+  struct neap_repair *r = g->repair;
+  if (!g->timed_seqno || neap_window_missing(g->window, g->timed_seqno, g->timed_seqno)) return;
+  uint64_t elapsed = now_of(g) - g->timed_at;
+  r->repair_time = r->repair_time ? (7 * r->repair_time + elapsed) / 8 : elapsed;
+  g->timed_seqno = 0;
+}
+
+void neap_gaps_on_data(struct neap_gaps *g, uint64_t seqno, bool is_repair)
+{
+  bool was_requested = !neap_seqno_after(seqno, g->highest_requested);
+  if (was_requested && g->outstanding) g->outstanding--;
+  if (is_repair) {
+    g->repair->repaired++;
+    g->repaired_at = now_of(g);
+    if (g->max_outstanding < MAX_JGROUPS_OUTSTANDING || neap_peer_is_neap(g->sender))
+      g->max_outstanding++;
+  } else if (!neap_seqno_after(seqno, g->highest_known)) {
+    g->repair->spurious_xmits += was_requested;
+    on_late_data(g, seqno);
+  }
+  for (uint64_t i = g->matured; i < g->added; i++)
+    if (!neap_seqno_after(evidence_at(g, i)->seqno, seqno)) release_probe(g, evidence_at(g, i), 0);
+  sample_repair_time(g);
+  neap_gaps_learn(g, seqno, false);
+}
+
+void neap_gaps_on_duplicate(struct neap_gaps *g, uint64_t seqno, bool is_repair)
+{
+  if (is_repair || neap_seqno_after(seqno, g->highest_requested)) return;
+  g->repair->spurious_xmits++;
+  on_late_data(g, seqno);
+}
+
+/* Records that the sender has sent this number of repairs. */
+static void learn_repairs(struct neap_gaps *g, uint64_t repairs)
+{
+  /* A lower number is adopted too, because the sender may have restarted its count. */
+  if (evidence_at(g, g->added - 1)->repairs != repairs) add_evidence(g)->repairs = repairs;
+}
+
+void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uint64_t seqno)
+{
+  if (probe->rtt) neap_rtt_sample(&g->rtt, probe->rtt);
+  learn_repairs(g, probe->repairs);
+  neap_gaps_learn(g, seqno, false);
+  mature(g, reorder_window(g));
+  struct neap_evidence at_once, *e = &at_once;
+  if (g->timer.armed && !uses_ticks(g) && neap_seqno_after(seqno, g->window->high) &&
+      neap_seqno_after(seqno, g->highest_lost))
+    e = add_evidence(g);
+  e->probe = *probe;
+  if (e == &at_once) release_probe(g, e, 0);
+}
+
+void neap_gaps_on_checkpoint(
+  struct neap_gaps *g, const struct neap_checkpoint *checkpoint, bool by_multicast)
+{
+  uint64_t now = now_of(g);
+  if (!by_multicast) {
+    if (checkpoint->time <= now) neap_rtt_sample(&g->rtt, now - checkpoint->time);
+  } else if (g->timed_nak.at && checkpoint->time == g->timed_nak.time) {
+    /* An overheard NAK has already travelled one way. */
+    neap_rtt_sample(&g->rtt, (now - g->timed_nak.at) * (g->timed_nak.was_overheard ? 2 : 1));
+    g->timed_nak.at = 0;
+  }
+  learn_repairs(g, checkpoint->repairs);
+  if (checkpoint->deferred && !g->repeat_at) g->repeat_at = now + reorder_window(g);
+  neap_gaps_update(g);
+}
+
+void neap_gaps_on_overheard_nak(
+  struct neap_gaps *g, const struct neap_msg *m, const struct neap_checkpoint *echo)
+{
+  struct neap_seqnos listed;
+  if (!neap_gaps_exist(g) || uses_ticks(g) || !neap_seqnos_of(&listed, m)) return;
+  if (echo) time_nak(g, echo->time, true);
+  /* Find the first missing message that the NAK omits. */
+  uint64_t first = g->window->hd + 1, omitted = first, seqno;
+  while (omitted && neap_seqnos_next(&listed, &seqno) && !neap_seqno_after(seqno, omitted))
+    if (seqno == omitted) omitted = neap_window_missing(g->window, seqno + 1, g->highest_known);
+  if (omitted == first || (omitted && !neap_seqno_after(omitted, g->highest_requested))) return;
+  g->repair->xmit_suppressed++;
+  g->highest_requested = omitted ? omitted - 1 : g->highest_known;
+  note_nak(g);
+  neap_gaps_update(g);
+}
+
+/* ---- Lifecycle ---- */
+
+void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
+  const struct neap_window *window, struct neap_peer *sender)
+{
+  g->repair = repair;
+  g->window = window;
+  g->sender = sender;
+  neap_timer_init(repair->layer, &g->timer, on_timer);
+  neap_gaps_reset(g);
+}
+
+void neap_gaps_reset(struct neap_gaps *g)
+{
+  g->highest_requested = g->highest_lost = g->highest_known = g->known_at_tick = g->window->hd;
+  g->timed_seqno = 0;
+  g->added = g->matured = 1;
+  g->evidence[0] = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};
+  neap_gaps_update(g);
+}
+
+void neap_gaps_check(const struct neap_gaps *g)
+{
+  NEAP_ASSERT(!g->window->waiting || !neap_seqno_after(g->window->high, g->highest_known));
+  NEAP_ASSERT(!may_request(g) || !g->repair->xmit_interval || g->timer.armed);
+}
+
+/* ---- The sender ---- */
+
+/* A repair is identified by the value of pacer->repairs_sent after it has left; 0 means none. */
+struct neap_repair_record {
+  uint64_t seqno;
+  uint64_t multicast, unicast; /* The latest repair of each kind. */
+  /* The members that got a unicast since the last multicast, by slot modulo 64. Members that share
+   * a bit only delay each other's repairs by a round trip. */
+  uint64_t members;
+};
+
+/* Returns the record of `seqno`. Grows the log until no other message of `w` has its place. */
+static struct neap_repair_record *find_record(
+  struct neap_repair_log *log, const struct neap_window *w, uint64_t seqno)
+{
+  enum { MIN_SIZE = 64 };
+  for (;;) {
+    struct neap_repair_record *r = log->size ? &log->records[seqno % log->size] : NULL;
+    if (r && r->seqno != seqno && !neap_window_get(w, r->seqno))
+      *r = (struct neap_repair_record){.seqno = seqno};
+    if (r && r->seqno == seqno) return r;
+    struct neap_repair_log larger = {.size = log->size ? 2 * log->size : MIN_SIZE};
+    larger.records = calloc(larger.size, sizeof *larger.records);
+    NEAP_ASSERT(larger.records);
+    for (uint32_t i = 0; i < log->size; i++)
+      if (log->records[i].seqno)
+        larger.records[log->records[i].seqno % larger.size] = log->records[i];
+    free(log->records);
+    *log = larger;
+  }
+}
+
+enum neap_repair_method neap_repair_log_request(struct neap_repair_log *log,
+  const struct neap_window *window, const struct neap_pacer *pacer, struct neap_nak *nak,
+  uint64_t seqno)
+{
+  struct neap_repair_record *r = find_record(log, window, seqno);
+  uint64_t member = (uint64_t)1 << nak->from->slot % 64;
+  uint64_t latest = neap_max(r->multicast, r->members & member ? r->unicast : 0);
+  if (latest > pacer->repairs_sent) return NEAP_REPAIR_NONE; /* It still waits in the pacer. */
+  if (latest > nak->checkpoint.repairs) {
+    nak->checkpoint.deferred = true;
+    return NEAP_REPAIR_NONE;
+  }
+  uint64_t next = pacer->repairs_sent + pacer->repairs.count + 1;
+  r->members |= member;
+  if (!nak->multicast_threshold ||
+      (unsigned)__builtin_popcountll(r->members) < nak->multicast_threshold) {
+    r->unicast = next;
+    return NEAP_REPAIR_UNICAST;
+  }
+  r->multicast = next;
+  r->members = 0;
+  return NEAP_REPAIR_MULTICAST;
+}
+
+void neap_repair_log_clear(struct neap_repair_log *log)
+{
+  free(log->records);
+  *log = (struct neap_repair_log){0};
+}

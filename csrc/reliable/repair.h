@@ -1,0 +1,220 @@
+/* Loss recovery for nakack and unicast: when a receiver requests missing messages with a NAK, and
+ * which of them the sender retransmits. A "repair" is a retransmitted message.
+ *
+ * Both sides follow RACK (RFC 8985): a transmission is lost if something that was sent after it
+ * arrived at least one reordering window ago. No timeout ever causes a repair.
+ *
+ * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
+ * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
+ * It covers the lateness that first transmissions have shown, and shrinks with each real loss.
+ *
+ * For a repair, the sender decides. It numbers its repairs, and answers each NAK with a checkpoint,
+ * which says how many it has sent. A NAK echoes the latest checkpoint that is a reordering window
+ * old. A requested message is lost if its last repair preceded that checkpoint:
+ *
+ *     sender                                     receiver
+ *       |<--- NAK {7}, echo 0 ----------------------|
+ *       |---- 7 (repair 1) -----x                   |
+ *       |<--- NAK {7, 9}, echo 0 -------------------|   repair 1 may still be on its way
+ *       |---- 9 (repair 2), CHECKPOINT 2 ---------->|
+ *       |<--- NAK {7}, echo 2 ----------------------|   now it is known to be lost
+ *       |---- 7 (repair 3), CHECKPOINT 3 ---------->|
+ *
+ * Repeating a NAK thus costs no repair. Every NAK lists all that is missing, the receiver keeps no
+ * record of single requests, and it repeats the NAK several times per round trip in case it was
+ * lost. Only the sender's pacer (reliable/pacer.h) limits the rate of repairs.
+ *
+ * In a large group, NAKs are multicast after a random delay, and a member that overhears a NAK for
+ * its own gaps suppresses its NAK (RFC 5740, section 5.3). A message that three members have
+ * requested is repaired by multicast.
+ *
+ * A JGroups sender answers every NAK in full and has no pacer. It is therefore asked for each gap
+ * once per retry interval, and for a limited number of messages (compare RFC 6937).
+ *
+ * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval, request
+ * the messages that were already missing at the previous tick.
+ *
+ * Times are in nanoseconds. Pointer arguments are borrowed.
+ *
+ * Invariant: the timer of a stream is running while it has a gap that may be requested. */
+
+#ifndef NEAP_RELIABLE_REPAIR_H
+#define NEAP_RELIABLE_REPAIR_H
+
+#include "reliable/pacer.h"
+#include "reliable/window.h"
+
+/* Represents the setting gap_delay = "tick". */
+#define NEAP_GAP_DELAY_TICK UINT64_MAX
+
+/* The contents of a checkpoint, and of the echo in a NAK. */
+struct neap_checkpoint {
+  uint64_t time;    /* The receiver's clock when it sent the NAK. */
+  uint64_t repairs; /* The number of repairs that the sender had sent. */
+  /* In a checkpoint: the NAK's echo was too old to decide about a requested message. */
+  bool deferred;
+};
+
+/* ---- The receiver ---- */
+
+struct neap_gaps;
+
+/* Callbacks into the layer that owns the streams. */
+struct neap_repair_ops {
+  /* Returns a new message with the layer's header for a NAK, or NULL to omit the NAK. `echo` is
+   * NULL if the NAK has none. */
+  struct neap_msg *(*new_nak)(struct neap_gaps *gaps, const struct neap_checkpoint *echo);
+  /* Returns the highest seqno that may be requested. A value up to window->hd suspends NAKs, until
+   * the layer calls neap_gaps_update(). */
+  uint64_t (*max_seqno)(const struct neap_gaps *gaps);
+  /* Sends the answer to a congestion probe. */
+  void (*send_report)(struct neap_gaps *gaps, const struct neap_probe *report);
+};
+
+/* What all incoming streams of a layer have in common. */
+struct neap_repair {
+  struct neap_layer *layer;
+  const struct neap_repair_ops *ops;
+  /* Set by the layer: NAKs are multicast, and JGroups members would then get their echo. */
+  bool multicasts_naks, omits_echo;
+  /* Parameters and metrics, described in the layers' attribute tables. */
+  uint64_t xmit_interval, gap_delay, max_xmit_req_size;
+  uint64_t xmit_reqs_sent, xmit_seqnos_requested, xmit_suppressed;
+  uint64_t repaired, repair_time, spurious_xmits;
+};
+
+/* What had arrived from the sender by a certain time. It shows that earlier transmissions are lost
+ * once it has "matured", which is when the reordering window has passed. */
+struct neap_evidence {
+  uint64_t at;
+  uint64_t seqno, repairs; /* The end of the newest gap, and the count of the newest checkpoint. */
+  /* A congestion probe that has overtaken data or follows a loss; `time` is 0 if there is none. */
+  struct neap_probe probe;
+};
+
+/* An entry covers an eighth of the reordering window, so this many span at least two windows. */
+enum { NEAP_EVIDENCE_MAX = 16 };
+
+/* The missing messages of one incoming stream. Each [ ] below is one:
+ *
+ *      window->hd     highest_requested      highest_lost        highest_known
+ *     -----|---[ ]---[ ]---|-----[ ]---[ ]-----|------[ ][ ]------|
+ *            requested       due for a NAK       may only be late
+ */
+struct neap_gaps {
+  struct neap_repair *repair;
+  const struct neap_window *window;
+  struct neap_peer *sender;
+  /* In-order delivery does not update these. They are meaningful only above window->hd. */
+  uint64_t highest_requested, highest_lost, highest_known;
+  uint64_t known_at_tick; /* highest_known at the last tick. */
+  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
+
+  /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */
+  struct neap_evidence evidence[NEAP_EVIDENCE_MAX];
+  uint64_t added, matured;
+  uint64_t echo;                         /* `repairs` of the last entry that matured. */
+  uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
+
+  /* The first NAK since the stream had no gap, or 0; and the last NAK for all gaps. */
+  uint64_t first_nak_at, nak_at;
+  uint64_t repaired_at; /* The last repair that filled a gap, or else first_nak_at. */
+  uint64_t repeat_at;   /* When a checkpoint that deferred a request matures, or 0. */
+  uint64_t jitter;      /* Random delay of the next NAK. */
+  uint64_t outstanding, max_outstanding; /* Number of requested messages that are missing. */
+  struct neap_rtt rtt;
+  /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
+   * overheard. */
+  struct {
+    uint64_t time, at;
+    bool was_overheard;
+  } timed_nak;
+  uint64_t timed_seqno, timed_at; /* The loss that is being timed for `repair_time`, or 0. */
+  struct neap_timer timer;
+};
+
+/* Initializes zeroed `gaps` for the stream from `sender` that `window` receives. */
+void neap_gaps_init(struct neap_gaps *gaps, struct neap_repair *repair,
+  const struct neap_window *window, struct neap_peer *sender);
+
+/* Forgets all gaps and stops the timer, because the window has been reopened or closed. Keeps what
+ * is known about the path. */
+void neap_gaps_reset(struct neap_gaps *gaps);
+
+/* Returns true if a message is known to be missing. */
+static inline bool neap_gaps_exist(const struct neap_gaps *gaps)
+{
+  return neap_seqno_after(gaps->highest_known, gaps->window->hd);
+}
+
+/* Returns the number of those messages. */
+static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
+{
+  const struct neap_window *w = gaps->window;
+  return neap_gaps_exist(gaps) ? gaps->highest_known - w->hd - w->waiting : 0;
+}
+
+/* Records that the sender has sent up to `seqno`. `is_idle` means that it has announced the seqno
+ * after a pause, so that gap_delay has passed already. */
+void neap_gaps_learn(struct neap_gaps *gaps, uint64_t seqno, bool is_idle);
+
+/* Call this after message `seqno` has entered the window and the window has advanced. The layer may
+ * skip the call for a first transmission that arrives in order while there are no gaps. */
+void neap_gaps_on_data(struct neap_gaps *gaps, uint64_t seqno, bool is_repair);
+
+/* Call this for a message that had arrived before. */
+void neap_gaps_on_duplicate(struct neap_gaps *gaps, uint64_t seqno, bool is_repair);
+
+/* Answers a congestion probe that was sent after message `seqno`. If that message is missing, the
+ * answer waits until it arrives or counts as lost. The sender thus measures the loss and the delay
+ * of its data, even if probes overtake it. */
+void neap_gaps_on_probe(struct neap_gaps *gaps, const struct neap_probe *probe, uint64_t seqno);
+
+/* Processes a checkpoint. One that came `by_multicast` may answer the NAK of another member. */
+void neap_gaps_on_checkpoint(
+  struct neap_gaps *gaps, const struct neap_checkpoint *checkpoint, bool by_multicast);
+
+/* Processes the NAK `m`, which another member has multicast. `echo` may be NULL. */
+void neap_gaps_on_overheard_nak(
+  struct neap_gaps *gaps, const struct neap_msg *m, const struct neap_checkpoint *echo);
+
+/* Starts or stops the timer after a change of the window, a parameter or ops->max_seqno. */
+void neap_gaps_update(struct neap_gaps *gaps);
+
+/* Requests the missing messages now. With `slowly`, requests a few at first and more as they
+ * arrive, for a receiver that may have to drop them. */
+void neap_gaps_request(struct neap_gaps *gaps, bool slowly);
+
+/* Asserts the invariant. */
+void neap_gaps_check(const struct neap_gaps *gaps);
+
+/* ---- The sender ---- */
+
+/* The latest repairs of the messages in a send window. A zeroed struct is empty. */
+struct neap_repair_log {
+  struct neap_repair_record *records; /* Owned; indexed by seqno modulo `size`. */
+  uint32_t size;
+};
+
+/* A NAK that is being answered. */
+struct neap_nak {
+  const struct neap_peer *from;
+  /* The checkpoint with which to answer. Initialize it with the NAK's echo, or for a NAK without
+   * one, with pacer->repairs_sent. */
+  struct neap_checkpoint checkpoint;
+  /* A message is repaired by multicast once this many members have requested it; 0 for never. */
+  unsigned multicast_threshold;
+};
+
+enum neap_repair_method { NEAP_REPAIR_NONE, NEAP_REPAIR_UNICAST, NEAP_REPAIR_MULTICAST };
+
+/* Decides how to answer the request of `nak` for `seqno`, which is in the send window `window`.
+ * Unless the result is NEAP_REPAIR_NONE, the caller must add the repair to `pacer` next. */
+enum neap_repair_method neap_repair_log_request(struct neap_repair_log *log,
+  const struct neap_window *window, const struct neap_pacer *pacer, struct neap_nak *nak,
+  uint64_t seqno);
+
+/* Frees the records. The log remains usable. */
+void neap_repair_log_clear(struct neap_repair_log *log);
+
+#endif
