@@ -33,9 +33,16 @@ for _, word in ipairs(arg) do
   flags[assert(name, "expected --name=value")] = (value ~= "" or not word:find "=") and value or nil
 end
 
-local checks, terms, with = {}, {}, {}
+local checks, terms, with, only_random = {}, {}, {}, false
 for word in (flags.only or ""):gmatch "[^, ]+" do
-  if word:find "^R%d" then checks[word] = true else table.insert(terms, word) end
+  if word == "random" then
+    only_random = true
+  elseif word:find "^R%d" then
+    assert(properties.is_check(word), "unknown check " .. word)
+    checks[word] = true
+  else
+    table.insert(terms, word)
+  end
 end
 for layer, parameter, value in (flags.with or ""):gmatch "([%w_]+)%.([%w_]+)=([^, ]+)" do
   with[layer] = points.with(with[layer] or {}, { [parameter] = tonumber(value) or value })
@@ -107,7 +114,7 @@ end
 
 local function run_sweep()
   local entries, seed, seconds = {}, tonumber(flags.seed or 1), 0
-  local grid = select_entries(entries, "grid", points.grid())
+  local grid = select_entries(entries, "grid", only_random and {} or points.grid())
   local random = select_entries(entries, "random", points.random(tonumber(flags.random or 0), seed))
   if not entries[1] then error("sweep: no point matches " .. flags.only, 0) end
   measure_all(entries)

@@ -136,6 +136,14 @@ properties.CHECKS = {
   { name = "R6", run = check_views, doc = "Exclusions" },
 }
 
+--- Tests whether a name is that of a check, such as "R3.goodput", or of a property, such as "R3".
+function properties.is_check(name)
+  for _, check in ipairs(properties.CHECKS) do
+    if name == check.name or name == check.name:sub(1, 2) then return true end
+  end
+  return false
+end
+
 --- Measures a point.
 ---@param options table as for Trials.new, and `checks`, a set of names such as "R3" or "R3.goodput"
 ---  (default: all)
