@@ -95,7 +95,7 @@ describe("the buffer limit of a state transfer", function()
     end)
   end
 
-  it("does not keep the packets of the state allocated", function()
+  it("does not keep the packets of the buffered multicasts allocated", function()
     local g = new("state", "applied", "ack")
     local world = g.sim.world.pointer
     write(g, "bob", 20, 5000)
