@@ -87,6 +87,7 @@ static void mature(struct neap_gaps *g, uint64_t age)
   uint64_t now = now_of(g);
   for (; g->matured < g->added && now - evidence_at(g, g->matured)->at >= age; g->matured++) {
     struct neap_evidence *e = evidence_at(g, g->matured);
+    e->matured_at = e->at + neap_min(now - e->at, reorder_window(g));
     g->highest_lost = e->seqno;
     g->echo = e->repairs;
     release_probe(g, e, now - e->at - neap_min(now - e->at, g->reorder_window));
@@ -138,6 +139,7 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
 static uint64_t draw_jitter(const struct neap_gaps *g)
 {
   const struct neap_repair *r = g->repair;
+  if (!r->ops->is_multicast) return 0;
   uint64_t members = r->layer->view ? r->layer->view->count : 1, slots = 1;
   uint64_t max = neap_min(neap_min(r->gap_delay / 8, MAX_JITTER) * members, MAX_JITTER);
   if (!r->multicasts_naks) return neap_layer_random(r->layer, max + 1);
@@ -205,6 +207,7 @@ static uint64_t highest_due(const struct neap_gaps *g)
 static void note_nak(struct neap_gaps *g)
 {
   g->nak_at = now_of(g);
+  g->requested_at_nak = g->highest_requested;
   if (!g->first_nak_at) g->first_nak_at = g->repaired_at = g->nak_at;
   if (g->repeat_at <= g->nak_at) g->repeat_at = 0;
   g->jitter = draw_jitter(g);
@@ -224,6 +227,24 @@ static void request_lost(struct neap_gaps *g, bool only_new)
   /* The rest must wait for the next NAK, like messages beyond max_outstanding. */
   if (g->highest_requested != to) g->max_outstanding = g->outstanding = count / 2 + 1;
   if (count && !only_new) note_nak(g);
+}
+
+/* Repeats the requests that are at least one retry interval old, for a sender that answers every
+ * NAK in full. Their repairs may have overflowed a queue, so fewer are requested from now on. */
+static void repeat_old_requests(struct neap_gaps *g)
+{
+  uint64_t from = g->window->hd + 1, to = g->requested_at_nak;
+  if (neap_window_missing(g->window, from, to)) {
+    g->max_outstanding =
+      neap_max(neap_min(g->max_outstanding, g->outstanding) / 2, MIN_OUTSTANDING);
+    uint64_t count = count_missing(g, from, &to, g->max_outstanding);
+    uint64_t last = send_naks(g, from, to);
+    if (last != g->requested_at_nak) { /* The rest is requested as these arrive. */
+      g->highest_requested = last;
+      g->outstanding = count;
+    }
+  }
+  note_nak(g);
 }
 
 /* Requests the messages that were already missing at the previous tick. */
@@ -246,7 +267,8 @@ static uint64_t answer_time(const struct neap_gaps *g)
 static uint64_t earliest_nak(const struct neap_gaps *g)
 {
   if (!g->first_nak_at || !uses_echo(g)) return 0;
-  return g->nak_at + (rtt_of(g) + g->reorder_window) / NAKS_PER_RTT;
+  uint64_t interval = (rtt_of(g) + g->reorder_window) / NAKS_PER_RTT;
+  return g->nak_at + neap_min(interval, g->repair->xmit_interval);
 }
 
 /* Returns when to repeat the last NAK, or UINT64_MAX if no requested message is missing. */
@@ -274,7 +296,7 @@ static uint64_t first_request_time(struct neap_gaps *g)
   if (neap_seqno_after(next, g->repair->ops->max_seqno(g))) return UINT64_MAX;
   const struct neap_evidence *e = find_evidence(g, next);
   if (!e) return UINT64_MAX;
-  uint64_t at = neap_seqno_after(next, g->highest_lost) ? e->at + reorder_window(g) : e->at;
+  uint64_t at = neap_seqno_after(next, g->highest_lost) ? e->at + reorder_window(g) : e->matured_at;
   return neap_max(at, earliest_nak(g)) + g->jitter;
 }
 
@@ -292,7 +314,7 @@ void neap_gaps_update(struct neap_gaps *g)
   uint64_t now = now_of(g);
   uint64_t at =
     uses_ticks(g) ? now + g->repair->xmit_interval : neap_min(retry_time(g), first_request_time(g));
-  NEAP_ASSERT(at != UINT64_MAX);
+  if (at == UINT64_MAX) return; /* The gap has been filled, and the layer is still delivering. */
   neap_timer_reduce(layer, &g->timer, at - neap_min(at, now));
   if (!neap_world_of(layer)->background) neap_timer_promote(&g->timer);
 }
@@ -309,10 +331,10 @@ static void request_due(struct neap_gaps *g)
     g->highest_requested = highest_due(g); /* The new gaps have been filled. */
     return;
   }
-  if (is_retry && !uses_echo(g)) /* The repairs may have overflowed a queue. */
-    g->max_outstanding =
-      neap_max(neap_min(g->max_outstanding, g->outstanding) / 2, MIN_OUTSTANDING);
-  request_lost(g, !is_retry && !uses_echo(g));
+  if (is_retry && !uses_echo(g))
+    repeat_old_requests(g);
+  else
+    request_lost(g, !uses_echo(g));
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -467,6 +489,7 @@ void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
 void neap_gaps_reset(struct neap_gaps *g)
 {
   g->highest_requested = g->highest_lost = g->highest_known = g->known_at_tick = g->window->hd;
+  g->requested_at_nak = g->window->hd;
   g->timed_seqno = 0;
   g->added = g->matured = 1;
   g->evidence[0] = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};

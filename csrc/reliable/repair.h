@@ -69,6 +69,7 @@ struct neap_repair_ops {
   uint64_t (*max_seqno)(const struct neap_gaps *gaps);
   /* Sends the answer to a congestion probe. */
   void (*send_report)(struct neap_gaps *gaps, const struct neap_probe *report);
+  bool is_multicast; /* Other members may miss the same messages, so NAKs are delayed at random. */
 };
 
 /* What all incoming streams of a layer have in common. */
@@ -86,7 +87,7 @@ struct neap_repair {
 /* What had arrived from the sender by a certain time. It shows that earlier transmissions are lost
  * once it has "matured", which is when the reordering window has passed. */
 struct neap_evidence {
-  uint64_t at;
+  uint64_t at, matured_at;
   uint64_t seqno, repairs; /* The end of the newest gap, and the count of the newest checkpoint. */
   /* A congestion probe that has overtaken data or follows a loss; `time` is 0 if there is none. */
   struct neap_probe probe;
@@ -107,7 +108,8 @@ struct neap_gaps {
   struct neap_peer *sender;
   /* In-order delivery does not update these. They are meaningful only above window->hd. */
   uint64_t highest_requested, highest_lost, highest_known;
-  uint64_t known_at_tick; /* highest_known at the last tick. */
+  uint64_t known_at_tick;    /* highest_known at the last tick. */
+  uint64_t requested_at_nak; /* highest_requested at the time `nak_at`. */
   uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
 
   /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */

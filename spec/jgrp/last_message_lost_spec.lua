@@ -12,6 +12,9 @@ local jgroups_member = require "fixtures.jgroups_member"
 local neap = require "neap"
 
 local SECOND = 1e9
+-- Announcements of an idle sender in nak mode, after 5, 15, 35, 75, 155 and 315 ms. The last is the
+-- first that follows the xmit_interval of 200 ms, so it asks for the acks that end the series.
+local UNTIL_CONFIRMED = 6
 
 local function new_group(seed, mode, nakack)
   local with = { retransmission = mode, xmit_interval = "200ms" }
@@ -156,13 +159,15 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
 
   it("stops announcing in NAK mode although an application is still busy", function()
     local g = group_with_slow_receiver(nil, "nak")
-    assert.equal(1, announcements(g, function() g.ann:send "1"; g.sim:run "10s" end))
+    assert.equal(UNTIL_CONFIRMED, announcements(g, function() g.ann:send "1"; g.sim:run "10s" end))
     assert.equal("0", g:received "cho")
   end)
 
-  it("announces once without loss, and until all have acked in ACK mode", group.seeds(function()
+  it("announces until one confirmation, or all acks in ACK mode", group.seeds(function()
     local nak = new_group(nil, "nak")
-    assert.equal(1, announcements(nak, function() burst(nak); nak.sim:run "10s" end))
+    local confirmations = nak.cho.nakack.acks_sent
+    assert.equal(UNTIL_CONFIRMED, announcements(nak, function() burst(nak); nak.sim:run "10s" end))
+    assert.equal(confirmations + 1, nak.cho.nakack.acks_sent)
     local g = new_group(nil, "ack")
     local acks = g.sim:drop { from = "cho", to = "ann", layer = "nakack", type = "ack", times = 6 }
     local count = announcements(g, function() burst(g); g.sim:run "10s" end)
@@ -247,7 +252,8 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
       end
     end)
     assert(sent <= 1, sent)
-    assert.equal(1, announcements(g, function() g.sim:run "5s" end))
+    local later = announcements(g, function() g.sim:run "5s" end)
+    assert(later >= 1 and later <= UNTIL_CONFIRMED, later)
   end))
 
   it("announces after resend_last_seqno_bytes and on announce_now()", group.seeds(function()

@@ -38,7 +38,7 @@ local function run_scenario(seed, mode, count)
   assert(g.sim:now() - since < 30e9)
   assert.equal(missing, ann.nakack.xmit_rsps_sent) -- One retransmission per lost message.
   assert.equal(0, ann.udp.oversize + bob.udp.oversize)
-  assert(bob.nakack.xmit_reqs_sent >= count / 1024)
+  assert(bob.nakack.xmit_reqs_sent >= count / 2048)
   g.sim:close()
 end
 

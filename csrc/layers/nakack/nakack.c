@@ -512,7 +512,7 @@ static void describe_stream(
   neap_result_string(
     result, "mode", (own ? n->sender.mode : s->mode) == NAKACK_ACK ? "ack" : "nak");
   neap_result_uint(result, "epoch", own ? n->sender.epoch : s->epoch);
-  neap_result_uint(result, "acked", own ? nakack_ackable(n, s) : s->remote.highest_acked);
+  neap_result_uint(result, "acked", own ? nakack_ackable(s) : s->remote.highest_acked);
   neap_result_bool(result, "unrecoverable", s->unrecoverable);
   neap_result_bool(result, "full", s->backpressured);
   uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
@@ -786,9 +786,9 @@ static void check_remote(const struct nakack *n, const struct stream *s)
    * this layer has been notified of the application's progress (`notified`). */
   NEAP_ASSERT(!s->ack.solicited || s->ack.timer.armed);
   NEAP_ASSERT(!notified || s->mode != NAKACK_ACK || s->ack.timer.armed ||
-              !neap_seqno_after(nakack_ackable(n, s), s->ack.last_seqno));
+              !neap_seqno_after(nakack_ackable(s), s->ack.last_seqno));
   NEAP_ASSERT(
-    !notified || !s->ack.due_seqno || neap_seqno_after(s->ack.due_seqno, nakack_ackable(n, s)));
+    !notified || !s->ack.due_seqno || neap_seqno_after(s->ack.due_seqno, nakack_ackable(s)));
 }
 
 static void check_own(const struct nakack *n)

@@ -316,7 +316,7 @@ static inline uint64_t nakack_highest_applied(const struct stream *s)
 /* Returns the highest seqno that this member may ack to the sender of `s`. This is normally the
  * last message that the application has processed. It is lower while a
  * joiner or state requester needs messages that an ack would let the sender purge. */
-static inline uint64_t nakack_ackable(const struct nakack *n, const struct stream *s)
+static inline uint64_t nakack_ackable(const struct stream *s)
 {
   return neap_min(nakack_highest_applied(s), s->hold_limit);
 }

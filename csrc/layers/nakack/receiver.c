@@ -96,7 +96,8 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
   schedule_solicited_ack(n, s);
 }
 
-const struct neap_repair_ops nakack_repair_ops = {new_nak, max_requestable, send_report};
+const struct neap_repair_ops nakack_repair_ops = {
+  new_nak, max_requestable, send_report, .is_multicast = true};
 
 /* No sender can be more than NAKACK_MAX_WINDOW_SPAN ahead, so this limits a forged seqno. */
 static uint64_t clamp_seqno(const struct stream *s, uint64_t seqno)
@@ -425,7 +426,7 @@ static void on_announcement(
     n->metrics.malformed++;
   bool is_nakack4 = neap_nak_hdr_variant(m, &n->layer) == NEAP_NAK_VARIANT_4;
   if (!(m->flags & NEAP_RSVP) && !(is_nakack4 && !n->all_neap && !m->len)) return;
-  if (neap_seqno_after(seqno, nakack_ackable(n, s)))
+  if (neap_seqno_after(seqno, nakack_ackable(s)))
     s->ack.due_seqno = neap_max(s->ack.due_seqno, clamp_seqno(s, seqno));
   schedule_solicited_ack(n, s);
 }
@@ -632,13 +633,13 @@ static void add_window_header(struct nakack *n, const struct stream *s, struct n
     .type = NEAP_NAK_WINDOW,
     .bytes = n->receiver.capacity,
     .received = s->win.high,
-    .votes = s->ack.solicited ? local_votes(n) : NAKACK_VOTES_UNKNOWN,
+    .votes = local_votes(n),
   };
 }
 
 static void send_ack(struct nakack *n, struct stream *s)
 {
-  uint64_t ackable = nakack_ackable(n, s);
+  uint64_t ackable = nakack_ackable(s);
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
@@ -662,7 +663,7 @@ void nakack_on_ack_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
   struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, ack.timer);
-  if (s->ack.solicited || neap_seqno_after(nakack_ackable(n, s), s->ack.last_seqno)) send_ack(n, s);
+  if (s->ack.solicited || neap_seqno_after(nakack_ackable(s), s->ack.last_seqno)) send_ack(n, s);
 }
 
 /* Returns between half and all of ack_delay, by rank, to spread out the acks of a large group. */
@@ -683,7 +684,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
     neap_receipts_close(s->replay_receipts);
     s->replay_receipts = NULL;
   }
-  uint64_t ackable = nakack_ackable(n, s);
+  uint64_t ackable = nakack_ackable(s);
   bool sender_may_block = s->ack.unacked_bytes >= n->sender.in_flight_limit / 4;
   end_backpressure(n);
   if (s == n->own) {

@@ -563,7 +563,7 @@ void nakack_purge(struct nakack *n)
 {
   struct neap_window *w = &n->own->win;
   if (!n->layer.view) return;
-  uint64_t to = neap_min(n->sender.min_acked, nakack_ackable(n, n->own));
+  uint64_t to = neap_min(n->sender.min_acked, nakack_ackable(n->own));
   if (neap_seqno_after(to, w->hd)) to = w->hd;
   if (!n->all_neap && neap_seqno_after(to, w->low) && !near_send_limit(n))
     to = nakack_delay_purge(n, to);

@@ -637,7 +637,7 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);
     if (req->poll_at && req->poll_at <= now) {
-      needs_acks |= !req->to;
+      needs_acks = true;
       schedule_poll(r, req);
     }
     if (req->poll_at && req->poll_at < due) due = req->poll_at;

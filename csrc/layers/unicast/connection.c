@@ -728,7 +728,10 @@ void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct ne
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp)
 {
   u->metrics.first_seqno_reqs_received++;
-  if (neap_unicast_accept_stamp(u, &p->out, stamp)) neap_unicast_send_window_start(u, p, stamp);
+  if (!neap_unicast_accept_stamp(u, &p->out, stamp)) return;
+  neap_unicast_send_window_start(u, p, stamp);
+  /* The peer could not use earlier announcements, and may lack the later messages too. */
+  if (takes_announcements(p) && p->out.window.stored > 1) neap_unicast_probe_tail(u, p);
 }
 
 static void send_sync_ack(struct unicast *u, struct peer *p, uint32_t nonce)

@@ -175,6 +175,7 @@ void neap_unicast_on_data(
   p->in.gaps.received_size += neap_pacer_size(m->len, 1);
   in->last_used = neap_now(&u->layer);
   in->nak_deadline = in->last_used + u->params.max_retransmit_time;
+  if (!p->is_member) neap_gaps_update(&in->gaps); /* The previous deadline may have passed. */
   if (!is_current_conn(in, conn) && neap_unicast_is_stale_conn(in, conn)) {
     u->metrics.stale++;
     neap_msg_free(m);
@@ -268,7 +269,8 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
   neap_pass_down_msg(gaps->repair->layer, m);
 }
 
-const struct neap_repair_ops neap_unicast_repair_ops = {new_nak, max_requestable, send_report};
+const struct neap_repair_ops neap_unicast_repair_ops = {
+  new_nak, max_requestable, send_report, .is_multicast = false};
 
 /* No sender can be more than NEAP_UNI_SEQNOS ahead, so this limits a forged seqno. */
 static uint64_t clamp_seqno(const struct recv_conn *in, uint64_t seqno)

@@ -25,7 +25,9 @@
 #include "base/minmax.h"
 
 /* The time within which a reply is expected until the RTT is measured; generous for a LAN. */
-#define INITIAL_REPLY_TIMEOUT NEAP_MS(6)
+#define INITIAL_REPLY_TIMEOUT NEAP_MS(4)
+/* The smallest margin between the expected arrival of an ack and the announcement. A guess. */
+#define MIN_ACK_MARGIN NEAP_US(100)
 
 /* ---- Limiting the application's sends ---- */
 
@@ -77,12 +79,6 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
 }
 
 /* ---- Sending ---- */
-
-/* True if the loss of the tail is detected with HIGHEST messages instead of by retransmitting it. */
-static bool takes_announcements(const struct peer *p)
-{
-  return p->is_member && neap_peer_is_neap(p->peer);
-}
 
 static void emit_sent(struct unicast *u, struct peer *p, struct neap_msg *m, uint64_t seqno)
 {
@@ -343,17 +339,32 @@ void neap_unicast_send_status(
   neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }
 
-/* True if the sender expects a prompt ack. In nak mode, it does so only if something waits. */
-static bool awaits_ack(const struct unicast *u, const struct send_conn *out)
+/* True if the peer acks promptly without being asked. In nak mode, it does so only for the first
+ * message of a connection and for a mode change. */
+static bool is_acked_unasked(const struct send_conn *out)
 {
-  return out->mode == NEAP_UNI_ACK_MODE || !out->confirmed || out->mode_seqno ||
-         out->requested_seqno > out->window.low || out->window.bytes > u->max_bytes / 2 ||
-         out->window.stored > u->params.window_messages / 2;
+  return out->mode == NEAP_UNI_ACK_MODE || !out->confirmed || out->mode_seqno;
 }
 
-/* Returns the tail timeout. For an awaited ack and before backoff, it is the sum of the RTT, a
- * margin for RTT variation and the peer's ack delay, which is assumed to equal ours. It is capped at
- * xmit_interval, because a slow application inflates the RTT.
+/* True if the sender needs an ack now. In nak mode, it does so only if something waits. */
+static bool awaits_ack(const struct unicast *u, const struct send_conn *out)
+{
+  return is_acked_unasked(out) || out->requested_seqno > out->window.low ||
+         out->window.bytes > u->max_bytes / 2 || out->window.stored > u->params.window_messages / 2;
+}
+
+/* Returns the time after which a reply is overdue. A needless announcement costs less than a
+ * needless retransmission, and its repair takes a round trip longer, so it has a smaller margin. */
+static uint64_t reply_timeout(const struct peer *p)
+{
+  if (!p->rtt.smoothed || !takes_announcements(p))
+    return neap_rtt_timeout(&p->rtt, INITIAL_REPLY_TIMEOUT);
+  return p->rtt.smoothed + neap_max(4 * p->rtt.deviation, MIN_ACK_MARGIN);
+}
+
+/* Returns the tail timeout. If the peer acks unasked, the timeout before backoff also covers the
+ * round trip and the peer's ack delay, which is assumed to equal ours (RFC 9002, section 6.2.1). It
+ * is capped at xmit_interval, because a slow application inflates the RTT.
  *
  * A JGroups member acks sparse messages only once per xmit_interval, which is assumed to equal
  * ours. The margin of a quarter is a guess. */
@@ -361,9 +372,8 @@ static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
   uint64_t max = u->repair.xmit_interval, timeout = neap_max(u->params.tail_delay, p->out.backoff);
   if (neap_peer_is_jgroups(p->peer)) return max + max / 4;
-  if (!takes_announcements(p) || p->out.syncing || awaits_ack(u, &p->out))
-    timeout =
-      neap_max(timeout, u->params.ack_delay + neap_rtt_timeout(&p->rtt, INITIAL_REPLY_TIMEOUT));
+  if (!takes_announcements(p) || p->out.syncing || is_acked_unasked(&p->out))
+    timeout = neap_max(timeout, u->params.ack_delay + reply_timeout(p));
   return neap_min(timeout, max);
 }
 

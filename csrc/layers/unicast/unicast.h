@@ -330,6 +330,12 @@ static inline bool enter_background_if_acked(
   return previous;
 }
 
+/* True if the peer learns of a lost last message from an announcement instead of from a copy. */
+static inline bool takes_announcements(const struct peer *p)
+{
+  return p->is_member && neap_peer_is_neap(p->peer);
+}
+
 /* True if the connection is open and has unacked messages. */
 static inline bool neap_unicast_has_unacked(const struct send_conn *out)
 {

@@ -57,7 +57,7 @@ describe("nakack gap repair", function()
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", body = "2" }
     g:send("ann", 1, 3)
     local times, requested = {}, 0
-    for _ = 1, 3000 do
+    for _ = 1, 6000 do
       g.sim:run "1ms"
       if nakack(g, "bob").xmit_reqs_sent > requested then
         requested = nakack(g, "bob").xmit_reqs_sent
@@ -66,11 +66,12 @@ describe("nakack gap repair", function()
     end
     local intervals = {}
     for k = 2, #times do intervals[#intervals + 1] = times[k] - times[k - 1] end
-    assert(#intervals >= 8 and intervals[1] >= 4, table.concat(intervals, " "))
-    for k = 2, #intervals do
-      assert(intervals[k] >= intervals[k - 1] - 1, table.concat(intervals, " "))
+    assert(#intervals >= 50 and #intervals <= 70 and intervals[1] >= 4, #intervals)
+    for k = 2, #intervals do -- An eighth of the time so far, give or take the jitter.
+      local expected = math.min((times[k] - times[1]) / 8, 500)
+      assert(math.abs(intervals[k] - expected) <= 2.5, table.concat(intervals, " "))
     end
-    assert(intervals[#intervals] <= 501)
+    assert.equal(500, intervals[#intervals])
     assert.equal("1", g:received "bob")
   end)
 
@@ -186,7 +187,7 @@ describe("nakack gap repair", function()
     end
     local early = count_spurious(1, 100)
     count_spurious(101, 200)
-    assert(early >= 3 and early < 10, early)
+    assert(early >= 1 and early <= 3, early)
     assert.equal(0, count_spurious(201, 300))
     g.sim:settle()
     assert.equal(group.sequence(300), g:received "bob")

@@ -149,6 +149,7 @@ describe("an rsvp receiver", function()
         resend_interval = "100ms", timeout = "60s" } },
         message = function(_, name) if name == "cho" then neap.sleep "3s" end end }
       local handle = g.ann:send("x", { rsvp = "delivery", wait = false, to = to or nil })
+      g.sim:drop { from = "cho", layer = "gms", type = "excluded" } -- ann must keep her view.
       g.sim:run "10ms"
       g.sim:inject_view("cho", { "cho" })
       g.sim:run "10ms"

@@ -210,7 +210,7 @@ describe("unicast in nak mode", function()
     assert.is_true(counts.nak <= 2 and counts.ack > 20, counts.nak .. " " .. counts.ack)
   end)
 
-  it("detects a tail loss from the receiver's STABLE message", function()
+  it("announces its highest seqno after tail_delay", function()
     local g = new_group("nak", { with = { unicast = { stable_interval = "100ms" } } })
     send(g, "ann", "bob", 1, 2)
     g.sim:settle()
@@ -219,23 +219,24 @@ describe("unicast in nak mode", function()
       send(g, "ann", "bob", i, i)
       g.sim:run "1us"
     end
-    local tail_xmits = g.ann.stack.unicast.tail_xmits
+    local announcements = g.ann.unicast.announcements_sent
     assert.is_true(await_count(g, "bob", 10) <= 9)
     assert.equal(1, g.sim:hits(lost))
-    assert.equal(tail_xmits + 1, g.ann.stack.unicast.tail_xmits)
+    assert.equal(announcements + 1, g.ann.unicast.announcements_sent)
     g.sim:settle()
     assert_drained(g)
   end)
 
-  it("retransmits the last message with backoff if no ack arrives", function()
+  it("repeats the announcement with backoff", function()
     local g = new_group("nak", { with = { unicast = { stable_interval = "100ms" } } })
     send(g, "ann", "bob", 1, 2)
     g.sim:settle()
-    g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "3", times = 3 }
+    g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "3", times = 1 }
+    g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "highest", times = 3 }
     send(g, "ann", "bob", 3, 3)
-    -- Three retransmissions, at intervals of about 10, 20 and 40 ms.
+    -- Four announcements, at intervals of 5, 10, 20 and 40 ms, and then three one-way trips.
     local elapsed = await_count(g, "bob", 3)
-    assert.is_true(elapsed > 65 and elapsed < 85, elapsed)
+    assert.is_true(elapsed >= 78 and elapsed < 79, elapsed)
     g.sim:settle()
     assert_drained(g)
   end)

@@ -77,9 +77,10 @@ describe("unicast", function()
     end
   end)
 
-  it("retransmits the last message only after both sends and acks have stopped",
-    group.modes(function(mode)
-    local g = new_group(mode)
+  it("announces its highest seqno only after both sends and acks have stopped",
+    group.seeds(function()
+    local g = new_group "ack"
+    local before = unicast(g, "ann").announcements_sent
     g.bob:on("message", function(msg)
       neap.sleep "2ms"
       table.insert(g.bodies.bob, msg.body)
@@ -88,17 +89,16 @@ describe("unicast", function()
     -- bob takes over 100 ms to process the 50 messages, and keeps sending acks meanwhile.
     assert.is_true(await_count(g, "bob", 50) > 100)
     g.sim:settle()
-    assert.equal(0, unicast(g, "ann").tail_xmits)
-    -- Drop all acks. ann still does not retransmit while each new send restarts its timeout.
-    local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast",
-      type = mode == "ack" and "ack" or "stable" }
+    assert.equal(before, unicast(g, "ann").announcements_sent)
+    -- Drop all acks. ann still does not announce while each new send restarts its timeout.
+    local rule = g.sim:drop { from = "bob", to = "ann", layer = "unicast", type = "ack" }
     for i = 1, 20 do
       send(g, "ann", "bob", i, i)
       g.sim:run "5ms"
     end
-    assert.equal(0, unicast(g, "ann").tail_xmits)
-    g.sim:run "20ms"
-    assert.equal(1, unicast(g, "ann").tail_xmits)
+    assert.equal(before, unicast(g, "ann").announcements_sent)
+    g.sim:run "15ms"
+    assert.equal(before + 1, unicast(g, "ann").announcements_sent)
     g.sim:clear(rule)
   end))
 
@@ -111,15 +111,15 @@ describe("unicast", function()
         send(g, "ann", "bob", i, i)
         g.sim:run "1s"
       end
-      return unicast(g, "ann").tail_xmits
+      return unicast(g, "ann").xmit_rsps_sent
     end
     local rule = g.sim:delay(data)
-    assert.equal(retransmissions_after(2), retransmissions_after(10))
+    assert.equal(retransmissions_after(1), retransmissions_after(11))
     g.sim:clear(rule)
-    retransmissions_after(10)
+    retransmissions_after(60) -- The reordering window is remembered for a minute.
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", times = 1 }
     send(g, "ann", "bob", 1, 1)
-    assert.is_true(await_count(g, "bob", 23) < 70)
+    assert.is_true(await_count(g, "bob", 73) < 20)
   end))
 
   it("sends a single ack for a burst of duplicates in either mode", function()

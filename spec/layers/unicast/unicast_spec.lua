@@ -49,13 +49,15 @@ describe("unicast", function()
     assert.equal(1, g.ann.stack.unicast.xmit_rsps_sent)
   end)
 
-  it("retransmits a lost last message without a NAK", function()
+  it("announces a lost last message, and retransmits it on request", function()
     local g = pair()
     g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "data", body = "x10",
       times = 1 }
     for i = 1, 10 do g.ann:send("x" .. i, { to = "bob" }) end
+    local announcements = g.ann.unicast.announcements_sent
     assert.is_true(await_count(g, "bob", 10) < 25)
-    assert.equal(1, g.ann.stack.unicast.tail_xmits)
+    assert.equal(announcements + 1, g.ann.unicast.announcements_sent)
+    assert.same({ 1, 0 }, { g.ann.unicast.xmit_rsps_sent, g.ann.unicast.tail_xmits })
     g.sim:settle()
     assert_drained(g)
   end)
