@@ -17,11 +17,12 @@ describe("gms with a backlog", function()
   for _, stack in ipairs { "lan", "state", "tcp", "secure" } do
     it(stack .. ": sends a view ahead of the coordinator's multicasts and unicasts", function()
       form(stack)
+      g.sim:set { queue = "32kB" } -- Nothing can overtake the packets in the link's queue.
       assert(g.ann:send(BACKLOG))
       assert(g.ann:send(BACKLOG, { to = "bob" }))
       g:run "1s"
       g.ann.gms:suspect "cho"
-      g:kill("cho"):wait({ "ann", "bob" }, stack == "tcp" and 3e9 or 1e9)
+      g:kill("cho"):wait({ "ann", "bob" }, stack == "tcp" and 3e9 or 1.5e9)
       assert.same({}, g.bodies.bob)
       g:run_until(function() return #g.bodies.bob == 2 end, "100ms")
     end)
