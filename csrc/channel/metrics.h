@@ -10,7 +10,8 @@
  *     text parameter         ..._info with the label `value`; always 1
  *     keyword, like "auto"   NaN
  *
- * Text gauges are left out, because each new value would start a new time series.
+ * Text gauges are left out, because each new value would start a new time series. Those with the
+ * unit "member" have few values, and appear like a text parameter.
  *
  * Reading metrics runs no layer and changes nothing, so it does not affect a simulation. */
 

@@ -253,7 +253,8 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void expire_quiet_data(struct neap_pacer *p)
 {
   p->quiet_since = neap_now(p->layer);
-  if (needs_report(p)) return;
+  /* Over TCP, the data may still be in the send queue, and no loss would reveal that. */
+  if (needs_report(p) || p->layer->stack->transport.over_streams) return;
   for (struct neap_path *path = p->paths; path; path = path->next) {
     path->cleared = p->sent;
     path->awaited_since = 0;
@@ -526,6 +527,11 @@ void neap_pacer_clear(struct neap_pacer *p)
   p->queued_charge = 0;
   neap_timer_stop(&p->probe_timer);
   neap_timer_stop(&p->pacing_timer);
+}
+
+double neap_pacer_usage(const struct neap_pacer *p, const struct neap_path *path)
+{
+  return (double)(p->sent - path->cleared) / (double)window_of(p, path);
 }
 
 void neap_pacer_describe(

@@ -191,6 +191,9 @@ static inline bool neap_pacer_is_gate_stale(const struct neap_pacer *p, uint64_t
   return transmitted - p->gated > p->backlog_limit / 8;
 }
 
+/* Returns the fraction of the window of `path` that is in flight. It can exceed 1. */
+double neap_pacer_usage(const struct neap_pacer *p, const struct neap_path *path);
+
 /* Adds the record `congestion` to the result of an operation, if `path` is in use. */
 void neap_pacer_describe(
   const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result);

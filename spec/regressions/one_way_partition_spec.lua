@@ -18,7 +18,7 @@ describe("a lasting one-way partition", function()
     assert.equal(group.sequence(40), g:received "cho")
   end)
 
-  it("causes one warning at each end and loses no message if it goes unreported", function()
+  it("causes warnings at both ends and loses no message if it goes unreported", function()
     local g, log = group.new { with = { nakack = { window_messages = 16 } } }, {}
     for _, name in ipairs(g.names) do
       g[name]:on("warning", function(warning) table.insert(log, name .. " " .. warning.text) end)
@@ -29,9 +29,10 @@ describe("a lasting one-way partition", function()
     end)
     g.sim:drop { layer = "fd_all", type = "report" }
     g.sim:run "5min"
-    assert.equal(2, #log)
-    assert.matches("^cho .*send to the group blocked for a minute", log[2])
-    assert.matches("^bob .*no traffic from cho", log[1])
+    assert.equal(3, #log)
+    assert.matches("^cho nakack: bob holds back", log[1])
+    assert.matches("^cho .*send to the group blocked for a minute", log[3])
+    assert.matches("^bob .*no traffic from cho", log[2])
     g.sim:heal()
     g:quiesce()
     assert.equal(group.sequence(40), g:received "bob")

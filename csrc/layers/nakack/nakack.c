@@ -162,6 +162,14 @@ static const struct neap_attr nakack_attrs[] = {
 
   {NEAP_GAUGE, "current_seqno", AT(metrics.current_seqno), "seqno",
     .doc = "Highest seqno assigned to a multicast of this member."},
+  {NEAP_GAUGE, "held_back_by", AT(laggard.name), "member", .type = NEAP_TEXT,
+    .doc = "The receiver for which this member's multicasts have been waiting for several seconds; "
+           "empty if they do not wait, or wait for all receivers alike."},
+  {NEAP_GAUGE, "held_back_cause", AT(laggard.cause), "", .type = NEAP_TEXT,
+    .doc = "Why the member in `held_back_by` lags: loss, slow link, slow application or no "
+           "response. Over TCP, loss looks like a slow link."},
+  {NEAP_COUNTER, "held_back_time", AT(laggard.time), "ns",
+    .doc = "Time for which multicasts have waited for a member named in `held_back_by`."},
   {NEAP_GAUGE, "highest_purged", AT(metrics.highest_purged), "seqno",
     .doc = "Highest seqno purged from the send window."},
   {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "members",
@@ -612,6 +620,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   n->own = neap_peer_state(layer, neap_self(layer));
   nakack_stream_open(n, n->own, neap_self(layer), 0);
   n->metrics.current_seqno = n->metrics.highest_purged = n->own->win.high;
+  nakack_laggard_init(n);
   n->sender.min_acked = UINT64_MAX;
   n->sender.mode = (uint8_t)n->params.retransmission;
   if (n->sender.mode != NAKACK_NAK) { /* Receivers assume nak mode until they get a MODE message. */
@@ -684,6 +693,7 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     nakack_on_stable(n, event->stable.digest);
     return NEAP_PASS;
   case NEAP_EVENT_SEND_BLOCKED:
+    if (!event->send_blocked.peer) nakack_laggard_on_wait(n);
     if (!event->send_blocked.peer) nakack_request_jgroups_votes(n);
     return NEAP_PASS;
   case NEAP_EVENT_REQUEST_ACKS:

@@ -5,6 +5,7 @@
  *     receiver.c   ordering, delivery, outgoing NAKs and acks
  *     digest.c     digests, replay during a state transfer
  *     holds.c      requests not to purge the messages that follow a digest
+ *     laggard.c    naming the receiver that holds back the sender
  *     jgroups.c    workarounds for members that run JGroups
  *
  * Times are in nanoseconds. Seqno ranges include both ends. Pointer arguments are borrowed unless
@@ -16,6 +17,7 @@
 #include "base/minmax.h"
 #include "base/seqno.h"
 #include "core/layer.h"
+#include "core/rate_limit.h"
 #include "reliable/archive.h"
 #include "reliable/repair.h"
 #include "schema/protocols.h"
@@ -92,6 +94,21 @@ struct remote_receiver {
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
+/* The evidence that a member holds back this member's multicasts; see laggard.c. */
+struct receiver_lag {
+  uint32_t points;
+  bool is_named, warned;
+  /* The samples in which it has stood out since it had no points, and those by its path. */
+  uint64_t samples, path_samples;
+  struct neap_rate_limit warning_limit;
+};
+
+/* How many of the bytes that this member has sent have reached a member; see laggard.c. */
+struct receiver_loss {
+  uint64_t total_sent, total_received; /* The totals of its path at the latest sample. */
+  double sent, received;               /* Sums in which earlier samples count less. */
+};
+
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them
  * reliably. `win` is the receive window, or the send window in the local member's stream. */
 struct stream {
@@ -141,6 +158,8 @@ struct stream {
 
   struct ack_state ack;
   struct remote_receiver remote;
+  struct receiver_lag lag;
+  struct receiver_loss loss;
   struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
   struct neap_gaps gaps;
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
@@ -262,6 +281,15 @@ struct nakack_receiver {
   struct neap_timer stability_timer;
 };
 
+/* The receiver that holds back this member's multicasts; see laggard.c. */
+struct nakack_laggard {
+  const char *name, *cause; /* The gauges held_back_by and held_back_cause. */
+  uint64_t time;            /* The counter held_back_time. */
+  char name_buffer[NEAP_NAME_MAX];
+  uint64_t idle_samples; /* Consecutive samples in which multicasts waited and no probe was due. */
+  struct neap_timer timer;
+};
+
 struct nakack {
   struct neap_layer layer;
   struct nakack_params params;
@@ -285,6 +313,7 @@ struct nakack {
   struct neap_repair_log repair_log;
   struct neap_repair repair;
   struct nakack_announce announce;
+  struct nakack_laggard laggard;
   struct nakack_mode_change mode_change;
   struct nakack_receiver receiver;
   struct hold *holds;           /* Owned list, oldest first; see holds.c. */
@@ -345,6 +374,7 @@ void nakack_send(struct nakack *n, struct neap_batch *batch);
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
 void nakack_purge(struct nakack *n);
 void nakack_update_limits(struct nakack *n);
+void nakack_poll_receivers(struct nakack *n);
 void nakack_sender_on_view(struct nakack *n);
 bool nakack_solicits_acks(const struct nakack *n);
 bool nakack_may_request_acks(const struct nakack *n);
@@ -422,6 +452,11 @@ void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
  * timer, whose callback skips those that it fails to resend. */
 void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
 neap_timer_fn nakack_on_merge_timer;
+
+/* ---- laggard.c ---- */
+
+void nakack_laggard_init(struct nakack *n);
+void nakack_laggard_on_wait(struct nakack *n);
 
 /* ---- holds.c ---- */
 

@@ -272,6 +272,12 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   return m;
 }
 
+/* Asks all receivers for one ack, which shows how far they have got. */
+void nakack_poll_receivers(struct nakack *n)
+{
+  neap_pass_down_msg(&n->layer, new_announcement(n, true));
+}
+
 /* Asks the stability layer for a round now. */
 void nakack_request_stability(struct nakack *n)
 {
@@ -547,6 +553,7 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
   if (any_unreliable) send_unreliable(n, batch);
   if (batch->first) send_sequenced(n, batch);
   if (any_unreliable) update_gate(&n->pacer);
+  if (neap_pacer_has_backlog(&n->pacer)) nakack_laggard_on_wait(n);
   neap_pass_up(&n->layer, &loopback);
 }
 

@@ -207,11 +207,29 @@ local function explain_flush(snapshot, channel)
     channel.name):blame(channel.name):add_findings(findings)
 end
 
---- Returns a diagnosis for each destination to which sends block, and one more if the channel has
---- reached its limit of pending synchronous sends (rsvp.max_pending).
+-- The `cause` of an answer, by the value of nakack.held_back_cause.
+local LAG_CAUSES = { loss = "loss", ["slow link"] = "slow link",
+  ["slow application"] = "slow callback" }
+
+-- Names the receiver that has been holding back the channel's multicasts, even if they do not block
+-- at this moment. Returns nil if there is none.
+local function explain_laggard(snapshot, channel)
+  local name = snapshot:read(channel, "nakack", "held_back_by")
+  if not name or name == "" then return nil end
+  local cause = snapshot:read(channel, "nakack", "held_back_cause")
+  local answer = Answer.problem("%s holds back the multicasts of %s: %s", name, channel.name, cause)
+  answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  answer.cause = answer.cause or LAG_CAUSES[cause]
+  return answer
+end
+
+--- Returns a diagnosis for each destination to which sends block, one if a receiver holds back the
+--- multicasts, and one if the channel has reached its limit of pending synchronous sends
+--- (rsvp.max_pending).
 ---@return neap.Answer[] answers empty if no send would block
 function send.blockages(snapshot, channel)
   local answers = { explain_flush(snapshot, channel) or explain_gate(snapshot, channel) }
+  answers[#answers + 1] = explain_laggard(snapshot, channel)
   for index, name in ipairs(member.view_members(channel)) do
     answers[#answers + 1] = explain_gate(snapshot, channel, channel:view().addresses[index], name)
   end

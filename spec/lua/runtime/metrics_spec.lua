@@ -182,7 +182,8 @@ describe("neap.metrics.text", function()
       while class.attrs ~= nil and class.attrs[at].name ~= nil do
         local attr = class.attrs[at]
         local is_setting = attr.kind == C.NEAP_PARAM and not PATHS[ffi.string(attr.name)]
-        if attr.type ~= C.NEAP_TEXT or is_setting then expected = expected + 1 end
+        local is_member = attr.unit ~= nil and ffi.string(attr.unit) == "member"
+        if attr.type ~= C.NEAP_TEXT or is_setting or is_member then expected = expected + 1 end
         at = at + 1
       end
       local name = ffi.string(class.name)

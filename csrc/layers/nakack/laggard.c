@@ -1,0 +1,241 @@
+/* Names the "laggard": the receiver that holds back this member's multicasts.
+ *
+ * Every limit on a sender, whether credits, send window or congestion window, follows its slowest
+ * receiver. While multicasts wait at the gate or in the pacer, the sender therefore compares the
+ * receivers once per SAMPLE_INTERVAL, by two measures:
+ *
+ *     path      the part of its congestion window that is in flight (loss, or a slow link), or
+ *               else the multicasts that have not reached it. TCP allows only the latter.
+ *     backlog   the multicasts that it has received but not applied (a gap, or a slow application)
+ *
+ * A receiver stands out if it is far worse than the median of the others. Equally slow receivers
+ * thus have no laggard. The path comes first, because with total order a slow path to the sequencer
+ * causes a backlog at all other members.
+ *
+ * A receiver gains a point in each sample in which it stands out, and loses one in any other. It is
+ * named when it reaches MAX_POINTS, until it has none left.
+ *
+ * JGroups members send no reports, so a view that contains one has no laggard.
+ *
+ * Invariant: the timer is running while a receiver has points. */
+
+#include "layers/nakack/nakack.h"
+
+#include "base/minmax.h"
+
+#include <stdio.h>
+
+#define SAMPLE_INTERVAL NEAP_MS(250)
+/* A receiver that answers no request for acks for this long is described as not responding. */
+#define SILENT_TIME NEAP_S(3)
+#define WARNING_INTERVAL NEAP_S(60)
+/* The weight of earlier samples in the loss rate. The overflow that ends slow start has faded by
+ * the time of the warning. */
+#define LOSS_DECAY 0.8
+#define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
+
+enum {
+  MAX_POINTS = 16,         /* Four seconds: longer than a burst or the repair of a short outage. */
+  SAMPLES_PER_REQUEST = 4, /* Acks are requested once per second of waiting. */
+  /* A window grows only while half of it is used, so one that limits nothing is less full. */
+  PATH_FACTOR = 2,
+  /* Credits return in steps of half their maximum. A receiver that is barely faster than the
+   * slowest therefore has about a third of its backlog. */
+  BACKLOG_FACTOR = 4,
+};
+
+typedef double measure_fn(const struct nakack *n, const struct stream *s);
+
+static double path_usage(const struct nakack *n, const struct stream *s)
+{
+  return s == n->own ? 0 : neap_pacer_usage(&n->pacer, &s->path);
+}
+
+static double in_flight(const struct nakack *n, const struct stream *s)
+{
+  return s == n->own ? 0 : (double)(n->pacer.sent - s->path.cleared);
+}
+
+static double recent_loss(const struct nakack *n, const struct stream *s)
+{
+  return s->loss.sent > s->loss.received ? 1 - s->loss.received / s->loss.sent : 0;
+}
+
+static double seqnos_between(uint64_t low, uint64_t high)
+{
+  return neap_seqno_after(high, low) ? (double)(high - low) : 0;
+}
+
+static double in_transit(const struct nakack *n, const struct stream *s)
+{
+  return s == n->own ? 0 : seqnos_between(s->remote.highest_received, n->own->win.high);
+}
+
+static double backlog(const struct nakack *n, const struct stream *s)
+{
+  if (s == n->own) return seqnos_between(nakack_highest_applied(s), s->win.high);
+  return seqnos_between(s->remote.highest_acked, s->remote.highest_received);
+}
+
+static struct stream *member_stream(const struct nakack *n, uint32_t rank)
+{
+  return neap_peer_state_find(&n->layer, n->layer.view->members[rank]);
+}
+
+/* Returns the worst member by `measure`, if it is above `min` and at least `factor` times as bad as
+ * half of the other receivers. The local member counts among those only in a view of two. */
+static struct stream *find_outlier(
+  const struct nakack *n, measure_fn *measure, double min, unsigned factor)
+{
+  uint32_t count = n->layer.view->count, others = 0, better = 0;
+  struct stream *worst = member_stream(n, 0);
+  for (uint32_t i = 1; i < count; i++)
+    if (measure(n, member_stream(n, i)) > measure(n, worst)) worst = member_stream(n, i);
+  if (measure(n, worst) <= min) return NULL;
+  for (uint32_t i = 0; i < count; i++) {
+    const struct stream *s = member_stream(n, i);
+    if (s == worst || (s == n->own && count > 2)) continue;
+    others++;
+    better += factor * measure(n, s) <= measure(n, worst);
+  }
+  return 2 * better >= others ? worst : NULL;
+}
+
+static struct stream *find_worst_path(const struct nakack *n)
+{
+  if (!n->layer.stack->transport.over_streams) {
+    struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
+    /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
+    if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
+               s == find_outlier(n, recent_loss, 0, BACKLOG_FACTOR)))
+      return s;
+  }
+  /* A distant receiver is not to blame while much more data waits at another. */
+  double max_backlog = 0;
+  for (uint32_t i = 0; i < n->layer.view->count; i++)
+    if (backlog(n, member_stream(n, i)) > max_backlog)
+      max_backlog = backlog(n, member_stream(n, i));
+  return find_outlier(n, in_transit, max_backlog / 2, BACKLOG_FACTOR);
+}
+
+/* Returns the receiver that stands out now, or NULL. */
+static struct stream *find_laggard(const struct nakack *n)
+{
+  if (!n->pacer.paths) return NULL;
+  struct stream *s = find_worst_path(n);
+  if (s) {
+    s->lag.path_samples++;
+    return s;
+  }
+  s = find_outlier(n, backlog, 0, BACKLOG_FACTOR);
+  if (s != n->own) return s;
+  /* With total order, a sender's own multicasts wait while they travel to the sequencer. Its
+   * application is slow only if the other members have applied most of them. */
+  return 2 * seqnos_between(nakack_highest_applied(s), n->sender.min_acked) > backlog(n, s) ? s
+                                                                                            : NULL;
+}
+
+static bool is_lossy(const struct nakack *n, const struct stream *s)
+{
+  return !n->layer.stack->transport.over_streams && recent_loss(n, s) >= MIN_LOSS;
+}
+
+/* Returns the value of the held_back_cause gauge for `s`, or NULL if `s` is not to blame. */
+static const char *cause_of(const struct nakack *n, const struct stream *s)
+{
+  if (s == n->own) return "slow application";
+  if (neap_now(&n->layer) - s->peer->heard_at >= SILENT_TIME) return "no response";
+  if (is_lossy(n, s)) return "loss";
+  if (2 * s->lag.path_samples < s->lag.samples) return "slow application";
+  /* A single path can be compared with nothing, and is always full at full speed. */
+  return n->pacer.path_count > 1 ? "slow link" : NULL;
+}
+
+static void warn(struct nakack *n, struct stream *s)
+{
+  char loss[48] = "";
+  if (s->lag.warned ||
+      !neap_rate_limit_allow(&s->lag.warning_limit, neap_now(&n->layer), WARNING_INTERVAL))
+    return;
+  s->lag.warned = true;
+  if (is_lossy(n, s)) snprintf(loss, sizeof loss, " (%.0f%% of the data)", 100 * recent_loss(n, s));
+  neap_warn(&n->layer, s->peer, "%.36s holds back this member's multicasts: %s%s", n->laggard.name,
+    n->laggard.cause, loss);
+}
+
+static void update_points(struct stream *s, bool stands_out)
+{
+  struct receiver_lag *lag = &s->lag;
+  if (stands_out) {
+    lag->samples++;
+    lag->points += lag->points < MAX_POINTS;
+    lag->is_named |= lag->points == MAX_POINTS;
+  } else if (lag->points) {
+    lag->points--;
+  }
+  if (!lag->points) *lag = (struct receiver_lag){.warning_limit = lag->warning_limit};
+}
+
+/* Adds what the path has reported since the previous call to the loss rate of `s`. */
+static void update_loss(struct stream *s)
+{
+  struct receiver_loss *loss = &s->loss;
+  uint64_t sent = s->path.round.expected, received = s->path.round.received;
+  /* The totals have an unknown origin at first, and again after the path has restarted. */
+  if (loss->total_sent && sent > loss->total_sent && received >= loss->total_received) {
+    loss->sent = LOSS_DECAY * loss->sent + (double)(sent - loss->total_sent);
+    loss->received = LOSS_DECAY * loss->received + (double)(received - loss->total_received);
+  }
+  loss->total_sent = sent;
+  loss->total_received = received;
+}
+
+static void set_gauges(struct nakack *n, const struct stream *s, const char *cause)
+{
+  char name[NEAP_ADDR_TEXT];
+  snprintf(n->laggard.name_buffer, sizeof n->laggard.name_buffer, "%s",
+    cause ? neap_peer_text(s->peer, name) : "");
+  n->laggard.cause = cause ? cause : "";
+}
+
+static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  bool is_waiting = neap_gate_has_waiter(layer, NULL) || neap_pacer_has_backlog(&n->pacer);
+  bool has_points = false;
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++) update_loss(member_stream(n, i));
+  const struct stream *outlier = is_waiting ? find_laggard(n) : NULL;
+  struct stream *named = NULL;
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
+    struct stream *s = member_stream(n, i);
+    update_points(s, s == outlier);
+    has_points |= s->lag.points > 0;
+    if (s->lag.is_named && (!named || s->lag.points > named->lag.points)) named = s;
+  }
+  const char *cause = named ? cause_of(n, named) : NULL;
+  set_gauges(n, named, cause);
+  if (cause) {
+    n->laggard.time += is_waiting ? SAMPLE_INTERVAL : 0;
+    warn(n, named);
+  }
+  /* A sender that waits for credits sends no probes, so its acks would grow stale. */
+  n->laggard.idle_samples =
+    is_waiting && !n->pacer.probe_timer.armed ? n->laggard.idle_samples + 1 : 0;
+  if (n->pacer.paths && n->laggard.idle_samples % SAMPLES_PER_REQUEST == SAMPLES_PER_REQUEST - 1)
+    nakack_poll_receivers(n);
+  if (is_waiting || has_points) neap_timer_start(layer, timer, SAMPLE_INTERVAL);
+}
+
+void nakack_laggard_init(struct nakack *n)
+{
+  n->laggard.name = n->laggard.name_buffer;
+  n->laggard.cause = "";
+  neap_timer_init_background(&n->layer, &n->laggard.timer, on_timer);
+}
+
+/* Starts to compare the receivers. Call it when a multicast has to wait. */
+void nakack_laggard_on_wait(struct nakack *n)
+{
+  if (n->laggard.timer.armed || !n->pacer.paths) return;
+  neap_timer_start(&n->layer, &n->laggard.timer, SAMPLE_INTERVAL);
+}

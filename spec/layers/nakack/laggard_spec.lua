@@ -1,0 +1,150 @@
+-- The receiver that holds back a sender is named in a warning, in a metric and by `why`.
+
+local expect = require "support.expect"
+local group = require "support.group"
+local neap = require "neap"
+local why = require "neap.why"
+
+local BODY = ("x"):rep(2000)
+
+local function new_group(stack, mode, names)
+  return group.new { stack = stack, names = names, latency = "10ms", mtu = "1472B",
+    checking = false, message = function() end,
+    with = { nakack = { retransmission = mode }, mfc = { max_credits = "1MB" } } }
+end
+
+local function set_links(g, name, setting, value)
+  for _, other in ipairs(g.names) do
+    if other ~= name then
+      g.sim:set { from = name, to = other, [setting] = value }
+      g.sim:set { from = other, to = name, [setting] = value }
+    end
+  end
+end
+
+local function set_delay(g, name, delay)
+  g[name]:on("message", function() neap.sleep(delay) end)
+end
+
+-- Makes a member multicast as fast as it can, until g.stopped is set.
+local function flood(g, name)
+  g.sim:spawn(function()
+    while not g.stopped and g[name]:send(BODY) do end
+  end)
+  return g
+end
+
+-- Returns the labels of the Prometheus series that names the member.
+local function info_labels(channel)
+  return neap.metrics.text(channel):match "\nneap_nakack_held_back_by_info(%b{} 1)"
+end
+
+-- Returns the warnings about a member that holds back multicasts.
+local function warnings(g)
+  local found = {}
+  for _, text in ipairs(g.warnings) do
+    found[#found + 1] = text:match "^nakack: (%a+ holds back .*)"
+  end
+  return found
+end
+
+local FAULTS = {
+  { cause = "loss", apply = function(g, name)
+    set_links(g, name, "loss", 0.45)
+    set_links(g, name, "capacity", "1MB") -- This bounds the cost of the simulation.
+  end },
+  { cause = "slow link", apply = function(g, name) set_links(g, name, "capacity", "125kB") end },
+  { cause = "slow application", apply = function(g, name) set_delay(g, name, "20ms") end },
+}
+
+describe("a receiver that holds back a sender", function()
+  for _, row in ipairs { { "lan", "nak", "cho" }, { "lan", "ack", "cho" }, { "tcp", "nak", "cho" },
+    { "total", "nak", "cho" }, { "total", "ack", "ann" } } do
+    local stack, mode, slow = unpack(row)
+    for _, fault in ipairs(FAULTS) do
+      it(("is named on %s in %s mode: %s at %s"):format(stack, mode, fault.cause, slow), function()
+        local g = new_group(stack, mode)
+        local cause = stack == "tcp" and fault.cause == "loss" and "slow link" or fault.cause
+        fault.apply(g, slow)
+        flood(g, "bob"):run "3s"
+        assert.same({}, warnings(g))
+        g:run "12s"
+        assert.equal(1, #warnings(g))
+        expect.has(warnings(g)[1], slow .. " holds back this member's multicasts: " .. cause)
+        expect.has(info_labels(g.bob), ('value="%s"'):format(slow))
+        assert.is_true(g.bob.nakack.held_back_time > 3e9)
+        for _ = 1, 5 do -- Whether or not a send is blocked at this moment.
+          expect.has(table.concat(why(nil, g.bob).responsible, " "), slow)
+          expect.has(tostring(why(g.bob)), slow .. " holds back the multicasts of bob")
+          g:run "130ms"
+        end
+        g:close()
+      end)
+    end
+  end
+
+  it("is named by the sequencer, whose order it delays", function()
+    local g = new_group("total", "nak")
+    g.sim:set { from = "ann", to = "cho", capacity = "50kB" }
+    flood(g, "ann"):run "15s"
+    assert.equal("cho", g.ann.nakack.held_back_by)
+    g:close()
+  end)
+
+  it("is named while one large message waits for it", function()
+    local g = new_group("lan", "nak")
+    set_links(g, "cho", "capacity", "125kB")
+    assert(g.bob:send(("x"):rep(2e6)))
+    assert.equal("cho", g:run("8s").bob.nakack.held_back_by)
+    g:close()
+  end)
+
+  it("is named among receivers that are slow too, but much less so", function()
+    local g = new_group("lan", "nak")
+    for _, name in ipairs(g.names) do set_delay(g, name, name == "cho" and "40ms" or "4ms") end
+    assert.equal("cho", flood(g, "bob"):run("10s").bob.nakack.held_back_by)
+    g:close()
+  end)
+
+  it("can be the sender's own application", function()
+    local g = new_group("lan", "nak")
+    g.bob.nakack.window_bytes = "1MB"
+    set_delay(g, "bob", "20ms")
+    assert.equal("bob", flood(g, "bob"):run("10s").bob.nakack.held_back_by)
+    g:close()
+  end)
+
+  it("is forgotten when it has caught up or left, and is not warned about again soon", function()
+    local g = new_group("lan", "nak")
+    set_links(g, "cho", "capacity", "125kB")
+    flood(g, "bob"):run("8s").stopped = true
+    assert.equal("", g:run("8s").bob.nakack.held_back_by)
+    expect.has(info_labels(g.bob), 'value=""')
+    g.stopped = false
+    assert.equal("cho", flood(g, "bob"):run("8s").bob.nakack.held_back_by)
+    assert.equal("no response", g:kill("cho"):run("5s").bob.nakack.held_back_cause)
+    g.stopped = true
+    g:wait({ "ann", "bob" }, 12e9)
+    assert.equal("", g:run("1s").bob.nakack.held_back_by)
+    assert.equal(1, #warnings(g))
+    g:close()
+  end)
+end)
+
+describe("equally slow receivers", function()
+  for _, stack in ipairs { "lan", "tcp", "total" } do
+    for _, limit in ipairs { "applications", "links" } do
+      it(("are not named on %s, with slow %s"):format(stack, limit), function()
+        local g = new_group(stack, "nak", { "ann", "bob", "cho", "dee" })
+        for index, name in ipairs(g.names) do
+          if limit == "links" then set_links(g, name, "capacity", "250kB") end
+          if limit == "applications" then set_delay(g, name, 8000 + 100 * index .. "us") end
+        end
+        flood(g, "bob"):run "40s"
+        assert.same({}, warnings(g))
+        assert.equal(0, g.bob.nakack.held_back_time)
+        g:close()
+      end)
+    end
+  end
+end)
