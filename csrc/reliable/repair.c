@@ -3,7 +3,7 @@
 #include "reliable/repair.h"
 
 #include "base/minmax.h"
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 #include <stdlib.h>
 

@@ -11,7 +11,7 @@
 #include "debug/header_text.h"
 #include "schema/protocols.h"
 #include "wire/sealed.h"
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

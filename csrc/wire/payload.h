@@ -5,7 +5,7 @@
  *
  *     ping     i32 count, discovery records       neap_records_of, neap_write_record
  *     gms      view and digest; join response     neap_view_digest_read, neap_join_rsp_read
- *     nakack   object holding a seqno list        wire/seqno_list.h
+ *     nakack   object holding a seqno list        reliable/seqno_list.h
  *     stable   object holding a digest            neap_object_of */
 
 #ifndef NEAP_WIRE_PAYLOAD_H

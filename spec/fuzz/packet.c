@@ -14,7 +14,7 @@
 #include "core/layer.h"
 #include "wire/packet.h"
 #include "wire/payload.h"
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 #include <stdlib.h>
 

@@ -21,7 +21,7 @@
 #include "reliable/archive.h"
 #include "reliable/repair.h"
 #include "schema/protocols.h"
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 /* Values of the `retransmission` parameter. */
 enum {

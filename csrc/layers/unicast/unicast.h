@@ -11,7 +11,7 @@
 #include "reliable/archive.h"
 #include "reliable/repair.h"
 #include "schema/protocols.h"
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 /* Upper limits of the parameters window_bytes and window_messages. */
 enum { NEAP_UNI_BYTES_MAX = 32 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };

@@ -1,6 +1,6 @@
 /* Codec for the seqno bitmap of retransmission requests. */
 
-#include "wire/seqno_list.h"
+#include "reliable/seqno_list.h"
 
 #include "base/seqno.h"
 #include "wire/object.h"

@@ -7,8 +7,8 @@
  * Bit i of word w is set if seqno first + 64 * w + i is missing. The size of a request therefore
  * depends on the range that it covers, not on the number of missing messages. */
 
-#ifndef NEAP_WIRE_SEQNO_LIST_H
-#define NEAP_WIRE_SEQNO_LIST_H
+#ifndef NEAP_RELIABLE_SEQNO_LIST_H
+#define NEAP_RELIABLE_SEQNO_LIST_H
 
 #include "reliable/window.h"
 
