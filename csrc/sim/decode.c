@@ -111,21 +111,32 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
   if (header->protocol == NEAP_EXT_GMS) return strcmp(field, "number") != 0;
   /* Without the position, consecutive multicasts have one prefix, and a ladder combines them. */
   if (header->protocol == NEAP_EXT_FLUSH) return strcmp(field, "view") != 0;
-  if (header->protocol == NEAP_EXT_NAKACK) return !strcmp(field, "time");
+  if (header->protocol == NEAP_EXT_NAKACK)
+    return !strcmp(field, "time") || !strcmp(field, "deferred");
   if (header->protocol != NEAP_EXT_UNICAST) return false;
   const struct neap_uni_ext_hdr *unicast = hdr;
   if (neap_header_type_matches(header, unicast->type, "highest"))
     return strcmp(field, "high") && strcmp(field, "wants_ack");
-  /* Of the other types that belong to no connection, only two have a field of interest. */
-  static const char *const types[] = {"probe", "report", "echo", "checkpoint"};
+  /* Of the other types that belong to no connection, only the last has a field of interest. */
+  static const char *const types[] = {"probe", "report", "checkpoint"};
   for (size_t i = 0; i < sizeof types / sizeof *types; i++)
     if (neap_header_type_matches(header, unicast->type, types[i]))
       return strcmp(field, "repairs") != 0;
   return false;
 }
 
+/* Returns true for the header that adds an echo to a NAK, which summaries omit as a detail. */
+static bool is_echo(const struct neap_header *header, const void *hdr)
+{
+  if (header->protocol == NEAP_EXT_NAKACK)
+    return ((const struct neap_nak_ext_hdr *)hdr)->type == NEAP_NAK_ECHO;
+  return header->protocol == NEAP_EXT_UNICAST &&
+         neap_header_type_matches(header, ((const struct neap_uni_ext_hdr *)hdr)->type, "echo");
+}
+
+/* `is_only` is true if the message has no header other than this one and the transport's. */
 static void add_number(struct neap_text *text, const struct neap_header *header,
-  const struct neap_field *field, const void *hdr, struct neap_summary *summary)
+  const struct neap_field *field, const void *hdr, bool is_only, struct neap_summary *summary)
 {
   if (!neap_field_is_number(field->type) || is_omitted(header, field->name, hdr)) return;
   int64_t number = neap_field_number(field, hdr);
@@ -133,9 +144,9 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
     strcmp(field->name, "type") ? NULL : neap_header_type_name(header, number);
   if (type_name) {
     neap_text_add(text, " %s", type_name);
-    /* `types` maps header names to message types. Leave out Neap's extension headers: each has the
-     * same name as the JGroups header that it extends, and would overwrite that header's entry. */
-    if (summary->types && header->protocol < NEAP_EXT_HEADERS)
+    /* `types` maps header names to message types. An extension header has the name of the JGroups
+     * header that it extends, and must not overwrite that header's entry. */
+    if (summary->types && (header->protocol < NEAP_EXT_HEADERS || is_only))
       neap_result_string(summary->types, header->name, type_name);
     return;
   }
@@ -176,6 +187,9 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
   const struct neap_msg *m, const struct neap_decode_info *arrival, struct neap_summary *summary)
 {
   bool any = false;
+  unsigned headers = 0;
+  for (unsigned i = 0; i < arrival->order_count; i++)
+    headers += registry->slots[arrival->order[i]].variants[0]->protocol != NEAP_P_TP;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     const struct neap_slot *slot = &registry->slots[arrival->order[i]];
     const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
@@ -183,6 +197,7 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (header->protocol == NEAP_P_TP) continue; /* Every message has a transport header. */
+    if (is_echo(header, hdr)) continue;
     /* The extension follows a heartbeat header, which has the same name and no fields. */
     if (!any || header->protocol != NEAP_EXT_FD_ALL)
       neap_text_add(text, "%s%s", any ? ", " : "", header->name);
@@ -193,7 +208,7 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
       if (header->protocol >= NEAP_USER_HEADERS && f + 1 != slot->seqno)
         neap_field_text(text, summary->world, &fields[f], hdr);
       else
-        add_number(text, header, &fields[f], hdr, summary);
+        add_number(text, header, &fields[f], hdr, headers == 1, summary);
     }
   }
   summary->headers_len = text->len;
@@ -253,6 +268,7 @@ void neap_sim_summarize(
     neap_result_string(result, "text", buffer);
     neap_result_uint(result, "body_len", sim->scratch->len);
     neap_result_uint(result, "headers_len", summary.headers_len);
+    if (sim->scratch->flags & NEAP_REPAIR) neap_result_bool(result, "is_repair", true);
     if (decoder.arrival.skipped) neap_result_uint(result, "skipped", 1);
     if (summary.prefix_len) {
       neap_result_uint(result, "seqno", summary.seqno);

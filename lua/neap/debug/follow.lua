@@ -343,9 +343,11 @@ end
 
 local function add_ack_or_announcement(self, packet, message)
   local header = message.by_name[self.stream.header]
-  local seqno = header and header.fields.seqno
+  local seqno = header and (header.fields.seqno or header.fields.high)
   if not seqno or not self.seen["sent " .. self.last] then return end
-  if self.target.to and packet.from ~= self.target.to then return end
+  if self.target.to and packet.from ~= self.target.to and packet.to ~= self.target.to then
+    return
+  end
   if header.type_name == "highest" and packet.from == self.target.from and seqno >= self.last
     and packet.from ~= packet.to and is_sender(self, message.src) then
     add_once(self, "announced " .. packet.to, packet.sent, packet.from,

@@ -49,6 +49,17 @@ local function is_merge_step(packet)
   return false
 end
 
+-- A checkpoint follows every answer to a NAK, and matters only if a repair is lost.
+local function is_checkpoint(packet)
+  local types = packet.summaries[1] and packet.summaries[1].types or {}
+  return (types.nakack or types.unicast) == "checkpoint"
+end
+
+local function is_detail(packet)
+  if packet.background then return not is_merge_step(packet) end
+  return is_checkpoint(packet)
+end
+
 -- Adds `packet` to the list for its multicast, or starts a list. The lists stay in the order of
 -- sending, although the frames of tcp are logged when they arrive.
 local function add_to_group(groups, packet)
@@ -71,7 +82,7 @@ local function group_packets(log, options)
   local groups = {}
   for _, packet in ipairs(log) do
     time_slice.pause()
-    local matches = (options.background or not packet.background or is_merge_step(packet))
+    local matches = (options.background or not is_detail(packet))
       and (not options.member or packet.from == options.member or packet.to == options.member)
       and (not options.layer or packet.text:find(options.layer, 1, true))
     if matches then add_to_group(groups, packet) end
@@ -205,6 +216,7 @@ local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion repor
 local function role(packet)
   local has, congestion_role = {}, nil
   for _, message in ipairs(packet.summaries) do
+    has.xmit_rsp = has.xmit_rsp or message.is_repair
     local carried = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
     if carried then
       congestion_role = carried
@@ -331,7 +343,7 @@ local function is_name(value) return type(value) == "string" end
 ---@field member? string only packets from or to this member
 ---@field layer? string only packets whose description contains this text
 ---@field lost? boolean only packets that did not reach one of their receivers
----@field background? boolean include background traffic such as heartbeats
+---@field background? boolean include background traffic such as heartbeats, and checkpoints
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
 --- With more than 8 members, the least recently active ones share a lane.

@@ -4,6 +4,9 @@
 -- header that is not "data", or else it is "data". There is one exception, for layers that the
 -- table does not list: their messages are "other" if they have no body and no "data" header.
 
+local C = require "neap.base.cdef"
+local bit = require "bit"
+
 local kinds = {}
 
 --- The kinds of message, in the order of the diagram's legend. model.js and style.css define a line
@@ -16,20 +19,21 @@ kinds.doc = {
   data = "First transmission of a message",
   retransmission = "Repeated transmission of a message",
   request = "Request for missing messages (NAK) or for flow control credits",
-  ack = "Ack, stability message, credit grant, congestion report or RSVP response",
+  ack = "Ack, stability message, credit grant, congestion report, checkpoint or RSVP response",
   announcement = "Announcement of a sender's progress, which reveals tail loss and congestion",
   control = "Discovery, membership, flush, order, mode change, group settings or state transfer",
   heartbeat = "Detection of failures, partitions and paths that drop large packets",
   other = "Encrypted or undecodable packet, or control message of a custom layer",
 }
 
--- Maps a layer name and header type to a message kind. The key `true` matches all other types.
+-- Maps a layer name and header type to a message kind. The key `true` matches all other types. A
+-- header with the kind `false` only adds details to another.
 local HEADER_KINDS = {
   nakack = { msg = "data", xmit_req = "request", xmit_rsp = "retransmission",
-    highest = "announcement", ack = "ack", mode = "control", purged = "ack" },
+    highest = "announcement", ack = "ack", mode = "control", purged = "ack", checkpoint = "ack" },
   unicast = { data = "data", xmit_req = "request", send_first = "request", ack = "ack",
     stable = "ack", empty = "announcement", none = "ack", probe = "announcement", report = "ack",
-    [true] = "control" },
+    highest = "announcement", checkpoint = "ack", echo = false, [true] = "control" },
   stable = { [true] = "ack" },
   rsvp = { beacon = "announcement", response = "ack" },
   mfc = { request = "request", [true] = "ack" },
@@ -56,7 +60,9 @@ local HEADER_KINDS = {
 local function header_kind(header)
   local by_type = HEADER_KINDS[header.name]
   if not by_type then return nil end
-  return header.type_name and by_type[header.type_name] or by_type[true]
+  local kind = by_type[header.type_name]
+  if kind == nil then return by_type[true] end
+  return kind or nil
 end
 
 --- Classifies a message by purpose, such as "data", "ack" or "heartbeat".
@@ -75,7 +81,9 @@ function kinds.classify(message)
       unlisted = unlisted or header
     end
   end
-  if data_header then return "data", data_header end
+  if data_header then
+    return bit.band(message.flags, C.NEAP_REPAIR) ~= 0 and "retransmission" or "data", data_header
+  end
   if unlisted then return message.body and "data" or "other", unlisted end
   return "data", nil
 end

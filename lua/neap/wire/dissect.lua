@@ -262,15 +262,22 @@ function dissect.summaries(bytes)
     C.neap_wire_summarize(wire, out)
     local message, types, has_seqno = read_message(wire, 0), {}, out.prefix_len > 0
     local lead = "" -- The headers that the codec does not know.
+    local count = 0
+    for _, header in ipairs(message.headers) do
+      if header.protocol ~= C.NEAP_P_TP then count = count + 1 end
+    end
     for _, header in ipairs(message.headers) do
       -- An extension header has the name of the JGroups header that it extends.
-      if header.protocol < C.NEAP_EXT_HEADERS then types[header.name] = header.type_name end
+      if header.protocol < C.NEAP_EXT_HEADERS or count == 1 then
+        types[header.name] = header.type_name
+      end
       if header.unknown or header.protocol >= C.NEAP_USER_HEADERS then
         lead = lead .. format.header({}, header) .. ", "
       end
     end
     list[#list + 1] = { text = lead .. ffi.string(out.text), types = types,
       body_len = #(message.body or ""), headers_len = #lead + out.headers_len,
+      is_repair = bit.band(message.flags, C.NEAP_REPAIR) ~= 0 or nil,
       seqno = has_seqno and out.seqno or nil,
       prefix_len = has_seqno and #lead + out.prefix_len or nil }
   end

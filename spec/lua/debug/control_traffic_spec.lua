@@ -16,8 +16,8 @@ describe("control traffic", function()
     g.sim:run "2s"
     g:call(function()
       for _ = 1, 300 do
-        assert(g.ann:send(("x"):rep(2000)))
-        assert(g.bob:send(("x"):rep(2000), { to = "ann" }))
+        assert(g.ann:send(("x"):rep(8000)))
+        assert(g.bob:send(("x"):rep(8000), { to = "ann" }))
         neap.sleep "1ms"
       end
     end)
@@ -57,6 +57,34 @@ describe("control traffic", function()
     assert.equal("announcement", kind_of["unicast probe"])
     assert.equal("ack", kind_of["unicast report"])
   end)
+
+  for _, layer in ipairs { "nakack", "unicast" } do
+    it("shows a repair by " .. layer .. " without its echo and checkpoint", function()
+      local lossy = group.new { names = { "ann", "bob" }, log = 100,
+        with = { nakack = { use_mcast_xmit_req = true } } }
+      lossy.sim:settle()
+      lossy.sim:drop { to = "bob", body = "lost", times = 1 }
+      lossy.ann:send("lost", { to = layer == "unicast" and "bob" or nil })
+      lossy.sim:run "20ms"
+      local text = ladder.text(lossy.sim:log(), lossy.names)
+      assert.matches(layer .. " highest [^\n]*%[announcement%]", text)
+      assert.matches(layer .. " xmit_req, missing %d+   %[request%]", text)
+      assert.matches(layer .. " %a+ seqno=[^\n]* 4 B   %[repair%]", text)
+      assert.not_matches("checkpoint", text)
+      text = ladder.text(lossy.sim:log(), lossy.names, { background = true })
+      assert.matches(layer .. " checkpoint repairs=1, 0 B", text)
+      local seen = {}
+      for _, entry in ipairs(lossy.sim:log()) do
+        for _, message in ipairs(dissect.packet(entry.bytes).messages) do
+          local kind, header = kinds.classify(message)
+          seen[kind .. " " .. tostring(header.type_name)] = true
+        end
+      end
+      assert(seen["request xmit_req"] and seen["ack checkpoint"] and seen["announcement highest"])
+      assert(seen[layer == "unicast" and "retransmission data" or "retransmission msg"])
+      lossy:close()
+    end)
+  end
 
   it("is traced under its own header in the layers below its owner", function()
     local labels = {}

@@ -178,7 +178,7 @@ describe("the measurements of a comparison", function()
     } }
     local names = "at_bob multicasts interval retained_peak"
     assert.same({ 10, 0, false, 1000 }, pick(result.cells[1].median, names))
-    assert.same({ 10, 10, 20e9, 100 }, pick(result.cells[2].median, names))
+    assert.same({ 10, 10, 20e9, 900 }, pick(result.cells[2].median, names))
     assert.matches("\nkeeping +%-\nlan +20s$", result:text { "interval" })
   end)
 
