@@ -82,6 +82,20 @@ describe("a unicast connection", function()
     assert_drained(g)
   end)
 
+  it("resumes its NAKs when a non-member that was given up sends a duplicate", function()
+    local g = pair { log = 100, with = { unicast = { max_retransmit_time = "1s" } } }
+    g.sim:drop { from = "ann", to = "bob", layer = "unicast", body = "1" }
+    g.sim:duplicate { from = "ann", to = "bob", layer = "unicast", body = "2", by = "3s" }
+    send(g, "ann", "bob", 1, 2)
+    g.sim:run "1500us"
+    g.sim:pause "ann"
+    g.sim:inject_view("bob", { "bob" })
+    g.sim:run "2s"
+    local naks = g.bob.unicast.xmit_reqs_sent
+    g.sim:run "1100ms"
+    assert.is_true(g.bob.unicast.xmit_reqs_sent > naks)
+  end)
+
   it("accepts a delayed ack that arrives before the request for the first seqno", function()
     local g = pair()
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "ack", by = "20ms",
