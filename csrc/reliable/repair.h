@@ -31,8 +31,8 @@
  * A JGroups sender answers every NAK in full and has no pacer. It is therefore asked for each gap
  * once per retry interval, and for a limited number of messages (compare RFC 6937).
  *
- * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval, request
- * the messages that were already missing at the previous tick.
+ * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval,
+ * request the messages that were already missing at the previous tick.
  *
  * Times are in nanoseconds. Pointer arguments are borrowed.
  *

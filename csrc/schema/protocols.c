@@ -54,7 +54,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
     "mode changes, purge notices, receive windows and checkpoints"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "mode changes, NAK-mode acks and sync handshakes"),
+    "mode changes, announcements, checkpoints, NAK-mode acks and sync handshakes"),
   NEAP_HEADER_DEF(
     "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
   NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,

@@ -14,6 +14,8 @@
  *       |---- HIGHEST 3 ----------->|    the announcement
  *       |<--- ACK 3 ----------------|    in ack mode, or if the announcement solicits it
  *
+ * reliable/repair.h decides when to send a NAK, and which of the requested messages to retransmit.
+ *
  * A message is "applied" once the application has finished with it (see core/receipt.h). The sender
  * purges a message when all members have applied it, and blocks new sends while its window is full.
  * The sender's mode, which can change while messages flow, decides how it learns of that:
@@ -21,6 +23,9 @@
  *     mode   window is purged by                 announcements are repeated
  *     nak    rounds of the `stable` layer        until all members have the last message
  *     ack    acks from each receiver             until all members have applied it
+ *
+ * In nak mode, receivers are silent while nothing is lost. The sender asks for one ack when it has
+ * been idle for xmit_interval, or earlier if something waits for it.
  *
  * Invariants: a member acks only messages that it has applied, or that are queued for it during a
  * state transfer. A sender purges only messages that every member of its view has confirmed. A
@@ -81,20 +86,23 @@ static const struct neap_attr nakack_attrs[] = {
            "a hold is next taken or renewed."},
   {NEAP_PARAM, "xmit_interval", AT(repair.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .or_zero = true, .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap. An idle sender's announcements of its "
-           "highest seqno back off to 16 times this interval. With 0, NAKs and announcements are "
-           "sent only by the `trigger_xmit` and `announce_now` operations."},
+    .doc = "Maximum interval between NAKs for the same gap, and between announcements of the "
+           "highest seqno while a Neap member may lack the last message. Other announcements back "
+           "off to 16 times this interval. In nak mode, a sender that has been idle this long asks "
+           "for one ack. With 0, NAKs and announcements are sent only by the `trigger_xmit` and "
+           "`announce_now` operations."},
   {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
-    .doc = "Time to wait for a missing message before sending a NAK, in case it was only "
-           "reordered. Random jitter is added, more in larger groups. 0 sends the NAK "
-           "immediately. The value `tick` selects the JGroups behaviour: NAKs are sent every "
-           "`xmit_interval`, for gaps at least one interval old."},
+    .doc = "Minimum time to wait for a missing message before sending a NAK, in case it was only "
+           "reordered. The wait grows to cover messages that have arrived late. Random jitter is "
+           "added, more in larger groups. 0 means no minimum. The value `tick` selects the JGroups "
+           "behaviour: NAKs are sent every `xmit_interval`, for gaps at least one interval old."},
   {NEAP_PARAM, "announce_delay", AT(params.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
            "detect a lost last message. While sends are at most 10ms apart, the delay is at least "
-           "twice the mean time between them. It never exceeds `xmit_interval`."},
+           "twice the mean time between them. It never exceeds `xmit_interval`. The announcement "
+           "is repeated with exponential backoff."},
   {NEAP_PARAM, "resend_last_seqno", AT(params.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
@@ -116,7 +124,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
     .doc = "Maximum time that a receiver in ack mode delays an ack so that it covers more "
            "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
-           "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible."},
+           "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible. A "
+           "sender in ack mode asks for missing acks after four times this delay."},
   {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
@@ -234,15 +243,16 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_COUNTER, "xmit_rsps_received", AT(metrics.xmit_rsps_received), "messages",
     .doc = "Number of retransmissions received by unicast."},
   {NEAP_COUNTER, "xmit_suppressed", AT(repair.xmit_suppressed), "messages",
-    .doc = "Number of NAKs and retransmissions omitted because an equivalent one was already in "
-           "flight."},
+    .doc = "Number of NAKs omitted because another member had multicast the same, plus requested "
+           "messages not retransmitted because an earlier copy may still have been on its way."},
   {NEAP_COUNTER, "xmit_not_found", AT(metrics.xmit_not_found), "messages",
     .doc = "Number of NAKs received for seqnos that were never sent."},
   {NEAP_COUNTER, "repaired", AT(repair.repaired), "messages",
-    .doc = "Number of missing messages that arrived as unicast retransmissions, or "
-           "from a JGroups member after a NAK."},
+    .doc = "Number of missing messages that arrived as retransmissions. While the view has a "
+           "JGroups member, every message that arrives after a NAK for it counts."},
   {NEAP_COUNTER, "spurious_xmits", AT(repair.spurious_xmits), "messages",
-    .doc = "Number of retransmissions that proved unnecessary because the original also arrived."},
+    .doc = "Number of requested messages that proved to be only late, because the original "
+           "arrived."},
   {NEAP_COUNTER, "duplicates", AT(metrics.duplicates), "messages",
     .doc = "Number of duplicate multicasts dropped."},
   {NEAP_COUNTER, "purge_notices_sent", AT(metrics.purge_notices_sent), "messages",

@@ -8,6 +8,8 @@
  *     laggard.c    naming the receiver that holds back the sender
  *     jgroups.c    workarounds for members that run JGroups
  *
+ * The timing of NAKs and the choice of retransmissions are in reliable/repair.h.
+ *
  * Times are in nanoseconds. Seqno ranges include both ends. Pointer arguments are borrowed unless
  * a function is documented to take ownership. */
 

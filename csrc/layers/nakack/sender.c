@@ -717,8 +717,8 @@ void nakack_on_acked_by_all(struct nakack *n, uint64_t seqno)
 /* ---- Retransmission ----
  *
  * reliable/repair.h decides which of the requested messages to retransmit. Several members often
- * miss the same one. With use_mcast_xmit, the first two get a unicast each, and the third request or
- * a multicast NAK is answered by multicast.
+ * miss the same one. With use_mcast_xmit, the first two get a unicast each, and the third request
+ * or a multicast NAK is answered by multicast.
  *
  * On a congested path, the first request is already answered by multicast. All receivers behind the
  * queue have lost the same messages, and unicasts would take each through it up to three times.

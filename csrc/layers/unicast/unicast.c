@@ -13,7 +13,10 @@
  *       |--- DATA 4 --------------------->|  4 and 5 are delivered
  *       |<-- ACK 5 -----------------------|  the sender purges 1 to 5
  *       |--- DATA 6 ---x                  |  tail loss: the receiver sees no gap
- *       |--- DATA 6 --------------------->|  retransmitted when the ack is overdue
+ *       |--- HIGHEST 6 ------------------>|  the idle sender announces its highest seqno
+ *       |<-- XMIT_REQ 6 ------------------|
+ *
+ * reliable/repair.h decides when to send a NAK, and which of the requested messages to retransmit.
  *
  * Out-of-band (OOB) messages have seqnos too, but are delivered on arrival. Messages to the local
  * member bypass the network and occupy a send window until they are applied. connection.c explains
@@ -21,8 +24,8 @@
  * stay in each other's view, and at most once across a partition.
  *
  * A connection is in ack mode or nak mode. Both repair gaps with NAKs. In ack mode the receiver
- * acks within ack_delay. In nak mode it acks a continuous stream only once per stable_interval, and
- * when the stream pauses for ack_delay. In both, a tail loss is repaired within a few round trips.
+ * acks within ack_delay. In nak mode it acks only once per stable_interval or quarter of a window,
+ * and when the sender asks. In both, a tail loss is repaired within a few round trips.
  *
  * The sender changes the mode without pausing, by inserting an empty MODE message:
  *
@@ -41,8 +44,8 @@
  *
  * Source: JGroups UNICAST3, whose wire format is used. Differences: acks cover applied rather than
  * received messages, timeouts follow the RTT, SEND_FIRST_SEQNO is repeated by a timer, and
- * connection ids are compared with wraparound. Nak mode and the sync handshake need an extension
- * header and are never used with JGroups members. */
+ * connection ids are compared with wraparound. Nak mode, announcements and the sync handshake need
+ * an extension header and are never used with JGroups members. */
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -55,7 +58,7 @@ static const struct neap_header unicast_headers[] = {
   NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
   NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "mode changes, NAK-mode acks and sync handshakes"),
+    "mode changes, announcements, checkpoints, NAK-mode acks and sync handshakes"),
   {0},
 };
 
@@ -64,9 +67,9 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NEAP_UNI_ACK_MODE,
     NEAP_UNI_ACK_MODE, NEAP_UNI_NAK_MODE, .type = NEAP_CHOICE, .live = NEAP_NOW,
     .choices = "ack nak", .visibility = NEAP_COMMON,
-    .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers "
-           "ack promptly. With `nak`, they ack only when the sender pauses, once per "
-           "`stable_interval`, or when a quarter of the send window is unacked. A change "
+    .doc = "Reliability mode for unicasts sent by this member. With the value `ack`, receivers ack "
+           "promptly. With `nak`, they ack only when the sender has been idle for `xmit_interval`, "
+           "once per `stable_interval`, or when a quarter of the send window is unacked. A change "
            "completes when all receivers have acked it. Connections to JGroups members always use "
            "`ack`."},
   {NEAP_PARAM, "protocol", AT(params.protocol), "", 0, .type = NEAP_CHOICE,
@@ -100,26 +103,28 @@ static const struct neap_attr unicast_attrs[] = {
            "the send window applies. There is no congestion control towards JGroups members."},
   {NEAP_PARAM, "xmit_interval", AT(repair.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
-    .doc = "Maximum interval between NAKs for the same gap, and between retransmissions of the "
-           "last unacked message. The latter are up to two round trips apart if congestion probes "
-           "show that this is longer."},
+    .doc = "Maximum interval between NAKs for the same gap, and between announcements of the "
+           "highest unacked seqno. In nak mode, a sender that has been idle this long asks for an "
+           "ack."},
   {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10),
     .live = NEAP_TICK,
-    .doc = "Time to wait for a reordered message before sending a NAK or a resynchronization "
-           "request. 0 sends it immediately."},
+    .doc = "Minimum time to wait for a reordered message before sending a NAK or a "
+           "resynchronization request. The wait before a NAK grows to cover messages that have "
+           "arrived late. 0 means no minimum."},
   {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
-    .doc = "Minimum time without an ack before the last message is retransmitted. The actual "
-           "timeout grows with the round-trip time; see `xmit_interval` for its maximum. For "
-           "a JGroups member, which acks once per interval, it is 1.25 times `xmit_interval`."},
+    .doc = "Idle time before the highest unacked seqno is announced, so that the receiver detects "
+           "a lost last message. In ack mode, the sender also waits until the ack is overdue. A "
+           "JGroups member, which acks once per interval, gets the last message again after 1.25 "
+           "times `xmit_interval`."},
   {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "
-           "disables the delay. In nak mode, a pause of this length prompts an ack."},
+           "disables the delay."},
   {NEAP_PARAM, "stable_interval", AT(params.stable_interval), "ns", NEAP_S(10), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
-    .doc = "Interval between the acks for a continuous stream from a sender whose `retransmission` "
-           "parameter is `nak`. A higher value saves acks, but the sender retains more messages."},
+    .doc = "Maximum time an ack is delayed for a sender whose `retransmission` parameter is `nak`. "
+           "A higher value saves acks, but the sender retains more messages."},
   {NEAP_PARAM, "ack_threshold", AT(params.ack_threshold), "messages", 100, 1, 65536,
     .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
@@ -186,8 +191,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "xmit_rsps_sent", AT(metrics.xmit_rsps_sent), "messages",
     .doc = "Number of messages retransmitted at a peer's request."},
   {NEAP_COUNTER, "tail_xmits", AT(metrics.tail_xmits), "messages",
-    .doc = "Number of messages retransmitted because an ack was overdue or did not cover the "
-           "last message."},
+    .doc = "Number of messages retransmitted to a JGroups member or a non-member because an ack "
+           "was overdue. Neap members get an announcement instead."},
   {NEAP_COUNTER, "announcements_sent", AT(metrics.announcements_sent), "messages",
     .doc = "Number of times this member announced the highest seqno that it has sent to a peer."},
   {NEAP_COUNTER, "xmit_reqs_sent", AT(repair.xmit_reqs_sent), "messages",
