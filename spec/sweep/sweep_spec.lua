@@ -76,9 +76,6 @@ describe("the sweep's checks #once", function()
       if not options.with.nakack then sim:set { capacity = "100kB" } end
     end) },
     { "R3.goodput", "mbit=2,rtt=50", with = small_window },
-    { "R3.fairness", "mbit=1,rtt=20", testbed = spoiled(function(sim)
-      sim:set { from = "m1", to = "m2", bottleneck = 0, capacity = "20kB" }
-    end) },
     { "R4", "mbit=2,rtt=50", with = small_window },
     { "R6", "mbit=1,rtt=2", testbed = spoiled(function(sim)
       sim:inject_view("m2", { "m2" })
@@ -89,6 +86,14 @@ describe("the sweep's checks #once", function()
       assert(good <= 1 and bad > 1, ("ratios %g and %g"):format(good, bad))
     end)
   end
+
+  it("R3.fairness is the goodput of the slower sender", function()
+    local equal_windows = { nakack = { congestion = "off", max_in_flight_bytes = "8kB" } }
+    assert.near(0.25 / 0.46, ratio("R3.fairness", "mbit=1,rtt=20", equal_windows), 0.05)
+    assert(ratio("R3.fairness", "mbit=1,rtt=20", equal_windows, spoiled(function(sim)
+      sim:set { from = "m1", to = "m2", bottleneck = 0, capacity = "20kB" }
+    end)) > 1.5)
+  end)
 
   it("R5 counts a receiver's packets, but not its heartbeats and votes", function()
     local with = { nakack = { congestion = "off" }, fd_all = { interval = "20ms" },
