@@ -288,4 +288,15 @@ function faults.states(scenario, name)
   scenario.sim:spawn(function() scenario:fetch(name, options) end)
 end
 
+--- Makes the member send a message of up to 16 MB, as long as plan.large_bytes lasts.
+function faults.large_messages(scenario, name)
+  local plan = scenario.plan
+  local left = math.min((plan.large_bytes - scenario.large_bytes) / plan.count, 16e6)
+  if left < 300e3 or not scenario.channels[name]:view() then return end
+  scenario.large_size = math.floor(math.max(300e3, left * scenario.rng:pick { 0.3, 0.6, 1 }))
+  scenario.large_bytes = scenario.large_bytes + scenario.large_size * plan.count
+  scenario:on_fault("large messages", ("%d B from %s"):format(scenario.large_size, name))
+  scenario:send_burst(name)
+end
+
 return faults

@@ -35,7 +35,8 @@ local SEPARATING = { "partitions", "long_partitions", "lasting_partition", "merg
 
 local function keep_connected(plan)
   for _, feature in ipairs(SEPARATING) do plan.has[feature] = false end
-  for _, feature in ipairs { "loss", "low_bandwidth", "bottlenecks", "black_holes" } do
+  for _, feature in ipairs { "loss", "low_bandwidth", "bottlenecks", "black_holes",
+    "lossy_member" } do
     plan.has[feature] = false
   end
   plan.has.stalled_callbacks = plan.has.stalled_callbacks and not plan.has.small_inboxes
@@ -74,6 +75,7 @@ function flush.plan(seed)
   has.no_loopback = has.no_loopback and not has.states
   if rng:chance(0.35) then keep_connected(plan) end
   plan.drops_packets = has.loss or has.low_bandwidth or has.bottlenecks or has.black_holes
+    or has.lossy_member
     or has.small_inboxes and has.stalled_callbacks -- A full inbox can hold up a flush for long.
   plan.always_total = stack == "total" and not has.sequencer_changes
   -- A sequencer allows only the mode in which no multicast is replayed.

@@ -32,6 +32,7 @@ function Scenario.new(plan, sim)
     waiting = 0, -- Sends that have not returned.
     fetching = 0, -- Calls of get_state that have not returned.
     crashed = 0,
+    large_bytes = 0, -- The part of plan.large_bytes that faults.large_messages has used.
     coverage = {}, -- How often each kind of event has happened.
   }, Scenario)
 end
@@ -76,10 +77,12 @@ local function body_of(label, size)
   return label .. (" "):rep(size - #label)
 end
 
---- Returns a random message size in bytes.
+--- Returns a random message size in bytes, or the one that faults.large_messages has asked for.
 function Scenario:size()
   local rng, has = self.rng, self.plan.has
-  local kind = rng:real()
+  local kind, large_size = rng:real(), self.large_size
+  self.large_size = nil
+  if large_size then return large_size end
   if kind < 0.1 then return rng:between(0, 3) end
   if kind < 0.8 or not has.big then return rng:between(10, 1500) end
   if kind < 0.97 then return rng:between(1500, 30000) end

@@ -68,7 +68,8 @@ local FEATURES = {
 
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
-local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings" }
+local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings",
+  "slow_links", "large_messages", "lossy_member" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
@@ -179,8 +180,10 @@ end
 --- The fraction of plans that have state transfers, crashes at specific protocol messages,
 --- retransmission by members other than the sender, and different settings at each member.
 --- merge_points, faults at the messages of a merge, is a fraction of those with long partitions.
+--- The last three are those of add_bad_links.
 --- These use separate generators, so changing a value does not shift the main random sequence.
-swarm.probabilities = { states = 0.3, crash_points = 0.3, merge_points = 0.6, mixed_settings = 0.2 }
+swarm.probabilities = { states = 0.3, crash_points = 0.3, merge_points = 0.6, mixed_settings = 0.2,
+  slow_links = 0.25, large_messages = 0.2, lossy_member = 0.2 }
 
 local function add_states(plan)
   local rng = Rng.new(plan.seed + 0.5)
@@ -199,6 +202,22 @@ local function add_crash_points(plan)
   plan.has.merge_points = plan.has.long_partitions and rng:chance(swarm.probabilities.merge_points)
   -- Use at least four members, so that two survive the crashes.
   if plan.has.crash_points then plan.count = math.max(plan.count, 4) end
+end
+
+-- Draws slow links, which stay slow after the faults, messages that take long to cross them, and a
+-- member that loses many packets. A member is given as a fraction, since plan.count may change.
+local function add_bad_links(plan)
+  local rng, has = Rng.new(plan.seed + 0.625), plan.has
+  for _, kind in ipairs { "slow_links", "large_messages", "lossy_member" } do
+    has[kind] = rng:chance(swarm.probabilities[kind])
+  end
+  -- Large messages matter most on slow links.
+  has.slow_links = has.slow_links or has.large_messages and rng:chance(0.5)
+  plan.slow_links = { rate = rng:pick { 125e3, 125e3, 1250e3 },
+    member = rng:chance(0.5) and rng:real() or nil } -- Without a member, all links are slow.
+  plan.lossy_member = { loss = rng:pick { 0.3, 0.4, 0.5 }, member = rng:real() }
+  -- The bytes of all large messages, as received by all members. This bounds the CPU time.
+  plan.large_bytes = rng:pick { 4e6, 4e6, 12e6, 32e6 }
 end
 
 -- Returns random stack overrides for the enabled features.
@@ -238,7 +257,7 @@ end
 local FAULTS = {
   "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
   "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
-  "false_exclusions", "interfaces",
+  "false_exclusions", "interfaces", "large_messages",
 }
 
 --- Returns the plan for a seed. A plan contains generator state and can be run only once.
@@ -272,10 +291,11 @@ function swarm.plan(seed)
   add_states(plan)
   add_crash_points(plan)
   add_members(plan)
+  add_bad_links(plan)
   plan.links = link_settings(plan, rng)
   -- The stack with Lua layers also drops messages, in its discard layer.
   plan.drops_packets = plan.has.loss or plan.has.low_bandwidth or plan.has.bottlenecks
-    or plan.has.black_holes or plan.has.lua_layers
+    or plan.has.black_holes or plan.has.lua_layers or plan.has.lossy_member
   for _, kinds in ipairs { FEATURES, EXTRA_FEATURES } do
     for _, kind in ipairs(kinds) do
       if plan.has[kind] then plan.kinds[#plan.kinds + 1] = kind end
@@ -320,6 +340,44 @@ local function start_faults(scenario)
   end
 end
 
+-- Applies `settings` to the links from and to one member, or to all links if `fraction` is nil.
+local function set_links(scenario, fraction, settings)
+  local names = scenario.names
+  local member = fraction and names[1 + math.floor(fraction * #names)]
+  for _, from in ipairs(names) do
+    for _, to in ipairs(names) do
+      if from ~= to and (not member or from == member or to == member) then
+        settings.from, settings.to = from, to
+        scenario.sim:set(settings)
+      end
+    end
+  end
+  return member or "all members"
+end
+
+local function start_bad_links(scenario)
+  local has, slow, lossy = scenario.plan.has, scenario.plan.slow_links, scenario.plan.lossy_member
+  if has.slow_links then
+    local name = set_links(scenario, slow.member,
+      { capacity = slow.rate .. "B", queue = "256kB", bottleneck = 0 })
+    scenario:on_fault("slow links", ("%d B/s at %s"):format(slow.rate, name))
+  end
+  if has.lossy_member then
+    local name = set_links(scenario, lossy.member, { loss = lossy.loss })
+    scenario:on_fault("lossy members", ("%g at %s"):format(lossy.loss, name))
+  end
+end
+
+-- Returns the seconds that a slow link may need for the run's messages, which extend the time
+-- limits. It allows for each message to cross the link twice, since a flush may forward it.
+local function transmission_seconds(scenario)
+  local plan = scenario.plan
+  if not plan.has.slow_links then return 0 end
+  local mean_size = plan.has.big and 7000 or 700 -- See Scenario:size.
+  local bytes = plan.count * plan.sends * mean_size + scenario.large_bytes / plan.count
+  return math.ceil(2 * bytes / plan.slow_links.rate)
+end
+
 -- Makes the network reliable, and waits for the pauses, cuts and restarts that are under way.
 local function end_faults(scenario)
   local sim = scenario.sim
@@ -327,13 +385,16 @@ local function end_faults(scenario)
   scenario.recovering = true
   scenario:clear_crash_points()
   sim:set { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0 }
+  if scenario.plan.has.lossy_member then
+    set_links(scenario, scenario.plan.lossy_member.member, { loss = 0 })
+  end
   for _, link in ipairs(scenario.plan.links) do
     sim:set { from = link.from, to = link.to, black_hole = 0, multicast_black_hole = 0 }
     if scenario.plan.transport == "tcp" then
       sim:set { from = link.from, to = link.to, firewall = "none" }
     end
   end
-  for _ = 1, 2 * RECOVERY_SECONDS do
+  for _ = 1, 2 * RECOVERY_SECONDS + transmission_seconds(scenario) do
     if scenario.active_faults == 0 then return end
     scenario:run(1)
   end
@@ -345,7 +406,7 @@ local function check_lasting_partition(scenario)
   local links, views = scenario:partition(), {}
   scenario:count "partitions, lasting"
   -- The parts that remain after the exclusions may need more than one merge.
-  scenario:run(SETTLE_SECONDS + MERGE_SECONDS)
+  scenario:run(SETTLE_SECONDS + MERGE_SECONDS + transmission_seconds(scenario))
   local settled = scenario.sim:now()
   scenario:run(MERGE_BACKOFF + MERGE_SECONDS)
   for _, name in ipairs(scenario:alive()) do views[name] = scenario.channels[name]:view() end
@@ -380,6 +441,7 @@ function swarm.run(plan)
   sim:set(plan.net)
   for _, link in ipairs(plan.links) do sim:set(link) end
   scenario.names = { unpack(NAMES, 1, plan.count) }
+  start_bad_links(scenario)
   for index, name in ipairs(scenario.names) do
     if plan.has.late_joins and index > 2 and plan.rng:chance(0.5) then
       scenario:spawn_fault(function()
@@ -396,11 +458,13 @@ function swarm.run(plan)
   if scenario.notice_rule then sim:clear(scenario.notice_rule) end
   scenario.faults_ended = true
   if plan.has.lasting_partition then check_lasting_partition(scenario) end
-  local limit = plan.has.lasting_partition and MERGE_SECONDS or SETTLE_SECONDS
+  local limit = (plan.has.lasting_partition and MERGE_SECONDS or SETTLE_SECONDS)
+    + transmission_seconds(scenario)
+  local recovery_seconds = RECOVERY_SECONDS + transmission_seconds(scenario)
   local healed = sim:now()
-  scenario:run(RECOVERY_SECONDS)
+  scenario:run(recovery_seconds)
   if not scenario:common_view() then
-    scenario.oracle:fail("merge: no common view %d s after the last fault", RECOVERY_SECONDS)
+    scenario.oracle:fail("merge: no common view %d s after the last fault", recovery_seconds)
   end
   sim:settle()
   if plan.map_stack then scenario:check_maps() end
