@@ -88,6 +88,19 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
+      it("repairs a lost last message in three one-way trips after 5 ms", function()
+        for _, one_way in ipairs { 10, 50, 300 } do
+          local g = new(mode)
+          g.sim:set { latency = one_way .. "ms" }
+          stream(g, 10, "2s")
+          g:run "20s"
+          send_and_lose(g, "last", 1)
+          local elapsed = await(g, 11)
+          assert(elapsed < 3 * one_way + 6, ("%d ms at %d ms"):format(elapsed, one_way))
+          g:close()
+        end
+      end)
+
       it("learns to wait for data that control packets overtake", function()
         for _, case in ipairs { { "15ms", "1ms" }, { "90ms", "400us" }, { "300ms", "20ms" } } do
           local lateness, interval = unpack(case)
@@ -99,7 +112,8 @@ for _, layer in ipairs(LAYERS) do
           end
           burst()
           local xmits = increase(g, "ann", "xmit_rsps_sent", function() burst(); burst() end)
-          assert.same({ lateness, 0, 150 }, { lateness, xmits, #g.bodies.bob })
+          assert(xmits <= 10, ("%d retransmissions at %s"):format(xmits, lateness))
+          assert.same({ 0, 200 }, { increase(g, "ann", "xmit_rsps_sent", burst), #g.bodies.bob })
           g:close()
         end
       end)

@@ -134,7 +134,7 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   /* The epoch counts the connection's switches between ack and nak mode. Receivers assume ack mode
    * at epoch 0, so starting in nak mode counts as one switch. */
   out->epoch = out->mode == NEAP_UNI_NAK_MODE;
-  out->backoff = out->rtt_seqno = out->mode_seqno = out->requested_seqno = 0;
+  out->backoff = out->rtt_seqno = out->mode_seqno = out->requested_seqno = out->announced_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
   neap_window_init(&out->window, u->params.first_seqno - 1, NEAP_UNI_SEQNOS);

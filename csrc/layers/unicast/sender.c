@@ -13,9 +13,10 @@
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
  * (the tail). When neither end of the window has moved for a timeout, the sender therefore
  * announces its highest seqno (JGRP-1904), with exponential backoff. In ack mode, it does so when
- * the ack is overdue, and asks for one. In nak mode, it does so after tail_delay, and asks for an
- * ack only after xmit_interval, unless something waits for it. A JGroups member and a non-member
- * get the last message again instead. During a sync handshake, the same timer retransmits SYNC_OK.
+ * the ack is overdue, and asks for one; on a long path it also announces once after tail_delay. In
+ * nak mode, it does so after tail_delay, and asks for an ack only after xmit_interval, unless
+ * something waits for it. A JGroups member and a non-member get the last message again instead.
+ * During a sync handshake, the same timer retransmits SYNC_OK.
  *
  * Invariant: `charged` and `freed` are the totals of bytes and messages that have entered and left
  * the window, so their difference equals its contents. */
@@ -126,7 +127,8 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
   }
   u->metrics.sent++;
   m->refs++; /* One reference for the window and one for the layer below. */
-  if (out->tail_timer.armed && !out->tail_timer.background_now && !out->backoff) return;
+  bool was_idle = out->backoff || out->announced_seqno == seqno - 1;
+  if (out->tail_timer.armed && !out->tail_timer.background_now && !was_idle) return;
   if (takes_announcements(p)) out->backoff = 0;
   neap_unicast_arm_tail_timer(u, p);
 }
@@ -353,6 +355,13 @@ static bool awaits_ack(const struct unicast *u, const struct send_conn *out)
          out->window.bytes > u->max_bytes / 2 || out->window.stored > u->params.window_messages / 2;
 }
 
+/* True if the next announcement comes before the ack is due. On a long path, waiting for the ack
+ * would delay the repair of a lost last message by a whole round trip. */
+static bool announces_early(const struct unicast *u, const struct peer *p)
+{
+  return p->rtt.smoothed > u->params.tail_delay && p->out.announced_seqno != p->out.window.high;
+}
+
 /* Returns the time after which a reply is overdue. A needless announcement costs less than a
  * needless retransmission, and its repair takes a round trip longer, so it has a smaller margin. */
 static uint64_t reply_timeout(const struct peer *p)
@@ -372,7 +381,8 @@ static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
   uint64_t max = u->repair.xmit_interval, timeout = neap_max(u->params.tail_delay, p->out.backoff);
   if (neap_peer_is_jgroups(p->peer)) return max + max / 4;
-  if (!takes_announcements(p) || p->out.syncing || is_acked_unasked(&p->out))
+  if (!takes_announcements(p) || p->out.syncing ||
+      (is_acked_unasked(&p->out) && !announces_early(u, p)))
     timeout = neap_max(timeout, u->params.ack_delay + reply_timeout(p));
   return neap_min(timeout, max);
 }
@@ -402,11 +412,13 @@ void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
 
 static void announce(struct unicast *u, struct peer *p)
 {
-  const struct send_conn *out = &p->out;
+  struct send_conn *out = &p->out;
   struct neap_uni_ext_hdr ext = status_of(out, NEAP_UNI_HIGHEST);
   ext.first = !out->confirmed;
   ext.wants_ack =
     awaits_ack(u, out) || neap_now(&u->layer) - out->last_used >= u->repair.xmit_interval;
+  if (out->mode == NEAP_UNI_ACK_MODE && announces_early(u, p)) ext.wants_ack = false;
+  out->announced_seqno = out->window.high;
   u->metrics.announcements_sent++;
   neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }

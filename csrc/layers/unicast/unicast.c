@@ -114,9 +114,9 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "tail_delay", AT(params.tail_delay), "ns", NEAP_MS(5), NEAP_US(100), NEAP_S(10),
     .live = NEAP_TICK, .visibility = NEAP_HIDDEN,
     .doc = "Idle time before the highest unacked seqno is announced, so that the receiver detects "
-           "a lost last message. In ack mode, the sender also waits until the ack is overdue. A "
-           "JGroups member, which acks once per interval, gets the last message again after 1.25 "
-           "times `xmit_interval`."},
+           "a lost last message. In ack mode, if the round trip is shorter than this, the sender "
+           "waits until the ack is overdue. A JGroups member, which acks once per interval, gets "
+           "the last message again after 1.25 times `xmit_interval`."},
   {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Maximum time an ack is delayed in ack mode so that it can cover more messages. 0 "

@@ -113,6 +113,7 @@ struct send_conn {
   uint64_t last_progress;
   uint64_t unacked_since;   /* When the window last became non-empty, or an ack freed messages. */
   uint64_t backoff;         /* Lower bound that backoff puts on the tail timeout, or 0. */
+  uint64_t announced_seqno; /* The highest seqno in the last announcement. */
   uint64_t requested_seqno; /* A layer above waits for the ack of this seqno; 0 if none. */
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
