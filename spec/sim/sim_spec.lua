@@ -137,12 +137,17 @@ describe("the run hash", function()
 
   it("is the same whether or not batches bypass inactive layers", function()
     for seed = 1, 20 do
-      local function hash(direct)
-        local sim = pair { seed = seed, loss = 0.1, direct = direct }
+      local function outcome(direct, jitter)
+        local sim = pair { seed = seed, loss = 0.1, jitter = jitter, direct = direct, log = 1000 }
+        local packets = {}
         sim:run "1s"
-        return sim:hash()
+        for i, packet in ipairs(sim:log()) do packets[i] = packet.sent .. packet.bytes end
+        return sim:hash(), packets
       end
-      assert.equal(hash(nil), hash(true))
+      assert.equal((outcome(nil, "10us")), (outcome(true, "10us")))
+      -- Without jitter, a timer can fire just as a packet arrives. Layers may then start their
+      -- timers in another order, which changes the hash but no packet.
+      assert.same(select(2, outcome(nil)), (select(2, outcome(true))))
     end
   end)
 

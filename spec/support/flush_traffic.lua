@@ -18,7 +18,7 @@ function flush_traffic.run(prepare)
   require("neap.core").sim_log_start(sim.handle, 1000)
   if prepare then prepare(sim) end
   members.bob:send "first"
-  sim:run "500ms"
+  sim:run "1s" -- Long enough for bob to ask for acks, and to announce that "first" is stable.
   sim:spawn(function() assert(members.bob:flush_group()) end)
   sim:run "100ms"
   sim:drop { from = "cho", to = "bob", body = "last" }

@@ -12,7 +12,7 @@ local VERSION = 5 * 2048 + 5 * 64 + 6
 local TP, NEAP_EXTENSIONS = 57, 1024
 -- The types of header that the reliable protocols add to the messages of others.
 local RELIABLE = { [41] = { 1, 3 }, [77] = { 1, 3 }, [48] = { 0 }, [78] = { 0 } }
-local OOB, DONT_BUNDLE, NO_FC, NO_RELIABILITY, RSVP = 1, 2, 4, 16, 128
+local OOB, DONT_BUNDLE, NO_FC, NO_RELIABILITY, RSVP, REPAIR = 1, 2, 4, 16, 128, 8192
 
 -- Flags that the captures do not show, by "protocol id/type".
 local NOT_CAPTURED = {
@@ -65,7 +65,7 @@ end
 -- Takes a group through traffic with loss, a partition, a merge, a state transfer and a leave, and
 -- adds the flags of the messages sent to `flags`.
 local function run_group(flags, stack, with)
-  local g = group.new { names = {} }
+  local g, has_jgroups_member = group.new { names = {} }, false
   local function run(seconds)
     for _ = 1, seconds * 10 do
       core.sim_log_start(g.sim.handle, 4096)
@@ -77,6 +77,11 @@ local function run_group(flags, stack, with)
           local to_neap = (message.dest or packet.dest or ""):find "^6e656170"
           local is_merge = (kind_of(message.headers) or ""):find "^12/"
             and to_neap and message.flags == NEAP_MERGE_FLAGS
+          -- They also mark retransmissions, and the announcements of NAKACK4 that ask for an ack.
+          if to_neap then message.flags = bit.band(message.flags, bit.bnot(REPAIR)) end
+          if kind_of(message.headers) == "77/4" and not has_jgroups_member then
+            message.flags = bit.band(message.flags, bit.bnot(RSVP))
+          end
           if not is_merge and (message.src or packet.src):find "^6e656170" then
             add(flags, message)
           end
@@ -106,6 +111,7 @@ local function run_group(flags, stack, with)
   -- A JGroups member that joins and falls silent causes the messages that only JGroups gets.
   local fay = foreign.new(g.sim, "fay", "chat")
   fay:join(g.ann.address)
+  has_jgroups_member = true
   fay:stop()
   fay:reliable(g.ann.address, { foreign.header("state_transfer", { type = 1 }) })
   fay:reliable(g.ann.address, { foreign.header("gms",
