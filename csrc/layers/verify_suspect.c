@@ -17,9 +17,9 @@
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
  *
- * Over TCP, a request or its response can wait behind the data in socket buffers, or in the send
- * queue of a JGroups member. Verification is therefore extended, a limited number of times, while
- * other packets of the suspect keep arriving.
+ * A request or its response can wait behind seconds of data: in the queue of a slow link, in TCP's
+ * socket buffers, or in the send queue of a JGroups member. Verification is therefore extended, a
+ * limited number of times, while other packets of the suspect keep arriving.
  *
  * Source: VERIFY_SUSPECT2 in JGroups. Neap adds the use of refusals, spreads the requests over the
  * timeout, and restarts the timeout after this process was paused.
@@ -208,8 +208,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    bool may_be_backed_up =
-      layer->stack->transport.over_streams && now - entry->peer->heard_at < v->timeout;
+    bool may_be_backed_up = now - entry->peer->heard_at < v->timeout;
     if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }

@@ -99,6 +99,17 @@ describe("a live member", function()
     end
   end
 
+  it("stays if a connection is reset while its answers wait in a full link's queue",
+    keeps_view("lan", 2, function(g)
+      g.sim:set { capacity = "125kB" }
+      g.bob.nakack.congestion = "off"
+      g.sim:spawn(function() g.bob:send(("x"):rep(2e6)) end)
+      g:run "500ms"
+      g.sim:reset { from = "ann", to = "bob" }
+      g:run "5s"
+      assert.is_true(g:total("verify_suspect", "requests_sent") > 20)
+    end))
+
   it("stays while its data arrives, even if no probe is answered", keeps_view("lan", 2, function(g)
     g.sim:drop { layer = "fd_all" }
     for _, name in ipairs(g.names) do

@@ -340,15 +340,15 @@ local function start_faults(scenario)
   end
 end
 
--- Applies `settings` to the links from and to one member, or to all links if `fraction` is nil.
-local function set_links(scenario, fraction, settings)
+-- Applies `values` to the links from and to one member, or to all links if `fraction` is nil.
+local function set_links(scenario, fraction, values)
   local names = scenario.names
   local member = fraction and names[1 + math.floor(fraction * #names)]
   for _, from in ipairs(names) do
     for _, to in ipairs(names) do
       if from ~= to and (not member or from == member or to == member) then
-        settings.from, settings.to = from, to
-        scenario.sim:set(settings)
+        values.from, values.to = from, to
+        scenario.sim:set(values)
       end
     end
   end
