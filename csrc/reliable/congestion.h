@@ -43,23 +43,39 @@ enum neap_congestion_mode { NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AIMD, NEAP_CON
 /* This many packets may always be in flight, which leaves room for two probes. */
 enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
 
+/* Bytes sent, and how many of them were lost. */
+struct neap_loss {
+  double sent, lost;
+};
+
+/* The measurements that suggested congestion, and started a test. */
+struct neap_suspicion {
+  uint64_t window;    /* The window at that time. */
+  uint64_t used;      /* The window under which the measured data was sent. */
+  uint64_t delivered; /* The most of it that this or a recent round delivered. */
+  uint64_t rtt;       /* The mean RTT. */
+  bool by_loss, by_delay;
+  uint32_t rounds; /* Since then. */
+};
+
 /* Sizes are in bytes and times in nanoseconds. */
 struct neap_congestion {
   uint64_t window;
   /* The window of the previous round. The data that a round reports on was sent under it. */
   uint64_t previous_window;
-  uint64_t capacity;  /* The largest window without congestion; 0 if unknown (slow start). */
-  double random_loss; /* The fraction that is lost without congestion. */
-  uint64_t base_rtt;  /* The mean RTT without a queue, which includes jitter; 0 if unknown. */
-  /* The number of rounds in state DRAIN, or 0, and the values that undoing it restores. */
-  struct {
-    uint32_t rounds;
-    uint64_t window, capacity;
-  } drain;
+  uint64_t capacity;       /* The largest window without congestion; 0 if unknown (slow start). */
+  uint64_t base_rtt;       /* The RTT without a queue; 0 if unknown. */
+  uint64_t min_rtt;        /* The lowest base_rtt of this route. */
+  struct neap_loss random; /* Recent rounds without congestion, with older ones fading out. */
+  struct neap_loss sample; /* The latest rounds, about which nothing is decided yet. */
+  bool is_testing;
+  uint64_t delivered;                       /* The most that a recent round has delivered. */
+  uint64_t previous_rtt, previous_mean_rtt; /* Of the previous round. */
+  uint32_t lossless_rounds;
+  struct neap_suspicion suspicion;
   /* The window and the mean RTT when delay last began to slow the growth, or 0. */
   uint64_t slowed_window, slowed_rtt;
-  uint64_t delayed_since; /* Since when the RTT has been far above base_rtt, or 0. */
-  bool is_congested;      /* The latest loss was probably an overflow. */
+  bool is_congested; /* The latest loss was probably an overflow. */
 };
 
 struct neap_congestion_limits {
@@ -71,13 +87,20 @@ struct neap_congestion_limits {
 struct neap_congestion_round {
   uint64_t now;
   uint64_t sent, lost;    /* lost <= sent */
-  uint64_t flight;        /* The bytes sent per RTT. */
+  uint64_t flight;        /* An upper bound on the bytes that were in flight. */
   uint64_t rtt, mean_rtt; /* The lowest sample of the round, and the mean; not 0. */
+  uint64_t jitter;        /* The mean deviation of the samples. */
   bool may_grow;          /* The sender has use for a larger window. */
 };
 
 /* Initializes the controller for a path about which nothing is known. */
 void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size);
+
+/* Returns the fraction of the data that is lost without congestion. */
+double neap_congestion_random_loss(const struct neap_congestion *c);
+
+/* Returns true if the path has lost data in recent rounds. */
+bool neap_congestion_is_lossy(const struct neap_congestion *c);
 
 /* Adjusts the window at the end of a round. */
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,

@@ -12,6 +12,7 @@
 /* The pacing rate, in windows per round trip. RFC 9002 (section 7.7) suggests 1.25, but that
  * overflows short queues. */
 #define PACING_GAIN 1.1
+#define SHORT_RTT NEAP_MS(10) /* Above a typical scheduler time slice. */
 /* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
  * and thus the time to resume after an outage. Each path adds to the timeout, because receivers
  * delay their reports by different amounts. */
@@ -32,7 +33,14 @@
 
 enum {
   SILENT_TIMEOUTS = 4,
-  MAX_BACKOFF = 1024, /* Enough to reach MAX_TIMEOUT. */
+  /* A lossy one must also miss this many probes, as one in 1,000 does at 50 % loss both ways. */
+  SILENT_PROBES = 24,
+  /* At 50 % loss in both directions, one in four requests is answered. */
+  MAX_RETRIES_PER_RTT = 4,
+  PACKETS_PER_RETRY = 4, /* Per receiver. Retries then take under a tenth of the bandwidth. */
+  /* Unanswered probes are at least this fraction of the time waited apart. Doubling would stall for
+   * long when loss is heavy or comes in bursts. */
+  RETRY_DIVISOR = 4,
   /* A window may grow to this size without being used. A sender that is not limited by it probes
    * twice per window, so its receivers report on fewer than one in 20 packets. */
   QUIET_WINDOW_PACKETS = 64,
@@ -90,6 +98,7 @@ static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *pa
 static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
+  if (neap_congestion_is_lossy(&path->congestion) && path->unanswered < SILENT_PROBES) return false;
   return waited > SILENT_TIME &&
          waited > SILENT_TIME + SILENT_TIMEOUTS * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
 }
@@ -104,11 +113,14 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   }
   p->window = neap_min(p->window, window);
   p->rtt = neap_max(p->rtt, path->recent_rtt);
-  double delivered = 1 - path->congestion.random_loss; /* Reports are assumed to fare the same. */
+  double delivered =
+    1 - neap_congestion_random_loss(&path->congestion); /* Reports are assumed to fare the same. */
   p->answer_rate = fmin(p->answer_rate, delivered * delivered);
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
-  /* An RTT far above the base comes from a stall, or from a queue that can absorb bursts. */
-  uint64_t rtt = neap_min(path->recent_rtt, 2 * path->congestion.base_rtt);
+  /* On a short path, an RTT far above the base comes from a queue that can absorb bursts. */
+  uint64_t rtt =
+    neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * path->congestion.base_rtt));
+  if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * path->congestion.base_rtt);
   if (path->congestion.window < window) { /* Only the rate can enforce so small a window. */
     window = path->congestion.window;
     rtt = path->recent_rtt;
@@ -144,8 +156,8 @@ static void follow_paths(struct neap_pacer *p)
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
   p->max_probe_step = neap_min(p->window / 2, p->max_window / 4) + 1;
-  p->probe_step = neap_max(p->window / probes, preferred_probe_step(p));
-  p->probe_step = neap_min((uint64_t)((double)p->probe_step * p->answer_rate), p->max_probe_step);
+  uint64_t step = (uint64_t)((double)(p->window / probes) * p->answer_rate);
+  p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
 }
 
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
@@ -177,6 +189,7 @@ bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
   probe->common = neap_read_u64(&r);
   probe->rtt = neap_read_u64(&r);
   probe->repairs = neap_read_u64(&r);
+  probe->is_late = neap_read_u64(&r);
   probe->received = neap_read_u64(&r);
   return true;
 }
@@ -190,29 +203,46 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   neap_write_u64(&w, probe->common);
   neap_write_u64(&w, probe->rtt);
   neap_write_u64(&w, probe->repairs);
+  neap_write_u64(&w, probe->is_late);
   neap_write_u64(&w, probe->received);
   neap_msg_init_body(m, body, sizeof body);
+}
+
+uint8_t neap_pacer_retries_per_rtt(const struct neap_pacer *p)
+{
+  uint64_t retries = p->window / (PACKETS_PER_RETRY * packet_size(p) * neap_max(p->path_count, 1));
+  return (uint8_t)neap_min(neap_max(retries, 1), MAX_RETRIES_PER_RTT);
 }
 
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
   uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
-  double timeout = (double)p->timeout * p->answer_rate * p->backoff;
-  return neap_min(neap_max((uint64_t)timeout, MIN_TIMEOUT), max);
+  if (!p->stalled_since) return neap_min(p->timeout, max);
+  uint64_t waited = neap_now(p->layer) - p->stalled_since;
+  uint64_t min = neap_max(p->timeout / neap_pacer_retries_per_rtt(p), MIN_TIMEOUT);
+  return neap_min(neap_max(waited / RETRY_DIVISOR, min), max);
 }
 
 static void send_probe(struct neap_pacer *p)
 {
   uint64_t now = neap_now(p->layer);
   struct neap_msg *m = p->ops->new_probe(p);
-  neap_probe_write(
-    &(struct neap_probe){
-      .time = now, .sent = p->sent, .common = p->common, .rtt = p->rtt, .repairs = p->repairs_sent},
+  neap_probe_write(&(struct neap_probe){.time = now,
+                     .sent = p->sent,
+                     .common = p->common,
+                     .rtt = p->rtt,
+                     .repairs = p->repairs_sent,
+                     .is_late = p->stalled_since != 0},
     m);
   neap_pass_down_msg(p->layer, m);
   for (struct neap_path *path = p->paths; path; path = path->next) {
-    if (!path->awaited_since) path->awaited_since = now;
-    path->round.window_used |= p->was_limited && p->sent - path->cleared >= window_of(p, path) / 2;
+    if (!path->awaited_since) {
+      path->awaited_since = now;
+      path->unanswered = 0;
+    }
+    path->unanswered++;
+    path->round.flight = neap_max(path->round.flight, p->sent - path->cleared);
+    path->round.was_limited |= p->was_limited;
   }
   p->probed = p->sent;
   p->was_limited = neap_pacer_has_backlog(p);
@@ -243,8 +273,7 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
     neap_timer_start(layer, timer, probe_timeout(p));
     return;
   }
-  /* A timeout says the less about the path, the more probes it loses anyway. */
-  p->backoff = fmin(p->backoff * (1 + p->answer_rate), MAX_BACKOFF);
+  if (!p->stalled_since) p->stalled_since = neap_now(layer);
   send_probe(p);
 }
 
@@ -269,16 +298,24 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
 {
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->common + path->round.direct;
+  if (!path->round.samples) { /* Only late probes were answered. */
+    path->round.rtt = path->round.rtt_sum = neap_max(path->recent_rtt, path->congestion.base_rtt);
+    path->round.samples = 1;
+  }
   struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
   struct neap_congestion_round round = {.now = neap_now(p->layer),
     .sent = excess(expected, path->round.expected),
     .rtt = path->round.rtt,
     .mean_rtt = path->round.rtt_sum / path->round.samples,
-    .may_grow = path->round.window_used ||
+    .jitter = path->rtt.deviation,
+    .may_grow = (path->round.was_limited && path->round.flight >= window_of(p, path) * 3 / 4) ||
                 path->congestion.window <
                   neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p))};
-  uint64_t duration = neap_max(round.now - path->round.start, round.mean_rtt);
-  round.flight = (uint64_t)((double)round.sent * (double)round.mean_rtt / (double)duration);
+  /* A sender with little to send probes rarely, so its rounds are longer than the RTT. */
+  double rtts = fmax((double)(round.now - path->round.start) / (double)round.mean_rtt, 1);
+  round.flight = path->round.was_limited
+                   ? neap_max(path->previous_flight, neap_min(round.sent, path->round.flight))
+                   : (uint64_t)(2 * (double)round.sent / rtts);
   /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
   if (path->round.start && report->received >= path->round.received) {
     uint64_t received = report->received - path->round.received + path->surplus;
@@ -292,7 +329,9 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
   path->round.expected = expected;
   path->round.received = report->received;
   path->round.rtt = path->round.rtt_sum = path->round.samples = 0;
-  path->round.window_used = false;
+  path->previous_flight = path->round.flight;
+  path->round.flight = 0;
+  path->round.was_limited = false;
 }
 
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
@@ -311,15 +350,18 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
 
   uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
   neap_rtt_sample(&path->rtt, rtt);
-  path->recent_rtt = neap_min(path->recent_rtt, rtt);
-  if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
-  path->round.rtt_sum += rtt;
-  path->round.samples++;
+  path->recent_rtt =
+    neap_min(path->recent_rtt, report.is_late ? neap_max(rtt, path->congestion.base_rtt) : rtt);
+  if (!report.is_late || !path->round.start) {
+    if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
+    path->round.rtt_sum += rtt;
+    path->round.samples++;
+  }
   if (report.sent > path->cleared && report.time >= path->round.start) end_round(p, path, &report);
   path->cleared = report.sent;
   uint64_t edge = p->edge;
   follow_paths(p);
-  if (p->cleared > cleared || p->edge > edge) p->backoff = 1;
+  if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
   neap_pacer_run(p);
   return true;
 }
@@ -369,16 +411,12 @@ static void send_repair(struct neap_pacer *p)
   count_sent(p, size);
   p->repairs_sent++;
   p->quiet_since = neap_now(p->layer);
-  /* Record which receivers should report these bytes. None does if the message is retransmitted on
-   * behalf of another member, because receivers count bytes by original sender. */
-  if (m->from->self) {
-    struct neap_path *path = p->paths;
-    while (m->to && path && path->peer != m->to) path = path->next;
-    if (!m->to || (path && p->path_count == 1))
-      p->common += size;
-    else if (path)
-      path->direct += size;
-  }
+  struct neap_path *path = p->paths; /* Record which receivers should report these bytes. */
+  while (m->to && path && path->peer != m->to) path = path->next;
+  if (!m->to || (path && p->path_count == 1))
+    p->common += size;
+  else if (path)
+    path->direct += size;
   neap_pass_down_msg(p->layer, m);
 }
 
@@ -445,6 +483,8 @@ static void enqueue(struct neap_pacer *p, struct neap_batch *batch)
 {
   for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
   neap_batch_append(&p->queue, batch);
+  /* On a slow link, any later probe would measure the queue that these messages cause. */
+  if (p->paths && !p->rtt && !p->probe_timer.armed) send_probe(p);
   neap_pacer_run(p);
 }
 
@@ -506,7 +546,6 @@ void neap_pacer_init(
 {
   p->layer = layer;
   p->ops = ops;
-  p->backoff = 1;
   neap_timer_init(layer, &p->probe_timer, on_probe_timer);
   neap_timer_init(layer, &p->pacing_timer, on_pacing_timer);
 }

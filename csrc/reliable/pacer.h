@@ -38,6 +38,16 @@
 #include "reliable/congestion.h"
 #include "reliable/rtt.h"
 
+enum {
+  /* The default limit on the bytes in flight. More does not raise throughput on a LAN, and
+   * retransmissions would queue behind the extra data. */
+  NEAP_MAX_AUTO_IN_FLIGHT = 2000000,
+  /* The default size of a send window: about what a loopback interface carries in the time needed
+   * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
+   * each, and its 4 MB of credits. */
+  NEAP_AUTO_WINDOW_BYTES = 12000000,
+};
+
 /* The body of a probe or report: these fields in order, as 64-bit big-endian integers. */
 struct neap_probe {
   uint64_t time;     /* The sender's clock. A receiver adds the time that it held the probe. */
@@ -45,6 +55,7 @@ struct neap_probe {
   uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
   uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
+  uint64_t is_late;  /* 1 if a timeout sent the probe, so that it does not travel with data. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
 };
 
@@ -58,6 +69,7 @@ struct neap_path {
   uint64_t direct;        /* Total bytes retransmitted to this receiver alone. */
   uint64_t received;      /* From the latest report. */
   uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
+  uint32_t unanswered;    /* Probes since then. */
   uint64_t recent_rtt;    /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */
@@ -68,9 +80,10 @@ struct neap_path {
     uint64_t direct, expected, received; /* Byte totals at the start; see end_round(). */
     uint64_t rtt;                        /* The lowest sample. */
     uint64_t rtt_sum, samples;
-    /* At least half of the window was in flight when a probe was sent, and messages waited. */
-    bool window_used;
+    uint64_t flight;  /* The most bytes in flight when a probe was sent. */
+    bool was_limited; /* Messages had to wait. */
   } round;
+  uint64_t previous_flight; /* That of the previous round, whose data this one reports on. */
 };
 
 struct neap_pacer;
@@ -106,8 +119,8 @@ struct neap_pacer {
   uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
   uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */
-  double backoff;   /* Factor by which timeouts without progress have raised the probe timeout. */
-  bool was_limited; /* A message has had to wait since the last probe. */
+  uint64_t stalled_since;           /* The first probe timeout since the last progress, or 0. */
+  bool was_limited;                 /* A message has had to wait since the last probe. */
 
   /* Derived from the paths. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
@@ -171,6 +184,10 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p);
 /* Queues the retransmission `m` ahead of new messages, taking ownership. Call neap_pacer_run() after
  * the last one. */
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
+
+/* Returns how often per round trip a lost probe or NAK may be repeated, from 1 to 4. The smaller the
+ * window, the sooner such control traffic would displace the data. */
+uint8_t neap_pacer_retries_per_rtt(const struct neap_pacer *p);
 
 /* Sends as many waiting messages as the window and the rate allow. */
 void neap_pacer_run(struct neap_pacer *p);

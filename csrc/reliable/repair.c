@@ -19,13 +19,13 @@
 #define REORDER_MEMORY NEAP_S(60)
 
 enum {
-  /* At 50 % loss in both directions, one in four NAKs is answered. */
-  NAKS_PER_RTT = 4,
   /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
    * mean time to repair a message at 50 % loss would have no bound other than xmit_interval. */
   BACKOFF_DIVISOR = 8,
   /* Multicast NAKs are spread over this many round trips, which leaves under two per loss. */
   SUPPRESSION_RTTS = 10,
+  /* A reordering window shrinks after this many losses without late data, as in RFC 8985. */
+  REORDER_PERSISTENCE = 16,
   MAX_NAK_PACKETS = 16, /* Sent at a time; they cover a default send window. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
@@ -81,6 +81,25 @@ static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t
   e->probe.time = 0;
 }
 
+static void sample_probe_lead(struct neap_gaps *g, uint64_t lead)
+{
+  g->probe_lead = (3 * g->probe_lead + lead) / 4;
+}
+
+/* Answers the probes that have waited for message `seqno`, or for long enough. */
+static void release_probes(struct neap_gaps *g, uint64_t seqno)
+{
+  for (uint64_t i = g->matured; i < g->added; i++) {
+    struct neap_evidence *e = evidence_at(g, i);
+    uint64_t waited = now_of(g) - e->probe_at;
+    if (!e->probe.time) continue;
+    if (e->probe_awaits_seqno ? neap_seqno_after(e->seqno, seqno) : waited < g->probe_lead)
+      continue;
+    if (e->probe_awaits_seqno) sample_probe_lead(g, waited);
+    release_probe(g, e, 0);
+  }
+}
+
 /* Acts on the evidence that is at least `age` old. */
 static void mature(struct neap_gaps *g, uint64_t age)
 {
@@ -90,7 +109,7 @@ static void mature(struct neap_gaps *g, uint64_t age)
     e->matured_at = e->at + neap_min(now - e->at, reorder_window(g));
     g->highest_lost = e->seqno;
     g->echo = e->repairs;
-    release_probe(g, e, now - e->at - neap_min(now - e->at, g->reorder_window));
+    release_probe(g, e, now - neap_min(now, e->probe_at + g->probe_lead));
   }
 }
 
@@ -125,7 +144,9 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
   uint64_t lateness = now_of(g) - e->at;
   uint64_t max = neap_max(g->repair->xmit_interval, 2 * rtt_of(g));
   g->reorder_window = neap_max(g->reorder_window, neap_min(lateness + lateness / 4, max));
-  if (lateness >= g->reorder_window / 2) g->reordered_at = now_of(g);
+  if (lateness < g->reorder_window / 2) return;
+  g->reordered_at = now_of(g);
+  g->losses_in_order = 0;
 }
 
 /* ---- Sending NAKs ---- */
@@ -267,7 +288,7 @@ static uint64_t answer_time(const struct neap_gaps *g)
 static uint64_t earliest_nak(const struct neap_gaps *g)
 {
   if (!g->first_nak_at || !uses_echo(g)) return 0;
-  uint64_t interval = (rtt_of(g) + g->reorder_window) / NAKS_PER_RTT;
+  uint64_t interval = (rtt_of(g) + g->reorder_window) / neap_max(g->retries, 1);
   return g->nak_at + neap_min(interval, g->repair->xmit_interval);
 }
 
@@ -315,6 +336,8 @@ void neap_gaps_update(struct neap_gaps *g)
   uint64_t at =
     uses_ticks(g) ? now + g->repair->xmit_interval : neap_min(retry_time(g), first_request_time(g));
   if (at == UINT64_MAX) return; /* The gap has been filled, and the layer is still delivering. */
+  for (uint64_t i = g->matured; i < g->added; i++)
+    if (evidence_at(g, i)->probe.time) at = neap_min(at, evidence_at(g, i)->at + reorder_window(g));
   neap_timer_reduce(layer, &g->timer, at - neap_min(at, now));
   if (!neap_world_of(layer)->background) neap_timer_promote(&g->timer);
 }
@@ -323,10 +346,9 @@ void neap_gaps_update(struct neap_gaps *g)
 static void request_due(struct neap_gaps *g)
 {
   bool is_new = first_request_time(g) <= now_of(g), is_retry = retry_time(g) <= now_of(g);
-  mature(g, reorder_window(g));
   if (!is_new && !is_retry) return;
   if (neap_window_missing(g->window, g->highest_requested + 1, highest_due(g))) {
-    g->reorder_window -= g->reorder_window / 4; /* Late data widens it again. */
+    if (++g->losses_in_order > REORDER_PERSISTENCE) g->reorder_window /= 2;
   } else if (!is_retry) {
     g->highest_requested = highest_due(g); /* The new gaps have been filled. */
     return;
@@ -340,6 +362,7 @@ static void request_due(struct neap_gaps *g)
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_gaps *g = NEAP_CONTAINER_OF(timer, struct neap_gaps, timer);
+  mature(g, reorder_window(g));
   if (may_request(g) && uses_ticks(g))
     run_tick(g);
   else if (may_request(g))
@@ -407,8 +430,8 @@ void neap_gaps_on_data(struct neap_gaps *g, uint64_t seqno, bool is_repair)
     g->repair->spurious_xmits += was_requested;
     on_late_data(g, seqno);
   }
-  for (uint64_t i = g->matured; i < g->added; i++)
-    if (!neap_seqno_after(evidence_at(g, i)->seqno, seqno)) release_probe(g, evidence_at(g, i), 0);
+  mature(g, reorder_window(g));
+  release_probes(g, seqno);
   sample_repair_time(g);
   neap_gaps_learn(g, seqno, false);
 }
@@ -430,15 +453,24 @@ static void learn_repairs(struct neap_gaps *g, uint64_t repairs)
 void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uint64_t seqno)
 {
   if (probe->rtt) neap_rtt_sample(&g->rtt, probe->rtt);
+  bool is_new = seqno != g->probed_seqno && probe->repairs == evidence_at(g, g->added - 1)->repairs;
   learn_repairs(g, probe->repairs);
   neap_gaps_learn(g, seqno, false);
   mature(g, reorder_window(g));
-  struct neap_evidence at_once, *e = &at_once;
-  if (g->timer.armed && !uses_ticks(g) && neap_seqno_after(seqno, g->window->high) &&
-      neap_seqno_after(seqno, g->highest_lost))
-    e = add_evidence(g);
+  bool awaits_seqno =
+    neap_seqno_after(seqno, g->window->high) && neap_seqno_after(seqno, g->highest_lost);
+  g->probed_seqno = seqno;
+  if (is_new && !awaits_seqno) sample_probe_lead(g, 0);
+  bool waits = g->timer.armed && !uses_ticks(g) &&
+               (awaits_seqno || (!is_new && g->probe_lead > g->repair->gap_delay));
+  struct neap_evidence at_once, *e = waits ? add_evidence(g) : &at_once;
   e->probe = *probe;
-  if (e == &at_once) release_probe(g, e, 0);
+  e->probe_at = now_of(g);
+  e->probe_awaits_seqno = awaits_seqno;
+  if (waits)
+    neap_gaps_update(g);
+  else
+    release_probe(g, e, 0);
 }
 
 void neap_gaps_on_checkpoint(
@@ -452,6 +484,7 @@ void neap_gaps_on_checkpoint(
     neap_rtt_sample(&g->rtt, (now - g->timed_nak.at) * (g->timed_nak.was_overheard ? 2 : 1));
     g->timed_nak.at = 0;
   }
+  g->retries = checkpoint->retries;
   learn_repairs(g, checkpoint->repairs);
   if (checkpoint->deferred && !g->repeat_at) g->repeat_at = now + reorder_window(g);
   neap_gaps_update(g);

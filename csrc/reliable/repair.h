@@ -6,7 +6,7 @@
  *
  * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
  * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
- * It covers the lateness that first transmissions have shown, and shrinks with each real loss.
+ * It covers the lateness that first transmissions have shown, and shrinks when real losses follow.
  *
  * For a repair, the sender decides. It numbers its repairs, and answers each NAK with a checkpoint,
  * which says how many it has sent. A NAK echoes the latest checkpoint that is a reordering window
@@ -53,6 +53,7 @@ struct neap_checkpoint {
   uint64_t repairs; /* The number of repairs that the sender had sent. */
   /* In a checkpoint: the NAK's echo was too old to decide about a requested message. */
   bool deferred;
+  uint8_t retries; /* In a checkpoint: see neap_pacer_retries_per_rtt(). */
 };
 
 /* ---- The receiver ---- */
@@ -91,6 +92,8 @@ struct neap_evidence {
   uint64_t seqno, repairs; /* The end of the newest gap, and the count of the newest checkpoint. */
   /* A congestion probe that has overtaken data or follows a loss; `time` is 0 if there is none. */
   struct neap_probe probe;
+  uint64_t probe_at;
+  bool probe_awaits_seqno; /* Otherwise it follows repairs, and waits for probe_lead. */
 };
 
 /* An entry covers an eighth of the reordering window, so this many span at least two windows. */
@@ -117,6 +120,9 @@ struct neap_gaps {
   uint64_t added, matured;
   uint64_t echo;                         /* `repairs` of the last entry that matured. */
   uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
+  uint32_t losses_in_order;              /* NAKs for new losses since then. */
+  uint64_t probed_seqno;                 /* The seqno of the last congestion probe. */
+  uint64_t probe_lead;                   /* The mean time by which probes overtake data. */
 
   /* The first NAK since the stream had no gap, or 0; and the last NAK for all gaps. */
   uint64_t first_nak_at, nak_at;
@@ -125,6 +131,7 @@ struct neap_gaps {
   uint64_t jitter;      /* Random delay of the next NAK. */
   uint64_t outstanding, max_outstanding; /* Number of requested messages that are missing. */
   struct neap_rtt rtt;
+  uint8_t retries; /* From the last checkpoint, or 0. */
   /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
    * overheard. */
   struct {

@@ -59,7 +59,7 @@ static uint64_t run(struct flow *f, unsigned rounds)
       &(struct neap_congestion_round){.now = f->now,
         .sent = sent,
         .lost = lost,
-        .flight = sent,
+        .flight = UINT64_MAX,
         .rtt = rtt,
         .mean_rtt = rtt,
         .may_grow = !f->is_idle});

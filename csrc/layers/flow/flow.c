@@ -518,7 +518,7 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
     replenish(f, c);
   } else if (event->kind == NEAP_EVENT_MSG_DROPPED && up) {
     on_dropped(f, &event->msg_dropped);
-  } else if (event->kind == NEAP_EVENT_BACKLOG && f->multicast) {
+  } else if (event->kind == NEAP_EVENT_BACKLOG && f->multicast == event->backlog.is_multicast) {
     on_backlog(f, peer_state(f, event->backlog.peer), event->backlog.bytes);
     return NEAP_STOP;
   }

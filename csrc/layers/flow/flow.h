@@ -19,7 +19,7 @@
  * sender has a lower setting, so the receiver replenishes at half that amount from then on. The
  * sender cancels this with a request for 0 when its max_credits is raised.
  *
- * Multicasts buffered behind a lost message do not indicate a slow application, so up to
+ * Messages buffered behind a lost message do not indicate a slow application, so up to
  * max_credits of them are replenished in advance. When the gap is filled, the application may
  * therefore receive twice max_credits at once.
  *

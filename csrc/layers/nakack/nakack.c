@@ -676,7 +676,10 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
     return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
     event->get_digest.digest = nakack_get_digest(n, event->get_digest.peer);
-    if (event->get_digest.within_holds) nakack_lower_to_holds(n, event->get_digest.digest);
+    if (event->get_digest.within_holds) {
+      nakack_lower_to_holds(n, event->get_digest.digest);
+      nakack_lower_to_transmitted(n, event->get_digest.digest);
+    }
     event->get_digest.can_provide_state = nakack_can_provide_state(n);
     return NEAP_ANSWER;
   case NEAP_EVENT_SET_DIGEST:

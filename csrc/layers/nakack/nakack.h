@@ -374,6 +374,7 @@ extern const struct neap_pacer_ops nakack_pacer_ops;
 
 void nakack_send(struct nakack *n, struct neap_batch *batch);
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
+void nakack_lower_to_transmitted(const struct nakack *n, struct neap_digest *digest);
 void nakack_purge(struct nakack *n);
 void nakack_update_limits(struct nakack *n);
 void nakack_poll_receivers(struct nakack *n);

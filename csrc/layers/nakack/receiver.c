@@ -290,7 +290,8 @@ static void notify_backlog(struct nakack *n, struct stream *s)
   uint64_t bytes = s->win.bytes;
   if (bytes == s->backlog_bytes) return;
   s->backlog_bytes = bytes;
-  neap_event_up(&n->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes));
+  neap_event_up(&n->layer,
+    &NEAP_EVENT(backlog, .peer = neap_peer_ref(s->peer), .bytes = bytes, .is_multicast = true));
 }
 
 /* Passes up the buffered messages that are next in order after a gap was skipped. */
@@ -398,7 +399,7 @@ static void on_nak_answer(struct nakack *n, struct stream *s, struct neap_msg *m
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   bool is_remote = s && s->is_open && s != n->own;
   if (ext->type == NEAP_NAK_CHECKPOINT) {
-    struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred};
+    struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->retries};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
   } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
@@ -470,6 +471,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     on_unknown_sender(n, m);
   } else {
     bool is_xmit = hdr->type == NEAP_NAK_XMIT_RSP;
+    s->gaps.received_size += neap_pacer_size(m->len, 1);
     if (is_xmit) { /* Make the unicast retransmission look like the original multicast. */
       neap_msg_set_to(m, NULL);
       nakack_set_type(n, m, NEAP_NAK_MSG);
@@ -479,7 +481,6 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     is_xmit |= m->flags & NEAP_REPAIR ||
                (!n->all_neap && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested));
     m->flags &= (uint16_t)~NEAP_REPAIR;
-    s->gaps.received_size += neap_pacer_size(m->len, 1);
     on_data(n, s, m, is_xmit, out);
   }
 }

@@ -19,13 +19,6 @@ enum {
   /* A receiver that advertises a smaller buffer is assumed to have this many bytes, about one
    * datagram, so that the sender can always make progress. */
   MIN_RECEIVE_WINDOW = 64000,
-  /* Upper limit on the bytes in transit when max_in_flight_bytes is `auto`. More does not raise
-   * throughput, and retransmissions would queue behind the extra data. */
-  MAX_AUTO_IN_FLIGHT = 2000000,
-  /* Send window for window_bytes = auto: about what a loopback interface carries in the time needed
-   * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
-   * each, and its 4 MB of credits. */
-  AUTO_WINDOW_BYTES = 12000000,
 };
 
 /* ---- Pacing ----
@@ -51,6 +44,17 @@ static uint64_t total_bytes_sent(const struct nakack *n)
 static uint64_t highest_transmitted(const struct nakack *n)
 {
   return n->own->win.high - n->pacer.queue.count;
+}
+
+/* Removes the waiting multicasts from a stability vote. Other members would take them for lost. */
+void nakack_lower_to_transmitted(const struct nakack *n, struct neap_digest *digest)
+{
+  for (uint32_t i = 0; i < digest->count; i++) {
+    struct neap_digest_entry *entry = &digest->entries[i];
+    if (!entry->peer->self) continue;
+    entry->delivered = neap_min(entry->delivered, highest_transmitted(n));
+    entry->received = neap_min(entry->received, highest_transmitted(n));
+  }
 }
 
 static uint64_t transmitted_charge(const struct nakack *n)
@@ -101,8 +105,8 @@ void nakack_update_limits(struct nakack *n)
   /* Over TCP, the bytes in flight also have to fit this member's send queues. */
   if (min_capacity == UINT64_MAX || n->layer.stack->transport.over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
-  n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : AUTO_WINDOW_BYTES;
-  min_capacity = neap_min(min_capacity, MAX_AUTO_IN_FLIGHT);
+  n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : NEAP_AUTO_WINDOW_BYTES;
+  min_capacity = neap_min(min_capacity, NEAP_MAX_AUTO_IN_FLIGHT);
   uint64_t max_in_flight =
     n->params.max_in_flight_bytes ? n->params.max_in_flight_bytes : min_capacity;
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, max_in_flight);
@@ -244,11 +248,12 @@ static uint64_t first_announce_delay(const struct nakack *n)
 
 /* Returns the delay until this sender next announces its highest seqno. While it awaits acks, the
  * delay starts small and doubles, because usually just one packet was lost. If sends are about to
- * block, the delay is at most xmit_interval. */
+ * block, the delay doubles only every second time, and is at most xmit_interval. */
 static uint64_t next_announce_delay(const struct nakack *n)
 {
   uint64_t doublings = neap_min(n->announce.count, MAX_DOUBLINGS);
-  if (near_send_limit(n)) return neap_min(URGENT_INTERVAL << doublings, n->repair.xmit_interval);
+  if (near_send_limit(n))
+    return neap_min(URGENT_INTERVAL << doublings / 2, n->repair.xmit_interval);
   uint64_t initial = neap_max(n->params.announce_delay, NEAP_MS(1));
   if (!announcement_is_acked(n)) {
     if (!announces_until_received(n)) return n->repair.xmit_interval;
@@ -757,7 +762,8 @@ static void send_checkpoint(
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_CHECKPOINT,
     .time = checkpoint->time,
     .repairs = n->pacer.repairs_sent,
-    .deferred = checkpoint->deferred};
+    .deferred = checkpoint->deferred,
+    .retries = neap_pacer_retries_per_rtt(&n->pacer)};
   neap_pass_down_msg(&n->layer, m);
 }
 

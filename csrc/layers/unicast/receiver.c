@@ -74,11 +74,12 @@ void neap_unicast_deliver_ready(
  * buffering it would exceed twice the window size, or if too many earlier messages are still
  * unprocessed. Counts the drop. */
 static bool reject_out_of_window(
-  struct unicast *u, const struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
+  struct unicast *u, const struct peer *p, const struct neap_msg *m, uint64_t seqno)
 {
+  const struct recv_conn *in = &p->in;
   uint64_t max_seqno = in->window.hd + 2 * u->params.window_messages;
   bool fits = seqno == in->window.hd + 1 || (!neap_seqno_after(seqno, max_seqno) &&
-                                              in->window.bytes + m->len <= 2 * u->max_bytes);
+                                              in->window.bytes + m->len <= 2 * max_bytes(u, p));
   if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
   u->metrics.dropped_out_of_window++;
   return true;
@@ -127,7 +128,7 @@ void neap_unicast_store(
     neap_msg_free(m);
     return;
   }
-  if (reject_out_of_window(u, in, m, seqno) || reject_backpressure(u, in, m, seqno)) {
+  if (reject_out_of_window(u, p, m, seqno) || reject_backpressure(u, in, m, seqno)) {
     neap_unicast_learn_seqno(u, p, seqno, false);
     neap_msg_free(m);
     return;
@@ -188,6 +189,14 @@ void neap_unicast_on_data(
   } else {
     neap_unicast_buffer_early(u, p, m);
   }
+}
+
+void neap_unicast_notify_backlog(struct unicast *u, struct peer *p)
+{
+  if (p->in.window.bytes == p->in.backlog_bytes) return;
+  p->in.backlog_bytes = p->in.window.bytes;
+  neap_event_up(
+    &u->layer, &NEAP_EVENT(backlog, .peer = neap_peer_ref(p->peer), .bytes = p->in.backlog_bytes));
 }
 
 /* ---- Fast path ---- */
@@ -342,14 +351,15 @@ void neap_unicast_on_ack_request(struct unicast *u, struct peer *p, uint64_t seq
 }
 
 /* True if enough messages or bytes have accumulated to ack without delay. */
-static bool reached_ack_threshold(const struct unicast *u, const struct recv_conn *in)
+static bool reached_ack_threshold(const struct unicast *u, const struct peer *p)
 {
+  const struct recv_conn *in = &p->in;
   uint64_t count = in->receipts->applied - in->highest_acked;
   if (in->mode == NEAP_UNI_ACK_MODE)
     return count >= u->params.ack_threshold ||
-           in->bytes_since_ack >= u->max_bytes / ACK_MODE_DIVISOR;
+           in->bytes_since_ack >= max_bytes(u, p) / ACK_MODE_DIVISOR;
   return count >= u->params.window_messages / NAK_MODE_DIVISOR ||
-         in->bytes_since_ack >= u->max_bytes / NAK_MODE_DIVISOR;
+         in->bytes_since_ack >= max_bytes(u, p) / NAK_MODE_DIVISOR;
 }
 
 void neap_unicast_on_applied(struct unicast *u, struct peer *p)
@@ -358,7 +368,7 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
   bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
   if (in->receipts->applied != in->highest_acked) {
     bool was_background = enter_background_if_acked(u, in->last_foreground, in->highest_acked);
-    if (urgent || reached_ack_threshold(u, in))
+    if (urgent || reached_ack_threshold(u, p))
       send_ack(u, p);
     else if (in->mode == NEAP_UNI_ACK_MODE)
       arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);

@@ -36,18 +36,17 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
   struct neap_gate_position limit = {
-    p->out.freed.bytes + u->max_bytes, p->out.freed.messages + u->params.window_messages};
+    p->out.freed.bytes + max_bytes(u, p), p->out.freed.messages + u->params.window_messages};
   neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
 }
 
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
-  bool is_paced = p->is_member && neap_peer_is_neap(p->peer) && !p->peer->self &&
-                  u->params.congestion != NEAP_CONGESTION_OFF &&
-                  !u->layer.stack->transport.over_streams;
-  /* The send window protects the receiver's buffer, so the pacer needs no tighter maximum. */
-  uint64_t max_window =
-    is_paced ? 2 * neap_pacer_size(u->max_bytes, u->params.window_messages) : u->max_bytes;
+  bool is_paced = takes_announcements(p) && !p->peer->self;
+  uint64_t max_window = neap_min(neap_window_auto(&u->layer), NEAP_MAX_AUTO_IN_FLIGHT);
+  if (u->params.window_bytes) /* The user has chosen how much the receiver must take. */
+    max_window = 2 * neap_pacer_size(u->params.window_bytes, u->params.window_messages);
+  if (!is_paced) max_window = max_bytes(u, p);
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
   neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window);
 }
@@ -349,10 +348,12 @@ static bool is_acked_unasked(const struct send_conn *out)
 }
 
 /* True if the sender needs an ack now. In nak mode, it does so only if something waits. */
-static bool awaits_ack(const struct unicast *u, const struct send_conn *out)
+static bool awaits_ack(const struct unicast *u, const struct peer *p)
 {
+  const struct send_conn *out = &p->out;
   return is_acked_unasked(out) || out->requested_seqno > out->window.low ||
-         out->window.bytes > u->max_bytes / 2 || out->window.stored > u->params.window_messages / 2;
+         out->window.bytes > max_bytes(u, p) / 2 ||
+         out->window.stored > u->params.window_messages / 2;
 }
 
 /* True if the next announcement comes before the ack is due. On a long path, waiting for the ack
@@ -416,7 +417,7 @@ static void announce(struct unicast *u, struct peer *p)
   struct neap_uni_ext_hdr ext = status_of(out, NEAP_UNI_HIGHEST);
   ext.first = !out->confirmed;
   ext.wants_ack =
-    awaits_ack(u, out) || neap_now(&u->layer) - out->last_used >= u->repair.xmit_interval;
+    awaits_ack(u, p) || neap_now(&u->layer) - out->last_used >= u->repair.xmit_interval;
   if (out->mode == NEAP_UNI_ACK_MODE && announces_early(u, p)) ext.wants_ack = false;
   out->announced_seqno = out->window.high;
   u->metrics.announcements_sent++;
@@ -474,7 +475,8 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
     neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, 0, out->nonce);
   else
     neap_unicast_probe_tail(u, p);
-  out->backoff = 2 * timeout;
+  /* Doubling would stall for long when loss is heavy, and an announcement costs little. */
+  out->backoff = timeout + (takes_announcements(p) && awaits_ack(u, p) ? timeout / 3 : timeout);
   out->last_progress = now;
   arm_tail_timer(u, out, tail_timeout(u, p));
 }
@@ -516,7 +518,8 @@ static void send_checkpoint(struct peer *p, const struct neap_checkpoint *checkp
     neap_unicast_new_ext(p, (struct neap_uni_ext_hdr){.type = NEAP_UNI_CHECKPOINT,
                               .time = checkpoint->time,
                               .repairs = p->pacer.repairs_sent,
-                              .deferred = checkpoint->deferred});
+                              .deferred = checkpoint->deferred,
+                              .retries = neap_pacer_retries_per_rtt(&p->pacer)});
   m->marks |= NEAP_OWN_PACKET; /* It is needed only if a repair is lost. */
   neap_pass_down_msg(p->pacer.layer, m);
 }

@@ -86,7 +86,7 @@ static const struct neap_attr unicast_attrs[] = {
            "`timestamp`, it asks the sender for the first unacked seqno, as in UNICAST3. With "
            "`handshake`, it also negotiates a new connection id. Senders support both methods; "
            "`timestamp` is always used with JGroups members."},
-  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 8192, 1,
+  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 16384, 1,
     NEAP_UNI_MESSAGES_MAX, .live = NEAP_NOW,
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight. With UNICAST4, also the number of fragments that a "
@@ -95,7 +95,8 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
-           "`auto` (0) selects 60 % of the socket receive buffer, up to 4MB."},
+           "`auto` (0) means 12MB, of which at most 2MB are in flight. For a JGroups member it "
+           "means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
@@ -247,12 +248,6 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Number of messages with an invalid header or NAK."},
   {NEAP_END},
 };
-
-/* Resolves window_bytes = auto, assuming that peers have the same socket buffer size as we do. */
-static void resolve_window_bytes(struct unicast *u)
-{
-  u->max_bytes = u->params.window_bytes ? u->params.window_bytes : neap_window_auto(&u->layer);
-}
 
 /* ---- Mode changes ---- */
 
@@ -652,7 +647,6 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   u->repair.layer = layer;
   u->repair.ops = &neap_unicast_repair_ops;
   u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
-  resolve_window_bytes(u);
   neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
   return 0;
@@ -727,8 +721,8 @@ static void dispatch_ext(
     neap_unicast_on_highest(u, p, ext, up);
     break;
   case NEAP_UNI_CHECKPOINT:
-    neap_gaps_on_checkpoint(
-      &p->in.gaps, &(struct neap_checkpoint){ext->time, ext->repairs, ext->deferred}, false);
+    neap_gaps_on_checkpoint(&p->in.gaps,
+      &(struct neap_checkpoint){ext->time, ext->repairs, ext->deferred, ext->retries}, false);
     break;
   case NEAP_UNI_PROBE:
     neap_unicast_on_probe(u, p, m);
@@ -837,6 +831,7 @@ static void unicast_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   neap_pass_up(layer, &up);
+  neap_unicast_notify_backlog(u, p);
 }
 
 static void get_send_status(const struct peer *p, struct neap_get_send_status_event *status)
@@ -898,7 +893,6 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
   if (attr->at == AT(params.retransmission)) change_all_modes(u);
-  if (attr->at == AT(params.window_bytes)) resolve_window_bytes(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
     if (attr->at == AT(params.window_messages) || attr->at == AT(params.window_bytes) ||

@@ -175,6 +175,7 @@ struct recv_conn {
   /* When the message with this seqno has been processed, an ack is sent without the usual delay.
    * The value 0 means that no such ack is needed. */
   uint64_t ack_at_seqno;
+  uint64_t backlog_bytes;   /* window.bytes, as last reported to flow control. */
   uint64_t bytes_since_ack; /* Payload bytes delivered since the last ack. */
   /* Time from which the connection's expiry is computed. It is updated when a data message arrives,
    * and when a close is postponed because messages are still unprocessed. */
@@ -254,9 +255,6 @@ struct unicast {
   struct unicast_params params;
   struct unicast_metrics metrics;
 
-  /* Maximum unacked payload bytes per peer. It equals the window_bytes parameter, or is derived
-   * from the socket buffer size if that parameter is `auto`. */
-  uint64_t max_bytes;
   /* True while a change of the `retransmission` parameter waits for the peers' acks. A
    * reconfig_done event reports the result when all have acked or mode_timeout expires. */
   bool reconfig_pending;
@@ -329,6 +327,14 @@ static inline bool enter_background_if_acked(
   bool previous = world->background;
   if (!neap_seqno_after(last_foreground, acked)) world->background = true;
   return previous;
+}
+
+/* Returns the limit on the unacked payload bytes in either direction. Without a pacer, only this
+ * limit protects the receiver's socket buffer, which is assumed to equal ours. */
+static inline uint64_t max_bytes(const struct unicast *u, const struct peer *p)
+{
+  if (u->params.window_bytes) return u->params.window_bytes;
+  return p->path.peer ? NEAP_AUTO_WINDOW_BYTES : neap_window_auto(&u->layer);
 }
 
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */
@@ -516,6 +522,8 @@ void neap_unicast_store(
  * notification is skipped for message `seqno`, because the caller has already sent it. */
 void neap_unicast_deliver_ready(
   struct unicast *u, struct peer *p, uint64_t seqno, struct neap_batch *up);
+/* Tells flow control how many bytes are buffered behind a gap, if that has changed. */
+void neap_unicast_notify_backlog(struct unicast *u, struct peer *p);
 /* The callbacks of unicast.repair. */
 extern const struct neap_repair_ops neap_unicast_repair_ops;
 /* Processes the congestion probe `m`. */
