@@ -295,7 +295,7 @@ describe("gms choice of coordinator", function()
     g.sim:partition({ "ann", "cho" }, { "bob" })
     g:join "ann":join "bob":run "1100ms"
     -- ann admits cho, but her join response is delayed until cho has joined bob's group instead.
-    g.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms", times = 10 }
+    g.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms" }
     g:join "cho"
     repeat g:run "1ms" until g:view "ann":find "cho"
     g:run "100ms"
