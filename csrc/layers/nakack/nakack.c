@@ -536,6 +536,10 @@ static void describe_stream(
   uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
   neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
   neap_pacer_describe(&n->pacer, &s->path, result);
+  if (own && n->announce.first_request_time) {
+    uint64_t waited = neap_now(&n->layer) - n->announce.first_request_time;
+    neap_result_duration(result, "acks_requested_for", waited - waited % NEAP_MS(1));
+  }
   if (own && n->mode_change.seqno)
     neap_result_uint(result, "mode_change_seqno", n->mode_change.seqno);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
@@ -575,9 +579,9 @@ static const struct neap_op nakack_ops[] = {
     "applied, received, missing, bytes, mode, epoch and idle_for (time since applied advanced). "
     "The fields acked, unacked and stalled_for "
     "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
-    "local mode change that is not fully acknowledged. congestion has the window, in_flight and "
-    "rtt "
-    "towards that member, and the number of messages waiting if it is the slowest.",
+    "local mode change that is not fully acknowledged. acks_requested_for is the time since this "
+    "member first asked for acks of its last multicast. congestion has the window, in_flight and "
+    "rtt towards that member, and the number of messages waiting if it is the slowest.",
     list_windows},
   {"departed",
     "Lists the latest 32 former members, newest first: member, contiguous (all its multicasts up "

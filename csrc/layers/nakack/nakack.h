@@ -227,9 +227,10 @@ struct nakack_announce {
   /* Number of times the timer has announced the highest seqno since the last multicast was sent. */
   uint64_t count;
   uint64_t last_send_time;
-  uint64_t last_request_time; /* When an announcement last requested acks. */
-  uint64_t requested_seqno;   /* A layer above waits for the acks up to this seqno. */
-  uint64_t mean_send_gap;     /* Smoothed time between sends; 0 at the start of a burst. */
+  uint64_t last_request_time;  /* When an announcement last requested acks. */
+  uint64_t first_request_time; /* When one first did so since the last multicast, or 0. */
+  uint64_t requested_seqno;    /* A layer above waits for the acks up to this seqno. */
+  uint64_t mean_send_gap;      /* Smoothed time between sends; 0 at the start of a burst. */
   /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
    * acked. Used to report for how long a slow receiver has stalled. */
   uint64_t unacked_since;

@@ -296,6 +296,8 @@ void nakack_announce(struct nakack *n)
 {
   bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
   if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
+  if (requests_acks && !n->announce.first_request_time)
+    n->announce.first_request_time = n->announce.last_request_time;
   neap_pass_down_msg(&n->layer, new_announcement(n, requests_acks));
   if (nakack_needs_jgroups_votes(n))
     nakack_request_jgroups_votes(n);
@@ -345,7 +347,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
   }
   a->last_seqno = n->own->win.high;
   a->last_send_time = now;
-  a->count = 0;
+  a->count = a->first_request_time = 0;
   if (!nakack_announcement_needed(n)) return;
   if (!a->unacked_since) a->unacked_since = now;
   neap_timer_reduce(&n->layer, &a->timer, first_announce_delay(n));

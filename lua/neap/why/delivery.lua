@@ -87,9 +87,9 @@ local function multicast_lag(sender, address, receiver)
   elseif own.mode == "ack" or (lag.path or {}).silent_for then
     -- The receiver owes a prompt ack or an answer to a probe, so its silence is a stall.
     lag.age = ns(acks.stalled_for)
-  elseif acks.stalled_for then
-    -- In nak mode, receivers acknowledge only when the sender pauses.
-    lag.age = math.min(ns(own.idle_for), ns(acks.stalled_for))
+  elseif acks.stalled_for and own.acks_requested_for then
+    -- In nak mode, receivers acknowledge only when the sender asks, which it does after a pause.
+    lag.age = math.min(ns(own.acks_requested_for), ns(acks.stalled_for))
   end
   return lag
 end

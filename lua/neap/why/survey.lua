@@ -101,7 +101,7 @@ local read_reply = record {
   is_pacing = flag, blocked_by = optional(text),
   nakack = by_address(record { low = count, applied = count, received = count, missing = count,
     acked = count, mode = text, idle_for = duration, stalled_for = optional(duration),
-    congestion = congestion }),
+    acks_requested_for = optional(duration), congestion = congestion }),
   unicast = by_address(record {
     send = optional(record { conn_id = count, low = count, high = count, queued = optional(count),
       mode = text, stalled_for = optional(duration) }),

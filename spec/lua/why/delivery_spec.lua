@@ -177,6 +177,13 @@ describe("why with members in other processes", function()
     answer = from_own_process(g, function(ann) return why(nil, ann) end)
     assert.matches("^bob has not acknowledged ann#%d+, with no progress", answer.summary)
   end)
+
+  it("does not blame a member that has not been asked for an ack yet", function()
+    local g = group.new { with = { nakack = { xmit_interval = "5s" } } }
+    g.ann:send "x"
+    g.sim:run "2s"
+    assert.is_false(from_own_process(g, function(ann) return why(nil, ann) end).stuck)
+  end)
 end)
 
 describe("why() after a sender has crashed", function()
