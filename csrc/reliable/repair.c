@@ -51,7 +51,8 @@ static bool uses_echo(const struct neap_gaps *g)
 
 static bool may_request(const struct neap_gaps *g)
 {
-  return neap_gaps_exist(g) && neap_seqno_after(g->repair->ops->max_seqno(g), g->window->hd);
+  return neap_gaps_exist(g) && !neap_gaps_are_suspended(g) &&
+         neap_seqno_after(g->repair->ops->max_seqno(g), g->window->hd);
 }
 
 static uint64_t rtt_of(const struct neap_gaps *g)
@@ -204,7 +205,6 @@ static uint64_t send_naks(struct neap_gaps *g, uint64_t from, uint64_t to)
   for (unsigned i = 0; i < MAX_NAK_PACKETS; i++) {
     if (!(from = neap_window_missing(g->window, from, to))) return to;
     struct neap_msg *m = r->ops->new_nak(g, uses_echo(g) ? &echo : NULL);
-    if (!m) return to;
     uint64_t last =
       neap_seqnos_write_missing(m, g->window, from, to, (uint32_t)r->max_xmit_req_size);
     r->xmit_reqs_sent++;
@@ -370,17 +370,51 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_gaps_update(g);
 }
 
-void neap_gaps_request(struct neap_gaps *g, bool slowly)
+void neap_gaps_request(struct neap_gaps *g)
 {
   if (may_request(g) && uses_ticks(g)) {
     run_tick(g);
   } else if (may_request(g)) {
-    if (slowly) g->max_outstanding = MIN_OUTSTANDING;
     mature(g, 0);
     g->first_nak_at = 0;
     request_lost(g, false);
   }
   neap_gaps_update(g);
+}
+
+/* ---- Backpressure ---- */
+
+static void start_backpressure_timer(struct neap_repair *r)
+{
+  neap_timer_reduce(r->layer, &r->backpressure_timer, r->xmit_interval + GRANULARITY);
+}
+
+bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
+{
+  struct neap_repair *r = g->repair;
+  /* What is buffered behind a gap is passed up all at once, so it must fit too. */
+  if (neap_repair_has_space(r, seqno == g->window->hd + 1 ? 0 : g->window->bytes)) return false;
+  r->dropped_backpressure++;
+  if (!neap_gaps_are_suspended(g)) neap_link_insert_before(&r->suspended, &g->suspended);
+  start_backpressure_timer(r);
+  return true;
+}
+
+void neap_repair_resume(struct neap_repair *r)
+{
+  while (!neap_list_empty(&r->suspended) && neap_repair_has_space(r, 0)) {
+    struct neap_gaps *g = NEAP_CONTAINER_OF(r->suspended.next, struct neap_gaps, suspended);
+    neap_link_remove(&g->suspended);
+    g->max_outstanding = MIN_OUTSTANDING;
+    if (r->xmit_interval) neap_gaps_request(g);
+  }
+}
+
+static void on_backpressure_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_repair *r = NEAP_CONTAINER_OF(timer, struct neap_repair, backpressure_timer);
+  neap_repair_resume(r);
+  if (!neap_list_empty(&r->suspended)) start_backpressure_timer(r);
 }
 
 /* ---- Arrivals ---- */
@@ -509,6 +543,15 @@ void neap_gaps_on_overheard_nak(
 
 /* ---- Lifecycle ---- */
 
+void neap_repair_init(
+  struct neap_repair *r, struct neap_layer *layer, const struct neap_repair_ops *ops)
+{
+  r->layer = layer;
+  r->ops = ops;
+  neap_link_init(&r->suspended);
+  neap_timer_init_background(layer, &r->backpressure_timer, on_backpressure_timer);
+}
+
 void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
   const struct neap_window *window, struct neap_peer *sender)
 {
@@ -516,6 +559,7 @@ void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
   g->window = window;
   g->sender = sender;
   neap_timer_init(repair->layer, &g->timer, on_timer);
+  neap_link_init(&g->suspended);
   neap_gaps_reset(g);
 }
 
@@ -524,6 +568,7 @@ void neap_gaps_reset(struct neap_gaps *g)
   g->highest_requested = g->highest_lost = g->highest_known = g->known_at_tick = g->window->hd;
   g->requested_at_nak = g->window->hd;
   g->timed_seqno = 0;
+  neap_link_remove(&g->suspended);
   g->added = g->matured = 1;
   g->evidence[0] = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};
   neap_gaps_update(g);
@@ -533,6 +578,7 @@ void neap_gaps_check(const struct neap_gaps *g)
 {
   NEAP_ASSERT(!g->window->waiting || !neap_seqno_after(g->window->high, g->highest_known));
   NEAP_ASSERT(!may_request(g) || !g->repair->xmit_interval || g->timer.armed);
+  NEAP_ASSERT(!neap_gaps_are_suspended(g) || g->repair->backpressure_timer.armed);
 }
 
 /* ---- The sender ---- */

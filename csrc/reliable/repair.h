@@ -28,6 +28,9 @@
  * its own gaps suppresses its NAK (RFC 5740, section 5.3). A message that three members have
  * requested is repaired by multicast.
  *
+ * While the application's queue is full, a receiver drops new messages and suspends its NAKs
+ * (backpressure). Once there is space, it requests a few messages, and more as these are accepted.
+ *
  * A JGroups sender answers every NAK in full and has no pacer. It is therefore asked for each gap
  * once per retry interval, and for a limited number of messages (compare RFC 6937).
  *
@@ -36,7 +39,8 @@
  *
  * Times are in nanoseconds. Pointer arguments are borrowed.
  *
- * Invariant: the timer of a stream is running while it has a gap that may be requested. */
+ * Invariants: the timer of a stream is running while it has a gap that may be requested, and the
+ * backpressure timer is running while a stream is suspended. */
 
 #ifndef NEAP_RELIABLE_REPAIR_H
 #define NEAP_RELIABLE_REPAIR_H
@@ -62,8 +66,7 @@ struct neap_gaps;
 
 /* Callbacks into the layer that owns the streams. */
 struct neap_repair_ops {
-  /* Returns a new message with the layer's header for a NAK, or NULL to omit the NAK. `echo` is
-   * NULL if the NAK has none. */
+  /* Returns a new message with the layer's header for a NAK. `echo` is NULL if it has none. */
   struct neap_msg *(*new_nak)(struct neap_gaps *gaps, const struct neap_checkpoint *echo);
   /* Returns the highest seqno that may be requested. A value up to window->hd suspends NAKs, until
    * the layer calls neap_gaps_update(). */
@@ -79,11 +82,33 @@ struct neap_repair {
   const struct neap_repair_ops *ops;
   /* Set by the layer: NAKs are multicast, and JGroups members would then get their echo. */
   bool multicasts_naks, omits_echo;
+  /* Bytes passed up in the stack's turn `turn`, which have not reached the application's queue yet.
+   * The layer adds to turn_bytes. */
+  uint64_t turn, turn_bytes;
+  struct neap_link suspended; /* The streams whose NAKs wait for space in that queue. */
+  struct neap_timer backpressure_timer;
   /* Parameters and metrics, described in the layers' attribute tables. */
   uint64_t xmit_interval, gap_delay, max_xmit_req_size;
   uint64_t xmit_reqs_sent, xmit_seqnos_requested, xmit_suppressed;
-  uint64_t repaired, repair_time, spurious_xmits;
+  uint64_t repaired, repair_time, spurious_xmits, dropped_backpressure;
 };
+
+/* Initializes the fields other than the parameters. */
+void neap_repair_init(
+  struct neap_repair *repair, struct neap_layer *layer, const struct neap_repair_ops *ops);
+
+/* Returns true if the application's queue has more than `bytes` free. */
+static inline bool neap_repair_has_space(struct neap_repair *repair, uint64_t bytes)
+{
+  uint64_t turn = repair->layer->stack->turns;
+  if (turn != repair->turn) repair->turn_bytes = 0;
+  repair->turn = turn;
+  return neap_rx_space(repair->layer) > repair->turn_bytes + bytes;
+}
+
+/* Resumes the suspended streams if the application's queue has space. Call this when the
+ * application has processed messages; a timer notices the space that other layers free. */
+void neap_repair_resume(struct neap_repair *repair);
 
 /* What had arrived from the sender by a certain time. It shows that earlier transmissions are lost
  * once it has "matured", which is when the reordering window has passed. */
@@ -140,6 +165,7 @@ struct neap_gaps {
   } timed_nak;
   uint64_t timed_seqno, timed_at; /* The loss that is being timed for `repair_time`, or 0. */
   struct neap_timer timer;
+  struct neap_link suspended; /* In repair->suspended, or unlinked. */
 };
 
 /* Initializes zeroed `gaps` for the stream from `sender` that `window` receives. */
@@ -162,6 +188,16 @@ static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
   const struct neap_window *w = gaps->window;
   return neap_gaps_exist(gaps) ? gaps->highest_known - w->hd - w->waiting : 0;
 }
+
+/* Returns true if NAKs wait for space in the application's queue. */
+static inline bool neap_gaps_are_suspended(const struct neap_gaps *gaps)
+{
+  return !neap_list_empty(&gaps->suspended);
+}
+
+/* Returns true if the application's queue has no space for the new message `seqno`, and suspends
+ * NAKs. The caller must then drop the message and call neap_gaps_learn(). */
+bool neap_gaps_reject(struct neap_gaps *gaps, uint64_t seqno);
 
 /* Records that the sender has sent up to `seqno`. `is_idle` means that it has announced the seqno
  * after a pause, so that gap_delay has passed already. */
@@ -190,11 +226,10 @@ void neap_gaps_on_overheard_nak(
 /* Starts or stops the timer after a change of the window, a parameter or ops->max_seqno. */
 void neap_gaps_update(struct neap_gaps *gaps);
 
-/* Requests the missing messages now. With `slowly`, requests a few at first and more as they
- * arrive, for a receiver that may have to drop them. */
-void neap_gaps_request(struct neap_gaps *gaps, bool slowly);
+/* Requests the missing messages now. */
+void neap_gaps_request(struct neap_gaps *gaps);
 
-/* Asserts the invariant. */
+/* Asserts the invariants. */
 void neap_gaps_check(const struct neap_gaps *gaps);
 
 /* ---- The sender ---- */

@@ -7,33 +7,37 @@ local group = require "support.group"
 local neap = require "neap"
 
 describe("a full inbox", function()
-  it("does not request the whole backlog each time it has space", function()
-    local received = 0
-    local g = group.new { names = { "ann", "bob" }, message = function(_, name)
-      if name ~= "bob" then return end
-      received = received + 1
-      neap.sleep "1ms"
-    end }
-    g.bob[PRIVATE].pointer.rx_limit = 20000
-    for _ = 1, 2000 do g.ann:send(("x"):rep(300)) end
-    g.sim:run "5s"
-    assert.equal(2000, received)
-    assert.is_true(g.ann.nakack.xmit_rsps_sent < 5 * 2000, g.ann.nakack.xmit_rsps_sent)
-  end)
+  for _, case in ipairs { { "nakack" }, { "unicast", options = { to = "bob" } } } do
+    local layer = case[1]
 
-  it("does not repeat its NAKs while it has no space", function()
-    local g = group.new { names = { "ann", "bob" }, message = function(_, name)
-      if name == "bob" then neap.sleep "10s" end
-    end }
-    g.bob[PRIVATE].pointer.rx_limit = 20000
-    g.sim:drop { from = "ann", to = "bob", layer = "nakack", times = 300 }
-    for _ = 1, 300 do g.ann:send(("x"):rep(300)) end
-    g.sim:run "2s"
-    assert.is_true(g.bob.nakack.dropped_backpressure > 0)
-    local requests = g.bob.nakack.xmit_reqs_sent
-    g.sim:run "5s"
-    assert.equal(requests, g.bob.nakack.xmit_reqs_sent)
-  end)
+    it("does not request the whole backlog from " .. layer .. " each time it has space", function()
+      local received = 0
+      local g = group.new { names = { "ann", "bob" }, message = function(_, name)
+        if name ~= "bob" then return end
+        received = received + 1
+        neap.sleep "1ms"
+      end }
+      g.bob[PRIVATE].pointer.rx_limit = 20000
+      for _ = 1, 2000 do g.ann:send(("x"):rep(300), case.options) end
+      g.sim:run "5s"
+      assert.equal(2000, received)
+      assert.is_true(g.ann[layer].xmit_rsps_sent < 5 * 2000, g.ann[layer].xmit_rsps_sent)
+    end)
+
+    it("does not repeat the NAKs of " .. layer .. " while it has no space", function()
+      local g = group.new { names = { "ann", "bob" }, message = function(_, name)
+        if name == "bob" then neap.sleep "10s" end
+      end }
+      g.bob[PRIVATE].pointer.rx_limit = 20000
+      g.sim:drop { from = "ann", to = "bob", layer = layer, times = 300 }
+      for _ = 1, 300 do g.ann:send(("x"):rep(300), case.options) end
+      g.sim:run "2s"
+      assert.is_true(g.bob[layer].dropped_backpressure > 0)
+      local requests = g.bob[layer].xmit_reqs_sent
+      g.sim:run "5s"
+      assert.equal(requests, g.bob[layer].xmit_reqs_sent)
+    end)
+  end
 
   it("loses neither fragmented nor unfragmented messages", function()
     local asleep = true

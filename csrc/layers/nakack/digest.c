@@ -356,7 +356,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   s->unrecoverable = false;
   notify_skipped(n, s);
   nakack_deliver_after_skip(n, s);
-  if (n->repair.xmit_interval) neap_gaps_request(&s->gaps, false);
+  if (n->repair.xmit_interval) neap_gaps_request(&s->gaps);
   nakack_on_progress(n, s);
 }
 

@@ -114,7 +114,7 @@ void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
     s->merge_purge = PURGE_POSSIBLE;
   else if (has_advanced && !neap_gaps_exist(&s->gaps))
     s->merge_purge = PURGE_NONE;
-  if (!has_advanced && !s->backpressured) {
+  if (!has_advanced && !neap_gaps_are_suspended(&s->gaps)) {
     uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);
     if (last > s->win.hd) nakack_skip_with_warning(n, s, last);
   }

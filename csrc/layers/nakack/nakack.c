@@ -261,7 +261,7 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_COUNTER, "purge_notices_received", AT(metrics.purge_notices_received), "messages",
     .doc = "Number of replies to this member's NAKs saying that the requested messages were "
            "already purged."},
-  {NEAP_COUNTER, "dropped_backpressure", AT(metrics.dropped_backpressure), "messages",
+  {NEAP_COUNTER, "dropped_backpressure", AT(repair.dropped_backpressure), "messages",
     .doc = "Number of multicasts dropped because the application was not keeping up. They are "
            "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
@@ -313,7 +313,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   nakack_end_replay(n, s, true);
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->metrics.buffered -= s->win.waiting;
-  neap_timer_stop(&s->gaps.timer);
+  neap_gaps_reset(&s->gaps);
   neap_timer_stop(&s->ack.timer);
   neap_timer_stop(&s->merge_timer);
   neap_window_deinit(&s->win);
@@ -501,7 +501,7 @@ static int trigger_xmit(struct neap_layer *layer, const char *argument, struct n
   struct stream *s;
   uint64_t before = n->repair.xmit_seqnos_requested;
   neap_each_peer (layer, s)
-    if (s->is_open && s != n->own) neap_gaps_request(&s->gaps, false);
+    if (s->is_open && s != n->own) neap_gaps_request(&s->gaps);
   neap_result_uint(result, NULL, n->repair.xmit_seqnos_requested - before);
   return 0;
 }
@@ -532,7 +532,7 @@ static void describe_stream(
   neap_result_uint(result, "epoch", own ? n->sender.epoch : s->epoch);
   neap_result_uint(result, "acked", own ? nakack_ackable(s) : s->remote.highest_acked);
   neap_result_bool(result, "unrecoverable", s->unrecoverable);
-  neap_result_bool(result, "full", s->backpressured);
+  neap_result_bool(result, "full", neap_gaps_are_suspended(&s->gaps));
   uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
   neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
   neap_pacer_describe(&n->pacer, &s->path, result);
@@ -629,8 +629,7 @@ static void get_send_status(const struct nakack *n, struct neap_get_send_status_
 static int nakack_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct nakack *n = (struct nakack *)layer;
-  n->repair.layer = layer;
-  n->repair.ops = &nakack_repair_ops;
+  neap_repair_init(&n->repair, layer, &nakack_repair_ops);
   n->own = neap_peer_state(layer, neap_self(layer));
   nakack_stream_open(n, n->own, neap_self(layer), 0);
   n->metrics.current_seqno = n->metrics.highest_purged = n->own->win.high;
@@ -650,7 +649,6 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
   neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
   neap_timer_init_background(layer, &n->hold_timer, nakack_on_hold_timer);
-  neap_timer_init_background(layer, &n->receiver.backpressure_timer, nakack_on_backpressure_timer);
   nakack_update_limits(n);
   return 0;
 }
@@ -808,7 +806,6 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(s->win.low == s->win.hd);
   NEAP_ASSERT(!neap_seqno_after(s->receipts->applied, s->win.hd));
   neap_gaps_check(&s->gaps);
-  NEAP_ASSERT(!s->backpressured || n->receiver.backpressure_timer.armed);
   /* If an ack is due, the ack timer is running. An ack for processed messages becomes due only once
    * this layer has been notified of the application's progress (`notified`). */
   NEAP_ASSERT(!s->ack.solicited || s->ack.timer.armed);

@@ -117,9 +117,6 @@ struct stream {
   struct neap_peer *peer;  /* The sender; borrowed. */
   bool is_open;            /* nakack_stream_open() has initialized this struct. */
   bool warned_first_seqno; /* A seqno below first_seqno has been reported. */
-  /* A message from this sender was dropped because the application's queue was full. No NAKs are
-   * sent until the queue has space again. */
-  bool backpressured;
   /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
    * are sent until the next view or digest. */
   bool unrecoverable;
@@ -191,7 +188,7 @@ struct nakack_metrics {
   uint64_t xmit_reqs_received;
   uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
   uint64_t xmit_not_found, purge_notices_sent, purge_notices_received;
-  uint64_t dropped_backpressure, dropped_out_of_window, dropped_early, dropped_non_member;
+  uint64_t dropped_out_of_window, dropped_early, dropped_non_member;
   uint64_t malformed;
 };
 
@@ -265,10 +262,6 @@ struct nakack_mode_change {
 /* Receive state that is not specific to one sender. */
 struct nakack_receiver {
   uint64_t capacity; /* Receive window advertised to each sender, in bytes. */
-  /* turn_bytes counts the bytes passed up in the current turn (one pass over the stack's queued
-   * work). They have not reached the application's queue yet, but will need space there. The count
-   * restarts when `turn` differs from stack->turns. */
-  uint64_t turn, turn_bytes;
   /* Caches whether this stack takes part in stability rounds, as a NAKACK_VOTES_* value. */
   uint8_t votes;
   uint64_t votes_checked_at;
@@ -276,9 +269,6 @@ struct nakack_receiver {
    * timer runs whenever there are any, and drops them. */
   struct neap_batch early;
   struct neap_timer early_timer;
-  /* Runs after multicasts were dropped because the application's queue was full. It checks the
-   * queue periodically, and requests the dropped messages once there is space. */
-  struct neap_timer backpressure_timer;
   /* Runs when a stability round shows that other members have messages that this member lacks. The
    * NAKs wait for this timer, because the messages may still be on their way. */
   struct neap_timer stability_timer;
@@ -411,10 +401,9 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 void nakack_on_progress(struct nakack *n, struct stream *s);
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 
-/* Timer callbacks. The ack timer sends a delayed ack. The backpressure timer requests dropped
- * messages again once the application's queue has space. The stability timer schedules NAKs for
+/* Timer callbacks. The ack timer sends a delayed ack. The stability timer schedules NAKs for
  * missing messages that a stability round has revealed. */
-neap_timer_fn nakack_on_ack_timer, nakack_on_backpressure_timer, nakack_on_stability_timer;
+neap_timer_fn nakack_on_ack_timer, nakack_on_stability_timer;
 
 /* ---- digest.c ---- */
 

@@ -76,7 +76,7 @@ static uint64_t max_requestable(const struct neap_gaps *gaps)
 {
   const struct nakack *n = (const struct nakack *)gaps->repair->layer;
   const struct stream *s = stream_of_gaps(gaps);
-  return s->win.hd + (s->unrecoverable || s->backpressured ? 0 : 2 * n->params.window_messages);
+  return s->win.hd + (s->unrecoverable ? 0 : 2 * n->params.window_messages);
 }
 
 static void schedule_solicited_ack(struct nakack *n, struct stream *s)
@@ -157,53 +157,6 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
     neap_peer_text(s->peer, name), (unsigned long long)(s->win.hd + 1), (unsigned long long)low);
 }
 
-/* ---- Backpressure ---- */
-
-/* Returns true if the application's queue has more than `bytes` free. Messages passed up in the
- * current run of the stack have not reached the queue yet, so their size (turn_bytes) is deducted
- * from the free space. */
-static bool has_rx_space(struct nakack *n, uint64_t bytes)
-{
-  uint64_t turn = n->layer.stack->turns;
-  if (turn != n->receiver.turn) {
-    n->receiver.turn = turn;
-    n->receiver.turn_bytes = 0;
-  }
-  return neap_rx_space(&n->layer) > n->receiver.turn_bytes + bytes;
-}
-
-/* Records that message `seqno` was dropped because the application's queue is full. Suspends NAKs
- * to its sender until the queue has space again. */
-static void begin_backpressure(struct nakack *n, struct stream *s, uint64_t seqno)
-{
-  n->metrics.dropped_backpressure++;
-  s->backpressured = true;
-  nakack_learn_seqno(s, seqno, false);
-  if (!n->receiver.backpressure_timer.armed)
-    neap_timer_start(
-      &n->layer, &n->receiver.backpressure_timer, n->repair.xmit_interval + NEAP_MS(1));
-}
-
-/* If the application has caught up, requests the messages that were dropped for lack of space. */
-static void end_backpressure(struct nakack *n)
-{
-  struct stream *s;
-  if (!n->receiver.backpressure_timer.armed || !has_rx_space(n, 0)) return;
-  neap_timer_stop(&n->receiver.backpressure_timer);
-  neap_each_peer (&n->layer, s) {
-    if (!s->backpressured) continue;
-    s->backpressured = false;
-    if (n->repair.xmit_interval) neap_gaps_request(&s->gaps, true);
-  }
-}
-
-void nakack_on_backpressure_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct nakack *n = (struct nakack *)layer;
-  neap_timer_start(layer, timer, n->repair.xmit_interval + NEAP_MS(1));
-  end_backpressure(n);
-}
-
 /* ---- Ordering and delivery ---- */
 
 /* Sends a STORED event, which tells the rsvp layer that the synchronous message `m` has arrived.
@@ -240,7 +193,7 @@ static void deliver(struct nakack *n, struct stream *s, struct neap_msg *m, stru
   }
   neap_receipt_attach(s->receipts, m, seqno);
   s->ack.unacked_bytes += m->len;
-  n->receiver.turn_bytes += m->len;
+  n->repair.turn_bytes += m->len;
   neap_batch_push(out, m);
 }
 
@@ -279,7 +232,7 @@ static void deliver_oob(
   if (seqno != s->win.hd + 1) notify_if_rsvp(n, m, false, true);
   neap_receipt_attach(s->receipts, m, seqno);
   s->ack.unacked_bytes += m->len;
-  n->receiver.turn_bytes += m->len;
+  n->repair.turn_bytes += m->len;
   neap_batch_push(out, m);
 }
 
@@ -343,8 +296,8 @@ static void on_data(
     n->metrics.dropped_out_of_window++;
     nakack_learn_seqno(s, seqno, false);
     neap_msg_free(m);
-  } else if (!has_rx_space(n, seqno == w->hd + 1 ? 0 : s->win.bytes)) {
-    begin_backpressure(n, s, seqno);
+  } else if (neap_gaps_reject(&s->gaps, seqno)) {
+    nakack_learn_seqno(s, seqno, false);
     neap_msg_free(m);
   } else {
     n->metrics.received++;
@@ -418,7 +371,7 @@ static void on_announcement(
 {
   struct neap_probe probe;
   n->metrics.announcements_received++;
-  end_backpressure(n);
+  neap_repair_resume(&n->repair);
   if (!m->len || !neap_peer_is_neap(s->peer))
     nakack_learn_seqno(s, seqno, true);
   else if (neap_probe_read(&probe, m))
@@ -521,7 +474,7 @@ static bool deliver_run(struct nakack *n, struct stream *s, struct header_filter
   neap_batch_move_first(batch, last, count, (uint32_t)bytes, out);
   neap_window_skip(&s->win, count);
   s->ack.unacked_bytes += bytes;
-  n->receiver.turn_bytes += bytes;
+  n->repair.turn_bytes += bytes;
   s->gaps.received_size += neap_pacer_size(bytes, count);
   n->metrics.received += count;
   if (bytes) s->peer->mcast_progress.received_at = neap_now(&n->layer);
@@ -565,11 +518,12 @@ static bool try_fast_path(
   if (!neap_receipts_can_track(s->receipts, seqno + batch->count)) return false;
   if (!neap_seqno_after(seqno, s->gaps.highest_known)) return false; /* It may fill a gap. */
   if (seqno == w->hd + 1)
-    return !w->stored && has_rx_space(n, batch->bytes) && deliver_run(n, s, filter, batch, out);
+    return !w->stored && neap_repair_has_space(&n->repair, batch->bytes) &&
+           deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
   uint64_t last = seqno + batch->count - 1, bytes = s->win.bytes + batch->bytes;
   if (last - w->hd > 2 * n->params.window_messages || bytes > 2 * n->sender.max_bytes) return false;
-  return has_rx_space(n, bytes) && buffer_run(n, s, filter, batch, seqno);
+  return neap_repair_has_space(&n->repair, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
 
 /* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those
@@ -687,7 +641,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
   }
   uint64_t ackable = nakack_ackable(s);
   bool sender_may_block = s->ack.unacked_bytes >= n->sender.in_flight_limit / 4;
-  end_backpressure(n);
+  neap_repair_resume(&n->repair);
   if (s == n->own) {
     s->remote.acked_at = neap_now(&n->layer);
     nakack_purge(n);

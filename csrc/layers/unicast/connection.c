@@ -769,6 +769,6 @@ void neap_unicast_on_sync_ok(
   neap_unicast_on_window_start(u, p, &start, up);
   drain_early(u, p, up);
   neap_unicast_learn_seqno(u, p, ext->high, true);
-  neap_gaps_request(&in->gaps, false);
+  neap_gaps_request(&in->gaps);
   send_sync_ack(u, p, in->completed_nonce);
 }

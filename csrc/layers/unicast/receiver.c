@@ -7,8 +7,8 @@
  * Messages are passed up in order, each with a receipt. A message is applied once it and everything
  * derived from it have been freed.
  *
- * reliable/repair.h decides when to send a NAK. None is sent while the application's queue is full,
- * because the retransmissions would be dropped.
+ * reliable/repair.h decides when to send a NAK, and what to drop if the application's queue is
+ * full.
  *
  * Acks carry the applied seqno. They are delayed by ack_delay, or in nak mode by stable_interval,
  * unless a threshold is reached, a MODE message was applied or the sender has asked for one.
@@ -42,7 +42,7 @@ static void deliver(struct unicast *u, struct recv_conn *in, struct neap_msg *m,
   struct neap_batch *up)
 {
   in->bytes_since_ack += m->len;
-  u->bytes_this_turn += m->len;
+  u->repair.turn_bytes += m->len;
   if (!(m->marks & NEAP_BACKGROUND) && neap_seqno_after(seqno, in->last_foreground))
     in->last_foreground = seqno;
   neap_receipt_attach(in->receipts, m, seqno);
@@ -85,25 +85,10 @@ static bool reject_out_of_window(
   return true;
 }
 
-/* True if more than `bytes` are free in the application's receive queue. Messages that are still on
- * their way up to the queue count as already queued. */
-static bool has_rx_space(struct unicast *u, uint64_t bytes)
+/* True if `m` is accepted even by a full queue, because the application may be waiting for it. */
+static bool is_control(const struct neap_msg *m)
 {
-  uint64_t turn = u->layer.stack->turns;
-  if (turn != u->delivery_turn) u->bytes_this_turn = 0;
-  u->delivery_turn = turn;
-  return neap_rx_space(&u->layer) > u->bytes_this_turn + bytes;
-}
-
-/* Returns true, and counts a drop, if the application's queue cannot take `m`; a NAK recovers it
- * later. Control messages are exempt, because the application may be waiting for one. */
-static bool reject_backpressure(
-  struct unicast *u, const struct recv_conn *in, const struct neap_msg *m, uint64_t seqno)
-{
-  if (has_rx_space(u, seqno == in->window.hd + 1 ? 0 : in->window.bytes)) return false;
-  if (m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len)) return false;
-  u->metrics.dropped_backpressure++;
-  return true;
+  return m->flags & NEAP_NO_FC || (neap_oob(m) && !m->len);
 }
 
 void neap_unicast_store(
@@ -128,7 +113,8 @@ void neap_unicast_store(
     neap_msg_free(m);
     return;
   }
-  if (reject_out_of_window(u, p, m, seqno) || reject_backpressure(u, in, m, seqno)) {
+  if (reject_out_of_window(u, p, m, seqno) ||
+      (!is_control(m) && neap_gaps_reject(&in->gaps, seqno))) {
     neap_unicast_learn_seqno(u, p, seqno, false);
     neap_msg_free(m);
     return;
@@ -208,7 +194,7 @@ static bool is_fast_path_batch(
   uint64_t next = in->window.hd + 1;
   if (!in->open || in->closing || neap_gaps_exist(&in->gaps)) return false;
   if (neap_batch_has(batch, &u->layer, 1)) return false;
-  if (!has_rx_space(u, batch->bytes)) return false;
+  if (!neap_repair_has_space(&u->repair, batch->bytes)) return false;
   if (!neap_receipts_can_track(in->receipts, next + batch->count)) return false;
   for (const struct neap_msg *m = batch->first; m; m = m->next) {
     const struct neap_uni_hdr *hdr = neap_uni_hdr_get(m, &u->layer);
@@ -235,7 +221,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
   neap_window_purge(&in->window, seqno, true); /* The window is empty; this only advances it. */
   in->last_used = neap_now(&u->layer);
   in->bytes_since_ack += batch->bytes;
-  u->bytes_this_turn += batch->bytes;
+  u->repair.turn_bytes += batch->bytes;
   p->in.gaps.received_size += neap_pacer_size(batch->bytes, batch->count);
   u->metrics.received += batch->count;
   if (batch->bytes) p->peer->ucast_progress.received_at = neap_now(&u->layer);
@@ -252,7 +238,6 @@ static struct peer *peer_of_gaps(const struct neap_gaps *gaps)
 static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkpoint *echo)
 {
   struct unicast *u = (struct unicast *)gaps->repair->layer;
-  if (!neap_rx_space(&u->layer)) return NULL;
   struct neap_uni_hdr hdr = {.type = NEAP_UNI_XMIT_REQ};
   struct neap_msg *m = neap_unicast_new_control(u, peer_of_gaps(gaps), hdr, NEAP_OOB | NEAP_NO_FC);
   if (echo)
@@ -376,5 +361,6 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
       arm_timer(&u->layer, &in->ack_timer, u->params.stable_interval);
     neap_world_of(&u->layer)->background = was_background;
   }
+  neap_repair_resume(&u->repair);
   if (in->closing) neap_unicast_close_recv(u, p);
 }

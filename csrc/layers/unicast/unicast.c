@@ -223,7 +223,7 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_COUNTER, "stale", AT(metrics.stale), "messages",
     .doc = "Number of messages ignored as outdated, such as an ack that a newer one has overtaken "
            "or a message from an earlier connection."},
-  {NEAP_COUNTER, "dropped_backpressure", AT(metrics.dropped_backpressure), "messages",
+  {NEAP_COUNTER, "dropped_backpressure", AT(repair.dropped_backpressure), "messages",
     .doc = "Number of unicasts dropped because the application was not keeping up. They are "
            "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
@@ -598,7 +598,7 @@ static int op_trigger_xmit(
   struct peer *p;
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
-    neap_gaps_request(&p->in.gaps, false);
+    neap_gaps_request(&p->in.gaps);
     if (neap_unicast_has_unacked(&p->out)) neap_unicast_probe_tail(u, p);
   }
   return 0;
@@ -644,8 +644,7 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   struct unicast *u = (struct unicast *)layer;
   neap_compat_set_protocol(layer, unicast_headers[u->params.protocol].protocol);
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
-  u->repair.layer = layer;
-  u->repair.ops = &neap_unicast_repair_ops;
+  neap_repair_init(&u->repair, layer, &neap_unicast_repair_ops);
   u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
   neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);

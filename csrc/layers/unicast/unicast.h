@@ -246,8 +246,8 @@ struct unicast_metrics {
   uint64_t announcements_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
     first_seqno_rsps_sent;
   uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes, mode_changes_completed;
-  uint64_t duplicates, stale, dropped_backpressure, dropped_out_of_window, dropped_early, resets,
-    send_connections_closed, receive_connections_closed, window_skips, malformed;
+  uint64_t duplicates, stale, dropped_out_of_window, dropped_early, resets, send_connections_closed,
+    receive_connections_closed, window_skips, malformed;
 };
 
 struct unicast {
@@ -263,10 +263,6 @@ struct unicast {
   /* Added to first_conn_id, so that a first id is newer than those used for any freed peer. */
   uint16_t conn_offset;
   uint32_t stamp; /* Logical timestamp of the last ack or sync request sent to any peer. */
-  /* Bytes passed up during the current run of the stack (a turn), and the number of that run. These
-   * bytes have not reached the application's queue yet, so they must be subtracted from the queue's
-   * free space. */
-  uint64_t bytes_this_turn, delivery_turn;
   /* An empty message, owned by the layer. An OOB message is delivered on arrival, and this
    * placeholder takes its slot in the receive window so that its seqno counts as received. */
   struct neap_msg *placeholder;
