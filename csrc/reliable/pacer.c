@@ -437,6 +437,7 @@ static void send_queued(struct neap_pacer *p, uint64_t size)
     count++;
     bytes += last->len;
     p->queued_charge -= last->charge;
+    if (last == p->last_urgent) p->last_urgent = NULL;
     if (!last->next || count == max_count || neap_pacer_size(bytes, count) >= size) break;
   }
   neap_batch_move_first(&p->queue, last, count, bytes, &batch);
@@ -508,6 +509,30 @@ void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
   }
 }
 
+void neap_pacer_send_urgent(struct neap_pacer *p, struct neap_msg *m)
+{
+  struct neap_batch batch = {0};
+  if (!p->paths || is_control(m)) {
+    neap_batch_push(&batch, m);
+    neap_pacer_count(p, &batch);
+    p->ops->transmit(p, &batch);
+    return;
+  }
+  struct neap_msg **link = p->last_urgent ? &p->last_urgent->next : &p->queue.first;
+  struct neap_msg *rest = *link, *last = p->queue.last;
+  *link = NULL;
+  p->queue.last = p->last_urgent;
+  neap_batch_push(&p->queue, m);
+  if (rest) {
+    m->next = rest;
+    p->queue.last = last;
+    p->queue.mixed = true;
+  }
+  p->last_urgent = m;
+  p->queued_charge += m->charge;
+  neap_pacer_run(p);
+}
+
 bool neap_pacer_accepts_repair(const struct neap_pacer *p)
 {
   /* Without paths, all would leave in one burst, and a large burst would be lost again. */
@@ -564,6 +589,7 @@ void neap_pacer_clear(struct neap_pacer *p)
   p->repairs_sent += p->repairs.count; /* They count as lost. */
   neap_batch_free(&p->repairs);
   p->queued_charge = 0;
+  p->last_urgent = NULL;
   neap_timer_stop(&p->probe_timer);
   neap_timer_stop(&p->pacing_timer);
 }

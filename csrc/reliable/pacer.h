@@ -111,6 +111,7 @@ struct neap_pacer {
   uint32_t path_count;
 
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
+  struct neap_msg *last_urgent;     /* The last message of `queue` that has overtaken, or NULL. */
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, common;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
@@ -174,6 +175,10 @@ void neap_pacer_configure(
 /* Transmits new messages in order, now or later. Takes ownership of them. A small protocol message
  * waits only for earlier messages, not for the window. */
 void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch);
+
+/* Transmits `m` ahead of the messages from neap_pacer_send(). Takes ownership of it. Unless it is a
+ * small protocol message, it waits for the window like them. */
+void neap_pacer_send_urgent(struct neap_pacer *p, struct neap_msg *m);
 
 /* Counts messages that the layer sends to all receivers without waiting. */
 void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch);

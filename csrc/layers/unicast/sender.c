@@ -157,11 +157,8 @@ void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_batch *bat
 
 void neap_unicast_send_now(struct peer *p, struct neap_msg *m)
 {
-  struct neap_batch batch = {0};
   reserve_window((struct unicast *)p->pacer.layer, p, 1);
-  neap_batch_push(&batch, m);
-  neap_pacer_count(&p->pacer, &batch);
-  transmit(&p->pacer, &batch);
+  neap_pacer_send_urgent(&p->pacer, m);
 }
 
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p)

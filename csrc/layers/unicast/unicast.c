@@ -651,21 +651,22 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-/* True if `m` is subject to congestion control. Credits, acks and membership requests are not. */
-static bool is_paced(const struct neap_msg *m)
+/* True if `m` waits behind earlier messages in the pacer. OOB protocol messages, such as credits,
+ * membership requests and forwarded multicasts, overtake them. */
+static bool waits_in_order(const struct neap_msg *m)
 {
   return !(m->flags & NEAP_NO_RELIABILITY) && !(neap_oob(m) && m->marks & NEAP_INTERNAL) &&
          !m->to->self;
 }
 
-/* Sends the paced messages at the front of `batch` that have the same destination. */
+/* Sends such messages from the front of `batch`, as long as they have the same destination. */
 static void send_run(struct unicast *u, struct neap_batch *batch)
 {
   struct neap_batch run = {0};
   struct neap_msg *last = batch->first;
   uint32_t count = 1, bytes = last->len;
-  while (
-    last->next && last->next->to == last->to && is_paced(last->next) && count < NEAP_UNI_SEQNOS) {
+  while (last->next && last->next->to == last->to && waits_in_order(last->next) &&
+         count < NEAP_UNI_SEQNOS) {
     last = last->next;
     count++;
     bytes += last->len;
@@ -684,7 +685,7 @@ static void unicast_down(struct neap_layer *layer, struct neap_batch *batch)
     return;
   }
   while ((m = batch->first)) {
-    if (is_paced(m)) {
+    if (waits_in_order(m)) {
       send_run(u, batch);
       continue;
     }

@@ -437,7 +437,7 @@ void neap_unicast_on_sync_ack(
 extern const struct neap_pacer_ops neap_unicast_pacer_ops;
 /* Sends reliable messages to `p` when congestion control allows. Takes ownership of them. */
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_batch *batch);
-/* Sends a reliable control message ahead of the messages that wait. Takes ownership of `m`. */
+/* Sends a reliable protocol message ahead of the messages that wait. Takes ownership of `m`. */
 void neap_unicast_send_now(struct peer *p, struct neap_msg *m);
 /* Moves the messages that wait in the pacer to the send window, as if they were sent and lost. */
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p);

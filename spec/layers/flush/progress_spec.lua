@@ -100,6 +100,8 @@ describe("a flush behind a transfer", function()
     it("forwards a large multicast once", function()
       start_forwarding(THREE)
       assert_forwarded_once { "ann", "cho" }
+      -- Sent in one burst, nearly all of its 766 fragments would overflow the link's queue.
+      assert.is_true(g.ann.unicast.xmit_rsps_sent < 200, g.ann.unicast.xmit_rsps_sent)
     end)
 
     it("does not forward it again when a join restarts the flush", function()
