@@ -112,7 +112,8 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
   /* Without the position, consecutive multicasts have one prefix, and a ladder combines them. */
   if (header->protocol == NEAP_EXT_FLUSH) return strcmp(field, "view") != 0;
   if (header->protocol == NEAP_EXT_NAKACK)
-    return !strcmp(field, "time") || !strcmp(field, "deferred");
+    return ((const struct neap_nak_ext_hdr *)hdr)->type == NEAP_NAK_CHECKPOINT &&
+           strcmp(field, "repairs");
   if (header->protocol != NEAP_EXT_UNICAST) return false;
   const struct neap_uni_ext_hdr *unicast = hdr;
   if (neap_header_type_matches(header, unicast->type, "highest"))

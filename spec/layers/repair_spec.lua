@@ -124,12 +124,12 @@ for _, layer in ipairs(LAYERS) do
         g:send("ann", 1, 1, layer.options):run "1s"
         for _, rule in ipairs(rules) do g.sim:clear(rule) end
         local delays = {}
-        for i = 1, 20 do
+        for i = 1, 25 do
           send_and_lose(g, "lost " .. i, 1)
           assert(g.ann:send("next", layer.options))
           delays[i] = await(g, 1 + 2 * i)
         end
-        assert(delays[1] > 80 and delays[20] < 5, table.concat(delays, " "))
+        assert(delays[1] > 80 and delays[25] < 5, table.concat(delays, " "))
         g:close()
       end)
 

@@ -473,7 +473,8 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
   else
     neap_unicast_probe_tail(u, p);
   /* Doubling would stall for long when loss is heavy, and an announcement costs little. */
-  out->backoff = timeout + (takes_announcements(p) && awaits_ack(u, p) ? timeout / 3 : timeout);
+  bool is_urgent = !out->syncing && takes_announcements(p) && awaits_ack(u, p);
+  out->backoff = timeout + (is_urgent ? timeout / 3 : timeout);
   out->last_progress = now;
   arm_tail_timer(u, out, tail_timeout(u, p));
 }
