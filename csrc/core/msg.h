@@ -75,6 +75,7 @@ enum neap_mark {
   /* An unreliable unicast that overtakes the packets in a TCP send queue, as it overtakes the
    * messages in a pacer. */
   NEAP_EXPEDITED = 8192,
+  NEAP_LATER_FRAGMENT = 16384, /* A fragment other than the first. It needs a higher seqno. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */

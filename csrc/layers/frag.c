@@ -505,7 +505,7 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
     if (hdr.index) {
       neap_msg_set_to(fragment, m->to);
       fragment->flags = m->flags;
-      fragment->marks = m->marks;
+      fragment->marks = m->marks | NEAP_LATER_FRAGMENT;
     }
     uint32_t frag_len = last ? len - hdr.index * size : size;
     neap_msg_set_slice(fragment, slab, at + (size_t)hdr.index * size, frag_len);

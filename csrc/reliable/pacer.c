@@ -512,7 +512,7 @@ void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
 void neap_pacer_send_urgent(struct neap_pacer *p, struct neap_msg *m)
 {
   struct neap_batch batch = {0};
-  if (!p->paths || is_control(m)) {
+  if (!p->paths || (is_control(m) && !(m->marks & NEAP_LATER_FRAGMENT))) {
     neap_batch_push(&batch, m);
     neap_pacer_count(p, &batch);
     p->ops->transmit(p, &batch);

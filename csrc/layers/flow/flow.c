@@ -176,7 +176,7 @@ static void on_credit_request(struct neap_flow *f, struct flow_peer *c, uint64_t
   send_credit_msg(f, c, NEAP_FC_REPLENISH, missing - unapplied);
 }
 
-/* Records that nakack is buffering `bytes` of the peer's multicasts until a lost message arrives.
+/* Records that nakack or unicast is buffering `bytes` from the peer until a lost message arrives.
  * Returns credits for those bytes in advance, so that the loss does not block the sender. */
 static void on_backlog(struct neap_flow *f, struct flow_peer *c, uint64_t bytes)
 {

@@ -81,11 +81,11 @@ describe("a flush behind a transfer", function()
   end)
 
   describe("after the sender's crash", function()
-    local function start_forwarding(names)
+    local function start_forwarding(names, body)
       form(names, "vsync")
       g.sim:set { from = "ann", to = "cho", capacity = SLOW.capacity, queue = SLOW.queue }
       g.sim:cut { from = "bob", to = "cho" }
-      assert(g.bob:send(LARGE))
+      assert(g.bob:send(body or LARGE))
       g:run_until(function() return g.bodies.ann[1] end)
       g.sim:kill "bob"
       g:run_until(function() return g.ann.flush.forwarded > 0 end)
@@ -102,6 +102,15 @@ describe("a flush behind a transfer", function()
       assert_forwarded_once { "ann", "cho" }
       -- Sent in one burst, nearly all of its 766 fragments would overflow the link's queue.
       assert.is_true(g.ann.unicast.xmit_rsps_sent < 200, g.ann.unicast.xmit_rsps_sent)
+    end)
+
+    it("does not let a small last fragment overtake the others", function()
+      for size = 50000, 51200, 200 do -- The range covers the size of a fragment.
+        if size > 50000 then g:close() end
+        start_forwarding(THREE, LARGE:sub(1, size))
+        g:wait_idle { "ann", "cho" }
+        assert.equal(size, #(g.bodies.cho[1] or ""))
+      end
     end)
 
     it("does not forward it again when a join restarts the flush", function()
