@@ -182,6 +182,9 @@ static void on_backlog(struct neap_flow *f, struct flow_peer *c, uint64_t bytes)
 {
   if (!c->applied) c->applied = neap_byte_counter_new(&f->layer, c->peer);
   c->backlog = bytes;
+  /* Buffered bytes that were discarded, or that cost no credits, will never be counted as applied.
+   * An advance for them must not be deducted from later credits. */
+  c->replenished = neap_min(c->replenished, c->arrived + bytes);
   if (bytes > c->max_backlog) c->max_backlog = bytes;
   replenish(f, c);
 }

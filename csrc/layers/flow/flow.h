@@ -82,9 +82,9 @@ struct flow_peer {
   uint64_t last_applied;
   /* Total bytes received from the peer for which this member has returned credits. */
   uint64_t replenished;
-  /* Bytes of the peer's multicasts that nakack is buffering until a lost message arrives, and the
-   * highest value so far. mfc returns credits for these bytes in advance, so that a loss does not
-   * block the sender. Unused by ufc. */
+  /* Bytes from the peer that nakack or unicast is buffering until a lost message arrives, and the
+   * highest value so far. Credits for these bytes are returned in advance, so that a loss does not
+   * block the sender. */
   uint64_t backlog, max_backlog;
   /* A request for fewer than max_credits / 2 credits shows that the peer has a lower max_credits
    * than this member. This is the size of the last such request, or 0. Credits are returned as soon
@@ -127,8 +127,8 @@ void neap_flow_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
 /* The event callback of mfc and ufc. A view gives new members full credits, and a blocked send
  * starts the timer that requests credits. Credits that are due go back to a sender when the
- * application has processed its messages, or when nakack reports them as buffered behind a lost
- * message. mfc returns NEAP_STOP for that report; all other events return NEAP_PASS. */
+ * application has processed its messages, or when they are reported as buffered behind a lost
+ * message. That report returns NEAP_STOP; all other events return NEAP_PASS. */
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
 /* Handles a parameter change. Adds the change in max_credits to the credits for sending to each
  * member, and sends any replenishments that are due under the new values. */
