@@ -5,7 +5,7 @@
  * receivers once per SAMPLE_INTERVAL, by two measures:
  *
  *     path      the part of its congestion window that is in flight (loss, or a slow link), or
- *               else the multicasts that have not reached it. TCP allows only the latter.
+ *               else the multicasts that have not reached it.
  *     backlog   the multicasts that it has received but not applied (a gap, or a slow application)
  *
  * A receiver stands out if it is far worse than the median of the others. Equally slow receivers
@@ -103,13 +103,11 @@ static struct stream *find_outlier(
 
 static struct stream *find_worst_path(const struct nakack *n)
 {
-  if (!n->layer.stack->transport.over_streams) {
-    struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
-    /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
-    if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
-               s == find_outlier(n, recent_loss, 0, BACKLOG_FACTOR)))
-      return s;
-  }
+  struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
+  /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
+  if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
+             s == find_outlier(n, recent_loss, 0, BACKLOG_FACTOR)))
+    return s;
   /* A distant receiver is not to blame while much more data waits at another. */
   double max_backlog = 0;
   for (uint32_t i = 0; i < n->layer.view->count; i++)

@@ -164,7 +164,8 @@ struct stream {
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
    * It reveals lost messages that no later message follows. */
   uint64_t stability_high;
-  uint64_t stability_seen; /* win.high when the stability timer last started. */
+  /* They are requested at the time stability_due if win.high is then still stability_seen. */
+  uint64_t stability_seen, stability_due;
 };
 
 /* ---- Layer state ---- */

@@ -658,7 +658,23 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
 
 /* ---- Stability ---- */
 
-/* Fires about one xmit_interval after a stability round revealed missing messages, and schedules
+/* Returns how long a stream must stand still before a stability round counts as evidence of loss.
+ * Over TCP, the round overtakes seconds of queued data, of which a slow link delivers a frame only
+ * now and then. A Neap sender's announcements follow that data, and reveal any loss. */
+static uint64_t stability_delay(const struct nakack *n)
+{
+  enum { STREAM_INTERVALS = 16 }; /* By default, as long as failure detection waits for a frame. */
+  bool may_be_queued = n->layer.stack->transport.over_streams && n->all_neap;
+  return (may_be_queued ? STREAM_INTERVALS : 1) * n->repair.xmit_interval + NEAP_MS(1);
+}
+
+static void restart_stability_wait(const struct nakack *n, struct stream *s)
+{
+  s->stability_seen = s->win.high;
+  s->stability_due = neap_now(&n->layer) + stability_delay(n);
+}
+
+/* Fires stability_delay() after a stability round revealed missing messages, and schedules
  * NAKs for those that have still not arrived. An immediate NAK could request messages that are
  * merely waiting in this member's socket buffer. While new messages keep arriving, the rest may
  * still wait in the sender's pacer, so the NAKs are postponed again. */
@@ -668,24 +684,24 @@ void nakack_on_stability_timer(struct neap_layer *layer, struct neap_timer *time
   struct stream *s;
   neap_each_peer (layer, s) {
     if (!s->is_open || !neap_seqno_after(s->stability_high, s->win.hd)) continue;
-    if (s->stability_seen == s->win.high)
+    if (s->stability_seen != s->win.high) restart_stability_wait(n, s);
+    if (neap_now(layer) >= s->stability_due)
       nakack_learn_seqno(s, s->stability_high, false);
     else
-      neap_timer_start(layer, timer, n->repair.xmit_interval + NEAP_MS(1));
-    s->stability_seen = s->win.high;
+      neap_timer_reduce(layer, timer, s->stability_due - neap_now(layer));
   }
 }
 
 /* Records that `peer` has sent its multicasts up to `seqno`. Those that do not arrive within
- * xmit_interval are requested. */
+ * stability_delay() are requested. */
 static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint64_t seqno)
 {
   struct stream *s = stream_of(n, peer);
   if (!s || !s->is_open || s == n->own) return;
-  if (!neap_seqno_after(s->stability_high, s->win.hd)) s->stability_seen = s->win.high;
+  if (!neap_seqno_after(s->stability_high, s->win.hd)) restart_stability_wait(n, s);
   if (neap_seqno_after(seqno, s->stability_high)) s->stability_high = seqno;
   if (neap_seqno_after(s->stability_high, s->win.hd) && !n->receiver.stability_timer.armed)
-    neap_timer_start(&n->layer, &n->receiver.stability_timer, n->repair.xmit_interval + NEAP_MS(1));
+    neap_timer_start(&n->layer, &n->receiver.stability_timer, stability_delay(n));
 }
 
 /* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that
