@@ -121,6 +121,13 @@ enum neap_stream_event {
   NEAP_STREAM_ACCEPT_FAILED,
 };
 
+/* What has become of the bytes that were written to a stream. */
+enum neap_stream_output {
+  NEAP_OUTPUT_DELIVERED, /* None is on its way. Some may wait for a reader that has stopped. */
+  NEAP_OUTPUT_IN_FLIGHT,
+  NEAP_OUTPUT_STALLED, /* Two retransmissions in a row have had no answer, and TCP backs off. */
+};
+
 enum { NEAP_STREAM_PIECES = 256 }; /* Maximum number of pieces per stream_write. */
 
 /* Called from the event loop, never from a stream method. `data` is borrowed, and is empty unless
@@ -264,8 +271,10 @@ struct neap_world_class {
    * stayed unacknowledged for `timeout` ns. To use that time well, a connection with little data
    * in flight, such as heartbeats, backs off only after several retransmissions. */
   void (*stream_set_timeout)(struct neap_stream *stream, uint64_t timeout);
+  /* Returns the state of an established connection's output, and sets *rtt to TCP's estimate. */
+  enum neap_stream_output (*stream_output)(struct neap_stream *stream, uint64_t *rtt);
   /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
-   * input causes a reset. */
+   * input causes a reset or they are older than the stream's timeout. */
   void (*stream_close)(struct neap_stream *stream);
   /* Starts a query that is not running, and clears its results. */
   void (*dns_start)(struct neap_dns_query *query);

@@ -354,6 +354,7 @@ static const struct neap_world_class real_class = {
   .stream_connect = neap_real_stream_connect,
   .stream_write = neap_real_stream_write,
   .stream_set_timeout = neap_real_stream_set_timeout,
+  .stream_output = neap_real_stream_output,
   .stream_close = neap_real_stream_close,
   .dns_start = neap_real_dns_start,
   .dns_cancel = neap_real_dns_cancel,

@@ -209,6 +209,7 @@ int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *l
 uint32_t neap_real_stream_write(
   struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
 void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);
+enum neap_stream_output neap_real_stream_output(struct neap_stream *stream, uint64_t *rtt);
 void neap_real_stream_close(struct neap_stream *stream);
 
 #endif

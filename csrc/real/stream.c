@@ -249,6 +249,16 @@ void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
   setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
 }
 
+enum neap_stream_output neap_real_stream_output(struct neap_stream *stream, uint64_t *rtt)
+{
+  struct tcp_info info = {0};
+  socklen_t len = sizeof info;
+  getsockopt(((struct real_stream *)stream)->fd, IPPROTO_TCP, TCP_INFO, &info, &len);
+  *rtt = NEAP_US(info.tcpi_rtt);
+  if (info.tcpi_retransmits >= 2) return NEAP_OUTPUT_STALLED;
+  return info.tcpi_unacked ? NEAP_OUTPUT_IN_FLIGHT : NEAP_OUTPUT_DELIVERED;
+}
+
 void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
 {

@@ -417,6 +417,7 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
 uint32_t neap_sim_stream_write(
   struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
 void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);
+enum neap_stream_output neap_sim_stream_output(struct neap_stream *stream, uint64_t *rtt);
 void neap_sim_stream_close(struct neap_stream *stream);
 
 #endif

@@ -290,6 +290,7 @@ static const struct neap_world_class sim_class = {
   .stream_connect = neap_sim_stream_connect,
   .stream_write = neap_sim_stream_write,
   .stream_set_timeout = neap_sim_stream_set_timeout,
+  .stream_output = neap_sim_stream_output,
   .stream_close = neap_sim_stream_close,
   .dns_start = neap_sim_dns_start,
   .dns_cancel = neap_sim_dns_cancel,

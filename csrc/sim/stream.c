@@ -465,7 +465,19 @@ uint32_t neap_sim_stream_write(
 
 void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
 {
-  ((struct end *)stream)->timeout = timeout;
+  struct end *e = (struct end *)stream;
+  e->timeout = timeout;
+  if (e->retries && e->arrived.syn && e->connection->sim->world.now > e->sent_at + timeout)
+    abort_end(e, NEAP_TIMEOUT);
+}
+
+enum neap_stream_output neap_sim_stream_output(struct neap_stream *stream, uint64_t *rtt)
+{
+  const struct end *e = (struct end *)stream;
+  *rtt = 2 * config_of(e)->latency + config_of(e)->jitter;
+  /* `retries` includes the retransmission that has been scheduled. */
+  if (e->retries > 2) return NEAP_OUTPUT_STALLED;
+  return e->written.bytes > e->arrived.bytes ? NEAP_OUTPUT_IN_FLIGHT : NEAP_OUTPUT_DELIVERED;
 }
 
 void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,

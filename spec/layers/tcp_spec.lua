@@ -293,6 +293,54 @@ describe("tcp", function()
   end)
 end)
 
+describe("tcp after an outage", function()
+  -- TCP's own retransmissions would come after 1.4, 3 and 6.2 s.
+  for _, outage in ipairs { "1600ms", "3200ms", "5100ms" } do
+    it("resumes within half a second, after " .. outage, with_group(TWO, { seeds = 2 }, function(g)
+      g.sim:cut { from = "ann", to = "bob" }
+      g.sim:cut { from = "bob", to = "ann" }
+      flood(g, "ann", 100, 1000)
+      g:run(outage).sim:heal()
+      assert_received(g:run "500ms", "bob", 100, 1000)
+      assert.is_true(g:total("tcp", "rescues") > 0)
+      g:run("5s"):agree(TWO)
+      assert.equal(2, g:total("tcp", "open_connections"))
+    end))
+  end
+
+  it("keeps a connection that recovers by itself", with_group(TWO, {}, function(g)
+    g.sim:cut { from = "ann", to = "bob" }
+    flood(g, "ann", 100, 1000)
+    g:run("300ms").sim:heal()
+    assert_received(g:run "500ms", "bob", 100, 1000)
+    assert.equal(0, g:total("tcp", "rescues") + g:total("nakack", "xmit_rsps_sent"))
+  end))
+end)
+
+describe("tcp on a link of 1 Mbit/s", function()
+  local function assert_sent_once(g, size, seconds)
+    g:run(seconds .. "s")
+    assert_received(g, "bob", 1, size)
+    assert.equal(0, g:total("tcp", "send_dropped"))
+    assert.equal(0, g:total("nakack", "xmit_rsps_sent") + g:total("unicast", "xmit_rsps_sent"))
+  end
+
+  it("sends a unicast that exceeds send_queue once", with_group(TWO, { seeds = 1 }, function(g)
+    g.sim:set { capacity = "125kB" }
+    flood(g, "ann", 1, 12e6, "bob")
+    assert_sent_once(g, 12e6, 110)
+  end))
+
+  it("repeats no queued multicast that a stability round has overtaken",
+    with_group(THREE, { seeds = 1 }, function(g)
+      g.sim:set { from = "cho", to = "bob", capacity = "100kB" }
+      flood(g, "cho", 1, 6e6)
+      assert_sent_once(g, 6e6, 70)
+      assert.equal(1, #g.warnings)
+      assert.matches("bob holds back this member's multicasts: slow link", g.warnings[1])
+    end))
+end)
+
 describe("tcp with 100 silent hosts as seeds", function()
   -- Seeds are tried in the order of their addresses. `before` silent hosts precede the live one.
   local function new_group(latency, before)

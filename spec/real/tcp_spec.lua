@@ -123,6 +123,18 @@ describe("tcp on a real network #real #serial", function()
     assert.not_matches("out of order", group:await("bob", "received 3000 from ann"))
   end))
 
+  it("replaces a connection on which TCP backs off", on_hosts(function(group, net)
+    group:start "ann"
+    group:start "bob"
+    net:partition({ "ann" }, { "bob" })
+    group:flood("ann", 3000, 1000)
+    net:await(LIMIT, function() return group:eval("ann", "ch.tcp.open_connections") == "2" end,
+      "no second connection is tried")
+    net:heal()
+    assert.not_matches("out of order", group:await("bob", "received 3000 from ann"))
+    assert.equal("0", group:eval("ann", "ch.tcp.disconnects"))
+  end))
+
   it("closes connections that send garbage, in bounded memory", on_hosts(function(group, net)
     local greeting = [[bela\x29\x46\0\7\4\x0a\x09\x09\x09\x1e\x78]]
     group:start "ann"

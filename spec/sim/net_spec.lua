@@ -372,12 +372,12 @@ describe("a TCP connection with a window", function()
     assert.near(1 / 0.8, transfer(path, { "ann" }), 0.1)
   end)
 
-  it("continues after an outage, when its timeout expires", function()
+  it("continues after a short outage, when its timeout expires", function()
     local seconds = transfer({ capacity = "2MB", tcp_window = "100kB" }, { "ann" }, function(sim)
       sim:cut { from = "ann", to = "cho" }
-      sim:run "1s"
+      sim:run "300ms"
       sim:heal()
     end)
-    assert(seconds > 1 + 0.2 + 0.4 + 0.8 and seconds < 3, seconds)
+    assert(seconds > 1 + 0.2 + 0.4 and seconds < 2, seconds)
   end)
 end)

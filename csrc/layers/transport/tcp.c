@@ -16,9 +16,9 @@ static const struct neap_attr tcp_attrs[] = {
            "accepted one. A change applies to later connections."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
-    .doc = "Time after which a connection is replaced if the other host accepts none of its data "
-           "(TCP_USER_TIMEOUT). Without it, TCP would notice the end of an outage only minutes "
-           "later. A change applies to later connections."},
+    .doc = "Time after which a connection is closed if the other host accepts none of its data "
+           "(TCP_USER_TIMEOUT). A connection to a Neap member is replaced sooner if TCP backs off "
+           "and a new one succeeds. A change applies to later connections."},
   {NEAP_PARAM, "idle_timeout", AT(idle_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time without packets after which a connection to a non-member is closed."},
@@ -48,6 +48,8 @@ static const struct neap_attr tcp_attrs[] = {
     .doc = "Number of failed attempts to accept a connection, usually for lack of descriptors."},
   {NEAP_COUNTER, "disconnects", AT(disconnects), "connections",
     .doc = "Number of working connections that ended without a close frame."},
+  {NEAP_COUNTER, "rescues", AT(rescues), "connections",
+    .doc = "Number of connections that replaced one on which TCP was backing off."},
   {NEAP_COUNTER, "reaped", AT(reaped), "connections",
     .doc = "Number of connections closed after `idle_timeout`."},
   {NEAP_COUNTER, "rejected_greeting", AT(rejected[TCP_BAD_GREETING]), "connections",

@@ -24,6 +24,11 @@
  *
  * The first two states end after connect_timeout, and so does a spare that stays silent that long.
  *
+ * TCP doubles its pause after each loss, so it notices the end of an outage late, and under heavy
+ * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
+ * therefore "stalled" once TCP backs off. It then keeps its frames, and tries a new "rescue"
+ * connection several times a second. The first connection to work, old or new, becomes active.
+ *
  * Anyone can greet with any address, so an accepted connection belongs to no route until
  * neap_transport_receive() has accepted a packet from it. Until then, it is sent only the sealer's
  * answers to its own packets. It then replaces the active connection (2), because its member may
@@ -112,6 +117,7 @@ struct tcp_route {
   struct neap_link queued; /* Node in tcp.connect_queue, or unlinked. */
   struct neap_addr addr;
   struct tcp_connection *active, *spare; /* Owned, or NULL. A spare requires an active one. */
+  struct tcp_connection *rescue;         /* Owned, or NULL. It is connecting. */
   struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
   uint32_t first, end, capacity;
   uint32_t written; /* Bytes of the first frame, with its prefix, that have been written. */
@@ -119,11 +125,14 @@ struct tcp_route {
   uint64_t queued_bytes, dropped;
   uint64_t used_at;       /* Time of the last packet in either direction. */
   uint64_t blocked_since; /* Time of the last write; valid while `active` is blocked. */
-  uint32_t failures;      /* Consecutive connections that ended without a valid packet. */
+  uint32_t failures;      /* Consecutive connections that ended without having worked. */
   uint64_t retry_at;      /* Earliest time for the next connect. */
   struct neap_timer retry_timer;
+  struct neap_timer stall_timer; /* Runs while written bytes are on their way, or if is_stalled. */
+  uint64_t rtt;                  /* TCP's estimate when that timer last expired, or 0. */
+  bool is_stalled;
   int error; /* The errno value of the last connect, or 0 once there is a connection. */
-  uint64_t failing_since; /* Valid while there is an error. */
+  uint64_t failing_since; /* Valid while there is an error or a stall. */
   bool warned;            /* The application knows of the error. */
   bool has_connected;     /* A connect has succeeded. */
 };
@@ -134,7 +143,7 @@ struct tcp {
   /* Parameters and metrics, described in tcp_attrs. */
   uint64_t connect_timeout, stall_timeout, idle_timeout, send_queue, max_frame;
   uint64_t open_connections, unidentified_connections, queued_bytes;
-  uint64_t connects, accepts, connect_failures, accept_failures, disconnects, reaped;
+  uint64_t connects, accepts, connect_failures, accept_failures, disconnects, rescues, reaped;
   uint64_t packets_sent, packets_received, bytes_sent, bytes_received;
   uint64_t send_blocked, send_dropped, dropped_unreachable;
   uint64_t rejected[TCP_FAULTS];
@@ -172,6 +181,8 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
 void tcp_flush(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
+bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r);
+void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);
 void tcp_on_queue_timer(struct neap_layer *layer, struct neap_timer *timer);
@@ -194,6 +205,7 @@ void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8
 void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet);
 void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer, bool background);
 void tcp_connect(struct tcp *tcp, struct tcp_route *r);
+void tcp_connect_rescue(struct tcp *tcp, struct tcp_route *r);
 void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c);
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error);
 void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault);

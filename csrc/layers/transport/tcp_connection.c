@@ -98,12 +98,13 @@ static bool evict_unidentified(struct tcp *tcp)
   return true;
 }
 
-/* Closes `c`, which is connecting, and calls tcp_route_on_connect_failed(). */
+/* Closes the connecting `c`, and calls tcp_route_on_connect_failed() unless it is a rescue. */
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
+  bool is_rescue = c == r->rescue;
   tcp_close_connection(tcp, c);
-  tcp_route_on_connect_failed(tcp, r, error);
+  if (!is_rescue) tcp_route_on_connect_failed(tcp, r, error);
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -330,28 +331,47 @@ static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream
   return c;
 }
 
-/* Starts a connect and makes it the active connection of `r`. If that fails at once, calls
- * tcp_route_on_connect_failed(). */
-void tcp_connect(struct tcp *tcp, struct tcp_route *r)
+/* Starts a connect to the address of `r`. Returns NULL and sets *error if that fails at once. */
+static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r, int *error)
 {
   struct neap_stream *stream;
   struct neap_error err = {""};
   while (tcp_world(tcp)->stream_connect(
     &tcp->t.layer, &tcp->t.local_addr, &r->addr, tcp_on_stream, &stream, &err)) {
-    int error = errno;
-    if (error == EMFILE && evict_unidentified(tcp)) continue;
-    tcp_route_on_connect_failed(tcp, r, error);
-    return;
+    *error = errno;
+    if (*error != EMFILE || !evict_unidentified(tcp)) return NULL;
   }
   struct tcp_connection *c = connection_new(tcp, stream);
   c->state = TCP_CONNECTING;
   c->addr = r->addr;
   c->outgoing = true;
-  tcp_route_activate(tcp, r, c);
+  c->route = r;
+  return c;
+}
+
+/* Starts a connect and makes it the active connection of `r`. If that fails at once, calls
+ * tcp_route_on_connect_failed(). */
+void tcp_connect(struct tcp *tcp, struct tcp_route *r)
+{
+  int error = 0;
+  struct tcp_connection *c = start_connect(tcp, r, &error);
+  if (c)
+    tcp_route_activate(tcp, r, c);
+  else
+    tcp_route_on_connect_failed(tcp, r, error);
+}
+
+/* Starts the rescue connection of `r`, which has none. A failure is ignored. */
+void tcp_connect_rescue(struct tcp *tcp, struct tcp_route *r)
+{
+  int error;
+  r->rescue = start_connect(tcp, r, &error);
 }
 
 static void on_connected(struct tcp *tcp, struct tcp_connection *c)
 {
+  struct tcp_route *r = c->route;
+  if (c == r->rescue && !tcp_route_accept_rescue(tcp, r)) return;
   struct neap_writer w = {c->greeting, c->greeting + sizeof c->greeting, false};
   neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);
   /* The send buffer of a new connection is empty, so the greeting fits. */
@@ -363,7 +383,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   c->state = TCP_ESTABLISHED;
   c->opened_at = neap_now(&tcp->t.layer);
   tcp->connects++;
-  tcp_route_on_writable(tcp, c->route);
+  tcp_route_on_established(tcp, r);
 }
 
 static void on_accepted(struct tcp *tcp, struct neap_stream *stream)

@@ -1,4 +1,4 @@
-/* The routes of tcp: a queue of frames and up to two connections per address; see tcp.h. */
+/* The routes of tcp: the queue of frames and the connections of each address; see tcp.h. */
 
 #include "layers/transport/tcp.h"
 
@@ -28,6 +28,9 @@ enum {
 /* The time for a connect to a seed while others wait. It lets one discovery round try all seeds,
  * and doubles with each failure, so that a distant seed is reached in the end. */
 #define SEED_CONNECT_TIME NEAP_MS(50)
+/* A stalled route tries a new connection after this time plus a round trip. It is the shortest
+ * retransmission timeout of Linux. */
+#define RESCUE_INTERVAL NEAP_MS(200)
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
 
@@ -64,6 +67,8 @@ static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
   mark_dirty((struct tcp *)layer, NEAP_CONTAINER_OF(timer, struct tcp_route, retry_timer));
 }
 
+static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer);
+
 /* Returns the route to `addr`, creating it if necessary. Returns NULL if the table is full. */
 static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
 {
@@ -76,6 +81,7 @@ static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
   neap_link_init(&r->queued);
   neap_link_insert_before(&tcp->routes, &r->link);
   neap_timer_init_background(&tcp->t.layer, &r->retry_timer, on_retry_timer);
+  neap_timer_init_background(&tcp->t.layer, &r->stall_timer, on_stall_timer);
   tcp->route_count++;
   return r;
 }
@@ -93,9 +99,11 @@ static void pop_frame(struct tcp *tcp, struct tcp_route *r)
 
 static void route_free(struct tcp *tcp, struct tcp_route *r)
 {
+  if (r->rescue) tcp_close_connection(tcp, r->rescue);
   while (r->active) tcp_close_connection(tcp, r->active);
   while (r->end) pop_frame(tcp, r);
   neap_timer_stop(&r->retry_timer);
+  neap_timer_stop(&r->stall_timer);
   neap_link_remove(&r->dirty);
   neap_link_remove(&r->queued);
   neap_link_remove(&r->link);
@@ -138,9 +146,19 @@ static void limit_accepted_nonmembers(struct tcp *tcp, const struct tcp_route *k
 
 /* ---- Output ---- */
 
+static bool is_connected(const struct tcp_route *r)
+{
+  return r->active && r->active->state == TCP_ESTABLISHED;
+}
+
 static bool is_writable(const struct tcp_route *r)
 {
-  return r->active && r->active->state == TCP_ESTABLISHED && !r->active->blocked;
+  return is_connected(r) && !r->active->blocked && !r->is_stalled;
+}
+
+static void start_stall_timer(struct tcp *tcp, struct tcp_route *r)
+{
+  neap_timer_start(&tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + r->rtt);
 }
 
 /* Returns the virtual start time of a new frame of `len` bytes, and charges it to its lane. It is
@@ -253,6 +271,7 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
     tcp->send_blocked++;
   }
   advance(tcp, r, written);
+  if (!r->stall_timer.armed) start_stall_timer(tcp, r);
 }
 
 /* Frees all routes and their connections, after writing the frames that need not wait. */
@@ -323,7 +342,9 @@ static void flush_route(struct tcp *tcp, struct tcp_route *r)
   if (!r->active && now >= r->retry_at) connect_or_queue(tcp, r);
   while (r->end && is_writable(r)) write_frames(tcp, r);
   if (!r->end || !neap_list_empty(&r->queued)) return;
-  if (r->active && r->active->state == TCP_ESTABLISHED) return;
+  if (r->is_stalled && is_connected(r) && has_foreground_frame(r))
+    neap_timer_promote(&r->stall_timer);
+  if (is_connected(r)) return;
   if (!r->active) neap_timer_reduce(&tcp->t.layer, &r->retry_timer, r->retry_at - now);
   if (has_foreground_frame(r)) neap_timer_promote(r->active ? &r->active->timer : &r->retry_timer);
 }
@@ -340,6 +361,66 @@ void tcp_flush(struct neap_transport *t)
     flush_route(tcp, r);
   }
   serve_connect_queue(tcp);
+}
+
+/* ---- Stalls ---- */
+
+static void end_stall(struct tcp *tcp, struct tcp_route *r)
+{
+  r->is_stalled = false;
+  if (r->rescue) tcp_close_connection(tcp, r->rescue);
+  mark_dirty(tcp, r);
+}
+
+/* Returns the state of the route's output. A stall outlasts the connection on which it began. */
+static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route *r)
+{
+  if (is_connected(r)) return tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
+  return r->is_stalled ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
+}
+
+static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct tcp *tcp = (struct tcp *)layer;
+  struct tcp_route *r = NEAP_CONTAINER_OF(timer, struct tcp_route, stall_timer);
+  enum neap_stream_output output = examine_output(tcp, r);
+  struct neap_peer *member = output == NEAP_OUTPUT_STALLED ? tcp_member_at(tcp, &r->addr) : NULL;
+  if (output != NEAP_OUTPUT_DELIVERED) start_stall_timer(tcp, r);
+  if (member && neap_peer_is_neap(member)) { /* JGroups may refuse a second connection. */
+    if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
+    r->is_stalled = true;
+    if (r->rescue) tcp_close_connection(tcp, r->rescue);
+    tcp_connect_rescue(tcp, r);
+    mark_dirty(tcp, r);
+  } else if (r->is_stalled) {
+    end_stall(tcp, r);
+  }
+}
+
+/* Closes the active connection if it is stalled. Its bytes will be repaired on another, so TCP
+ * must not go on sending them. */
+static void abandon_stalled(struct tcp *tcp, struct tcp_route *r)
+{
+  if (!r->is_stalled || !is_connected(r) || examine_output(tcp, r) != NEAP_OUTPUT_STALLED) return;
+  tcp_world(tcp)->stream_set_timeout(r->active->stream, NEAP_MS(1));
+  tcp_close_connection(tcp, r->active);
+}
+
+/* Makes the rescue connection of `r`, which has just connected, the active one. Returns false,
+ * after closing it, if the stall is over. */
+bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r)
+{
+  struct tcp_connection *c = r->rescue;
+  if (examine_output(tcp, r) != NEAP_OUTPUT_STALLED) {
+    end_stall(tcp, r);
+    return false;
+  }
+  if (r->spare) tcp_close_connection(tcp, r->spare);
+  abandon_stalled(tcp, r);
+  r->rescue = NULL;
+  tcp_route_activate(tcp, r, c);
+  tcp->rescues++;
+  return true;
 }
 
 /* ---- Choosing the connection ---- */
@@ -413,6 +494,8 @@ bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c)
   }
   neap_timer_stop(&c->timer);
   if (r->spare) tcp_close_connection(tcp, r->spare);
+  abandon_stalled(tcp, r);
+  if (r->is_stalled) end_stall(tcp, r);
   r->used_at = neap_now(&tcp->t.layer);
   c->needs_address_check = needs_address_check(tcp, r, c);
   if (keeps_active(tcp, r, c))
@@ -460,22 +543,48 @@ void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
   flush_route(tcp, r);
 }
 
+/* Called when the active connection of `r` has connected. */
+void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r)
+{
+  if (r->is_stalled) end_stall(tcp, r);
+  tcp_route_on_writable(tcp, r);
+}
+
+static uint64_t next_backoff(const struct tcp_route *r)
+{
+  return neap_min(MIN_BACKOFF << neap_min(r->failures, 16), MAX_BACKOFF);
+}
+
 static void back_off(struct tcp *tcp, struct tcp_route *r)
 {
-  uint64_t delay = MIN_BACKOFF << neap_min(r->failures++, 16);
-  r->retry_at = neap_now(&tcp->t.layer) + neap_min(delay, MAX_BACKOFF);
+  r->retry_at = neap_now(&tcp->t.layer) + next_backoff(r);
+  r->failures++;
+}
+
+/* True if the next connect need not wait after `c`. A member that only receives sends nothing for
+ * long, so a connection to it need only have lasted. */
+static bool has_worked(const struct tcp *tcp, const struct tcp_connection *c)
+{
+  if (c->has_valid_packet) return true;
+  return c->state == TCP_ESTABLISHED && tcp_member_at(tcp, &c->addr) &&
+         neap_now(&tcp->t.layer) - c->opened_at >= next_backoff(c->route);
 }
 
 /* Removes `c`, which is being closed, from its route. */
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
+  if (c == r->rescue) {
+    r->rescue = NULL;
+    return;
+  }
   if (c == r->active) {
     r->active = r->spare;
     r->written = 0;
     if (r->active) neap_timer_stop(&r->active->timer);
-    if (c->has_valid_packet) r->retry_at = r->failures = 0;
-    if (!c->has_valid_packet && c->state == TCP_ESTABLISHED) {
+    if (has_worked(tcp, c)) {
+      r->retry_at = r->failures = 0;
+    } else if (c->state == TCP_ESTABLISHED) {
       clear_error(r);
       back_off(tcp, r);
     }
@@ -516,7 +625,7 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
 /* Records that a connect has failed with the errno value `error`, and drops the queued frames. */
 void tcp_route_on_connect_failed(struct tcp *tcp, struct tcp_route *r, int error)
 {
-  if (!r->error) r->failing_since = neap_now(&tcp->t.layer);
+  if (!r->error && !r->is_stalled) r->failing_since = neap_now(&tcp->t.layer);
   r->error = error;
   neap_link_remove(&r->queued);
   tcp->connect_failures++;
@@ -586,7 +695,8 @@ void tcp_check_routes(const struct tcp *tcp)
   for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
     const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
     bytes += r->queued_bytes;
-    connections += (uint64_t)(r->active != NULL) + (r->spare != NULL);
+    connections += (uint64_t)(r->active != NULL) + (r->spare != NULL) + (r->rescue != NULL);
+    NEAP_ASSERT(r->is_stalled ? r->stall_timer.armed : !r->rescue);
     NEAP_ASSERT(!r->written || (r->active && r->end));
     NEAP_ASSERT(!r->active || (r->active->route == r && r->active->state != TCP_UNIDENTIFIED));
     NEAP_ASSERT(!r->spare || (r->active && r->spare->route == r && r->spare->timer.armed));
