@@ -144,6 +144,14 @@ static inline uint64_t neap_pacer_size(uint64_t bytes, uint64_t count)
   return bytes + header_bytes * count;
 }
 
+/* Returns the default limit on the bytes in flight to receivers that can buffer `capacity` bytes.
+ * Over TCP, retransmissions are too rare to need a short queue. */
+static inline uint64_t neap_pacer_auto_window(const struct neap_layer *layer, uint64_t capacity)
+{
+  bool is_capped = !layer->stack->transport.over_streams && capacity > NEAP_MAX_AUTO_IN_FLIGHT;
+  return is_capped ? NEAP_MAX_AUTO_IN_FLIGHT : capacity;
+}
+
 /* Returns true if new messages or retransmissions are waiting. */
 static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
 {

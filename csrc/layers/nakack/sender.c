@@ -106,7 +106,7 @@ void nakack_update_limits(struct nakack *n)
   if (min_capacity == UINT64_MAX || n->layer.stack->transport.over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
   n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : NEAP_AUTO_WINDOW_BYTES;
-  min_capacity = neap_min(min_capacity, NEAP_MAX_AUTO_IN_FLIGHT);
+  min_capacity = neap_pacer_auto_window(&n->layer, min_capacity);
   uint64_t max_in_flight =
     n->params.max_in_flight_bytes ? n->params.max_in_flight_bytes : min_capacity;
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, max_in_flight);

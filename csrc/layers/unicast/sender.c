@@ -43,7 +43,7 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
   bool is_paced = takes_announcements(p) && !p->peer->self;
-  uint64_t max_window = neap_min(neap_window_auto(&u->layer), NEAP_MAX_AUTO_IN_FLIGHT);
+  uint64_t max_window = neap_pacer_auto_window(&u->layer, neap_window_auto(&u->layer));
   if (u->params.window_bytes) /* The user has chosen how much the receiver must take. */
     max_window = 2 * neap_pacer_size(u->params.window_bytes, u->params.window_messages);
   if (!is_paced) max_window = max_bytes(u, p);
