@@ -395,6 +395,9 @@ bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
   /* What is buffered behind a gap is passed up all at once, so it must fit too. */
   if (neap_repair_has_space(r, seqno == g->window->hd + 1 ? 0 : g->window->bytes)) return false;
   r->dropped_backpressure++;
+  g->max_outstanding = neap_min(g->max_outstanding, MIN_OUTSTANDING);
+  /* At the sender, repairs that will be dropped delay the one that fills the gap. */
+  if (!neap_seqno_after(seqno, g->highest_requested)) g->max_outstanding -= g->max_outstanding / 2;
   if (!neap_gaps_are_suspended(g)) neap_link_insert_before(&r->suspended, &g->suspended);
   start_backpressure_timer(r);
   return true;
@@ -405,7 +408,6 @@ void neap_repair_resume(struct neap_repair *r)
   while (!neap_list_empty(&r->suspended) && neap_repair_has_space(r, 0)) {
     struct neap_gaps *g = NEAP_CONTAINER_OF(r->suspended.next, struct neap_gaps, suspended);
     neap_link_remove(&g->suspended);
-    g->max_outstanding = MIN_OUTSTANDING;
     if (r->xmit_interval) neap_gaps_request(g);
   }
 }

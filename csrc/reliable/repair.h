@@ -29,7 +29,8 @@
  * requested is repaired by multicast.
  *
  * While the application's queue is full, a receiver drops new messages and suspends its NAKs
- * (backpressure). Once there is space, it requests a few messages, and more as these are accepted.
+ * (backpressure). Once there is space, it requests a few messages: more as these are accepted,
+ * and fewer as they are dropped.
  *
  * A JGroups sender answers every NAK in full and has no pacer. It is therefore asked for each gap
  * once per retry interval, and for a limited number of messages (compare RFC 6937).

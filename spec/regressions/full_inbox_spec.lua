@@ -24,6 +24,23 @@ describe("a full inbox", function()
       assert.is_true(g.ann[layer].xmit_rsps_sent < 5 * 2000, g.ann[layer].xmit_rsps_sent)
     end)
 
+    it("asks " .. layer .. " for fewer messages while it drops the repairs", function()
+      local received = 0
+      local g = group.new { names = { "ann", "bob" }, message = function(_, name)
+        if name ~= "bob" then return end
+        received = received + 1
+        neap.sleep "50ms"
+      end }
+      g.bob[PRIVATE].pointer.rx_limit = 2000
+      for _ = 1, 100 do
+        g.ann:send(("x"):rep(1000), case.options)
+        g.sim:run "1ms"
+      end
+      g.sim:run "6s"
+      assert.equal(100, received)
+      assert.is_true(g.ann[layer].xmit_rsps_sent < 5 * 100, g.ann[layer].xmit_rsps_sent)
+    end)
+
     it("does not repeat the NAKs of " .. layer .. " while it has no space", function()
       local g = group.new { names = { "ann", "bob" }, message = function(_, name)
         if name == "bob" then neap.sleep "10s" end
