@@ -308,6 +308,14 @@ describe("tcp after an outage", function()
     end))
   end
 
+  it("does not wait for TCP to repeat a lost SYN", with_group(TWO, {}, function(g)
+    g.sim:cut { from = "ann", to = "bob" }
+    reset_all(g, TWO)
+    flood(g, "ann", 100, 1000)
+    g:run("100ms").sim:heal()
+    assert_received(g:run "300ms", "bob", 100, 1000)
+  end))
+
   it("keeps a connection that recovers by itself", with_group(TWO, {}, function(g)
     g.sim:cut { from = "ann", to = "bob" }
     flood(g, "ann", 100, 1000)

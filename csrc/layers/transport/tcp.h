@@ -26,8 +26,8 @@
  *
  * TCP doubles its pause after each loss, so it notices the end of an outage late, and under heavy
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
- * therefore "stalled" once TCP backs off. It then keeps its frames, and tries a new "rescue"
- * connection several times a second. The first connection to work, old or new, becomes active.
+ * therefore "stalled" once TCP backs off or a connect is overdue. It then keeps its frames, and
+ * tries a new "rescue" connection several times a second. The first to work becomes active.
  *
  * Anyone can greet with any address, so an accepted connection belongs to no route until
  * neap_transport_receive() has accepted a packet from it. Until then, it is sent only the sealer's
@@ -128,7 +128,7 @@ struct tcp_route {
   uint32_t failures;      /* Consecutive connections that ended without having worked. */
   uint64_t retry_at;      /* Earliest time for the next connect. */
   struct neap_timer retry_timer;
-  struct neap_timer stall_timer; /* Runs while written bytes are on their way, or if is_stalled. */
+  struct neap_timer stall_timer; /* Runs while a SYN or data is on its way, or if is_stalled. */
   uint64_t rtt;                  /* TCP's estimate when that timer last expired, or 0. */
   bool is_stalled;
   int error; /* The errno value of the last connect, or 0 once there is a connection. */

@@ -298,10 +298,12 @@ static bool expects_member(const struct tcp *tcp, const struct tcp_route *r)
 
 static void connect_or_queue(struct tcp *tcp, struct tcp_route *r)
 {
-  if (expects_member(tcp, r))
+  if (expects_member(tcp, r)) {
     tcp_connect(tcp, r);
-  else if (neap_list_empty(&r->queued))
+    if (!r->is_stalled) start_stall_timer(tcp, r);
+  } else if (neap_list_empty(&r->queued)) {
     neap_link_insert_before(&tcp->connect_queue, &r->queued);
+  }
 }
 
 /* Starts the connects from the queue for which there is room. */
@@ -372,11 +374,12 @@ static void end_stall(struct tcp *tcp, struct tcp_route *r)
   mark_dirty(tcp, r);
 }
 
-/* Returns the state of the route's output. A stall outlasts the connection on which it began. */
+/* Returns the state of the route's output. A connect that is still running has probably lost its
+ * SYN, which TCP repeats only after a second. A stall outlasts the connection on which it began. */
 static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route *r)
 {
   if (is_connected(r)) return tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
-  return r->is_stalled ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
+  return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
 }
 
 static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
