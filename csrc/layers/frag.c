@@ -856,24 +856,31 @@ static const struct neap_op frag_ops[] = {
   {0},
 };
 
+static void check_fragments(const struct frag *f, const struct partial *t)
+{
+  uint64_t bytes = 0, index = t->count;
+  uint32_t received = 0;
+  for (const struct neap_msg *m = t->frags; m; m = m->next, received++) {
+    NEAP_ASSERT(header_of(f, m).index < index);
+    index = header_of(f, m).index;
+    bytes += m->len;
+  }
+  NEAP_ASSERT(bytes == t->bytes && received == (t->delivered ? 0 : t->received));
+}
+
 static void frag_check(const struct neap_layer *layer)
 {
+  /* A longer list is not checked in every turn, because that would take quadratic time. */
+  enum { FRAGMENTS_PER_TURN = 256 };
   const struct frag *f = (const struct frag *)layer;
   uint64_t partials = 0, bytes = 0, entries = 0;
   for (const struct neap_link *l = f->in_use.next; l != &f->in_use; l = l->next) {
     const struct partial *t = NEAP_CONTAINER_OF(l, const struct partial, link);
-    uint64_t frag_bytes = 0, index = t->count;
-    uint32_t received = 0;
-    for (const struct neap_msg *m = t->frags; m; m = m->next, received++) {
-      NEAP_ASSERT(header_of(f, m).index < index);
-      index = header_of(f, m).index;
-      frag_bytes += m->len;
-    }
-    NEAP_ASSERT(frag_bytes == t->bytes && t->bytes <= t->peer->bytes && t->peer->entries);
-    NEAP_ASSERT(
-      t->delivered ? !received && t->tagged : received == t->received && received < t->count);
+    if (layer->stack->turns % (1 + t->received / FRAGMENTS_PER_TURN) == 0) check_fragments(f, t);
+    NEAP_ASSERT(t->bytes <= t->peer->bytes && t->peer->entries);
+    NEAP_ASSERT(t->delivered ? !t->frags && t->tagged : t->received < t->count);
     partials += !t->delivered;
-    bytes += frag_bytes;
+    bytes += t->bytes;
     entries++;
   }
   NEAP_ASSERT(partials == f->partials && bytes == f->partial_bytes && entries == f->entries);
