@@ -13,6 +13,8 @@
  * overflows short queues. */
 #define PACING_GAIN 1.1
 #define SHORT_RTT NEAP_MS(10) /* Above a typical scheduler time slice. */
+/* Bounds the effect of a rate that was derived from a stalled receiver. */
+#define MAX_PACKET_TIME NEAP_S(1)
 /* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
  * and thus the time to resume after an outage. Each path adds to the timeout, because receivers
  * delay their reports by different amounts. */
@@ -35,8 +37,6 @@ enum {
   SILENT_TIMEOUTS = 4,
   /* A lossy one must also miss this many probes, as one in 1,000 does at 50 % loss both ways. */
   SILENT_PROBES = 24,
-  /* At 50 % loss in both directions, one in four requests is answered. */
-  MAX_RETRIES_PER_RTT = 4,
   PACKETS_PER_RETRY = 4, /* Per receiver. Retries then take under a tenth of the bandwidth. */
   /* Unanswered probes are at least this fraction of the time waited apart. Doubling would stall for
    * long when loss is heavy or comes in bursts. */
@@ -76,11 +76,16 @@ static uint64_t packet_size(const struct neap_pacer *p)
                                                 : DEFAULT_PACKET_SIZE;
 }
 
+static uint64_t counted_packet_size(const struct neap_pacer *p)
+{
+  return neap_min(packet_size(p), NEAP_MAX_COUNTED_PACKET);
+}
+
 /* ---- Paths ---- */
 
 static uint64_t preferred_probe_step(const struct neap_pacer *p)
 {
-  return PACKETS_PER_REPORT * packet_size(p) * p->path_count;
+  return PACKETS_PER_REPORT * counted_packet_size(p) * p->path_count;
 }
 
 /* Returns the bytes that may be in flight on `path`. If that is more than its congestion window,
@@ -89,16 +94,26 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
 static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
-  uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * packet_size(p);
-  if (path->recent_rtt > BURST_TIME) min_flight = neap_max(min_flight, preferred_probe_step(p));
+  uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
+  /* Of many reports, one is often lost. The next probe must then leave before the window closes. */
+  uint64_t steps =
+    p->path_count > 1 && neap_congestion_random_loss(&path->congestion) > 0.01 ? 3 : 1;
+  if (path->recent_rtt > BURST_TIME)
+    min_flight = neap_max(min_flight, steps * preferred_probe_step(p));
   return neap_min(neap_max(path->congestion.window, min_flight), p->max_window);
+}
+
+/* True if the path has much random loss, or has loss that is not explained yet. */
+static bool may_lose_probes(const struct neap_congestion *c)
+{
+  return !c->capacity ? neap_congestion_is_lossy(c) : neap_congestion_random_loss(c) > 0.1;
 }
 
 /* True if the receiver has left probes unanswered for so long that it may be dead. */
 static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
-  if (neap_congestion_is_lossy(&path->congestion) && path->unanswered < SILENT_PROBES) return false;
+  if (path->unanswered < SILENT_PROBES && may_lose_probes(&path->congestion)) return false;
   return waited > SILENT_TIME &&
          waited > SILENT_TIME + SILENT_TIMEOUTS * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
 }
@@ -113,10 +128,14 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   }
   p->window = neap_min(p->window, window);
   p->rtt = neap_max(p->rtt, path->recent_rtt);
-  double delivered =
-    1 - neap_congestion_random_loss(&path->congestion); /* Reports are assumed to fare the same. */
-  p->answer_rate = fmin(p->answer_rate, delivered * delivered);
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
+  p->rate_window = neap_min(p->rate_window, window);
+  if (p->mode == NEAP_CONGESTION_OFF) return;
+  p->rate_window = neap_min(p->rate_window, path->congestion.window);
+  p->is_testing |= path->congestion.is_testing;
+  /* Reports are assumed to be lost as often as data. */
+  double delivered = 1 - neap_congestion_random_loss(&path->congestion);
+  p->answer_rate = fmin(p->answer_rate, delivered * delivered);
   /* On a short path, an RTT far above the base comes from a queue that can absorb bursts. */
   uint64_t rtt =
     neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * path->congestion.base_rtt));
@@ -125,7 +144,7 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
     window = path->congestion.window;
     rtt = path->recent_rtt;
   }
-  if (rtt <= BURST_TIME || p->mode == NEAP_CONGESTION_OFF) return;
+  if (rtt <= BURST_TIME) return;
   double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
   if (ns_per_byte > p->ns_per_byte) p->ns_per_byte = ns_per_byte;
 }
@@ -137,7 +156,8 @@ static void follow_paths(struct neap_pacer *p)
   p->slowest = NULL;
   p->edge = UINT64_MAX;
   p->cleared = p->sent;
-  p->window = p->max_window;
+  p->window = p->rate_window = p->max_window;
+  p->is_testing = false;
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
   p->ns_per_byte = 0;
@@ -156,8 +176,12 @@ static void follow_paths(struct neap_pacer *p)
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
   p->max_probe_step = neap_min(p->window / 2, p->max_window / 4) + 1;
-  uint64_t step = (uint64_t)((double)(p->window / probes) * p->answer_rate);
-  p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
+  uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
+  uint64_t min_step = preferred_probe_step(p);
+  if (p->is_testing) /* A test needs a report in every round. */
+    min_step =
+      neap_min(min_step, neap_max(p->rate_window, PACKETS_PER_REPORT * counted_packet_size(p)));
+  p->probe_step = neap_min(neap_max(step, min_step), p->max_probe_step);
 }
 
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
@@ -182,45 +206,51 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
 
 bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
 {
-  if (m->len < sizeof *probe) return false;
-  struct neap_reader r = {.at = m->body, .end = m->body + m->len};
-  probe->time = neap_read_u64(&r);
-  probe->sent = neap_read_u64(&r);
-  probe->common = neap_read_u64(&r);
-  probe->rtt = neap_read_u64(&r);
-  probe->repairs = neap_read_u64(&r);
-  probe->is_late = neap_read_u64(&r);
-  probe->received = neap_read_u64(&r);
-  return true;
+  struct neap_reader r = neap_reader_of(m->body, m->len);
+  probe->time = neap_read_clong(&r);
+  probe->sent = neap_read_clong(&r);
+  probe->common = neap_read_clong(&r);
+  probe->rtt = neap_read_clong(&r);
+  probe->repairs = neap_read_clong(&r);
+  probe->is_late = neap_read_clong(&r);
+  probe->lateness = neap_read_clong(&r);
+  probe->received = neap_read_clong(&r);
+  return !r.fault;
 }
 
 void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
 {
-  uint8_t body[sizeof *probe];
+  uint8_t body[sizeof *probe / 8 * 9];
   struct neap_writer w = {body, body + sizeof body, false};
-  neap_write_u64(&w, probe->time);
-  neap_write_u64(&w, probe->sent);
-  neap_write_u64(&w, probe->common);
-  neap_write_u64(&w, probe->rtt);
-  neap_write_u64(&w, probe->repairs);
-  neap_write_u64(&w, probe->is_late);
-  neap_write_u64(&w, probe->received);
-  neap_msg_init_body(m, body, sizeof body);
+  neap_write_clong(&w, probe->time);
+  neap_write_clong(&w, probe->sent);
+  neap_write_clong(&w, probe->common);
+  neap_write_clong(&w, probe->rtt);
+  neap_write_clong(&w, probe->repairs);
+  neap_write_clong(&w, probe->is_late);
+  neap_write_clong(&w, probe->lateness);
+  neap_write_clong(&w, probe->received);
+  neap_msg_init_body(m, body, (uint32_t)(w.at - body));
 }
 
-uint8_t neap_pacer_retries_per_rtt(const struct neap_pacer *p)
+uint8_t neap_pacer_retry_spacing(const struct neap_pacer *p)
 {
-  uint64_t retries = p->window / (PACKETS_PER_RETRY * packet_size(p) * neap_max(p->path_count, 1));
-  return (uint8_t)neap_min(neap_max(retries, 1), MAX_RETRIES_PER_RTT);
+  bool is_limited = neap_pacer_has_backlog(p);
+  uint64_t window = is_limited ? p->rate_window : p->window;
+  uint64_t spacing = NEAP_SPACING_RTT * PACKETS_PER_RETRY * counted_packet_size(p) * p->path_count /
+                     neap_max(window, 1);
+  return (uint8_t)neap_min(neap_max(spacing, 1), is_limited ? NEAP_SPACING_MAX : NEAP_SPACING_RTT);
 }
 
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
   uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
-  if (!p->stalled_since) return neap_min(p->timeout, max);
-  uint64_t waited = neap_now(p->layer) - p->stalled_since;
-  uint64_t min = neap_max(p->timeout / neap_pacer_retries_per_rtt(p), MIN_TIMEOUT);
-  return neap_min(neap_max(waited / RETRY_DIVISOR, min), max);
+  uint64_t min =
+    neap_max(p->timeout / 2 * neap_pacer_retry_spacing(p) / NEAP_SPACING_RTT, MIN_TIMEOUT);
+  uint64_t timeout = p->stalled_since
+                       ? (neap_now(p->layer) - p->stalled_since) / RETRY_DIVISOR
+                       : (uint64_t)((double)p->timeout * p->answer_rate * p->answer_rate);
+  return neap_min(neap_max(timeout, min), max);
 }
 
 static void send_probe(struct neap_pacer *p)
@@ -293,45 +323,57 @@ static void expire_quiet_data(struct neap_pacer *p)
   follow_paths(p);
 }
 
+/* Returns how many of `sent` bytes the receiver has not counted in the round that `report` ends. */
+static uint64_t count_lost(struct neap_path *path, const struct neap_probe *report, uint64_t sent)
+{
+  /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
+  if (!path->round.start || report->received < path->round.received) return 0;
+  uint64_t received = report->received - path->round.received + path->surplus;
+  path->surplus = neap_min(excess(received, sent), path->congestion.window);
+  return excess(sent, received);
+}
+
+/* Returns an upper bound on the bytes in flight while the round's `sent` bytes were sent. */
+static uint64_t estimate_flight(
+  const struct neap_pacer *p, const struct neap_path *path, uint64_t sent, uint64_t rtt)
+{
+  if (path->round.was_limited)
+    return neap_max(path->previous_flight, neap_min(sent, path->round.flight));
+  /* A sender with little to send probes rarely, so its rounds are longer than the RTT. */
+  double rtts = fmax((double)(neap_now(p->layer) - path->round.start) / (double)rtt, 1);
+  return (uint64_t)(2 * (double)sent / rtts);
+}
+
+static bool may_grow(const struct neap_pacer *p, const struct neap_path *path)
+{
+  uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
+  return path->congestion.window < quiet ||
+         (path->round.was_limited && path->round.flight >= window_of(p, path) * 3 / 4);
+}
+
 /* Gives the controller the measurements of the round that `report` ends, and starts the next. */
 static void end_round(struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report)
 {
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
-  uint64_t expected = report->common + path->round.direct;
-  if (!path->round.samples) { /* Only late probes were answered. */
-    path->round.rtt = path->round.rtt_sum = neap_max(path->recent_rtt, path->congestion.base_rtt);
-    path->round.samples = 1;
-  }
+  uint64_t expected = report->common + path->direct_cleared;
+  uint64_t sent = excess(expected, path->round.expected);
+  if (path->round.samples) path->recent_rtt = path->round.rtt; /* Else all probes were late. */
+  uint64_t mean_rtt =
+    path->round.samples ? path->round.rtt_sum / path->round.samples : path->recent_rtt;
   struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
-  struct neap_congestion_round round = {.now = neap_now(p->layer),
-    .sent = excess(expected, path->round.expected),
-    .rtt = path->round.rtt,
-    .mean_rtt = path->round.rtt_sum / path->round.samples,
+  struct neap_congestion_round round = {
+    .loss = {(double)sent, (double)count_lost(path, report, sent)},
+    .flight = estimate_flight(p, path, sent, mean_rtt),
+    .rtt = path->recent_rtt,
+    .mean_rtt = mean_rtt,
     .jitter = path->rtt.deviation,
-    .may_grow = (path->round.was_limited && path->round.flight >= window_of(p, path) * 3 / 4) ||
-                path->congestion.window <
-                  neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p))};
-  /* A sender with little to send probes rarely, so its rounds are longer than the RTT. */
-  double rtts = fmax((double)(round.now - path->round.start) / (double)round.mean_rtt, 1);
-  round.flight = path->round.was_limited
-                   ? neap_max(path->previous_flight, neap_min(round.sent, path->round.flight))
-                   : (uint64_t)(2 * (double)round.sent / rtts);
-  /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
-  if (path->round.start && report->received >= path->round.received) {
-    uint64_t received = report->received - path->round.received + path->surplus;
-    round.lost = excess(round.sent, received);
-    path->surplus = neap_min(excess(received, round.sent), path->congestion.window);
-  }
+    .lateness = neap_min(report->lateness, MAX_SLOW_TIMEOUT),
+    .may_grow = may_grow(p, path),
+  };
   neap_congestion_update(&path->congestion, &limits, &round);
-  path->recent_rtt = round.rtt;
-  path->round.start = round.now;
-  path->round.direct = path->direct;
-  path->round.expected = expected;
-  path->round.received = report->received;
-  path->round.rtt = path->round.rtt_sum = path->round.samples = 0;
   path->previous_flight = path->round.flight;
-  path->round.flight = 0;
-  path->round.was_limited = false;
+  path->round = (struct neap_path_round){
+    .start = neap_now(p->layer), .expected = expected, .received = report->received};
 }
 
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
@@ -357,7 +399,12 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
     path->round.rtt_sum += rtt;
     path->round.samples++;
   }
-  if (report.sent > path->cleared && report.time >= path->round.start) end_round(p, path, &report);
+  if (report.sent > path->cleared) {
+    /* The receiver's own retransmissions are assumed to be spread evenly over the flight. */
+    double share = (double)(report.sent - path->cleared) / (double)(p->sent - path->cleared);
+    path->direct_cleared += (uint64_t)(share * (double)(path->direct - path->direct_cleared));
+    if (report.time >= path->round.start) end_round(p, path, &report);
+  }
   path->cleared = report.sent;
   uint64_t edge = p->edge;
   follow_paths(p);
@@ -370,8 +417,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
 
 static uint64_t burst_time(const struct neap_pacer *p)
 {
-  return neap_max(
-    BURST_TIME, (uint64_t)(p->ns_per_byte * (double)(BURST_PACKETS * packet_size(p))));
+  double time = p->ns_per_byte * (double)(BURST_PACKETS * packet_size(p));
+  return neap_max(BURST_TIME, neap_min((uint64_t)time, neap_min(p->rtt, MAX_PACKET_TIME)));
 }
 
 /* Returns the bytes that the window and the rate allow now. The last message may exceed them. */
@@ -387,8 +434,7 @@ static inline void count_sent(struct neap_pacer *p, uint64_t size)
 {
   p->sent += size;
   if (!(p->ns_per_byte > 0)) return;
-  /* The limit bounds the effect of a rate that was derived from a stalled receiver. */
-  uint64_t time = neap_min((uint64_t)((double)size * p->ns_per_byte), NEAP_S(1));
+  uint64_t time = neap_min((uint64_t)((double)size * p->ns_per_byte), MAX_PACKET_TIME);
   p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
 }
 

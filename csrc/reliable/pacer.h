@@ -11,7 +11,8 @@
  * received. Whatever preceded the probe has then left the network, and the difference between the
  * counts was lost. Seqnos play no part, so retransmissions count like other data, and neither a gap
  * nor a slow application keeps the window closed. Probes are not subject to the window, and are
- * repeated with backoff. A sender that uses little of its window and loses nothing sends none.
+ * repeated with backoff. They are more frequent on a lossy path. A sender that never has to wait
+ * sends two per window, and an occasional sender none.
  *
  * Progress is measured in "positions", which are values of the byte counter `sent`:
  *
@@ -48,7 +49,7 @@ enum {
   NEAP_AUTO_WINDOW_BYTES = 12000000,
 };
 
-/* The body of a probe or report: these fields in order, as 64-bit big-endian integers. */
+/* The body of a probe or report: these fields in order, each as a clong (base/bytes.h). */
 struct neap_probe {
   uint64_t time;     /* The sender's clock. A receiver adds the time that it held the probe. */
   uint64_t sent;     /* Total bytes sent before the probe. */
@@ -56,6 +57,7 @@ struct neap_probe {
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
   uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
   uint64_t is_late;  /* 1 if a timeout sent the probe, so that it does not travel with data. */
+  uint64_t lateness; /* In a report: the receiver's learned reordering window. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
 };
 
@@ -67,6 +69,7 @@ struct neap_path {
   struct neap_rtt rtt;
   uint64_t cleared;       /* The part of pacer->sent that is no longer in flight on this path. */
   uint64_t direct;        /* Total bytes retransmitted to this receiver alone. */
+  uint64_t direct_cleared; /* The part of `direct` that is no longer in flight. */
   uint64_t received;      /* From the latest report. */
   uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
   uint32_t unanswered;    /* Probes since then. */
@@ -75,9 +78,9 @@ struct neap_path {
    * around probes does not keep counting as loss. */
   uint64_t surplus;
   /* A round ends with the first report on a probe that was sent after its start. */
-  struct {
+  struct neap_path_round {
     uint64_t start;                      /* 0 before the first report. */
-    uint64_t direct, expected, received; /* Byte totals at the start; see end_round(). */
+    uint64_t expected, received; /* Byte totals at the start; see end_round(). */
     uint64_t rtt;                        /* The lowest sample. */
     uint64_t rtt_sum, samples;
     uint64_t flight;  /* The most bytes in flight when a probe was sent. */
@@ -127,6 +130,8 @@ struct neap_pacer {
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
   uint64_t cleared, window;        /* The lowest of any path. */
+  uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
+  bool is_testing;                 /* The controller of a path is testing it for congestion. */
   uint64_t rtt, timeout;           /* The highest of any path. */
   uint64_t probe_step;             /* Bytes between probes while messages have to wait. */
   uint64_t max_probe_step;         /* The same while they do not. */
@@ -194,13 +199,17 @@ void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch);
 /* Returns false if so many retransmissions wait that further requests should be ignored. */
 bool neap_pacer_accepts_repair(const struct neap_pacer *p);
 
-/* Queues the retransmission `m` ahead of new messages, taking ownership. Call neap_pacer_run() after
- * the last one. */
+/* Queues the retransmission `m` ahead of new messages, taking ownership. Call neap_pacer_run()
+ * after the last one. */
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
 
-/* Returns how often per round trip a lost probe or NAK may be repeated, from 1 to 4. The smaller the
- * window, the sooner such control traffic would displace the data. */
-uint8_t neap_pacer_retries_per_rtt(const struct neap_pacer *p);
+/* A retry spacing is a number of quarters of the RTT. At 50 % loss in both directions, one in four
+ * requests is answered. */
+enum { NEAP_SPACING_RTT = 4, NEAP_SPACING_MAX = 16 };
+
+/* Returns the time that should pass between two NAKs of a receiver, or two unanswered probes. It is
+ * longer for a small window and many receivers, so that such traffic does not displace the data. */
+uint8_t neap_pacer_retry_spacing(const struct neap_pacer *p);
 
 /* Sends as many waiting messages as the window and the rate allow. */
 void neap_pacer_run(struct neap_pacer *p);

@@ -77,6 +77,7 @@ static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t
 {
   if (!e->probe.time) return;
   e->probe.time += held;
+  e->probe.lateness = g->reorder_window;
   e->probe.received = g->received_size;
   g->repair->ops->send_report(g, &e->probe);
   e->probe.time = 0;
@@ -288,7 +289,7 @@ static uint64_t answer_time(const struct neap_gaps *g)
 static uint64_t earliest_nak(const struct neap_gaps *g)
 {
   if (!g->first_nak_at || !uses_echo(g)) return 0;
-  uint64_t interval = (rtt_of(g) + g->reorder_window) / neap_max(g->retries, 1);
+  uint64_t interval = (rtt_of(g) + g->reorder_window) * g->spacing / NEAP_SPACING_RTT;
   return g->nak_at + neap_min(interval, g->repair->xmit_interval);
 }
 
@@ -520,7 +521,7 @@ void neap_gaps_on_checkpoint(
     neap_rtt_sample(&g->rtt, (now - g->timed_nak.at) * (g->timed_nak.was_overheard ? 2 : 1));
     g->timed_nak.at = 0;
   }
-  g->retries = checkpoint->retries;
+  g->spacing = (uint8_t)neap_min(neap_max(checkpoint->spacing, 1), NEAP_SPACING_MAX);
   learn_repairs(g, checkpoint->repairs);
   if (checkpoint->deferred && !g->repeat_at) g->repeat_at = now + reorder_window(g);
   neap_gaps_update(g);
@@ -560,6 +561,7 @@ void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
   g->repair = repair;
   g->window = window;
   g->sender = sender;
+  g->spacing = NEAP_SPACING_RTT;
   neap_timer_init(repair->layer, &g->timer, on_timer);
   neap_link_init(&g->suspended);
   neap_gaps_reset(g);

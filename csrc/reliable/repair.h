@@ -58,7 +58,7 @@ struct neap_checkpoint {
   uint64_t repairs; /* The number of repairs that the sender had sent. */
   /* In a checkpoint: the NAK's echo was too old to decide about a requested message. */
   bool deferred;
-  uint8_t retries; /* In a checkpoint: see neap_pacer_retries_per_rtt(). */
+  uint8_t spacing; /* In a checkpoint: see neap_pacer_retry_spacing(). */
 };
 
 /* ---- The receiver ---- */
@@ -157,7 +157,7 @@ struct neap_gaps {
   uint64_t jitter;      /* Random delay of the next NAK. */
   uint64_t outstanding, max_outstanding; /* Number of requested messages that are missing. */
   struct neap_rtt rtt;
-  uint8_t retries; /* From the last checkpoint, or 0. */
+  uint8_t spacing; /* From the last checkpoint. */
   /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
    * overheard. */
   struct {

@@ -301,7 +301,7 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
   WHEN(clong, time, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "clock of the NAK's sender in ns")  \
   WHEN(clong, repairs, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "retransmissions sent so far")   \
   WHEN(flag, deferred, type, NEAP_IN(checkpoint), "true if the NAK should be repeated")            \
-  WHEN(u8, retries, type, NEAP_IN(checkpoint), "NAKs allowed per round trip")
+  WHEN(u8, spacing, type, NEAP_IN(checkpoint), "time between NAKs, in quarters of the RTT")
 
 /* Neap's extension of the NAKACK header. Type MODE switches the sender between nak and ack mode,
  * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are

@@ -32,7 +32,7 @@ struct flow {
   struct neap_congestion c;
   enum neap_congestion_mode mode;
   uint64_t pipe, queue, rtt_ms, loss_percent;
-  uint64_t now, delivered, overflowed;
+  uint64_t delivered, overflowed;
   bool is_idle;
 };
 
@@ -52,13 +52,10 @@ static uint64_t run(struct flow *f, unsigned rounds)
     uint64_t sent = f->c.previous_window, passed = neap_min(sent, f->pipe + f->queue);
     uint64_t rtt = NEAP_MS(f->rtt_ms) * neap_max(passed, f->pipe) / f->pipe;
     uint64_t lost = sent - passed * (100 - f->loss_percent) / 100;
-    f->now += rtt;
     f->delivered += sent - lost;
     f->overflowed += sent - passed;
     neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
-      &(struct neap_congestion_round){.now = f->now,
-        .sent = sent,
-        .lost = lost,
+      &(struct neap_congestion_round){.loss = {(double)sent, (double)lost},
         .flight = UINT64_MAX,
         .rtt = rtt,
         .mean_rtt = rtt,
@@ -76,25 +73,29 @@ void test_congestion(void)
   NEAP_ASSERT(run(&f, 2) == 40 * PACKET);
   NEAP_ASSERT(run(&f, 5) == MAX_WINDOW);
 
-  f.loss_percent = 100; /* An outage is undone when it has ended. */
-  NEAP_ASSERT(run(&f, 1) == NEAP_MIN_FLIGHT_PACKETS * PACKET);
+  run(&f, 2);
+  f.loss_percent = 100; /* An outage leaves no lasting reduction. */
+  NEAP_ASSERT(run(&f, 1) <= MAX_WINDOW / 8);
   f.loss_percent = 0;
-  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
+  NEAP_ASSERT(run(&f, 3) > MAX_WINDOW * 3 / 4);
 
   for (uint64_t loss = 0; loss <= 50; loss += 10) {
     f = new_flow(2000, 0); /* Random loss and jitter do not hold the window down. */
     run(&f, 1);
     f.loss_percent = loss;
     f.rtt_ms = 5 * BASE_MS;
-    NEAP_ASSERT(run(&f, 40) == MAX_WINDOW);
+    NEAP_ASSERT(run(&f, 50) == MAX_WINDOW);
 
-    for (uint64_t queue = 0; queue <= 100; queue += 50) { /* A bottleneck does. */
+    /* A bottleneck does. Without a queue, only the loss shows it, which takes more overflows. */
+    for (uint64_t queue = loss <= 20 ? 0 : 50; queue <= 100; queue += 50) {
       f = new_flow(100, queue);
       f.loss_percent = loss;
       run(&f, 40);
       run(&f, 100);
       NEAP_ASSERT(f.delivered > 80 * f.pipe * (100 - loss) / 100);
-      NEAP_ASSERT(f.overflowed < f.delivered * (5 + loss) / 100);
+      /* The bounds of property R2 of the sweep. */
+      uint64_t passed = f.delivered * 100 / (100 - loss);
+      NEAP_ASSERT(f.overflowed < passed * (loss ? 30 : 10) / 100);
     }
   }
 

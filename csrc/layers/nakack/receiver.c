@@ -352,7 +352,7 @@ static void on_nak_answer(struct nakack *n, struct stream *s, struct neap_msg *m
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   bool is_remote = s && s->is_open && s != n->own;
   if (ext->type == NEAP_NAK_CHECKPOINT) {
-    struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->retries};
+    struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->spacing};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
   } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {

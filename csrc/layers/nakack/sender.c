@@ -765,7 +765,7 @@ static void send_checkpoint(
     .time = checkpoint->time,
     .repairs = n->pacer.repairs_sent,
     .deferred = checkpoint->deferred,
-    .retries = neap_pacer_retries_per_rtt(&n->pacer)};
+    .spacing = neap_pacer_retry_spacing(&n->pacer)};
   neap_pass_down_msg(&n->layer, m);
 }
 

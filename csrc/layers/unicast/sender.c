@@ -517,7 +517,7 @@ static void send_checkpoint(struct peer *p, const struct neap_checkpoint *checkp
                               .time = checkpoint->time,
                               .repairs = p->pacer.repairs_sent,
                               .deferred = checkpoint->deferred,
-                              .retries = neap_pacer_retries_per_rtt(&p->pacer)});
+                              .spacing = neap_pacer_retry_spacing(&p->pacer)});
   m->marks |= NEAP_OWN_PACKET; /* It is needed only if a repair is lost. */
   neap_pass_down_msg(p->pacer.layer, m);
 }

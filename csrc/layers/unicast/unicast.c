@@ -722,7 +722,7 @@ static void dispatch_ext(
     break;
   case NEAP_UNI_CHECKPOINT:
     neap_gaps_on_checkpoint(&p->in.gaps,
-      &(struct neap_checkpoint){ext->time, ext->repairs, ext->deferred, ext->retries}, false);
+      &(struct neap_checkpoint){ext->time, ext->repairs, ext->deferred, ext->spacing}, false);
     break;
   case NEAP_UNI_PROBE:
     neap_unicast_on_probe(u, p, m);
