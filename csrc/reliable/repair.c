@@ -26,6 +26,8 @@ enum {
   SUPPRESSION_RTTS = 10,
   /* A reordering window shrinks after this many losses without late data, as in RFC 8985. */
   REORDER_PERSISTENCE = 16,
+  /* Late packets that are further apart, in seqnos, cause under 1 % of needless repairs. */
+  ISOLATION = 100,
   MAX_NAK_PACKETS = 16, /* Sent at a time; they cover a default send window. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
@@ -138,12 +140,20 @@ static const struct neap_evidence *find_evidence(struct neap_gaps *g, uint64_t s
   return NULL;
 }
 
-/* Widens the reordering window to cover the first transmission of `seqno`, which came late. */
+/* Widens the reordering window to cover the first transmission of `seqno`, which came late. An
+ * isolated late packet costs less than delaying all later repairs would, and is ignored. */
 static void on_late_data(struct neap_gaps *g, uint64_t seqno)
 {
   const struct neap_evidence *e = find_evidence(g, seqno);
-  if (!e) return;
+  if (!e || !e->at) return; /* A message from before the window was opened was never awaited. */
   uint64_t lateness = now_of(g) - e->at;
+  if (lateness > reorder_window(g)) {
+    bool is_isolated = g->too_late_at == now_of(g) || !g->too_late_at ||
+                       seqno - g->too_late_seqno + ISOLATION > 2 * ISOLATION;
+    g->too_late_at = now_of(g);
+    g->too_late_seqno = seqno;
+    if (is_isolated) return;
+  }
   uint64_t max = neap_max(g->repair->xmit_interval, 2 * rtt_of(g));
   g->reorder_window = neap_max(g->reorder_window, neap_min(lateness + lateness / 4, max));
   if (lateness < g->reorder_window / 2) return;
@@ -348,8 +358,11 @@ static void request_due(struct neap_gaps *g)
 {
   bool is_new = first_request_time(g) <= now_of(g), is_retry = retry_time(g) <= now_of(g);
   if (!is_new && !is_retry) return;
-  if (neap_window_missing(g->window, g->highest_requested + 1, highest_due(g))) {
-    if (++g->losses_in_order > REORDER_PERSISTENCE) g->reorder_window /= 2;
+  uint64_t due = highest_due(g);
+  uint64_t lost = count_missing(g, g->highest_requested + 1, &due, REORDER_PERSISTENCE);
+  if (lost) {
+    g->losses_in_order += lost;
+    if (g->losses_in_order > REORDER_PERSISTENCE) g->reorder_window /= 2;
   } else if (!is_retry) {
     g->highest_requested = highest_due(g); /* The new gaps have been filled. */
     return;

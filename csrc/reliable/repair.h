@@ -6,7 +6,7 @@
  *
  * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
  * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
- * It covers the lateness that first transmissions have shown, and shrinks when real losses follow.
+ * It covers the lateness that first transmissions keep showing, and shrinks when real losses follow.
  *
  * For a repair, the sender decides. It numbers its repairs, and answers each NAK with a checkpoint,
  * which says how many it has sent. A NAK echoes the latest checkpoint that is a reordering window
@@ -146,7 +146,8 @@ struct neap_gaps {
   uint64_t added, matured;
   uint64_t echo;                         /* `repairs` of the last entry that matured. */
   uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
-  uint32_t losses_in_order;              /* NAKs for new losses since then. */
+  uint64_t losses_in_order;              /* Messages lost since then. */
+  uint64_t too_late_seqno, too_late_at;  /* The last message that the window did not cover. */
   uint64_t probed_seqno;                 /* The seqno of the last congestion probe. */
   uint64_t probe_lead;                   /* The mean time by which probes overtake data. */
 

@@ -177,9 +177,9 @@ void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
 uint64_t neap_window_missing(const struct neap_window *w, uint64_t from, uint64_t to)
 {
   if (!neap_seqno_after(from, w->hd)) from = w->hd + 1;
-  for (uint64_t s = from; !neap_seqno_after(s, to); s++)
-    if (neap_seqno_after(s, w->high) || !*ring_entry(w, s)) return s;
-  return 0;
+  uint64_t last = neap_seqno_after(to, w->high) ? w->high : to;
+  while (!neap_seqno_after(from, last) && *ring_entry(w, from)) from++;
+  return neap_seqno_after(from, to) ? 0 : from;
 }
 
 void neap_window_check(const struct neap_window *w)

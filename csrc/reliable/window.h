@@ -75,6 +75,7 @@ static inline struct neap_msg *neap_window_pop(struct neap_window *w)
   w->low = ++w->hd;
   w->ring[w->hd & (w->size - 1)] = NULL;
   neap_msg_prefetch(w->ring[(w->hd + NEAP_PREFETCH_DISTANCE) & (w->size - 1)]);
+  __builtin_prefetch(m->body); /* It too has left the cache while the message waited. */
   w->stored--;
   w->waiting--;
   w->bytes -= m->len;

@@ -121,15 +121,29 @@ for _, layer in ipairs(LAYERS) do
       it("waits less for late data again once messages are really lost", function()
         local g = new(mode)
         local rules = delay_data(g, "100ms")
-        g:send("ann", 1, 1, layer.options):run "1s"
+        for i = 1, 2 do g:send("ann", i, i, layer.options):run "1s" end
         for _, rule in ipairs(rules) do g.sim:clear(rule) end
         local delays = {}
         for i = 1, 25 do
           send_and_lose(g, "lost " .. i, 1)
           assert(g.ann:send("next", layer.options))
-          delays[i] = await(g, 1 + 2 * i)
+          delays[i] = await(g, 2 + 2 * i)
         end
         assert(delays[1] > 80 and delays[25] < 5, table.concat(delays, " "))
+        g:close()
+      end)
+
+      it("repairs as fast as before after isolated late packets", function()
+        local g = new(mode)
+        for round = 1, 3 do
+          local rules = delay_data(g, "300ms")
+          g:send("ann", 1, 3, layer.options):run "1ms"
+          for _, rule in ipairs(rules) do g.sim:clear(rule) end
+          g:send("ann", 4, 199, layer.options):run "1s"
+          send_and_lose(g, "lost " .. round, 1)
+          local elapsed = await(g, 200 * round)
+          assert(elapsed < 30, elapsed)
+        end
         g:close()
       end)
 
@@ -251,3 +265,24 @@ for _, layer in ipairs(LAYERS) do
     end)
   end)
 end
+
+describe("a joiner", function()
+  it("does not take multicasts from before its join for late data", function()
+    local g = group.new { names = { "ann", "bob" } }
+    local rule = g.sim:delay { from = "ann", layer = "nakack", type = "msg", by = "300us" }
+    g.sim:spawn(function()
+      for i = 1, 300 do
+        assert(g.ann:send(tostring(i)))
+        neap.sleep "100us"
+      end
+    end)
+    g:join("cho"):run "1s"
+    assert(g.cho.stack.nakack.duplicates > 1)
+    g.sim:clear(rule)
+    g.sim:drop { from = "ann", to = "cho", layer = "nakack", body = "lost", times = 1 }
+    assert(g.ann:send "lost")
+    g:run "10ms"
+    assert.equal("lost", g.bodies.cho[#g.bodies.cho])
+    g:close()
+  end)
+end)
