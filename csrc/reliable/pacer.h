@@ -67,21 +67,21 @@ struct neap_path {
   struct neap_peer *peer; /* Borrowed; NULL while the path is not part of a pacer. */
   struct neap_congestion congestion;
   struct neap_rtt rtt;
-  uint64_t cleared;       /* The part of pacer->sent that is no longer in flight on this path. */
-  uint64_t direct;        /* Total bytes retransmitted to this receiver alone. */
+  uint64_t cleared;        /* The part of pacer->sent that is no longer in flight on this path. */
+  uint64_t direct;         /* Total bytes retransmitted to this receiver alone. */
   uint64_t direct_cleared; /* The part of `direct` that is no longer in flight. */
-  uint64_t received;      /* From the latest report. */
-  uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
-  uint32_t unanswered;    /* Probes since then. */
-  uint64_t recent_rtt;    /* The lowest sample since the start of the previous round, or 0. */
+  uint64_t received;       /* From the latest report. */
+  uint64_t awaited_since;  /* Time of the first probe since the last report, or 0. */
+  uint32_t unanswered;     /* Probes since then. */
+  uint64_t recent_rtt;     /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */
   uint64_t surplus;
   /* A round ends with the first report on a probe that was sent after its start. */
   struct neap_path_round {
-    uint64_t start;                      /* 0 before the first report. */
+    uint64_t start;              /* 0 before the first report. */
     uint64_t expected, received; /* Byte totals at the start; see end_round(). */
-    uint64_t rtt;                        /* The lowest sample. */
+    uint64_t rtt;                /* The lowest sample. */
     uint64_t rtt_sum, samples;
     uint64_t flight;  /* The most bytes in flight when a probe was sent. */
     bool was_limited; /* Messages had to wait. */
