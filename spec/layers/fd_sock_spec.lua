@@ -280,7 +280,7 @@ describe("a connection of fd_sock", function()
     assert.equal(response:rep(2), raw:status(send(g, raw, GREETING .. CONNECT:rep(2))).hex)
 
     assert(raw:listen "10.0.0.2:17900")
-    g:form({ "bob" }):run "2s"
+    g:form({ "bob" }):run "5500ms"
     local request = CONNECT:gsub(A, ann):gsub(B, encoded(g.bob))
     assert.equal(GREETING:gsub("7f", "0a") .. request .. "fffffffb", raw:status("3").hex)
   end))

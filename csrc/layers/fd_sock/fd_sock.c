@@ -47,7 +47,7 @@ static const struct neap_attr fd_sock_attrs[] = {
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 3, 0, 100,
     .doc = "Number of following ports to try, both for listening and for connecting."},
   /* The default allows for one retransmitted SYN. */
-  {NEAP_PARAM, "connect_timeout", AT(connect_timeout), "ns", NEAP_MS(1500), NEAP_MS(1), NEAP_S(60),
+  {NEAP_PARAM, "connect_timeout", AT(connect_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
     .doc = "Time that the other side of a new connection has to identify itself as a member. A "
            "change applies to the next connection."},

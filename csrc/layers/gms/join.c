@@ -3,7 +3,8 @@
  *   a coordinator              send JOIN_REQ and wait for JOIN_RSP; on timeout, try again
  *   members, no coordinator    try again, as the members may be replacing their coordinator
  *   only other joiners         the lowest address founds the group; the others try again
- *   no response                found the group: install view 0, with only this member
+ *   no response                found the group: install view 0, with only this member;
+ *                              but try again if a coordinator has responded before
  *
  * If several coordinators respond, the joiner prefers the largest view and then the lowest address,
  * but avoids the coordinator that did not answer its previous request. After max_join_attempts it
@@ -238,12 +239,14 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
     else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)
       is_lowest = false;
   }
-  if (!group_exists && is_lowest) {
+  /* An outage can hide a group that has answered before. */
+  bool is_hidden = !found->count && g->join.target && g->params.max_join_attempts;
+  if (!group_exists && !is_hidden && is_lowest) {
     found_group(g, found->count ? "lowest address among the joiners" : "no members discovered");
     return;
   }
   if (group_exists) on_coordinator_missing(g, event->coordinator);
-  retry_join(g, DISCOVERY_RETRY_DELAY, group_exists);
+  retry_join(g, DISCOVERY_RETRY_DELAY, group_exists || is_hidden);
 }
 
 /* ---- Join responses ---- */

@@ -78,7 +78,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "
-           "parameter (nak or ack mode). The mode changes even on timeout. 0 means no limit."},
+           "parameter (nak or ack mode), not counting the time in which earlier multicasts move. "
+           "The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "hold_timeout", AT(params.hold_timeout), "ns", NEAP_S(200), NEAP_S(1), NEAP_S(86400),
     .live = NEAP_NOW,
     .doc = "Maximum time that a join or state transfer may keep messages from being purged, "
@@ -365,10 +366,26 @@ static void finish_mode_change(struct nakack *n, int code)
   neap_event_up(&n->layer, &event);
 }
 
+static bool awaits_mode_ack(const struct nakack *n, const struct stream *s)
+{
+  return n->mode_change.seqno && s != n->own &&
+         neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked);
+}
+
 static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  if (n->mode_change.awaited) finish_mode_change(n, NEAP_TIMEOUT);
+  if (!n->mode_change.awaited) return;
+  uint64_t idle = n->metrics.mode_pending ? 0 : UINT64_MAX;
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
+    const struct stream *s = neap_peer_state_find(layer, layer->view->members[i]);
+    if (awaits_mode_ack(n, s))
+      idle = neap_max(idle, neap_now(layer) - s->peer->mcast_progress.sent_at);
+  }
+  if (idle < n->params.mode_timeout) /* The notice is behind data that is still moving. */
+    neap_timer_start(layer, timer, n->params.mode_timeout - idle);
+  else
+    finish_mode_change(n, NEAP_TIMEOUT);
 }
 
 /* Sets the mode_pending gauge to the number of members that have not acked this member's switch
@@ -377,10 +394,8 @@ void nakack_update_mode_change(struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
   uint64_t pending = 0;
-  for (uint32_t i = 0; view && n->mode_change.seqno && i < view->count; i++) {
-    const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
-    if (s != n->own && neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked)) pending++;
-  }
+  for (uint32_t i = 0; view && n->mode_change.seqno && i < view->count; i++)
+    pending += awaits_mode_ack(n, neap_peer_state_find(&n->layer, view->members[i]));
   /* A caller may have begun to wait after the timeout, so late acks are reported too. */
   bool is_awaited = n->mode_change.awaited || n->metrics.mode_pending;
   n->metrics.mode_pending = pending;

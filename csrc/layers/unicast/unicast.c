@@ -50,6 +50,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/minmax.h"
 #include "base/text.h"
 #include "layers/unicast/unicast.h"
 #include "wire/compat.h"
@@ -79,7 +80,8 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "
-           "parameter (ack or nak mode). The mode changes even on timeout. 0 means no limit."},
+           "parameter (ack or nak mode), not counting the time in which earlier unicasts move. "
+           "The mode changes even on timeout. 0 means no limit."},
   {NEAP_PARAM, "sync", AT(params.sync), "", NEAP_UNI_TIMESTAMP, NEAP_UNI_TIMESTAMP,
     NEAP_UNI_HANDSHAKE, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = "timestamp handshake",
     .doc = "How a receiver that has lost its connection state resynchronizes. With the value "
@@ -296,7 +298,16 @@ static void finish_mode_change(struct unicast *u, int code)
 static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = NEAP_CONTAINER_OF(timer, struct unicast, mode_timer);
-  if (u->reconfig_pending) finish_mode_change(u, NEAP_TIMEOUT);
+  if (!u->reconfig_pending) return;
+  const struct peer *p;
+  uint64_t idle = u->metrics.mode_pending ? 0 : UINT64_MAX;
+  neap_each_peer (layer, p)
+    if (awaits_mode_ack(p))
+      idle = neap_max(idle, neap_now(layer) - p->peer->ucast_progress.sent_at);
+  if (idle < u->params.mode_timeout) /* The notice is behind data that is still moving. */
+    neap_timer_start(layer, timer, u->params.mode_timeout - idle);
+  else
+    finish_mode_change(u, NEAP_TIMEOUT);
 }
 
 void neap_unicast_update_mode_pending(struct unicast *u)

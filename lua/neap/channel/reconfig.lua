@@ -252,6 +252,16 @@ local function mark_undone(channel, set)
   C.neap_journal_mark_undone(private.pointer.journal, set)
 end
 
+local TimeoutDetail = {
+  __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
+}
+
+-- Builds the error detail for a change that timed out. `missing` lists the members that did not
+-- answer. `committed` is true if the change took effect anyway.
+local function timeout_detail(missing, committed)
+  return setmetatable({ missing = missing, committed = committed }, TimeoutDetail)
+end
+
 -- ---- Mode switches ------------------------------------------------------------------------------
 
 -- Checks the layers named in `plans`, a list of parameter changes. Returns the name of a layer that
@@ -301,7 +311,7 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
     elseif code < 0 then
       local missing = {}
       for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      entry.waiter.wake(nil, errors.code_name(code), { missing = missing })
+      entry.waiter.wake(nil, errors.code_name(code), timeout_detail(missing, true))
     else
       entry.waiter.wake(true)
     end
@@ -323,21 +333,11 @@ function Request.__tostring(request)
   return ok and tostring(result or "no change") or ("%s: %s"):format(result, tostring(detail))
 end
 
-local TimeoutDetail = {
-  __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
-}
-
--- Builds the error detail for a group-wide parameter change that timed out. `text` names the
--- members that did not answer, one per line. `committed` is true if the change took effect anyway.
-local function timeout_detail(text, committed)
-  local names = {}
-  for name in text:gmatch "[^\n]+" do names[#names + 1] = name end
-  return setmetatable({ missing = names, committed = committed }, TimeoutDetail)
-end
-
 local function finish(channel, request, code, epoch, text)
   if code == C.NEAP_TIMEOUT then
-    return request:finish(nil, "timeout", timeout_detail(text, epoch > 0))
+    local missing = {}
+    for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
+    return request:finish(nil, "timeout", timeout_detail(missing, epoch > 0))
   elseif code < 0 then
     return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
   end

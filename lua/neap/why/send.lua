@@ -18,8 +18,9 @@ local send = {}
 local STUCK_AFTER = "1s"
 
 -- Names the receiver for whose congestion window messages wait in the layer `class`, if any. `to`
--- restricts this to one member's name or address.
+-- restricts this to one member's name or address. Returns true if messages wait.
 local function explain_congestion(answer, snapshot, channel, class, to)
+  local has_backlog = false
   for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
     local is_selected = not to or to == window.member or to == window.member_address
     local path = is_selected and window.congestion or {}
@@ -28,6 +29,7 @@ local function explain_congestion(answer, snapshot, channel, class, to)
         window.member, text.elapsed(path.silent_for))
     end
     if path.waiting then
+      has_backlog = true
       answer:blame(window.member):add(
         "%s: %s for the congestion window of %s to %s%s (%s in flight, round trip %s)", class,
         path.waiting == 1 and "1 message waits" or ("%d messages wait"):format(path.waiting),
@@ -35,6 +37,7 @@ local function explain_congestion(answer, snapshot, channel, class, to)
         quantity.size(path.in_flight), path.rtt and text.elapsed(path.rtt) or "unknown")
     end
   end
+  return has_backlog
 end
 
 --- Explains a synchronous send that is waiting for acks.
@@ -134,9 +137,11 @@ local function explain_multicast_window(answer, snapshot, channel)
   local own = snapshot:window(channel, channel.address)
   answer:add("nakack retains %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
     quantity.size(own.bytes))
-  explain_congestion(answer, snapshot, channel, "nakack")
+  local has_backlog = explain_congestion(answer, snapshot, channel, "nakack")
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
-    if window.unacked then
+    local path = window.congestion or {}
+    -- No member can ack the multicasts that wait for the slowest one.
+    if window.unacked and (not has_backlog or path.waiting or path.silent_for) then
       answer:blame(window.member):add("%s", member.ack_progress(snapshot, channel, window))
       answer:add_findings(member.findings(snapshot, channel, window.member, own.received,
         window.member_address))
