@@ -656,7 +656,7 @@ void neap_pacer_describe(
   if (is_silent(p, path))
     neap_result_duration(result, "silent_for", neap_now(p->layer) - path->awaited_since);
   if (path == p->slowest && neap_pacer_has_backlog(p))
-    neap_result_uint(result, "waiting", neap_pacer_backlog(p));
+    neap_result_uint(result, "waiting", p->queue.count + p->repairs.count);
   neap_result_end(result);
 }
 

@@ -163,12 +163,6 @@ static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
   return p->queue.first || p->repairs.first;
 }
 
-/* Returns the number of those. */
-static inline uint32_t neap_pacer_backlog(const struct neap_pacer *p)
-{
-  return p->queue.count + p->repairs.count;
-}
-
 /* Initializes a zeroed pacer. Call neap_pacer_configure() next. */
 void neap_pacer_init(
   struct neap_pacer *p, struct neap_layer *layer, const struct neap_pacer_ops *ops);

@@ -631,7 +631,6 @@ static void get_send_status(const struct nakack *n, struct neap_get_send_status_
   const struct neap_view *view = n->layer.view;
   event->highest_sent = n->own->win.high;
   event->uses_acks = n->sender.mode == NAKACK_ACK;
-  event->waiting = neap_pacer_backlog(&n->pacer);
   event->laggards = neap_member_list_new(view ? view->count : 0);
   for (uint32_t i = 0; view && i < view->count; i++) {
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);

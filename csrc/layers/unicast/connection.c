@@ -151,7 +151,6 @@ static bool free_send_window(struct unicast *u, struct peer *p)
   if (!out->open) return false;
   neap_unicast_purge(u, p, out->window.high);
   neap_window_deinit(&out->window);
-  neap_repair_log_clear(&out->repair_log);
   neap_timer_stop(&out->tail_timer);
   out->open = out->syncing = false;
   out->mode_seqno = out->unacked_modes = 0;

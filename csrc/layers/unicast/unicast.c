@@ -849,7 +849,6 @@ static void get_send_status(const struct peer *p, struct neap_get_send_status_ev
 {
   const struct send_conn *out = &p->out;
   status->uses_acks = neap_unicast_send_mode(p) == NEAP_UNI_ACK_MODE;
-  status->waiting = neap_pacer_backlog(&p->pacer);
   status->laggards = neap_member_list_new(1);
   if (!out->open) return;
   status->highest_sent = out->window.high;

@@ -458,8 +458,8 @@ void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m);
  * window_bytes and window_messages beyond what the peer has acked. Does nothing for a
  * non-member. */
 void neap_unicast_update_gate(struct unicast *u, struct peer *p);
-/* Frees the messages in the send window up to and including `seqno`. To let blocked sends use the
- * freed space, the caller must then call neap_unicast_update_gate(). */
+/* Frees the messages in the send window up to and including `seqno`, and the repair log if none is
+ * left. To let blocked sends use the space, the caller must then call neap_unicast_update_gate(). */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Checks the timestamp of an ack or sync request from the peer. If it is newer than all earlier
  * ones, records it and returns true. Otherwise counts the message as stale and returns false. */
