@@ -236,7 +236,7 @@ static bool has_delay_fallen(struct update u)
   return (double)steady_rtt(u) < (double)u.c->test.rtt * (1 - reduction / 3);
 }
 
-/* Takes the loss and the delay that remain for those of the path, and sets the window. */
+/* Attributes the remaining loss and delay to the path itself, and sets the window. */
 static void end_test(struct update u)
 {
   struct neap_congestion *c = u.c;
@@ -326,7 +326,8 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   else if (!start_test(u))
     update_growing(u);
 
-  /* Only a long queue justifies a window below the minimum flight. Otherwise such a one doubles. */
+  /* Only a long queue justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller
+   * window doubles each round. */
   uint64_t packet = (uint64_t)u.packet;
   uint64_t min_window = round->rtt > long_queue_rtt(u)
                           ? packet / MIN_WINDOW_DIVISOR

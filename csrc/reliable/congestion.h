@@ -72,8 +72,8 @@ struct neap_congestion {
   uint64_t window;
   /* The window of the previous round. The data that a round reports on was sent under it. */
   uint64_t previous_window;
-  struct neap_congestion_round previous;
-  bool is_congested; /* The latest loss was probably an overflow. */
+  struct neap_congestion_round previous; /* The measurements of the previous round. */
+  bool is_congested;                     /* The latest loss was probably an overflow. */
 
   /* What is known about the path. */
   uint64_t capacity;        /* The largest window without congestion; 0 if unknown (slow start). */

@@ -27,7 +27,7 @@
 #define MAX_SLOW_TIMEOUT NEAP_S(2)
 /* Data that has prompted neither a probe nor a repair for this long is taken as delivered. */
 #define QUIET_TIME NEAP_MS(100)
-/* The application may run this far ahead of the network. A view waits behind that backlog, but a
+/* The application may run this far ahead of the network. A flush waits behind that backlog, but a
  * much shorter one would refuse the bursts of senders that cannot block. */
 #define BACKLOG_TIME NEAP_MS(100)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
@@ -35,9 +35,12 @@
 
 enum {
   SILENT_TIMEOUTS = 4,
-  /* A lossy one must also miss this many probes, as one in 1,000 does at 50 % loss both ways. */
+  /* On a lossy path, a receiver must also miss this many probes in a row to count as silent. At
+   * 50 % loss in both directions, the probability of that is 1 in 1,000. */
   SILENT_PROBES = 24,
-  PACKETS_PER_RETRY = 4, /* Per receiver. Retries then take under a tenth of the bandwidth. */
+  /* Data packets per repeated NAK or probe, for each receiver. Retries then take under a tenth of
+   * the bandwidth. */
+  PACKETS_PER_RETRY = 4,
   /* Unanswered probes are at least this fraction of the time waited apart. Doubling would stall for
    * long when loss is heavy or comes in bursts. */
   RETRY_DIVISOR = 4,
@@ -212,7 +215,7 @@ bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
   probe->common = neap_read_clong(&r);
   probe->rtt = neap_read_clong(&r);
   probe->repairs = neap_read_clong(&r);
-  probe->is_late = neap_read_clong(&r);
+  probe->is_retry = neap_read_clong(&r);
   probe->lateness = neap_read_clong(&r);
   probe->received = neap_read_clong(&r);
   return !r.fault;
@@ -227,7 +230,7 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   neap_write_clong(&w, probe->common);
   neap_write_clong(&w, probe->rtt);
   neap_write_clong(&w, probe->repairs);
-  neap_write_clong(&w, probe->is_late);
+  neap_write_clong(&w, probe->is_retry);
   neap_write_clong(&w, probe->lateness);
   neap_write_clong(&w, probe->received);
   neap_msg_init_body(m, body, (uint32_t)(w.at - body));
@@ -262,7 +265,7 @@ static void send_probe(struct neap_pacer *p)
                      .common = p->common,
                      .rtt = p->rtt,
                      .repairs = p->repairs_sent,
-                     .is_late = p->stalled_since != 0},
+                     .is_retry = p->stalled_since != 0},
     m);
   neap_pass_down_msg(p->layer, m);
   for (struct neap_path *path = p->paths; path; path = path->next) {
@@ -357,7 +360,7 @@ static void end_round(struct neap_pacer *p, struct neap_path *path, const struct
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->common + path->direct_cleared;
   uint64_t sent = excess(expected, path->round.expected);
-  if (path->round.samples) path->recent_rtt = path->round.rtt; /* Else all probes were late. */
+  if (path->round.samples) path->recent_rtt = path->round.rtt; /* Else all were retries. */
   uint64_t mean_rtt =
     path->round.samples ? path->round.rtt_sum / path->round.samples : path->recent_rtt;
   struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
@@ -393,8 +396,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
   neap_rtt_sample(&path->rtt, rtt);
   path->recent_rtt =
-    neap_min(path->recent_rtt, report.is_late ? neap_max(rtt, path->congestion.base_rtt) : rtt);
-  if (!report.is_late || !path->round.start) {
+    neap_min(path->recent_rtt, report.is_retry ? neap_max(rtt, path->congestion.base_rtt) : rtt);
+  if (!report.is_retry || !path->round.start) {
     if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
     path->round.rtt_sum += rtt;
     path->round.samples++;

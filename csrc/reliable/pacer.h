@@ -6,13 +6,13 @@
  *     new messages -----+      ^                                                        |
  *                              +---------- reliable/congestion.h <---- REPORT --------------+
  *
- * Several times per window, the pacer sends a probe with the time and the number of bytes
- * sent so far. Each receiver returns it as a report, adding the number of bytes that it has
- * received. Whatever preceded the probe has then left the network, and the difference between the
- * counts was lost. Seqnos play no part, so retransmissions count like other data, and neither a gap
- * nor a slow application keeps the window closed. Probes are not subject to the window, and are
- * repeated with backoff. They are more frequent on a lossy path. A sender that never has to wait
- * sends two per window, and an occasional sender none.
+ * Several times per window, the pacer sends a probe with the time and the number of bytes sent so
+ * far. Each receiver returns it as a report, adding the number of bytes that it has received.
+ * Whatever preceded the probe has then left the network, and the difference between the counts was
+ * lost. Seqnos play no part, so retransmissions count like other data, and neither a gap nor a slow
+ * application keeps the window closed. Probes are not subject to the window, and are repeated with
+ * backoff. They are more frequent on a lossy path. A sender that never has to wait sends two per
+ * window, and an occasional sender none.
  *
  * Progress is measured in "positions", which are values of the byte counter `sent`:
  *
@@ -56,7 +56,7 @@ struct neap_probe {
   uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
   uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
-  uint64_t is_late;  /* 1 if a timeout sent the probe, so that it does not travel with data. */
+  uint64_t is_retry; /* 1 after a probe timeout, when the probe does not travel with data. */
   uint64_t lateness; /* In a report: the receiver's learned reordering window. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
 };
@@ -86,7 +86,7 @@ struct neap_path {
     uint64_t flight;  /* The most bytes in flight when a probe was sent. */
     bool was_limited; /* Messages had to wait. */
   } round;
-  uint64_t previous_flight; /* That of the previous round, whose data this one reports on. */
+  uint64_t previous_flight; /* `flight` of the previous round, whose data this round reports on. */
 };
 
 struct neap_pacer;
@@ -120,7 +120,7 @@ struct neap_pacer {
   uint64_t probed;                  /* `sent` at the last probe. */
   uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
-  uint64_t quiet_since;             /* Since then, neither a probe nor a repair was sent. */
+  uint64_t quiet_since;             /* Time of the last probe, repair or expiry of quiet data. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
   uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */
   uint64_t stalled_since;           /* The first probe timeout since the last progress, or 0. */

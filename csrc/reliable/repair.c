@@ -26,8 +26,9 @@ enum {
   SUPPRESSION_RTTS = 10,
   /* A reordering window shrinks after this many losses without late data, as in RFC 8985. */
   REORDER_PERSISTENCE = 16,
-  /* Late packets that are further apart, in seqnos, cause under 1 % of needless repairs. */
-  ISOLATION = 100,
+  /* A late message is isolated if the previous one is more than this many seqnos away. Such
+   * messages cause needless repairs for under 1 % of the stream. */
+  ISOLATED_SEQNOS = 100,
   MAX_NAK_PACKETS = 16, /* Sent at a time; they cover a default send window. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
@@ -90,7 +91,7 @@ static void sample_probe_lead(struct neap_gaps *g, uint64_t lead)
   g->probe_lead = (3 * g->probe_lead + lead) / 4;
 }
 
-/* Answers the probes that have waited for message `seqno`, or for long enough. */
+/* Answers the probes that were waiting for message `seqno`, or have waited for probe_lead. */
 static void release_probes(struct neap_gaps *g, uint64_t seqno)
 {
   for (uint64_t i = g->matured; i < g->added; i++) {
@@ -148,8 +149,9 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
   if (!e || !e->at) return; /* A message from before the window was opened was never awaited. */
   uint64_t lateness = now_of(g) - e->at;
   if (lateness > reorder_window(g)) {
+    /* Messages that arrive at the same time are taken for one packet. */
     bool is_isolated = g->too_late_at == now_of(g) || !g->too_late_at ||
-                       seqno - g->too_late_seqno + ISOLATION > 2 * ISOLATION;
+                       seqno - g->too_late_seqno + ISOLATED_SEQNOS > 2 * ISOLATED_SEQNOS;
     g->too_late_at = now_of(g);
     g->too_late_seqno = seqno;
     if (is_isolated) return;
@@ -503,16 +505,18 @@ static void learn_repairs(struct neap_gaps *g, uint64_t repairs)
 void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uint64_t seqno)
 {
   if (probe->rtt) neap_rtt_sample(&g->rtt, probe->rtt);
-  bool is_new = seqno != g->probed_seqno && probe->repairs == evidence_at(g, g->added - 1)->repairs;
+  /* Only new messages precede this probe, so its seqno shows whether it has overtaken them. */
+  bool follows_new_data =
+    seqno != g->probed_seqno && probe->repairs == evidence_at(g, g->added - 1)->repairs;
   learn_repairs(g, probe->repairs);
   neap_gaps_learn(g, seqno, false);
   mature(g, reorder_window(g));
   bool awaits_seqno =
     neap_seqno_after(seqno, g->window->high) && neap_seqno_after(seqno, g->highest_lost);
   g->probed_seqno = seqno;
-  if (is_new && !awaits_seqno) sample_probe_lead(g, 0);
+  if (follows_new_data && !awaits_seqno) sample_probe_lead(g, 0);
   bool waits = g->timer.armed && !uses_ticks(g) &&
-               (awaits_seqno || (!is_new && g->probe_lead > g->repair->gap_delay));
+               (awaits_seqno || (!follows_new_data && g->probe_lead > g->repair->gap_delay));
   struct neap_evidence at_once, *e = waits ? add_evidence(g) : &at_once;
   e->probe = *probe;
   e->probe_at = now_of(g);

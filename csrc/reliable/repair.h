@@ -2,7 +2,7 @@
  * which of them the sender retransmits. A "repair" is a retransmitted message.
  *
  * Both sides follow RACK (RFC 8985): a transmission is lost if something that was sent after it
- * arrived at least one reordering window ago. No timeout ever causes a repair.
+ * arrived at least one reordering window ago. Between Neap members, no timeout causes a repair.
  *
  * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
  * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
@@ -81,14 +81,14 @@ struct neap_repair_ops {
 struct neap_repair {
   struct neap_layer *layer;
   const struct neap_repair_ops *ops;
-  /* Set by the layer: NAKs are multicast, and JGroups members would then get their echo. */
-  bool multicasts_naks, omits_echo;
+  bool multicasts_naks; /* Set by the layer. */
+  bool omits_echo;      /* Set by the layer if its NAKs also reach JGroups members. */
   /* Bytes passed up in the stack's turn `turn`, which have not reached the application's queue yet.
    * The layer adds to turn_bytes. */
   uint64_t turn, turn_bytes;
   struct neap_link suspended; /* The streams whose NAKs wait for space in that queue. */
   struct neap_timer backpressure_timer;
-  /* Parameters and metrics, described in the layers' attribute tables. */
+  /* Parameters and metrics, described in the attribute table of nakack. */
   uint64_t xmit_interval, gap_delay, max_xmit_req_size;
   uint64_t xmit_reqs_sent, xmit_seqnos_requested, xmit_suppressed;
   uint64_t repaired, repair_time, spurious_xmits, dropped_backpressure;
@@ -156,7 +156,7 @@ struct neap_gaps {
   uint64_t repaired_at; /* The last repair that filled a gap, or else first_nak_at. */
   uint64_t repeat_at;   /* When a checkpoint that deferred a request matures, or 0. */
   uint64_t jitter;      /* Random delay of the next NAK. */
-  uint64_t outstanding, max_outstanding; /* Number of requested messages that are missing. */
+  uint64_t outstanding, max_outstanding; /* Requested messages still missing; their limit. */
   struct neap_rtt rtt;
   uint8_t spacing; /* From the last checkpoint. */
   /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
@@ -184,7 +184,7 @@ static inline bool neap_gaps_exist(const struct neap_gaps *gaps)
   return neap_seqno_after(gaps->highest_known, gaps->window->hd);
 }
 
-/* Returns the number of those messages. */
+/* Returns the number of messages that are known to be missing. */
 static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
 {
   const struct neap_window *w = gaps->window;
@@ -228,7 +228,7 @@ void neap_gaps_on_overheard_nak(
 /* Starts or stops the timer after a change of the window, a parameter or ops->max_seqno. */
 void neap_gaps_update(struct neap_gaps *gaps);
 
-/* Requests the missing messages now. */
+/* Requests the missing messages now. With gap_delay = "tick", this counts as the next tick. */
 void neap_gaps_request(struct neap_gaps *gaps);
 
 /* Asserts the invariants. */
