@@ -203,10 +203,6 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * rsvp_done event with request id 0 that lists the members that have not confirmed. */
 void neap_channel_leave(struct neap_channel *channel);
 
-/* Returns the time since the data last moved behind which a unicast to `to` would wait, or a
- * multicast if `to` is NULL. */
-uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
-
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on
  * sends of its own that were blocked. */
 void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited);
@@ -298,6 +294,10 @@ int64_t neap_channel_flush_sent(
 /* Like neap_channel_flush_sent, for the multicasts and the unicasts to all members together. There
  * is one rsvp_done event, with the first failure and each member that did not ack. */
 int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout);
+
+/* Returns the time in ns since this member's unicasts to `to` last made progress. If `to` is NULL,
+ * does so for its multicasts, or for the data that they wait for in a flush or at the sequencer. */
+uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
 
 /* The default time limit of neap_channel_flush. It leaves time to exclude a member that holds up
  * the flush for the default flush.timeout, and to flush again. */

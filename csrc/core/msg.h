@@ -75,7 +75,7 @@ enum neap_mark {
   /* An unreliable unicast that overtakes the packets in a TCP send queue, as it overtakes the
    * messages in a pacer. */
   NEAP_EXPEDITED = 8192,
-  NEAP_LATER_FRAGMENT = 16384, /* A fragment other than the first. It needs a higher seqno. */
+  NEAP_LATER_FRAGMENT = 16384, /* A fragment that must not overtake the previous one. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */
@@ -251,8 +251,8 @@ NEAP_EXPORT void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32
  * variable-length header fields may be freed with the old body. */
 NEAP_EXPORT void neap_msg_init_body(struct neap_msg *m, const void *bytes, uint32_t len);
 
-/* Makes an incoming message that will be kept for long stop sharing a much larger slab, and frees
- * the bodies and headers of its origins. */
+/* Reduces the memory that the incoming message `m` pins, before it is stored for long. Copies its
+ * body out of a much larger slab, and frees the bodies and headers of its origins. */
 void neap_msg_compact(struct neap_msg *m);
 
 /* Returns a copy of `bytes` that lives as long as the body of `m`, for use in a header field. */

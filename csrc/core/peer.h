@@ -32,8 +32,8 @@ struct neap_stack;
  * it never has. A request or its answer can wait behind any amount of such data. A timeout that
  * waits for the peer therefore counts from the progress of the streams that carry them.
  *
- * Heartbeats, duplicates, empty messages and messages that a full application queue refuses are not
- * progress, so a stuck peer makes none once the send windows are full. */
+ * Heartbeats, duplicates, empty messages and messages that a full application queue refuses do not
+ * advance received_at. A stuck peer stops advancing sent_at once the send windows are full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
   uint64_t sent_at;     /* The peer received or acked more data, and further data was waiting. */

@@ -9,9 +9,9 @@
 #include "base/text.h"
 #include "core/result.h"
 #include "debug/header_text.h"
+#include "reliable/seqno_list.h"
 #include "schema/protocols.h"
 #include "wire/sealed.h"
-#include "reliable/seqno_list.h"
 
 #include <inttypes.h>
 #include <stdlib.h>

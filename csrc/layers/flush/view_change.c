@@ -88,8 +88,9 @@ static bool awaits_any(const struct flush *f)
   return false;
 }
 
-/* Returns when the data last moved that is ahead of the messages for which this phase waits, or 0.
- * Nothing else can delay them: a member multicasts no data between its REPORT and its READY. */
+/* Returns the time of the last progress of the data that is ahead of the messages for which this
+ * phase waits, or 0. Nothing else can delay them: a member multicasts no data between its REPORT
+ * and its READY. */
 uint64_t flush_transfer_time(const struct flush *f)
 {
   uint64_t latest = 0;

@@ -147,9 +147,9 @@ static void cancel_joins(struct gms *g, const struct gms_hold *hold)
 }
 
 /* Timer callback for joins that are still incomplete because some member has not acked the new
- * view. Renews the hold until both hold_timeout and the failure detection time have passed. After
- * that, stops retaining multicasts for the joiners and schedules a view that excludes them, since
- * they might never receive those multicasts. */
+ * view. Renews the hold until both hold_timeout and the failure detection time have passed without
+ * unicast progress at that member. After that, stops retaining multicasts for the joiners and
+ * schedules a view that excludes them, since they might never receive those multicasts. */
 static void on_hold_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;

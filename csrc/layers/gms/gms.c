@@ -64,7 +64,7 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
            "sends the request, a leaving member also waits up to this long for the others to "
-           "receive its messages, and longer while the backlog of a slow link keeps shrinking."},
+           "receive its messages, and longer while a slow link or receiver makes progress."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "
@@ -81,9 +81,9 @@ static const struct neap_attr gms_attrs[] = {
     NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Time that the coordinator keeps multicasts available for retransmission to a joiner "
            "while it waits for all members to ack the new view. The wait is extended until failure "
-           "detection has had time to remove a crashed member (three times fd_all.timeout), and "
-           "while unicasts "
-           "move that may be ahead of an ack. The joiner is then excluded, with a warning."},
+           "detection has had time to remove a crashed member (three times fd_all.timeout), "
+           "counted from the last unicast data exchanged with the member whose ack is missing. The "
+           "joiner is then excluded, with a warning."},
   {NEAP_PARAM, "policy_timeout", AT(params.policy_timeout), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_NOW,
     .doc = "Time a view change waits for the application's membership policy, a callback that "

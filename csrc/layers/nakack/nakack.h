@@ -22,8 +22,8 @@
 #include "core/rate_limit.h"
 #include "reliable/archive.h"
 #include "reliable/repair.h"
-#include "schema/protocols.h"
 #include "reliable/seqno_list.h"
+#include "schema/protocols.h"
 
 /* Values of the `retransmission` parameter. */
 enum {
@@ -100,7 +100,8 @@ struct remote_receiver {
 struct receiver_lag {
   uint32_t points;
   bool is_named, warned;
-  /* The samples in which it has stood out since it had no points, and those by its path. */
+  /* The number of samples in which the member has stood out since it last had no points, and the
+   * number of those in which its path was the reason. */
   uint64_t samples, path_samples;
   struct neap_rate_limit warning_limit;
 };
@@ -164,7 +165,8 @@ struct stream {
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
    * It reveals lost messages that no later message follows. */
   uint64_t stability_high;
-  /* They are requested at the time stability_due if win.high is then still stability_seen. */
+  /* The messages up to stability_high are requested at the time stability_due, if win.high still
+   * equals stability_seen. */
   uint64_t stability_seen, stability_due;
 };
 
@@ -337,8 +339,8 @@ static inline uint64_t nakack_highest_applied(const struct stream *s)
 }
 
 /* Returns the highest seqno that this member may ack to the sender of `s`. This is normally the
- * last message that the application has processed. It is lower while a
- * joiner or state requester needs messages that an ack would let the sender purge. */
+ * last message that the application has processed. It is lower while a joiner or state requester
+ * needs messages that an ack would let the sender purge. */
 static inline uint64_t nakack_ackable(const struct stream *s)
 {
   return neap_min(nakack_highest_applied(s), s->hold_limit);

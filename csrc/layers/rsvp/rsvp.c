@@ -45,8 +45,7 @@ static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .visibility = NEAP_COMMON,
     .doc = "Default time that a synchronous send waits for acks, and that flush_sent waits without "
-           "progress. 0 means no limit. A change "
-           "applies to subsequent sends."},
+           "progress. 0 means no limit. A change applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery", .visibility = NEAP_COMMON,
     .doc = "Default point at which a receiver acks a synchronous send. With the value "

@@ -21,7 +21,8 @@
 #include "wire/packet.h"
 #include "core/view.h"
 
-/* Packets of one lane stay in order in a send queue. Those of different lanes need not. */
+/* The classes of packets in a TCP send queue. Multicasts stay in order, and so do unicasts, but the
+ * two take turns. Expedited packets overtake both; see NEAP_EXPEDITED. */
 enum neap_lane { NEAP_LANE_MULTICAST, NEAP_LANE_UNICAST, NEAP_LANE_EXPEDITED };
 
 enum {

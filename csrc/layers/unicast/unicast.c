@@ -97,8 +97,8 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
-           "`auto` (0) means 12MB, of which at most 2MB are in flight. For a JGroups member it "
-           "means 60 % of the socket receive buffer, up to 4MB."},
+           "`auto` (0) means 12MB, of which at most 2MB are in flight (4MB over TCP). For a "
+           "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
@@ -620,8 +620,7 @@ static const struct neap_op unicast_ops[] = {
     "Lists the connections per peer: member, rtt, send (conn_id, mode, epoch, low, high, bytes, "
     "queued, and stalled_for, the time without an ack) and receive (conn_id, mode, epoch, applied, "
     "received, missing, acked, and idle_for, the time since applied advanced). A closed direction "
-    "is "
-    "absent. congestion has the window, in_flight, rtt and the number of messages waiting.",
+    "is absent. congestion has the window, in_flight, rtt and the number of messages waiting.",
     op_windows},
   {"ack", "Sends to the named peer in ack mode until `retransmission` is next set.", op_ack},
   {"nak", "Sends to the named peer in nak mode until `retransmission` is next set.", op_nak},
@@ -643,7 +642,8 @@ static const struct neap_op unicast_ops[] = {
     "messages are lost, which is reported as a connection reset.",
     op_drop_sender},
   {"trigger_xmit",
-    "Requests all missing messages and retransmits the last unacknowledged message to each peer.",
+    "Requests all missing messages, and announces the last unacknowledged message to each peer. "
+    "A JGroups member or a non-member is sent that message again instead.",
     op_trigger_xmit},
   {0},
 };
@@ -937,7 +937,7 @@ static void check_send_conn(const struct unicast *u, const struct peer *p)
   NEAP_ASSERT(out->charged.messages - out->freed.messages == held.messages);
   NEAP_ASSERT(
     !out->mode_seqno || (neap_seqno_after(out->mode_seqno, out->window.low) && out->open));
-  /* The retransmission timer must be running while anything is unacked. For a peer outside the
+  /* The tail timer must be running while anything is unacked. For a peer outside the
    * view, this is required only until xmit_deadline. */
   if (needs_timer && !p->peer->self && (p->is_member || neap_now(&u->layer) < out->xmit_deadline))
     NEAP_ASSERT(out->tail_timer.armed);

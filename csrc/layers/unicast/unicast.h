@@ -10,8 +10,8 @@
 #include "core/layer.h"
 #include "reliable/archive.h"
 #include "reliable/repair.h"
-#include "schema/protocols.h"
 #include "reliable/seqno_list.h"
+#include "schema/protocols.h"
 
 /* Upper limits of the parameters window_bytes and window_messages. */
 enum { NEAP_UNI_BYTES_MAX = 32 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };
@@ -437,7 +437,8 @@ void neap_unicast_on_sync_ack(
 extern const struct neap_pacer_ops neap_unicast_pacer_ops;
 /* Sends reliable messages to `p` when congestion control allows. Takes ownership of them. */
 void neap_unicast_send(struct unicast *u, struct peer *p, struct neap_batch *batch);
-/* Sends a reliable protocol message ahead of the messages that wait. Takes ownership of `m`. */
+/* Sends a reliable protocol message ahead of the messages that wait. A large one still waits for
+ * the congestion window. Takes ownership of `m`. */
 void neap_unicast_send_now(struct peer *p, struct neap_msg *m);
 /* Moves the messages that wait in the pacer to the send window, as if they were sent and lost. */
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p);
@@ -459,13 +460,13 @@ void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m);
  * non-member. */
 void neap_unicast_update_gate(struct unicast *u, struct peer *p);
 /* Frees the messages in the send window up to and including `seqno`, and the repair log if none is
- * left. To let blocked sends use the space, the caller must then call neap_unicast_update_gate(). */
+ * left. To unblock sends, the caller must then call neap_unicast_update_gate(). */
 void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Checks the timestamp of an ack or sync request from the peer. If it is newer than all earlier
  * ones, records it and returns true. Otherwise counts the message as stale and returns false. */
 bool neap_unicast_accept_stamp(struct unicast *u, struct send_conn *out, uint32_t stamp);
 /* Frees the sent messages up to `seqno`, which the peer has acked, and lets blocked sends resume.
- * Also updates the round-trip estimate and restarts the retransmission timeout. The caller must
+ * Also updates the round-trip estimate and restarts the tail timeout. The caller must
  * have checked that the ack belongs to the open connection. */
 void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno);
 /* Validates an ack from the peer, frees the sent messages up to `seqno` and returns true. Ignores
@@ -486,14 +487,15 @@ void neap_unicast_send_window_start(struct unicast *u, struct peer *p, uint32_t 
  * from the resynchronization request being answered, or are 0. */
 void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
-/* Makes sure that the peer notices the last message, which must be unacked. */
+/* Announces the highest seqno, or resends the last message unless takes_announcements(). That
+ * message must be unacked. */
 void neap_unicast_probe_tail(struct unicast *u, struct peer *p);
 /* Asks the peer for acks until it has acked all that was sent so far. */
 void neap_unicast_request_ack(struct unicast *u, struct peer *p);
 /* Starts the tail timer if a message or a handshake reply (SYNC_OK) awaits the peer's
  * ack. Does nothing if the peer is outside the view and its retransmission deadline has passed. */
 void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
-/* Timer callback that calls neap_unicast_probe_tail(), and doubles the timeout. During a
+/* Timer callback that calls neap_unicast_probe_tail(), and backs off. During a
  * resynchronization handshake, it retransmits the reply (SYNC_OK) instead. */
 neap_timer_fn neap_unicast_on_tail_timer;
 
