@@ -6,7 +6,7 @@
  *
  * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
  * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
- * It covers the lateness that first transmissions keep showing, and shrinks when real losses follow.
+ * It grows while first transmissions keep arriving late, and shrinks when real losses follow.
  *
  * For a repair, the sender decides. It numbers its repairs, and answers each NAK with a checkpoint,
  * which says how many it has sent. A NAK echoes the latest checkpoint that is a reordering window
