@@ -150,7 +150,7 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
   uint64_t lateness = now_of(g) - e->at;
   if (lateness > reorder_window(g)) {
     /* Messages that arrive at the same time are taken for one packet. */
-    bool is_isolated = g->too_late_at == now_of(g) || !g->too_late_at ||
+    bool is_isolated = g->too_late_at == now_of(g) ||
                        seqno - g->too_late_seqno + ISOLATED_SEQNOS > 2 * ISOLATED_SEQNOS;
     g->too_late_at = now_of(g);
     g->too_late_seqno = seqno;
@@ -318,7 +318,9 @@ static uint64_t retry_time(const struct neap_gaps *g)
     at = neap_max(at, (g->repair->multicasts_naks ? g->nak_at : g->first_nak_at) + answer_time(g));
     if (g->repeat_at) at = neap_min(at, neap_max(g->repeat_at, earliest_nak(g)));
   }
-  return neap_min(at + g->jitter, g->nak_at + g->repair->xmit_interval);
+  /* The limit varies too, so that members which overheard the same NAK do not all repeat it. */
+  uint64_t max = g->repair->xmit_interval - neap_min(g->jitter, g->repair->xmit_interval) / 2;
+  return neap_min(at + g->jitter, g->nak_at + max);
 }
 
 /* Returns when to request the oldest gap that has not been requested, or UINT64_MAX. */
@@ -587,7 +589,7 @@ void neap_gaps_init(struct neap_gaps *g, struct neap_repair *repair,
 void neap_gaps_reset(struct neap_gaps *g)
 {
   g->highest_requested = g->highest_lost = g->highest_known = g->known_at_tick = g->window->hd;
-  g->requested_at_nak = g->window->hd;
+  g->requested_at_nak = g->too_late_seqno = g->window->hd;
   g->timed_seqno = 0;
   neap_link_remove(&g->suspended);
   g->added = g->matured = 1;

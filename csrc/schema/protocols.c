@@ -126,8 +126,8 @@ static const char *const stream[] = {
   "state_req", "state_rsp", "state_part", "state_end", "state_ex", NULL};
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
-static const char *const flush[] = {
-  "report", "ready", "request", "fetch", "forward", "stable", "quiesced", "draining", NULL};
+static const char *const flush[] = {"report", "ready", "request", "fetch", "forward", "stable",
+  "quiesced", "draining", "reported", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 

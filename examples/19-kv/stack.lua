@@ -4,7 +4,6 @@
 return extend("state", {
   "The state stack, with fixed ports for a firewall.",
 
-  rsvp   { timeout = "15s" }, -- A write waits long enough for a failed host to be excluded.
-  fd_all { timeout = "10s" },
-  udp    { group = "239.7.7.7:7600", bind_port = 7800 },
+  rsvp { timeout = "15s" }, -- A write waits long enough for a failed host to be excluded.
+  udp  { group = "239.7.7.7:7600", bind_port = 7800 },
 })

@@ -286,14 +286,14 @@ describe("congestion control", function()
 
   it("shares a link between multicasts, unicasts and a state transfer", function()
     form(SLOW, { stack = "state" })
-    members.ann:on("state_request", function(out) out:write(("x"):rep(1e6)) end)
+    members.ann:on("state_request", function(out) out:write(("x"):rep(2e6)) end)
     members.cho:on("state", function() end)
     flood "ann"
     flood("bob", "cho")
     sim:run "5s"
     local ok
     sim:spawn(function() ok = members.cho:get_state { from = "ann" } end)
-    at_least(0.2, (select(2, goodput(4)))) -- cho delivers no multicasts during the transfer.
+    at_least(0.2, (select(2, goodput(8)))) -- cho delivers no multicasts during the transfer.
     assert(ok)
     at_least(0.2, math.min(goodput(5)))
   end)

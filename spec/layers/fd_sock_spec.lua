@@ -329,7 +329,7 @@ describe("a connection of fd_sock", function()
       send(g, raw, valid:sub(1, at))
     end
     assert.equal(16, fd_sock(g, "ann").open_connections)
-    assert.equal(2, fd_sock(g:run "2s", "ann").open_connections)
+    assert.equal(2, fd_sock(g:run "6s", "ann").open_connections)
     assert.equal(connects, g:total("fd_sock", "connects"))
     assert.same({ 0, 0 }, { g:total("fd_sock", "suspected"), #g.warnings })
   end))

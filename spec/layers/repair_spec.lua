@@ -121,13 +121,13 @@ for _, layer in ipairs(LAYERS) do
       it("waits less for late data again once messages are really lost", function()
         local g = new(mode)
         local rules = delay_data(g, "100ms")
-        for i = 1, 2 do g:send("ann", i, i, layer.options):run "1s" end
+        g:send("ann", 1, 1, layer.options):run "1s"
         for _, rule in ipairs(rules) do g.sim:clear(rule) end
         local delays = {}
         for i = 1, 25 do
           send_and_lose(g, "lost " .. i, 1)
           assert(g.ann:send("next", layer.options))
-          delays[i] = await(g, 2 + 2 * i)
+          delays[i] = await(g, 1 + 2 * i)
         end
         assert(delays[1] > 80 and delays[25] < 5, table.concat(delays, " "))
         g:close()
@@ -135,7 +135,8 @@ for _, layer in ipairs(LAYERS) do
 
       it("repairs as fast as before after isolated late packets", function()
         local g = new(mode)
-        for round = 1, 3 do
+        g:send("ann", 1, 200, layer.options):run "1s"
+        for round = 2, 4 do
           local rules = delay_data(g, "300ms")
           g:send("ann", 1, 3, layer.options):run "1ms"
           for _, rule in ipairs(rules) do g.sim:clear(rule) end

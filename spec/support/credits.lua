@@ -246,9 +246,8 @@ function credits.cases(layer)
       end
       for _ = 1, 600 do
         g.sim:run "1ms"
-        -- mfc also grants credits for messages that are buffered behind a gap.
-        local max_bytes = layer == "mfc" and 200000 or 100000
-        assert.is_true(g.bob.stack[layer].unapplied_bytes.bytes <= 2 * max_bytes)
+        -- Each sender has its credits, and as many again for messages buffered behind a gap.
+        assert.is_true(g.bob.stack[layer].unapplied_bytes.bytes <= 2 * 200000)
       end
       g.sim:settle()
       assert.equal(120, #g.bodies.bob)

@@ -35,7 +35,8 @@
  * the flush, which leads to a newer proposed view. It measures only the lack of progress: REPORT,
  * FORWARD and QUIESCED can wait behind any amount of data, so it restarts while that data moves
  * (struct neap_progress). A member that waits for such data multicasts DRAINING, which restarts the
- * timeouts of the members that wait for its READY.
+ * timeouts of the members that wait for its READY. In a slow flush, each member also unicasts
+ * REPORTED, which overtakes its data. Without that, its data may be new and have no end.
  *
  * Invariants: nothing is delivered between REPORT and the end of the flush except a pending cut. A
  * copy is freed only when all members of its view have the multicast, or with the view itself.
@@ -280,8 +281,9 @@ static void on_multicast(
   } else if (s && hdr->view == (uint32_t)f->installed->number) {
     uint32_t ahead = hdr->count - (uint32_t)(s->stored + 1);
     if (!ahead) {
+      if (f->phase != FLUSH_REPORTING || neap_now(&f->layer) < flush_backlog_end(f, m->from))
+        f->idle_ticks = 0;
       accept(f, s, m, out);
-      f->idle_ticks = 0;
       return;
     }
     /* A gap is normal after a merge, whose flush fills it. Any other gap needs a flush as well. */
@@ -390,8 +392,9 @@ static void on_control(
   struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
-                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_DRAINING ||
+                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED ||
+                         hdr->type == NEAP_FLUSH_REPORTED;
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_REPORTED ||
       is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {

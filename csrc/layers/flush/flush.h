@@ -100,8 +100,8 @@ struct flush_transition {
 
 /* What a member has last sent. Its messages can arrive before the view that they refer to. */
 struct flush_peer {
-  struct flush_report *report; /* Owned, or NULL. */
-  struct flush_view_id ready, quiesced;
+  struct flush_report *report;                    /* Owned, or NULL. */
+  struct flush_view_id reported, ready, quiesced; /* From the messages with these names. */
   struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
   bool suspected;                 /* By this layer's timeout. */
 };
@@ -150,6 +150,7 @@ struct flush {
   struct neap_timer retry_timer;
   unsigned idle_ticks;  /* Expirations of retry_timer since the flush last made progress. */
   uint64_t ticked_at;   /* When retry_timer was last started. */
+  uint64_t proposed_at; /* When layer.view arrived. */
   uint64_t draining_at; /* When another member last said that its data is moving, or 0. */
 
   uint32_t version;    /* Identifies the applied layout. */
@@ -201,6 +202,7 @@ void flush_on_control(
 void flush_on_progress(struct flush *f);
 void flush_repeat_fetch(struct flush *f);
 void flush_request(struct flush *f, uint32_t request_id);
+uint64_t flush_backlog_end(const struct flush *f, const struct neap_peer *member);
 uint64_t flush_transfer_time(const struct flush *f);
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
 struct neap_member_list *flush_awaited_members(const struct flush *f);

@@ -88,6 +88,15 @@ static bool awaits_any(const struct flush *f)
   return false;
 }
 
+/* Returns the time until which the multicasts of `member` count as progress towards its REPORT.
+ * Once its REPORTED is overdue, they may be new ones, which have no end. */
+uint64_t flush_backlog_end(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  bool has_reported = p && flush_same_view(p->reported, f->reported);
+  return has_reported ? UINT64_MAX : f->proposed_at + f->timeout / 2;
+}
+
 /* Returns the time of the last progress of the data that is ahead of the messages for which this
  * phase waits, or 0. Nothing else can delay them: a member multicasts no data between its REPORT
  * and its READY. */
@@ -99,7 +108,8 @@ uint64_t flush_transfer_time(const struct flush *f)
     const struct neap_peer *member = f->layer.view->members[i];
     if (!awaits(f, member)) continue;
     if (f->phase == FLUSH_REPORTING)
-      latest = neap_max(latest, member->mcast_progress.received_at);
+      latest = neap_max(
+        latest, neap_min(member->mcast_progress.received_at, flush_backlog_end(f, member)));
     else /* The FETCH can also wait behind this member's own unicasts. */
       latest = neap_max(latest, neap_progress_at(member->ucast_progress));
   }
@@ -234,6 +244,7 @@ void flush_on_view(struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->reunited_count; i++)
     flush_forget_forwarded(f, f->layer.view->reunited[i]);
   f->idle_ticks = 0;
+  f->proposed_at = neap_now(&f->layer);
   start_retry_timer(f);
   if (f->phase == FLUSH_IDLE) {
     f->phase = FLUSH_BLOCKING;
@@ -292,7 +303,7 @@ void flush_install_pending(struct flush *f)
 
 /* ---- Control messages ---- */
 
-/* Handles a REPORT, READY, QUIESCED, DRAINING or REQUEST. */
+/* Handles a REPORT, REPORTED, READY, QUIESCED, DRAINING or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
@@ -311,6 +322,10 @@ void flush_on_control(
   }
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
   struct flush_view_id view = {hdr->creator, hdr->view, true}, previous = {0};
+  if (hdr->type == NEAP_FLUSH_REPORTED) {
+    p->reported = view;
+    return;
+  }
   if (hdr->type == NEAP_FLUSH_READY) {
     previous = p->ready;
     p->ready = view;
@@ -383,6 +398,16 @@ static void on_timeout(struct flush *f)
     suspect_awaited(f);
 }
 
+static void send_reported(struct flush *f)
+{
+  const struct neap_view *view = f->layer.view;
+  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REPORTED};
+  if (!flush_same_view(f->reported, flush_view_id_of(view))) return;
+  for (uint32_t i = 0; i < view->count; i++)
+    if (!view->members[i]->self && !is_ready(f, view->members[i]))
+      neap_pass_down_msg(&f->layer, flush_control_new(f, view->members[i], view, hdr));
+}
+
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
@@ -395,6 +420,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     serve_requests(f);
     return;
   }
+  send_reported(f);
   if (flush_transfer_time(f) > f->ticked_at) {
     struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINING};
     neap_pass_down_msg(layer, flush_control_new(f, NULL, layer->view, hdr));

@@ -285,7 +285,7 @@ static void on_data(
         s->peer->name);
     }
     /* A merge skips the sender's backlog, but its later multicasts still wait behind that. */
-    if (m->len && !is_xmit && seqno > s->highest_skipped) {
+    if (m->len && !is_xmit && seqno > s->highest_skipped && seqno <= s->merge_seqno) {
       s->highest_skipped = seqno;
       s->peer->mcast_progress.received_at = neap_now(&n->layer);
     }

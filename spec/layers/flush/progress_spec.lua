@@ -140,6 +140,17 @@ describe("a flush behind a transfer", function()
     end)
   end)
 
+  it("excludes a member that keeps multicasting and does not report", function()
+    for _, stack in ipairs { "vsync", "total" } do
+      form(THREE, stack)
+      g.sim:spawn(function() repeat neap.sleep "100ms" until not g.bob:send "x" end)
+      g.sim:drop { to = "bob", layer = "gms" }
+      g:kill("cho"):run_until(function() return g:phase "ann" == "reporting" end)
+      assert(g:wait({ "ann" }, 4e9) > 2e9)
+      if stack == "vsync" then g:close() end
+    end
+  end)
+
   it("excludes a sender that hangs during its transfer", function()
     form(THREE, "vsync")
     g.sim:set(SLOW)

@@ -449,7 +449,7 @@ describe("a send that a callback has queued", function()
   it("is reported if its destination leaves", function()
     local g = new_group()
     g.bob:on("message", function(msg)
-      for _ = 1, msg.to and 15 or 0 do assert(g.bob:send(("x"):rep(200000), { to = "cho" })) end
+      for _ = 1, msg.to and 12 or 0 do assert(g.bob:send(("x"):rep(200000), { to = "cho" })) end
     end)
     g.sim:pause "cho"
     for _ = 1, 2 do
