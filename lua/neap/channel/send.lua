@@ -709,7 +709,7 @@ local function wait_for_marker(self, marker, began, limit)
   local left = limit and math.max(began + limit - self.world:now(), 1)
   while select(2, self.world:wait(marker.waiter, left)) == "timeout" and not marker.has_passed do
     if self.private.closed then return false end
-    left = limit - C.neap_bind_idle_time(self.private.pointer, marker.to)
+    left = limit - core.idle_time(self.world.handle, self.private.id, marker.to)
     if left <= 0 then return false end
     marker.waiter = self.world:waiter()
   end

@@ -291,6 +291,16 @@ for _, stack in ipairs { "vsync", "total" } do
       assert.same({ "bye", false }, { g:received "cho", g.bob:is_open() })
     end)
 
+    it("times out a flush behind a queued send on a stack with a Lua layer", function()
+      local g = new_group()
+      local watch = neap.layer "watch" { doc = "Passes all events.", event = function() end }
+      g:call(function() g.bob.stack:insert(watch {}, { above = "rsvp" }) end)
+      g.bob:on("block", function() g.bob:send "x" end)
+      stall_flush(g)
+      local _, code = g:call(function() return g.bob:flush_group { timeout = "1s" } end)
+      assert.equal("timeout", code)
+    end)
+
     it("leaves although a flush does not end", function()
       local g = new_group()
       stall_flush(g)
