@@ -54,6 +54,9 @@ struct neap_peer {
   bool was_admitted;
   uint64_t arrival;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
+  /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
+   * it excludes the messages that a lower layer has dropped, for example to imitate a partition. */
+  uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */

@@ -665,8 +665,9 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fd_all *f = (struct fd_all *)layer;
   struct neap_batch out = {0};
-  if (!neap_batch_has(batch, layer, 0)) { /* Fast path: no heartbeats to remove. */
-    on_traffic(f, batch->first);          /* All messages of a batch have the same sender. */
+  batch->first->from->alive_at = neap_now(layer); /* A batch has only one sender. */
+  if (!neap_batch_has(batch, layer, 0)) {         /* Fast path: no heartbeats to remove. */
+    on_traffic(f, batch->first);
     neap_pass_up(layer, batch);
     return;
   }

@@ -151,6 +151,7 @@ static bool end_verification(struct verify_suspect *v, struct verification *entr
   entry->refused_until = 0;
   neap_timer_stop(&entry->request_timer);
   v->pending_verifications--;
+  v->layer.bypass_disabled = v->pending_verifications > 0;
   neap_peer_release(&v->layer, entry->peer);
   if (!v->pending_verifications) neap_timer_stop(&v->timer);
   return true;
@@ -208,7 +209,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    bool may_be_backed_up = now - entry->peer->heard_at < v->timeout;
+    bool may_be_backed_up = now - entry->peer->alive_at < v->timeout;
     if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }
@@ -241,6 +242,7 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
+  batch->first->from->alive_at = neap_now(layer); /* A batch has only one sender. */
   if (!neap_batch_has(batch, layer, 0)) {
     neap_pass_up(layer, batch);
     return;
@@ -273,6 +275,7 @@ static void on_suspect(struct verify_suspect *v, struct neap_peer *peer, const c
   neap_peer_hold(&v->layer, peer);
   snprintf(entry->reason, sizeof entry->reason, "%s", reason);
   v->pending_verifications++;
+  v->layer.bypass_disabled = true; /* To see whether the suspect's other messages arrive. */
   if (!v->timer.armed) start_timer(v);
   start_verification(v, entry);
 }

@@ -54,6 +54,18 @@ describe("a dead host", function()
   end)
 end)
 
+describe("a member whose messages a layer discards", function()
+  for _, transport in ipairs { { "lan", "udp" }, { "tcp", "tcp" } } do
+    it("is excluded like a dead host on " .. transport[1], function()
+      local g = form(neap.stack(function(s)
+        return s.extend(transport[1], { s.before(transport[2], s.discard {}) })
+      end), 2, 1)
+      g.bob.stack:set { discard = { up = 1, down = 1 } }
+      g:wait({ "bob" }, 12e9)
+    end)
+  end
+end)
+
 describe("a live member", function()
   it("stays in the view at 50% loss", keeps_view("lan", 2, function(g)
     g.sim:set { loss = 0.5 }
