@@ -85,14 +85,15 @@ local function set_mute(self, neighbor, is_mute)
 end
 
 -- Returns the state of the unicast connections with a neighbor: the highest seqnos `acked` and
--- `sent`, the numbers of messages `waiting` for the congestion window and `received`, and `rtt`.
+-- `sent`, the numbers of new messages `queued` for the congestion window and `received`, and `rtt`.
+-- Waiting retransmissions do not count, because they come and go even if none of them arrives.
 local function read_connection(self, neighbor)
   local unicast = is_active(self, neighbor) and self.channel:view() and self.channel.unicast
   local window = unicast and unicast:windows():get(neighbor.address) or {}
   local send, receive, congestion = window.send or {}, window.receive, window.congestion or {}
   local rtt = congestion.rtt or window.rtt
   return {
-    acked = send.low or 0, sent = send.high or 0, waiting = congestion.waiting or 0,
+    acked = send.low or 0, sent = send.high or 0, queued = send.queued or 0,
     received = receive and receive.received - receive.missing or 0, rtt = rtt and rtt.ns or 0,
   }
 end
@@ -101,10 +102,10 @@ end
 -- the time without progress, less a few round trips.
 local function poll(self, neighbor)
   local now, before, after = self.world:now(), neighbor.connection, read_connection(self, neighbor)
-  local in_transit = after.acked < math.min(neighbor.last_seqno, after.sent + after.waiting)
+  local in_transit = after.acked < math.min(neighbor.last_seqno, after.sent + after.queued)
   local has_progressed
   if in_transit then -- Acks alone would not do: no fragment is acked until all have arrived.
-    has_progressed = after.acked ~= before.acked or after.waiting ~= before.waiting
+    has_progressed = after.acked ~= before.acked or after.queued ~= before.queued
       or after.sent ~= before.sent and before.sent < neighbor.last_seqno
   elseif neighbor.attempts == 1 then -- The reply may be queued behind the neighbor's own requests.
     has_progressed = after.received ~= before.received
@@ -139,7 +140,7 @@ local function request(self, neighbor, kind, text)
     end
     local in_transit, idle = poll(self, neighbor)
     local connection = neighbor.connection
-    neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.waiting)
+    neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.queued)
     if not neighbor.has_answered and idle >= MUTE_TIMEOUT then set_mute(self, neighbor, true) end
     must_send = not in_transit and idle > 0
     if idle > 0 then retry = math.min(2 * retry, MAX_RETRY) end
