@@ -484,6 +484,8 @@ function fuzz_live.round(options)
     if boundaries and step % 5 == 0 then round:run_control_operation() end
     if options.total and step == math.floor(steps / 10) then round:crash_while_sending() end
     if options.total and step % 40 == 0 then round:request_flush() end
+    -- Without a stability round, no multicast would become stable in the short time between views.
+    if options.total and step % 40 == 10 and g.ann:is_open() then g.ann.stable:gossip_now() end
     g.sim:run(STEP)
     round:capture()
     round:inject()

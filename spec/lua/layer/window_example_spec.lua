@@ -63,6 +63,7 @@ describe("the flow control example", function()
     g:run("1s"):join("dee", { stack = STACK, with = { fd_all = { timeout = "20s" } } }):run "2s"
     g.sim:partition({ "ann", "bob" }, { "cho", "dee" })
     g:wait({ "ann", "bob" }, 60e9)
+    g:wait({ "cho", "dee" }, 10e9) -- Or dee would still request ann's multicasts after the heal.
     g:call(function() g:send("ann", 101, 150) end)
     g.sim:heal()
     g:wait({ "ann", "bob", "cho", "dee" }, 120e9)

@@ -132,7 +132,8 @@ describe("the report page #real #serial", function()
     for index, observer in ipairs(observe.members(observe.run({ loss = 0.05 }, names), clocks)) do
       paths[index] = build.write(observer.name .. ".pcap", observe.pcap(observer.records))
     end
-    local text = open_capture(table.concat(paths, " ") .. " --events 1500")
+    -- The limit cuts off the joins, but not the messages that precede the idle time.
+    local text = open_capture(table.concat(paths, " ") .. " --events 2500")
     for _, pattern in ipairs { "Lost in transit%s+[1-9]", "Median latency%s+1.00 ms",
       "90.0 s ahead", "Only %d+ of %d+ packets" } do
       assert.matches(pattern, text)
