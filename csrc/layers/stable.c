@@ -5,7 +5,7 @@
  *
  * A member votes every `interval` on average, after `max_bytes` of multicasts, and on request.
  * When all others have voted, the coordinator adds its own vote and multicasts STABILITY with the
- * minimum applied and maximum received seqnos. Every member passes the result down to nakack as a
+ * minimum applied and the highest sent seqnos. Every member passes the result down to nakack as a
  * STABLE event.
  *
  *     ann (coordinator)       bob            cho
@@ -115,7 +115,7 @@ struct stable {
   /* The following fields describe the stability round in progress at the coordinator. In a round,
    * each member sends one vote: a digest of the multicasts that it has processed and received. */
 
-  /* For each sender, the lowest processed and the highest received seqno that the members have
+  /* For each sender, the highest sent seqno, and the lowest processed one that the members have
    * reported so far in this stability round. */
   struct progress *combined;
   /* For each sender, the rank of the member that has processed the fewest of its multicasts. */
@@ -448,9 +448,10 @@ static void count_vote(struct stable *s, uint32_t rank)
       s->combined[i].applied = vote->applied;
       s->slowest[i] = rank;
     }
-    if (!s->votes || neap_seqno_after(vote->received, s->combined[i].received))
-      s->combined[i].received = vote->received;
   }
+  /* Only the sender knows what it has sent. After a join or merge, other members start beyond the
+   * multicasts that still wait in its pacer. */
+  s->combined[rank].received = s->input[rank].received;
   s->voted[rank] = s->voted_at[rank] = neap_now(&s->layer) + 1;
   s->votes++;
   s->votes_received++;

@@ -490,9 +490,14 @@ void neap_gaps_on_data(struct neap_gaps *g, uint64_t seqno, bool is_repair)
   neap_gaps_learn(g, seqno, false);
 }
 
-void neap_gaps_on_duplicate(struct neap_gaps *g, uint64_t seqno, bool is_repair)
+void neap_gaps_on_duplicate(struct neap_gaps *g, uint64_t seqno, uint32_t len, bool is_repair)
 {
-  if (is_repair || neap_seqno_after(seqno, g->highest_requested)) return;
+  if (is_repair) return;
+  if (neap_seqno_after(seqno, g->highest_requested)) {
+    /* The network has made this copy. Counting it would hide a loss from congestion control. */
+    g->received_size -= neap_min(neap_pacer_size(len, 1), g->received_size);
+    return;
+  }
   g->repair->spurious_xmits++;
   on_late_data(g, seqno);
 }

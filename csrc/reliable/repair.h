@@ -139,7 +139,7 @@ struct neap_gaps {
   uint64_t highest_requested, highest_lost, highest_known;
   uint64_t known_at_tick;    /* highest_known at the last tick. */
   uint64_t requested_at_nak; /* highest_requested at the time `nak_at`. */
-  uint64_t received_size; /* Total neap_pacer_size() of the arrived data, including duplicates. */
+  uint64_t received_size;    /* Total neap_pacer_size() of the transmissions that have arrived. */
 
   /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */
   struct neap_evidence evidence[NEAP_EVIDENCE_MAX];
@@ -209,8 +209,8 @@ void neap_gaps_learn(struct neap_gaps *gaps, uint64_t seqno, bool is_idle);
  * skip the call for a first transmission that arrives in order while there are no gaps. */
 void neap_gaps_on_data(struct neap_gaps *gaps, uint64_t seqno, bool is_repair);
 
-/* Call this for a message that had arrived before. */
-void neap_gaps_on_duplicate(struct neap_gaps *gaps, uint64_t seqno, bool is_repair);
+/* Call this for a message that had arrived before, after adding its `len` to received_size. */
+void neap_gaps_on_duplicate(struct neap_gaps *gaps, uint64_t seqno, uint32_t len, bool is_repair);
 
 /* Answers a congestion probe that was sent after message `seqno`. If that message is missing, the
  * answer waits until it arrives or counts as lost. The sender thus measures the loss and the delay

@@ -58,6 +58,16 @@ for _, layer in ipairs { "nakack", "unicast" } do
   describe(layer .. " congestion control", function()
     after_each(function() sim:close() end)
 
+    it("notices that a queue overflows although the network duplicates packets", function()
+      form { mbits = 10, rtt_ms = 20, queue = "32kB" }
+      sim:set { duplicate = 0.3 }
+      flood("ann", to)
+      sim:run "5s"
+      local xmits, bytes = members.ann[layer].xmit_rsps_sent, received.ann
+      sim:run "5s"
+      at_most(0.2, (members.ann[layer].xmit_rsps_sent - xmits) * 1000 / (received.ann - bytes))
+    end)
+
     for _, link in ipairs(LINKS) do
       local name = ("%d Mbit/s with a queue of %s"):format(link.mbits, link.queue)
       for _, mode in ipairs { "nak", "ack" } do
@@ -348,6 +358,21 @@ describe("congestion control", function()
     sim:run "15s"
     at_least(0.5, (total(received) - bytes) / 15 / rate)
     at_most(75, members.ann.udp.path_checks - checks)
+  end)
+
+  it("does not request the multicasts that wait at their senders during a merge", function()
+    local names = form_on_one_link(6)
+    sim:partition(names, { "dee" })
+    sim:join("g", { stack = "lan", name = "dee", on = { message = function() end } })
+    sim:run "3s"
+    sim:set { capacity = "125kB", queue = "1MB" }
+    for _, name in ipairs(names) do flood(name) end
+    sim:run "5s"
+    sim:heal()
+    assert(sim:run_until(function() return #members.cho:view().members == 7 end, "1min"))
+    local requested = members.cho.nakack.xmit_seqnos_requested
+    sim:run "50s" -- This includes stability rounds.
+    at_most(2500, members.cho.nakack.xmit_seqnos_requested - requested)
   end)
 
   it("repairs promptly again once multicasts have stopped being late", function()

@@ -35,7 +35,7 @@
  * the flush, which leads to a newer proposed view. It measures only the lack of progress: REPORT,
  * FORWARD and QUIESCED can wait behind any amount of data, so it restarts while that data moves
  * (struct neap_progress). A member that waits for such data multicasts DRAINING, which restarts the
- * timeouts of the members that wait for its READY. In a slow flush, each member also unicasts
+ * timeouts of the members that wait for its READY. In a slow flush, each member also repeats
  * REPORTED, which overtakes its data. Without that, its data may be new and have no end.
  *
  * Invariants: nothing is delivered between REPORT and the end of the flush except a pending cut. A
@@ -392,8 +392,7 @@ static void on_control(
   struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
-                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED ||
-                         hdr->type == NEAP_FLUSH_REPORTED;
+                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED;
   if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_REPORTED ||
       is_unicast_type == !m->to) {
     f->malformed++;

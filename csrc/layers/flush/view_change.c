@@ -94,7 +94,7 @@ uint64_t flush_backlog_end(const struct flush *f, const struct neap_peer *member
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
   bool has_reported = p && flush_same_view(p->reported, f->reported);
-  return has_reported ? UINT64_MAX : f->proposed_at + f->timeout / 2;
+  return has_reported ? UINT64_MAX : f->proposed_at + f->timeout;
 }
 
 /* Returns the time of the last progress of the data that is ahead of the messages for which this
@@ -398,14 +398,15 @@ static void on_timeout(struct flush *f)
     suspect_awaited(f);
 }
 
+/* REPORTED is unreliable, so that it overtakes this member's multicasts. */
 static void send_reported(struct flush *f)
 {
-  const struct neap_view *view = f->layer.view;
+  if (!flush_same_view(f->reported, flush_view_id_of(f->layer.view))) return;
   struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REPORTED};
-  if (!flush_same_view(f->reported, flush_view_id_of(view))) return;
-  for (uint32_t i = 0; i < view->count; i++)
-    if (!view->members[i]->self && !is_ready(f, view->members[i]))
-      neap_pass_down_msg(&f->layer, flush_control_new(f, view->members[i], view, hdr));
+  struct neap_msg *m = flush_control_new(f, NULL, f->layer.view, hdr);
+  m->flags |= NEAP_OOB | NEAP_NO_RELIABILITY;
+  m->marks |= NEAP_EXPEDITED;
+  neap_pass_down_msg(&f->layer, m);
 }
 
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)

@@ -229,7 +229,10 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
     nakack_on_progress(n, s);
   }
   s->unrecoverable = false;
-  nakack_learn_seqno(s, neap_max(entry->received, s->win.hd), false);
+  /* The digest can include multicasts that still wait in a Neap sender's pacer, and NAKs for those
+   * would only congest the link. Such a sender announces its seqnos itself. */
+  uint64_t received = neap_peer_is_neap(s->peer) ? 0 : entry->received;
+  nakack_learn_seqno(s, neap_max(received, s->win.hd), false);
 }
 
 /* Creates the receive windows that do not exist yet, at the seqnos of `digest`. */

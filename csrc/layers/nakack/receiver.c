@@ -290,7 +290,7 @@ static void on_data(
       s->peer->mcast_progress.received_at = neap_now(&n->layer);
     }
     n->metrics.duplicates++;
-    neap_gaps_on_duplicate(&s->gaps, seqno, is_xmit);
+    neap_gaps_on_duplicate(&s->gaps, seqno, m->len, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {
     n->metrics.dropped_out_of_window++;
@@ -705,8 +705,8 @@ static void on_highest_sent(struct nakack *n, const struct neap_peer *peer, uint
 }
 
 /* Frees the multicasts that a stability round has found stable, and schedules NAKs for those that
- * only other members have received. In each entry of `digest`, `delivered` is the minimum over all
- * members and `received` is the maximum. */
+ * have not arrived. In each entry of `digest`, `delivered` is the minimum over all
+ * members and `received` is the highest sent. */
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {

@@ -106,7 +106,7 @@ void neap_unicast_store(
   if (neap_unicast_is_mode(u, m)) m->flags &= (uint16_t) ~(NEAP_OOB | NEAP_RSVP | NEAP_RSVP_NB);
   if (!neap_seqno_after(seqno, in->window.hd) || neap_window_get(&in->window, seqno)) {
     u->metrics.duplicates++;
-    neap_gaps_on_duplicate(&in->gaps, seqno, is_repair);
+    neap_gaps_on_duplicate(&in->gaps, seqno, m->len, is_repair);
     /* The sender has repeated a delivered message, so the last ack may have been lost. */
     if (!neap_seqno_after(seqno, in->window.hd))
       arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);

@@ -146,7 +146,7 @@ describe("a flush behind a transfer", function()
       g.sim:spawn(function() repeat neap.sleep "100ms" until not g.bob:send "x" end)
       g.sim:drop { to = "bob", layer = "gms" }
       g:kill("cho"):run_until(function() return g:phase "ann" == "reporting" end)
-      assert(g:wait({ "ann" }, 4e9) > 2e9)
+      assert(g:wait({ "ann" }, 5e9) > 2e9)
       if stack == "vsync" then g:close() end
     end
   end)
