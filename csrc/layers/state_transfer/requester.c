@@ -23,7 +23,7 @@
  * candidate. The transfer fails when none is left, unless the last one refused only temporarily.
  * The application can cancel at any step.
  *
- * A provider is also skipped if its link with the requester falls silent. Unless that link
+ * A provider is also skipped if its link with the requester stays silent. Unless that link
  * recovers, gms excludes one of its ends. If that is the requester, an unfinished transfer fails.
  *
  * Invariants: `provider` is set in all steps but IDLE; `rewound` is set exactly in READING and
@@ -430,6 +430,7 @@ static void renew_barrier(struct requester *r)
 static void record_progress(struct requester *r)
 {
   r->progress_at = neap_now(r->layer);
+  r->outage.reported_at = 0;
   r->provider_has_stalled = r->stalled_sent = false;
   neap_timer_start(
     r->layer, &r->progress_timer, state_keepalive_interval(r->shared->params.stall_timeout));
@@ -502,8 +503,8 @@ static bool lists_link(const struct requester *r, const struct neap_silent_links
   return report->peer == peer && neap_member_list_contains(report->members, neap_self(r->layer));
 }
 
-/* Turns to another provider if the transfer is stuck and the link with the current one is
- * reported as silent. */
+/* Turns to another provider if the transfer is stuck and the link with the current one stays
+ * silent. */
 void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_links_event *report)
 {
   const struct neap_view *view = r->layer->view;
@@ -514,9 +515,17 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
                          : neap_member_list_contains(report->members, neap_self(r->layer));
   /* Reports are repeated several times within this period. */
   if (involves_self) r->silent_link_until = now + report->timeout / 2;
-  if (r->fixed_provider || awaits_application(r) || !lists_link(r, report, r->provider)) return;
-  /* A congested link can lose probes and still carry the state. The fraction is a guess. */
-  if (idle_time(r) < report->timeout / 4) return;
+  if (!lists_link(r, report, r->provider)) return;
+  /* Over TCP, the provider's reports can end half a timeout before this member's begin. */
+  if (!r->outage.reported_at || now - r->outage.reported_at > report->timeout / 4 * 3)
+    r->outage.first_reported_at = now;
+  r->outage.reported_at = now;
+  /* Reports begin after a quarter of the timeout without an answer, and a link is bad one timeout
+   * later. Half of that outlasts an outage of three quarters of the timeout, and leaves the other
+   * half for a new transfer. */
+  if (now - r->outage.first_reported_at < report->timeout / 2) return;
+  /* A congested link can lose probes and still carry the state. */
+  if (r->fixed_provider || awaits_application(r) || idle_time(r) < report->timeout / 4) return;
   for (uint32_t i = 0; i < view->count; i++) {
     if (!is_candidate(r, view->members[i]) || lists_link(r, report, view->members[i])) continue;
     for (uint32_t k = 0; k < i; k++) /* Skip the older candidates, whose links are silent too. */

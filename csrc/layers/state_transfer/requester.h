@@ -69,7 +69,11 @@ struct requester {
   struct neap_batch early_chunks;
   struct neap_timer progress_timer; /* Checks periodically for a stall. */
   uint64_t silent_link_until;       /* Until then, one of this member's links counts as silent. */
-  uint64_t progress_at;             /* When the transfer itself last advanced. */
+  /* The series of reports since the last progress that list the provider's link as silent. */
+  struct {
+    uint64_t first_reported_at, reported_at;
+  } outage;
+  uint64_t progress_at; /* When the transfer itself last advanced. */
   /* Since then, STALLED has arrived from the provider, or has been sent to it. */
   bool provider_has_stalled, stalled_sent;
   uint64_t renewed_at; /* When the digest arrived or RENEW was last sent. */

@@ -102,7 +102,7 @@ describe("a state transfer whose link to the provider fails", function()
   for _, cut in ipairs { { from = "ann", to = "cho" }, { from = "cho", to = "ann" } } do
     it("turns to the next provider before an exclusion: cut from " .. cut.from, function()
       local g, result = interrupt(cut)
-      g.sim:run "35s"
+      g.sim:run "48s"
       assert(result.ok, result.code)
       assert.equal("bob", result.code.from)
       assert.is_true(g.received_state == state_group.STATE)
@@ -116,7 +116,7 @@ describe("a state transfer whose link to the provider fails", function()
     g.sim:run "5s"
     g:send("ann", 1, 1):send("bob", 1, 1):run "5ms" -- Their links fall silent at the same time.
     for _, name in ipairs { "ann", "bob" } do g.sim:cut { from = name, to = "dee" } end
-    g.sim:run "38s"
+    g.sim:run "48s"
     assert.equal("cho", result.code.from)
     assert.equal(2, g.dee.state_transfer.requests_sent)
   end)
@@ -132,12 +132,55 @@ describe("a state transfer whose link to the provider fails", function()
 
   it("keeps a provider that the application chose", function()
     local g, result = interrupt({ from = "ann", to = "cho" }, { from = "ann" })
-    g.sim:run "33s"
+    g.sim:run "48s"
     g.sim:heal()
     g.sim:run "1min"
     state_group.assert_transferred(g, result)
     assert.equal(0, g.cho.state_transfer.restarts)
   end)
+end)
+
+describe("a state transfer with the default failure timeout", function()
+  local FAULTS = {
+    ["outages from the provider"] = function(sim) sim:cut { from = "ann", to = "cho" } end,
+    ["outages to the provider"] = function(sim) sim:cut { from = "cho", to = "ann" } end,
+    ["pauses of the provider"] = function(sim) sim:pause "ann" return "ann" end,
+    ["pauses of the requester"] = function(sim) sim:pause "cho" return "cho" end,
+  }
+  for _, stack in ipairs { "state", "tcp" } do
+    for _, name in ipairs { "outages from the provider", "outages to the provider" } do
+      it(("turns to the next provider in lasting %s (%s)"):format(name, stack), function()
+        local g = state_group.new { stack = stack }
+        serve_slowly(g.ann, "1s")
+        local result = state_group.get(g, "cho")
+        FAULTS[name](g:run("5s").sim)
+        g.sim:run "12s"
+        assert(result.ok, result.code)
+        assert.equal("bob", result.code.from)
+      end)
+    end
+  end
+
+  for _, stack in ipairs { "state", "tcp", "vsync" } do
+    for name, start in pairs(FAULTS) do
+      it(("is not restarted by %s of 5 s (%s)"):format(name, stack), function()
+        for _, chunk_interval in ipairs { "1s", "10s" } do
+          local g = state_group.new { stack = stack, latency = "20ms" }
+          serve_slowly(g.ann, chunk_interval)
+          local result = state_group.get(g, "cho")
+          for _ = 1, 4 do
+            g.sim:run "3300ms"
+            local paused = start(g.sim)
+            g.sim:run "5s"
+            if paused then g.sim:resume(paused) else g.sim:heal() end
+          end
+          g.sim:run_until(function() return result.ok end, "10min")
+          state_group.assert_transferred(g, result)
+          assert.equal(1, g.cho.state_transfer.requests_sent)
+        end
+      end)
+    end
+  end
 end)
 
 describe("a state transfer over a slow link", function()
