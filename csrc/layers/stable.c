@@ -296,6 +296,7 @@ static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsi
   const struct progress *entries, struct neap_slice *view)
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, flags);
+  if (to) m->marks |= NEAP_EXPEDITED; /* Other members' send windows wait for it. */
   struct neap_writer w = {
     s->scratch, s->scratch + VIEW_ID_MAX + member_count(s) * ENTRY_MAX, false};
   neap_write_view_id(&w, &s->view->creator, s->view->number);

@@ -339,6 +339,26 @@ describe("tcp on a link of 1 Mbit/s", function()
     assert_sent_once(g, 12e6, 110)
   end))
 
+  for _, mode in ipairs { "nak", "ack" } do
+    for _, to in ipairs { "bob", false } do
+      local with = { nakack = { retransmission = mode }, unicast = { retransmission = mode } }
+      it(("does not delay %s in %s mode behind unicasts in the other direction")
+        :format(to and "unicasts" or "multicasts", mode), function()
+        local g = group.new { names = TWO, stack = "tcp", with = with, latency = "5ms",
+          checking = false }
+        local received, payload = 0, body(1, 50000)
+        g.sim:set { capacity = "1250kB", tcp_window = "64kB" }
+        g.sim:set { from = "bob", to = "ann", capacity = "125kB" }
+        g.ann:on("message", function() end)
+        g.bob:on("message", function(m) received = received + m.len end)
+        g.sim:spawn(function() while g.bob:send(payload, { to = "ann" }) do end end)
+        g.sim:spawn(function() while g.ann:send(payload, { to = to or nil }) do end end)
+        g:run "25s"
+        assert.is_true(received > 25 * 1000000, received)
+      end)
+    end
+  end
+
   it("repeats no queued multicast that a stability round has overtaken",
     with_group(THREE, { seeds = 1 }, function(g)
       g.sim:set { from = "cho", to = "bob", capacity = "100kB" }

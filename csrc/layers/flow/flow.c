@@ -140,6 +140,13 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
     f->credit_responses_sent++;
   else
     f->credit_requests_sent++;
+  if (type == NEAP_FC_REPLENISH && f->layer.stack->transport.over_streams &&
+      neap_peer_is_neap(c->peer)) {
+    struct neap_msg *copy = neap_msg_clone(m);
+    copy->flags |= NEAP_NO_RELIABILITY;
+    copy->marks |= NEAP_EXPEDITED;
+    neap_pass_down_msg(&f->layer, copy);
+  }
   neap_pass_down_msg(&f->layer, m);
 }
 
@@ -200,11 +207,20 @@ static bool is_low_on_credits(
   return credits_left(s, limit) < (int64_t)neap_max(low, half);
 }
 
-static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t bytes)
+/* Adds `bytes` credits, unless an expedited copy of the message has already done so. */
+static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t bytes, bool is_copy)
 {
   struct flow_stream *s = stream_of(f, c);
-  f->credit_responses_received++;
+  f->credit_responses_received += !is_copy;
   if (!c->is_member) return;
+  if (is_copy) {
+    c->expedited += bytes;
+  } else if (c->expedited) {
+    uint64_t known = neap_min(c->expedited, bytes);
+    c->expedited -= known;
+    bytes -= known;
+    if (!bytes) return;
+  }
   uint64_t missing = (uint64_t)((int64_t)f->credits - credits_left(s, c->limit));
   c->limit += bytes < missing ? bytes : missing;
   update_gate(f, c);
@@ -326,7 +342,7 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   bool reunited = neap_is_reunited(f->layer.view, c->peer);
   if (c->is_member == member && !reunited) return;
   c->is_member = member;
-  c->backlog = 0;
+  c->backlog = c->expedited = 0;
   c->probes_sent = 0;
   neap_timer_stop(&c->probe_timer);
   if (member && neap_peer_is_jgroups(c->peer))
@@ -431,7 +447,7 @@ static void on_credit_msg(struct neap_flow *f, struct neap_msg *m)
   if (m->type != NEAP_TYPE_LONG || r.fault || c->peer->self)
     f->malformed++;
   else if (type == NEAP_FC_REPLENISH)
-    on_replenish(f, c, bytes);
+    on_replenish(f, c, bytes, m->flags & NEAP_NO_RELIABILITY);
   else if (type == NEAP_FC_REQUEST)
     on_credit_request(f, c, bytes);
   else

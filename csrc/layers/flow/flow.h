@@ -23,6 +23,10 @@
  * max_credits of them are replenished in advance. When the gap is filled, the application may
  * therefore receive twice max_credits at once.
  *
+ * Over TCP, a REPLENISH can wait behind megabytes of unicasts, and its seqno keeps it from
+ * overtaking them. A Neap member therefore also gets an unreliable, expedited copy. The original
+ * then grants only the credits of copies that were lost.
+ *
  * A JGroups member without this protocol would block the sender for good. Each one that joins is
  * therefore asked for one credit, and the layer warns if it does not answer.
  *
@@ -62,6 +66,7 @@ struct flow_peer {
   /* Running total of the credits, in bytes, that the peer has granted to this member. Subtracting
    * flow_stream.spent gives the credits that remain. */
   uint64_t limit;
+  uint64_t expedited; /* Credits from expedited copies whose originals have not arrived yet. */
   /* True if this member has asked a Neap peer for credits. A small request makes the peer return
    * credits in smaller amounts from then on. If max_credits is raised later, this member tells the
    * peer to go back to the normal amount. */

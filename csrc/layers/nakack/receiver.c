@@ -63,6 +63,7 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   struct nakack *n = (struct nakack *)gaps->repair->layer;
   struct neap_peer *to = n->repair.multicasts_naks ? NULL : gaps->sender;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, to, NEAP_OOB | NEAP_NO_FC);
+  if (to) m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, stream_of_gaps(gaps)->mode)) =
     (struct neap_nak_hdr){.type = NEAP_NAK_XMIT_REQ, .sender = gaps->sender->addr};
   if (echo)
@@ -596,6 +597,7 @@ static void send_ack(struct nakack *n, struct stream *s)
 {
   uint64_t ackable = nakack_ackable(s);
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
+  m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
     (struct neap_nak_hdr){.type = NEAP_NAK_ACK, .seqno = ackable};
   add_window_header(n, s, m);

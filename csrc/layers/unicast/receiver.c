@@ -13,6 +13,8 @@
  * Acks carry the applied seqno. They are delayed by ack_delay, or in nak mode by stable_interval,
  * unless a threshold is reached, a MODE message was applied or the sender has asked for one.
  *
+ * Acks, NAKs and reports describe the peer's data, so they overtake this member's in a TCP queue.
+ *
  * Invariant: no buffered seqno exceeds highest_known. */
 
 #include "layers/unicast/unicast.h"
@@ -240,6 +242,7 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   struct unicast *u = (struct unicast *)gaps->repair->layer;
   struct neap_uni_hdr hdr = {.type = NEAP_UNI_XMIT_REQ};
   struct neap_msg *m = neap_unicast_new_control(u, peer_of_gaps(gaps), hdr, NEAP_OOB | NEAP_NO_FC);
+  m->marks |= NEAP_EXPEDITED;
   if (echo)
     *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){
       .type = NEAP_UNI_ECHO, .time = echo->time, .repairs = echo->repairs};
@@ -259,6 +262,7 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
 {
   struct neap_msg *m =
     neap_unicast_new_ext(peer_of_gaps(gaps), (struct neap_uni_ext_hdr){.type = NEAP_UNI_REPORT});
+  m->marks |= NEAP_EXPEDITED;
   neap_probe_write(report, m);
   neap_pass_down_msg(gaps->repair->layer, m);
 }
@@ -308,10 +312,13 @@ static void send_ack(struct unicast *u, struct peer *p)
   if (in->mode == NEAP_UNI_ACK_MODE) {
     struct neap_uni_hdr hdr = {
       .type = NEAP_UNI_ACK, .seqno = applied, .conn = (int16_t)in->conn, .stamp = ++u->stamp};
-    neap_pass_down_msg(&u->layer, neap_unicast_new_control(u, p, hdr, NEAP_NO_FC));
+    struct neap_msg *m = neap_unicast_new_control(u, p, hdr, NEAP_NO_FC);
+    m->marks |= NEAP_EXPEDITED;
+    neap_pass_down_msg(&u->layer, m);
     return;
   }
   struct neap_msg *m = neap_msg_new_internal(&u->layer, p->peer, NEAP_NO_FC);
+  m->marks |= NEAP_EXPEDITED;
   *neap_uni_ext_hdr_put(m, &u->layer) = (struct neap_uni_ext_hdr){.type = NEAP_UNI_STABLE,
     .conn = (int16_t)in->conn,
     .base = (int16_t)in->base,
