@@ -83,7 +83,8 @@ describe("a unicast mode change", function()
     g.sim:pause "cho"
     local elapsed, ok, code, detail = set_mode(g, "ann", "nak")
     assert.equal(300, elapsed)
-    assert.same({ nil, "timeout", { missing = { "cho" } } }, { ok, code, detail })
+    assert.same({ nil, "timeout", { missing = { "cho" }, committed = true } },
+      { ok, code, detail })
     assert.equal("nak", (mode_of(g, "ann", "cho")))
     assert.equal(1, g.ann.stack.unicast.mode_pending)
     g.sim:resume "cho"
