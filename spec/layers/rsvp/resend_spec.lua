@@ -51,6 +51,7 @@ describe("rsvp with resend = payload", function()
         }))))
         g.sim:run "5ms"
       end
+      g.sim:run "200ms" -- A payload is repeated only while its stream makes no progress.
       g.sim:set { loss = 0, reorder = 0 }
       g.sim:run "30s"
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
