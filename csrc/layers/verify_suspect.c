@@ -49,6 +49,10 @@ enum { REFUSAL_SPEEDUP = 10 };
 /* By default, this allows for full send queues on a link of about 1 Mbit/s. */
 enum { MAX_EXTENSIONS = 30 };
 
+/* Over TCP, a live member is silent from a reset until a new connection gets past the data that
+ * is ahead of it. It gets this many timeouts; a dead process refuses the connection. */
+enum { RECONNECT_TIMEOUTS = 5 };
+
 static const struct neap_header verify_suspect_headers[] = {
   NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
     "liveness request to a suspected member, or its response"),
@@ -209,7 +213,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    bool may_be_backed_up = now - entry->peer->alive_at < v->timeout;
+    uint64_t timeouts = layer->stack->transport.over_streams ? RECONNECT_TIMEOUTS : 1;
+    bool may_be_backed_up = now - entry->peer->alive_at < timeouts * v->timeout;
     if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
   }

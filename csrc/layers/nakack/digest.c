@@ -92,8 +92,10 @@ static void start_replay(struct nakack *n, struct stream *s, uint64_t from)
   bool own = s == n->own;
   uint64_t last = highest_passed_up(n, s);
   nakack_end_replay(n, s, true);
-  /* Purged messages were processed by all members, so any transferred state includes them. */
-  if (own) from = neap_max(from, s->win.low);
+  if (own && from < s->win.low) { /* The provider's hold has ended before its digest arrived. */
+    nakack_report_replay(n, NEAP_REPLAY_FAILED);
+    return;
+  }
   /* `from` comes from the network and can have any value. Use a plain comparison, because
    * neap_seqno_after() is correct only for seqnos that are less than 2^63 apart. */
   if (from >= last) return;

@@ -51,6 +51,22 @@ for _, mode in ipairs { "applied", "barrier" } do
       c:check { "ann", "bob", "cho" }
     end)
 
+    it("restarts if the requester has purged own multicasts that the state lacks", function()
+      local c = counters.new { names = { "ann", "bob" }, with = {
+        state_transfer = { mode = mode, hold_timeout = "200ms" },
+        nakack = { retransmission = "ack" } } }
+      local rule = c.sim:drop { from = "ann", to = "bob", layer = "state_transfer" }
+      local result = c:get("bob", { from = "ann" })
+      c.sim:run "50ms"
+      c:start_sender("bob", 5, "200ms")
+      c.sim:run "1500ms"
+      c.sim:clear(rule)
+      c.sim:drop { from = "ann", to = "bob", layer = "state_transfer", type = "refuse", times = 3 }
+      c:quiesce "30s"
+      assert(result.ok, result.code)
+      c:check { "ann", "bob" }
+    end)
+
     it("turns to the next provider if the first is alive but stuck", function()
       local g = new()
       serve_slowly(g.ann, "1h")
