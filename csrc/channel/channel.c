@@ -38,6 +38,7 @@ void neap_channel_refresh(struct neap_channel *channel)
   channel->stack_is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
                               neap_stack_provides(stack, "causal") ||
                               neap_stack_provides(stack, "ordered");
+  neap_history_set_layers(channel);
 }
 
 static int open_stack(struct neap_channel *channel, struct neap_error *error)
@@ -158,6 +159,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
   if (!channel->stack) return;
+  neap_history_set_blocked(channel, false);
   neap_flush_sent_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
 }
@@ -179,6 +181,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_state_clear(channel);
   stack->holders--;
   channel->stack = NULL;
+  neap_history_set_blocked(channel, false);
+  neap_history_set_layers(channel);
   if (channel->rejoining) {
     channel->rejoining = false;
     reopen(NULL, &channel->reopen);
@@ -194,12 +198,18 @@ static void on_stack_edited(struct neap_stack_owner *owner, const struct neap_ed
   neap_channel_refresh(channel);
 }
 
+static void on_sample(struct neap_stack_owner *owner)
+{
+  neap_history_update(CHANNEL_OF(owner));
+}
+
 static const struct neap_stack_owner_ops owner_ops = {
   .up = neap_delivery_add_batch,
   .event = on_event,
   .writable = on_writable,
   .peer_freed = neap_delivery_remove_peer,
   .edited = on_stack_edited,
+  .sample = on_sample,
   .closed = on_stack_closed,
   .check = neap_delivery_check,
 };
@@ -268,6 +278,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_stack_spec_free(&channel->spec);
   neap_stack_spec_free(&channel->layouts.original);
   neap_journal_free(&channel->journal);
+  neap_history_free(&channel->history);
   free(channel->owner.packet_buffer);
   free(channel->spare);
   free(channel);

@@ -34,6 +34,7 @@
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
 
+#include "channel/history.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
 #include "core/stack.h"
@@ -122,6 +123,7 @@ struct neap_channel {
    * the lowest number that was free when the channel opened, and thus normally 0. */
   uint32_t instance;
   struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
+  struct neap_history history;
   struct neap_layouts layouts; /* The layers agreed with the group. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 

@@ -272,6 +272,7 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     count++;
   }
   if (!count) return;
+  if (!inbox->last->from->self) channel->history.totals.received += count;
   neap_delivery_update_space(channel);
   struct neap_delivery *last = channel->queue_last;
   if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {

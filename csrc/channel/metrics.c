@@ -139,7 +139,7 @@ double neap_metrics_number(const struct neap_attr *attr, const struct neap_value
 
 /* Reports the samples of an attribute of `layer`, or of the channel if `layer` is NULL. */
 static void visit_attr(const struct visitor *visitor, const struct neap_layer *layer,
-  const struct neap_attr *attr, struct neap_value value)
+  const struct neap_attr *attr, struct neap_value value, const struct neap_histogram *histogram)
 {
   bool is_bounded = attr->kind == NEAP_PARAM || has_unit(attr, "member");
   if (attr->type == NEAP_TEXT && (!is_bounded || attr->is_path)) return;
@@ -149,7 +149,8 @@ static void visit_attr(const struct visitor *visitor, const struct neap_layer *l
     .help = attr->doc && attr->doc[strspn(attr->doc, " \t")] ? attr->doc : name,
     .layer = layer ? layer->name : NULL,
     .attr = attr->name,
-    .kind = attr->kind};
+    .kind = attr->kind,
+    .histogram = histogram};
   if (attr->type != NEAP_CHOICE) {
     if (attr->type == NEAP_TEXT) sample.text = value.text ? value.text : "";
     sample.value = sample.text ? 1 : neap_metrics_number(attr, &value);
@@ -196,8 +197,13 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
   };
   for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
     struct neap_attr attr = {metrics[i].kind, metrics[i].name, .doc = metrics[i].doc};
-    visit_attr(visitor, NULL, &attr, (struct neap_value){.number = metrics[i].value});
+    visit_attr(visitor, NULL, &attr, (struct neap_value){.number = metrics[i].value}, NULL);
   }
+  static const struct neap_attr blocked_attr = {NEAP_GAUGE, "blocked_time", .unit = "ns",
+    .doc = "Time from a send that would block until the application may send again."};
+  const struct neap_histogram *blocked = &channel->history.blocked;
+  visit_attr(
+    visitor, NULL, &blocked_attr, (struct neap_value){.number = blocked->smoothed}, blocked);
 }
 
 void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visit, void *context)
@@ -207,7 +213,8 @@ void neap_metrics_visit(const struct neap_channel *channel, neap_sample_fn *visi
   for (uint32_t i = 0; channel->stack && i < channel->stack->count; i++) {
     const struct neap_layer *layer = channel->stack->layers[i];
     for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++)
-      visit_attr(&visitor, layer, attr, neap_attr_get(layer, attr));
+      visit_attr(&visitor, layer, attr, neap_attr_get(layer, attr),
+        attr->is_histogram ? (const void *)((const char *)layer + attr->at) : NULL);
   }
 }
 
@@ -225,6 +232,7 @@ struct series {
   uint32_t name, labels, help;
   bool is_counter;
   double value;
+  const struct neap_histogram *histogram; /* Borrowed, or NULL. */
 };
 
 struct collection {
@@ -275,6 +283,7 @@ static void add_label(struct buffer *buffer, const char *prefix, const char *val
   add(buffer, "\"");
 }
 
+/* Appends the labels without the closing brace, because a histogram adds another. */
 static void add_labels(
   struct buffer *buffer, const struct neap_channel *channel, const struct neap_sample *sample)
 {
@@ -289,7 +298,6 @@ static void add_labels(
       strcmp(sample->layer, neap_stack_layer(channel->stack, sample->layer)->class->name))
     add_label(buffer, ",layer", sample->layer);
   if (sample->text) add_label(buffer, ",value", sample->text);
-  add(buffer, "}");
 }
 
 /* Terminates the current string and returns the offset of the next one. */
@@ -302,8 +310,10 @@ static uint32_t next_string(struct buffer *strings)
 static void collect(void *context, const struct neap_sample *sample)
 {
   struct collection *c = context;
-  struct series series = {
-    .name = c->strings.len, .is_counter = sample->kind == NEAP_COUNTER, .value = sample->value};
+  struct series series = {.name = c->strings.len,
+    .is_counter = sample->kind == NEAP_COUNTER,
+    .value = sample->value,
+    .histogram = sample->histogram};
   add(&c->strings, sample->name);
   series.labels = next_string(&c->strings);
   add_labels(&c->strings, c->channel, sample);
@@ -324,7 +334,7 @@ static int compare_series(const void *left, const void *right, void *context)
   return order ? order : (a->name > b->name) - (a->name < b->name);
 }
 
-static void add_header(struct buffer *out, const char *name, const char *help, bool is_counter)
+static void add_header(struct buffer *out, const char *name, const char *help, const char *type)
 {
   add(out, "# HELP ");
   add(out, name);
@@ -332,15 +342,39 @@ static void add_header(struct buffer *out, const char *name, const char *help, b
   add_escaped(out, help, false);
   add(out, "\n# TYPE ");
   add(out, name);
-  add(out, is_counter ? " counter\n" : " gauge\n");
+  add(out, " ");
+  add(out, type);
+  add(out, "\n");
 }
 
-static void add_value(struct buffer *out, double value)
+/* Appends the line of a sample. `le` is the bound of a histogram's bucket, or NULL. */
+static void add_line(struct buffer *out, const char *name, const char *suffix, const char *labels,
+  const char *le, double value)
 {
   char text[32];
+  add(out, name);
+  add(out, suffix);
+  add(out, labels);
+  if (le) add_label(out, ",le", le);
+  add(out, "}");
   bool is_integer = value >= 0 && value <= 0x1p64 && value == floor(value);
   snprintf(text, sizeof text, is_integer ? " %.0f\n" : " %.15g\n", value);
   add(out, isnan(value) ? " NaN\n" : text);
+}
+
+static void add_histogram(
+  struct buffer *out, const char *name, const char *labels, const struct neap_histogram *histogram)
+{
+  uint64_t count = 0;
+  for (unsigned i = 0; i < NEAP_HISTOGRAM_BUCKETS; i++) {
+    char bound[32];
+    snprintf(bound, sizeof bound, "%g", (double)neap_histogram_bounds[i] / 1e9);
+    count += histogram->buckets[i];
+    add_line(out, name, "_bucket", labels, bound, (double)count);
+  }
+  add_line(out, name, "_bucket", labels, "+Inf", (double)histogram->count);
+  add_line(out, name, "_sum", labels, NULL, (double)histogram->sum / 1e9);
+  add_line(out, name, "_count", labels, NULL, (double)histogram->count);
 }
 
 static void add_sorted(struct buffer *out, const struct collection *c)
@@ -348,13 +382,15 @@ static void add_sorted(struct buffer *out, const struct collection *c)
   const char *previous_name = "", *previous_labels = "";
   for (const struct series *s = c->series; s < c->series + c->count; s++) {
     const char *name = c->strings.at + s->name, *labels = c->strings.at + s->labels;
+    const char *type = s->histogram ? "histogram" : s->is_counter ? "counter" : "gauge";
     if (strcmp(name, previous_name))
-      add_header(out, name, c->strings.at + s->help, s->is_counter);
+      add_header(out, name, c->strings.at + s->help, type);
     else if (!strcmp(labels, previous_labels))
       continue;
-    add(out, name);
-    add(out, labels);
-    add_value(out, s->value);
+    if (s->histogram)
+      add_histogram(out, name, labels, s->histogram);
+    else
+      add_line(out, name, "", labels, NULL, s->value);
     previous_name = name;
     previous_labels = labels;
   }
@@ -375,7 +411,7 @@ char *neap_metrics_text(const struct neap_world *world, const struct neap_channe
   }
 
   struct buffer out = {0};
-  add_header(&out, "neap_build_info", "The version of Neap. The value is always 1.", false);
+  add_header(&out, "neap_build_info", "The version of Neap. The value is always 1.", "gauge");
   add(&out, "neap_build_info{version=\"" NEAP_BUILD_VERSION "\"} 1\n");
   if (c.count) {
     qsort_r(c.series, c.count, sizeof *c.series, compare_series, c.strings.at);

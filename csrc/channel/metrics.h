@@ -5,6 +5,7 @@
  *
  *     counter                ..._total
  *     duration, size         ..._seconds, ..._bytes, unless the name contains that word already
+ *     histogram              ..._seconds_bucket with the label `le`, ..._sum and ..._count
  *     boolean                0 or 1
  *     choice                 one sample per alternative, with the label `value`; the current is 1
  *     text parameter         ..._info with the label `value`; always 1
@@ -28,8 +29,9 @@ struct neap_sample {
   const char *attr;  /* The name of the attribute, for example "sent". */
   /* The alternative of a choice, or the value of a text parameter; otherwise NULL. */
   const char *text;
-  uint8_t kind; /* enum neap_attr_kind */
-  double value; /* Durations are in seconds. */
+  uint8_t kind;                           /* enum neap_attr_kind */
+  double value;                           /* Durations are in seconds. */
+  const struct neap_histogram *histogram; /* Of which `value` is the moving average, or NULL. */
 };
 
 /* Converts the value of a numeric or boolean attribute. Durations are in seconds, and a keyword

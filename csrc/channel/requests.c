@@ -70,6 +70,12 @@ static inline int validate_send(const struct neap_channel *channel, const struct
   return refusal(channel, send) ? NEAP_REFUSED : 0;
 }
 
+static int would_block(struct neap_channel *channel)
+{
+  neap_history_set_blocked(channel, true);
+  return NEAP_WOULD_BLOCK;
+}
+
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
 {
   int code = validate_send(channel, send);
@@ -77,16 +83,17 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (channel->is_blocked && !send->to) return neap_flush_block_sender(channel);
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
-  if (send->rsvp && !neap_gate_rsvp_available(stack)) return NEAP_WOULD_BLOCK;
+  if (send->rsvp && !neap_gate_rsvp_available(stack)) return would_block(channel);
   if (stack->gate.backlog >= NEAP_GATE_BACKLOG_MAX && neap_gate_blocks_on_backlog(stack, send->to))
-    return NEAP_WOULD_BLOCK;
+    return would_block(channel);
   struct neap_gate_class *mcast = !send->to && stack->gate.capacity ? stack->gate.classes[0] : NULL;
   if (mcast && neap_gate_fits(mcast, len)) { /* Inlined fast path of neap_gate_admit. */
     mcast->admitted.bytes += len;
     mcast->admitted.messages++;
   } else if (!neap_gate_admit(stack, send->to, len)) {
-    return NEAP_WOULD_BLOCK;
+    return would_block(channel);
   }
+  channel->history.accepted++;
   stack->gate.backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);

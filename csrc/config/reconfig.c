@@ -158,6 +158,7 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
                               });
     log_change(change->layer, neap_journal_at(journal, journal->written - 1));
   }
+  stack->owner->ops->sample(stack->owner);
 }
 
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)

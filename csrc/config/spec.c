@@ -22,6 +22,7 @@ static const char *const reserved_names[] = {
   "layers",
   "metrics",
   "journal",
+  "effect",
   "applied",
   "insert",
   "remove",

@@ -71,6 +71,9 @@ struct neap_attr {
   bool or_zero;
   bool required; /* NEAP_TEXT: a stack must set the parameter to a text that is not empty. */
   bool is_path;  /* NEAP_TEXT: a path on this host. It is left out of the metrics. */
+  /* NEAP_GAUGE in "ns": the field is a struct neap_histogram (base/histogram.h). The value is its
+   * moving average, and the Prometheus text has the whole histogram. */
+  bool is_histogram;
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */

@@ -273,6 +273,7 @@ bool neap_stack_turn(struct neap_stack *stack)
   if (stack->paused || stack->closed) return false;
   NEAP_ASSERT(!stack->in_turn);
   bool mid_sweep = stack->suspended, work_left = true;
+  if (stack->owner) stack->owner->ops->sample(stack->owner);
   begin_turn(stack);
   stack->suspended = false;
   /* Process the layers' queues until they are empty or TURN_BUDGET items have been handled. A pass

@@ -132,6 +132,8 @@ struct neap_stack_owner_ops {
   void (*peer_freed)(struct neap_stack_owner *owner, struct neap_peer *peer);
   /* The layers of the stack have changed as `set` describes. */
   void (*edited)(struct neap_stack_owner *owner, const struct neap_edit_set *set);
+  /* A turn is about to begin, or parameters are about to change. Must not affect the stack. */
+  void (*sample)(struct neap_stack_owner *owner);
   /* The stack has closed, or has failed to open. No further callback follows. */
   void (*closed)(struct neap_stack_owner *owner, struct neap_stack *stack);
   /* Asserts the invariants of the stack's owner, normally the channel. */

@@ -466,8 +466,7 @@ static void sample_repair_time(struct neap_gaps *g)
 {
   struct neap_repair *r = g->repair;
   if (!g->timed_seqno || neap_window_missing(g->window, g->timed_seqno, g->timed_seqno)) return;
-  uint64_t elapsed = now_of(g) - g->timed_at;
-  r->repair_time = r->repair_time ? (7 * r->repair_time + elapsed) / 8 : elapsed;
+  neap_histogram_add(&r->repair_time, now_of(g) - g->timed_at);
   g->timed_seqno = 0;
 }
 

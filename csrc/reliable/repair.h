@@ -46,6 +46,7 @@
 #ifndef NEAP_RELIABLE_REPAIR_H
 #define NEAP_RELIABLE_REPAIR_H
 
+#include "base/histogram.h"
 #include "reliable/pacer.h"
 #include "reliable/window.h"
 
@@ -91,7 +92,8 @@ struct neap_repair {
   /* Parameters and metrics, described in the attribute table of nakack. */
   uint64_t xmit_interval, gap_delay, max_xmit_req_size;
   uint64_t xmit_reqs_sent, xmit_seqnos_requested, xmit_suppressed;
-  uint64_t repaired, repair_time, spurious_xmits, dropped_backpressure;
+  uint64_t repaired, spurious_xmits, dropped_backpressure;
+  struct neap_histogram repair_time;
 };
 
 /* Initializes the fields other than the parameters. */

@@ -19,7 +19,12 @@ function prometheus.parse(text)
       current, types[name] = name, type
     elseif not line:find "^# HELP " then
       local series, value = line:match "^([%l%d_]+{.*}) (%S+)$"
-      assert(series and series:match "^[^{]+" == current, "misplaced line: " .. line)
+      local metric = series and series:match "^[^{]+"
+      if metric and types[current] == "histogram" then
+        metric = metric:match "^(.*)_bucket$" or metric:match "^(.*)_sum$"
+          or metric:match "^(.*)_count$"
+      end
+      assert(metric and metric == current, "misplaced line: " .. line)
       assert(not samples[series], "repeated: " .. series)
       samples[series] = assert(tonumber(value), line)
     end

@@ -204,8 +204,9 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of multicasts of this member retained for retransmission."},
   {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order multicasts waiting for an earlier, missing message."},
-  {NEAP_GAUGE, "repair_time", AT(repair.repair_time), "ns",
-    .doc = "Smoothed time from detecting a missing message to receiving it."},
+  {NEAP_GAUGE, "repair_time", AT(repair.repair_time), "ns", .is_histogram = true,
+    .doc = "Time from detecting a missing multicast to receiving it. One loss per sender is timed "
+           "at once."},
   {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",
     .doc = "Number of messages queued until a view with their sender is installed."},
   {NEAP_GAUGE, "holds", AT(metrics.holds), "digests",

@@ -6,6 +6,7 @@
 #define NEAP_LAYERS_RSVP_H
 
 #include "schema/protocols.h"
+#include "base/histogram.h"
 #include "core/layer.h"
 
 NEAP_HEADER_ACCESSORS(neap_rsvp_hdr, 0);
@@ -136,6 +137,7 @@ struct rsvp {
   uint64_t timeout, resend_interval, ack_on, resend, max_pending, num_ids;
   bool release_on_suspect;
   uint64_t pending, lingering, pending_acks;
+  struct neap_histogram latency;
   uint64_t sent, completed, timeouts, resets, beacons_sent, acks_received;
   uint64_t acks_sent, dropped_acks, beacons_acked, stale, refused, payloads_sent, payloads_skipped,
     ack_loss_notices;

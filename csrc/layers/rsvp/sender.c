@@ -133,6 +133,7 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
     NEAP_EVENT(rsvp_done, .request_id = req->from_below ? req->lower_id : req->request_id,
       .code = code, .members = list_exceptions(req));
   (req->from_below ? neap_event_down : neap_event_up)(&r->layer, &done);
+  neap_histogram_add(&r->latency, neap_now(&r->layer) - req->started_at);
   r->completed++;
   r->pending--;
   r->lingering++;

@@ -170,6 +170,9 @@ static const struct neap_attr unicast_attrs[] = {
            "`windows` operation shows all peers."},
   {NEAP_GAUGE, "rtt", AT(metrics.rtt), "ns",
     .doc = "Recent round-trip time to the peer that last answered a congestion probe, or 0."},
+  {NEAP_GAUGE, "repair_time", AT(repair.repair_time), "ns", .is_histogram = true,
+    .doc = "Time from detecting a missing unicast to receiving it. One loss per sender is timed "
+           "at once."},
   {NEAP_GAUGE, "buffered", AT(metrics.buffered), "messages",
     .doc = "Number of out-of-order messages waiting for an earlier, missing message."},
   {NEAP_GAUGE, "buffered_early", AT(metrics.buffered_early), "messages",

@@ -14,6 +14,7 @@ local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
+local effect = require "neap.channel.effect"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
@@ -288,6 +289,20 @@ function methods:undo() return reconfig.undo(channel_of(self, "undo"), layer_edi
 ---@api stack:journal
 ---@return neap.JournalEntry[] entries oldest first
 function methods:journal() return reconfig.journal(channel_of(self, "journal")) end
+
+--- Compares this member's traffic, memory and latencies before and after a change in its journal.
+--- Each period ends at the neighbouring change, and lasts at most 30 s. Every member keeps the
+--- necessary history for about 8 minutes.
+---
+---     print(ann.stack:effect())
+---     print(ann.stack:effect().retained.after)
+---@api stack:effect
+---@param n? integer|neap.JournalEntry An entry of stack:journal, or its position there: 1 is the
+---  oldest, and -1, the default, is the latest.
+---@return neap.Effect|nil effect
+---@return string? code "closed", or "refused" if there is no such change or it is too old
+---@return string? detail
+function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
 
 --- Returns the seqno up to which the application has processed each member's multicasts.
 ---@api stack:applied

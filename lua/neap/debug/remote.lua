@@ -12,7 +12,8 @@
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
--- A request may also be a table, which concerns the packet buffer; see buffer_transfer.lua.
+-- A request may also be a table: { "effect", n }, or one that concerns the packet buffer; see
+-- buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
@@ -53,6 +54,11 @@ function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
 function handlers.why(channel) return tostring(require "neap.why"(channel)) end
 function handlers.progress(channel) return require("neap.why.group").report(channel) end
+
+function handlers.effect(channel, n)
+  local effect, _, detail = channel.stack:effect(n)
+  return tostring(effect or errors.raise("%s", detail))
+end
 
 -- Returns the values of all parameters as text, keyed by "layer.name".
 function handlers.params(channel)
@@ -119,6 +125,7 @@ end
 function remote.answer(channel, path)
   local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
+  if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
   end
@@ -224,6 +231,8 @@ for _, path in ipairs { "layers", "applied", "journal", "metrics" } do
   stack_methods[path] = function(self) return queries[self](path) end
 end
 
+function stack_methods.effect(self, n) return queries[self] { "effect", n } end
+
 function Stack.__index(self, key) return stack_methods[key] or layer_proxy(self, key) end
 
 local Member = { __newindex = reject_write }
@@ -242,8 +251,8 @@ end
 
 --- Returns a read-only proxy for another member of the group.
 --- The proxy has `name`, `address`, `group`, the methods `view`, `why` and `params`, a `stack`
---- with the methods `layers`, `metrics`, `applied` and `journal`, and each layer with its
---- attributes and read-only operations. A layer's attributes are fetched once, on first access.
+--- with the methods `layers`, `metrics`, `applied`, `journal` and `effect` (both as text), and each
+--- layer with its attributes and read-only operations. Attributes are fetched on first access.
 --- The state of a Lua layer is fetched on each access, truncated to 2000 values and to 200 bytes
 --- per string.
 ---

@@ -17,8 +17,8 @@ local WORDS_MAX, KEYS_MAX = 200, 5000
 
 local CHANNEL_FIELDS = { "address", "close", "flush", "flush_sent", "get_state", "is_open",
   "leave", "name", "on", "send", "stack", "view" }
-local STACK_METHODS = { "applied", "insert", "journal", "layers", "metrics", "remove", "replace",
-  "set", "undo" }
+local STACK_METHODS = { "applied", "effect", "insert", "journal", "layers", "metrics", "remove",
+  "replace", "set", "undo" }
 
 -- ---- Known names --------------------------------------------------------------------------------
 

@@ -54,7 +54,8 @@ local function wrap_layer(layer, name, reason)
   end, class)
 end
 
-local STACK_GETTERS = { layers = true, metrics = true, journal = true, applied = true }
+local STACK_GETTERS = { layers = true, metrics = true, journal = true, applied = true,
+  effect = true }
 local STACK_MUTATORS = { set = true, undo = true, insert = true, remove = true, replace = true }
 
 local function wrap_stack(channel, reason)

@@ -1,4 +1,4 @@
--- REPL commands that inspect and compare any members of the group: on, all and diff.
+-- REPL commands that inspect and compare any members of the group: on, all, diff and effect.
 --
 -- The user's function always runs in this process. For a local member it receives the channel. For
 -- a member in another process it receives a read-only proxy (neap.debug.remote) that fetches values
@@ -28,6 +28,9 @@ remote.usage = {
   { "all", "all(function(m) return m:view().id end)",
     "like on(), for every member; waits up to 2s for responses" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
+  { "effect", "effect(bob)", "compare traffic, memory and latency before and after the latest "
+    .. "change; effect(bob, 2) is for the second entry of journal(bob)",
+    example = "bob.stable.interval = \"5s\"; effect(bob)" },
 }
 
 -- ---- Running queries ----------------------------------------------------------------------------
@@ -298,10 +301,23 @@ local function diff(session, ...)
   return results[1] and results or "no differences"
 end
 
---- Defines the REPL commands on, all and diff by calling `define(name, f)` for each.
+-- ---- effect -------------------------------------------------------------------------------------
+
+local function effect(session, target, n)
+  if type(target) == "number" or type(target) == "table" and rawget(target, "by") then
+    target, n = nil, target
+  end
+  return on(session, target or session.member(), function(member)
+    local result, _, detail = member.stack:effect(n)
+    return result or errors.raise("%s", detail)
+  end)
+end
+
+--- Defines the REPL commands on, all, diff and effect by calling `define(name, f)` for each.
 function remote.register(session, define)
   define("on", function(target, f, options) return on(session, target, f, options) end)
   define("all", function(f, options) return all(session, f, options) end)
+  define("effect", function(target, n) return effect(session, target, n) end)
   define("diff", function(...) return diff(session, ...) end)
 end
 

@@ -1,0 +1,69 @@
+/* The recent history of a member's metrics, for stack:effect and the report of a live group.
+ *
+ * A sample holds running totals, so the difference between any two is exact. It is taken at each
+ * change in the journal, and otherwise before a turn of the stack, once per interval. There is no
+ * timer: the history neither wakes an idle loop nor affects a simulation. The totals continue
+ * across a rejoin or a change of layers.
+ *
+ * The attributes of layers are found by name (see history.c), so a user's layers can contribute. */
+
+#ifndef NEAP_CHANNEL_HISTORY_H
+#define NEAP_CHANNEL_HISTORY_H
+
+#include "base/export.h"
+#include "base/histogram.h"
+
+#include <stdbool.h>
+
+struct neap_channel;
+
+/* The samples take 120 KiB, and cover at least 8 minutes unless there are many changes. */
+enum { NEAP_HISTORY_SAMPLES = 1024 };
+
+/* Times are in ns. */
+struct neap_history_sample {
+  uint64_t time;
+  uint64_t set; /* The number of the latest change set in the journal. */
+  /* The application's messages. `received` excludes this member's own. */
+  uint64_t sent, received;
+  uint64_t packets; /* Sent and received. */
+  uint64_t acks_sent, acks_received, retransmissions;
+  uint64_t blocked_time;
+  uint64_t repair_time, repairs; /* The sum and the count of a histogram. */
+  uint64_t rsvp_time, rsvps;     /* Likewise. */
+  double retained;               /* The integral over time of the bytes kept for retransmission. */
+};
+
+struct neap_history {
+  struct neap_history_sample totals;   /* The attributes of layers are added only when sampled. */
+  struct neap_history_sample *samples; /* Owned; sample n is at n % NEAP_HISTORY_SAMPLES. */
+  uint64_t written, due;
+  uint64_t accepted; /* Messages from the application. They count as sent in the next turn. */
+  /* Owned. The attributes of the current layers; the first `gauge_count` are retained bytes. */
+  struct neap_history_source *sources;
+  uint32_t source_count, source_capacity, gauge_count;
+  /* The times from a send that would block until the next writable event. */
+  struct neap_histogram blocked;
+  uint64_t blocked_since;
+  bool is_blocked;
+};
+
+/* Takes a sample, and then follows the layers that the channel has now, if any. The previous layers
+ * may be closed, but must not have been freed. */
+void neap_history_set_layers(struct neap_channel *channel);
+
+/* Takes a sample if one is due or the journal has a new change. */
+void neap_history_update(struct neap_channel *channel);
+
+/* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */
+void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked);
+
+/* Stores the current totals in `sample` if `back` is 0, the newest sample if it is 1, and so on.
+ * Returns false if there is no such sample. */
+NEAP_EXPORT bool neap_history_read(
+  struct neap_channel *channel, uint32_t back, struct neap_history_sample *sample);
+
+/* Frees the memory that `history` owns. */
+void neap_history_free(struct neap_history *history);
+
+#endif

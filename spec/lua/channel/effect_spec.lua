@@ -1,0 +1,150 @@
+-- stack:effect, the history of metrics behind it, and the latency histograms.
+
+local effect = require "neap.channel.effect"
+local group = require "support.group"
+local neap = require "neap"
+local prometheus = require "support.prometheus"
+local repl_session = require "support.repl_session"
+
+describe("stack:effect", function()
+  local g
+  after_each(function() g:close() end)
+
+  -- Lets ann multicast 100 messages per second.
+  local function load(seconds, options)
+    g.sim:spawn(function()
+      for _ = 1, 100 * seconds do
+        g.sim:spawn(function() g.ann:send(("x"):rep(1000), options) end)
+        neap.sleep "10ms"
+      end
+    end)
+    g:run(seconds .. "s")
+  end
+
+  local function samples_of(channel, name)
+    local samples = prometheus.parse(neap.metrics.text(channel))
+    return function(suffix, le)
+      return samples[('neap_%s_seconds_%s{group="%s",member="%s"%s}'):format(name, suffix,
+        channel.group, channel.name, le and (',le="%s"'):format(le) or "")]
+    end
+  end
+
+  it("shows a switch to ack mode at the sender and at a receiver", function()
+    g = group.new { latency = "1ms" }
+    load(3)
+    g:call(function()
+      assert(g.ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true }))
+    end)
+    load(2)
+    g:run "20s"
+    local ann, bob = g.ann.stack:effect(), g.bob.stack:effect()
+    assert.near(3e9, ann.before, 0.6e9) -- The idle time on both sides is left out.
+    assert.near(2e9, ann.after, 1e9)
+    assert.near(100, ann.sent.before, 20)
+    assert.same({ 0, 0 }, { ann.received.before, bob.sent.after })
+    assert.is_true(ann.acks_received.before < 0.3 and bob.acks_sent.before < 0.15)
+    assert.near(2, ann.acks_received.after, 0.2)
+    assert.near(1, bob.acks_sent.after, 0.1)
+    assert.is_nil(ann.acks_sent.after)
+    assert.is_true(ann.packets.after > 2 * ann.packets.before)
+    assert.is_true(ann.retained.after < ann.retained.before / 10)
+    assert.matches("nakack.retransmission nak %-> ack.*\n  acks per message sent +[%d.]+ +[%d.]+",
+      tostring(ann))
+  end)
+
+  it("ends a period at the neighbouring change, and joins simultaneous changes", function()
+    g = group.new { latency = "5ms" }
+    load(1, { rsvp = true })
+    g.ann.stable.interval = "1s"
+    g.ann.stable.interval = "2s"
+    g.sim:set { latency = "20ms" }
+    load(2, { rsvp = true })
+    local _, third = g.ann.stack:set { stable = { interval = "3s" } }
+    load(1)
+    for _, n in ipairs { 1, 2, -2, g.ann.stack:journal()[1] } do
+      local result = g.ann.stack:effect(n)
+      assert.equal(2e9, result.after)
+      assert.equal(100, result.sent.after)
+      assert.near(10e6, result.rsvp_latency.before, 2e6)
+      assert.near(40e6, result.rsvp_latency.after, 3e6)
+      assert.equal(1, #result.notes)
+      assert.matches("^Together with .*stable.interval", result.notes[1])
+    end
+    assert.equal(2e9, g.ann.stack:effect(third).before)
+    local sample = samples_of(g.ann, "rsvp_latency")
+    assert.same({ 0, 100, 300, 300, 300 }, { sample("bucket", "0.005"), sample("bucket", "0.025"),
+      sample("bucket", "0.1"), sample("bucket", "+Inf"), sample "count" })
+    assert.near(9, sample "sum", 1)
+  end)
+
+  it("measures repairs, and continues across a change of layers", function()
+    g = group.new { latency = "5ms" }
+    load(1)
+    assert(g.bob.stack:insert({ "discard", up = 0.1 }, { above = "udp" }))
+    g.ann.stable.interval = "9s"
+    load(2)
+    assert(g.bob.stack:remove "discard")
+    load(1)
+    local inserted, removed = g.bob.stack:effect(1), g.bob.stack:effect(2)
+    assert.is_nil(inserted.repair_time.before)
+    assert.is_true(inserted.repair_time.after >= 10e6 and inserted.repair_time.after < 100e6)
+    assert.equal(inserted.repair_time.after, removed.repair_time.before)
+    assert.equal(0, g.ann.stack:effect().retransmissions.before)
+    assert.is_true(g.ann.stack:effect().retransmissions.after > 2)
+    assert.is_true(samples_of(g.bob, "nakack_repair_time") "count" > 5)
+  end)
+
+  it("counts the time blocked, also while the sender is still waiting", function()
+    g = group.new { with = { mfc = { max_credits = "100kB" } } }
+    load(1)
+    g.ann.stable.interval = "9s"
+    g.sim:pause(g.bob)
+    load(2)
+    local blocked = g.ann.stack:effect().blocked
+    assert.equal(0, blocked.before)
+    assert.near(70, blocked.after, 25)
+    g.sim:resume(g.bob)
+    g:run "1s"
+    local sample = samples_of(g.ann, "channel_blocked_time")
+    assert.is_true(sample "count" >= 1 and sample "sum" > 0.8 and sample "sum" < 2.1)
+  end)
+
+  it("says why it has no values", function()
+    g = group.new { names = { "ann", "bob" } }
+    local stack = g.ann.stack
+    assert.same({ nil, "refused", "nothing has been changed at ann" }, { stack:effect() })
+    g.ann.stable.interval = "9s"
+    assert.is_nil(stack:effect().after)
+    assert.matches("no messages before the change.\nThe change has only just been made",
+      tostring(stack:effect()))
+    assert.matches("no such entry; it has 1 change", select(3, stack:effect(2)))
+    assert.error_matches(function() stack:effect "1" end, "expected a journal entry")
+    g:run "5min"
+    assert.near(30e9, stack:effect().after, 2e9)
+    assert.matches("ann sent and received no messages after", tostring(stack:effect()))
+    g:run "60min"
+    assert.equal(1025, #effect.history(g.ann))
+    assert.matches("older than the history of ann, which covers", select(3, stack:effect()))
+    g.ann:close()
+    assert.equal("closed", select(2, stack:effect()))
+  end)
+
+  it("is a REPL command, also in a read-only session and for a remote member", function()
+    g = repl_session.new(nil, { readonly = true })
+    assert.matches("nothing has been changed at ann", (g:eval "effect()"))
+    g.members.ann.stable.interval = "1s"
+    g.sim:run "1s"
+    g.members.ann.stable.interval = "2s"
+    g.members.bob.stable.interval = "3s"
+    assert.matches("1s %-> 2s.*at ann", (g:eval "effect()"))
+    assert.matches("%-> 1s.*at ann", (g:eval "effect(1)"))
+    assert.matches("%-> 1s.*at ann", (g:eval "effect(journal(ann)[1])"))
+    assert.matches("%-> 3s.*at bob", (g:eval "effect(bob, 1)"))
+    local text
+    g.sim:spawn(function()
+      text = require("neap.debug.remote").member(g.members.bob, "ann").stack:effect(1)
+    end)
+    g.sim:run "1s"
+    assert.matches("%-> 1s.*at ann", text)
+  end)
+end)
