@@ -177,7 +177,8 @@ static void observe_loss(struct update u)
   struct neap_congestion *c = u.c;
   struct neap_loss loss = u.round->loss;
   double p = neap_congestion_random_loss(c);
-  uint64_t empty_rtt = c->base_rtt + neap_min(u.round->jitter, c->base_rtt / 16) + HOST_DELAY / 3;
+  uint64_t empty_rtt =
+    c->base_rtt + neap_min(u.round->jitter, c->base_rtt / 16) + HOST_DELAY / 3 + u.round->lateness;
   bool is_safe = (!c->capacity || c->previous_window < c->capacity) &&
                  u.round->rtt <= neap_min(empty_rtt, long_queue_rtt(u));
   loss.lost = fmin(loss.lost, (p + MAX_UNTESTED_RISE) * loss.sent);

@@ -54,6 +54,9 @@ enum {
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
+  /* More bytes in flight do not raise throughput on a LAN, and retransmissions would queue behind
+   * them. Over TCP, retransmissions are too rare to need a short queue. */
+  MAX_LAN_WINDOW = 2000000,
   /* Bytes that may wait even on the slowest path, so that short bursts do not block. */
   MIN_BACKLOG = 64000,
   /* Protocol messages up to this size are control traffic. Larger ones carry state or payloads. */
@@ -152,6 +155,18 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   if (ns_per_byte > p->ns_per_byte) p->ns_per_byte = ns_per_byte;
 }
 
+/* Returns the most bytes that may be in flight. Paced data is spread over the round trip, so a
+ * receiver's buffer has to hold only the part that arrives while its process waits for a CPU. */
+static uint64_t find_max_window(const struct neap_pacer *p)
+{
+  if (!p->is_auto || p->layer->stack->transport.over_streams) return p->limit;
+  uint64_t rtt = SHORT_RTT;
+  for (const struct neap_path *path = p->paths; path; path = path->next)
+    if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, path->congestion.base_rtt);
+  double window = (double)neap_min(p->limit, MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
+  return (uint64_t)fmin(window, NEAP_AUTO_WINDOW_BYTES);
+}
+
 /* Recomputes the fields that are derived from the paths. */
 static void follow_paths(struct neap_pacer *p)
 {
@@ -159,7 +174,7 @@ static void follow_paths(struct neap_pacer *p)
   p->slowest = NULL;
   p->edge = UINT64_MAX;
   p->cleared = p->sent;
-  p->window = p->rate_window = p->max_window;
+  p->window = p->rate_window = p->max_window = find_max_window(p);
   p->is_testing = false;
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
@@ -624,10 +639,12 @@ void neap_pacer_init(
   neap_timer_init(layer, &p->pacing_timer, on_pacing_timer);
 }
 
-void neap_pacer_configure(struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window)
+void neap_pacer_configure(
+  struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t limit, bool is_auto)
 {
   p->mode = p->layer->stack->transport.over_streams ? NEAP_CONGESTION_OFF : mode;
-  p->max_window = max_window;
+  p->limit = limit;
+  p->is_auto = is_auto;
   follow_paths(p);
   neap_pacer_run(p);
 }

@@ -40,9 +40,6 @@
 #include "reliable/rtt.h"
 
 enum {
-  /* The default limit on the bytes in flight. More does not raise throughput on a LAN, and
-   * retransmissions would queue behind the extra data. */
-  NEAP_MAX_AUTO_IN_FLIGHT = 2000000,
   /* The default size of a send window: about what a loopback interface carries in the time needed
    * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
    * each, and its 4 MB of credits. */
@@ -109,7 +106,8 @@ struct neap_pacer {
   struct neap_layer *layer;
   const struct neap_pacer_ops *ops;
   enum neap_congestion_mode mode;
-  uint64_t max_window;
+  uint64_t limit; /* See neap_pacer_configure(). */
+  bool is_auto;
   struct neap_path *paths; /* Borrowed. */
   uint32_t path_count;
 
@@ -127,6 +125,7 @@ struct neap_pacer {
   bool was_limited;                 /* A message has had to wait since the last probe. */
 
   /* Derived from the paths. */
+  uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
   uint64_t cleared, window;        /* The lowest of any path. */
@@ -149,14 +148,6 @@ static inline uint64_t neap_pacer_size(uint64_t bytes, uint64_t count)
   return bytes + header_bytes * count;
 }
 
-/* Returns the default limit on the bytes in flight to receivers that can buffer `capacity` bytes.
- * Over TCP, retransmissions are too rare to need a short queue. */
-static inline uint64_t neap_pacer_auto_window(const struct neap_layer *layer, uint64_t capacity)
-{
-  bool is_capped = !layer->stack->transport.over_streams && capacity > NEAP_MAX_AUTO_IN_FLIGHT;
-  return is_capped ? NEAP_MAX_AUTO_IN_FLIGHT : capacity;
-}
-
 /* Returns true if new messages or retransmissions are waiting. */
 static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
 {
@@ -175,9 +166,10 @@ void neap_pacer_clear(struct neap_pacer *p);
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer);
 
 /* Sets the mode and the largest window, sends what they allow, and updates the gate. Over TCP, the
- * mode is always `off`. */
+ * mode is always `off`. With `is_auto`, `limit` is only what the receivers can buffer, and the
+ * largest window also depends on the RTT. */
 void neap_pacer_configure(
-  struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t max_window);
+  struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t limit, bool is_auto);
 
 /* Transmits new messages in order, now or later. Takes ownership of them. A small protocol message
  * waits only for earlier messages, not for the window. */

@@ -89,6 +89,21 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end)
     end
 
+    it("fills a path that holds more than half of the credits", function()
+      form { mbits = 220, rtt_ms = 100, queue = "2MB" }
+      flood("ann", to)
+      sim:run "2s"
+      at_least(0.8, (goodput(1)))
+    end)
+
+    it("fills a path that holds more than the receiver's socket buffer", function()
+      form({ mbits = 50, rtt_ms = 100, queue = "1MB" },
+        { with = { udp = { receive_buffer = "200kB" } } })
+      flood("ann", to)
+      sim:run "2s"
+      at_least(0.8, (goodput(1)))
+    end)
+
     it("causes no suspicion on a saturated link", function()
       form(LINKS[2], { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
       flood("ann", to)

@@ -66,15 +66,15 @@ function credits.cases(layer)
     g.sim:run "1s"
     assert.equal(0, fill(g, to)) -- The messages have arrived but are not consumed yet.
     assert.equal(100000, g.bob.stack[layer].unapplied_bytes.bytes)
-    release(4)
-    g.sim:run "100ms"
-    assert.equal(0, fill(g, to)) -- Credits are replenished only once half are consumed.
     release(1)
     g.sim:run "100ms"
-    assert.equal(5, fill(g, to))
+    assert.equal(0, fill(g, to)) -- Credits are replenished only once an eighth is consumed.
+    release(1)
+    g.sim:run "100ms"
+    assert.equal(2, fill(g, to))
     release()
     g.sim:settle()
-    assert.equal(15, #g.bodies.bob)
+    assert.equal(12, #g.bodies.bob)
     assert.equal(0, g.bob.stack[layer].unapplied_bytes.bytes)
   end)
 

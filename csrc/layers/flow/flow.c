@@ -15,6 +15,10 @@ NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 #define PROBE_INTERVAL NEAP_S(2)
 enum { MAX_PROBES = 3 };
 
+/* Among Neap members, credits return and wake a sender in this many parts. Credits that are owed or
+ * unused cannot be in flight, which limits the rate on a long path. */
+enum { CREDIT_PARTS = 8 };
+
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
@@ -26,11 +30,12 @@ const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
-           "`max_credits`. Values below 0.5 act as 0.5."},
+           "`max_credits`. Values below 0.5 act as 0.5, and if the sender is a Neap member, values "
+           "below 0.875 act as 0.875."},
   {NEAP_PARAM, "min_credits", AT(min_credits), "bytes", 0, 0, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0",
     .doc = "A receiver replenishes a sender's credits when they fall to this number of bytes. "
-           "Values below half of `max_credits` are raised to that half. The value `auto` (0) uses "
+           "The lower bounds of `min_threshold` apply here too. The value `auto` (0) uses "
            "`min_threshold` instead."},
   {NEAP_PARAM, "max_block_time", AT(max_block_time), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_TICK,
@@ -153,18 +158,16 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 /* ---- Receiver ---- */
 
 /* Returns credits to a sender for the bytes that this member has processed, once they reach a
- * threshold. A sender with a large message may be waiting for half of max_credits to become
- * available. The threshold is therefore at most max_credits / 2; otherwise that sender could block
- * forever. */
+ * threshold. The threshold is at most max_credits / 2, which a sender with a large message may be
+ * waiting for. While a lost message is being retransmitted, it is low for JGroups senders too. */
 static void replenish(struct neap_flow *f, struct flow_peer *c)
 {
-  uint64_t threshold = f->credits - low_water_mark(f), half = f->credits / 2;
+  uint64_t threshold = f->credits - low_water_mark(f);
   uint64_t backlog = neap_min(c->backlog, f->credits);
   int64_t owed = (int64_t)(c->applied->bytes + backlog - c->replenished);
-  if (threshold > half) threshold = half;
+  bool is_early = c->backlog || neap_peer_is_neap(c->peer);
+  threshold = neap_min(threshold, f->credits / (is_early ? CREDIT_PARTS : 2));
   if (c->small_request && threshold > c->small_request / 2) threshold = c->small_request / 2;
-  /* While a lost message is being retransmitted, replenish sooner so the sender does not stall. */
-  if (c->backlog) threshold /= 4;
   if (owed <= 0 || owed < (int64_t)threshold) return;
   c->replenished += (uint64_t)owed;
   send_credit_msg(f, c, NEAP_FC_REPLENISH, (uint64_t)owed);
@@ -364,7 +367,8 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
 static void update_ample_space(struct neap_flow *f)
 {
   bool is_mixed = f->layer.view && !neap_view_all_neap(f->layer.view);
-  neap_gate_set_ample_space(&f->layer, is_mixed ? low_water_mark(f) / 2 + 1 : 0);
+  neap_gate_set_ample_space(
+    &f->layer, is_mixed ? low_water_mark(f) / 2 + 1 : f->credits / CREDIT_PARTS);
 }
 
 static void on_view(struct neap_flow *f)

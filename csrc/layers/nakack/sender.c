@@ -66,7 +66,8 @@ static uint64_t transmitted_charge(const struct nakack *n)
  * full or the pacer has enough to send, whichever comes first. */
 static void update_gate(struct neap_pacer *pacer)
 {
-  const struct nakack *n = (struct nakack *)pacer->layer;
+  struct nakack *n = (struct nakack *)pacer->layer;
+  n->sender.in_flight_limit = neap_min(n->sender.max_bytes, pacer->max_window);
   struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
     n->sender.released.messages + n->params.window_messages};
   neap_pacer_set_gate(pacer, NULL, transmitted_charge(n), limit);
@@ -106,11 +107,9 @@ void nakack_update_limits(struct nakack *n)
   if (min_capacity == UINT64_MAX || n->layer.stack->transport.over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
   n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : NEAP_AUTO_WINDOW_BYTES;
-  min_capacity = neap_pacer_auto_window(&n->layer, min_capacity);
-  uint64_t max_in_flight =
-    n->params.max_in_flight_bytes ? n->params.max_in_flight_bytes : min_capacity;
-  n->sender.in_flight_limit = neap_min(n->sender.max_bytes, max_in_flight);
-  neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->params.congestion, max_in_flight);
+  uint64_t chosen = n->params.max_in_flight_bytes;
+  neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->params.congestion,
+    chosen ? chosen : min_capacity, !chosen);
 }
 
 /* Returns true if the send window is more than half full, in bytes or in messages. */

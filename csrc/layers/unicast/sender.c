@@ -43,12 +43,13 @@ void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
   bool is_paced = takes_announcements(p) && !p->peer->self;
-  uint64_t max_window = neap_pacer_auto_window(&u->layer, neap_window_auto(&u->layer));
+  uint64_t max_window = neap_window_auto(&u->layer);
   if (u->params.window_bytes) /* The user has chosen how much the receiver must take. */
     max_window = 2 * neap_pacer_size(u->params.window_bytes, u->params.window_messages);
   if (!is_paced) max_window = max_bytes(u, p);
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
-  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window);
+  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window,
+    is_paced && !u->params.window_bytes);
 }
 
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)

@@ -97,7 +97,8 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
-           "`auto` (0) means 12MB, of which at most 2MB are in flight (4MB over TCP). For a "
+           "`auto` (0) means 12MB, of which at most 2MB per 10 ms of round-trip time are in flight "
+           "(4MB in all over TCP). For a "
            "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
