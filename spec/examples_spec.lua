@@ -245,6 +245,14 @@ describe("examples", function()
     assert.equal(19, select(2, fs.read_file(output .. ".csv"):gsub("\n", "")))
   end)
 
+  it("28 has a policy that beats both fixed modes only under a changing load #slow", function()
+    local changing, steady = example("28-policy/main.lua"):match "^(.*)\nSteady load(.*)$"
+    assert_matches(changing, "beats ack%.\n  The policy beats nak%.\n  The policy does not beat")
+    assert_matches(steady, "does not beat nak%.")
+    local changes = tonumber(changing:match "\n  policy +%d+ +%d+ kB +(%d+)\n")
+    assert(changes >= 4 and changes <= 12, changing) -- It follows the load, and does not flap.
+  end)
+
   it("20 applies transfers and refuses those that exceed a balance #real", function()
     local input = "alice bruno 70\\nalice carla 70\\nalice zoe 1\\n"
     local text = example("20-ledger/main.lua", "ann bank-" .. os.time(), input)
