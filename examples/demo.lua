@@ -150,6 +150,10 @@ local function show_reconfiguration()
   assert(channel.stack:set { nakack = { retransmission = "ack" } })
   verify(before + 2 * BURST)
   printf "   Switched from nak (receivers report gaps) to ack (receivers confirm what they have)."
+  local effect = assert(channel.stack:effect())
+  printf("   Before -> after: %.2f -> %.2f acks per message, %.0f -> %.0f kB retained by ann.",
+    effect.acks_received.before, effect.acks_received.after, effect.retained.before / 1e3,
+    effect.retained.after / 1e3)
   printf("   Every member delivered %d of %d, in order.", delivered - before, 2 * BURST)
 end
 

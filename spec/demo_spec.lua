@@ -43,6 +43,13 @@ describe("the demo #real #once", function()
     expect.has(output, "Every member delivered 6000 of 6000")
   end)
 
+  it("shows what the switch to ack mode has changed", function()
+    local acks_before, acks_after, retained_before, retained_after =
+      output:match "after: ([%d.]+) %-> ([%d.]+) acks per message, (%d+) %-> (%d+) kB retained"
+    assert(acks_before and acks_after, output)
+    assert(tonumber(retained_after) < tonumber(retained_before), output)
+  end)
+
   it("continues without the crashed member", function()
     expect.has(output, "The group excluded cho and")
     expect.has(output, "Members: ann, bob\n")

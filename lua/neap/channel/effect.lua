@@ -182,7 +182,7 @@ end
 
 --- Implements stack:effect.
 function effect.of(channel, n)
-  if not channel[PRIVATE].pointer then return nil, "closed", channel.name .. " is closed" end
+  if not channel:is_open() then return nil, "closed", channel.name .. " is closed" end
   local journal = reconfig.journal(channel)
   local entry = find_entry(journal, n)
   if not entry then

@@ -15,6 +15,7 @@ local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local history = require "neap.debug.history"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
@@ -212,14 +213,15 @@ end
 
 local function describe_period(excerpt)
   local function age(time) return ("%.3g s"):format((excerpt.now - time) / 1e9) end
-  return ("this covers the time from %s to %s ago; the buffer goes back %s (options: history, ago)")
+  return ("the packets are from %s to %s ago; the buffer goes back %s (options: history, ago)")
     :format(age(excerpt.begins), age(excerpt.ends), age(excerpt.oldest))
 end
 
 -- Fetches and merges the buffers. Returns the run of packet_log.merge with further fields: `notes`
 -- for the user, `inputs` (the observers), and the deliveries and drops in `stack_events`.
 -- `options` has the `lead` and `anchor` of fetch_excerpts. With `starts_at_zero`, times count from
--- the first packet. Otherwise successive commands show a packet at the same time.
+-- the first packet. Otherwise successive commands show a packet at the same time. Raises an error
+-- if no member has a buffer, unless `may_be_empty` is set.
 local function collect(what, channel, fetch, options)
   local inputs, names, off, problems = {}, {}, {}, {}
   local ok, results = pcall(fetch_excerpts, channel, fetch, options.lead or channel.name,
@@ -241,8 +243,12 @@ local function collect(what, channel, fetch, options)
     end
   end
   local notes = describe_missing(off, problems)
-  if not inputs[1] then errors.raise("%s: %s", what, table.concat(notes, "; ")) end
-  if inputs[1].truncated then notes[#notes + 1] = describe_period(inputs[1].excerpt) end
+  if not inputs[1] and not options.may_be_empty then
+    errors.raise("%s: %s", what, table.concat(notes, "; "))
+  end
+  if inputs[1] and inputs[1].truncated then
+    notes[#notes + 1] = describe_period(inputs[1].excerpt)
+  end
   local _, _, run = require("neap.debug.packet_log").merge(inputs,
     { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = idle_control_filter(),
       members = member_names(channel),
@@ -353,14 +359,21 @@ end
 local function render_report(channel, options)
   local fetch, rest = split_options("report", options)
   Options.check("report", rest, { title = "string" })
-  local run = collect("report", channel, fetch, { starts_at_zero = true })
+  -- The histories come first, so that they do not show the transfer of the packets.
+  local recent, missing = history.combine(for_each_member(introspect.world(channel),
+    member_names(channel), function(name)
+      return remote.ask(channel, name, "history", fetch.timeout)
+    end))
+  local run = collect("report", channel, fetch, { starts_at_zero = true, may_be_empty = true })
+  if missing[1] then table.insert(run.notes, "no metrics from " .. format.names(missing)) end
   local members, warnings = {}, {}
   for _, input in ipairs(run.inputs) do members[input.name] = input.excerpt end
   for index, note in ipairs(run.notes) do
     warnings[index] = note:gsub("^%l", string.upper) .. "."
   end
   return require("neap.report").html(require("neap.report.observed").source(run, { kind = "live",
-    title = rest.title or "Group " .. channel.group, members = members, warnings = warnings }))
+    title = rest.title or "Group " .. channel.group, members = members, warnings = warnings,
+    history = recent }))
 end
 
 local is_busy = setmetatable({}, { __mode = "k" }) -- The worlds in which a command is running.
@@ -437,8 +450,9 @@ end
 ---@return string html
 function live.html(channel, options) return run_tool("report", render_report, channel, options) end
 
---- Writes an HTML report of the recent packets of the group. Yields and raises errors like
---- channel:ladder.
+--- Writes an HTML report of the group. It charts the measures of stack:effect over the last
+--- minutes, with the changes marked, and draws the recent packets of the members whose packet
+--- buffer is on. Yields.
 ---@api channel:report
 ---@param path string
 ---@param options? table `title`, and the fields of neap.FetchOptions

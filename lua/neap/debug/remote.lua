@@ -7,7 +7,7 @@
 -- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
---     name address group view layers params metrics applied journal why progress
+--     name address group view layers params metrics applied journal history why progress
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
@@ -24,6 +24,7 @@ local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
+local history = require "neap.debug.history"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
@@ -52,6 +53,7 @@ function handlers.layers(channel) return channel.stack:layers() end
 function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
+function handlers.history(channel) return history.answer(channel) end
 function handlers.why(channel) return tostring(require "neap.why"(channel)) end
 function handlers.progress(channel) return require("neap.why.group").report(channel) end
 

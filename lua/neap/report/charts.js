@@ -1,5 +1,5 @@
-// SVG charts of metrics and views over virtual time. All charts share one time axis, and clicking a
-// chart scrolls the space-time diagram to that time.
+// SVG charts of metrics and views over virtual time. They share one time axis, except for those of
+// history.js, and clicking a chart scrolls the space-time diagram to that time.
 //
 // The axis is divided into buckets of equal width. A line has one [time, value] point per bucket,
 // with a null value where there is no data.
@@ -10,6 +10,7 @@ const BUCKETS = 140; // Number of time intervals, and thus of points per line, i
 const MAX_LINES = 8; // With more members than this, charts show only the maximum and the mean.
 const axis = chartScale();
 const charts = [];
+const RUN_TIME = { axis, parent: "charts", drawAxis: drawTimeAxis, text: timeText };
 
 // ---- Series -------------------------------------------------------------------------------------
 
@@ -100,6 +101,7 @@ function latencyLines() {
 //   unit(value)           formats a value
 //   log, wide             use a logarithmic y axis; use the full page width
 //   draw(svg, width, x)   draws custom content instead of lines, height() pixels high
+//   time                  another time axis and place on the page than RUN_TIME
 function addChart(title, note, options) {
   const box = element("section", options.wide ? "card chart wide" : "card chart");
   const heading = element("div", "head");
@@ -109,8 +111,9 @@ function addChart(title, note, options) {
   const tooltip = element("div", "tip");
   tooltip.hidden = true;
   box.append(heading, picture, legend, tooltip);
-  byId("charts").append(box);
-  charts.push({ box, picture, legend, tip: tooltip, ...options });
+  const chart = { box, picture, legend, tip: tooltip, time: RUN_TIME, ...options };
+  byId(chart.time.parent).append(box);
+  charts.push(chart);
 }
 
 // Returns the ticks of a y axis that fits the lines, and a function from values to pixels.
@@ -137,7 +140,7 @@ function scaleY(lines, log) {
   return { ticks, y: (value) => FRAME.height - FRAME.bottom - space * value / ticks.at(-1) };
 }
 
-function drawGrid(svg, width, { ticks, y }, unit, x) {
+function drawGrid(svg, width, { ticks, y }, { unit, time }, x) {
   for (const tick of ticks) {
     const line = `M${FRAME.left} ${y(tick)}H${width - FRAME.right}`;
     svg.append(svgNode("path", { class: "grid", d: line }));
@@ -145,7 +148,7 @@ function drawGrid(svg, width, { ticks, y }, unit, x) {
     text.textContent = unit(tick);
     svg.append(text);
   }
-  drawTimeAxis(svg, width, x, FRAME.height);
+  time.drawAxis(svg, width, x, FRAME.height);
 }
 
 // Draws a chart's time axis: the ticks, a band for each idle period, and a vertical line at each
@@ -214,6 +217,7 @@ function drawLines(svg, chart, lines, x, y) {
 function drawChart(chart) {
   const width = chart.picture.clientWidth;
   if (width < 60) return;
+  const { axis } = chart.time;
   const x = (time) => FRAME.left + (width - FRAME.left - FRAME.right) * axis.toHeight(time)
     / axis.height;
   const height = chart.height ? chart.height() : FRAME.height;
@@ -225,7 +229,7 @@ function drawChart(chart) {
   }
   const lines = chart.lines(bucketEdges(BUCKETS));
   const scale = scaleY(lines, chart.log);
-  drawGrid(svg, width, scale, chart.unit, x);
+  drawGrid(svg, width, scale, chart, x);
   drawLines(svg, chart, lines, x, scale.y);
   addPointerHandlers(chart, svg, width, x, lines, height);
 }
@@ -243,6 +247,7 @@ function valueNear(points, time) {
 function addPointerHandlers(chart, svg, width, x, lines, height) {
   const cursor = svgNode("path", { class: "cursor", d: "" });
   svg.append(cursor);
+  const { axis } = chart.time;
   const timeAt = (event) => {
     const px = event.clientX - svg.getBoundingClientRect().left;
     const fraction = (px - FRAME.left) / (width - FRAME.left - FRAME.right);
@@ -256,7 +261,7 @@ function addPointerHandlers(chart, svg, width, x, lines, height) {
       return value === null ? null : `${line.name} ${chart.unit(value)}`;
     }).filter(Boolean);
     chart.tip.hidden = false;
-    chart.tip.textContent = [timeText(time), ...texts].join("  \u00b7  ");
+    chart.tip.textContent = [chart.time.text(time), ...texts].join("  \u00b7  ");
     const left = x(time) + 24;
     chart.tip.style.left = `${Math.min(left, Math.max(8, width - chart.tip.offsetWidth))}px`;
     chart.tip.style.top = "44px";
@@ -265,6 +270,7 @@ function addPointerHandlers(chart, svg, width, x, lines, height) {
     cursor.setAttribute("d", "");
     chart.tip.hidden = true;
   });
+  if (chart.time !== RUN_TIME) return;
   svg.addEventListener("click", (event) => {
     scrollToTime(timeAt(event));
     canvas.scrollIntoView({ block: "nearest" });
@@ -398,7 +404,7 @@ function showCharts() {
 // Draws all charts with the same left margin, so that their time axes line up.
 function drawCharts() {
   for (const chart of charts) drawChart(chart);
-  const labels = byId("charts").querySelectorAll("text[text-anchor=end]");
+  const labels = document.querySelectorAll(".chart text[text-anchor=end]");
   const left = Math.max(MIN_LEFT,
     ...Array.from(labels, (label) => Math.ceil(label.getComputedTextLength()) + 10));
   if (left === FRAME.left) return;

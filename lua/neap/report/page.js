@@ -158,9 +158,10 @@ function init() {
   const [, linkedIndex] = location.hash.match(/^#packet-(\d+)$/) || [];
   showDetails(null);
   if (simulated) showSummary(); else showObservedSummary();
+  if (run.history) showHistory(run.history);
   if (simulated) showCharts(); else showObservedCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);
-  new ResizeObserver(drawCharts).observe(byId("charts"));
+  new ResizeObserver(drawCharts).observe(document.querySelector("main"));
   setTheme("auto");
   if (packets[linkedIndex]) select(packets[linkedIndex], true);
 }

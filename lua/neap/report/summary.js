@@ -122,8 +122,8 @@ function showChecks() {
   }
 }
 
-// Returns the timeline entries. Installations of the same view share an entry. Dropped messages
-// are too numerous to list, so they appear only in the diagram.
+// Returns the timeline entries. Installations of the same view share an entry, unless a restarted
+// member installs it again. Dropped messages are too numerous to list, and are only in the diagram.
 function timelineEntries() {
   const lines = [], naks = new Set(marks.filter((item) => item.kind === "nak")
     .sort((a, b) => isDrawn(b.time) - isDrawn(a.time)).slice(0, MAX_NAKS));
@@ -131,7 +131,7 @@ function timelineEntries() {
     if (mark.kind === "nak" && !naks.has(mark)) continue;
     const previous = lines.findLast((line) => line.kind === "view" && line.text === mark.text);
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";
-    if (mark.kind === "view" && previous) previous.names.push(name);
+    if (mark.kind === "view" && previous?.names.includes(name) === false) previous.names.push(name);
     else lines.push({ ...mark, names: [name] });
   }
   return lines;

@@ -1,4 +1,4 @@
--- The REPL command `report`, which writes a simulated run, or the recent packets of a live group,
+-- The REPL command `report`, which writes a simulated run, or the recent past of a live group,
 -- as an HTML page (see neap.report).
 
 local fs = require "neap.base.fs"

@@ -1,0 +1,85 @@
+-- Collects the members' histories of metrics for the report of a live group (report/history.js).
+--
+-- Each member reduces its own history to at most MAX_INTERVALS values per measure. Times are sent
+-- as ages, so the members' clocks need not agree. An answer is untrusted input.
+
+local effect = require "neap.channel.effect"
+local format = require "neap.base.format"
+
+local history = {}
+
+-- With these limits, an answer fits into a message of a stack without fragmentation.
+local MAX_INTERVALS, MAX_CHANGES, MAX_TEXT_BYTES = 200, 32, 240
+local MIN_INTERVAL = 100e6 -- In ns. Rates over a shorter time are mostly noise.
+
+--- Answers the request for a member's history.
+---@param channel neap.Channel
+---@return table answer `span` is the age of the first sample, `ends` has that of each interval's
+---  end, and `series` the values in the intervals for each of effect.MEASURES, or false for none
+function history.answer(channel)
+  local samples = effect.history(channel)
+  local first, now = samples[1], samples[#samples].time
+  local answer = { span = now - first.time, ends = {}, series = {}, changes = {} }
+  local length = math.max(answer.span / MAX_INTERVALS, MIN_INTERVAL)
+  for index in ipairs(effect.MEASURES) do answer.series[index] = {} end
+  for _, sample in ipairs(samples) do
+    if sample.time - first.time >= length then
+      table.insert(answer.ends, now - sample.time)
+      for index, measure in ipairs(effect.MEASURES) do
+        table.insert(answer.series[index], effect.measure(measure, first, sample) or false)
+      end
+      first = sample
+    end
+  end
+  local journal = channel.stack:journal()
+  for index = math.max(1, #journal - MAX_CHANGES + 1), #journal do
+    local entry = journal[index]
+    if now - entry.time <= answer.span then
+      table.insert(answer.changes, { age = now - entry.time, epoch = entry.epoch,
+        text = tostring(entry):sub(1, MAX_TEXT_BYTES) })
+    end
+  end
+  return answer
+end
+
+local function to_number(value)
+  return type(value) == "number" and value >= 0 and value < 2 ^ 63 and value
+end
+
+local function read_answer(name, answer)
+  local member = { name = name, span = assert(to_number(answer.span)), ends = {}, series = {} }
+  for i = 1, math.min(#answer.ends, MAX_INTERVALS) do
+    member.ends[i] = assert(to_number(answer.ends[i]))
+  end
+  for index in ipairs(effect.MEASURES) do
+    member.series[index] = {}
+    for i = 1, #member.ends do member.series[index][i] = to_number(answer.series[index][i]) end
+  end
+  local changes = {}
+  for i = 1, math.min(#answer.changes, MAX_CHANGES) do
+    local change = answer.changes[i]
+    changes[i] = { age = math.min(assert(to_number(change.age)), member.span),
+      epoch = to_number(change.epoch), text = format.printable(change.text, MAX_TEXT_BYTES) }
+  end
+  return member, changes
+end
+
+--- Combines the members' answers. A group-wide change is listed once.
+---@param results table[] `{ name, value }` or `{ name, problem }` for each member
+---@return table data `measures`, `members` and `changes`, for the page
+---@return string[] missing the members without a valid answer
+function history.combine(results)
+  local data, missing, listed = { measures = effect.MEASURES, members = {}, changes = {} }, {}, {}
+  for _, result in ipairs(results) do
+    local ok, member, changes = pcall(read_answer, result.name, result.value)
+    if ok then table.insert(data.members, member) else table.insert(missing, result.name) end
+    for _, change in ipairs(ok and changes or {}) do
+      if (listed[change.epoch] or member) == member then table.insert(data.changes, change) end
+      if change.epoch then listed[change.epoch] = listed[change.epoch] or member end
+    end
+  end
+  table.sort(data.changes, function(a, b) return a.age > b.age end)
+  return data, missing
+end
+
+return history
