@@ -313,15 +313,6 @@ static int line_text(lua_State *L)
   return 2;
 }
 
-/* core.line_insert(text): inserts text at the cursor. */
-static int line_insert(lua_State *L)
-{
-  if (line.started && el_insertstr(line.el, luaL_checkstring(L, 1)) == 0)
-    el_set(line.el, EL_REFRESH);
-  fflush(stdout);
-  return 0;
-}
-
 /* core.line_history(text): adds an entry to the history. */
 static int line_history(lua_State *L)
 {
@@ -462,6 +453,17 @@ static int line_clear(lua_State *L)
   erase();
   fflush(stdout);
   return line_stop(L);
+}
+
+/* core.line_insert(text): inserts text at the cursor. */
+static int line_insert(lua_State *L)
+{
+  const char *text = luaL_checkstring(L, 1);
+  if (!line.started) return 0;
+  erase(); /* libedit redraws the prompt as well, wherever the cursor is. */
+  el_insertstr(line.el, text);
+  draw();
+  return 0;
 }
 
 /* core.line_print_above(text): prints text and redraws the current line or frame below it. */

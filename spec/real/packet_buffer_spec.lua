@@ -180,7 +180,8 @@ describe("the packet buffer #real", function()
         assert_has(timeline, '^bob#12500, to all, 60 B: "012500')
         assert_has(timeline, "cho  delivered")
       end
-      assert_has(ann:follow { from = "bob", seqno = 5 }, "not in the packet log\nthe packets are from")
+      assert_has(ann:follow { from = "bob", seqno = 5 },
+        "not in the packet log\nthe packets are from")
     end)
   end)
 

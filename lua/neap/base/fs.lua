@@ -3,7 +3,11 @@
 local core = require "neap.core"
 local ffi = require "ffi"
 
-ffi.cdef "unsigned umask(unsigned mask);"
+ffi.cdef [[
+  unsigned umask(unsigned mask);
+  int neap_fs_mkstemp(char *template) asm("mkstemp");
+  int neap_fs_close(int fd) asm("close");
+]]
 
 local fs = {}
 
@@ -26,6 +30,18 @@ local function privately(f, ...)
   local result, err = f(...)
   ffi.C.umask(previous_mask)
   return result, err
+end
+
+--- Like os.tmpname, but creates the file in the directory TMPDIR if that is possible.
+---@return string path
+function fs.temp_file()
+  local directory = os.getenv "TMPDIR" or ""
+  local template = directory .. "/neap_" .. ("X"):rep(6)
+  local path = ffi.new("char[?]", #template + 1, template)
+  local fd = directory ~= "" and ffi.C.neap_fs_mkstemp(path) or -1
+  if fd < 0 then return os.tmpname() end
+  ffi.C.neap_fs_close(fd)
+  return ffi.string(path)
 end
 
 --- Creates or replaces a file. Also reports errors that only show on close, such as a full disk.

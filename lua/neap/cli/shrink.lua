@@ -36,7 +36,7 @@ assert(require("neap.base.fs").write_file(%q, failure and failure.summary .. "\n
 local function run_in_child(case, title)
   -- Put the script in a new directory. `neap run` searches the script's directory for modules, so
   -- in a shared temporary directory it could load unrelated files.
-  local directory = os.tmpname()
+  local directory = fs.temp_file()
   os.remove(directory)
   assert(core.make_directory(directory)) -- Fails if another user has taken the name.
   local path, result_path = directory .. "/scenario.lua", directory .. "/result"

@@ -343,7 +343,8 @@ local function is_name(value) return type(value) == "string" end
 ---@field member? string only packets from or to this member
 ---@field layer? string only packets whose description contains this text
 ---@field lost? boolean only packets that did not reach one of their receivers
----@field background? boolean include background traffic such as heartbeats, and checkpoints
+---@field background? boolean include background traffic such as heartbeats, and checkpoints.
+---  By default it is included only if `layer` matches nothing else.
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
 --- With more than 8 members, the least recently active ones share a lane.
@@ -359,6 +360,11 @@ function ladder.text(log, members, options)
     argument.reject("ladder", "the members", "a list of names", members)
   end
   local groups, median = group_packets(log, options), median_delay(log)
+  if not groups[1] and options.layer and options.background == nil then
+    options = keys.copy(options)
+    options.background = true -- All packets of a protocol that timers drive are background traffic.
+    groups = group_packets(log, options)
+  end
   local last = options.last or DEFAULT_PACKETS
   if last ~= math.huge then argument.integer("ladder", "option 'last'", last, 0, 2 ^ 53) end
   local first = math.max(1, #groups - last + 1)

@@ -64,15 +64,23 @@ local function default_of(decl)
   return number_text(decl, decl.value)
 end
 
+-- Lists the alternatives of a choice or a boolean, or the keywords of a number.
+local function named_values(decl)
+  local names = decl.type == C.NEAP_BOOL and { "on", "off" } or {}
+  local list = str(decl.type == C.NEAP_CHOICE and decl.choices or decl.words) or ""
+  for name in list:gmatch "([^%s=]+)%S*" do names[#names + 1] = name end
+  return names
+end
+
 local function range_of(decl)
-  if decl.type == C.NEAP_CHOICE then return (str(decl.choices):gsub("%s+", " | ")) end
-  if decl.type == C.NEAP_BOOL then return "on | off" end
+  local names = named_values(decl)
+  if decl.type == C.NEAP_CHOICE or decl.type == C.NEAP_BOOL then
+    return table.concat(names, " | ")
+  end
   if decl.type == C.NEAP_TEXT then return "text" end
   if decl.type == C.NEAP_REAL then
     return ("%g .. %g"):format(tonumber(decl.min) / 1e6, tonumber(decl.max) / 1e6)
   end
-  local names = {}
-  for name in (str(decl.words) or ""):gmatch "(%S+)=" do names[#names + 1] = name end
   local range
   if decl.max ~= 0 and decl.max ~= UINT64_MAX then
     range = quantity(decl.min, decl.unit) .. " .. " .. quantity(decl.max, decl.unit)
@@ -119,6 +127,7 @@ function reference.attributes(class)
       live = ffi.string(C.neap_live_text(decl.live)) }
     if attr.kind == "param" then
       attr.default, attr.range = default_of(decl), range_of(decl)
+      attr.values = named_values(decl)
       attr.visibility = VISIBILITY[decl.visibility]
     end
     attr.doc = attr.doc .. constraints_text(constraints, attr.name)
@@ -150,7 +159,7 @@ end
 ---@field provides string The guarantees that the layer provides, separated by spaces. The fields
 ---  `requires`, `requires_above`, `conflicts` and `breaks` have the same format.
 ---@field attrs table[] each has the strings `name`, `kind`, `type`, `unit`, `doc` and `live`;
----  parameters also have `default`, `range` and `visibility`, as in neap.param
+---  parameters also have `default`, `range`, `visibility` and the list of named `values`
 ---@field ops { name: string, doc: string, readonly: boolean }[]
 
 --- Describes a layer, loading it from the layer search path if necessary.

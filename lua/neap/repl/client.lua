@@ -299,7 +299,8 @@ end
 ---@return integer status 1 if attaching or any piped input failed, otherwise 0
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
-    .. (core.is_tty(0) and "" or " piped") .. (reader.can_redraw() and " redraw" or "")
+    .. (core.is_tty(0) and "" or " piped")
+    .. (reader.can_redraw() and " redraw width=" .. core.line_width() or "")
   local conn, err = (name and name:find "/" and open_path or find)(name, mode)
   if not conn then
     io.stderr:write("neap repl: ", err, "\n")

@@ -1,5 +1,5 @@
--- Tab completion for globals, members, layers, attributes and operations. Inside a string literal
--- it completes help topics, member names and file names.
+-- Tab completion for globals, members, layers, attributes, operations and the values of parameters.
+-- Inside other string literals it completes help topics, member names and file names.
 --
 -- Completion runs without the session's time limit, so it must never call user code: tables are
 -- read with rawget and next, and only a bounded number of keys is examined.
@@ -163,6 +163,41 @@ local function add_fields(found, value, methods)
   end
 end
 
+-- ---- Values of parameters -----------------------------------------------------------------------
+
+-- If `text` ends in `LAYER.NAME =`, or in `NAME =` within `LAYER = {` or `LAYER {`, returns the
+-- description of that parameter.
+local function assigned_parameter(session, text)
+  local before, name = text:match "^(.-)%f[%w_]([%w_]+)%s*[=~]?=%s*$"
+  local layer = before and (before:match "([%w_]+)%.$" or before:match "([%w_]+)[%s=]*{[^{}]*$")
+  if not layer then return nil end
+  for _, member in ipairs(session.names()) do -- The layer may have been renamed with `as`.
+    local proxy = introspect.has_stack(session.members[member])
+      and field_of(session.members[member], layer)
+    if stack_proxy.class_of(proxy) then
+      layer = stack_proxy.class_of(proxy)
+      break
+    end
+  end
+  local class = reference.layer(layer)
+  for _, attr in ipairs(class and class.attrs or {}) do
+    if attr.name == name and attr.kind == "param" then return attr end
+  end
+end
+
+-- Offers a parameter's named values and its default. `opening` and `closing` are the quotes to add.
+local function parameter_values(attr, word, opening, closing)
+  local found = new_candidates(word, 1)
+  local function add(value)
+    local text = opening .. value .. closing
+    if attr.type == "bool" and opening ~= "" then text = tostring(value == "on") end
+    found:add(text, value == attr.default and "default" or nil)
+  end
+  for _, value in ipairs(attr.values) do add(value) end
+  if attr.default ~= "" then add(attr.default) end
+  return found
+end
+
 -- ---- String literals ----------------------------------------------------------------------------
 
 -- If `text` ends inside a string literal, returns the parts after and before the opening quote.
@@ -235,10 +270,17 @@ end
 ---@return ReplCandidates|nil
 function complete.at(session, text)
   local inside, before = open_string(text)
+  local attr = inside and assigned_parameter(session, before)
+  if attr and attr.type ~= "text" then
+    return parameter_values(attr, inside, "", text:sub(#before + 1, #before + 1))
+  end
   if inside then return in_string(session, inside, before) end
   local word = text:match "[%a_][%w_.:]*$" or ""
   -- Do not complete a number, or a field of an expression such as `f().x`.
   if text:match "[%w_.:]*$" ~= word then return nil end
+  attr = assigned_parameter(session, text:sub(1, #text - #word))
+  local values = attr and parameter_values(attr, word, '"', '"')
+  if values and values.words[1] then return values end
   local base = word:match "^(.*[.:])[%w_]*$"
   local found = new_candidates(word, #(base or "") + 1)
   if not base then

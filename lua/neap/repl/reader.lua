@@ -98,6 +98,7 @@ end
 function reader.read(self, wait, run_until)
   local restore = redirect_output(self)
   self.redraw = reader.can_redraw() and core.line_frame or nil
+  self.width = reader.can_redraw() and core.line_width or nil
   local read = core.is_tty(0) and terminal or piped
   local ok, result = xpcall(read, debug.traceback, self, wait, run_until)
   restore()

@@ -98,6 +98,7 @@ function handlers.hello(server, client, text)
     colour = text:find " colour" ~= nil }
   client.session.sequential = text:find " piped" ~= nil
   if text:find " redraw" then
+    function client.session.width() return tonumber(text:match " width=(%d+)") end
     function client.session.redraw(frame)
       send(server, client, "frame", frame:sub(1, PRINT_FRAME_BYTES):match "^.*\n" or "")
     end

@@ -36,6 +36,7 @@ local suggest = require "neap.base.suggest"
 ---@field exiting? boolean quit() was called
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
 ---@field redraw? function replaces the frame on a terminal by a text; "" ends the frame
+---@field width? function returns the width of the terminal, if there is one
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
 ---@field run_due? function simulated sessions: runs the work that is due without advancing time
 ---@field on_interrupt? function stops the work for which the chunk in the foreground waits
@@ -477,6 +478,15 @@ local function reset(self)
   self.request, self.request_error, self.driving = nil, nil, nil
 end
 
+-- In nanoseconds. A result that takes only a few round trips needs no announcement.
+local ANNOUNCE_DELAY = 500e6
+
+local function announce_wait(self, chunk)
+  self.world:wait(self.world:waiter(), ANNOUNCE_DELAY)
+  if self.last_chunk ~= chunk or not session.is_suspended(self) then return end
+  self.print "(waiting; the result will be printed when it is ready)"
+end
+
 --- Evaluates one input and prints its results or its error. Sets `self.failed`. Does not wait for
 --- a chunk that yields.
 ---@param self ReplSession
@@ -508,8 +518,8 @@ function session.run(self, text)
     self.print(self.paint("error", tostring(finished)))
   elseif not finished and self.sim then
     self.print "(waiting; advance time to continue, for example with run \"1s\")"
-  elseif not finished and not session.is_awaited(self) then
-    self.print "(waiting; the result will be printed when it is ready)"
+  elseif not finished and self.world and not session.is_awaited(self) then
+    self.world:spawn(announce_wait, nil, self, self.last_chunk)
   end
   return "done"
 end

@@ -5,13 +5,13 @@
 
 local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
+local introspect = require "neap.runtime.introspect"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
 
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
--- Number of 100 ms periods to wait until every view contains all members. A limit is needed because
--- a stack without gms never installs a view.
+-- Number of 100 ms periods to wait until every view contains all members.
 local MAX_JOIN_STEPS = 300
 
 -- Returns the name of a sender. Without gms, messages identify their sender only by address.
@@ -33,10 +33,12 @@ local function handlers(self, name)
   }
 end
 
+-- Without membership, there is nothing to wait for, and the user sees the protocol from its start.
 local function all_joined(self)
   for _, name in ipairs(self.order) do
     local view = self.members[name]:view()
-    if not view or #view.members ~= #self.order then return false end
+    local is_complete = view and #view.members == #self.order
+    if not is_complete and introspect.has_membership(self.members[name]) then return false end
   end
   return true
 end
@@ -54,6 +56,7 @@ local function form_group(self)
     if all_joined(self) then break end
     run_and_check(self, "100ms")
   end
+  run_and_check(self, 0)
   for _, name in ipairs(self.order) do
     self.members[name]:on("view", handlers(self, name).view)
   end

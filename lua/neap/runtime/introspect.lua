@@ -54,6 +54,13 @@ function introspect.has_stack(channel)
   return pointer ~= nil and pointer.stack ~= nil
 end
 
+--- Tests whether the channel's stack provides views. Returns false once it is closed.
+---@return boolean
+function introspect.has_membership(channel)
+  local pointer = channel[PRIVATE].pointer
+  return pointer ~= nil and pointer.has_membership
+end
+
 --- Returns the `struct neap_layer *` with a name, or nil. It is valid until the stack changes.
 function introspect.layer(channel, name)
   local pointer = channel[PRIVATE].pointer

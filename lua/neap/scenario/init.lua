@@ -54,6 +54,7 @@ local Recorder = require "neap.runtime.recorder"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
@@ -117,7 +118,7 @@ end
 -- Reruns a case with a packet log, and writes its recording and report. Returns the table
 -- { case, recording, replay, report }, the failure, and the lines that describe the end of the run.
 local function rerun_and_save(spec, case, suffix)
-  local base = os.tmpname()
+  local base = fs.temp_file()
   local files = { case = case, recording = base .. ".run" }
   local failure, run = runner.run_case(spec, case,
     { log = LOG_PACKETS, record = files.recording, report = true, is_stepwise = true })

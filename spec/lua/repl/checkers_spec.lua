@@ -47,6 +47,11 @@ ladder()
     end
   end)
 
+  it("leave time at 0 if the stack has no membership, and list changed parameters", function()
+    assert.matches("^0\n.*  udp +offload=off\n", repl(build.write("bare_stack.lua",
+      'return extend("bare", { udp { offload = false } })'), "sim:now()\nstack(ann)\n"))
+  end)
+
   it("do not prevent the removal of a layer", function()
     local input = 'ann.stack:remove("state_transfer", { all = true })\nrun "1s"\nstack(bob)\n'
     assert.equal(repl("vsync --no-checkers", input), repl("vsync", input))

@@ -144,6 +144,7 @@ describe("ladder with a layer filter", function()
   it("distinguishes a misspelled layer from one without packets", function()
     has(output { "ladder { layer = 'nakak' }" }, "did you mean 'nakack'")
     has(output { "ladder { layer = 'frag' }" }, "no match among the last")
+    has(output { "run '5s'", "ladder { layer = 'fd_all' }" }, "o------")
   end)
 end)
 

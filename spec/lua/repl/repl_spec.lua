@@ -191,6 +191,7 @@ describe("a debugging session #real", function()
       t:eval "for i = 1, 5 do ann:send(i) end"
       has(t:eval "run '50ms'", "cho < ann: 5\n")
       local diagram = t:eval "ladder { layer = 'nakack', last = 12 }"
+        :gsub("\n" .. (" "):rep(20) .. " +", " ") -- Joins the lines that were wrapped.
       assert(diagram:find("cho: a rule dropped nakack .-%[announcement%].-xmit_req, missing %d+ +"
         .. "%[request%].-xmit_rsp seqno=%d+, 1 B +%[repair%]"), diagram)
       assert(mode == "nak" or diagram:find "%[repair%].-ack seqno", diagram)

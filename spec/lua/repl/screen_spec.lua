@@ -39,6 +39,27 @@ describe("the REPL's screen #real #once", function()
     build.run("rm -rf " .. home)
   end)
 
+  it("shows one prompt in a search and after a completion, and fits a ladder", function()
+    window = tmux.start(home, build.neap .. " repl", 60, 40)
+    window:await "neap>"
+    window:type("ladder(3)", "Enter")
+    window:await "\n                +%S[^\n]*\nneap>"
+    window:type("", "C-r")
+    window:type "la"
+    window:await "\n%(find 'la'%) ladder%(3%)\n"
+    window:type("", "C-g")
+    window:type('ann.nakack.retransmission = "a', "Tab")
+    window:await '\nneap> ann.nakack.retransmission = "ack"\n'
+  end)
+
+  it("announces a wait only if it is long", function()
+    start("live", 80, 24)
+    window:type("neap.sleep '1ms' return 6 * 7", "Enter")
+    window:await "42"
+    window:type("neap.sleep '1h'", "Enter")
+    assert.equal(1, count(window:await "1h.*%(waiting", "%(waiting"))
+  end)
+
   it("ends a simulated watch on Ctrl-C", function()
     window = tmux.start(home, build.neap .. " repl", 80, 24)
     window:await "neap>"

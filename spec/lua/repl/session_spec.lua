@@ -54,6 +54,26 @@ describe("ladder", function()
 end)
 
 describe("completion", function()
+  it("offers the values of a parameter", function()
+    local t = repl_session.new { "ann" }
+    t:eval 'ann.stack:insert({ "delay", as = "slow" }, { above = "udp" })'
+    for text, expected in pairs {
+      ['ann.nakack.retransmission = "'] = 'nak" ack"',
+      ["ann.stack.unicast.retransmission='n"] = "nak'",
+      ["ann.nakack.retransmission = "] = '"nak" "ack"',
+      ['set { stable = { interval = "1s" }, nakack = { ack_delay = 0, retransmission = "a'] =
+        'ack"',
+      ['ann.nakack.window_bytes = "'] = 'auto"',
+      ['set { stable = { interval = "'] = '20s"',
+      ["ann.gms.use_delta_views = "] = "true false",
+      ["ann.slow.up = "] = '"0"',
+      ["ann.stable.interval = an"] = "and ann",
+    } do
+      assert.equal(expected, completions(t, text), text)
+    end
+    t:close()
+  end)
+
   it("never calls metamethods", function()
     local t = repl_session.new { "ann" }
     t:eval "called = 0"
@@ -464,7 +484,7 @@ describe("members", function()
     local t = repl_session.new { "ann", "bob" }
     has(t:eval 'join "bob"', "member 'bob' already exists")
     has(t:eval "stack(1)", "expected a member or its name, got number; see members()")
-    has(t:eval "stack(bob)", '"nakack"')
+    has(t:eval "stack(bob)", "\n  nakack\n")
     t:eval 'kill "bob"'
     has(t:eval "members()", ", closed")
     t:eval 'join "bob"'

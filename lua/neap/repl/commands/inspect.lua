@@ -1,14 +1,17 @@
 -- REPL commands that show the members of the session, their views and their stacks.
 
+local attribute = require "neap.runtime.attribute"
 local format = require "neap.base.format"
 local readonly = require "neap.repl.readonly"
+local reference = require "neap.doc.reference"
 
 local inspect = { title = "Inspect" }
 
 inspect.usage = {
   { "members", "members()", "list the members in this process and their views" },
   { "view", "view(bob)", "show bob's view, its current list of group members" },
-  { "stack", "stack(bob)", "list bob's layers from top to bottom" },
+  { "stack", "stack(bob)", "list bob's layers from top to bottom, with the parameters that "
+    .. "differ from their defaults" },
   { "layer", "ann.nakack", "show a layer's parameters, metrics and operations" },
   { "windows", "bob.nakack:windows()", "show bob's retransmission window for each sender" },
 }
@@ -27,12 +30,30 @@ local function members(session)
   return list
 end
 
+-- Returns the names of a member's layers, as a list that prints with their changed parameters.
+local function stack(member)
+  local names, rows = member.stack:layers(), {}
+  for index, name in ipairs(names) do
+    local changed = {}
+    for _, attr in ipairs(reference.attributes(attribute.layer(member, name).class)) do
+      local value, text = attribute.read_text(member, name, attr.name)
+      if type(value) == "boolean" then text = value and "on" or "off" end
+      if attr.kind == "param" and text ~= attr.default then
+        table.insert(changed, attr.name .. "=" .. text)
+      end
+    end
+    rows[index] = { name, table.concat(changed, " ") }
+  end
+  local text = names[1] and format.columns(rows, 80):gsub(" +%f[\n%z]", "") or "no layers"
+  return setmetatable(names, { __tostring = function() return text end })
+end
+
 --- Defines the REPL commands members, view and stack by calling `define(name, f)` for each.
 function inspect.register(session, define)
   local resolve = session.member
   define("members", function() return members(session) end)
   define("view", function(member) return readonly.deep_copy(resolve(member):view()) end)
-  define("stack", function(member) return resolve(member).stack:layers() end)
+  define("stack", function(member) return stack(resolve(member)) end)
 end
 
 return inspect

@@ -4,6 +4,7 @@
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
+local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
@@ -57,6 +58,13 @@ local function check_layer(session, layer)
     if packet.text:find(layer, 1, true) then return end
   end
   trace.check_target(session.world, { layer = layer })
+end
+
+-- At a terminal, continues long lines to the right of the lanes, whose width the heading shows.
+local function fit_ladder(session, text)
+  local width = session.width and session.width()
+  if not width then return text end
+  return format.wrap(text, width, (" "):rep(math.min(#text:match "^[^\n]*" + 8, width / 2)))
 end
 
 local function ladder_options(session, options)
@@ -139,8 +147,8 @@ local function register_live(session, define)
       options)
   end)
   define("ladder", function(options)
-    return task.run(session, "ladder", live.ladder, session.member(),
-      ladder_options(session, options))
+    return fit_ladder(session, task.run(session, "ladder", live.ladder, session.member(),
+      ladder_options(session, options)))
   end)
 end
 
@@ -152,7 +160,8 @@ function group.register(session, define)
   follow.prepare(session.sim)
   define("follow", function(query) return follow.message(session.sim, query) end)
   define("ladder", function(options)
-    return ladder.text(session.sim:log(), session.order, ladder_options(session, options))
+    return fit_ladder(session,
+      ladder.text(session.sim:log(), session.order, ladder_options(session, options)))
   end)
 end
 
