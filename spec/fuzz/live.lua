@@ -295,7 +295,7 @@ end
 -- faults have ended. The large messages cause congestion probes and path checks.
 function Round:start_map(name)
   local sim, channel, r = self.g.sim, self.g[name], self.random
-  local map = Sync.new(sim.world, Store.new(sim.world, function() end))
+  local map = Sync.new(sim.world, Store.new(sim.world, function() end, function() end))
   self.maps[name], map.channel = map, channel
   channel:on("view", function() map:on_view() end)
   sim:spawn(function()

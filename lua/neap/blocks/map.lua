@@ -202,10 +202,17 @@ end
 return function(join, group, options)
   local map = setmetatable({}, Map)
   local world = World.current()
-  local store = Store.new(world, function(...) notify(map, ...) end)
   local function warn(text, peer)
     map.channel[PRIVATE].dispatcher:warn { text = text, peer = peer }
   end
+  local function on_skew(key, writer, seconds)
+    if not map.channel then return end
+    local name = map[REPLICA].sync.members[writer]
+    warn(("map: %s wrote %q with a timestamp %.0f s ahead of this host's clock; synchronize the "
+      .. "clocks, or an earlier write may win"):format(name or writer, key:sub(1, 40), seconds),
+      name)
+  end
+  local store = Store.new(world, function(...) notify(map, ...) end, on_skew)
   local replica = {
     store = store, sync = Sync.new(world, store), loader = Loader.new(world, warn),
     watchers = {},

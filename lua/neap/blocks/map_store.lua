@@ -7,9 +7,10 @@
 --     written_at          when it was written, on the local clock; sent to others as an age
 --     value               nil in a tombstone, which keeps an older put from restoring the key
 --
--- Timestamps come from a hybrid logical clock (Kulkarni et al. 2014), here a single number: the
--- wall-clock or virtual time in microseconds, raised if necessary above every timestamp seen.
--- Causality and convergence therefore do not depend on the hosts' clocks.
+-- Timestamps come from a hybrid logical clock (Kulkarni et al. 2014) for each key, here a single
+-- number: the wall-clock or virtual time in microseconds, raised if necessary above the key's last
+-- timestamp. Causality and convergence therefore do not depend on the hosts' clocks, and a clock
+-- that is ahead affects only the keys that its host has written.
 --
 -- The hash of its key assigns an entry to a leaf of the tree. The hash of a node is the sum of the
 -- hashes of the versions below it. Node 1 is the root, and the children of node n start at
@@ -30,18 +31,25 @@ local MAX_DIGITS = 15 -- A decimal integer of this length is exact in a Lua numb
 -- A timestamp may be this many microseconds (142 years) ahead. Under a fixed limit, one entry at
 -- the limit would make all later writes invalid.
 local MAX_AHEAD = 2 ^ 52
+-- A timestamp that is this many microseconds ahead causes a warning, at most once per interval.
+local MAX_SKEW, WARNING_INTERVAL = 5e6, 60e9
 local MS = 1e6
 
 --- Creates an empty store.
 ---@param world table provides the time
 ---@param on_change function called as `f(key, value, previous, writer)` after each accepted entry
+---@param on_skew function called as `f(key, writer, seconds)` for a timestamp that is far ahead
 ---@return table store
-function Store.new(world, on_change)
+function Store.new(world, on_change, on_skew)
   return setmetatable({
-    world = world, on_change = on_change,
+    world = world, on_change = on_change, on_skew = on_skew,
     entries = {},
     size = 0, -- the number of entries that have a value
-    clock = 0, -- the highest timestamp seen
+    clock = 0, -- the time of this member's last write, made strictly increasing
+    pending = {}, -- by key: the timestamp of this member's last write, until that is applied
+    forgotten_timestamp = 0, -- the highest timestamp of an expired tombstone
+    plausible_until = 0, -- timestamps up to this one need no look at the clock
+    next_warning = 0,
     tombstones = {}, -- the entries without a value, by key
     removals_until_expiry = MIN_TOMBSTONES,
     forgotten_until = -math.huge, -- the latest written_at of an expired tombstone
@@ -105,11 +113,31 @@ local function is_newer(a, b)
   return not b or a.timestamp > b.timestamp or (a.timestamp == b.timestamp and a.writer > b.writer)
 end
 
---- Returns a new entry that wins over all that this store has seen. Does not store it.
-function Store:new_entry(writer, view, value)
-  self.clock = math.max(self.clock + 1, physical_time(self.world))
-  return { timestamp = self.clock, writer = writer, view = view, written_at = self.world:now(),
-    value = value }
+--- Returns a new entry that wins over all that this store has seen for `key`. Does not store it.
+function Store:new_entry(key, writer, view, value)
+  local stored, pending = self.entries[key], self.pending[key]
+  local last = math.max(stored and stored.timestamp or self.forgotten_timestamp, pending or 0)
+  local now = physical_time(self.world)
+  local was_corrected = self.clock > now + MAX_SKEW
+  self.clock = was_corrected and now or math.max(self.clock + 1, now)
+  self.pending[key] = math.max(last + 1, self.clock)
+  return { timestamp = self.pending[key], writer = writer, view = view,
+    written_at = self.world:now(), value = value, previous_pending = pending }
+end
+
+--- Forgets a result of Store:new_entry that could not be sent.
+function Store:abandon(key, entry)
+  if self.pending[key] == entry.timestamp then self.pending[key] = entry.previous_pending end
+end
+
+local function check_skew(self, key, entry, before)
+  local now = physical_time(self.world)
+  self.plausible_until = now + MAX_SKEW
+  -- A writer that has only outbid the previous entry is not to blame.
+  if entry.timestamp <= math.max(now, before and before.timestamp or 0) + MAX_SKEW then return end
+  if self.world:now() < self.next_warning then return end
+  self.next_warning = self.world:now() + WARNING_INTERVAL
+  self.on_skew(key, entry.writer, (entry.timestamp - now) / 1e6)
 end
 
 --- Tests whether `entry` is newer than the stored entry for `key`.
@@ -124,12 +152,13 @@ end
 ---@return boolean stored
 function Store:apply(key, entry)
   local before = self.entries[key]
+  if (self.pending[key] or math.huge) <= entry.timestamp then self.pending[key] = nil end
   if not is_newer(entry, before) then return false end
   local previous = before and before.value
-  self.clock = math.max(self.clock, entry.timestamp)
   self.entries[key], self.changed[key] = entry, true
   self.tombstones[key] = not entry.value and entry or nil
   self.size = self.size + (entry.value and 1 or 0) - (previous and 1 or 0)
+  if entry.timestamp > self.plausible_until then check_skew(self, key, entry, before) end
   self.on_change(key, entry.value, previous, entry.writer)
   return true
 end
@@ -140,11 +169,15 @@ function Store:expire_tombstones()
   local tombstones, oldest = self.tombstones, self.world:now() - TOMBSTONE_TTL
   local list = keys.sorted(tombstones)
   local remaining = #list
-  table.sort(list, function(a, b) return is_newer(tombstones[a], tombstones[b]) end)
+  table.sort(list, function(a, b)
+    return is_newer(tombstones[a], tombstones[b])
+      or not is_newer(tombstones[b], tombstones[a]) and a < b
+  end)
   for index = MIN_TOMBSTONES + 1, #list do
     local key = list[index]
     if tombstones[key].written_at < oldest then
       self.forgotten_until = math.max(self.forgotten_until, tombstones[key].written_at)
+      self.forgotten_timestamp = math.max(self.forgotten_timestamp, tombstones[key].timestamp)
       self.entries[key], tombstones[key], self.changed[key] = nil, nil, nil
       index_key(self, key)
       remaining = remaining - 1

@@ -66,10 +66,18 @@ end
 -- All messages have a header of the same size, so an entry that fitted a "put" also fits an "add".
 local function message(kind, id, text) return ("%s%06x "):format(kind, id) .. text end
 
+-- Passes on the results of channel:send. After other errors, the update may still be delivered.
+local function finish_write(self, key, entry, ...)
+  local ok, code = ...
+  if not ok and code == "would block" then self.store:abandon(key, entry) end
+  return ...
+end
+
 --- Multicasts an update; `value` is nil for a removal. Returns the results of channel:send.
 function Sync:write(key, value, options)
-  local entry = self.store:new_entry(self.channel.address, self.view_number, value)
-  return self.channel:send(message("put", 0, self.store:encode(key, entry)), options)
+  local entry = self.store:new_entry(key, self.channel.address, self.view_number, value)
+  return finish_write(self, key, entry,
+    self.channel:send(message("put", 0, self.store:encode(key, entry)), options))
 end
 
 -- ---- Pushing ------------------------------------------------------------------------------------

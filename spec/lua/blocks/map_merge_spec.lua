@@ -136,6 +136,24 @@ describe("neap.map after a merge", function()
     g:expect { k1 = "bob" }
   end)
 
+  it("confines a clock that is far ahead to the keys written with it, and warns", function()
+    local g, skew = new(1, 2), 86400
+    g.sim.world.wall_clock = function() return tonumber(g.sim:now()) / 1e9 + skew end
+    g.maps.ann:put("k1", "future")
+    skew = 0
+    g:expect { k1 = "future" }
+    assert.matches('ann wrote "k1" with a timestamp 86400 s ahead', g.warning)
+    g:split({ "ann" }, { "bob" })
+    for _, value in ipairs { "first", "second" } do g.maps.bob:put("k1", value) end
+    g.maps.bob:put("k2", "early")
+    g.maps.ann:put("k3", "early")
+    g.sim:run "1s"
+    g.maps.ann:put("k2", "late")
+    g.maps.bob:put("k3", "late")
+    g:merge()
+    g:expect { k1 = "second", k2 = "late", k3 = "late" }
+  end)
+
   it("has the puts and removals of all sides", function()
     local g = new(1, 5)
     g:fill("ann", 3, "old")
