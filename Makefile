@@ -10,7 +10,7 @@ VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | pas
 
 # CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
-LIBRARIES = libuv libedit libsodium libcares
+LIBRARIES = libuv libedit libsodium
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
 WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
 LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))
@@ -18,9 +18,10 @@ ALL_CFLAGS = $(OPT) -fPIC -fvisibility=hidden -fno-semantic-interposition -pthre
   $(if $(SAN),$(SANITIZE)) $(CFLAGS)
 COMPILE = $(CC) $(LANGUAGE) $(WARNINGS) $(if $(WERROR),-Werror) $(CPPFLAGS) $(ALL_CFLAGS)
 LINK = $(CC) $(ALL_CFLAGS) $(LDFLAGS)
-# Calls between exported functions stay direct, and within the library.
-SHARED = -shared -Wl,-Bsymbolic-functions
-LIBS = $(call pkg,--libs $(LIBRARIES)) -ldl -lm $(LDLIBS)
+# Calls between exported functions stay direct, and within the library. It is never unloaded,
+# because a thread may still be waiting for a name server.
+SHARED = -shared -Wl,-Bsymbolic-functions,-z,nodelete
+LIBS = $(call pkg,--libs $(LIBRARIES)) -lresolv -pthread -ldl -lm $(LDLIBS)
 
 # The version that the metric neap_build_info reports.
 LANGUAGE += -DNEAP_BUILD_VERSION=\"$(VERSION)\"

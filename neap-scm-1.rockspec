@@ -1,7 +1,7 @@
 -- `luarocks make` in this directory installs the Lua module and the neap command. Use
 -- `make install` to get the C library and the manual page as well.
 --
--- LuaJIT, libuv, libedit, libsodium, c-ares and argparse come from the system; `make deps` installs
+-- LuaJIT, libuv, libedit, libsodium and argparse come from the system; `make deps` installs
 -- or lists them. The build always uses LuaJIT's headers, whichever Lua 5.1 runs LuaRocks, and
 -- runs the `luajit` executable to generate the FFI declarations.
 -- Only `neap import` needs LuaExpat, from the system (lua-expat) or as the rock luaexpat.

@@ -21,8 +21,9 @@
  *
  * **Threads.** Use a `struct neap` and its members from one thread at a time; neap_wakeup() is the
  * only exception. Callbacks run inside neap_step(). They may call any function except neap_step()
- * and neap_free(), unless their description says otherwise. The library starts no threads and
- * installs no signal handlers.
+ * and neap_free(), unless their description says otherwise. The library installs no signal
+ * handlers. It starts short-lived threads, with all signals blocked, only to look up host names and
+ * for the files of `file_ping`. neap_free() waits for file operations, but not for name servers.
  *
  * **Processes.** An instance belongs to the process that created it, so a daemon must fork first.
  * In a child, neap_free() of an inherited instance does nothing, and other calls on it or its

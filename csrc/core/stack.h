@@ -188,6 +188,7 @@ struct neap_transport_info {
   uint64_t heard_at;
   bool over_streams; /* The transport uses TCP, which has its own congestion control. */
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
+  bool is_tentative; /* The local address cannot be used yet; see struct neap_port. */
 };
 
 struct neap_stack {

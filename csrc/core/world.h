@@ -91,8 +91,9 @@ struct neap_port {
   int send_errno;                  /* The reason for the latest failed send, or 0. */
   struct neap_addr send_failed_to; /* The destination of that send. */
   struct neap_error outage;        /* Why the interface is unusable; empty text while it works. */
-  /* Optional, set by the layer. Called when `local`, `mtu` or `outage` may have changed. The stack
-   * can be paused at that time. */
+  bool is_tentative; /* `local` cannot be used yet, because of IPv6 duplicate address detection. */
+  /* Optional, set by the layer. Called when `local`, `mtu`, `outage` or `is_tentative` may have
+   * changed. The stack can be paused at that time. */
   void (*changed)(struct neap_layer *layer);
   /* Optional. Called when a host answers a unicast to `to` with ICMP port unreachable. Hosts limit
    * the rate of these errors. It may be called from port_send or port_flush, and must not send. */
@@ -128,6 +129,10 @@ enum neap_stream_output {
   NEAP_OUTPUT_STALLED, /* Two retransmissions in a row have had no answer, and TCP backs off. */
 };
 
+/* Silence on a stream with a timeout before its first keepalive probe. It is below the time after
+ * which firewalls and NAT routers forget an idle connection. */
+#define NEAP_KEEPALIVE_IDLE NEAP_S(30)
+
 enum { NEAP_STREAM_PIECES = 256 }; /* Maximum number of pieces per stream_write. */
 
 /* Called from the event loop, never from a stream method. `data` is borrowed, and is empty unless
@@ -158,21 +163,23 @@ struct neap_stream {
 enum { NEAP_DNS_NAME_SIZE = 256, NEAP_DNS_MAX_ADDRS = 128 };
 
 /* A request for the IP addresses of a name. The layer owns it, and must cancel it before freeing
- * it. A query may never end by itself, so the layer needs a timeout. */
+ * it. A query can take very long, so the layer needs a timeout. */
 struct neap_dns_query {
   /* Set by the layer. */
   char name[NEAP_DNS_NAME_SIZE];
   bool is_srv;             /* Look up SRV records, and then the addresses of their targets. */
-  uint8_t addr_size;       /* 4 for IPv4 addresses (A records), 16 for IPv6 (AAAA). */
+  uint8_t addr_size;       /* 4 to prefer IPv4 addresses (A records), 16 for IPv6 (AAAA). */
   struct neap_addr server; /* The name server, or the null address for those of the system. */
-  struct neap_timer done;  /* The world starts this timer when the answer is complete. */
+  struct neap_timer done;  /* The world starts this timer when it has results. */
 
   /* Set by the world. The port of an address is 0 unless it comes from an SRV record. There can be
-   * both addresses and an error, if only some targets were resolved. */
+   * both addresses and an error, if only some targets were resolved. A name without addresses
+   * of the preferred IP version gives those of the other. */
   struct neap_addr addrs[NEAP_DNS_MAX_ADDRS];
   uint32_t count;
   struct neap_error error;
-  void *pending; /* Private to the world. */
+  bool is_partial; /* These are early results: the query is running, and `done` will fire again. */
+  void *pending;   /* Private to the world. */
 };
 
 /* ---- Files ---- */

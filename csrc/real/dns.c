@@ -1,232 +1,303 @@
-/* Name resolution with c-ares, whose sockets and timeouts run on the event loop.
+/* Name resolution with the C library, so that a name resolves whenever `getent` resolves it.
  *
- * Each query has its own c-ares channel. It can thus have its own server and be cancelled alone,
- * and it sees the current /etc/resolv.conf and /etc/hosts. Numeric addresses need no channel. */
+ * A query consists of lookups, each of which is a job (job.c). The first tries the search domains
+ * as resolv.conf prescribes. An SRV answer adds a lookup for each target.
+ *
+ * A search domain whose server is silent holds up the first lookup for many seconds. A query that
+ * is slow therefore also looks up the name as it is, and reports addresses as they arrive. The
+ * search still runs to its end, because the name may mean something else in a search domain.
+ *
+ * getaddrinfo() cannot return SRV records or use a given server. res_search() does that. */
 
 #include "real/private.h"
 
-#define CARES_NO_DEPRECATED /* The replacements are missing from Debian 12. */
-#include <ares.h>
 #include <arpa/nameser.h>
+#include <netdb.h>
+#include <resolv.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <strings.h>
 
-/* The first timeout for a server, in milliseconds, and the number of tries. The system's default
- * of five seconds would leave no time to try a second server. */
-enum { TIMEOUT_MS = 1000, TRIES = 4 };
+/* A query is slow after this time. It allows for a few round trips to a distant server. */
+#define SLOW_QUERY_TIME NEAP_MS(500)
+
+/* Time to wait at first for a server before trying the next. With the system's default of five
+ * seconds, a dead first server would outlast a join. */
+enum { SERVER_TIMEOUT_SECONDS = 1 };
+
+static const char NOT_FOUND[] = "Domain name not found";
+static const char NO_RECORD[] = "the name has no record of this type";
+static const char NO_ANSWER[] = "no answer from the name server";
+static const char SERVER_FAILED[] = "the name server is unreachable or reports a failure";
+static const char SYSTEM_FAILED[] = "the system's resolver has failed";
+
+enum lookup_kind { SEARCH, AS_IS, TARGET };
+
+struct target {
+  char name[NEAP_DNS_NAME_SIZE];
+  uint16_t port;
+};
+
+struct lookup {
+  struct real_job job;
+  struct neap_link link;     /* Node in resolver->lookups. */
+  struct resolver *resolver; /* Borrowed; not for the thread. */
+  enum lookup_kind kind;
+  struct target target;
+  bool is_srv;
+  uint8_t addr_size;
+  struct neap_addr server;
+
+  const char *error; /* Static; NULL if count is not 0. */
+  uint32_t count;
+  union {
+    struct neap_addr addrs[NEAP_DNS_MAX_ADDRS];
+    struct target targets[NEAP_DNS_MAX_ADDRS]; /* If is_srv. */
+  };
+};
 
 struct resolver {
-  struct real *real;
   struct neap_dns_query *query; /* Borrowed. */
-  ares_channel channel;
-  struct neap_link sockets;
-  struct neap_timer timer;
-  uint32_t outstanding; /* Lookups whose callback has not run. */
+  struct neap_link lookups;     /* Those that are running. */
+  struct neap_timer slow_timer; /* Runs until the query is slow. */
+  bool has_answer;              /* The name itself has been resolved. */
 };
 
-struct resolver_socket {
-  uv_poll_t poll;
-  struct neap_link link;
-  struct real *real;
-  struct resolver *resolver; /* Borrowed; invalid once the handle is closing. */
-  int fd;
-};
+/* ---- A lookup's thread. Functions return NULL or an error. `_res` is local to the thread. ---- */
 
-/* A lookup of the addresses of one name. */
-struct lookup {
-  struct resolver *resolver;
-  uint16_t port;
-  char name[]; /* The target of an SRV record, or empty. */
-};
-
-/* ---- Lookups ---- */
-
-static void set_error(struct neap_dns_query *query, const char *target, int status)
+/* The C library has no function for this. It keeps IPv6 addresses in allocated memory. */
+static void use_server(const struct neap_addr *server)
 {
-  if (*query->error.text || status == ARES_EDESTRUCTION) return;
-  neap_error(&query->error, NEAP_ADDRESS, "%s", ares_strerror(status));
-  if (*target) neap_error(&query->error, NEAP_ADDRESS, "target %s", target);
-}
-
-static void on_addresses(void *context, int status, int timeouts, struct ares_addrinfo *info)
-{
-  struct lookup *lookup = context;
-  struct neap_dns_query *query = lookup->resolver->query;
-  bool is_found = false;
-  for (struct ares_addrinfo_node *node = info ? info->nodes : NULL; node; node = node->ai_next) {
-    struct sockaddr_storage name = {0};
-    memcpy(&name, node->ai_addr, node->ai_addrlen);
-    struct neap_addr addr = neap_real_addr(&name);
-    addr.port = lookup->port;
-    if (addr.size != query->addr_size) continue;
-    is_found = true;
-    if (query->count < NEAP_DNS_MAX_ADDRS) query->addrs[query->count++] = addr;
+  struct sockaddr_storage name;
+  neap_real_sockaddr(server, &name);
+  for (int i = 0; i < _res.nscount; i++) {
+    free(_res._u._ext.nsaddrs[i]);
+    _res._u._ext.nsaddrs[i] = NULL;
   }
-  if (!is_found) set_error(query, lookup->name, status ? status : ARES_ENODATA);
-  if (info) ares_freeaddrinfo(info);
-  lookup->resolver->outstanding--;
-  free(lookup);
+  _res.nscount = 1;
+  if (server->size == 4) {
+    memcpy(_res.nsaddr_list, &name, sizeof *_res.nsaddr_list);
+    return;
+  }
+  struct sockaddr_in6 *ipv6 = malloc(sizeof *ipv6);
+  NEAP_ASSERT(ipv6);
+  _res.nsaddr_list[0].sin_family = AF_UNSPEC;
+  _res._u._ext.nsaddrs[0] = memcpy(ipv6, &name, sizeof *ipv6);
 }
 
-static void look_up(struct resolver *r, const char *name, uint16_t port)
+static const char *ask_system(struct lookup *l, uint8_t addr_size)
 {
-  struct ares_addrinfo_hints hints = {
-    .ai_flags = ARES_AI_NOSORT, .ai_family = r->query->addr_size == 16 ? AF_INET6 : AF_INET};
-  struct lookup *lookup = calloc(1, sizeof *lookup + strlen(name) + 1);
-  NEAP_ASSERT(lookup);
-  lookup->resolver = r;
-  lookup->port = port;
-  if (r->query->is_srv) strcpy(lookup->name, name);
-  r->outstanding++;
-  ares_getaddrinfo(r->channel, name, NULL, &hints, on_addresses, lookup);
+  struct addrinfo *list,
+    hints = {.ai_family = addr_size == 16 ? AF_INET6 : AF_INET, .ai_socktype = SOCK_STREAM};
+  int status = getaddrinfo(l->target.name, NULL, &hints, &list);
+  if (status == EAI_NONAME) return NOT_FOUND;
+  if (status == EAI_NODATA || status == EAI_ADDRFAMILY) return NO_RECORD;
+  if (status) return status == EAI_AGAIN || status == EAI_FAIL ? SERVER_FAILED : SYSTEM_FAILED;
+  for (const struct addrinfo *a = list; a && l->count < NEAP_DNS_MAX_ADDRS; a = a->ai_next) {
+    struct sockaddr_storage name = {0};
+    memcpy(&name, a->ai_addr, a->ai_addrlen);
+    l->addrs[l->count++] = neap_real_addr(&name);
+  }
+  freeaddrinfo(list);
+  return NULL;
 }
 
-static void on_srv(void *context, int status, int timeouts, unsigned char *answer, int len)
+static void read_srv(struct lookup *l, const ns_msg *message, const ns_rr *record)
 {
-  struct resolver *r = context;
-  struct ares_srv_reply *records = NULL;
-  uint32_t count = 0;
-  if (!status) status = ares_parse_srv_reply(answer, len, &records);
-  if (!records) set_error(r->query, "", status ? status : ARES_ENODATA);
-  for (struct ares_srv_reply *srv = records; srv && count++ < NEAP_DNS_MAX_ADDRS; srv = srv->next)
-    look_up(r, srv->host, srv->port);
-  ares_free_data(records);
-  r->outstanding--;
+  enum { PORT_OFFSET = 4, NAME_OFFSET = 6 }; /* RFC 2782 */
+  struct target *target = &l->targets[l->count];
+  if (record->rdlength <= NAME_OFFSET) return;
+  target->port = (uint16_t)ns_get16(record->rdata + PORT_OFFSET);
+  l->count += dn_expand(ns_msg_base(*message), ns_msg_end(*message), record->rdata + NAME_OFFSET,
+                target->name, sizeof target->name) > 0;
 }
 
-/* ---- The event loop ---- */
+static const char *ask_server(struct lookup *l, uint8_t addr_size)
+{
+  uint8_t answer[NS_MAXMSG];
+  ns_type type = l->is_srv ? ns_t_srv : addr_size == 16 ? ns_t_aaaa : ns_t_a;
+  ns_msg message;
+  ns_rr record;
+  int len = res_search(l->target.name, ns_c_in, (int)type, answer, sizeof answer);
+  if (len < 0 && h_errno == HOST_NOT_FOUND) return NOT_FOUND;
+  if (len < 0 && h_errno == NO_DATA) return NO_RECORD;
+  if (len < 0 || len > NS_MAXMSG || ns_initparse(answer, len, &message)) return SERVER_FAILED;
+  for (int i = 0; l->count < NEAP_DNS_MAX_ADDRS && !ns_parserr(&message, ns_s_an, i, &record);
+       i++) {
+    if (ns_rr_type(record) != type) continue;
+    if (l->is_srv) {
+      read_srv(l, &message, &record);
+    } else if (record.rdlength == addr_size) {
+      l->addrs[l->count] = (struct neap_addr){.kind = NEAP_ADDR_IP, .size = addr_size};
+      memcpy(l->addrs[l->count++].bytes, record.rdata, addr_size);
+    }
+  }
+  return l->count ? NULL : NO_RECORD;
+}
+
+/* Tries a short timeout first. If that has expired somewhere, the result is not reliable. */
+static const char *ask(struct lookup *l, uint8_t addr_size)
+{
+  const char *error = NULL;
+  bool needs_server = l->is_srv || !neap_addr_none(&l->server);
+  const int timeouts[] = {SERVER_TIMEOUT_SECONDS, _res.retrans};
+  for (size_t i = 0; i < sizeof timeouts / sizeof *timeouts; i++) {
+    uint64_t start = neap_real_clock();
+    _res.retrans = timeouts[i];
+    error = needs_server ? ask_server(l, addr_size) : ask_system(l, addr_size);
+    _res.retrans = timeouts[1];
+    if (!error || neap_real_clock() - start < NEAP_S(SERVER_TIMEOUT_SECONDS) / 2) return error;
+  }
+  return error == SERVER_FAILED ? NO_ANSWER : error; /* The C library reports both alike. */
+}
+
+static void run_lookup(struct real_job *job)
+{
+  struct lookup *l = (struct lookup *)job;
+  l->error = SYSTEM_FAILED;
+  if (res_init()) return;
+  if (l->kind != SEARCH) _res.options &= ~(unsigned long)(RES_DNSRCH | RES_DEFNAMES);
+  if (!neap_addr_none(&l->server)) use_server(&l->server);
+  l->error = ask(l, l->addr_size);
+  if (l->error && l->error != NO_ANSWER && !l->is_srv && !ask(l, l->addr_size == 4 ? 16 : 4))
+    l->error = NULL;
+}
+
+/* ---- The event loop's thread ---- */
+
+static void on_lookup_done(struct real_job *job);
+
+static void add_addr(struct neap_dns_query *query, struct neap_addr addr, uint16_t port)
+{
+  addr.port = port;
+  for (uint32_t i = 0; i < query->count; i++)
+    if (neap_addr_equal(&query->addrs[i], &addr)) return;
+  if (query->count < NEAP_DNS_MAX_ADDRS) query->addrs[query->count++] = addr;
+}
+
+static void start_lookup(struct resolver *r, enum lookup_kind kind, const char *name, uint16_t port)
+{
+  struct neap_dns_query *query = r->query;
+  struct lookup *l = calloc(1, sizeof *l);
+  NEAP_ASSERT(l);
+  l->job.run = run_lookup;
+  l->job.done = on_lookup_done;
+  l->resolver = r;
+  l->kind = kind;
+  snprintf(l->target.name, sizeof l->target.name, "%s", name);
+  l->target.port = port;
+  l->is_srv = query->is_srv && kind != TARGET;
+  l->addr_size = query->addr_size;
+  l->server = query->server;
+  int error = neap_real_job_start((struct real *)neap_world_of(query->done.layer), &l->job);
+  if (!error) {
+    neap_link_insert_before(&r->lookups, &l->link);
+    return;
+  }
+  if (!*query->error.text) neap_real_error(&query->error, error, "cannot start a thread");
+  free(l);
+}
+
+static void cancel_lookups(struct resolver *r, enum lookup_kind kind)
+{
+  for (struct neap_link *link = r->lookups.next, *next; link != &r->lookups; link = next) {
+    struct lookup *l = NEAP_CONTAINER_OF(link, struct lookup, link);
+    next = link->next;
+    if (l->kind != kind) continue;
+    l->job.done = NULL;
+    neap_link_remove(link);
+  }
+}
 
 static void free_resolver(struct resolver *r)
 {
-  ares_destroy(r->channel); /* Calls the remaining callbacks, and closes the sockets. */
-  NEAP_ASSERT(neap_list_empty(&r->sockets));
-  neap_timer_stop(&r->timer);
+  for (enum lookup_kind kind = SEARCH; kind <= TARGET; kind++) cancel_lookups(r, kind);
+  neap_timer_stop(&r->slow_timer);
   r->query->pending = NULL;
   free(r);
 }
 
-/* Ends the query if all lookups are over, and otherwise waits for the next timeout of c-ares. */
-static void advance(struct resolver *r)
+/* Reports the results if all lookups are over, or if a slow query has some. May free `r`. */
+static void report_results(struct resolver *r)
 {
-  struct neap_timer *done = &r->query->done;
-  struct timeval limit = {.tv_sec = 1}, storage;
-  if (!r->outstanding) {
-    free_resolver(r);
-    neap_timer_start(done->layer, done, 0);
-    return;
+  struct neap_dns_query *query = r->query;
+  bool is_over = neap_list_empty(&r->lookups);
+  if (!is_over && (r->slow_timer.armed || !query->count)) return;
+  query->is_partial = !is_over;
+  neap_timer_start(query->done.layer, &query->done, 0);
+  if (is_over) free_resolver(r);
+}
+
+static void record_error(struct resolver *r, const struct lookup *l)
+{
+  struct neap_error *err = &r->query->error;
+  if (l->kind == SEARCH && !r->has_answer) {
+    *err = (struct neap_error){""};
+    neap_error(err, NEAP_ADDRESS, "%s", l->error);
+  } else if (l->kind == AS_IS && l->error == NOT_FOUND) {
+    neap_error(err, NEAP_ADDRESS, "not found as it is, and no answer for a search domain");
+  } else if (l->kind == TARGET && !*err->text) {
+    neap_error(err, NEAP_ADDRESS, "target %s: %s", l->target.name, l->error);
   }
-  const struct timeval *next = ares_timeout(r->channel, &limit, &storage);
-  neap_timer_start(done->layer, &r->timer, NEAP_S(next->tv_sec) + NEAP_US(next->tv_usec));
 }
 
-static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_lookup_done(struct real_job *job)
 {
-  struct resolver *r = NEAP_CONTAINER_OF(timer, struct resolver, timer);
-  ares_process_fd(r->channel, ARES_SOCKET_BAD, ARES_SOCKET_BAD);
-  advance(r);
-}
-
-static void on_socket_ready(uv_poll_t *poll, int status, int events)
-{
-  struct resolver_socket *sock = poll->data;
-  struct resolver *r = sock->resolver;
-  if (status < 0) { /* libuv stops polling a socket that has an error, which c-ares must read. */
-    events = UV_READABLE | UV_WRITABLE;
-    uv_poll_start(poll, UV_READABLE, on_socket_ready);
+  struct lookup *l = (struct lookup *)job;
+  struct resolver *r = l->resolver;
+  neap_link_remove(&l->link);
+  if (l->kind == SEARCH) cancel_lookups(r, AS_IS); /* A search that fails has tried that too. */
+  if (l->error) {
+    record_error(r, l);
+  } else if (!r->has_answer) {
+    r->has_answer = true;
+    *r->query->error.text = '\0';
   }
-  ares_process_fd(r->channel, events & UV_READABLE ? sock->fd : ARES_SOCKET_BAD,
-    events & UV_WRITABLE ? sock->fd : ARES_SOCKET_BAD);
-  advance(r);
-}
-
-static void on_socket_closed(uv_handle_t *handle)
-{
-  struct resolver_socket *sock = handle->data;
-  sock->real->closing--;
-  free(sock);
-}
-
-/* Returns the entry for `fd`, creating it if necessary, or NULL if libuv refuses the descriptor. */
-static struct resolver_socket *socket_of(struct resolver *r, int fd)
-{
-  struct resolver_socket *sock;
-  for (struct neap_link *l = r->sockets.next; l != &r->sockets; l = l->next) {
-    sock = NEAP_CONTAINER_OF(l, struct resolver_socket, link);
-    if (sock->fd == fd) return sock;
+  for (uint32_t i = 0; i < l->count; i++) {
+    if (l->is_srv)
+      start_lookup(r, TARGET, l->targets[i].name, l->targets[i].port);
+    else
+      add_addr(r->query, l->addrs[i], l->target.port);
   }
-  sock = malloc(sizeof *sock);
-  NEAP_ASSERT(sock);
-  *sock = (struct resolver_socket){.real = r->real, .resolver = r, .fd = fd};
-  if (uv_poll_init(&r->real->loop, &sock->poll, fd)) {
-    free(sock);
-    return NULL;
-  }
-  sock->poll.data = sock;
-  neap_link_insert_before(&r->sockets, &sock->link);
-  return sock;
+  report_results(r);
 }
 
-/* Called by c-ares when its interest in a socket changes, and before it closes one. */
-static void on_socket_state(void *context, ares_socket_t fd, int readable, int writable)
+static void on_slow_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct resolver_socket *sock = socket_of(context, fd);
-  int events = (readable ? UV_READABLE : 0) | (writable ? UV_WRITABLE : 0);
-  if (!sock) return;
-  if (events) {
-    uv_poll_start(&sock->poll, events, on_socket_ready);
-    return;
-  }
-  neap_link_remove(&sock->link);
-  sock->real->closing++;
-  uv_close((uv_handle_t *)&sock->poll, on_socket_closed);
+  struct resolver *r = NEAP_CONTAINER_OF(timer, struct resolver, slow_timer);
+  const char *name = r->query->name, *dot = strrchr(name, '.');
+  if (!r->has_answer && dot && dot[1]) start_lookup(r, AS_IS, name, 0);
+  report_results(r);
 }
 
-/* ---- Queries ---- */
-
-/* Returns a c-ares status. Only Windows needs ares_library_init(). */
-static int open_channel(struct resolver *r)
+/* Returns the address that `name` stands for without a lookup, as text, or else `name`. localhost
+ * needs neither /etc/hosts nor a server (RFC 6761). */
+static const char *expand_localhost(const char *name, uint8_t addr_size)
 {
-  char server[NEAP_ADDR_TEXT];
-  struct ares_options options = {.timeout = TIMEOUT_MS,
-    .tries = TRIES,
-    .sock_state_cb = on_socket_state,
-    .sock_state_cb_data = r};
-  int status = ares_init_options(
-    &r->channel, &options, ARES_OPT_TIMEOUTMS | ARES_OPT_TRIES | ARES_OPT_SOCK_STATE_CB);
-  if (status || neap_addr_none(&r->query->server)) return status;
-  status = ares_set_servers_ports_csv(r->channel, neap_addr_text(&r->query->server, server));
-  if (status) ares_destroy(r->channel);
-  return status;
+  if (strcasecmp(name, "localhost") && strcasecmp(name, "localhost.")) return name;
+  return addr_size == 16 ? "::1" : "127.0.0.1";
 }
 
 void neap_real_dns_start(struct neap_dns_query *query)
 {
   struct neap_layer *layer = query->done.layer;
+  NEAP_ASSERT(!query->pending);
   *query->error.text = '\0';
-  query->count = neap_addr_parse_host(query->name, query->addrs);
+  query->is_partial = false;
+  query->count =
+    neap_addr_parse_host(expand_localhost(query->name, query->addr_size), query->addrs);
   if (query->count) {
     neap_timer_start(layer, &query->done, 0);
     return;
   }
-  struct resolver *r = malloc(sizeof *r);
+  struct resolver *r = query->pending = malloc(sizeof *r);
   NEAP_ASSERT(r);
-  *r = (struct resolver){.real = (struct real *)neap_world_of(layer), .query = query};
-  neap_link_init(&r->sockets);
-  neap_timer_init(layer, &r->timer, on_timer);
-  int status = open_channel(r);
-  if (status) {
-    free(r);
-    set_error(query, "", status);
-    neap_timer_start(layer, &query->done, 0);
-    return;
-  }
-  query->pending = r;
-  if (query->is_srv) {
-    r->outstanding++;
-    ares_search(r->channel, query->name, ns_c_in, ns_t_srv, on_srv, r);
-  } else {
-    look_up(r, query->name, 0);
-  }
-  advance(r);
+  *r = (struct resolver){.query = query};
+  neap_link_init(&r->lookups);
+  neap_timer_init(layer, &r->slow_timer, on_slow_timer);
+  neap_timer_start(layer, &r->slow_timer, SLOW_QUERY_TIME);
+  start_lookup(r, SEARCH, query->name, 0);
+  report_results(r);
 }
 
 void neap_real_dns_cancel(struct neap_dns_query *query)

@@ -1,4 +1,4 @@
-/* File operations, which run on libuv's thread pool because a network file system can block.
+/* File operations, which run as jobs (job.c) because a network file system can block.
  *
  * A job owns copies of its arguments, so it can outlive its request. The jobs of a world run one at
  * a time, in order. The worker thread touches nothing but its job. */
@@ -8,15 +8,14 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
-#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
 struct job {
-  uv_work_t work;
-  struct neap_link link;
+  struct real_job work;
+  struct neap_link link; /* Node in real->file_jobs. */
   struct real *real;
   struct neap_file_request *request; /* Borrowed; NULL once it is cancelled. */
   enum neap_file_op op;
@@ -151,32 +150,17 @@ static int change_file(struct job *job)
   return !is_write && error == ENOENT ? 0 : error;
 }
 
-static void run_job(uv_work_t *work)
+static void run_job(struct real_job *work)
 {
-  struct job *job = work->data;
+  struct job *job = (struct job *)work;
   job->error = job->op == NEAP_FILE_READ_ALL ? read_all(job) : change_file(job);
 }
 
 /* ---- The event loop's thread ---- */
 
-static void on_job_done(uv_work_t *work, int status);
-
-static void submit_first(struct real *real)
+/* Hands the results to the request, and releases all but the memory of `job` itself. */
+static void finish_job(struct job *job)
 {
-  struct job *job = NEAP_CONTAINER_OF(real->file_jobs.next, struct job, link);
-  sigset_t all, previous;
-  job->work.data = job;
-  /* The first job creates libuv's threads, which must not receive the application's signals. */
-  sigfillset(&all);
-  pthread_sigmask(SIG_SETMASK, &all, &previous);
-  int error = uv_queue_work(&real->loop, &job->work, run_job, on_job_done);
-  pthread_sigmask(SIG_SETMASK, &previous, NULL);
-  NEAP_ASSERT(!error);
-}
-
-static void on_job_done(uv_work_t *work, int status)
-{
-  struct job *job = work->data;
   struct neap_file_request *request = job->request;
   if (request) {
     request->pending = NULL;
@@ -187,10 +171,28 @@ static void on_job_done(uv_work_t *work, int status)
     neap_files_free(job->files);
   }
   neap_link_remove(&job->link);
-  if (!neap_list_empty(&job->real->file_jobs)) submit_first(job->real);
   free(job->directory);
   free(job->argument);
-  free(job);
+}
+
+/* Starts the first job of the queue, if any. A job that gets no thread fails. */
+static void submit_first(struct real *real)
+{
+  while (!neap_list_empty(&real->file_jobs)) {
+    struct job *job = NEAP_CONTAINER_OF(real->file_jobs.next, struct job, link);
+    int error = neap_real_job_start(real, &job->work);
+    if (!error) return;
+    job->error = error;
+    finish_job(job);
+    free(job);
+  }
+}
+
+static void on_job_done(struct real_job *work)
+{
+  struct job *job = (struct job *)work;
+  finish_job(job);
+  submit_first(job->real);
 }
 
 void neap_real_file_start(struct neap_file_request *request)
@@ -198,7 +200,8 @@ void neap_real_file_start(struct neap_file_request *request)
   struct real *real = (struct real *)neap_world_of(request->done.layer);
   struct job *job = malloc(sizeof *job);
   NEAP_ASSERT(job && !request->pending && !request->files);
-  *job = (struct job){.real = real,
+  *job = (struct job){.work = {.run = run_job, .done = on_job_done},
+    .real = real,
     .request = request,
     .op = request->op,
     .directory = strdup(request->directory),

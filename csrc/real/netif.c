@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <errno.h>
 #include <ifaddrs.h>
+#include <linux/if_addr.h>
 #include <net/if.h>
 #include <stdarg.h>
 #include <stdio.h>
@@ -140,11 +141,25 @@ static bool is_link_local(const struct neap_addr *addr)
   return addr->bytes[0] == 0xfe && (addr->bytes[1] & 0xc0) == 0x80;
 }
 
+/* Returns the IFA_F flags of an IPv6 address, which getifaddrs() omits, or 0 if they are unknown. */
+static unsigned address_flags(const struct neap_addr *addr, const char *interface)
+{
+  char wanted[33], hex[sizeof wanted], name[IF_NAMESIZE];
+  unsigned flags, found = 0;
+  FILE *file = addr->size == 16 ? fopen("/proc/thread-self/net/if_inet6", "re") : NULL;
+  if (!file) return 0;
+  for (size_t i = 0; i < 16; i++) snprintf(wanted + 2 * i, 3, "%02x", addr->bytes[i]);
+  while (fscanf(file, "%32s %*x %*x %*x %x %15s", hex, &flags, name) == 3)
+    if (!strcmp(hex, wanted) && !strcmp(name, interface)) found = flags;
+  fclose(file);
+  return found;
+}
+
 /* Returns the entry of `list` to use, or NULL. See neap_real_interface() for the preferences. */
 static const struct ifaddrs *best_match(
   const struct ifaddrs *list, const struct neap_port_spec *spec, const struct neap_addr *current)
 {
-  enum { IS_IPV4 = 1, IS_EXTERNAL = 2, IS_CURRENT = 4, IS_ROUTABLE = 8 };
+  enum { IS_CHECKED = 1, IS_IPV4 = 2, IS_EXTERNAL = 4, IS_CURRENT = 8, IS_ROUTABLE = 16 };
   const struct ifaddrs *best = NULL;
   int min_score = current->size && !is_link_local(current) ? IS_ROUTABLE : 0;
   for (const struct ifaddrs *entry = list; entry; entry = entry->ifa_next) {
@@ -156,6 +171,7 @@ static const struct ifaddrs *best_match(
     if (neap_addr_equal(&addr, current)) score += IS_CURRENT;
     if ((entry->ifa_flags & (IFF_RUNNING | IFF_LOOPBACK)) == IFF_RUNNING) score += IS_EXTERNAL;
     if (addr.size == 4) score += IS_IPV4;
+    if (!(address_flags(&addr, entry->ifa_name) & IFA_F_TENTATIVE)) score += IS_CHECKED;
     if (score < min_score) continue;
     best = entry;
     min_score = score + 1;
@@ -180,6 +196,23 @@ static int unknown_interface(const char *name, struct neap_error *err)
   if_freenameindex(list);
   return neap_error(
     err, NEAP_SYSTEM, "interface %s: no such interface (available: %s)", name, names);
+}
+
+/* Checks the state of the address that has been selected, and sets is_tentative. */
+static int check_address(
+  struct interface *interface, const struct neap_addr *current, struct neap_error *err)
+{
+  char text[NEAP_ADDR_TEXT];
+  unsigned flags = address_flags(&interface->addr, interface->name);
+  neap_addr_text(&interface->addr, text);
+  interface->is_tentative = (flags & (IFA_F_TENTATIVE | IFA_F_OPTIMISTIC)) == IFA_F_TENTATIVE;
+  if (flags & IFA_F_DADFAILED)
+    return neap_error(err, NEAP_SYSTEM, "bind %s: another host has this address", text);
+  /* A move is announced only once, so it must wait. */
+  if (interface->is_tentative && current->size && !neap_addr_same_host(current, &interface->addr))
+    return neap_error(
+      err, NEAP_SYSTEM, "interface %s: its new address is tentative", interface->name);
+  return 0;
 }
 
 int neap_real_interface(const struct neap_port_spec *requested, const struct neap_addr *current,
@@ -210,8 +243,16 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
     interface->addr.port = spec.bind.port;
     if (!is_wildcard(&spec.bind)) memcpy(interface->addr.bytes, spec.bind.bytes, spec.bind.size);
   }
+  char owner[IF_NAMESIZE] = "";
+  if (!found && !is_wildcard(&spec.bind)) {
+    entry = best_match(list, &(struct neap_port_spec){.bind = spec.bind}, current);
+    if (entry) snprintf(owner, sizeof owner, "%s", entry->ifa_name);
+  }
   freeifaddrs(list);
-  if (found && up) return 0;
+  if (found && up) return check_address(interface, current, err);
+  if (*owner)
+    return neap_error(err, NEAP_SYSTEM, "bind %s: the address belongs to %s, not to interface %s",
+      neap_addr_text(&spec.bind, text), owner, spec.interface);
   if (found) return neap_error(err, NEAP_SYSTEM, "interface %s: link is down", interface->name);
   if (!is_wildcard(&spec.bind))
     return neap_real_error(err, EADDRNOTAVAIL, "bind %s", neap_addr_text(&spec.bind, text));

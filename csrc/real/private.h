@@ -7,6 +7,8 @@
 #include "debug/trace.h"
 #include "real/real.h"
 
+#include <pthread.h>
+#include <stdatomic.h>
 #include <sys/socket.h>
 #include <netinet/in.h>
 #include <uv.h>
@@ -26,6 +28,7 @@ enum { COPY_THRESHOLD = 8192 };
  * stacks, and lets the data be processed while it is still in the CPU cache. */
 enum { READ_PACKETS = 64, READ_BYTES = 65536 };
 
+struct notifier;
 struct udp_socket;
 
 struct real {
@@ -57,6 +60,9 @@ struct real {
   struct neap_real_counts counts;
   struct neap_link metrics_servers;
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
+  struct neap_link jobs;      /* The jobs that have a thread. */
+  struct notifier *notifier;  /* Owned reference; NULL until the first job. */
+  uv_poll_t notifier_poll;
 };
 
 /* A packet in the send queue of a port. */
@@ -124,6 +130,7 @@ struct interface {
   unsigned index;
   uint32_t mtu;
   bool is_loopback;
+  bool is_tentative;     /* IPv6 is still checking that no other host has `addr`. */
   struct neap_addr addr; /* The address to bind, with the requested port. */
 };
 
@@ -178,6 +185,25 @@ void neap_real_trace_packet(
   struct neap_port *port, enum neap_trace_kind kind, const struct neap_addr *other, uint32_t len);
 /* Flushes the send queue, then drops and counts the packets that could not be sent. */
 void neap_real_queue_drop(struct real_port *p);
+
+/* ---- job.c ---- */
+
+/* A call that can block. It is the first member of a zeroed block of memory from malloc(). */
+struct real_job {
+  void (*run)(struct real_job *job); /* Called on the job's thread. */
+  /* Called from the event loop afterwards. Setting it to NULL cancels that. */
+  void (*done)(struct real_job *job);
+
+  struct neap_link link;
+  pthread_t thread;
+  struct notifier *notifier;
+  atomic_bool is_released; /* The thread or the world has let go, so the other frees the job. */
+};
+
+/* Starts `job`, takes ownership of it and returns 0. Otherwise returns an errno value. */
+int neap_real_job_start(struct real *real, struct real_job *job);
+/* Gives up the remaining jobs, which must have been cancelled, without waiting for them. */
+void neap_real_close_jobs(struct real *real);
 
 /* ---- dns.c ---- */
 

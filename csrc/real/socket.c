@@ -61,6 +61,7 @@ static int open_socket(const struct neap_addr *addr, bool shared, int *fd, struc
   if (*fd < 0) return neap_real_error(err, errno, "socket");
   if (shared) set_option(*fd, SOL_SOCKET, SO_REUSEADDR, 1);
   if (name.ss_family == AF_INET6) set_option(*fd, IPPROTO_IPV6, IPV6_V6ONLY, 1);
+  if (name.ss_family == AF_INET6) set_option(*fd, IPPROTO_IP, IP_FREEBIND, 1); /* If tentative. */
   if (bind(*fd, (struct sockaddr *)&name, len))
     return neap_real_error(err, errno, "bind %s", neap_addr_text(addr, text));
   return 0;
@@ -227,6 +228,7 @@ static int attach(struct real_port *p, const struct interface *interface, struct
   struct neap_port *port = &p->port;
   port->mtu = interface->mtu - (interface->addr.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
   if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
+  port->is_tentative = interface->is_tentative;
   if (port->spec.for_streams) {
     port->local = interface->addr;
     p->interface_index = interface->index;

@@ -13,9 +13,8 @@
 /* How long polling is suspended when a ready socket cannot be served. The value is a guess. */
 #define SUSPEND_TIME NEAP_MS(100)
 
-/* Seconds of silence before the first keepalive probe, and between probes. The first value is below
- * the time after which firewalls and NAT routers forget an idle connection. */
-enum { KEEPALIVE_IDLE = 30, KEEPALIVE_INTERVAL = 5 };
+/* Seconds of silence before the first keepalive probe, and between probes. */
+enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 };
 
 enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
@@ -170,6 +169,8 @@ static bool start_socket(int fd, const struct neap_addr *local, const struct nea
   /* Connections in TIME_WAIT, including outgoing ones, must not keep a listener from its port. */
   setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
   if (to) setsockopt(fd, IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, &(int){1}, sizeof(int));
+  /* The address of a port may still be tentative. */
+  if (!to && local->size == 16) setsockopt(fd, IPPROTO_IP, IP_FREEBIND, &(int){1}, sizeof(int));
   if (bind(fd, (struct sockaddr *)&name, neap_real_sockaddr(local, &name))) return false;
   if (!to) return !listen(fd, SOMAXCONN);
   struct neap_addr remote = *to;

@@ -5,6 +5,8 @@
 
 #include <stdlib.h>
 
+#define RESOLVER_TIMEOUT NEAP_S(10) /* The default of the C library: two tries of 5 s. */
+
 struct dns_name {
   struct dns_name *next;
   char *name, *records; /* Owned. */
@@ -58,18 +60,32 @@ static bool add_records(const struct sim *sim, struct neap_dns_query *query, con
   return true;
 }
 
+static void answer(
+  const struct sim *sim, struct neap_dns_query *query, const struct dns_name *entry)
+{
+  if (entry)
+    add_records(sim, query, entry->records);
+  else if (!query->is_srv)
+    add_host(sim, query, query->name, 0);
+}
+
 void neap_sim_dns_start(struct neap_dns_query *query)
 {
   struct neap_layer *layer = query->done.layer;
   const struct sim *sim = neap_sim_of(neap_world_of(layer));
   const struct dns_name *entry = find_name(sim, query->name);
+  uint8_t addr_size = query->addr_size;
   query->count = 0;
   *query->error.text = '\0';
-  if (entry && entry->delay == UINT64_MAX) return;
-  if (entry)
-    add_records(sim, query, entry->records);
-  else if (!query->is_srv)
-    add_host(sim, query, query->name, 0);
+  if (entry && entry->delay == UINT64_MAX) {
+    neap_error(&query->error, NEAP_ADDRESS, "no answer from the name server");
+    neap_timer_start(layer, &query->done, RESOLVER_TIMEOUT);
+    return;
+  }
+  answer(sim, query, entry);
+  query->addr_size = addr_size == 4 ? 16 : 4;
+  if (!query->count) answer(sim, query, entry);
+  query->addr_size = addr_size;
   if (!query->count) neap_error(&query->error, NEAP_ADDRESS, "Domain name not found");
   neap_timer_start(layer, &query->done, entry ? entry->delay : 0);
 }

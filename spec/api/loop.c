@@ -183,6 +183,18 @@ CASE(is_not_affected_by_the_cleanup_of_a_forked_child)
   EQUAL(ann.view_size, 2);
 }
 
+/* exit() runs the destructors of all libraries, which must not expect the parent's threads. */
+CASE(lets_a_forked_child_exit_after_file_operations)
+{
+  join(&ann, "ann",
+    "return extend('tcp', { replace('tcpping', file_ping { location = '/dev/null' }) })");
+  fflush(NULL);
+  pid_t child = fork();
+  CHECK(child >= 0);
+  if (!child) exit(neap_free(neap));
+  await_exit(child);
+}
+
 /* Without fd_sock, the others notice a crash only after fd_all.timeout, which exceeds PATIENCE. */
 static const char SLOW_DETECTION[] =
   "return extend('lan', { remove 'fd_sock', fd_all { timeout = '40s' } })";

@@ -32,7 +32,7 @@ local function with_hosts(f)
           mounts = ("%s mount --bind %s /etc/%s;"):format(mounts, path .. name, name)
         end
         -- After SIGTERM the Lua state is not closed, so its live objects would count as leaks.
-        local environment = "env ASAN_OPTIONS=detect_leaks=0 "
+        local environment = "env NEAP_LOG=info ASAN_OPTIONS=detect_leaks=0 "
         return net:spawn(host, environment .. ("%s sh -ec '%s exec %s run %s %s %s'")
           :format(options.etc and "unshare -m" or "", mounts, build.neap, MEMBER, host, path))
       end
@@ -79,6 +79,67 @@ describe("discovery on a real network #real", function()
     expect(start("cho", layer, { etc = { ["resolv.conf"] = resolv_conf } }), "view of 3 ann|2")
   end))
 
+  -- cho drops all queries. The lookups that wait for it outlast the test.
+  for problem, resolv_conf in pairs {
+    ["a silent search domain"] = "nameserver 10.77.0.1\nsearch silent.test\n",
+    ["a dead first server"] = "nameserver 10.77.0.3\nnameserver 10.77.0.1\nsearch a.test b.test\n",
+  } do
+    for record_type, name in pairs { A = "group.test", SRV = "_neap._udp.test" } do
+      it(("finds %s records despite %s"):format(record_type, problem),
+        with_hosts(function(net, start, expect)
+          for _, host in ipairs { "ann", "bob" } do
+            net:cut { from = host, to = "cho", matching = "udp dport 53" }
+          end
+          dnsmasq.start(net, "ann", { port = 53, forward = { ["silent.test"] = net:address "cho" },
+            hosts = { ["group.test"] = { net:address "ann" } },
+            srv = { ["_neap._udp.test"] = { "group.test:7800" } } })
+          local layer = ('dns_ping { dns_query = "%s", dns_record_type = "%s", %s }')
+            :format(name, record_type, 'refresh_timeout = "30s"')
+          local etc = { ["resolv.conf"] = resolv_conf .. "options ndots:5 timeout:30 attempts:5\n" }
+          expect(start("ann", "tcpping {}"), "view of 1")
+          local bob = expect(start("bob", layer, { etc = etc }), "view of 2 ann|1")
+          assert.is_nil(bob:output():find "cannot resolve")
+          bob:terminate()
+          net:await(20, function() return not bob:is_running() end, "bob did not exit")
+          assert.equal(0, bob:exit_status())
+        end))
+    end
+  end
+
+  it("needs no /etc/hosts for localhost, and notices a name with only AAAA records",
+    with_hosts(function(net, start, expect)
+      dnsmasq.start(net, "ann", { port = 53, hosts = { ["group.test"] = { "fd77::1" } } })
+      local ann = start("ann", 'tcpping { initial_hosts = "localhost,group.test" }',
+        { etc = { hosts = "", ["resolv.conf"] = "nameserver 10.77.0.1\n" } })
+      expect(expect(ann, "group.test resolves only to IPv6 addresses"), "view of 1")
+      assert.is_nil(ann:output():find "localhost")
+    end))
+
+  it("waits for a tentative address, but not a duplicate", with_hosts(function(net, start, expect)
+    local layer = 'tcpping { initial_hosts = "[fd77::1]" }'
+    net:run("ann", "ip addr add fd77::1/64 dev eth0 nodad")
+    expect(start("ann", layer, { udp = 'bind_addr = "fd77::1"' }), "view of 1")
+    local add = "cd /proc/sys/net/ipv6/conf/eth0; echo 1 >accept_dad; echo 2 >dad_transmits; "
+      .. "ip addr add %s/64 dev eth0"
+    net:run("cho", add:format "fd77::1")
+    net:run("bob", add:format "fd77::2")
+    expect(start("bob", layer, { udp = 'bind_addr = "fd77::2"' }), "view of 2 ann|1")
+    net:await(TIMEOUT, function() return net:run("cho", "ip addr"):find "dadfailed" end,
+      "cho did not detect the duplicate")
+    expect(start("cho", layer, { udp = 'bind_addr = "fd77::1"' }), "another host has this address")
+  end))
+
+  it("names the interface that has the bind_addr", with_hosts(function(_, start, expect)
+    expect(start("ann", "tcpping {}", { udp = 'interface = "lo", bind_addr = "10.77.0.1"' }),
+      "the address belongs to eth0, not to interface lo")
+  end))
+
+  it("mentions multicast if no member answers", with_hosts(function(_, start, expect)
+    expect(start("ann", "ping {}", { udp = 'interface = "eth0", multicast = true' }),
+      "check that the network forwards IP multicast")
+    expect(start("bob", "mping {}"), "check that the network forwards IP multicast")
+  end))
+
   it("warns about a name server that is down, and merges once it answers",
     with_hosts(function(net, start, expect)
       local layer = [[dns_ping { dns_query = "group.test", dns_address = "10.77.0.3:5353",
@@ -86,7 +147,7 @@ describe("discovery on a real network #real", function()
       net:cut { from = "ann", to = "cho", matching = "udp dport 5353" }
       local ann, bob = start("ann", layer), start("bob", layer)
       expect(expect(ann, "cannot resolve group.test: no answer from the name server"), "view of 1")
-      expect(expect(bob, "cannot resolve group.test: Could not contact DNS servers"), "view of 1")
+      expect(expect(bob, "cannot resolve group.test: the name server is unreachable"), "view of 1")
       dnsmasq.start(net, "cho", { hosts = { ["group.test"] = { net:address "ann" } } })
       expect(ann, "view of 2")
       ann:terminate() -- Its query is almost always in progress.

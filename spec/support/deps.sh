@@ -46,7 +46,6 @@ probe() {
     library libuv libuv1-dev
     library libedit libedit-dev
     library libsodium libsodium-dev
-    library libcares libc-ares-dev
     lua_module argparse lua-argparse
     lua_module lxp lua-expat
     ;;

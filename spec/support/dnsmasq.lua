@@ -27,7 +27,8 @@ end
 
 --- Starts a server, and waits until it listens. To change its records, kill it and start another.
 ---@param records table `hosts` maps names to lists of IP addresses, and `srv` to lists of
----  "target:port". `port` is the server's port (default 5353).
+---  "target:port". `forward` maps domains to the addresses of their servers. `port` is the server's
+---  port (default 5353).
 ---@return table process of net:spawn, which logs each query. Its `address` is "ip:port".
 function dnsmasq.start(net, host, records)
   local port = records.port or PORT
@@ -42,6 +43,9 @@ function dnsmasq.start(net, host, records)
     for _, target in ipairs(targets) do
       words[#words + 1] = ("--srv-host=%s,%s"):format(name, (target:gsub(":", ",")))
     end
+  end
+  for domain, server in keys.each(records.forward or {}) do
+    words[#words + 1] = ("--server=/%s/%s"):format(domain, server)
   end
   -- dnsmasq does not start with the sanitizer runtime preloaded.
   local process = net:spawn(host, "env -u LD_PRELOAD " .. table.concat(words, " "))

@@ -210,18 +210,35 @@ static uint32_t count_found(const struct discovery *d)
   return count;
 }
 
-/* Restarts the timeout of a joiner's round without responses from the last sign of a member. */
+/* Restarts the timeout of a joiner's round without responses from the last sign of a member. No
+ * response can arrive while the local address is tentative. */
 static void extend_round(struct discovery *d)
 {
   if (d->layer.view || count_found(d)) return;
-  uint64_t heard_at = d->layer.stack->transport.heard_at;
+  const struct neap_transport_info *transport = &d->layer.stack->transport;
+  uint64_t heard_at = transport->is_tentative ? neap_now(&d->layer) : transport->heard_at;
   uint64_t limit = d->round.started_at + MAX_ROUND_TIMEOUTS * d->round.timeout;
   d->round.deadline = neap_min(heard_at + d->round.timeout, limit);
+}
+
+/* A joiner cannot tell an empty network from one that forwards no multicast, so this is no warning.
+ * Simulated members and those on loopback need no such hint. */
+static void log_multicast_hint(struct discovery *d)
+{
+  bool uses_multicast =
+    !neap_addr_none(&d->group) || (!d->source->refresh && !d->layer.stack->transport.fan_out);
+  if (!uses_multicast || neap_addr_is_loopback(&d->local_addr)) return;
+  if (neap_world_of(&d->layer)->class->is_simulated) return;
+  neap_layer_log(&d->layer,
+    &(struct neap_record){NEAP_LEVEL_INFO, "no_response",
+      "no member answers; if others are running, check that the network forwards IP multicast, "
+      "or use the tcp stack"});
 }
 
 static void end_round(struct discovery *d)
 {
   struct discovery_peer *entry;
+  if (!d->layer.view && d->discoveries == 1 && !count_found(d)) log_multicast_hint(d);
   struct neap_member_list *list = neap_member_list_new(count_found(d));
   neap_each_peer (&d->layer, entry) {
     if (!discovery_is_found(d, entry)) continue;

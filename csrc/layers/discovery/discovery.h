@@ -197,7 +197,7 @@ struct discovery {
     {NEAP_PARAM, "refresh_timeout", DISCOVERY_AT(refresh.timeout), "ns", NEAP_S(5), NEAP_MS(10),   \
       NEAP_S(3600), .live = NEAP_NOW,                                                              \
       .doc =                                                                                       \
-        "Maximum time to look up the seeds. A joiner waits for the first result, or for this "     \
+        "Time to look up the seeds before a warning. A joiner waits for a result, or for this "    \
         "long, before the time for discovery starts."},                                            \
     {NEAP_COUNTER, "refreshes", DISCOVERY_AT(refresh.count), "times",                              \
       .doc = "Number of times the seeds were looked up."},                                         \

@@ -45,25 +45,43 @@ static void add_seeds(struct discovery_hosts *h, struct neap_addr addr, uint16_t
   discovery_add_seeds(&h->d, addr, h->port_range);
 }
 
-/* Uses the results of a query that has ended. `error` is empty if it has succeeded. */
-static void finish_query(struct discovery_hosts *h, struct discovery_host *host, const char *error)
+static void report_error(
+  struct discovery_hosts *h, const struct discovery_host *host, const char *error)
 {
-  host->is_resolving = false;
-  h->resolving--;
-  for (uint32_t i = 0; i < host->query.count; i++) add_seeds(h, host->query.addrs[i], host->port);
   /* Only the names of services start with an underscore (RFC 2782). */
   const char *hint = host->query.name[0] == '_' && !h->is_srv
                        ? "; an SRV name needs dns_ping with dns_record_type = \"SRV\""
                        : "";
-  if (*error) discovery_report(&h->d, "cannot resolve %s: %s%s", host->query.name, error, hint);
+  discovery_report(&h->d, "cannot resolve %s: %s%s", host->query.name, error, hint);
+}
+
+static void use_results(struct discovery_hosts *h, const struct discovery_host *host)
+{
+  const struct neap_dns_query *query = &host->query;
+  struct neap_addr numeric;
+  bool is_unusable = query->count && !neap_addr_parse_host(query->name, &numeric);
+  for (uint32_t i = 0; i < query->count; i++)
+    is_unusable &= query->addrs[i].size != h->d.local_addr.size;
+  if (*query->error.text) report_error(h, host, query->error.text);
+  if (is_unusable) {
+    bool is_ipv6 = query->addrs->size == 16;
+    discovery_report(&h->d,
+      "%s resolves only to IPv%d addresses; to use them, set the transport's bind_addr to \"%s\"",
+      query->name, is_ipv6 ? 6 : 4, is_ipv6 ? "::" : "0.0.0.0");
+    return;
+  }
+  for (uint32_t i = 0; i < query->count; i++) add_seeds(h, query->addrs[i], host->port);
 }
 
 static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)layer;
   struct discovery_host *host = NEAP_CONTAINER_OF(timer, struct discovery_host, query.done);
-  finish_query(h, host, host->query.error.text);
-  if (!h->resolving)
+  host->is_running = host->query.is_partial;
+  use_results(h, host);
+  if (!host->is_awaited) return;
+  host->is_awaited = false;
+  if (!--h->awaited)
     discovery_end_refresh(&h->d);
   else if (host->query.count && discovery_awaits_source(&h->d))
     discovery_on_first_seeds(&h->d); /* A slow name must not delay the others. */
@@ -72,27 +90,34 @@ static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
 static void refresh(struct discovery *d)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)d;
-  h->resolving = h->count;
   for (uint32_t i = 0; i < h->count; i++) {
     struct discovery_host *host = &h->hosts[i];
     struct neap_addr own = d->local_addr;
     own.port = 0;
     if (h->try_own_host && (!i || host->port != host[-1].port)) add_seeds(h, own, host->port);
-    host->is_resolving = true;
+    if (host->is_running && host->query.is_partial) {
+      use_results(h, host);
+      continue;
+    }
+    host->is_awaited = true;
+    h->awaited++;
+    if (host->is_running) continue;
+    host->is_running = true;
     host->query.addr_size = h->is_ipv6 ? 16 : d->local_addr.size;
     world_of(h)->dns_start(&host->query);
   }
-  if (!h->count) discovery_end_refresh(d);
+  if (!h->awaited) discovery_end_refresh(d);
 }
 
 static void time_out(struct discovery *d)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)d;
-  for (uint32_t i = 0; i < h->count; i++) {
-    if (!h->hosts[i].is_resolving) continue;
-    world_of(h)->dns_cancel(&h->hosts[i].query);
-    finish_query(h, &h->hosts[i], "no answer from the name server within refresh_timeout");
+  for (struct discovery_host *host = h->hosts; host < h->hosts + h->count; host++) {
+    const char *error = host->query.error.text;
+    if (host->is_awaited) report_error(h, host, *error ? error : "no answer from the name server");
+    host->is_awaited = false;
   }
+  h->awaited = 0;
 }
 
 static void close_hosts(struct discovery *d)

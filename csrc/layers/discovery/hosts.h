@@ -1,5 +1,6 @@
 /* A source whose seeds are a list of host names and addresses: the part that tcpping and dns_ping
- * share. A refresh resolves all names at once, and each gives its seeds as soon as it can. */
+ * share. A refresh resolves all names at once, and each gives its seeds as soon as it can. A
+ * query that outlasts its refresh goes on, or a slow name server would never give any seeds. */
 
 #ifndef NEAP_LAYERS_DISCOVERY_HOSTS_H
 #define NEAP_LAYERS_DISCOVERY_HOSTS_H
@@ -8,8 +9,9 @@
 
 struct discovery_host {
   struct neap_dns_query query;
-  uint16_t port; /* The port that the list gives, or 0. */
-  bool is_resolving;
+  uint16_t port;   /* The port that the list gives, or 0. */
+  bool is_running; /* The query has not ended. */
+  bool is_awaited; /* The running refresh waits for its results. */
 };
 
 struct discovery_hosts {
@@ -24,7 +26,7 @@ struct discovery_hosts {
   bool try_own_host;          /* Try the listed ports at this member's own address too. */
 
   struct discovery_host *hosts; /* Owned. */
-  uint32_t count, resolving;
+  uint32_t count, awaited;
 };
 
 const char *discovery_validate_hosts(const char *text);

@@ -88,6 +88,9 @@ bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port
   if (*port->outage.text && strcmp(port->outage.text, t->outage.text))
     neap_warn(&t->layer, NULL, "%s; waiting for the network to return", port->outage.text);
   t->outage = port->outage;
+  struct neap_transport_info *info = &t->layer.stack->transport;
+  if (info->is_tentative) info->heard_at = neap_now(&t->layer); /* Discovery starts from here. */
+  info->is_tentative = port->is_tentative;
   if (neap_addr_equal(&port->local, &t->local_addr)) return false;
   neap_warn(&t->layer, NULL, "the local address has changed from %s to %s",
     neap_addr_text(&t->local_addr, before), neap_addr_text(&port->local, after));

@@ -149,8 +149,22 @@ describe("tcpping", function()
     g:join("ann"):run "5900ms"
     assert.equal("no view", g:view "ann")
     g:run("200ms"):agree { "ann" }
-    assert.same({ "tcpping: cannot resolve silent: no answer from the name server within "
-      .. "refresh_timeout" }, g.warnings)
+    assert.same({ "tcpping: cannot resolve silent: no answer from the name server" }, g.warnings)
+    g:close()
+  end)
+
+  it("uses an answer that takes longer than refresh_timeout", function()
+    local g = new_group "seed"
+    g.sim:dns { name = "seed", records = { "ann" }, delay = "17s" }
+    g:form({ "ann", "bob" }):wait({ "ann", "bob" }, 40e9)
+    g:close()
+  end)
+
+  it("says that a name has only addresses of the other IP version", function()
+    local g = new_group "seed"
+    g.sim:dns { name = "seed", records = { "fd00::1", "fd00::2" } }
+    assert.same({ "tcpping: seed resolves only to IPv6 addresses; to use them, set the "
+      .. "transport's bind_addr to \"::\"" }, g:form({ "ann" }).warnings)
     g:close()
   end)
 
