@@ -137,11 +137,12 @@ static int sim_cut(lua_State *L)
   return 0;
 }
 
-/* core.sim_reset(world, from, to) -> count: resets the connections that `from` opened to `to`. */
+/* core.sim_reset(world, from, to, silent) -> count: see neap_sim_reset(). */
 static int sim_reset(lua_State *L)
 {
   struct neap_world *world = neap_bind_check_world(L);
-  lua_pushinteger(L, neap_sim_reset(world, luaL_checkstring(L, 2), luaL_checkstring(L, 3)));
+  lua_pushinteger(
+    L, neap_sim_reset(world, luaL_checkstring(L, 2), luaL_checkstring(L, 3), lua_toboolean(L, 4)));
   return 1;
 }
 

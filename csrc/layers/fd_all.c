@@ -29,6 +29,9 @@
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
  *
+ * Over TCP, a few unanswered probes, or half a timeout of silence from a JGroups member, make the
+ * transport check its connection.
+ *
  * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
  * is between one and two timeouts after it broke. The membership layer then removes one end.
  *
@@ -294,6 +297,14 @@ static uint64_t effective_timeout(const struct fd_all *f)
   return shortest < limit ? limit + f->timeout / 2 : limit;
 }
 
+/* Lets the transport replace its connection to a silent member, while there is time before a
+ * suspicion. A proxy can acknowledge the data of a connection that leads nowhere. */
+static void check_connection(struct fd_all *f, struct fd_peer *p)
+{
+  if (f->layer.stack->transport.over_streams)
+    neap_event_down(&f->layer, &NEAP_EVENT(verify_member, .peer = neap_peer_ref(p->peer)));
+}
+
 static void tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_all *f = (struct fd_all *)layer;
@@ -312,6 +323,8 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
     if (p->suspected) warn_if_not_removed(f, p);
     if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
     if (paused) p->last_heard = now;
+    if (neap_peer_is_jgroups(p->peer) && now - p->last_heard >= f->timeout / 2)
+      check_connection(f, p);
     if (time_since_alive(f, p) >= limit) suspect(f, p);
   }
   schedule_tick(f);
@@ -418,6 +431,7 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   p->probe_allowed_at = now + interval;
   f->probes_sent++;
   send_link_message(f, p->peer, probe, NULL);
+  if (p->unanswered_probes >= SLOW_PROBES / 2) check_connection(f, p);
   if (was_bad || !is_bad(f, p)) return;
   f->bad_links++;
   f->report_allowed_at = 0;

@@ -13,6 +13,11 @@
  * refusal therefore only speeds up verification: as many requests must still go unanswered. On a
  * stack with encryption that applies to every refusal, because anyone can forge one.
  *
+ * A refusal, or another member at the same address, also starts a verification without a failure
+ * detector, whose connection a firewall may have forgotten. Such a "doubt" is weaker evidence, so
+ * the member gets its full timeout. Only the member that would create the next view verifies it,
+ * because nothing would withdraw the suspicion of another.
+ *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
@@ -67,6 +72,9 @@ struct verification {
   uint64_t started_at;    /* Start of the period in which the suspect must respond. */
   bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
   uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
+  const char *doubt;      /* The latest reason for doubt. */
+  uint64_t doubted_until; /* Its expiry time, or 0. */
+  bool is_only_doubted;   /* No other layer has asked for the pending verification. */
   uint64_t fast_requests; /* Requests sent at the higher rate that a refusal causes. */
   struct neap_timer request_timer;
   char reason[NEAP_EVENT_TEXT]; /* The failure detector's reason for the suspicion. */
@@ -126,7 +134,7 @@ static void send_request(struct verify_suspect *v, struct verification *entry)
   send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent++;
   uint64_t interval = (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
-  if (entry->started_at < entry->refused_until) {
+  if (entry->started_at < entry->refused_until && !entry->is_only_doubted) {
     interval /= REFUSAL_SPEEDUP;
     entry->fast_requests++;
   }
@@ -152,7 +160,7 @@ static bool end_verification(struct verify_suspect *v, struct verification *entr
 {
   if (!entry || !entry->pending) return false;
   entry->pending = false;
-  entry->refused_until = 0;
+  entry->refused_until = entry->doubted_until = 0;
   neap_timer_stop(&entry->request_timer);
   v->pending_verifications--;
   v->layer.bypass_disabled = v->pending_verifications > 0;
@@ -213,7 +221,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    uint64_t timeouts = layer->stack->transport.over_streams ? RECONNECT_TIMEOUTS : 1;
+    bool may_reconnect = layer->stack->transport.over_streams && !entry->is_only_doubted;
+    uint64_t timeouts = may_reconnect ? RECONNECT_TIMEOUTS : 1;
     bool may_be_backed_up = now - entry->peer->alive_at < timeouts * v->timeout;
     if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
     confirm_suspicion(v, entry, "");
@@ -269,27 +278,57 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
   neap_pass_up(layer, &out);
 }
 
-static void on_suspect(struct verify_suspect *v, struct neap_peer *peer, const char *reason)
+static void on_suspect(
+  struct verify_suspect *v, struct neap_peer *peer, const char *reason, bool is_doubt)
 {
   if (peer->self || !neap_in_view(v->layer.view, peer)) return;
   struct verification *entry = neap_peer_state(&v->layer, peer);
-  if (entry->pending) return;
+  if (entry->pending && (is_doubt || !entry->is_only_doubted)) return;
+  if (is_doubt) neap_log_suspicion(&v->layer, peer, reason);
+  entry->is_only_doubted = is_doubt;
+  snprintf(entry->reason, sizeof entry->reason, "%s", reason);
+  if (entry->pending) {
+    send_request(v, entry); /* Its refusal now counts. */
+    return;
+  }
   entry->pending = true;
   neap_timer_init(&v->layer, &entry->request_timer, on_request_timer);
   entry->peer = peer;
   neap_peer_hold(&v->layer, peer);
-  snprintf(entry->reason, sizeof entry->reason, "%s", reason);
   v->pending_verifications++;
   v->layer.bypass_disabled = true; /* To see whether the suspect's other messages arrive. */
   if (!v->timer.armed) start_timer(v);
   start_verification(v, entry);
 }
 
+/* Returns why `peer` is in doubt, or NULL if it is not. */
+static const char *doubt_about(const struct verify_suspect *v, const struct neap_peer *peer)
+{
+  const struct verification *entry = neap_peer_state_find(&v->layer, peer);
+  return entry && neap_now(&v->layer) < entry->doubted_until ? entry->doubt : NULL;
+}
+
+/* Verifies the members in doubt, if this member is the first of the others. */
+static void verify_doubts(struct verify_suspect *v)
+{
+  const struct neap_view *view = v->layer.view;
+  if (!view) return;
+  for (uint32_t i = 0; i < view->count && !view->members[i]->self; i++)
+    if (!doubt_about(v, view->members[i])) return;
+  for (uint32_t i = 0; i < view->count; i++) {
+    const char *doubt = doubt_about(v, view->members[i]);
+    if (doubt) on_suspect(v, view->members[i], doubt, true);
+  }
+}
+
 static void on_port_refused(struct verify_suspect *v, const struct neap_port_refused_event *event)
 {
   struct verification *entry = neap_peer_state(&v->layer, event->peer);
-  entry->refused_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
-  if (!entry->pending) return;
+  entry->doubt = event->reused ? "another member has its address" : "its port is closed";
+  entry->doubted_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
+  if (!event->reused) entry->refused_until = entry->doubted_until;
+  verify_doubts(v);
+  if (event->reused || !entry->pending || entry->is_only_doubted) return;
   if (!event->relayed && !v->layer.stack->sealer)
     confirm_port_closed(v, entry);
   else if (!entry->fast_requests)
@@ -305,11 +344,11 @@ static enum neap_verdict verify_suspect_event(
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
-    on_suspect(v, event->suspect.peer, event->suspect.reason);
+    on_suspect(v, event->suspect.peer, event->suspect.reason, false);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_VERIFY_MEMBER) {
-    on_suspect(v, event->verify_member.peer, event->verify_member.reason);
+    on_suspect(v, event->verify_member.peer, event->verify_member.reason, false);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_UNSUSPECT) clear_suspicion(v, event->unsuspect.peer);

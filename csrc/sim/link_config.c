@@ -52,6 +52,14 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Bytes that a TCP connection may have in flight or unread. It then shares the link's "
            "queue, and repairs a random loss in one round trip. With 0, it sends one segment of up "
            "to 64KiB at a time, and every loss costs a timeout."},
+  {NEAP_PARAM, "middlebox", AT(middlebox), "", MIDDLEBOX_FIREWALL, 0, MIDDLEBOX_PROXY,
+    .live = NEAP_NOW, .words = "firewall=0 proxy=1",
+    .doc = "What happens to a forgotten TCP connection that was opened over this link. A firewall "
+           "drops its segments. A proxy acknowledges and discards them, so TCP notices nothing."},
+  {NEAP_PARAM, "middlebox_timeout", AT(middlebox_timeout), "ns", 0, 0, NEAP_S(86400),
+    .live = NEAP_NOW,
+    .doc = "Time after which the `middlebox` forgets an idle TCP connection. 0 means never. TCP's "
+           "keepalive counts as traffic for a firewall, but not for a proxy."},
   {NEAP_END},
 };
 

@@ -33,12 +33,16 @@ enum {
 
 enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_DROP_ICMP };
 
+enum middlebox { MIDDLEBOX_FIREWALL, MIDDLEBOX_PROXY };
+
 /* Values of the network settings, which neap_sim_attrs describes. */
 struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
   uint64_t black_hole, multicast_black_hole;
   uint64_t loss_burst, tcp_window;
-  uint64_t firewall; /* enum firewall */
+  uint64_t firewall;  /* enum firewall */
+  uint64_t middlebox; /* enum middlebox */
+  uint64_t middlebox_timeout;
   double loss, duplicate, reorder;
 };
 

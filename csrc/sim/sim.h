@@ -59,8 +59,9 @@ bool neap_sim_is_cut(const struct neap_world *world, const char *from, const cha
 void neap_sim_heal(struct neap_world *world);
 
 /* Resets, at both ends, the established streams that `from` has opened to `to`. Bytes in flight are
- * lost. Returns the number of connections. */
-uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to);
+ * lost. With `is_silent`, the link's middlebox forgets them instead, and neither end is told.
+ * Returns the number of connections. */
+uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to, bool is_silent);
 
 /* Sends a copy of a raw packet from host `from` to every port of host `to`, or of all other hosts
  * if `to` is NULL. If `from` has no open port, replies to it are logged as lost. Returns the source

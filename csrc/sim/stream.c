@@ -18,7 +18,10 @@
  * The segment timer stands for the kernel: it runs while the member is paused and after it is
  * killed. The callback timer belongs to the layer, and so waits for a paused member.
  *
- * Acks, keepalive and congestion control are not modelled. A packet of a transport
+ * A middlebox can forget a connection, which then carries nothing more; see `middlebox` in
+ * link_config.c. Keepalive only prevents that, and never ends a connection.
+ *
+ * Acks and congestion control are not modelled. A packet of a transport
  * meets the fault rules, the packet log and the trace when it has been read; see
  * neap_sim_port_deliver(). A delayed or duplicated message then bypasses the connection. */
 
@@ -93,6 +96,8 @@ struct connection {
   struct neap_link link; /* Node in sim->connections or sim->listeners. */
   struct neap_addr addr; /* The listening address. */
   struct end client, server;
+  uint64_t active_at; /* When a segment last arrived. */
+  bool is_forgotten;
 };
 
 #define CONNECTION_OF(node) NEAP_CONTAINER_OF(node, struct connection, link)
@@ -368,11 +373,30 @@ static void on_segment_lost(struct end *e)
   send_segment(e, neap_min(neap_min(rto, MAX_RTO), deadline - now));
 }
 
+/* True if the middlebox has forgotten `c` by now. */
+static bool is_forgotten(struct connection *c)
+{
+  const struct net_config *config = config_of(&c->client);
+  uint64_t limit = config->middlebox_timeout;
+  if (!limit || !c->server.arrived.syn) return c->is_forgotten;
+  bool is_kept_alive = config->middlebox == MIDDLEBOX_FIREWALL && limit > NEAP_KEEPALIVE_IDLE &&
+                       (c->client.timeout || c->server.timeout);
+  c->is_forgotten |= !is_kept_alive && c->sim->world.now - c->active_at > limit;
+  return c->is_forgotten;
+}
+
 static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
   struct connection *c = e->connection;
-  if (!has_address(e) || !has_address(to) || config_of(e)->firewall == FIREWALL_DROP_TCP ||
+  if (is_forgotten(c) && config_of(&c->client)->middlebox == MIDDLEBOX_PROXY) {
+    discard_output(e);
+    e->retries = 0;
+    if (e->awaiting_writable) schedule_callback(e);
+    return;
+  }
+  if (c->is_forgotten || !has_address(e) || !has_address(to) ||
+      config_of(e)->firewall == FIREWALL_DROP_TCP ||
       !(e->pipeline ? neap_sim_reachable(c->sim, e->host, to->host)
                     : neap_sim_kernel_packet_arrives(c->sim, e->host, to->host))) {
     on_segment_lost(e);
@@ -384,6 +408,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   else
     e->arrived = e->sent;
   e->last_sent_at = e->sent_at;
+  c->active_at = c->sim->world.now;
   e->retries = 0;
   if (is_syn)
     on_syn(c);
@@ -533,7 +558,7 @@ void neap_sim_stream_close(struct neap_stream *stream)
   }
 }
 
-uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to)
+uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *to, bool is_silent)
 {
   struct sim *sim = neap_sim_of(world);
   const struct host *client = neap_sim_host_find(sim, from), *server = neap_sim_host_find(sim, to);
@@ -542,9 +567,11 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
     struct connection *c = CONNECTION_OF(l);
     if (c->client.host != client || c->server.host != server) continue;
     if (c->client.state != ESTABLISHED || c->client.stream.end_code) continue;
+    count++;
+    c->is_forgotten |= is_silent;
+    if (is_silent) continue;
     abort_end(&c->client, NEAP_RESET);
     abort_end(&c->server, NEAP_RESET);
-    count++;
   }
   neap_sim_hash_event(sim, SIM_STREAM, client, count);
   return count;

@@ -5,6 +5,7 @@ local expect = require "support.expect"
 local golden = require "support.golden"
 local group = require "support.group"
 local jgroups_member = require "fixtures.jgroups_member"
+local neap = require "neap"
 local streams = require "support.streams"
 local why = require "neap.why"
 
@@ -318,6 +319,16 @@ describe("a connection of fd_sock", function()
       assert.not_equal("open", raw:status(send(g, raw, text)).state)
       assert.equal(n, fd_sock(g, "ann").malformed)
     end
+  end))
+
+  it("logs the source of a port scan, at a limited rate", with_group(THREE, function(g)
+    local raw, records = raw_streams(g, "eve"), {}
+    neap.log.configure { level = "warning", sink = function(_, record)
+      table.insert(records, record.event .. " " .. tostring(record.from))
+    end }
+    finally(function() neap.log.configure { level = false, sink = false } end)
+    for _ = 1, 5 do send(g:run "1s", raw, hex "GET / HTTP/1.1") end
+    assert.same({ "bad_connection 10.0.0.4:0" }, records)
   end))
 
   it("survives a flood of corrupt and unfinished greetings", with_group(THREE, function(g)

@@ -325,6 +325,80 @@ describe("tcp after an outage", function()
   end))
 end)
 
+local function forget_all(g, names)
+  for _, from in ipairs(names) do
+    for _, to in ipairs(names) do g.sim:reset { from = from, to = to, silent = true } end
+  end
+end
+
+for _, middlebox in ipairs { "firewall", "proxy" } do
+  describe("tcp behind a " .. middlebox, function()
+    for kind, stack in pairs { plain = "tcp", encrypted = SEALED } do
+      it("replaces forgotten connections before any suspicion: " .. kind,
+        with_group(THREE, { seeds = 2, stack = stack }, function(g)
+          g:run("3s").sim:set { middlebox = middlebox }
+          forget_all(g, THREE)
+          flood(g, "bob", 100, 1000)
+          assert_received(g:run "7s", "cho", 100, 1000)
+          assert.equal("ann|2 {ann bob cho}", g:run("1min"):view "cho")
+          assert.equal(0, g:total("fd_all", "suspected") + g:total("fd_sock", "suspected"))
+          assert.equal(6, g:total("tcp", "open_connections"))
+        end))
+    end
+
+    it("merges although the connection between the subgroups is dead",
+      with_group(TWO, { seeds = 2 }, function(g)
+        g.sim:set { middlebox = middlebox }
+        local rule = g.sim:drop {}
+        g:run("20s"):agree { "ann" }
+        forget_all(g, TWO)
+        g.sim:clear(rule)
+        g:wait(TWO, 40e9)
+      end))
+
+    for _, timeout in ipairs { "25s", "1min" } do
+      it("detects a crash at once although idle connections last only " .. timeout,
+        with_group(THREE, { seeds = 1 }, function(g)
+          g.sim:set { middlebox = middlebox, middlebox_timeout = timeout }
+          local connects = g:total("fd_sock", "connects")
+          assert.equal(connects, g:run("150s"):total("fd_sock", "connects"))
+          g.sim:kill "cho"
+          g:wait(TWO, FAST)
+        end))
+    end
+
+    it("replaces a forgotten connection of fd_sock", with_group(THREE, { seeds = 1 }, function(g)
+      g.sim:set { middlebox = middlebox }
+      forget_all(g, THREE)
+      g:run("30s").sim:kill "cho"
+      g:wait(TWO, FAST)
+    end))
+
+    it("needs a keepalive within middlebox_timeout", with_group(TWO, { seeds = 1 }, function(g)
+      g.sim:set { middlebox = middlebox, middlebox_timeout = "10s" }
+      local connects = g:total("fd_sock", "connects")
+      assert.equal(connects + 2, g:run("30s"):total("fd_sock", "connects"))
+      assert.same({ 0, 0 }, { g:total("fd_sock", "suspected"), g:total("tcp", "rescues") })
+    end))
+  end)
+end
+
+describe("tcp without a word from fd_sock", function()
+  for _, victim in ipairs { "ann", "cho" } do
+    local survivors = victim == "ann" and { "bob", "cho" } or TWO
+    it("verifies a member whose port refuses connections: " .. victim,
+      with_group(THREE, { seeds = 2, stack = NO_FD_SOCK }, function(g)
+        g.sim:kill(victim)
+        g:wait(survivors, 4e9)
+      end))
+
+    it("verifies a member whose address a joiner has: " .. victim,
+      with_group(THREE, { seeds = 2 }, function(g)
+        g:run("3s"):kill(victim):join(victim):wait(THREE, 4e9)
+      end))
+  end
+end)
+
 describe("tcp on a link of 1 Mbit/s", function()
   local function assert_sent_once(g, size, seconds)
     g:run(seconds .. "s")
@@ -446,6 +520,7 @@ describe("an unidentified tcp connection", function()
 
   it("gets no output while the member cannot be reached",
     with_group(TWO, { stack = NO_FD_SOCK }, function(g)
+      g.ann.stack.verify_suspect.timeout = "10s" -- Keeps bob in the view despite the refusals.
       local eve, connections = tcp_peer.new(g:run("3s").sim, "eve"), {}
       g.sim:pause "bob" -- Keeps bob from connecting to ann.
       g.sim:set { from = "ann", to = "bob", firewall = "reject_tcp" }

@@ -1884,7 +1884,7 @@ return {
       to = "bool paused = neap_now(layer) - v->timer_due > v->timeout / 2 && false;" },
     { id = 525, specs = { "layers/fd_sock_spec" },
       doc = "A port-unreachable error just before a suspicion is forgotten.",
-      from = "if (entry->started_at < entry->refused_until)",
+      from = "if (entry->started_at < entry->refused_until && !entry->is_only_doubted)",
       to = "if (false)" },
     { id = 2310, specs = { "layers/fd_sock_spec" },
       doc = "A refusal of another member's datagram confirms a suspicion at once.",

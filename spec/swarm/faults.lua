@@ -88,6 +88,20 @@ function faults.stream_resets(scenario, name)
   end
 end
 
+--- Makes the middleboxes forget the member's connections. This must exclude nobody. Once per run,
+--- because a member whose every new connection dies is unreachable.
+function faults.forgotten_streams(scenario, name)
+  if scenario.has_forgotten_streams then return end
+  scenario.has_forgotten_streams = true
+  scenario:on_fault("forgotten streams", name)
+  for _, other in ipairs(scenario:alive()) do
+    if other ~= name then
+      scenario.sim:reset { from = name, to = other, silent = true }
+      scenario.sim:reset { from = other, to = name, silent = true }
+    end
+  end
+end
+
 -- Keeps the current cuts for a multiple of the failure detection timeout.
 local function hold_cuts(scenario, multiples)
   local multiple = scenario.rng:pick(multiples)

@@ -6,6 +6,7 @@
 
 local Rng = require "swarm.rng"
 local encryption = require "swarm.encryption"
+local faults = require "swarm.faults"
 local flush = require "swarm.flush"
 local neap = require "neap"
 local swarm = require "swarm.swarm"
@@ -13,7 +14,7 @@ local swarm = require "swarm.swarm"
 local transports = {}
 
 local PORT, MAP_PORT = 7800, 7850
-local FLUSH_PROBABILITY = 0.25
+local FLUSH_PROBABILITY, MIDDLEBOX_PROBABILITY = 0.25, 0.4
 
 -- Each kind of seed list returns a function that decides whether member i lists member j.
 local SEED_LISTS = {}
@@ -92,6 +93,16 @@ local function remove_multicast(plan, rng)
   end
 end
 
+-- Puts a firewall or a proxy on all links. It forgets idle connections, such as those of fd_sock
+-- and those between subgroups, and once also busy ones.
+local function add_middlebox(plan, rng)
+  plan.net.middlebox = rng:pick { "firewall", "proxy" }
+  plan.net.middlebox_timeout = rng:pick { "4s", "15s", "1min" }
+  plan.has.forgotten_streams = true
+  table.insert(plan.faults, { kind = "forgotten_streams", inject = faults.forgotten_streams })
+  table.insert(plan.variants, "middlebox " .. plan.net.middlebox)
+end
+
 -- `networks` lists the ways to connect the members, each as often as it should be drawn.
 local function new_plan(seed, offset, networks, is_secure)
   local rng = Rng.new(seed + offset + 0.375)
@@ -103,6 +114,8 @@ local function new_plan(seed, offset, networks, is_secure)
   if network ~= "udp" then remove_multicast(plan, rng) end
   -- Over TCP, a firewall that blocks TCP is a partition.
   plan.drops_packets = plan.drops_packets or plan.transport == "tcp" and plan.has.firewalls
+  local middlebox_rng = Rng.new(seed + offset + 0.4375)
+  if middlebox_rng:chance(MIDDLEBOX_PROBABILITY) then add_middlebox(plan, middlebox_rng) end
   if is_secure then encryption.add(plan, rng) end
   -- No layer may be inserted between encrypt and the transport.
   plan.lowest_layer = is_secure and "encrypt" or plan.transport

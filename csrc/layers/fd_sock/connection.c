@@ -1,7 +1,7 @@
 /* The listener and the connections of fd_sock.
  *
  * The framing is that of wire/framing.h. A frame is a bare message (see wire/packet.h) with CONNECT
- * or CONNECT_RSP.
+ * or CONNECT_RSP. Between Neap members, an empty frame is a keepalive, which the listener echoes.
  *
  * CONNECT_RSP identifies the listener, since a candidate port may belong to another member.
  *
@@ -24,7 +24,14 @@
 #include "wire/framing.h"
 #include "wire/packet.h"
 
+#include <stdio.h>
+
 enum { FIRST_UNPRIVILEGED_PORT = 1024 };
+
+/* Enables TCP's keepalive. It is long, because fd_all deals with outages. */
+#define STREAM_TIMEOUT NEAP_S(60)
+
+#define REJECT_LOG_INTERVAL NEAP_S(10) /* As in the tcp transport. */
 
 static const struct neap_world_class *world_of(const struct fd_sock *f)
 {
@@ -89,6 +96,12 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
     body = stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, (struct neap_slice){bytes, body.len});
   write_frame(f, c, body.at, body.len);
   neap_buffer_free(stack->world, &body);
+}
+
+/* Sends an empty frame. It says nothing, and so needs no seal. */
+void fd_sock_send_keepalive(struct fd_sock *f, struct fd_sock_connection *c)
+{
+  write_frame(f, c, (const uint8_t *)"", 0);
 }
 
 /* ---- The connection table ---- */
@@ -221,8 +234,8 @@ static enum input_result unseal_frame(
 {
   struct neap_stack *stack = f->layer.stack;
   struct neap_buffer plain, answer;
-  enum neap_unseal_result opened =
-    stack->sealer->unseal(stack->sealer, NEAP_EXPECT_BARE, sealed, &c->remote, &plain, &answer);
+  enum neap_unseal_result opened = stack->sealer->unseal(
+    stack->sealer, NEAP_EXPECT_BARE, sealed, &c->stream->addr, &plain, &answer);
   enum input_result result = opened == NEAP_UNSEAL_REJECTED ? INPUT_MALFORMED : INPUT_OK;
   if (plain.slab) result = decode_frame(f, c, (struct neap_slice){plain.at, plain.len});
   if (answer.slab) write_frame(f, c, answer.at, answer.len);
@@ -233,6 +246,17 @@ static enum input_result unseal_frame(
   return result;
 }
 
+static enum input_result on_keepalive(struct fd_sock *f, struct fd_sock_connection *c)
+{
+  if (c == f->neighbor_conn && f->connected)
+    fd_sock_on_keepalive(f);
+  else if (!neap_addr_none(&c->monitored_by))
+    fd_sock_send_keepalive(f, c);
+  else
+    return INPUT_MALFORMED;
+  return INPUT_OK;
+}
+
 static enum input_result read_frame(
   struct fd_sock *f, struct fd_sock_connection *c, struct neap_reader *r)
 {
@@ -241,6 +265,7 @@ static enum input_result read_frame(
   if (len > FD_SOCK_MAX_FRAME - sizeof len) return INPUT_MALFORMED;
   struct neap_slice bytes = neap_read_slice(r, len);
   if (r->fault) return INPUT_INCOMPLETE;
+  if (!len) return on_keepalive(f, c);
   return f->layer.stack->sealer ? unseal_frame(f, c, bytes) : decode_frame(f, c, bytes);
 }
 
@@ -249,6 +274,20 @@ static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool annou
   bool was_neighbor_conn = c == f->neighbor_conn;
   close_connection(f, c, false);
   if (was_neighbor_conn) fd_sock_on_disconnected(f, announced);
+}
+
+/* Counts invalid input on `c`, and logs its source at a limited rate. */
+static void record_malformed(struct fd_sock *f, const struct fd_sock_connection *c)
+{
+  char from[NEAP_ADDR_TEXT], total[24];
+  f->malformed++;
+  f->layer.malformed_logged++; /* The engine need not log it too. */
+  if (!neap_rate_limit_allow(&f->reject_logs, neap_now(&f->layer), REJECT_LOG_INTERVAL)) return;
+  snprintf(total, sizeof total, "%llu", (unsigned long long)f->malformed);
+  neap_layer_log(
+    &f->layer, &(struct neap_record){NEAP_LEVEL_WARNING, "bad_connection", "closed a connection",
+                 .fields = {{"reason", "invalid input"},
+                   {"from", neap_addr_text(&c->stream->addr, from)}, {"total", total, true}}});
 }
 
 /* Appends `data` to the input buffer, and handles the greeting and all complete frames. Closes the
@@ -272,7 +311,7 @@ static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap
   } while (result == INPUT_OK || result == INPUT_WRONG_MEMBER);
 
   if (result != INPUT_INCOMPLETE || c->len == sizeof c->input) {
-    f->malformed += result != INPUT_CLOSE;
+    if (result != INPUT_CLOSE) record_malformed(f, c);
     on_ended(f, c, result == INPUT_CLOSE);
   } else if (is_wrong_member) {
     fd_sock_disconnect(f);
@@ -288,9 +327,11 @@ static void on_stream(
   switch (event) {
   case NEAP_STREAM_ACCEPTED:
     c = add_connection(f, stream);
+    world_of(f)->stream_set_timeout(stream, STREAM_TIMEOUT);
     neap_timer_start(&f->layer, &c->idle_timer, f->connect_timeout);
     break;
   case NEAP_STREAM_CONNECTED:
+    world_of(f)->stream_set_timeout(stream, STREAM_TIMEOUT);
     if (!f->layer.stack->sealer) send_greeting(f, c);
     send_frame(f, c, FD_SOCK_CONNECT);
     break;
@@ -298,7 +339,7 @@ static void on_stream(
     on_data(f, c, data);
     break;
   case NEAP_STREAM_ENDED:
-    on_ended(f, c, false);
+    on_ended(f, c, stream->end_code == NEAP_TIMEOUT); /* A crash causes no timeout. */
     break;
   case NEAP_STREAM_WRITABLE:
   case NEAP_STREAM_ACCEPT_FAILED:

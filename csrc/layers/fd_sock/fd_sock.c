@@ -13,6 +13,10 @@
 /* The delay doubles up to this value, which is JGroups' suspect_msg_interval. */
 #define MAX_SUSPECT_DELAY NEAP_S(5)
 
+/* Below the time after which firewalls and proxies forget an idle connection. TCP's own keepalive
+ * does not get past a proxy, but must do for a JGroups neighbor. */
+#define KEEPALIVE_INTERVAL NEAP_S(20)
+
 /* In a view of two, a JGroups member gets this long to open the shared connection. If both members
  * connect at once, it may discard its own attempt and suspect this member. */
 #define JGROUPS_HEAD_START NEAP_MS(250)
@@ -49,7 +53,8 @@ static const struct neap_attr fd_sock_attrs[] = {
   /* The default allows for one retransmitted SYN. */
   {NEAP_PARAM, "connect_timeout", AT(connect_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(60),
     .live = NEAP_TICK,
-    .doc = "Time that the other side of a new connection has to identify itself as a member. A "
+    .doc = "Time that the other side of a new connection has to identify itself as a member, and "
+           "that a neighbor has to answer a keepalive. A "
            "change applies to the next connection."},
   {NEAP_GAUGE, "local_port", AT(local_port), "port",
     .doc = "TCP port on which this member listens, or 0 if it could not bind one."},
@@ -184,10 +189,33 @@ static void start_round(struct fd_sock *f, const struct neap_addr *neighbor_addr
   try_next_port(f);
 }
 
+static void keep_alive(struct fd_sock *f)
+{
+  if (neap_peer_is_jgroups(f->neighbor)) {
+    neap_timer_start(&f->layer, &f->ring_timer, KEEPALIVE_INTERVAL);
+  } else if (f->awaiting_keepalive) {
+    reconnect(f, 0);
+  } else {
+    f->awaiting_keepalive = true;
+    fd_sock_send_keepalive(f, f->neighbor_conn);
+    neap_timer_start(&f->layer, &f->ring_timer, f->connect_timeout);
+  }
+}
+
+/* Called when the connected neighbor has answered a keepalive. */
+void fd_sock_on_keepalive(struct fd_sock *f)
+{
+  f->awaiting_keepalive = false;
+  neap_timer_start(&f->layer, &f->ring_timer, KEEPALIVE_INTERVAL);
+}
+
 static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_sock *f = (struct fd_sock *)layer;
-  (void)timer;
+  if (f->connected) {
+    keep_alive(f);
+    return;
+  }
   if (f->neighbor_conn) {
     try_next_port(f);
     return;
@@ -232,7 +260,7 @@ void fd_sock_on_connected(struct fd_sock *f)
   f->connected = 1;
   f->connects++;
   f->layer.bypass_disabled = false;
-  neap_timer_stop(&f->ring_timer);
+  fd_sock_on_keepalive(f);
 }
 
 /* ---- Suspicions ---- */
@@ -318,7 +346,7 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
 }
 
 /* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
- * `announced` is false if the connection ended without a close frame. */
+ * `announced` is false if the connection ended without a close frame or a timeout. */
 void fd_sock_on_disconnected(struct fd_sock *f, bool announced)
 {
   if (!f->connected)
@@ -459,7 +487,7 @@ static enum neap_verdict fd_sock_event(struct neap_layer *layer, struct neap_eve
       on_neighbor_resolved(f, &event->peer_resolved.addr);
     break;
   case NEAP_EVENT_PORT_REFUSED:
-    on_port_refused(f, event->port_refused.peer);
+    if (!event->port_refused.reused) on_port_refused(f, event->port_refused.peer);
     break;
   case NEAP_EVENT_UNSUSPECT:
     if (!up) on_verified_alive(f, event->unsuspect.peer);
@@ -497,7 +525,7 @@ static void fd_sock_check(const struct neap_layer *layer)
   NEAP_ASSERT(f->suspect_timer.armed == (suspects > 0));
   NEAP_ASSERT(!f->connected || f->neighbor_conn);
   NEAP_ASSERT(!f->neighbor_conn || (f->neighbor && f->neighbor_conn->stream));
-  NEAP_ASSERT(f->ring_timer.armed == (f->neighbor && !f->connected));
+  NEAP_ASSERT(f->ring_timer.armed == (f->neighbor != NULL));
   NEAP_ASSERT(f->listen_timer.armed == !f->listener);
 }
 

@@ -14,6 +14,8 @@
  *   no port leads to the neighbor       It sends a datagram to the neighbor's transport port, and
  *                                       suspects the neighbor only if that is refused too.
  *                                       Otherwise it retries with backoff, and warns once.
+ *   a keepalive gets no answer          It reconnects, because a firewall or a proxy may have
+ *                                       forgotten the connection.
  *
  * A member listens on the first free one of its "candidate ports": its transport port plus
  * `offset`, and the next `port_range` ports. A "round" of connection attempts tries each of them.
@@ -27,7 +29,7 @@
  * cannot connect to, which behind a firewall becomes an endless loop of suspicions.
  *
  * Invariants:
- *   - The neighbor is connected, or ring_timer is running.
+ *   - ring_timer is running if and only if there is a neighbor.
  *   - suspect_timer is running if and only if a member is suspected. */
 
 #ifndef NEAP_LAYERS_FD_SOCK_H
@@ -74,6 +76,7 @@ struct fd_sock {
   struct neap_stream *listener; /* Owned, or NULL. */
   uint32_t listen_failures;
   struct neap_timer listen_timer;
+  struct neap_rate_limit reject_logs;
   struct fd_sock_connection connections[FD_SOCK_MAX_CONNECTIONS];
 
   struct neap_peer *neighbor;     /* Owned reference, or NULL. */
@@ -81,7 +84,8 @@ struct fd_sock {
   /* The connection to it, or the current attempt, or NULL. */
   struct fd_sock_connection *neighbor_conn;
   uint32_t next_port;           /* Index of the next candidate port to try. */
-  struct neap_timer ring_timer; /* Ends the current attempt, or starts the next round. */
+  struct neap_timer ring_timer; /* Ends an attempt, starts a round, or sends or ends a keepalive. */
+  bool awaiting_keepalive;      /* Valid while `connected`. */
 
   uint64_t suspect_delay; /* Current interval of suspect_timer. */
   struct neap_timer suspect_timer;
@@ -108,6 +112,7 @@ static inline struct neap_fd_sock_hdr *fd_sock_put_header(
 /* ---- fd_sock.c ---- */
 
 void fd_sock_on_connected(struct fd_sock *f);
+void fd_sock_on_keepalive(struct fd_sock *f);
 void fd_sock_on_disconnected(struct fd_sock *f, bool announced);
 
 /* ---- connection.c ---- */
@@ -115,6 +120,7 @@ void fd_sock_on_disconnected(struct fd_sock *f, bool announced);
 struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr addr, uint32_t index);
 void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer);
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to);
+void fd_sock_send_keepalive(struct fd_sock *f, struct fd_sock_connection *c);
 void fd_sock_disconnect(struct fd_sock *f);
 void fd_sock_expire_connections(struct fd_sock *f);
 void fd_sock_close_all(struct fd_sock *f, bool announce);

@@ -24,10 +24,25 @@
 /* Interval between scans of the address cache for expired entries. */
 #define REAP_INTERVAL NEAP_S(60)
 
+/* Raises port_refused for the members whose address the non-member `newcomer` has taken. */
+static void report_reuse(
+  struct neap_transport *t, const struct neap_peer *newcomer, const struct neap_addr *addr)
+{
+  const struct neap_view *view = t->layer.view;
+  if (!view || neap_in_view(view, newcomer)) return;
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->members[i]);
+    if (p && p->known && neap_addr_equal(&p->physical_addr, addr))
+      neap_event_up(
+        &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .reused = true));
+  }
+}
+
 static void add_address(
   struct neap_transport *t, struct neap_peer *peer, const struct neap_addr *addr)
 {
   struct neap_addr_entry *p = neap_peer_state(&t->layer, peer);
+  if (!neap_addr_equal(&p->physical_addr, addr)) report_reuse(t, peer, addr);
   if (!p->known) t->metrics.cached_addresses++;
   p->peer = peer;
   p->physical_addr = *addr;

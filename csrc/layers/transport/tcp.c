@@ -18,7 +18,9 @@ static const struct neap_attr tcp_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Time after which a connection is closed if the other host accepts none of its data "
            "(TCP_USER_TIMEOUT). A connection to a Neap member is replaced sooner if TCP backs off "
-           "and a new one succeeds. A change applies to later connections."},
+           "or the member falls silent, and a new one succeeds. A connection to a non-member is "
+           "also closed if it is in use, but has had no input for this long. A change applies to "
+           "later connections."},
   {NEAP_PARAM, "idle_timeout", AT(idle_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
     .doc = "Time without packets after which a connection to a non-member is closed."},
@@ -49,7 +51,8 @@ static const struct neap_attr tcp_attrs[] = {
   {NEAP_COUNTER, "disconnects", AT(disconnects), "connections",
     .doc = "Number of working connections that ended without a close frame."},
   {NEAP_COUNTER, "rescues", AT(rescues), "connections",
-    .doc = "Number of connections that replaced one on which TCP was backing off."},
+    .doc = "Number of connections that replaced one on which TCP was backing off, or that had gone "
+           "silent."},
   {NEAP_COUNTER, "reaped", AT(reaped), "connections",
     .doc = "Number of connections closed after `idle_timeout`."},
   {NEAP_COUNTER, "rejected_greeting", AT(rejected[TCP_BAD_GREETING]), "connections",
@@ -174,6 +177,13 @@ static void tcp_down(struct neap_layer *layer, struct neap_batch *batch)
   if (t->bundler.urgent) tcp_flush(t);
 }
 
+static enum neap_verdict tcp_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  if (event->kind != NEAP_EVENT_VERIFY_MEMBER) return neap_transport_event(layer, event, up);
+  tcp_replace_if_silent((struct tcp *)layer, event->verify_member.peer);
+  return NEAP_STOP;
+}
+
 static void tcp_end_turn(struct neap_layer *layer)
 {
   neap_transport_flush((struct neap_transport *)layer);
@@ -247,7 +257,7 @@ const struct neap_class neap_tcp = {
   .readonly = "list_addresses list_connections list_seed_hosts list_seeds status",
   .open = tcp_open,
   .down = tcp_down,
-  .event = neap_transport_event,
+  .event = tcp_event,
   .end_turn = tcp_end_turn,
   .changed = tcp_changed,
   .close = tcp_close,

@@ -29,6 +29,11 @@
  * therefore "stalled" once TCP backs off or a connect is overdue. It then keeps its frames, and
  * tries a new "rescue" connection several times a second. The first to work becomes active.
  *
+ * A proxy hides all that: it acknowledges data even if its own connection is dead. An active
+ * connection is "silent" if nothing has arrived on it although something should have. The failure
+ * detector says when that is so for a member, and a rescue connection then replaces it. Non-members
+ * owe no answer, so a silent connection to one is just closed, and the next packet opens another.
+ *
  * Anyone can greet with any address, so an accepted connection belongs to no route until
  * neap_transport_receive() has accepted a packet from it. Until then, it is sent only the sealer's
  * answers to its own packets. It then replaces the active connection (2), because its member may
@@ -93,8 +98,9 @@ struct tcp_connection {
   bool blocked;             /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
   bool has_partial_answer;  /* An answer was cut short, so the connection must be closed. */
   uint64_t opened_at, heard_at;
+  uint64_t doubted_at;      /* When input was last found to be overdue, or 0. */
   uint64_t valid_packet_at; /* Time of the latest valid packet. */
-  struct neap_timer timer;  /* Ends a connect, an unidentified connection or a silent spare. */
+  struct neap_timer timer;  /* Ends a connect, an unidentified connection or a silent one. */
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
   struct neap_slab *slab;
   uint32_t pending;
@@ -173,6 +179,12 @@ static inline const struct neap_world_class *tcp_world(const struct tcp *tcp)
   return neap_world_of(&tcp->t.layer)->class;
 }
 
+/* True if input on `c` was overdue, and none has arrived since. */
+static inline bool tcp_is_silent(const struct tcp_connection *c)
+{
+  return c->heard_at < c->doubted_at;
+}
+
 /* ---- tcp_route.c ---- */
 
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr);
@@ -182,6 +194,7 @@ void tcp_flush(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r);
+void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member);
 void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);

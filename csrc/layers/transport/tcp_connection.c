@@ -116,9 +116,9 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     tcp_fail_connect(tcp, c, ETIMEDOUT);
   else if (c->state == TCP_UNIDENTIFIED)
     tcp_reject(tcp, c, TCP_NOT_IDENTIFIED);
-  else if (silent_for < tcp->connect_timeout)
+  else if (!is_active(c) && silent_for < tcp->connect_timeout)
     neap_timer_start(layer, timer, tcp->connect_timeout - silent_for);
-  else
+  else if (!is_active(c) || tcp_is_silent(c))
     tcp_close_connection(tcp, c);
 }
 

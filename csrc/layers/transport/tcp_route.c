@@ -382,6 +382,32 @@ static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route 
   return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
 }
 
+/* Called after output. Gives a non-member that has long sent nothing a last chance to answer. A
+ * dead connection to another subgroup would otherwise prevent the merge for ever. */
+static void expire_if_silent(struct tcp *tcp, struct tcp_route *r)
+{
+  struct neap_layer *layer = &tcp->t.layer;
+  struct tcp_connection *c = r->active;
+  if (!layer->view || !is_writable(r) || c->timer.armed) return;
+  if (neap_now(layer) - c->heard_at < tcp->stall_timeout || tcp_member_at(tcp, &r->addr)) return;
+  c->doubted_at = neap_now(layer);
+  neap_timer_start(layer, &c->timer, tcp->connect_timeout);
+}
+
+/* Starts a rescue if nothing has arrived from `member` for connect_timeout. That is also the time
+ * that a new connection gets to prove itself. Any byte counts, so a slow link is left alone. So is
+ * a blocked connection: its member may just be paused, and stall_timeout ends it otherwise. */
+void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
+{
+  const struct neap_addr_entry *p = neap_peer_state_find(&tcp->t.layer, member);
+  struct tcp_route *r = p && p->known ? *find_link(tcp, &p->physical_addr) : NULL;
+  uint64_t now = neap_now(&tcp->t.layer);
+  if (!r || !is_writable(r) || r->rescue) return;
+  if (now - neap_max(r->active->heard_at, r->active->doubted_at) < tcp->connect_timeout) return;
+  r->active->doubted_at = now;
+  tcp_connect_rescue(tcp, r);
+}
+
 static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
@@ -389,6 +415,7 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   enum neap_stream_output output = examine_output(tcp, r);
   struct neap_peer *member = output == NEAP_OUTPUT_STALLED ? tcp_member_at(tcp, &r->addr) : NULL;
   if (output != NEAP_OUTPUT_DELIVERED) start_stall_timer(tcp, r);
+  expire_if_silent(tcp, r);
   if (member && neap_peer_is_neap(member)) { /* JGroups may refuse a second connection. */
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
@@ -410,11 +437,12 @@ static void abandon_stalled(struct tcp *tcp, struct tcp_route *r)
 }
 
 /* Makes the rescue connection of `r`, which has just connected, the active one. Returns false,
- * after closing it, if the stall is over. */
+ * after closing it, if the stall or the silence is over. */
 bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r)
 {
   struct tcp_connection *c = r->rescue;
-  if (examine_output(tcp, r) != NEAP_OUTPUT_STALLED) {
+  bool is_silent = is_connected(r) && tcp_is_silent(r->active);
+  if (!is_silent && examine_output(tcp, r) != NEAP_OUTPUT_STALLED) {
     end_stall(tcp, r);
     return false;
   }
@@ -699,7 +727,7 @@ void tcp_check_routes(const struct tcp *tcp)
     const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
     bytes += r->queued_bytes;
     connections += (uint64_t)(r->active != NULL) + (r->spare != NULL) + (r->rescue != NULL);
-    NEAP_ASSERT(r->is_stalled ? r->stall_timer.armed : !r->rescue);
+    NEAP_ASSERT(!r->is_stalled || r->stall_timer.armed);
     NEAP_ASSERT(!r->written || (r->active && r->end));
     NEAP_ASSERT(!r->active || (r->active->route == r && r->active->state != TCP_UNIDENTIFIED));
     NEAP_ASSERT(!r->spare || (r->active && r->spare->route == r && r->spare->timer.armed));

@@ -36,6 +36,7 @@ Sim.__index = Sim
 local SETTLE_LIMIT_NS = 3600e9
 local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
 local LINK_OPTIONS = { from = "any", to = "any" }
+local RESET_OPTIONS = { from = "any", to = "any", silent = "boolean" }
 local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` needs one.
 
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
@@ -89,6 +90,10 @@ end
 ---  It then shares the link's queue, and repairs a random loss in one round trip. With 0, the
 ---  default, it sends one segment of up to 64 KiB at a time, and every loss costs a timeout.
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
+---@field middlebox? string What happens to a forgotten TCP connection: a "firewall" (default) drops
+---  its segments, and a "proxy" acknowledges and discards them, so that TCP notices nothing.
+---@field middlebox_timeout? neap.DurationLike time after which an idle TCP connection is forgotten
+---  (default 0: never)
 ---@field from? string|neap.Channel with `to`: apply the settings only to this link, in this
 ---  direction
 ---@field to? string|neap.Channel
@@ -528,17 +533,18 @@ function Sim:files()
 end
 
 --- Resets the TCP connections that one member has opened to another, as a firewall or NAT might.
---- Both members notice at once, and may connect again.
+--- Both members notice at once, and may connect again. With `silent`, neither is told: the
+--- link's `middlebox` (see sim:set) forgets the connections.
 ---@api sim:reset
----@param options { from: string|neap.Channel, to: string|neap.Channel }
+---@param options { from: string|neap.Channel, to: string|neap.Channel, silent?: boolean }
 ---@return integer count number of connections that were reset
 function Sim:reset(options)
-  options = Options.check("reset", options, LINK_OPTIONS)
+  options = Options.check("reset", options, RESET_OPTIONS)
   if options.from == nil or options.to == nil then
     errors.raise("reset: options 'from' and 'to' are required")
   end
   return core.sim_reset(self.handle, member_name(options.from, "reset"),
-    member_name(options.to, "reset"))
+    member_name(options.to, "reset"), options.silent)
 end
 
 --- Removes all cuts and partitions. Fault rules and network settings stay in effect.
