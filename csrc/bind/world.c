@@ -336,6 +336,13 @@ NEAP_EXPORT double neap_bind_now(struct neap_world *world)
   return (double)world->now;
 }
 
+/* core.monotonic_clock() -> number: returns the host's CLOCK_MONOTONIC in nanoseconds. */
+static int monotonic_clock(lua_State *L)
+{
+  lua_pushnumber(L, (double)neap_real_clock());
+  return 1;
+}
+
 /* core.wall_clock() -> number: returns the Unix time in seconds, with a fraction. */
 static int wall_clock(lua_State *L)
 {
@@ -442,6 +449,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},
+  {"monotonic_clock", monotonic_clock},
   {"wall_clock", wall_clock},
   {"pid", pid},
   {"host", host},

@@ -1,6 +1,6 @@
--- JSON encoder for reports, `neap decode --json` and the benchmarks.
+-- JSON for reports, histories, `neap decode --json` and the benchmarks.
 --
--- Unlike cjson and dkjson, it writes integers up to 2^53 exactly and produces valid JSON for
+-- Unlike cjson and dkjson, this writes integers up to 2^53 exactly and produces valid JSON for
 -- arbitrary bytes: invalid UTF-8 becomes U+FFFD. The output is ASCII with <, > and & escaped, so
 -- it is safe inside an HTML script element. Object keys are sorted.
 
@@ -111,6 +111,81 @@ function json.encode(value, digits)
   local out = { float_format = ("%%.%dg"):format(digits or 6) }
   write(out, value)
   return table.concat(out)
+end
+
+-- ---- Decoding -----------------------------------------------------------------------------------
+
+local MAX_DEPTH = 30
+local UNESCAPED = { b = "\b", f = "\f", n = "\n", r = "\r", t = "\t" }
+local LITERALS = { ["true"] = { true }, ["false"] = { false }, null = {} }
+
+local function fail(at) error(("invalid JSON at column %d"):format(at), 0) end
+
+local function encode_utf8(code)
+  if code < 0x80 then return string.char(code) end
+  local tail, limit = "", 0x40
+  while code >= limit do
+    tail, code, limit = string.char(0x80 + code % 64) .. tail, math.floor(code / 64), limit / 2
+  end
+  return string.char(0x100 - 2 * limit + code) .. tail
+end
+
+-- Each reader returns a value and the position after it.
+local function read_string(text, at)
+  local parts = {}
+  while true do
+    local plain, stop, after = text:match('^([^"\\]*)(["\\])()', at)
+    if not plain then fail(at) end
+    parts[#parts + 1] = plain
+    if stop == '"' then return table.concat(parts), after end
+    local high, low = text:match("^u([dD][89abAB]%x%x)\\u([dD][c-fC-F]%x%x)", after)
+    local code, char = text:match("^u(%x%x%x%x)", after), text:sub(after, after)
+    if high then
+      code = 0x10000 + (tonumber(high, 16) - 0xD800) * 1024 + tonumber(low, 16) - 0xDC00
+      parts[#parts + 1], at = encode_utf8(code), after + 11
+    elseif code then
+      parts[#parts + 1], at = encode_utf8(tonumber(code, 16)), after + 5
+    else
+      parts[#parts + 1], at = UNESCAPED[char] or char, after + 1
+    end
+  end
+end
+
+local function read_value(text, start, depth)
+  local first, at = text:match("^%s*(.?)()", start)
+  if first == '"' then return read_string(text, at) end
+  if first ~= "{" and first ~= "[" then
+    local word, after = text:match("^%s*([%w.+-]*)()", start)
+    if LITERALS[word] then return LITERALS[word][1], after end
+    return word:find "^%-?%d" and tonumber(word) or fail(start), after
+  end
+  if depth > MAX_DEPTH then fail(start) end
+  local result, count, close = {}, 0, first == "{" and "}" or "]"
+  local separator, after = text:match("^%s*(.?)()", at)
+  if separator == close then return result, after end
+  repeat
+    count = count + 1
+    local key = count
+    if first == "{" then
+      key, at = read_string(text, text:match('^%s*"()', at) or fail(at))
+      at = text:match("^%s*:()", at) or fail(at)
+    end
+    result[key], at = read_value(text, at, depth + 1)
+    separator, at = text:match("^%s*(.?)()", at)
+  until separator ~= ","
+  if separator ~= close then fail(at - 1) end
+  return result, at
+end
+
+--- Decodes one value. null becomes nil.
+---@param text string
+---@return any value
+---@return string? error
+function json.decode(text)
+  local ok, value, after = pcall(read_value, text, 1, 1)
+  if not ok then return nil, value end
+  if text:find("%S", after) then return nil, ("invalid JSON at column %d"):format(after) end
+  return value
 end
 
 return json

@@ -109,9 +109,14 @@ shrink:option("--out", "Output file (default: NAME_small.lua for NAME.run)."):ar
 add_number_option(shrink, "--tries", "Maximum number of candidate scenarios to run."):default "400"
 add_trust_flag(shrink)
 
-add_command("check", "Validate stacks and report all errors.",
-  "A stack file is a Lua program, and this command runs it.")
-  :argument("stack", "A stack name or file."):args "+":target "stacks"
+local check = add_command("check", "Validate stacks, or check a history for linearizability.", [[
+A stack file is a Lua program, and this command runs it. With --model, the files are instead the
+parts of one history. The exit status is then 1 if it is not linearizable, 2 if it cannot be read,
+and 3 if the check reaches a limit.]])
+check:argument("stack", "A stack name or file, or a history file."):args "+":target "stacks"
+check:option("--model", "register, lock, or a Lua file that returns a model."):argname "<model>"
+check:option("--timeout", "Limit of processor time for a history (default: 60s)."):argname "<time>"
+check:option("--memory", "Limit of memory for a history (default: 1GB)."):argname "<size>"
 
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")

@@ -22,6 +22,7 @@ local SECTIONS = {
   { title = "Writing a layer", "layer", "self", "batch", "timer", "receipts", "byte_counter" },
   { title = "Simulation", "sim", "trace" },
   { title = "Scenarios and replay", "scenario", "replay", "player" },
+  { title = "Histories and linearizability", "history", "operation" },
   { title = "Diagnostics", "why", "remote" },
 }
 

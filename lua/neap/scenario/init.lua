@@ -29,17 +29,20 @@
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
 ---  the group with its sender, within the time `within` (default: the value of `checkers`).
+---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
+---  (default: against a register for each key)
 ---@field direct? boolean as for neap.sim
 ---@field shrink? integer maximum number of reduced cases to try after a failure (default 300)
 ---@field report? string|false path of the HTML report; false for none (default: a temporary file)
 
 --- The result of scenario.try for a scenario that failed.
 ---@class neap.ScenarioFailure
----@field kind string "always", "never", "eventually", "checker", "delivery" or "error"
+---@field kind string "always", "never", "eventually", "checker", "delivery", "history" or "error"
 ---@field subject string name of the condition, source of the violation, kind of the undelivered
 ---  message, or first line of the error
 ---@field detail? string the complete violation or error, or the undelivered message
 ---@field summary string one line that describes `kind` and `subject`
+---@field verdict? neap.Verdict if `kind` is "history"
 ---@field seed integer
 ---@field at number virtual time of the failure before shrinking, in nanoseconds
 ---@field case table the minimized `members`, `net` and `steps`
@@ -185,6 +188,16 @@ end
 ---@return string? problem why `csv` or `html` could not be written, also shown on standard error
 function scenario.compare(options)
   return compare(options)
+end
+
+--- Records the start of an operation in the history of the scenario that is running, as
+--- history:invoke does. At the end of each run, the history must be linearizable.
+---@api scenario.invoke
+---@param invocation neap.Invocation
+---@return neap.Operation operation
+function scenario.invoke(invocation)
+  if not runner.history then errors.raise "scenario.invoke: no scenario is running" end
+  return (runner.history:invoke(invocation))
 end
 
 --- Like `scenario`, but returns a failure instead of raising it.

@@ -29,6 +29,7 @@ local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
 local errors = require "neap.base.errors"
+local history = require "neap.history"
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
@@ -43,7 +44,7 @@ runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table",
   seeds = "any", net = "table", schedule = "any", always = "function|table",
   never = "function|table", eventually = "function|table", direct = "any", within = "any",
   holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any",
-  check_delivery = "boolean" }
+  history = "table", check_delivery = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
@@ -87,6 +88,7 @@ local function check_spec(spec)
   end
   for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
   check_seeds(spec.seeds)
+  history.read_options(spec.history)
 end
 
 --- Validates a definition, and returns a copy whose stacks have their checkers.
@@ -159,6 +161,7 @@ local SUMMARIES = {
   eventually = "'eventually' condition timed out: %s",
   error = "error: %s",
   checker = "checker violation: %s",
+  history = "the history is %s",
   delivery = "a reliable %s was not delivered",
 }
 
@@ -343,6 +346,15 @@ local function check_complete(run)
   for _, layer in ipairs(final_checkers(run)) do layer:check_complete() end
 end
 
+-- Returns a failure unless the operations recorded with scenario.invoke are linearizable.
+local function check_history(run)
+  local ok, text, verdict = run.history:check(run.spec.history)
+  if ok then return nil end
+  local failure = runner.new_failure("history", verdict.status, text)
+  failure.at, failure.verdict = verdict.at, verdict
+  return failure
+end
+
 --- Runs one test case in a new simulation.
 ---@param spec table result of runner.prepare
 ---@param case table
@@ -362,6 +374,8 @@ function runner.run_case(spec, case, options)
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
     mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
     log = options.log, record = options.record, report = options.report }
+  run.history = history.new()
+  run.history.world, runner.history = run.sim.world, run.history
   local failure
   local ok, problem = errors.pcall(function()
     join_members(run)
@@ -377,7 +391,9 @@ function runner.run_case(spec, case, options)
     failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
     -- The user's own checker can say more about a missing message than the general check.
     if not failure or failure.kind == "delivery" then check_complete(run) end
+    if not failure or failure.is_liveness then failure = check_history(run) or failure end
   end)
+  runner.history = nil
   failure = first_violation(run) or failure
   if not ok and not failure then
     failure = runner.new_failure("error", problem:match "^[^\n]*", problem)

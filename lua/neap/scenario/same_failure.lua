@@ -34,7 +34,9 @@ end
 ---@return string
 function same_failure.signature(failure, names)
   if not failure.detail then return failure.kind .. " " .. failure.subject end
-  if failure.kind == "delivery" then return "delivery " .. failure.subject end
+  if failure.kind == "delivery" or failure.kind == "history" then
+    return failure.kind .. " " .. failure.subject
+  end
   local text = failure.detail:match "^[^\n]*"
   if failure.kind == "checker" then
     local is_member = keys.set(names)
@@ -151,6 +153,9 @@ end
 ---@return string? reason
 function same_failure.new_predicate(case, failure, run)
   if failure.is_in_condition then return nil, "the error is in the condition" end
+  if failure.verdict and failure.verdict.status == "undecided" then
+    return nil, "each attempt could take as long as this check"
+  end
   if failure.needs_fault_free_run and not passes_without_faults(case, run) then
     return nil, "the case also fails without faults, so any of its steps may be needed"
   end

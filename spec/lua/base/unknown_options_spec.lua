@@ -45,6 +45,8 @@ local CALLS = {
   ["stack:remove"] = function() ann.stack:remove("merge", with {}) end,
   ["stack:replace"] = function() ann.stack:replace("merge", "drop", with {}) end,
   ["stack:set"] = function() ann.stack:set({ stable = { interval = "1s" } }, with {}) end,
+  ["history:check"] = function() require("neap.history").new():check(with {}) end,
+  ["history:invoke"] = function() require("neap.history").new():invoke(with {}) end,
   ["map:leave"] = function() map:leave(with {}) end,
   ["map:put"] = function() map:put("key", "value", with {}) end,
   ["map:remove"] = function() map:remove("key", with {}) end,
