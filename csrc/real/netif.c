@@ -141,7 +141,7 @@ static bool is_link_local(const struct neap_addr *addr)
   return addr->bytes[0] == 0xfe && (addr->bytes[1] & 0xc0) == 0x80;
 }
 
-/* Returns the IFA_F flags of an IPv6 address, which getifaddrs() omits, or 0 if they are unknown. */
+/* Returns the IFA_F flags of an IPv6 address, which getifaddrs() omits, or 0 if unknown. */
 static unsigned address_flags(const struct neap_addr *addr, const char *interface)
 {
   char wanted[33], hex[sizeof wanted], name[IF_NAMESIZE];

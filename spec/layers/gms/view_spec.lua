@@ -225,6 +225,7 @@ describe("gms, competing coordinators", function()
   it("do not bring back a member that a missed view has removed", function()
     local g = group.empty():form { "ann", "bob", "cho", "dee" }
     g.sim:drop { layer = "gms", from = "ann", to = "bob" }
+    g.sim:set { firewall = "drop_icmp" } -- Otherwise bob would notice that dee is gone.
     g:leave("dee"):run("10ms"):kill "ann"
     local installed = #g.history
     g:gms("bob"):suspect "ann"

@@ -582,6 +582,7 @@ end)
 describe("why, when a restarted member is in the view twice,", function()
   local function restart_bob()
     local g = group.new {}
+    g.sim:set { firewall = "drop_icmp" } -- A refusal would end the old incarnation at once.
     g.sim:kill("bob", { silent = true })
     g.sim:run "3s"
     local new = g.sim:join("chat", { stack = "lan", name = "bob" })
