@@ -104,6 +104,7 @@ enum neap_status {
   NEAP_E_SYSTEM = -13,      /**< A system call failed, or the library cannot start. */
   NEAP_E_MEMORY = -14,      /**< Memory is exhausted. */
   NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
+  NEAP_E_RAISED = -16,      /**< The handler of a call reported an error or threw an exception. */
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
@@ -147,6 +148,33 @@ struct neap_view_info {
    * delivered the same multicasts in it, including this one. Otherwise empty. A recent joiner is
    * among them even if it has not fetched the application state yet. */
   struct neap_member_set transitional;
+};
+
+/** What became of a call at one member. */
+struct neap_reply_info {
+  const char *from;         /**< Name of the member. */
+  const char *from_address; /**< Its address; empty if `code` is NEAP_E_NOT_A_MEMBER. */
+  /** 0 if the member has answered. Otherwise NEAP_E_RAISED, NEAP_E_REFUSED (it has no handler),
+   * NEAP_E_LEFT (it left or crashed), NEAP_E_TIMEOUT, NEAP_E_NO_ANSWER (the call did not wait for
+   * it), NEAP_E_NOT_A_MEMBER, NEAP_E_SPLIT, NEAP_E_RESET, NEAP_E_CLOSED, NEAP_E_TOO_BIG (its
+   * answer), or NEAP_E_WOULD_BLOCK (it is overloaded, or flow control held back the request). */
+  int code;
+  const char *detail; /**< Explains `code`, for example with a Java exception. Never NULL. */
+  const void *body;   /**< The answer, or NULL if it has no payload or `code` is not 0. */
+  size_t len;         /**< Size of the answer in bytes. */
+};
+
+/** The outcome of neap_call(). */
+struct neap_call_info {
+  int id; /**< The result of neap_call(). */
+  /** 0 if as many members have answered as the mode requires. Otherwise NEAP_E_TIMEOUT, or the code
+   * of a member that has failed. */
+  int code;
+  const char *detail; /**< Names the members that have failed, or is empty if `code` is 0. */
+  /** `count` entries, one for each called member, in the order of `to` or of the view. */
+  const struct neap_reply_info *const *replies;
+  unsigned count;
+  const struct neap_reply_info *first; /**< The answer that arrived first, or NULL. */
 };
 
 /** The callbacks of a member. Any of them may be NULL, but neap_get_state() needs `state_chunk`.
@@ -218,7 +246,17 @@ struct neap_callbacks {
   /** Reports that the flush has ended. */
   void (*unblock)(struct neap_member *member, void *context);
 
-  void *reserved[6]; /**< Must be zero. */
+  /** Delivers the request of a call from neap_call(), a Lua member or a JGroups dispatcher, in
+   * order with the caller's messages. Answer each `request_id` once with neap_reply() or
+   * neap_reply_error(), now or after returning. While 256 requests are unanswered, further ones are
+   * rejected. Without this callback, all are refused. */
+  void (*request)(
+    struct neap_member *member, int request_id, const struct neap_message *request, void *context);
+
+  /** Reports the outcome of neap_call(), once for each call and at the latest before `closed`. */
+  void (*call_done)(struct neap_member *member, const struct neap_call_info *call, void *context);
+
+  void *reserved[4]; /**< Must be zero. */
 };
 
 /** Flags for neap_send(). */
@@ -267,6 +305,23 @@ struct neap_send_options {
    * NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
   void *reserved[2]; /**< Must be zero. */
+};
+
+/** For how many answers a call waits. An error is not an answer. */
+enum neap_wait_mode {
+  NEAP_WAIT_ALL,      /**< Until each member has answered or failed. */
+  NEAP_WAIT_FIRST,    /**< Until one member has answered, or all have failed. */
+  NEAP_WAIT_MAJORITY, /**< Until more than half have answered, or that has become impossible. */
+};
+
+/** Options of neap_call(). */
+struct neap_call_options {
+  /** Names or addresses of the members to call; NULL ends the list. By default, all are called. */
+  const char *const *to;
+  enum neap_wait_mode mode; /**< When the call ends. */
+  int no_loopback;          /**< Non-zero to omit the caller from a call to all members. */
+  int timeout_ms;           /**< Time limit, NEAP_NO_TIMEOUT, or 0 for 5 seconds. */
+  void *reserved[4];        /**< Must be zero. */
 };
 
 /** The value of neap_log_options.rate_limit that turns the limit off. */
@@ -423,9 +478,6 @@ NEAP_API const struct neap_view_info *neap_member_view(const struct neap_member 
  * With `NEAP_SEND_RSVP`, `done` accounts for every member of the view that neap_member_view()
  * returns during the call. A call that fails with `NEAP_E_WOULD_BLOCK` has no effect, and the retry
  * is a new call: only the `view` callback reports the members that leave between the two.
- *
- * Payloads that start with the 11 bytes `"\0neap call "` are reserved for remote calls and
- * inspection, and fail with `NEAP_E_REFUSED`. To relay arbitrary data, put a byte in front of it.
  * @param member The sender.
  * @param to     Name or address of the destination, or NULL to multicast. If several members have
  *   the name, it means the newest.
@@ -450,6 +502,46 @@ NEAP_API int neap_send(
  * @param options The options, or NULL for a plain multicast. */
 NEAP_API int neap_send_with(struct neap_member *member, const void *body, size_t len,
   const struct neap_send_options *options);
+
+/** Starts a call: sends a request to members, and collects their replies for `call_done`. They may
+ * serve it with the `request` callback, with `channel:serve(nil, f)` in Lua, or with a JGroups
+ * MessageDispatcher. The request is a multicast, or with `to` a unicast to each member, and keeps
+ * its order among the caller's other messages of that kind. A member that has not answered when the
+ * call ends may still execute the request.
+ *
+ * @code
+ * const char *replicas[] = {"ann", "bob", "cho", NULL};
+ * struct neap_call_options options = {.to = replicas, .mode = NEAP_WAIT_FIRST};
+ * int id = neap_call(member, "get tea", 7, &options);
+ * @endcode
+ * @param member  The caller.
+ * @param body    The request, or NULL for no payload.
+ * @param len     Its size in bytes.
+ * @param options The options, or NULL to wait for all members.
+ * @return A positive id that is later passed to `call_done`. `NEAP_E_WOULD_BLOCK` if no request
+ *   can be sent now or 1024 calls are pending: retry after `writable`. Other errors are
+ *   `NEAP_E_NOT_JOINED`, `NEAP_E_CLOSED`, `NEAP_E_TOO_BIG` and `NEAP_E_INVALID`. */
+NEAP_API int neap_call(struct neap_member *member, const void *body, size_t len,
+  const struct neap_call_options *options);
+
+/** Answers a request, in or after the `request` callback. The library keeps a reply that flow
+ * control holds back, and sends none if the caller has left or does not expect one.
+ * @param member     The member that received the request.
+ * @param request_id The id that was passed to `request`.
+ * @param body       The answer, or NULL for no payload. A Java caller gets a byte array or null.
+ * @param len        Its size in bytes.
+ * @return 0, or `NEAP_E_CLOSED` if the request has been answered, or the member has closed or
+ *   rejoined since. `NEAP_E_TOO_BIG`, or `NEAP_E_WOULD_BLOCK` if 64 MB of replies are held back;
+ *   the caller then gets that error as the reply. */
+NEAP_API int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len);
+
+/** Answers a request with an error. A Neap caller gets `NEAP_E_RAISED`, and a Java caller a
+ * RuntimeException.
+ * @param member     The member that received the request.
+ * @param request_id The id that was passed to `request`.
+ * @param text       One line that explains the error. About 1000 bytes of it are sent.
+ * @return 0, or `NEAP_E_CLOSED` as for neap_reply(). */
+NEAP_API int neap_reply_error(struct neap_member *member, int request_id, const char *text);
 
 /** Starts waiting until the messages sent so far have reached their destinations. The stack must
  * contain the `rsvp` layer. The request ends with NEAP_E_REFUSED if a destination runs JGroups,

@@ -26,14 +26,6 @@ static const char *sender_address(struct neap_member *member, const struct neap_
   return sender->address;
 }
 
-static void pass_rpc_to_lua(struct neap_member *member, struct neap_msg *m)
-{
-  member->lua_sends = true;
-  lua_pushinteger(member->neap->L, member->channel->id);
-  lua_pushlightuserdata(member->neap->L, m);
-  neap_api_call_or_log(member->neap, "on_rpc", 2);
-}
-
 static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
 {
   struct neap *neap = member->neap;
@@ -45,17 +37,17 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
   const struct neap_stack *stack = channel->stack;
   struct neap_msg *m;
   while (channel->stack == stack && (m = neap_inbox_take_in_slice(channel, inbox))) {
-    if (neap_channel_is_rpc(m->body, m->len)) {
-      pass_rpc_to_lua(member, m);
+    struct neap_slice payload = neap_msg_payload(m);
+    message.body = payload.at;
+    message.len = payload.len;
+    message.to = m->to ? channel->name : NULL;
+    message.to_address = m->to ? member->address : NULL;
+    message.oob = m->flags & NEAP_OOB;
+    message.replayed = (m->marks & NEAP_REPLAYED) != 0;
+    message.seqno = m->seqno;
+    if (neap_msg_is_call(m)) {
+      neap_api_serve(member, m, &message);
     } else {
-      struct neap_slice payload = neap_msg_payload(m);
-      message.body = payload.at;
-      message.len = payload.len;
-      message.to = m->to ? channel->name : NULL;
-      message.to_address = m->to ? member->address : NULL;
-      message.oob = m->flags & NEAP_OOB;
-      message.replayed = (m->marks & NEAP_REPLAYED) != 0;
-      message.seqno = m->seqno;
       neap->should_return = true;
       if (member->on.message) member->on.message(member, &message, member->context);
     }
@@ -128,10 +120,10 @@ static void pass_to_lua(struct neap *neap, struct neap_channel *channel, struct 
   neap_api_call_or_log(neap, "on_event", 2);
 }
 
-/* Disposes of an event that may concern a send of the Lua channel, such as an RPC reply. */
+/* Disposes of an event that may concern a send that was made from the REPL. */
 static void pass_to_lua_sender(struct neap_member *member, struct neap_event *event)
 {
-  if (member->lua_sends)
+  if (member->neap->has_repl)
     pass_to_lua(member->neap, member->channel, event);
   else
     neap_channel_free_event(event);
@@ -300,13 +292,29 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
   }
 }
 
+static void deliver_call_entry(struct neap *neap, struct neap_channel *channel,
+  struct neap_member *member, struct neap_delivery *entry)
+{
+  if (entry->call && entry->call->is_for_c_api) {
+    neap_api_report_call(member, entry->call);
+    /* The limit on pending calls may have been what blocked. */
+    if (member->was_blocked) report_writable(member);
+    return;
+  }
+  lua_pushinteger(neap->L, channel->id);
+  lua_pushlightuserdata(neap->L, entry);
+  neap_api_call_or_log(neap, "on_call_entry", 2);
+}
+
 void neap_api_deliver(struct neap *neap)
 {
   struct neap_delivery entry;
   for (struct neap_channel *channel; (channel = neap_bind_next_delivery(neap->world, &entry));) {
     /* A channel that was opened from the REPL has no member. */
     struct neap_member *member = ((struct neap_bind_channel *)channel->host)->member;
-    if (member && entry.inbox) {
+    if (entry.call || entry.inspection) {
+      deliver_call_entry(neap, channel, member, &entry);
+    } else if (member && entry.inbox) {
       deliver_inbox(member, entry.inbox);
     } else if (member) {
       deliver_event(member, entry.event);

@@ -69,7 +69,6 @@ struct neap_member *neap_join_with(
   member->channel = channel;
   if (options->on) member->on = *options->on;
   member->context = options->context;
-  member->lua_sends = neap->has_repl;
   neap_addr_text(&channel->stack->self->addr, member->address);
   member->next = neap->members;
   neap->members = member;

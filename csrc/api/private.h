@@ -6,9 +6,9 @@
  *
  * neap_step() takes everything from the delivery queues, and passes on only what Lua needs:
  *
- *     engine -> delivery queue -> messages, completions, state transfer -> C callbacks
+ *     engine -> delivery queue -> messages, calls, state transfer       -> C callbacks
  *                              -> views, warnings, closing              -> Lua, then C callbacks
- *                              -> RPC messages                          -> Lua
+ *                              -> requests for Lua services             -> Lua
  *
  * No Lua function and no layer is running while a member's callback runs. */
 
@@ -77,7 +77,6 @@ struct neap_member {
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
   bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
-  bool lua_sends;   /* The Lua channel may send too, so it needs the flow control events. */
 };
 
 /* The directory that contains neap/init.lua, unless NEAP_ROOT is set. */
@@ -177,6 +176,15 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, 
 
 /* Runs the callbacks for the delivery queues of all channels, for at most one time slice. */
 void neap_api_deliver(struct neap *neap);
+
+/* ---- Calls (call.c) ---- */
+
+/* Runs the `call_done` callback. Takes ownership of `call`. */
+void neap_api_report_call(struct neap_member *member, struct neap_call *call);
+
+/* Passes the borrowed request `m` to Lua, or as `message` to the `request` callback. */
+void neap_api_serve(
+  struct neap_member *member, struct neap_msg *m, const struct neap_message *message);
 
 /* ---- State transfer (state.c) ---- */
 

@@ -24,7 +24,8 @@
   X(ADDRESS, -12, "address")                                                                       \
   X(SYSTEM, -13, "system")                                                                         \
   X(MEMORY, -14, "memory")                                                                         \
-  X(CONFIG, -15, "config")
+  X(CONFIG, -15, "config")                                                                         \
+  X(RAISED, -16, "error")
 
 enum neap_code {
   NEAP_OK = 0,

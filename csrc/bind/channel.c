@@ -79,23 +79,6 @@ NEAP_EXPORT const struct neap_msg *neap_bind_inbox_peek(struct neap_channel *cha
   return inbox && inbox->deliverable && !channel->suspended ? inbox->first : NULL;
 }
 
-/* Removes and returns the first message in a sender's delivery queue whose payload starts with
- * `bytes`, even if others precede it. The caller frees it. Returns NULL if there is none. */
-NEAP_EXPORT struct neap_msg *neap_bind_inbox_take_matching(
-  struct neap_channel *channel, int slot, const char *bytes, int len)
-{
-  struct neap_inbox *inbox = inbox_at(channel, slot);
-  return inbox ? neap_inbox_take_matching(channel, inbox, bytes, (uint32_t)len) : NULL;
-}
-
-/* Returns the newest message from one sender that is queued for the application, or NULL. The
- * message stays queued. `slot` is the sender's index in the peer table. */
-NEAP_EXPORT const struct neap_msg *neap_bind_inbox_newest(struct neap_channel *channel, int slot)
-{
-  const struct neap_inbox *inbox = inbox_at(channel, slot);
-  return inbox ? inbox->last : NULL;
-}
-
 /* Frees the messages that an application callback has finished processing. This tells the layers
  * that track those messages that the application is done with them. */
 NEAP_EXPORT void neap_bind_in_flight_release(struct neap_in_flight *in_flight)
@@ -143,9 +126,9 @@ NEAP_EXPORT const char *neap_bind_refusal(
   return channel->stack ? neap_channel_refusal(channel, send) : NULL;
 }
 
-NEAP_EXPORT bool neap_bind_is_rpc(const struct neap_msg *m)
+NEAP_EXPORT bool neap_bind_is_call(const struct neap_msg *m)
 {
-  return neap_channel_is_rpc(m->body, m->len);
+  return neap_msg_is_call(m);
 }
 
 NEAP_EXPORT const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t *len)
@@ -153,11 +136,6 @@ NEAP_EXPORT const uint8_t *neap_bind_payload(const struct neap_msg *m, uint32_t 
   struct neap_slice payload = neap_msg_payload(m);
   *len = payload.len;
   return payload.at;
-}
-
-NEAP_EXPORT const char *neap_bind_rpc_prefix(void)
-{
-  return NEAP_RPC_PREFIX;
 }
 
 /* Flushes the unicasts to `to`, or all messages if `to` is NULL. */

@@ -137,7 +137,13 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
   if (kind == NEAP_EVENT_VIEW) {
     neap_names_on_view(channel);
+    neap_calls_on_view(channel);
+    neap_serve_on_view(channel);
     leave_if_views_pile_up(channel);
+  }
+  if (kind == NEAP_EVENT_CONNECTION_RESET) {
+    neap_calls_on_reset(channel, event->connection_reset.peer);
+    neap_serve_on_reset(channel, event->connection_reset.peer);
   }
   if (kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK) {
     channel->in_flush = kind == NEAP_EVENT_BLOCK;
@@ -161,6 +167,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
   if (!channel->stack) return;
   neap_history_set_blocked(channel, false);
   neap_flush_sent_on_writable(channel);
+  neap_serve_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));
 }
 
@@ -179,6 +186,8 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   neap_flush_clear(channel);
   neap_flush_sent_clear(channel);
   neap_state_clear(channel);
+  neap_calls_clear(channel);
+  neap_serve_clear(channel);
   stack->holders--;
   channel->stack = NULL;
   neap_history_set_blocked(channel, false);
@@ -242,6 +251,8 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
   neap_link_init(&channel->flush_requests);
   neap_link_init(&channel->confirmations);
   channel->reopen = (struct neap_timer){.world = world, .fire = reopen};
+  neap_link_init(&channel->calls.pending);
+  neap_serve_init(channel);
   neap_names_init(channel);
   snprintf(channel->name, sizeof channel->name, "%s", name);
   snprintf(channel->cluster, sizeof channel->cluster, "%s", cluster);
@@ -271,8 +282,7 @@ void neap_channel_free(struct neap_channel *channel)
 {
   struct neap_delivery entry;
   neap_channel_close(channel);
-  while (neap_channel_next(channel, &entry))
-    if (entry.event) neap_channel_free_event(entry.event);
+  while (neap_channel_next(channel, &entry)) neap_delivery_release(&entry);
   neap_link_remove(&channel->busy);
   neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);

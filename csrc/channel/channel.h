@@ -3,6 +3,7 @@
  * The channel never calls the application, so application code cannot re-enter a layer. The
  * code that drives the world polls the delivery queue after each step. An entry in that queue is
  * either an event (one with NEAP_EVF_APP in events.def) or a number of messages from one sender.
+ * Calls (call.h) add two further kinds of entry, which have no place in any order.
  * The messages themselves wait in the sender's inbox and become deliverable when their entry is
  * dequeued. A slow callback therefore delays only its own sender:
  *
@@ -34,6 +35,7 @@
 #ifndef NEAP_CHANNEL_CHANNEL_H
 #define NEAP_CHANNEL_CHANNEL_H
 
+#include "channel/call.h"
 #include "channel/history.h"
 #include "config/layout.h"
 #include "config/reconfig.h"
@@ -61,15 +63,18 @@ struct neap_inbox {
   uint64_t bytes;    /* This inbox's share of the channel's rx_bytes. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
-  bool is_interrupted; /* The time slice expired while the application was taking messages. */
+  uint64_t highest_replied; /* Highest id of the sender's calls that has got a reply; 0 if none. */
+  bool is_interrupted;      /* The time slice expired while the application was taking messages. */
 };
 
-/* An entry of the application's delivery queue. It holds either an `event`, or the `inbox` of a
- * sender whose messages have arrived. The other pointer is NULL. */
+/* An entry of the application's delivery queue. It has exactly one of `event`, `inbox`, `call` and
+ * `inspection`. */
 struct neap_delivery {
   struct neap_delivery *next;
-  struct neap_event *event; /* Owned. */
-  struct neap_inbox *inbox; /* Borrowed. */
+  struct neap_event *event;    /* Owned. */
+  struct neap_inbox *inbox;    /* Borrowed; a sender whose messages have arrived. */
+  struct neap_call *call;      /* Owned; a call that has ended. */
+  struct neap_msg *inspection; /* Owned; a request for neap_channel_accept. */
   /* Number of further messages that the application may take from `inbox`. */
   uint32_t count;
   bool is_ordered;        /* The entry is subject to ordered delivery. */
@@ -157,6 +162,7 @@ struct neap_channel {
   uint32_t flush_request_count;
 
   struct neap_names names;
+  struct neap_calls calls;
   struct neap_state_fetch fetch;
   struct neap_state_provide provide;
 
@@ -247,16 +253,6 @@ NEAP_EXPORT struct neap_peer *neap_channel_find_member(
 /* Returns the id for a new request, such as a synchronous send. It is never 0. */
 uint32_t neap_channel_new_request_id(struct neap_channel *channel);
 
-/* Starts the payload of each remote procedure call and reply; see lua/neap/channel/rpc.lua. */
-#define NEAP_RPC_PREFIX "\0neap call "
-enum { NEAP_RPC_PREFIX_LEN = sizeof NEAP_RPC_PREFIX - 1 };
-
-/* Returns true if receivers pass this payload to the RPC module instead of the application. */
-static inline bool neap_channel_is_rpc(const void *body, uint32_t len)
-{
-  return len > NEAP_RPC_PREFIX_LEN && !memcmp(body, NEAP_RPC_PREFIX, NEAP_RPC_PREFIX_LEN);
-}
-
 /* Special values for the timeout of a synchronous send, flush_sent or a flush. */
 #define NEAP_TIMEOUT_NONE UINT64_C(0)
 #define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* The parameter rsvp.timeout. */
@@ -269,7 +265,10 @@ struct neap_send {
   bool null_body;   /* Send no payload, which is distinct from an empty one. */
   unsigned flags;   /* Message flags, such as NEAP_OOB and NEAP_NO_RELIABILITY. */
   bool no_loopback; /* Do not deliver the message to this member. */
-  bool is_rpc;      /* The sender is the RPC module, which alone may use NEAP_RPC_PREFIX. */
+  /* The header of a request or a reply (call.h). `correlator` is 0 for any other message. */
+  uint8_t call_type;
+  uint16_t correlator;
+  uint64_t call_id;
   bool rsvp;        /* Send synchronously. The remaining fields apply only in that case. */
   uint8_t ack_on;   /* enum neap_ack_on */
   uint64_t timeout; /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
@@ -315,8 +314,8 @@ NEAP_EXPORT int64_t neap_channel_flush(
 /* ---- Receiving ---- */
 
 /* Moves the oldest entry of the delivery queue into `entry`. Returns false if the queue is empty.
- * If entry->event is set, the caller must free it with neap_channel_free_event. Otherwise the
- * caller may now take entry->count more messages from entry->inbox with neap_inbox_take.
+ * If entry->event is set, the caller must free it with neap_channel_free_event. If
+ * entry->inbox is, the caller may now take entry->count more messages with neap_inbox_take.
  * Interrupted inboxes come first, with a count of 0.
  *
  * When ordered delivery defers an entry, a notice is returned in its place: a delivery_deferred
@@ -343,11 +342,6 @@ struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox
 /* Like neap_inbox_take, but also returns NULL if the world's time slice has expired. The caller
  * must then let the world take a step, after which neap_channel_next returns the inbox again. */
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox);
-
-/* Like neap_inbox_take, but skips messages whose payload does not start with `prefix`, and also
- * searches the deferred messages. */
-struct neap_msg *neap_inbox_take_matching(
-  struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len);
 
 /* Applies an event from the top layer to the channel: for example, a view is installed and a failed
  * join closes the channel. Queues a copy if the event is meant for the application. The event is

@@ -16,6 +16,9 @@
  * empty messages. This is roughly the size of a message descriptor. */
 enum { MSG_OVERHEAD = 256 };
 
+/* Further requests for inspection wait in their inboxes, whose size is limited. */
+enum { MAX_QUEUED_INSPECTIONS = 256 };
+
 /* ---- Queue ---- */
 
 static void mark_busy(struct neap_channel *channel)
@@ -93,7 +96,7 @@ static struct neap_event *copy_event(struct neap_channel *channel, const struct 
 /* Returns true for the entries whose order matters in ordered delivery. */
 static bool must_keep_order(const struct neap_delivery *entry)
 {
-  if (entry->inbox) return true;
+  if (!entry->event) return entry->inbox != NULL;
   unsigned kind = entry->event->kind;
   return kind == NEAP_EVENT_VIEW || kind == NEAP_EVENT_BLOCK || kind == NEAP_EVENT_UNBLOCK;
 }
@@ -117,6 +120,11 @@ void neap_channel_free_event(struct neap_event *event)
   if (!stack) return;
   stack->holders--;
   if (stack->closed && !stack->pools.msgs_in_use && !stack->holders) neap_stack_destroy(stack);
+}
+
+void neap_delivery_add_call(struct neap_channel *channel, struct neap_call *call)
+{
+  append_entry(channel)->call = call;
 }
 
 /* ---- Dequeuing ---- */
@@ -172,6 +180,8 @@ static void hand_over(
   if (result->inbox) {
     result->inbox->deliverable += result->count;
     channel->deliverable += result->count;
+  } else if (!result->event) {
+    channel->calls.queued_inspections -= result->inspection != NULL;
   } else if (result->event->kind == NEAP_EVENT_VIEW) {
     struct neap_view *view = result->event->view.view;
     neap_view_unref(channel->delivered_view);
@@ -211,7 +221,7 @@ bool neap_channel_next(struct neap_channel *channel, struct neap_delivery *entry
 
 /* ---- Inboxes ---- */
 
-static struct neap_inbox *get_or_create_inbox(struct neap_channel *channel, struct neap_peer *peer)
+struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap_peer *peer)
 {
   NEAP_ARRAY_RESERVE(channel->inboxes, channel->inboxes_capacity, peer->slot + 1);
   if (!channel->inboxes[peer->slot]) {
@@ -239,6 +249,40 @@ void neap_delivery_update_space(struct neap_channel *channel)
   update_space(channel);
 }
 
+/* Adds `count` messages, which are in the inbox already, to the queue. */
+static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t count)
+{
+  if (!count) return;
+  if (!inbox->peer->self) channel->history.totals.received += count;
+  neap_delivery_update_space(channel);
+  struct neap_delivery *last = channel->queue_last;
+  if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {
+    last->count += count;
+    return;
+  }
+  struct neap_delivery *entry = append_entry(channel);
+  entry->inbox = inbox;
+  entry->count = count;
+  entry->is_ordered = channel->stack_is_ordered;
+}
+
+/* Takes ownership of a unicast with a call header and returns true, unless it must wait for the
+ * sender's earlier messages. */
+static bool bypass_inbox(struct neap_channel *channel, struct neap_msg *m)
+{
+  struct neap_correlator_many_hdr hdr = neap_calls_header(m);
+  if (hdr.type != NEAP_CALL_REQUEST) {
+    neap_calls_on_reply(channel, m);
+    neap_msg_free(m);
+    return true;
+  }
+  if (hdr.correlator != NEAP_CORRELATOR_INSPECTION) return false;
+  if (channel->calls.queued_inspections == MAX_QUEUED_INSPECTIONS) return false;
+  channel->calls.queued_inspections++;
+  append_entry(channel)->inspection = m;
+  return true;
+}
+
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
@@ -255,12 +299,17 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       m->marks &= (uint16_t)~NEAP_REPLAYED; /* The new state has replaced the first delivery. */
       if (m->marks & NEAP_IN_DOUBT) m->marks |= NEAP_REPLAYED;
     }
+    if (neap_msg_is_call(m) && m->to) {
+      add_messages(channel, inbox, count); /* A call ends after the messages before its reply. */
+      count = 0;
+      if (bypass_inbox(channel, m)) continue;
+    }
     if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
     }
-    if (!inbox) inbox = get_or_create_inbox(channel, m->from);
+    if (!inbox) inbox = neap_delivery_inbox(channel, m->from);
     if (inbox->last)
       inbox->last->next = m;
     else
@@ -271,26 +320,16 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
     channel->rx_bytes += m->len + MSG_OVERHEAD;
     count++;
   }
-  if (!count) return;
-  if (!inbox->last->from->self) channel->history.totals.received += count;
-  neap_delivery_update_space(channel);
-  struct neap_delivery *last = channel->queue_last;
-  if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {
-    last->count += count;
-    return;
-  }
-  struct neap_delivery *entry = append_entry(channel);
-  entry->inbox = inbox;
-  entry->count = count;
-  entry->is_ordered = channel->stack_is_ordered;
+  add_messages(channel, inbox, count);
 }
 
-/* Removes `m` from the inbox and returns it. `prev` is its predecessor, or NULL if it is first. */
+/* Removes the first message from the inbox and returns it. */
 static inline struct neap_msg *unlink_message(
-  struct neap_channel *channel, struct neap_inbox *inbox, struct neap_msg *prev, struct neap_msg *m)
+  struct neap_channel *channel, struct neap_inbox *inbox)
 {
-  *(prev ? &prev->next : &inbox->first) = m->next;
-  if (inbox->last == m) inbox->last = prev;
+  struct neap_msg *m = inbox->first;
+  inbox->first = m->next;
+  if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
   inbox->bytes -= m->len + MSG_OVERHEAD;
@@ -301,59 +340,24 @@ static inline struct neap_msg *unlink_message(
   return m;
 }
 
-/* Removes one message from the counts of the deferred list. `index` is its position among the
- * deferred messages of `inbox`. */
-static void uncount_deferred(struct neap_channel *channel, struct neap_inbox *inbox, uint32_t index)
-{
-  struct neap_delivery *prev = NULL, *entry = channel->deferred;
-  for (; entry->inbox != inbox || index >= entry->count; prev = entry, entry = entry->next)
-    if (entry->inbox == inbox) index -= entry->count;
-  inbox->deferred--;
-  if (--entry->count) return;
-  *(prev ? &prev->next : &channel->deferred) = entry->next;
-  if (channel->deferred_last == entry) channel->deferred_last = prev;
-  recycle_entry(channel, entry);
-}
-
 static inline struct neap_msg *take_deliverable(
-  struct neap_channel *channel, struct neap_inbox *inbox, struct neap_msg *prev, struct neap_msg *m)
+  struct neap_channel *channel, struct neap_inbox *inbox)
 {
   inbox->deliverable--;
   channel->deliverable--;
-  return unlink_message(channel, inbox, prev, m);
-}
-
-struct neap_msg *neap_inbox_take_matching(
-  struct neap_channel *channel, struct neap_inbox *inbox, const void *prefix, uint32_t len)
-{
-  if (channel->suspended) return NULL;
-  struct neap_msg *prev = NULL, *m = inbox->first;
-  for (uint32_t i = 0; i < inbox->deliverable + inbox->deferred; i++, prev = m, m = m->next) {
-    bool matches = !len || (m->len >= len && !memcmp(m->body, prefix, len));
-    if (!matches) continue;
-    if (i < inbox->deliverable) {
-      take_deliverable(channel, inbox, prev, m);
-    } else {
-      uncount_deferred(channel, inbox, i - inbox->deliverable);
-      unlink_message(channel, inbox, prev, m);
-    }
-    if (is_deferred_due(channel)) mark_busy(channel);
-    return m;
-  }
-  return NULL;
+  return unlink_message(channel, inbox);
 }
 
 struct neap_msg *neap_inbox_take(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
-  return take_deliverable(channel, inbox, NULL, inbox->first);
+  return take_deliverable(channel, inbox);
 }
 
 struct neap_msg *neap_inbox_take_in_slice(struct neap_channel *channel, struct neap_inbox *inbox)
 {
   if (!inbox->deliverable || channel->suspended) return NULL;
-  if (neap_time_slice_admit(&channel->world->time_slice))
-    return take_deliverable(channel, inbox, NULL, inbox->first);
+  if (neap_time_slice_admit(&channel->world->time_slice)) return take_deliverable(channel, inbox);
   inbox->is_interrupted = channel->has_interrupted = true;
   mark_busy(channel);
   return NULL;
@@ -381,9 +385,16 @@ void neap_delivery_remove_peer(struct neap_stack_owner *owner, struct neap_peer 
   channel->inboxes[peer->slot] = NULL;
 }
 
-static void discard_entry(struct neap_delivery *entry)
+void neap_delivery_release(struct neap_delivery *entry)
 {
   if (entry->event) neap_channel_free_event(entry->event);
+  if (entry->call) neap_call_free(entry->call);
+  if (entry->inspection) neap_msg_free(entry->inspection);
+}
+
+static void discard_entry(struct neap_delivery *entry)
+{
+  neap_delivery_release(entry);
   free(entry);
 }
 
@@ -395,7 +406,7 @@ static void discard_entries(struct neap_channel *channel)
   for (struct neap_delivery **link = &channel->queue; *link;) {
     struct neap_delivery *entry = *link;
     after_ordered |= entry->is_ordered;
-    if (entry->inbox || (after_ordered && must_keep_order(entry))) {
+    if (entry->inbox || entry->inspection || (after_ordered && must_keep_order(entry))) {
       *link = entry->next;
       discard_entry(entry);
     } else {
@@ -413,12 +424,12 @@ void neap_delivery_free_inboxes(struct neap_channel *channel)
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
-    while (inbox->first) neap_msg_free(unlink_message(channel, inbox, NULL, inbox->first));
+    while (inbox->first) neap_msg_free(unlink_message(channel, inbox));
     free(inbox);
   }
   free(channel->inboxes);
   channel->inboxes = NULL;
-  channel->inboxes_capacity = channel->deliverable = 0;
+  channel->inboxes_capacity = channel->deliverable = channel->calls.queued_inspections = 0;
 }
 
 void neap_delivery_check(const struct neap_stack_owner *owner)

@@ -11,6 +11,15 @@
 /* Queues a copy of the event, with its own references, for the application. */
 void neap_delivery_add_event(struct neap_channel *channel, const struct neap_event *event);
 
+/* Queues a call that has ended for the application. Takes ownership of it. */
+void neap_delivery_add_call(struct neap_channel *channel, struct neap_call *call);
+
+/* Returns the inbox of `peer`, which it creates if necessary. */
+struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap_peer *peer);
+
+/* Frees what an entry of the queue owns. */
+void neap_delivery_release(struct neap_delivery *entry);
+
 /* Stack callback: moves a batch of messages from one sender into that sender's inbox. */
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch);
 

@@ -194,6 +194,12 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "Number of unreliable messages dropped because the application was not keeping up."},
     {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,
       "Number of messages dropped for having the header of a protocol that the stack lacks."},
+    {NEAP_GAUGE, "pending_calls", channel->calls.pending_count,
+      "Number of this member's calls that wait for replies."},
+    {NEAP_GAUGE, "unanswered_requests", channel->calls.unanswered_count,
+      "Number of requests of calls that the application has received and not answered yet."},
+    {NEAP_COUNTER, "dropped_call_messages", channel->calls.dropped,
+      "Number of requests and replies dropped for being malformed or exceeding a limit."},
   };
   for (size_t i = 0; i < sizeof metrics / sizeof *metrics; i++) {
     struct neap_attr attr = {metrics[i].kind, metrics[i].name, .doc = metrics[i].doc};

@@ -3,7 +3,9 @@
 #ifndef NEAP_CHANNEL_PRIVATE_H
 #define NEAP_CHANNEL_PRIVATE_H
 
+#include "base/text.h"
 #include "channel/channel.h"
+#include "schema/protocols.h"
 
 /* ---- names.c ---- */
 
@@ -25,6 +27,54 @@ int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_
  * none. */
 uint64_t neap_requests_param(
   const struct neap_channel *channel, const char *guarantee, const char *name, uint64_t fallback);
+
+/* ---- call.c ---- */
+
+/* Settles a result with the reply `m`, which is borrowed. */
+void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m);
+
+/* Fails the results of the members that stack->view has removed or reunited. */
+void neap_calls_on_view(struct neap_channel *channel);
+
+/* Fails the results whose requests a reset of the connection to `peer` may have discarded. */
+void neap_calls_on_reset(struct neap_channel *channel, const struct neap_peer *peer);
+
+/* Ends all calls, because the stack has closed. */
+void neap_calls_clear(struct neap_channel *channel);
+
+/* ---- serve.c ---- */
+
+/* Size of a buffer for the explanation of an error reply. */
+enum { NEAP_CALL_ERROR_SIZE = 1024 };
+
+/* Returns either header of a message for which neap_msg_is_call() is true. */
+struct neap_correlator_many_hdr neap_calls_header(const struct neap_msg *m);
+
+/* Adds the header of a request or a reply. With `excludes_self`, it tells this member to ignore the
+ * request. */
+void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, bool excludes_self);
+
+/* Appends untrusted text to a buffer of NEAP_CALL_ERROR_SIZE bytes. Replaces control characters,
+ * and whatever is not valid in both UTF-8 and Java's variant of it, with question marks. */
+void neap_calls_add_printable(struct neap_text *text, struct neap_slice bytes);
+
+/* Counts a dropped request or reply, and warns at a limited rate. `peer` may be NULL. */
+void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const char *what);
+
+/* Initializes the called member's part of channel->calls, which must be zeroed. */
+void neap_serve_init(struct neap_channel *channel);
+
+/* Arranges to retry the unsent replies. */
+void neap_serve_on_writable(struct neap_channel *channel);
+
+/* Discards the unsent replies to callers outside stack->view, and retries the others. */
+void neap_serve_on_view(struct neap_channel *channel);
+
+/* Tells `peer` that a reset of the connection to it may have discarded replies. */
+void neap_serve_on_reset(struct neap_channel *channel, struct neap_peer *peer);
+
+/* Discards all requests and replies, because the stack has closed. */
+void neap_serve_clear(struct neap_channel *channel);
 
 /* ---- flush.c ---- */
 

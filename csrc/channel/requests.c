@@ -39,13 +39,12 @@ static const char *total_order_refusal(const struct neap_send *send)
 {
   if (send->flags & NEAP_OOB) return "with total order, a multicast cannot be out of band";
   if (send->flags & NEAP_NO_RELIABILITY) return "with total order, a multicast must be reliable";
+  if (send->correlator) return NULL; /* Its header tells the sender to ignore a request. */
   return send->no_loopback ? "with total order, a multicast is also delivered to its sender" : NULL;
 }
 
 static inline const char *refusal(const struct neap_channel *channel, const struct neap_send *send)
 {
-  if (!send->null_body && neap_channel_is_rpc(send->body, send->len) && !send->is_rpc)
-    return "the body starts with \"\\0neap call \", which is reserved for remote calls";
   if (channel->is_total && !send->to && total_order_refusal(send)) return total_order_refusal(send);
   if (!send->rsvp) return NULL;
   if (send->flags & NEAP_NO_RELIABILITY) return "rsvp needs a reliable message";
@@ -63,7 +62,7 @@ static inline int validate_send(const struct neap_channel *channel, const struct
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
   /* The leave would not wait for this message. Remote calls are still answered. */
-  if (channel->leave_requested && !send->is_rpc) return NEAP_CLOSED;
+  if (channel->leave_requested && !send->correlator) return NEAP_CLOSED;
   if (send->len > stack->max_body) return NEAP_TOO_BIG;
   if (send->to && channel->has_membership && !neap_in_view(stack->view, send->to))
     return NEAP_NOT_A_MEMBER;
@@ -105,7 +104,9 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   m->charge = len;
   m->charge_count = 1;
   m->flags = (uint16_t)(send->flags | (send->rsvp ? NEAP_RSVP : 0u));
-  if (send->no_loopback) m->marks |= NEAP_NO_LOOPBACK;
+  bool excludes_self = send->no_loopback && !send->to && channel->is_total;
+  if (send->no_loopback && !excludes_self) m->marks |= NEAP_NO_LOOPBACK;
+  if (send->correlator) neap_calls_put_header(m, send, excludes_self);
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     m->request_id = neap_channel_new_request_id(channel);

@@ -105,7 +105,7 @@ static void check_headers(const struct neap_stack_spec *spec, struct report *rep
 {
   struct neap_registry *registry = malloc(sizeof *registry);
   NEAP_ASSERT(registry);
-  neap_registry_init(registry);
+  neap_registry_init_stack(registry);
   for (uint32_t i = 0; i < spec->count; i++) {
     char location[LOCATION_SIZE], reason[REASON_SIZE];
     uint8_t slots[NEAP_LAYER_HEADERS];

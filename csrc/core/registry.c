@@ -5,6 +5,7 @@
 #include "core/registry.h"
 
 #include "schema/items.h"
+#include "schema/protocols.h"
 #include "base/assert.h"
 
 #include <stdio.h>
@@ -195,6 +196,14 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
   return 0;
 }
 
+void neap_registry_init_stack(struct neap_registry *registry)
+{
+  static const struct neap_header call_headers[] = {NEAP_CORRELATOR_HEADERS, {0}};
+  char reason[1];
+  neap_registry_init(registry);
+  NEAP_ASSERT(!neap_registry_add(registry, call_headers, 0, NULL, reason, sizeof reason));
+}
+
 /* ---- Changes at run time ---- */
 
 /* Returns true if the slot can store and encode the header `def`. A class that is defined again at
@@ -261,7 +270,7 @@ uint64_t neap_registry_mask(const struct neap_registry *registry, const struct n
 void neap_registry_set_owners(struct neap_registry *registry, const uint64_t *masks, unsigned count)
 {
   registry->unowned_mask = 0;
-  for (unsigned s = 0; s < registry->count; s++) {
+  for (unsigned s = NEAP_SLOT_CALL_MANY + 1; s < registry->count; s++) {
     unsigned owner = 0;
     while (owner < count && !(masks[owner] >> s & 1)) owner++;
     if (owner == count) registry->unowned_mask |= (uint64_t)1 << s;

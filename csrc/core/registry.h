@@ -34,6 +34,10 @@ enum {
   NEAP_HDR_SLACK = 64,
 };
 
+/* The first slots of a stack hold the headers of calls (channel/call.h), which belong to the
+ * channel. They count as headers above every layer. NEAP_CALL_HEADERS is their mask. */
+enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_CALL_HEADERS = 3 };
+
 struct neap_slot {
   uint32_t at; /* Offset of the header struct from the start of struct neap_msg. */
   /* Number of entries in `variants`. These are headers with the same fields but different wire ids,
@@ -73,6 +77,9 @@ struct neap_registry {
 /* Initializes an empty registry. A registry owns no memory. */
 void neap_registry_init(struct neap_registry *registry);
 
+/* Initializes the registry of a stack, which starts with the headers of calls. */
+void neap_registry_init_stack(struct neap_registry *registry);
+
 /* Registers the headers of the layer at position `owner`. `defs` ends with a zeroed entry and must
  * outlive the registry. Consecutive definitions with the same fields share a slot. Stores the slot
  * numbers in `slots` unless it is NULL.
@@ -90,7 +97,8 @@ int neap_registry_extend(struct neap_registry *registry, const struct neap_heade
 /* Returns the bits of neap_msg.present for the registered headers `defs`, which may be NULL. */
 uint64_t neap_registry_mask(const struct neap_registry *registry, const struct neap_header *defs);
 
-/* Gives the slots in masks[i] to the layer at position i. All other slots lose their owner. */
+/* Gives the slots in masks[i] to the layer at position i. All other slots lose their owner,
+ * except those of calls. */
 void neap_registry_set_owners(
   struct neap_registry *registry, const uint64_t *masks, unsigned count);
 

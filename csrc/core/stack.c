@@ -147,7 +147,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   neap_random_seed(&stack->random, neap_random_next(&world->random));
   snprintf(stack->name, sizeof stack->name, "%s", spec->name ? spec->name : "");
   snprintf(stack->cluster, sizeof stack->cluster, "%s", cluster);
-  neap_registry_init(&stack->registry);
+  neap_registry_init_stack(&stack->registry);
   neap_peers_open(stack);
   create_layers(stack, spec);
   bool has_sync = neap_find_provider(stack->layers, stack->count, "sync") >= 0;

@@ -47,10 +47,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
   NEAP_HEADER_DEF("sequencer", NEAP_P_SEQUENCER, 61, neap_sequencer_hdr, "total order"),
   NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
-  NEAP_HEADER_DEF(
-    "correlator", NEAP_P_CORRELATOR, 67, neap_correlator_hdr, "RPC request or response"),
-  NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,
-    "RPC request with a list of excluded members"),
+  NEAP_CORRELATOR_HEADERS,
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
     "mode changes, purge notices, receive windows and checkpoints"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,

@@ -509,20 +509,27 @@ enum {
   FIELD(flag, flush_ack, "true if the message acknowledges a flush")
 NEAP_HEADER(neap_sequencer_hdr, NEAP_SEQUENCER_HDR)
 
-/* JGroups RequestCorrelator (RPC). */
+/* JGroups RequestCorrelator, which the channel uses for calls; see channel/call.h. */
 #define NEAP_CORRELATOR_HDR(FIELD, WHEN)                                                           \
   FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
   FIELD(clong, id, "request id; 0 if no response is expected")                                     \
-  FIELD(i16, correlator, "id of the correlator that handles the message")
+  FIELD(i16, correlator, "200 bytes, 1024 Lua service, 1025 inspection, 1026 lost replies")
 NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
 
 /* RPC request to several members. */
 #define NEAP_CORRELATOR_MANY_HDR(FIELD, WHEN)                                                      \
   FIELD(i8, type, "0 request, 1 response, 2 exception")                                            \
   FIELD(clong, id, "request id; 0 if no response is expected")                                     \
-  FIELD(i16, correlator, "id of the correlator that handles the message")                          \
+  FIELD(i16, correlator, "200 bytes, 1024 Lua service, 1025 inspection, 1026 lost replies")        \
   FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
+
+/* The entries of a header table for these two. */
+#define NEAP_CORRELATOR_HEADERS                                                                    \
+  NEAP_HEADER_DEF(                                                                                 \
+    "correlator", NEAP_P_CORRELATOR, 67, neap_correlator_hdr, "RPC request or response"),          \
+    NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,                 \
+      "RPC request with a list of excluded members")
 
 /* A reliable multicast under virtual synchrony. Receivers only test the numbers for equality, so
  * their low 32 bits suffice. */

@@ -38,7 +38,7 @@ struct neap_msg *neap_nested_decode(
 
 static uint64_t upper_headers(const struct neap_layer *layer)
 {
-  uint64_t mask = 0;
+  uint64_t mask = NEAP_CALL_HEADERS;
   for (unsigned i = 0; i < layer->position; i++) mask |= layer->stack->layers[i]->hdr_mask;
   return mask;
 }

@@ -6,6 +6,7 @@
 #include "base/assert.h"
 #include "schema/protocols.h"
 #include "core/msg.h"
+#include "wire/java.h"
 #include "wire/packet.h"
 #include "wire/payload.h"
 
@@ -234,6 +235,32 @@ static void skip_messages(struct neap_reader *r, int32_t count, unsigned depth)
   }
 }
 
+/* Skips the parameter types or the arguments of a method call. */
+static void skip_values(struct neap_reader *r, unsigned depth)
+{
+  struct neap_object unused;
+  for (uint8_t count = neap_read_u8(r); count && !r->fault; count--) {
+    if (neap_reader_remaining(r) && *r->at == NEAP_VALUE_JAVA) {
+      neap_read_u8(r);
+      neap_java_read(r, NULL);
+    } else {
+      read_value(r, NEAP_DIALECT_STREAM, &unused, depth);
+    }
+  }
+}
+
+/* A method is identified by a number, or by its name and the types of its parameters. */
+static void skip_method_call(struct neap_reader *r, unsigned depth)
+{
+  if (neap_read_u8(r)) {
+    neap_read_u16(r);
+  } else {
+    skip_field(r, NEAP_FIELD_str);
+    skip_values(r, depth);
+  }
+  skip_values(r, depth);
+}
+
 void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
 {
   if (depth > NEAP_NESTING_MAX) {
@@ -284,8 +311,10 @@ void neap_skip_content(struct neap_reader *r, uint16_t class, unsigned depth)
   case NEAP_CLASS_PRIMITIVE:
     read_value(r, NEAP_DIALECT_STREAM, &unused, depth);
     break;
-  /* The remaining classes need a Java runtime: method calls, auth tokens and the classes of
-   * applications. */
+  case NEAP_CLASS_METHOD_CALL:
+    skip_method_call(r, depth);
+    break;
+  /* The remaining classes need a Java runtime: auth tokens and the classes of applications. */
   default:
     neap_fault(r, NEAP_FAULT_JAVA);
   }

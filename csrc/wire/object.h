@@ -10,7 +10,7 @@
  *     7, 8  double            18      byte array
  *     9, 10 float             19      class, as a type byte
  *     50    object: presence flag, class id, content
- *     51    native Java serialization
+ *     51    native Java serialization; see java.h
  *
  * There are two dialects. In the buffer dialect, int and long have variable length and a byte array
  * extends to the end of the input. In the stream dialect, they have fixed width and a byte array
@@ -40,6 +40,7 @@ enum neap_object_class {
   NEAP_CLASS_SITE_UUID = 13,
   NEAP_CLASS_SITE_MASTER = 14,
   NEAP_CLASS_SEQNOS = 15,
+  NEAP_CLASS_METHOD_CALL = 18, /* A request of RpcDispatcher. */
   NEAP_CLASS_FLAGS_UUID = 19,
   NEAP_CLASS_SERIALIZABLE = 20, /* An i32 length and a value in the buffer dialect. */
   NEAP_CLASS_PRIMITIVE = 21,
@@ -62,6 +63,7 @@ enum neap_value_code {
   NEAP_VALUE_BYTES = 18,
   NEAP_VALUE_CLASS = 19,
   NEAP_VALUE_OBJECT = 50,
+  NEAP_VALUE_JAVA = 51,
 };
 
 enum neap_dialect { NEAP_DIALECT_BUFFER, NEAP_DIALECT_STREAM };

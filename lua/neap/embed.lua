@@ -196,11 +196,18 @@ function embed.on_event(id, event)
   world.channels[id]:on_event(ffi.cast("struct neap_event *", event))
 end
 
---- Passes an RPC request or reply to a channel.
+--- Serves a request that the C channel has accepted; see Rpc:run.
 ---@param id integer
 ---@param m lightuserdata struct neap_msg, borrowed
-function embed.on_rpc(id, m)
-  world.channels[id][PRIVATE].rpc:on_message(ffi.cast("struct neap_msg *", m))
+function embed.on_request(id, m, request_id, correlator)
+  world.channels[id][PRIVATE].rpc:run(ffi.cast("struct neap_msg *", m), request_id, correlator)
+end
+
+--- Passes the end of a call from the REPL, or a request for inspection, to a channel.
+---@param id integer
+---@param entry lightuserdata struct neap_delivery; the channel takes ownership of its contents
+function embed.on_call_entry(id, entry)
+  world.channels[id]:on_call_entry(ffi.cast("struct neap_delivery *", entry))
 end
 
 --- Delivers a sender's messages to a channel that was opened from the REPL.

@@ -5,7 +5,8 @@ local build = require "support.build"
 local namespace = require "support.namespace"
 local source = require "lint.source"
 
-local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush" }
+local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush",
+  "calls" }
 local HEADER = source.code "csrc/neap.h"
 local LIBNEAP = ("-L%s -lneap -Wl,-rpath,\"$PWD\"/%s"):format(build.lib, build.lib)
 if build.lib:find "^/" then LIBNEAP = ("-L%s -lneap -Wl,-rpath,%s"):format(build.lib, build.lib) end

@@ -17,7 +17,7 @@ CASE(names_every_error_code)
 {
   static const char *const names[] = {"ok", "timeout", "closed", "not joined", "not a member",
     "too big", "would block", "refused", "reset", "left", "split", "no answer", "address", "system",
-    "memory", "config", "unknown"};
+    "memory", "config", "error", "unknown"};
   for (int i = 0; i < (int)(sizeof names / sizeof *names); i++)
     SAME_TEXT(neap_strerror(-i), names[i]);
   SAME_TEXT(neap_strerror(NEAP_E_INVALID), "invalid");
@@ -97,7 +97,7 @@ CASE(rejects_other_null_arguments)
 CASE(rejects_reserved_fields_that_are_not_zero)
 {
   struct probe ann = {0};
-  struct neap_callbacks on = {.reserved[3] = &ann};
+  struct neap_callbacks on = {.reserved[0] = &ann};
   REJECTS_NULL(neap_new_with(&(struct neap_options){.reserved[7] = &ann}), "neap_new_with: 'res");
   REJECTS_NULL(neap_join(neap, group, "bare", NULL, &on, NULL), "neap_join: 'reserved'");
   REJECTS(neap_log_configure(neap, &(struct neap_log_options){.reserved = {&ann}}), "neap_log_");
@@ -145,7 +145,6 @@ CASE(explains_why_it_cannot_send)
   FAILS(neap_send(ann.member, NULL, "x", SIZE_MAX, 0), NEAP_E_TOO_BIG, "carries at most");
   FAILS(neap_send(ann.member, NULL, "x", (size_t)UINT32_MAX + 2, 0), NEAP_E_TOO_BIG, "4294967297");
   FAILS(send_text(&ann, "x", NEAP_SEND_RSVP | NEAP_SEND_UNRELIABLE), NEAP_E_REFUSED, "reliable");
-  FAILS(neap_send(ann.member, NULL, "\0neap call ?", 12, 0), NEAP_E_REFUSED, "is reserved");
   REJECTS(send_text(&ann, "x", 64), "unknown flags");
   REJECTS(SEND_WITH(.ack = NEAP_ACK_DELIVERY), "need NEAP_SEND_RSVP");
   REJECTS(SEND_WITH(.flags = NEAP_SEND_RSVP, .ack = 4), "invalid ack policy 4");

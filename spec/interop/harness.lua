@@ -137,7 +137,7 @@ end
 --- Returns the events of one kind, each with its `time`, optionally only those after `since`:
 --- "view" (`number`, `members`, `merged`, `parts`), "suspect" (`peer`; before verification),
 --- "failed" (`peer`; after verification), "warning" (`text`; for JGroups, what it logs as a warning
---- or error) and "log" (`text`).
+--- or error), "log" (`text`) and "request" (the handler of calls has started).
 function Member:events(kind, since)
   read_output(self)
   local events = {}

@@ -76,9 +76,9 @@ return {
   },
   ["csrc/channel/delivery.c"] = {
     { id = 721, specs = { "lua/channel/rpc_spec" },
-      doc = "Every body that is long enough matches a prefix.",
-      from = "m->len >= len && !memcmp(m->body, prefix, len)",
-      to = "m->len >= len" },
+      doc = "Every request overtakes its sender's messages, as one for inspection does.",
+      from = "if (hdr.correlator != NEAP_CORRELATOR_INSPECTION) return false;",
+      to = "" },
     { id = 4201, specs = { "lua/channel/ordered_spec" },
       doc = "Ordered delivery does not wait for a callback that has yielded.",
       from = "(channel->deliverable || channel->running_callbacks)",

@@ -275,11 +275,35 @@ describe("the packet codec", function()
     assert.equal("header", fault_of "\41\70\2\0\2\0\0\0\0\1\0\99\0\99")
     assert.equal("version", fault_of "\41\128\2\0\2\0\0\0\0\0")
     assert.is_nil(fault_of "\41\64\2\0\2\0\0\0\0\0") -- The micro version may differ.
-    -- Java-only payloads cannot be decoded. This one is a serialized method call.
-    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\0\18")
+    -- Java-only payloads cannot be decoded. This one has an unknown class id.
+    assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\4\0")
     -- This payload is an instance of a Java class that is identified by name.
     assert.equal("java", fault_of "\41\70\2\0\3\0\0\0\0\0\1\255\255\0\1x")
     assert.equal("value", fault_of "\41\70\2\0\2\0\0\0\0\2\0\70\0\62\0\70\0\62") -- repeated header
+  end)
+
+  it("finds the end of a method call whose arguments use Java's serialization", function()
+    local function packet(stream)
+      -- An object message with a call of method 5 that has two arguments; the second is null.
+      return "\41\70\2\0\3\0\0\0\0\0\1\0\18\1\0\5\2\51\172\237\0\5" .. stream .. "\0"
+    end
+    local function fault_of(stream) return dissect.packet(packet(stream), 0x2946).fault end
+    -- A class with an int, a reference and a writeObject method, without its superclass.
+    local class = "r\0\4Node" .. ("\0"):rep(8) .. "\3\0\2I\0\1nL\0\4nextt\0\6LNode;x"
+    local same_class, int = "q\0\126\0\0", "\0\0\0\7"
+    local function list(length)
+      return "s" .. class .. "p" .. int .. ("s" .. same_class .. int):rep(length - 1) .. "p"
+        .. ("w\2abx"):rep(length)
+    end
+    assert.is_nil(fault_of(list(3)))
+    assert.equal("length", fault_of(list(100000)))
+    assert.equal("value", fault_of("s" .. class .. same_class)) -- It is its own superclass.
+    assert.equal("length", fault_of("ur\0\2[J" .. ("\0"):rep(8) .. "\2\0\0xp\127\255\255\255"))
+    local wire, rng = Field.wire(), random.new(1)
+    for _ = 1, 2000 do
+      local bytes = rng:mutated(packet(list(3)))
+      codec.native().codec_check_bounds(wire, bytes, #bytes, -1)
+    end
   end)
 
   it("limits the nesting of messages to 8 levels", function()

@@ -154,7 +154,8 @@ void flush_set_installed(struct flush *f, struct neap_view *view)
   f->installed = view;
   f->streams = view ? calloc(view->count, sizeof *f->streams) : NULL;
   NEAP_ASSERT(f->streams || !view);
-  f->sent = f->unannounced_bytes = f->upper_headers = 0;
+  f->sent = f->unannounced_bytes = 0;
+  f->upper_headers = NEAP_CALL_HEADERS;
   for (unsigned i = 0; view && i < f->layer.position; i++)
     f->upper_headers |= f->layer.stack->layers[i]->hdr_mask;
 }

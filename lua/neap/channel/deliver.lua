@@ -22,7 +22,7 @@ local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
-local is_rpc = require("neap.channel.rpc").is_rpc
+local is_request = require("neap.channel.rpc").is_request
 local keys = require "neap.base.keys"
 local new_box = require("neap.runtime.message").box
 local new_table = require "table.new"
@@ -42,7 +42,7 @@ function Dispatcher.new(channel)
   local private = channel[PRIVATE]
   return setmetatable({
     channel = channel, private = private, world = private.world, handlers = private.handlers,
-    rpc = private.rpc, -- handles RPC requests and replies, which message callbacks never see
+    rpc = private.rpc, -- handles the requests of calls, which message callbacks never see
     -- One delivery coroutine per sender, indexed by peer.slot. max_slot is the highest index used.
     workers = {}, max_slot = -1,
     -- The number of message callbacks that have started and not yet returned.
@@ -172,11 +172,11 @@ local function end_delivery(self, worker, token, ok, text)
   return true
 end
 
--- Passes a request or reply to the RPC module instead of the application's message callback. When a
--- recorded simulation is being replayed, repeats the recorded calls instead.
-local function deliver_rpc(self, m)
-  local player = self.world.player
-  if player then player:on_delivery(self.private) else self.rpc:on_message(m) end
+-- Passes a request to the RPC module instead of the application's message callback. When a recorded
+-- simulation is being replayed, repeats the recorded calls of the service.
+local function deliver_request(self, m)
+  self.rpc:on_request(m)
+  if self.world.player then self.world.player:on_delivery(self.private) end
 end
 
 -- Delivers the sender's next message. Returns false if there is none.
@@ -184,8 +184,8 @@ local function deliver_one(self, worker, handler)
   local m = take(worker.in_flight, worker.slot)
   if m == nil then return false end
   local token = begin_delivery(self, worker, 1)
-  if is_rpc(m) then
-    deliver_rpc(self, m)
+  if is_request(m) then
+    deliver_request(self, m)
     return end_delivery(self, worker, token, true)
   end
   if self.world.observers.on_deliver then self.world:notify("on_deliver", self.channel, m) end
@@ -198,36 +198,36 @@ end
 -- Delivers a batch of the sender's messages; returns false if there are none. The handler may
 -- modify `list`, so `boxes` keeps a second list of the message objects to invalidate afterwards.
 local function deliver_batch(self, worker, handler)
-  local boxes, count, rpc = worker.boxes, 0, nil
+  local boxes, count, request = worker.boxes, 0, nil
   while count < BATCH_MAX do
     local m = take(worker.in_flight, worker.slot)
     if m == nil then break end
-    if is_rpc(m) then
-      rpc = m -- An RPC message ends the batch and is handled after it, to preserve the order.
+    if is_request(m) then
+      request = m -- A request ends the batch and is handled after it, to preserve the order.
       break
     end
     if self.world.observers.on_deliver then self.world:notify("on_deliver", self.channel, m) end
     count = count + 1
     boxes[count] = new_box(m, 0)
   end
-  if count == 0 and not rpc then return false end
-  local token = begin_delivery(self, worker, rpc and count + 1 or count)
+  if count == 0 and not request then return false end
+  local token = begin_delivery(self, worker, request and count + 1 or count)
   if count == 0 then
-    deliver_rpc(self, rpc)
+    deliver_request(self, request)
     return end_delivery(self, worker, token, true)
   end
   local list = new_table(count, 0)
   for index = 1, count do list[index] = boxes[index] end
   local ok, text = xpcall(handler, traceback, list)
   for index = 1, count do boxes[index].m = nil end
-  if rpc and not worker.retired then deliver_rpc(self, rpc) end
+  if request and not worker.retired then deliver_request(self, request) end
   return end_delivery(self, worker, token, ok, text)
 end
 
--- Tests whether the sender's next message is an RPC, which needs no message handler.
-local function next_is_rpc(self, slot)
+-- Tests whether the sender's next message is a request, which needs no message handler.
+local function next_is_request(self, slot)
   local m = C.neap_bind_inbox_peek(self.private.pointer, slot)
-  return m ~= nil and is_rpc(m)
+  return m ~= nil and is_request(m)
 end
 
 -- Delivers the sender's next message or batch. Returns false if there is nothing to deliver.
@@ -236,7 +236,7 @@ local function deliver_next(self, worker)
   if worker.retired then return false end
   if handlers.message then return deliver_one(self, worker, handlers.message) end
   if handlers.batch then return deliver_batch(self, worker, handlers.batch) end
-  return next_is_rpc(self, worker.slot) and deliver_one(self, worker)
+  return next_is_request(self, worker.slot) and deliver_one(self, worker)
 end
 
 -- The main loop of the coroutine that delivers one sender's messages.
@@ -267,29 +267,20 @@ end
 
 local function worker_of(self, slot) return self.workers[slot] or new_worker(self, slot) end
 
--- Tests whether the sender has a message that a handler could take now.
-local function has_deliverable(self, slot)
-  return (self.handlers.message or self.handlers.batch)
-    and C.neap_bind_inbox_peek(self.private.pointer, slot) ~= nil
-end
-
 --- Starts delivering a sender's messages, unless a callback for that sender is still running.
 ---@param slot integer the sender's index in the peer table
 function Dispatcher:on_messages(slot)
   if self.private.closed then return end
   if self.order_waiters[1] then wake_order_waiters(self) end
-  if self.handlers.message or self.handlers.batch or next_is_rpc(self, slot) then
+  if self.handlers.message or self.handlers.batch or next_is_request(self, slot) then
     local worker = worker_of(self, slot)
     if not worker.busy then
       worker.busy = true
       self.busy = self.busy + 1
       self.world:resume(worker.co)
       if worker.busy then update_running(self) end
-      -- If only the time slice has stopped the worker, replies need not overtake messages.
-      if not worker.busy and not worker.retired and has_deliverable(self, slot) then return end
     end
   end
-  self.rpc:expedite(slot)
 end
 
 --- Delivers the messages that were held back, for example because there was no handler.

@@ -301,8 +301,6 @@ end
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
 ---
---- A body that starts with `"\0neap call "` is refused, because that prefix marks remote calls.
----
 ---     ann:send("hello", { to = "bob", rsvp = true, timeout = "2s" })
 ---@api channel:send
 ---@param body string|number|nil a number is sent as text
@@ -362,24 +360,32 @@ function methods:flush_group(options)
   return flush.run(private_of(self, "flush_group"), options)
 end
 
---- Calls a service at one member or at all members, and yields until they have replied.
+--- Calls a service at one member, at chosen members or at all, and yields until they have replied.
 --- Arguments and results may be nil, booleans, numbers, strings, durations, sizes and tables of
---- these, up to 1 MB. A request is delivered in order with the caller's other messages. Replies
+--- these, up to 1 MB. Without a service name they are strings of bytes or nil, and the members may
+--- also be C programs or JGroups members with a MessageDispatcher.
+---
+--- A request to all members is delivered in order with the caller's multicasts, and any other with
+--- its unicasts. So is a named request to a group with JGroups members, which are left out. Replies
 --- overtake messages that wait behind a callback, so a message callback may make calls too.
+--- A member that has not answered when the call returns may or may not run the service.
 ---
 ---     local price = ann:call("bob", "price", "tea", { timeout = "2s" })
+---     local results = ann:call({ "bob", "cho" }, "price", "tea", { mode = "first" })
 ---@api channel:call
----@param to string|nil member name or address; nil calls all members
----@param name string service name, as given to channel:serve
+---@param to string|string[]|nil member name or address, a list of these, or nil for all members
+---@param name string|nil service name, as given to channel:serve
 ---@param args? any
 ---@param options? neap.CallOptions
----@return any result The result of the service, or nil on failure. If `to` is nil, a list of
----  `{ member, value }` or `{ member, code, detail }` that can also be indexed by member name.
----@return string? code "timeout", "left", "closed", "split" (the target was in another
----  partition; the service may have run), "reset" (the connection was reset; the service may have
----  run), "refused" (no such service), "error" (the service raised an error),
----  "would block" (1024 calls are pending here, or 256 at the target), "too big", or another code
----  of channel:send
+---@return any result For one member, the result of the service, or nil on failure. Otherwise a list
+---  with `{ member, value }` or `{ member, code, detail }` for each member, or nil if the call
+---  could not start. The list can be indexed by member name; its `first` is the earliest answer.
+---@return string? code Why a member has not answered: "error" (the service raised an error or a
+---  Java exception), "refused" (no such service), "left" (it left or crashed), "timeout",
+---  "no answer" (the mode did not wait for it), "not a member", "closed", "split" (it was in
+---  another partition), "reset" (the connection was reset), "too big", "would block" (1024 calls
+---  are pending here, or 256 at the member), or "not joined". With a list, it is set if too few
+---  members have answered for the mode, and `detail` names those that have failed.
 ---@return string? detail
 function methods:call(to, name, args, options)
   return private_of(self, "call").rpc:call(to, name, args, options)
@@ -387,8 +393,10 @@ end
 
 --- Registers a service that members can invoke with channel:call.
 --- Each request runs in its own coroutine. If the function yields, the next request can start.
+--- The service without a name gets and returns a string of bytes or nil. It answers neap_call in C
+--- and the MessageDispatcher of JGroups, which receives an error as a RuntimeException.
 ---@api channel:serve
----@param name string service name, 1 to 64 bytes
+---@param name string|nil service name, 1 to 64 bytes
 ---@param f function|nil called as `f(args, from)` and returns the result; nil removes the service
 function methods:serve(name, f)
   return private_of(self, "serve").rpc:serve(name, f)
@@ -548,7 +556,7 @@ end
 -- returns true if it takes ownership of the event.
 local on_event = {}
 
--- Sends and calls learn of a deferred view at once, because the callback that delays it may be
+-- Sends learn of a deferred view at once, because the callback that delays it may be
 -- waiting for a member that has left.
 function on_event.delivery_deferred(channel, payload, event)
   if payload.view == nil then return end
@@ -562,7 +570,6 @@ function on_event.delivery_deferred(channel, payload, event)
     wake_all(private.joiners, true)
   end
   private.sender:view_changed()
-  private.rpc:view_changed(payload.view)
   return true
 end
 
@@ -574,7 +581,6 @@ function on_event.view(channel, payload, event)
   private.delivered_view = view
   wake_all(private.joiners, true)
   private.sender:view_changed()
-  if not deferred then private.rpc:view_changed(payload.view) end
   private.world:notify("on_view", channel, view)
   private.dispatcher:on_event("view", view)
   return not deferred
@@ -670,10 +676,6 @@ function on_event.writable(channel, payload)
   channel[PRIVATE].sender:on_writable(payload.peer)
 end
 
-function on_event.connection_reset(channel, payload)
-  if payload.peer ~= nil then channel[PRIVATE].rpc:on_reset(message.address(payload.peer)) end
-end
-
 for _, name in ipairs(State.EVENTS) do
   on_event[name] = function(channel, payload) channel[PRIVATE].state:on_event(name, payload) end
 end
@@ -703,6 +705,16 @@ end
 ---@param slot integer the sender's index in the peer table
 function Channel:on_messages(slot)
   self[PRIVATE].dispatcher:on_messages(slot)
+end
+
+--- Handles an entry of the delivery queue that has `call` or `inspection`, and frees that.
+---@package
+---@param entry ffi.cdata* struct neap_delivery
+function Channel:on_call_entry(entry)
+  local rpc, m = self[PRIVATE].rpc, entry.inspection
+  if m == nil then return rpc:on_call_done(entry.call) end
+  rpc:on_request(m)
+  C.neap_bind_msg_free(m)
 end
 
 --- Passes an event from the top of the protocol stack to its handler in `on_event`. Frees the event

@@ -1,19 +1,13 @@
--- Remote procedure calls between members: the implementation of channel:call and channel:serve.
+-- The implementation of channel:call and channel:serve, on top of the calls of the C channel
+-- (csrc/channel/call.h), which keeps track of requests and replies.
 --
--- Requests and replies are ordinary application messages whose body starts with PREFIX. Message
--- callbacks never see them. The fields after the type character are encoded by base/serialize.lua:
+-- A call without a service name carries the application's bytes. The payloads of a named call
+-- consist of values that are encoded by base/serialize.lua:
 --
---     PREFIX ? id name args           request
---     PREFIX @ id name args           inspection request (debug/remote.lua), with a negative id
---     PREFIX ! id true value          reply
---     PREFIX ! id false code detail   error reply
+--     request   name, args
+--     reply     result
 --
--- A request starts in order with its sender's other messages, in a coroutine of its own. Replies
--- and inspection requests overtake messages that wait behind a suspended callback. A callback can
--- thus call the sender of its message, and a member that is stuck can still be inspected.
---
--- Invariant: for each target, a call ends with a reply, the target's departure, a connection reset
--- or a timeout.
+-- Each request runs in a coroutine of its own.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -29,23 +23,20 @@ local suggest = require "neap.base.suggest"
 local Rpc = {}
 Rpc.__index = Rpc
 
-local PREFIX = ffi.string(C.neap_bind_rpc_prefix(), C.NEAP_RPC_PREFIX_LEN)
-local HEADER_SIZE = #PREFIX + 1
 local NAME_MAX = 64
-local PENDING_MAX = 1024 -- Limit on outgoing calls in progress; more fail with "would block".
-local SERVING_MAX = 256
-local TIMEOUT = "5s"
-local OPTIONS = { timeout = "any", loopback = "any" }
--- The RPC service through which other members inspect this one; see debug/remote.lua.
+local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
+local OPTIONS = { timeout = "any", loopback = "any", mode = "string" }
+local BYTES, PENDING = C.NEAP_CORRELATOR_BYTES, C.NEAP_CALL_PENDING
+-- The service through which other members inspect this one; see debug/remote.lua.
 local INSPECT = "neap.look"
--- Minimum time (ns) between routine searches of a sender's undelivered messages for debugging
--- requests (debug/remote.lua). Those requests may skip the queue, but searching for them is costly.
-local SCAN_INTERVAL = 100e6
 
 Rpc.INSPECT_SERVICE = INSPECT
 
 --- Options of channel:call.
 ---@class neap.CallOptions: NeapStrict
+---@field mode? "all"|"first"|"majority" When a call to several members returns: once each has
+---  answered or failed (the default), at the first answer, or once more than half of them have
+---  answered. Errors do not count as answers. The call also returns if it can no longer get enough.
 ---@field timeout? neap.DurationLike Time to wait for replies (default "5s"); 0 waits indefinitely.
 ---@field loopback? boolean If false, a call to all members omits the caller.
 
@@ -55,201 +46,213 @@ Rpc.INSPECT_SERVICE = INSPECT
 function Rpc.new(channel)
   return setmetatable({
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
-    served = {}, names = {}, serving = 0, scanned = {},
-    pending = {}, count = 0, last_id = 0, -- outgoing calls by id, their count, the last id used
-    -- For each caller's address, a ring buffer with the ids of recently answered requests. After a
-    -- connection reset, the caller is told that those replies may have been lost.
-    replied = {},
-    -- Replies to callers that were not in the view, oldest first. A member that joins or merges can
-    -- install the new view, and call, before this member has installed it.
-    early_replies = {},
-    -- Ids of the multicast requests that this member receives only because of total order.
-    not_for_self = {},
-    malformed = 0, -- requests and replies that could not be decoded
+    served = {}, -- functions by name; false if the application has removed one
+    serve_bytes = nil, -- the function for calls without a name
+    names = nil, -- see Rpc:start
+    waiting = {}, -- `{ call, waiter, is_named }` by the id of a pending call
   }, Rpc)
 end
 
--- ---- Client -------------------------------------------------------------------------------------
-
--- Metatable that lets a list of results be indexed by member name.
-local Results = {}
-
--- The results of members whose name means a newer incarnation.
-local superseded = setmetatable({}, { __mode = "k" })
-
-function Results.__index(results, name)
-  for _, result in ipairs(results) do
-    if result.member == name and not superseded[result] then return result end
-  end
-end
-
-local function finish(self, call)
-  if not self.pending[call.id] then return end
-  self.pending[call.id] = nil
-  self.count = self.count - 1
-  call.waiter.wake(true)
-end
-
--- Stores one member's reply or error in an RPC call. The call ends when all called members have
--- one.
-local function resolve(self, call, result, fields)
-  if not result or result.done then return end
-  result.done = true
-  call.outstanding = call.outstanding - 1
-  result.value, result.code, result.detail = fields.value, fields.code, fields.detail
-  if call.outstanding == 0 then finish(self, call) end
-end
-
--- Fails the call for all targets that have not replied.
-local function fail_call(self, call, code, detail)
-  for _, result in ipairs(call.results) do
-    resolve(self, call, result, { code = code, detail = detail })
-  end
-end
-
--- Creates an empty result record for each member that a call goes to. Returns the records as a list
--- and as a table by address, or nil, code, detail.
-local function targets(self, to, loopback)
-  local results, by_address = {}, {}
-  local function add(name, address)
-    local result = { member = name }
-    results[#results + 1], by_address[address] = result, result
-  end
-  if to ~= nil then
-    local peer, code, detail = self.private.sender:peer(to)
-    if not peer then return nil, code, detail end
-    add(message.name(peer), message.address(peer))
-    return results, by_address
-  end
-  local view = self.private.view
-  if self.private.closed then return nil, "closed" elseif not view then return nil, "not joined" end
-  for index, name in ipairs(view.members) do
-    if loopback ~= false or view.addresses[index] ~= self.channel.address then
-      local address, newest = view.addresses[index], self.private.sender:peer(name)
-      add(name, address)
-      superseded[by_address[address]] = newest ~= self.private.by_address[address] or nil
-    end
-  end
-  return results, by_address
-end
-
-local function check(name, options)
-  if type(name) ~= "string" or #name == 0 or #name > NAME_MAX then
-    errors.raise("RPC service name must be a string of 1 to %d bytes, got %s", NAME_MAX,
+local function check_name(name)
+  if name ~= nil and (type(name) ~= "string" or #name == 0 or #name > NAME_MAX) then
+    errors.raise("RPC service name must be a string of 1 to %d bytes or nil, got %s", NAME_MAX,
       type(name) == "string" and #name .. " bytes" or type(name))
   end
-  Options.check("call", options, OPTIONS)
 end
 
-local function flags_of(id) return id < 0 and C.NEAP_INSPECTION or 0 end
+-- ---- Results ------------------------------------------------------------------------------------
 
--- Sends from a separate coroutine, so that the call can time out while the send is blocked.
-local function send_request(self, call, to, text, loopback)
-  self.world:spawn(function()
-    if not self.pending[call.id] then return end
-    if loopback == false and not to and self.private.pointer.is_total then
-      self.not_for_self[call.id], loopback = true, nil
+-- Converts a struct neap_call_result. If it is still pending, it gets `code` and `detail`.
+local function read_result(result, is_named, code, detail)
+  local member = ffi.string(result.name)
+  if result.code == PENDING then return { member = member, code = code, detail = detail } end
+  local data = result.data ~= nil and ffi.string(result.data, result.len) or nil
+  if result.code < 0 then
+    return { member = member, code = errors.code_name(result.code), detail = data }
+  end
+  if not is_named then return { member = member, value = data } end
+  local value, at = serialize.read(data or "", 1)
+  if at then return { member = member, value = value } end
+  return { member = member, code = "error", detail = "malformed reply" }
+end
+
+-- Passes the outcome of a call to the coroutine that waits for it.
+local function wake(waiting, code, detail)
+  local call, results, by_name = waiting.call, {}, {}
+  for index = 0, call.count - 1 do
+    local result = read_result(call.results[index], waiting.is_named, code, detail)
+    results[index + 1] = result
+    if not call.results[index].is_superseded then by_name[result.member] = result end
+  end
+  by_name.first = by_name.first or call.answered > 0 and results[call.first + 1] or nil
+  if call.code == 0 then
+    code, detail = nil, nil
+  elseif call.code ~= PENDING then
+    code, detail = errors.code_name(call.code), ffi.string(call.detail)
+  end
+  waiting.waiter.wake(setmetatable(results, { __index = by_name }), code, detail)
+end
+
+--- Handles the end of a call.
+---@param call ffi.cdata* struct neap_call; this function takes ownership
+function Rpc:on_call_done(call)
+  local id = tonumber(call.id)
+  if self.waiting[id] then wake(self.waiting[id]) end
+  self.waiting[id] = nil
+  C.neap_call_free(call)
+end
+
+--- Fails all pending calls, because the stack has closed, failed or restarted.
+---@param code string
+---@param detail? string
+function Rpc:fail_pending(code, detail)
+  for _, id in ipairs(keys.sorted(self.waiting)) do wake(self.waiting[id], code, detail) end
+  self.waiting = {}
+end
+
+-- ---- Calling ------------------------------------------------------------------------------------
+
+--- Starts a call in the C channel, without sending its request. A replay calls this too.
+---@param args table the fields of struct neap_call_args, with `to` as a list of strings
+---@return ffi.cdata*|nil call struct neap_call, borrowed
+---@return string? code
+---@return string? detail
+function Rpc:start(args)
+  local private, to = self.private, args.to
+  if private.closed or private.layer_error then return nil, "closed", private.layer_error end
+  if not private.view then return nil, "not joined" end
+  self.world:input { "call", private.label, args }
+  local names = to and ffi.new("const char *[?]", #to + 1)
+  for index = 1, to and #to or 0 do names[index - 1] = assert(to[index]) end
+  self.names = names -- The struct does not keep the array from being collected.
+  local call = ffi.new "struct neap_call *[1]"
+  self.world:now() -- Updates the clock from which the timeout counts.
+  local code = C.neap_channel_call(private.pointer, ffi.new("struct neap_call_args", {
+    to = names, to_count = to and #to, no_loopback = args.no_loopback, mode = args.mode,
+    correlator = args.correlator, len = args.len, timeout = args.timeout }), call)
+  if code == 0 then return call[0] end
+  local detail = code == C.NEAP_WOULD_BLOCK and "too many calls are pending"
+    or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
+    or code == C.NEAP_TOO_BIG and private.sender:describe_too_big(args.len) or nil
+  return nil, errors.code_name(code), detail
+end
+
+local function is_list(to) return type(to) == "table" and not to.stack end
+
+-- Returns the destinations of a call as a list of strings, or nil for all members.
+local function list_targets(to)
+  if to == nil then return nil end
+  local names = {}
+  for index, member in ipairs(is_list(to) and to or { to }) do
+    names[index] = type(member) == "table" and member.stack and member.address or member
+    if type(names[index]) ~= "string" then
+      errors.raise("call: expected a member name or address, got %s", type(member))
     end
-    local ok, code, detail = self.private.sender:send(text, { to = to, loopback = loopback,
-      oob = call.inspects }, flags_of(call.id))
-    if not ok then self.not_for_self[call.id] = nil end
-    call.sent_to = to
-    if not ok then fail_call(self, call, code, detail) end
-  end)
+  end
+  if is_list(to) and not names[1] and next(to) then
+    errors.raise("call: expected a list of members, got a table with other keys")
+  end
+  return names
 end
 
 -- Returns an explanation if the caller is an ordered callback that must not wait for this call.
-local function deadlock_reason(self, to, by_address, limit)
+local function deadlock_reason(self, args)
   local dispatcher = self.private.dispatcher
-  if to == nil then return dispatcher:wait_refusal "a call to all members" end
-  if by_address[self.channel.address] then return dispatcher:wait_refusal "a call to itself" end
-  return limit == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout") or nil
-end
-
--- Returns an explanation if a target runs JGroups, whose application would receive the request.
-local function jgroups_reason(self, by_address)
-  for _, address in ipairs(keys.sorted(by_address)) do
-    local peer = self.private.sender:peer(address)
-    if peer and peer.generation == 0 then
-      return ("%s is a JGroups member and cannot be inspected"):format(by_address[address].member)
-    end
+  if not args.to then return dispatcher:wait_refusal "a call to all members" end
+  for _, name in ipairs(args.to) do
+    local peer = self.private.sender:peer(name)
+    if peer and peer.self then return dispatcher:wait_refusal "a call to itself" end
   end
+  return args.timeout == 0 and dispatcher:wait_refusal("a call without a time limit", "a timeout")
 end
 
-local function outcome(to, results)
-  for _, result in ipairs(results) do result.done = nil end
-  if to == nil then return setmetatable(results, Results) end
-  if not results[1].code then return results[1].value end
-  return nil, results[1].code, results[1].detail
+-- Returns the payload and the enum neap_correlator of a request.
+local function encode_request(name, args)
+  if name == nil then
+    if args == nil or type(args) == "string" then return args, BYTES end
+    errors.raise("call: without a service name, the request must be a string or nil, got %s",
+      type(args))
+  end
+  local text, problem = serialize.write(args, "args")
+  if not text then errors.raise("%s", problem) end
+  return serialize.write(name) .. text,
+    name == INSPECT and C.NEAP_CORRELATOR_INSPECTION or C.NEAP_CORRELATOR_NAMED
+end
+
+-- Sends the request of a call. Returns the sends that have had to be queued.
+local function send_request(self, call, body, args)
+  local queued = {}
+  local function send(peer)
+    local flags = 0
+    if args.correlator == C.NEAP_CORRELATOR_INSPECTION then
+      flags = C.NEAP_INSPECTION + (peer and C.NEAP_OOB or 0)
+    end
+    queued[#queued + 1] = self.private.sender:send_request { body = body, to = peer, flags = flags,
+      no_loopback = args.no_loopback and not peer or false, correlator = args.correlator,
+      call_id = tonumber(call.id) }
+  end
+  if call.code ~= PENDING then return queued end
+  if call.is_multicast then send(nil) end
+  for index = 0, call.is_multicast and -1 or call.count - 1 do
+    local result = call.results[index]
+    if result.code == PENDING then send(self.private.sender:peer(ffi.string(result.address))) end
+  end
+  return queued
 end
 
 --- Implements channel:call, which documents the parameters and results.
-function Rpc:call(to, name, args, options)
-  options = options or {}
-  check(name, options)
-  local limit = quantity.ns(options.timeout or TIMEOUT)
-  local text, problem = serialize.write(args, "args")
-  if not text then errors.raise("%s", problem) end
+function Rpc:call(to, name, request, options)
+  check_name(name)
+  options = Options.check("call", options, OPTIONS)
+  local mode = MODES[options.mode or "all"] or errors.raise(
+    "call: option 'mode' must be all, first or majority, got '%s'", options.mode)
+  local body, correlator = encode_request(name, request)
+  local args = { to = list_targets(to), mode = mode, correlator = correlator,
+    no_loopback = options.loopback == false, len = body and #body or 0,
+    timeout = tonumber(quantity.ns(options.timeout or C.NEAP_CALL_TIMEOUT_SECONDS .. "s")) }
   self.world:check_can_wait "call"
-  if self.count >= PENDING_MAX then
-    return nil, "would block", ("%d calls are already pending"):format(self.count)
-  end
-  local results, by_address, detail = targets(self, to, options.loopback)
-  if not results then return nil, by_address, detail end
-  local reason = deadlock_reason(self, to, by_address, limit)
-    or name == INSPECT and jgroups_reason(self, by_address)
+  local reason = deadlock_reason(self, args)
   if reason then return nil, "refused", reason end
-  if #results == 0 then return outcome(to, results) end
-  self.last_id, self.count = self.last_id + 1, self.count + 1
-  -- Remote inspection calls get negative ids, so that the server flags its reply as such too.
-  local call = { id = name == INSPECT and -self.last_id or self.last_id, results = results,
-    by_address = by_address, outstanding = #results, waiter = self.world:waiter(),
-    inspects = name == INSPECT and to ~= nil }
-  self.pending[call.id] = call
-  send_request(self, call, to and keys.sorted(by_address)[1], ("%s%s%s%s%s"):format(PREFIX,
-    call.inspects and "@" or "?", serialize.write(call.id), serialize.write(name), text),
-    options.loopback)
-  self.world:wait(call.waiter, limit > 0 and limit or nil)
-  fail_call(self, call, "timeout", "timed out after " .. tostring(options.timeout or TIMEOUT))
-  return outcome(to, results)
+  local call, code, detail = self:start(args)
+  if not call then return nil, code, detail end
+  local waiter = self.world:waiter()
+  self.waiting[tonumber(call.id)] = { call = call, waiter = waiter, is_named = name ~= nil }
+  local queued = send_request(self, call, body, args)
+  local results
+  results, code, detail = self.world:wait(waiter)
+  for _, entry in ipairs(queued) do self.private.sender:withdraw_request(entry) end
+  if to ~= nil and not is_list(to) then
+    if not results[1].code then return results[1].value end
+    return nil, results[1].code, results[1].detail
+  end
+  if code then return results, code, detail end
+  return results
 end
 
--- ---- Server -------------------------------------------------------------------------------------
+-- ---- Serving ------------------------------------------------------------------------------------
 
 --- Implements channel:serve, which documents the parameters.
 function Rpc:serve(name, f)
-  check(name, {})
+  check_name(name)
   if f ~= nil and type(f) ~= "function" then
     errors.raise("serve: expected a function or nil, got %s", type(f))
   end
-  if self.served[name] == nil and f then table.insert(self.names, name) end
-  self.served[name] = f or false
+  if name then self.served[name] = f or false else self.serve_bytes = f end
 end
 
--- Remembers the id of an answered request, so that Rpc:on_reset can tell the caller that the reply
--- may be lost. The last PENDING_MAX ids suffice, as no caller has more calls in progress.
-local function remember_reply(self, to, id)
-  if not self.private.by_address[to] then return end
-  local ring = self.replied[to] or { at = 0 }
-  self.replied[to] = ring
-  ring.at = ring.at % PENDING_MAX + 1
-  ring[ring.at] = id
-end
+--- Services that every channel offers unless the application replaces or removes them, by name.
+--- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
+Rpc.default_services = {}
 
-local function reply(self, to, id, text)
-  local body = ("%s!%s%s"):format(PREFIX, serialize.write(id), text)
-  local ok, code = self.private.sender:send(body, { to = to }, flags_of(id))
-  if ok then remember_reply(self, to, id) end
-  if code == "not a member" then
-    table.insert(self.early_replies, { to = to, id = id, text = text })
-    if #self.early_replies > SERVING_MAX then table.remove(self.early_replies, 1) end
-  end
-  return ok, code
-end
-
-local function reply_error(self, to, id, code, detail)
-  return reply(self, to, id,
-    ("%s%s%s"):format(serialize.write(false), serialize.write(code), serialize.write(detail)))
+--- Answers a request, as neap_channel_reply does. A replay calls this too.
+---@param id integer
+---@param code integer 0, or a negative error code
+---@param body? string the result, or the explanation of the error
+function Rpc:reply(id, code, body)
+  local private = self.private
+  if private.closed or private.layer_error then return end
+  self.world:input { "reply", private.label, id, code, body = body }
+  C.neap_channel_reply(private.pointer, id, code, body, body and #body or 0)
 end
 
 -- Returns the first line of an error. The traceback is of no use to a remote caller.
@@ -257,193 +260,63 @@ local function first_line(problem)
   return (errors.traceback(problem):match "^[^\n]*")
 end
 
---- Services that every channel offers unless the application replaces or removes them, by name.
---- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
-Rpc.default_services = {}
+-- This function and the next run a service, and return the code and the body of the reply.
+local function run_bytes(self, body, from)
+  if not self.serve_bytes then
+    return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
+  end
+  local ok, result = xpcall(self.serve_bytes, first_line, body, from)
+  if not ok then return C.NEAP_RAISED, errors.caught(result) end
+  if result == nil or type(result) == "string" then return 0, result end
+  return C.NEAP_RAISED, "the result must be a string or nil, got " .. type(result)
+end
 
--- Runs a service and replies. An error, or a result that cannot be sent, becomes an error reply.
-local function serve(self, to, from, id, name, args)
-  local f = self.served[name]
-  local default = Rpc.default_services[name]
+local function run_named(self, body, from)
+  local name, at = serialize.read(body or "", 1)
+  local args
+  if at then args, at = serialize.read(body, at) end
+  if not at or type(name) ~= "string" or #name > NAME_MAX then
+    return C.NEAP_RAISED, "malformed request"
+  end
+  local f, default = self.served[name], Rpc.default_services[name]
   if f == nil and default then f = function() return default(self.channel, args) end end
   if not f then
     local served = {}
-    for _, known in ipairs(self.names) do
+    for _, known in ipairs(keys.sorted(self.served)) do
       if self.served[known] then served[#served + 1] = known end
     end
-    return reply_error(self, to, id, "refused",
-      ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served)))
+    return C.NEAP_REFUSED,
+      ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served))
   end
   local ok, result = xpcall(f, first_line, args, from)
-  if not ok then return reply_error(self, to, id, "error", errors.caught(result):sub(1, 1000)) end
+  if not ok then return C.NEAP_RAISED, errors.caught(result) end
   local text, problem = serialize.write(result, "result")
-  if not text then return reply_error(self, to, id, "error", problem) end
-  local _, code = reply(self, to, id, serialize.write(true) .. text)
-  if code == "too big" then reply_error(self, to, id, code, "the result is too large to send") end
+  return text and 0 or C.NEAP_RAISED, text or problem
 end
 
-local function on_request(self, to, from, id, name, args)
-  if self.serving >= SERVING_MAX then
-    return reply_error(self, to, id, "would block", "too many requests are in progress")
-  end
-  self.serving = self.serving + 1
-  serve(self, to, from, id, name, args)
-  self.serving = self.serving - 1
-end
+local function answer(self, id, run, body, from) self:reply(id, run(self, body, from)) end
 
-local function on_reply(self, from, id, ok, text, at)
-  local call = self.pending[id]
-  local result = call and call.by_address[from]
-  if not result then return end -- The call has already ended.
-  local first, second
-  first, at = serialize.read(text, at)
-  if not at then
-    self.malformed = self.malformed + 1
-    return resolve(self, call, result, { code = "error", detail = "malformed reply" })
-  end
-  if ok then return resolve(self, call, result, { value = first }) end
-  second = serialize.read(text, at)
-  resolve(self, call, result, { code = tostring(first), detail = second })
-end
-
--- ---- Incoming messages --------------------------------------------------------------------------
-
---- Tests whether a message (struct neap_msg) is an RPC request or reply.
----@type fun(m: ffi.cdata*): boolean
-Rpc.is_rpc = C.neap_bind_is_rpc
-
-local function read(self, text, address, name)
-  local kind, second, third = text:sub(HEADER_SIZE, HEADER_SIZE), nil, nil
-  if kind == "@" then kind = "?" end
-  local id, at = serialize.read(text, HEADER_SIZE + 1)
-  if at then second, at = serialize.read(text, at) end
-  if at and kind == "!" then return on_reply(self, address, id, second, text, at) end
-  if at and self.not_for_self[id] and address == self.channel.address then
-    self.not_for_self[id] = nil
-    return
-  end
-  if at then third, at = serialize.read(text, at) end
-  if at and kind == "?" and type(id) == "number" and type(second) == "string" then
-    return self.world:start(on_request, self, address, name, id, second, third)
-  end
-  self.malformed = self.malformed + 1
-  if kind == "?" and type(id) == "number" then
-    reply_error(self, address, id, "error", "malformed request")
-  end
-end
-
---- Decodes an RPC message. A request starts its service in a new coroutine, and a reply is stored
---- in the pending call. A malformed message is counted in self.malformed.
+--- Starts the service for a request that the C channel has accepted.
 ---@param m ffi.cdata* struct neap_msg, borrowed
-function Rpc:on_message(m)
-  read(self, ffi.string(m.body, m.len), message.address(m.from), message.name(m.from))
+---@param id integer the result of neap_channel_accept
+---@param correlator integer enum neap_correlator
+function Rpc:run(m, id, correlator)
+  local len = ffi.new "uint32_t[1]"
+  local at = C.neap_bind_payload(m, len)
+  self.world:start(answer, self, id, correlator == BYTES and run_bytes or run_named,
+    at ~= nil and ffi.string(at, len[0]) or nil, message.name(m.from))
 end
 
--- Handles queued RPC messages ahead of the other undelivered messages from their sender. `slot` is
--- the sender's index in the peer table. `kind` is "!" for replies or "@" for inspection requests.
-local function expedite_all(self, slot, kind)
-  while not self.private.closed do
-    local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind,
-      HEADER_SIZE)
-    if m == nil then return end
-    if self.world.tracks_input then self.world:input { "pick", self.private.label, slot, kind } end
-    local text, from, name = ffi.string(m.body, m.len), message.address(m.from),
-      message.name(m.from)
-    C.neap_bind_msg_free(m)
-    read(self, text, from, name)
-  end
-end
+--- Tests whether a message (struct neap_msg) is a request, which message callbacks never see.
+---@type fun(m: ffi.cdata*): boolean
+Rpc.is_request = C.neap_bind_is_call
 
--- Decides whether to search a sender's undelivered messages for remote inspection requests. There
--- may be many, so search only if the newest one is such a request, or once per SCAN_INTERVAL.
-local function should_scan(self, slot)
-  local newest = C.neap_bind_inbox_newest(self.private.pointer, slot)
-  if newest == nil then return false end
-  if Rpc.is_rpc(newest) and newest.body[#PREFIX] == ("@"):byte() then return true end
-  local now = self.world:now()
-  if now - (self.scanned[slot] or now - SCAN_INTERVAL) < SCAN_INTERVAL then return false end
-  self.scanned[slot] = now
-  return true
-end
-
---- Takes RPC replies and remote inspection requests out of a sender's inbox and handles them now.
---- They would otherwise wait until the application has processed that sender's earlier messages.
----@param slot integer the sender's index in the peer table
-function Rpc:expedite(slot)
-  if self.count > 0 then expedite_all(self, slot, "!") end
-  if not self.private.closed and should_scan(self, slot) then expedite_all(self, slot, "@") end
-end
-
---- Removes and discards a queued RPC message while a recorded simulation is being replayed. The
---- original run handled that message at this point, ahead of its sender's other messages. The
---- replay only removes it, because a replay runs no application code.
----@param slot integer the sender's index in the peer table
----@param kind string "!" for a reply, "@" for an inspection request
-function Rpc:replay_expedite(slot, kind)
-  local m = C.neap_bind_inbox_take_matching(self.private.pointer, slot, PREFIX .. kind, HEADER_SIZE)
-  if m ~= nil then C.neap_bind_msg_free(m) end
-end
-
--- ---- Failures -----------------------------------------------------------------------------------
-
---- Handles a connection reset, in which any recent unicast to the member may have been lost.
---- Fails the calls to that member, and sends it an error for each request recently replied to. The
---- member ignores the error if the original reply did arrive.
----@param address string
-function Rpc:on_reset(address)
-  for _, id in ipairs(keys.sorted(self.pending)) do
-    local call = self.pending[id]
-    if call and call.sent_to == address then
-      fail_call(self, call, "reset", "the request may have been lost")
-    end
-  end
-  local ring = self.replied[address]
-  if not ring then return end
-  self.replied[address] = nil
-  self.world:spawn(function()
-    for _, id in ipairs(ring) do
-      reply_error(self, address, id, "reset", "the reply was lost")
-    end
-  end)
-end
-
---- Fails the calls to members that are no longer in the view, and to reunited members, which may
---- have skipped the request. Sends the replies that waited for this view.
----@param view ffi.cdata* struct neap_view, borrowed
-function Rpc:view_changed(view)
-  for _, early in ipairs(self.early_replies) do
-    if self.private.by_address[early.to] then
-      self.world:spawn(function() reply(self, early.to, early.id, early.text) end)
-    end
-  end
-  self.early_replies = {}
-  local reunited = {}
-  for index = 0, view.reunited_count - 1 do
-    reunited[message.address(view.reunited[index])] = true
-  end
-  for _, address in ipairs(keys.sorted(self.replied)) do
-    if not self.private.by_address[address] then self.replied[address] = nil end
-  end
-  for _, id in ipairs(keys.sorted(self.pending)) do
-    local call = self.pending[id]
-    for _, address in ipairs(keys.sorted(call.by_address)) do
-      if not self.private.by_address[address] then
-        resolve(self, call, call.by_address[address], { code = "left" })
-      elseif reunited[address] then
-        resolve(self, call, call.by_address[address], { code = "split" })
-      end
-    end
-  end
-end
-
---- Fails all pending calls, because the stack has closed, failed or restarted.
----@param code string
----@param detail? string
-function Rpc:fail_pending(code, detail)
-  self.not_for_self = {}
-  for _, id in ipairs(keys.sorted(self.pending)) do
-    fail_call(self, self.pending[id], code, detail)
-  end
+--- Serves a request. A replay runs no service, because the recording has the reply.
+---@param m ffi.cdata* struct neap_msg, borrowed
+function Rpc:on_request(m)
+  local correlator = ffi.new "int[1]"
+  local id = C.neap_channel_accept(self.private.pointer, m, correlator)
+  if id > 0 and not self.world.player then self:run(m, id, correlator[0]) end
 end
 
 return Rpc

@@ -142,7 +142,7 @@ end
 
 -- Returns a record of a send, or nil, code, detail. The record of an asynchronous send is reused by
 -- the next call, so it must be copied to be kept.
-function Sender:entry(body, options, rpc_flags)
+function Sender:entry(body, options)
   local callback = self.private.world.passive_callback
   if callback then errors.raise("send: not allowed in the '%s' callback of a layer", callback) end
   if self.is_sending and core.in_finalizer() then
@@ -150,9 +150,8 @@ function Sender:entry(body, options, rpc_flags)
   end
   self.is_sending = true
   local entry = options.rsvp and {} or self.shared_entry
-  entry.body, entry.to, entry.stream, entry.is_rpc = body, nil, "all", rpc_flags ~= nil
+  entry.body, entry.to, entry.stream = body, nil, "all"
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
-    + (rpc_flags or 0)
   entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
   -- A channel can be without a protocol stack, for example between attempts to rejoin.
@@ -244,7 +243,8 @@ local function record_send(self, entry, timeout)
   self.world:input {
     "send", self.private.label, body = entry.body, to = entry.to and message.address(entry.to),
     flags = entry.flags ~= 0 and entry.flags or nil, no_loopback = entry.no_loopback or nil,
-    rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush, is_rpc = entry.is_rpc or nil,
+    rsvp = entry.rsvp, ack_on = entry.ack_on, flush = entry.flush,
+    correlator = entry.correlator, call_id = entry.call_id,
     timeout = timeout ~= DEFAULT_TIMEOUT and tonumber(timeout) or nil,
   }
 end
@@ -252,7 +252,8 @@ end
 -- Returns `entry` as a struct neap_send, which is valid until the next call.
 local function to_c(self, entry)
   local send, body = self.scratch, entry.body
-  send.to, send.flags, send.is_rpc = entry.to, entry.flags, entry.is_rpc or false
+  send.to, send.flags, send.correlator = entry.to, entry.flags, entry.correlator or 0
+  if entry.correlator then send.call_id = entry.call_id end
   send.body, send.len, send.null_body = body, body and #body or 0, body == nil
   send.no_loopback = entry.no_loopback and not entry.flush or false
   send.rsvp = entry.rsvp or false
@@ -291,6 +292,12 @@ end
 
 local function describe_departure(name) return ("'%s' has left the view"):format(name) end
 
+--- Explains why a body of `len` bytes is too big.
+function Sender:describe_too_big(len)
+  return ("%d bytes; this stack carries at most %s"):format(len,
+    tostring(quantity.exact(self.private.pointer.stack.max_body)))
+end
+
 -- Converts `code`, the result of Sender:try, to Lua results. Returns true for an ordinary send, a
 -- handle that tracks the acks for a synchronous send, or nil, error code, detail on failure.
 function Sender:outcome(entry, code)
@@ -298,8 +305,7 @@ function Sender:outcome(entry, code)
     local name = errors.code_name(code)
     local detail
     if name == "too big" then
-      detail = ("%d bytes; this stack carries at most %s"):format(#entry.body,
-        tostring(quantity.exact(self.private.pointer.stack.max_body)))
+      detail = self:describe_too_big(#entry.body)
     elseif name == "not a member" then
       detail = describe_departure(message.name(entry.to))
     elseif name == "closed" then
@@ -510,14 +516,36 @@ local function send_synchronously(self, entry, options)
 end
 
 --- Implements channel:send, which documents the parameters and results.
----@param rpc_flags? integer further message flags. Only remote calls pass this argument, which
----  also allows the prefix that is reserved for them.
-function Sender:send(body, options, rpc_flags)
+function Sender:send(body, options)
   options = options and Options.check("send", options, SEND_OPTIONS) or NONE
-  local entry, code, detail = self:entry(text_of(body), options, rpc_flags)
+  local entry, code, detail = self:entry(text_of(body), options)
   if not entry then return nil, code, detail end
   if entry.rsvp then return send_synchronously(self, entry, options) end
   return self:push(entry, options.block ~= false)
+end
+
+--- Sends the request of a call, or queues it behind the blocked sends. Never yields. Failures need
+--- no report, because the view or the closing that causes them also ends the call.
+---@param entry table `body`, `to` (a peer or nil), `flags`, `no_loopback`, `correlator`, `call_id`
+---@return table|nil entry if it was queued; pass it to withdraw_request when the call has ended
+function Sender:send_request(entry)
+  entry.stream = entry.to and message.address(entry.to) or "all"
+  local code = has_entries(self.queues[entry.stream]) and WOULD_BLOCK or self:try(entry)
+  self.is_sending = false
+  if code ~= WOULD_BLOCK then return nil end
+  local queue = self:queue(entry.stream)
+  queue.name = entry.to and message.name(entry.to) or nil
+  enqueue_with_waiter(self, queue, entry)
+  return entry
+end
+
+--- Removes a request from its queue, if it is still there.
+function Sender:withdraw_request(entry)
+  if entry.waiter.done then return end
+  local queue = self.queues[entry.stream]
+  withdraw(self, queue, entry)
+  self:send_queued(queue) -- It may have been blocking later sends.
+  self:notify_writable(queue)
 end
 
 local function check_bodies(bodies)

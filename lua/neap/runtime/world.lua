@@ -541,8 +541,10 @@ function World:drain()
     local channel = self.channels[pointer.id]
     if self.next_item.event ~= nil then
       channel:on_event(self.next_item.event)
-    else
+    elseif self.next_item.inbox ~= nil then
       channel:on_messages(self.next_item.inbox.peer.slot)
+    else
+      channel:on_call_entry(self.next_item)
     end
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:play_due() end

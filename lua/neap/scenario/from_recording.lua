@@ -42,7 +42,7 @@ local function member(label) return (label:gsub("#%d+$", "")) end
 local steps = {}
 
 function steps.send(player, entry)
-  if entry.is_rpc then return nil end -- A scenario has no step for remote calls.
+  if entry.correlator then return nil end -- A scenario has no step for remote calls.
   if entry.flush then return { "flush_sent", member(entry[2]), { timeout = "1s" } } end
   local flags, options = entry.flags or 0, {}
   if entry.to then

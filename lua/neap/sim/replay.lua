@@ -192,7 +192,8 @@ function actions.send(self, entry)
   private.sender:try {
     body = entry.body, flags = entry.flags or 0, stream = entry.to or "all",
     to = peer_of(self, private, entry.to), no_loopback = entry.no_loopback, rsvp = entry.rsvp,
-    ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush, is_rpc = entry.is_rpc,
+    ack_on = entry.ack_on, timeout = entry.timeout, flush = entry.flush,
+    correlator = entry.correlator, call_id = entry.call_id,
   }
 end
 
@@ -255,11 +256,14 @@ function actions.drained(self, entry)
   C.neap_channel_drained(private.pointer, entry[3], entry[4])
 end
 
--- Removes an RPC message from a receive queue. At this point, the recorded run handled that message
--- ahead of its sender's earlier messages; see Rpc:expedite.
-function actions.pick(self, entry)
+function actions.call(self, entry)
   local _, private = channel_of(self, entry)
-  private.rpc:replay_expedite(entry[3], entry[4])
+  private.rpc:start(entry[3])
+end
+
+function actions.reply(self, entry)
+  local _, private = channel_of(self, entry)
+  private.rpc:reply(entry[3], entry[4], entry.body)
 end
 
 function actions.stop(self) self.world:stop() end

@@ -9,10 +9,13 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.logging.*;
 import java.util.stream.Collectors;
 import org.jgroups.*;
+import org.jgroups.blocks.*;
 import org.jgroups.stack.Protocol;
 import org.jgroups.stack.ProtocolStack;
 import org.jgroups.stack.ProtocolStack.Position;
 import org.jgroups.util.MessageBatch;
+import org.jgroups.util.Rsp;
+import org.jgroups.util.RspList;
 import org.jgroups.util.Util;
 
 public class InteropMember implements Receiver {
@@ -48,6 +51,7 @@ public class InteropMember implements Receiver {
   final Set<Integer> stopped = ConcurrentHashMap.newKeySet();
   int strayCount;
   volatile JChannel channel;
+  volatile MessageDispatcher dispatcher;
   volatile Map<String, String> provided = Map.of();
   volatile Map<String, Object> fetched;
 
@@ -185,6 +189,53 @@ public class InteropMember implements Receiver {
     fetched = table("size", size, "intact", isFilled(ByteBuffer.wrap(state, end + 1, size), 0));
   }
 
+  // ---- Calls ----
+
+  /** From now on, the dispatcher discards the messages that are not part of a call. */
+  Object serve(String behaviour) {
+    if (dispatcher == null) dispatcher = new MessageDispatcher(channel).setReceiver(this);
+    dispatcher.setRequestHandler(msg -> {
+      emit("event", "request");
+      if (behaviour.equals("fail"))
+        throw new IllegalStateException("no th\u00e9", new IOException("disk full"));
+      if (behaviour.equals("hang")) Thread.sleep(Long.MAX_VALUE);
+      return msg.getObject();
+    });
+    return true;
+  }
+
+  static Message request(Map<String, String> args, byte[] body) {
+    if (!args.containsKey("method"))
+      return args.containsKey("object") ? new ObjectMessage(null, body)
+          : new BytesMessage(null, body);
+    // What an RpcDispatcher sends. Most of these arguments need Java's own serialization.
+    Object[] values = {7, "tea", new TreeMap<>(Map.of("a", List.of(1.5, Level.INFO))),
+        new long[][] {{1, 2}}, ResponseMode.GET_ALL, java.time.Duration.ofDays(1), null};
+    Class<?>[] types = {int.class, String.class, Map.class, long[][].class, ResponseMode.class,
+        Object.class, Object.class};
+    return new ObjectMessage(null, new MethodCall("order", values, types));
+  }
+
+  Object call(Map<String, String> args) throws Exception {
+    byte[] body = new byte[number(args, "size", 100)];
+    fill(body, 0, 0);
+    Address to = member(args.get("to"));
+    String mode = "GET_" + args.getOrDefault("mode", "all").toUpperCase();
+    RequestOptions options = new RequestOptions(ResponseMode.valueOf(mode), 0, to != null);
+    if (args.containsKey("exclude")) options.exclusionList(member(args.get("exclude")));
+    RspList<Object> list =
+        dispatcher.castMessage(to == null ? null : List.of(to), request(args, body), options);
+    Map<String, Object> results = new TreeMap<>();
+    if (list != null) list.forEach((member, rsp) -> results.put("" + member, outcome(rsp, body)));
+    return results;
+  }
+
+  static String outcome(Rsp<Object> rsp, byte[] body) {
+    if (rsp.hasException()) return "error: " + rsp.getException();
+    if (!rsp.wasReceived()) return rsp.wasSuspected() ? "left" : "no answer";
+    return rsp.getValue() instanceof byte[] bytes && Arrays.equals(bytes, body) ? "echo" : "wrong";
+  }
+
   // ---- Commands ----
 
   static int number(Map<String, String> args, String key, int otherwise) {
@@ -251,6 +302,8 @@ public class InteropMember implements Receiver {
     switch (command) {
       case "connect": return connect(args);
       case "send": return send(args);
+      case "serve": return serve(args.get("behaviour"));
+      case "call": return call(args);
       case "stop": return stopped.add(number(args, "stream", 0));
       case "received": return received(number(args, "stream", 0));
       case "strays":

@@ -156,6 +156,28 @@ function commands.send(args)
   return { sent = sent, seconds = now() - started, longest = longest }
 end
 
+-- `behaviour` is "echo", "fail", "hang", or "none" for no handler.
+function commands.serve(args)
+  channel:serve(nil, args.behaviour ~= "none" and function(body)
+    emit { event = "request" }
+    if args.behaviour == "fail" then error("no thé \1", 0) end
+    if args.behaviour == "hang" then neap.sleep "1h" end
+    return body
+  end or nil)
+end
+
+-- Returns for each called member "echo", "wrong" or its error.
+function commands.call(args)
+  local body, outcomes = filler(0, args.size or 100), {}
+  local results = neap.assert(channel:call(args.to and { args.to }, args.service, body,
+    { mode = args.mode, timeout = 0 }))
+  for _, result in ipairs(results) do
+    outcomes[result.member] = result.code and table.concat({ result.code, result.detail }, ": ")
+      or result.value == body and "echo" or "wrong"
+  end
+  return outcomes
+end
+
 function commands.stop(args) stopped[args.stream] = true end
 
 function commands.received(args) return (streams[args.stream] or new_stream()).counts end

@@ -1,5 +1,6 @@
 -- Remote procedure calls with channel:call and channel:serve: results, errors, ordering and limits.
 
+local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local fails = require("support.expect").fails
 local group = require "support.group"
@@ -72,14 +73,15 @@ describe("channel:call", function()
   it("reports 'timeout' for a member when the timeout expires", function()
     sim:pause "bob"
     local started, ended = sim:now(), nil
-    local responses = in_sim(sim, function()
-      local result = m.ann:call(nil, "slow", "10ms", { timeout = "300ms" })
+    local responses, failure, detail = in_sim(sim, function()
+      local result, code, text = m.ann:call(nil, "slow", "10ms", { timeout = "300ms" })
       ended = sim:now()
-      return result
+      return result, code, text
     end)
+    assert.same({ "timeout", "no answer from bob (timeout)" }, { failure, detail })
     assert.equal("ann=ann bob=timeout cho=cho", summarize(responses))
     assert.equal(300e6, ended - started)
-    assert.equal("timed out after 300ms", responses.bob.detail)
+    assert.equal("bob did not answer within 300ms", responses.bob.detail)
     sim:resume "bob"
     local value, code = in_sim(sim, function()
       return m.ann:call("bob", "slow", "2s", { timeout = "1s" })
@@ -222,29 +224,82 @@ describe("channel:call", function()
     end)
   end)
 
-  it("counts malformed RPC messages and keeps serving", function()
-    for _, text in ipairs { "?", "!", "?d1;", "?d1;s4:name", "?nnn", "?d1;d2;n", "!d1;t",
-      "x", "?T1:tt" } do
-      m.ann[PRIVATE].sender:send("\0neap call " .. text, { to = "bob" }, 0)
-    end
-    sim:run "1s"
-    assert.equal(8, m.bob[PRIVATE].rpc.malformed)
-    assert.same({}, m.bodies.bob)
-    assert.equal("bob", in_sim(sim, function() return m.ann:call("bob", "name") end)[1])
+  it("returns at the first answer, which an error is not", function()
+    sim:pause "bob"
+    m.ann:serve("slow", function() error "no stock" end)
+    local started = sim:now()
+    local responses, code = in_sim(sim, function()
+      return m.ann:call(nil, "slow", "10ms", { mode = "first" })
+    end)
+    assert(sim:now() - started <= 100e6)
+    assert.is_nil(code)
+    assert.equal("ann=error bob=no answer cho=cho", summarize(responses))
+    assert.same({ member = "cho", value = "cho" }, responses.first)
   end)
 
-  it("reserves its prefix, even for a send that would be queued", function()
-    local function assert_refused(ok, code, detail)
-      assert.same({ nil, "refused" }, { ok, code })
-      assert.matches("reserved for remote calls", detail)
+  it("waits for a majority of the chosen members, or until it is impossible", function()
+    local function majority(to)
+      local responses, code, detail = in_sim(sim, function()
+        return m.ann:call(to, "slow", "10ms", { mode = "majority", timeout = 0 })
+      end)
+      return { summarize(responses), code, detail }
     end
-    assert_refused(m.ann:send "\0neap call ?")
-    assert_refused(m.ann:send_batch { "\0neap call ?" })
-    assert.is_true(m.ann:send "\0neap calls")
-    sim:spawn(function() while m.ann:send(("x"):rep(60000)) do end end)
-    sim.world:deliver_pending()
-    assert.equal(1, m.ann[PRIVATE].sender:count_queued())
-    assert_refused(m.ann:send "\0neap call ?")
+    sim:pause "bob"
+    assert.same({ "ann=ann bob=no answer cho=cho" }, majority(nil))
+    assert.same({ "ann=ann cho=cho zed=not a member" }, majority { "zed", m.cho, "ann", "cho" })
+    m.cho:serve("slow", nil)
+    assert.same({ "bob=no answer cho=refused", "refused", "no answer from cho (refused)" },
+      majority { "bob", "cho" })
+    assert.same({ "", "no answer", "there is no member to call" }, majority {})
+  end)
+
+  it("runs the service only at the chosen members", function()
+    local ran = {}
+    for _, name in ipairs(NAMES) do m[name]:serve("run", function() ran[name] = true end) end
+    in_sim(sim, function() return m.ann:call({ "cho", "ann" }, "run") end)
+    assert.same({ ann = true, cho = true }, ran)
+  end)
+
+  it("carries bytes if there is no service name", function()
+    local function call(body) return { in_sim(sim, function()
+      return m.ann:call("bob", nil, body)
+    end) } end
+    assert.same({ nil, "refused", "bob has no handler for requests" }, call "x")
+    m.bob:serve(nil, function(body, from) return body == "odd" and {} or body and from .. body end)
+    assert.same({ "ann\0\255" }, call "\0\255")
+    assert.same({ "ann" }, call "")
+    assert.same({}, call(nil))
+    assert.same({ nil, "error", "the result must be a string or nil, got table" }, call "odd")
+  end)
+
+  it("reserves no message body", function()
+    assert(m.ann:send "\0neap call ?")
+    sim:run "100ms"
+    assert.same({ "\0neap call ?" }, m.bodies.bob)
+  end)
+
+  it("survives malformed requests, and answers none that has no id", function()
+    local runs, warnings = 0, {}
+    m.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
+    m.bob:serve(nil, function() runs = runs + 1 end)
+    local function send(correlator, id, body)
+      m.ann[PRIVATE].sender:send_request { body = body, flags = 0, correlator = correlator,
+        call_id = id, to = m.ann[PRIVATE].sender:peer "bob" }
+    end
+    for _, text in ipairs { "", "d1;", "s4:name", "s9:", "nnn", "T1:tt" } do
+      send(C.NEAP_CORRELATOR_NAMED, 1000, text)
+    end
+    for _ = 1, 3 do send(77, 1000) end
+    sim:run "1s"
+    assert.same({ "dropped a call message that is not a known kind of request" }, warnings)
+    assert.equal(3, tonumber(m.bob[PRIVATE].pointer.calls.dropped))
+    local replies = m.bob[PRIVATE].sender:peer "ann"
+    assert.equal(6, tonumber(replies.unicasts_sent))
+    for _ = 1, 300 do send(C.NEAP_CORRELATOR_BYTES, 0) end
+    sim:run "1s"
+    assert.same({ 300, 6 }, { runs, tonumber(replies.unicasts_sent) })
+    assert.same({}, m.bodies.bob)
+    assert.equal("bob", in_sim(sim, function() return m.ann:call("bob", "name") end)[1])
   end)
 
   it("validates its arguments", function()
@@ -253,7 +308,55 @@ describe("channel:call", function()
     fails("name must be a string of 1 to 64 bytes", m.ann.serve, m.ann, "", print)
     fails("unknown option 'timout' (did you mean 'timeout'?)", m.ann.call, m.ann, "bob", "x", nil,
       { timout = "1s" })
+    fails("'mode' must be all, first or majority", m.ann.call, m.ann, nil, "x", 1, { mode = "any" })
+    fails("expected a member name or address, got number", m.ann.call, m.ann, { 1 }, "x")
+    fails("the request must be a string or nil", m.ann.call, m.ann, "bob", nil, {})
     fails("args.1: cannot serialize a function", m.ann.call, m.ann, "bob", "x", { print })
     fails("call", m.ann.call, m.ann, "bob", "name") -- Raises because it is not in a coroutine.
+  end)
+end)
+
+describe("calls on a shipped stack", function()
+  local function echo(body) return body end
+
+  for _, stack in ipairs { "lan", "tcp", "total" } do
+    it(("carry requests and replies of any size (%s)"):format(stack), function()
+      local g = group.new { stack = stack }
+      for _, name in ipairs(g.names) do g[name]:serve(nil, echo) end
+      local limit = g.ann.frag.effective_frag_size.number
+      for _, size in ipairs { tonumber(limit), tonumber(limit) + 1, 200000 } do
+        local body = ("x"):rep(size)
+        local results, code = g:call(function()
+          return g.ann:call(nil, nil, body, { loopback = false })
+        end)
+        assert.is_nil(code)
+        assert.equal(#g.names - 1, #results)
+        assert(results.bob.value == body)
+      end
+    end)
+  end
+
+  it("keep the replies that flow control holds back", function()
+    local g, lengths = group.new { stack = "lan" }, {}
+    g.bob:serve(nil, function() return ("x"):rep(2000000) end)
+    for index = 1, 8 do
+      g.sim:spawn(function() lengths[index] = #g.ann:call("bob", nil, nil, { timeout = 0 }) end)
+    end
+    local calls = g.bob[PRIVATE].pointer.calls
+    assert(g.sim:run_until(function() return calls.unsent_count > 0 end, "1s"))
+    assert(g.sim:run_until(function() return #lengths == 8 end, "10s"))
+    assert.equal(2000000, lengths[8])
+  end)
+
+  it("are not held up by a member whose window is full", function()
+    local g = group.new { stack = "lan" }
+    g.cho:serve(nil, echo)
+    g.sim:pause "bob"
+    while g.ann:send(("x"):rep(60000), { to = "bob" }) do end
+    local results = g:call(function()
+      return g.ann:call({ "bob", "cho" }, nil, ("x"):rep(60000), { mode = "first" })
+    end)
+    assert.same({ "cho", "no answer" }, { results.first.member, results.bob.code })
+    assert.equal(0, g.ann[PRIVATE].sender:count_queued())
   end)
 end)

@@ -307,6 +307,13 @@ local function skip_content(c, class, depth)
     read_value(c, "bytes")
   elseif class == C.NEAP_CLASS_PRIMITIVE then
     scalar.object(c, "stream", skip_content, depth)
+  elseif class == C.NEAP_CLASS_METHOD_CALL then
+    -- Unlike the C decoder, this stops at an argument in Java's native serialization.
+    local has_id = u8(c) ~= 0
+    read_value(c, has_id and "u16" or "str")
+    for _ = 1, has_id and 1 or 2 do -- The types of the parameters, and the arguments.
+      for _ = 1, u8(c) do scalar.object(c, "stream", skip_content, depth) end
+    end
   elseif scalar.addr_classes[class] then
     scalar.addr_class(c, class)
   else

@@ -1,0 +1,161 @@
+/* Calls of libneap: making them, and serving those with byte payloads. See channel/call.h. */
+
+#include "api/private.h"
+
+#include "real/real.h"
+#include "wire/object.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* ---- Calling ---- */
+
+static int public_id(const struct neap_call *call)
+{
+  return (int)((call->id - 1) % INT_MAX) + 1;
+}
+
+/* Sends the request of a new call. Returns false if all sends would block. */
+static bool send_request(struct neap_call *call, struct neap_send *send)
+{
+  struct neap_channel *channel = call->channel;
+  bool is_blocked[NEAP_MEMBERS_MAX] = {false}, has_sent = false;
+  if (call->is_multicast) return neap_channel_send(channel, send) == 0;
+  for (uint32_t i = 0; i < call->count; i++) {
+    if (call->results[i].code != NEAP_CALL_PENDING) continue;
+    send->to = neap_peer_find(channel->stack, &call->results[i].addr);
+    is_blocked[i] = neap_channel_send(channel, send) < 0;
+    has_sent |= !is_blocked[i];
+  }
+  for (uint32_t i = 0; has_sent && i < call->count; i++)
+    if (is_blocked[i]) neap_call_fail_member(call, i, NEAP_WOULD_BLOCK, "the request was not sent");
+  return has_sent;
+}
+
+/* Converts the options of neap_call(). Returns 0, or fails. */
+static int convert_options(const struct neap_call_options *options, struct neap_call_args *args)
+{
+  static const uint8_t modes[] = {[NEAP_WAIT_ALL] = NEAP_CALL_ALL,
+    [NEAP_WAIT_FIRST] = NEAP_CALL_FIRST,
+    [NEAP_WAIT_MAJORITY] = NEAP_CALL_MAJORITY};
+  int code = NEAP_API_CHECK_RESERVED(options, "neap_call");
+  if (code < 0) return code;
+  if ((unsigned)options->mode >= sizeof modes)
+    return neap_api_fail(NEAP_E_INVALID, "neap_call: invalid mode %d", (int)options->mode);
+  if (options->timeout_ms < NEAP_NO_TIMEOUT)
+    return neap_api_fail(NEAP_E_INVALID, "neap_call: invalid timeout %d", options->timeout_ms);
+  args->to = options->to;
+  while (args->to && args->to[args->to_count]) args->to_count++;
+  if (args->to_count > NEAP_MEMBERS_MAX)
+    return neap_api_fail(NEAP_E_INVALID, "neap_call: more than %d members", NEAP_MEMBERS_MAX);
+  args->mode = modes[options->mode];
+  args->no_loopback = options->no_loopback && !options->to;
+  if (options->timeout_ms)
+    args->timeout = options->timeout_ms > 0 ? NEAP_MS(options->timeout_ms) : 0;
+  return 0;
+}
+
+int neap_call(
+  struct neap_member *member, const void *body, size_t len, const struct neap_call_options *options)
+{
+  struct neap_call_args args = {.correlator = NEAP_CORRELATOR_BYTES,
+    .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
+    .timeout = NEAP_S(NEAP_CALL_TIMEOUT_SECONDS)};
+  struct neap_call *call;
+  int code = neap_api_check_member(member, __func__);
+  if (!code && options) code = convert_options(options, &args);
+  if (code < 0) return code;
+  if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_call: no body, but %zu bytes", len);
+  neap_real_update_time(member->neap->world);
+  code = neap_channel_call(member->channel, &args, &call);
+  if (code == NEAP_WOULD_BLOCK) {
+    member->was_blocked = true;
+    return neap_api_fail(code, "neap_call: would block: too many calls are pending");
+  }
+  if (code < 0) return neap_api_fail(code, "neap_call: %s", neap_strerror(code));
+  call->is_for_c_api = true;
+  struct neap_send send = {.body = body,
+    .len = args.len,
+    .null_body = !body,
+    .no_loopback = args.no_loopback,
+    .correlator = args.correlator,
+    .call_id = call->id};
+  if (call->code != NEAP_CALL_PENDING || send_request(call, &send)) return public_id(call);
+  neap_call_free(call);
+  member->was_blocked = true;
+  return neap_api_fail(NEAP_E_WOULD_BLOCK, "neap_call: would block");
+}
+
+void neap_api_report_call(struct neap_member *member, struct neap_call *call)
+{
+  struct neap_reply_info *replies = calloc(call->count + 1, sizeof *replies);
+  const struct neap_reply_info **list = calloc(call->count + 1, sizeof(void *));
+  NEAP_ASSERT(replies && list);
+  for (uint32_t i = 0; i < call->count; i++) {
+    const struct neap_call_result *result = &call->results[i];
+    list[i] = &replies[i];
+    replies[i] = (struct neap_reply_info){.from = result->name,
+      .from_address = result->address,
+      .code = result->code,
+      .detail = result->code && result->data ? result->data : "",
+      .body = result->code ? NULL : result->data,
+      .len = result->code ? 0 : result->len};
+  }
+  struct neap_call_info info = {.id = public_id(call),
+    .code = call->code,
+    .detail = call->detail ? call->detail : "",
+    .replies = list,
+    .count = call->count,
+    .first = call->answered ? &replies[call->first] : NULL};
+  member->neap->should_return = true;
+  if (member->on.call_done) member->on.call_done(member, &info, member->context);
+  free(list);
+  free(replies);
+  neap_call_free(call);
+}
+
+/* ---- Serving ---- */
+
+void neap_api_serve(
+  struct neap_member *member, struct neap_msg *m, const struct neap_message *message)
+{
+  struct neap *neap = member->neap;
+  int correlator, id = neap_channel_accept(member->channel, m, &correlator);
+  if (!id) return;
+  if (correlator == NEAP_CORRELATOR_BYTES && member->on.request) {
+    neap->should_return = true;
+    member->on.request(member, id, message, member->context);
+    return;
+  }
+  lua_pushinteger(neap->L, member->channel->id);
+  lua_pushlightuserdata(neap->L, m);
+  lua_pushinteger(neap->L, id);
+  lua_pushinteger(neap->L, correlator);
+  neap_api_call_or_log(neap, "on_request", 4);
+}
+
+static int reply(struct neap_member *member, int request_id, int code, const void *body, size_t len,
+  const char *function)
+{
+  code = neap_channel_reply(member->channel, request_id, code, body, len);
+  if (code == NEAP_CLOSED)
+    return neap_api_fail(code, "%s: request %d is not in progress", function, request_id);
+  return code < 0 ? neap_api_fail(code, "%s: %s", function, neap_strerror(code)) : 0;
+}
+
+int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (!body && len) return neap_api_fail(NEAP_E_INVALID, "neap_reply: no body, but %zu bytes", len);
+  return reply(member, request_id, 0, body, len, __func__);
+}
+
+int neap_reply_error(struct neap_member *member, int request_id, const char *text)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (!text) return neap_api_fail_null(__func__, "text");
+  return reply(member, request_id, NEAP_RAISED, text, strlen(text), __func__);
+}

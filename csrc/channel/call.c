@@ -1,0 +1,307 @@
+/* The caller's side of a call: the table of pending calls and their results. See call.h. */
+
+#include "base/quantity.h"
+#include "base/text.h"
+#include "channel/delivery.h"
+#include "channel/private.h"
+#include "schema/protocols.h"
+#include "wire/java.h"
+#include "wire/object.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+
+/* Limit on the calls in progress. A guess. */
+enum { MAX_PENDING = 1024 };
+
+/* ---- Results ---- */
+
+static void store_result(
+  struct neap_call *call, struct neap_call_result *result, int code, struct neap_slice data)
+{
+  result->code = code;
+  call->unsettled--;
+  if (!code && !call->answered++) call->first = (uint32_t)(result - call->results);
+  if (!data.at) return;
+  result->data = malloc((size_t)data.len + 1);
+  NEAP_ASSERT(result->data);
+  memcpy(result->data, data.at, data.len);
+  result->data[data.len] = 0;
+  result->len = data.len;
+}
+
+static void store_error(
+  struct neap_call *call, struct neap_call_result *result, int code, const char *detail)
+{
+  store_result(call, result, code, detail ? neap_text_slice(detail) : (struct neap_slice){0});
+}
+
+/* Sets the code and the detail of a call that has too few answers. */
+static void describe_failure(struct neap_call *call, int code)
+{
+  size_t size = (size_t)(call->count + 1) * 2 * NEAP_ADDR_TEXT;
+  call->detail = malloc(size);
+  NEAP_ASSERT(call->detail);
+  struct neap_text text = neap_text_of(call->detail, size);
+  for (uint32_t i = 0; i < call->count; i++) {
+    const struct neap_call_result *result = &call->results[i];
+    if (!result->code || result->code == NEAP_NO_ANSWER) continue;
+    neap_text_add(&text, "%s%s (%s)", text.len ? ", " : "no answer from ", result->name,
+      neap_code_text(result->code));
+    if (code == NEAP_NO_ANSWER) code = result->code;
+  }
+  if (!call->count) neap_text_add(&text, "there is no member to call");
+  call->code = code;
+}
+
+static void unlink_call(struct neap_call *call)
+{
+  neap_timer_stop(&call->timer);
+  neap_link_remove(&call->link);
+  call->channel->calls.pending_count--;
+}
+
+/* Ends a call. The results that are still pending get `code`. */
+static void finish(struct neap_call *call, int code)
+{
+  char detail[2 * NEAP_ADDR_TEXT + 64], limit[32];
+  unlink_call(call);
+  for (uint32_t i = 0; i < call->count; i++) {
+    struct neap_call_result *result = &call->results[i];
+    if (result->code != NEAP_CALL_PENDING) continue;
+    if (code == NEAP_TIMEOUT)
+      snprintf(detail, sizeof detail, "%s did not answer within %s", result->name,
+        neap_quantity_text(call->timeout, "ns", limit, sizeof limit));
+    store_error(call, result, code, code == NEAP_TIMEOUT ? detail : NULL);
+  }
+  call->code = 0;
+  if (call->answered < call->needed) describe_failure(call, code);
+  neap_delivery_add_call(call->channel, call);
+}
+
+static void finish_if_decided(struct neap_call *call)
+{
+  bool is_hopeless = call->answered + call->unsettled < call->needed;
+  if (!call->unsettled || call->answered >= call->needed ||
+      (is_hopeless && call->mode != NEAP_CALL_ALL))
+    finish(call, NEAP_NO_ANSWER);
+}
+
+void neap_call_fail_member(struct neap_call *call, uint32_t index, int code, const char *detail)
+{
+  if (call->results[index].code != NEAP_CALL_PENDING) return;
+  store_error(call, &call->results[index], code, detail);
+  finish_if_decided(call);
+}
+
+static struct neap_call_result *find_result(struct neap_call *call, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < call->count; i++)
+    if (neap_addr_equal(&call->results[i].addr, &peer->addr)) return &call->results[i];
+  return NULL;
+}
+
+void neap_call_free(struct neap_call *call)
+{
+  if (call->code == NEAP_CALL_PENDING) unlink_call(call);
+  for (uint32_t i = 0; i < call->count; i++) free(call->results[i].data);
+  free(call->results);
+  free(call->detail);
+  free(call);
+}
+
+/* ---- Starting a call ---- */
+
+static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  finish(NEAP_CONTAINER_OF(timer, struct neap_call, timer), NEAP_TIMEOUT);
+}
+
+static struct neap_call_result *add_result(struct neap_call *call)
+{
+  call->unsettled++;
+  call->results[call->count].code = NEAP_CALL_PENDING;
+  return &call->results[call->count++];
+}
+
+static void add_member(struct neap_call *call, const struct neap_peer *peer, uint16_t correlator)
+{
+  struct neap_call_result *result = add_result(call);
+  result->addr = peer->addr;
+  neap_peer_text(peer, result->name);
+  neap_addr_text(&peer->addr, result->address);
+  result->is_superseded = neap_channel_find_member(call->channel, result->name) != peer;
+  if (correlator == NEAP_CORRELATOR_BYTES || neap_peer_is_neap(peer)) return;
+  /* Its application would receive the request as a message, so it must not be a multicast. */
+  char detail[NEAP_ADDR_TEXT + 64];
+  snprintf(detail, sizeof detail, "%s is a JGroups member and %s", result->name,
+    correlator == NEAP_CORRELATOR_NAMED ? "has no named services" : "cannot be inspected");
+  store_error(call, result, NEAP_REFUSED, detail);
+  call->is_multicast = false;
+}
+
+static void add_named_member(struct neap_call *call, const char *name, uint16_t correlator)
+{
+  const struct neap_peer *peer = neap_channel_find_member(call->channel, name);
+  if (peer) {
+    if (!find_result(call, peer)) add_member(call, peer, correlator);
+    return;
+  }
+  char detail[3 * NEAP_ADDR_TEXT], view[NEAP_ADDR_TEXT + 24];
+  struct neap_call_result *result = add_result(call);
+  snprintf(result->name, sizeof result->name, "%s", name);
+  snprintf(detail, sizeof detail, "'%s' is not in view %s", result->name,
+    neap_view_text(call->channel->stack->view, view, sizeof view));
+  store_error(call, result, NEAP_NOT_A_MEMBER, detail);
+}
+
+int neap_channel_call(
+  struct neap_channel *channel, const struct neap_call_args *args, struct neap_call **started)
+{
+  struct neap_world *world = channel->world;
+  int code = neap_channel_check_joined(channel);
+  if (code < 0) return code;
+  if (args->len > channel->stack->max_body) return NEAP_TOO_BIG;
+  if (args->to_count > NEAP_MEMBERS_MAX) return NEAP_REFUSED;
+  if (channel->calls.pending_count == MAX_PENDING) return NEAP_WOULD_BLOCK;
+  const struct neap_view *view = channel->stack->view;
+  struct neap_call *call = *started = malloc(sizeof *call);
+  NEAP_ASSERT(call);
+  *call = (struct neap_call){.channel = channel,
+    .timer = {.world = world, .fire = on_timeout},
+    .id = ++channel->calls.last_call_id,
+    .timeout = args->timeout,
+    .mode = args->mode,
+    .is_multicast = !args->to,
+    .code = NEAP_CALL_PENDING,
+    .results = calloc(args->to ? args->to_count + 1 : view->count, sizeof *call->results)};
+  NEAP_ASSERT(call->results);
+  neap_link_insert_before(&channel->calls.pending, &call->link);
+  channel->calls.pending_count++;
+  for (uint32_t i = 0; args->to && i < args->to_count; i++)
+    add_named_member(call, args->to[i], args->correlator);
+  for (uint32_t i = 0; !args->to && i < view->count; i++)
+    if (!(args->no_loopback && view->members[i]->self))
+      add_member(call, view->members[i], args->correlator);
+  call->needed = call->count;
+  if (args->mode == NEAP_CALL_FIRST) call->needed = 1;
+  if (args->mode == NEAP_CALL_MAJORITY) call->needed = call->count / 2 + 1;
+  if (args->timeout && args->timeout < UINT64_MAX - world->now)
+    neap_timers_start(&world->timers, &call->timer, world->now + args->timeout);
+  finish_if_decided(call);
+  return 0;
+}
+
+/* ---- Replies ---- */
+
+/* Describes the exception in a reply from a JGroups member. */
+static void describe_exception(struct neap_text *text, struct neap_slice body)
+{
+  struct neap_java_throwable chain[NEAP_JAVA_CAUSES_MAX] = {0};
+  struct neap_reader r = neap_reader_of(body.at, body.len);
+  /* After a fault, the chain has what preceded it. */
+  if (neap_read_u8(&r) == NEAP_VALUE_JAVA) neap_java_read(&r, chain);
+  for (unsigned i = 0; i < NEAP_JAVA_CAUSES_MAX && chain[i].class.len; i++) {
+    if (i) neap_text_add(text, "; caused by ");
+    neap_calls_add_printable(text, chain[i].class);
+    if (chain[i].message.len) neap_text_add(text, ": ");
+    neap_calls_add_printable(text, chain[i].message);
+  }
+  if (!text->len) neap_text_add(text, "an exception that cannot be decoded");
+}
+
+static void store_exception(
+  struct neap_call *call, struct neap_call_result *result, const struct neap_msg *m)
+{
+  char detail[NEAP_CALL_ERROR_SIZE];
+  struct neap_text text = neap_text_of(detail, sizeof detail);
+  if (neap_peer_is_jgroups(m->from) || !m->len) {
+    describe_exception(&text, (struct neap_slice){m->body, m->len});
+    store_error(call, result, NEAP_RAISED, detail);
+    return;
+  }
+  int code = -m->body[0];
+  if (code != NEAP_REFUSED && code != NEAP_WOULD_BLOCK && code != NEAP_TOO_BIG) code = NEAP_RAISED;
+  uint32_t len = m->len < sizeof detail ? m->len : sizeof detail;
+  store_result(call, result, code, (struct neap_slice){m->body + 1, len - 1});
+}
+
+/* Returns the pending call that follows `link`, or NULL. */
+static struct neap_call *call_after(struct neap_channel *channel, struct neap_link *link)
+{
+  if (link->next == &channel->calls.pending) return NULL;
+  return NEAP_CONTAINER_OF(link->next, struct neap_call, link);
+}
+
+static struct neap_call *first_call(struct neap_channel *channel)
+{
+  return call_after(channel, &channel->calls.pending);
+}
+
+static void fail_peer(struct neap_call *call, const struct neap_peer *peer, const char *detail)
+{
+  const struct neap_call_result *result = find_result(call, peer);
+  if (result) neap_call_fail_member(call, (uint32_t)(result - call->results), NEAP_RESET, detail);
+}
+
+void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
+{
+  struct neap_correlator_many_hdr hdr = neap_calls_header(m);
+  if (hdr.type != NEAP_CALL_REPLY && hdr.type != NEAP_CALL_EXCEPTION) {
+    neap_calls_drop(channel, m->from, "a call message of an unknown type");
+    return;
+  }
+  for (struct neap_call *call = first_call(channel), *next; call; call = next) {
+    next = call_after(channel, &call->link);
+    if (call->id > hdr.id) return;
+    if (hdr.correlator == NEAP_CORRELATOR_RESET) {
+      fail_peer(call, m->from, "the reply may have been lost");
+    } else if (call->id == hdr.id) {
+      struct neap_call_result *result = find_result(call, m->from);
+      if (!result || result->code != NEAP_CALL_PENDING) return;
+      if (hdr.type == NEAP_CALL_REPLY)
+        store_result(call, result, 0, neap_msg_payload(m));
+      else
+        store_exception(call, result, m);
+      finish_if_decided(call);
+    }
+  }
+}
+
+/* ---- Failures ---- */
+
+/* Returns the code for a member that will not answer because of `view`, or 0. */
+static int absence(const struct neap_view *view, const struct neap_call_result *result)
+{
+  const struct neap_peer *peer = neap_peer_find(view->stack, &result->addr);
+  if (!peer || !neap_in_view(view, peer)) return NEAP_LEFT;
+  for (uint32_t i = 0; i < view->reunited_count; i++) /* It may have skipped the request. */
+    if (view->reunited[i] == peer) return NEAP_SPLIT;
+  return 0;
+}
+
+void neap_calls_on_view(struct neap_channel *channel)
+{
+  for (struct neap_call *call = first_call(channel), *next; call; call = next) {
+    next = call_after(channel, &call->link);
+    for (struct neap_call_result *r = call->results; r < call->results + call->count; r++) {
+      int code = r->code == NEAP_CALL_PENDING ? absence(channel->stack->view, r) : 0;
+      if (code) store_error(call, r, code, NULL);
+    }
+    finish_if_decided(call);
+  }
+}
+
+void neap_calls_on_reset(struct neap_channel *channel, const struct neap_peer *peer)
+{
+  for (struct neap_call *call = first_call(channel), *next; call; call = next) {
+    next = call_after(channel, &call->link);
+    if (!call->is_multicast) fail_peer(call, peer, "the request may have been lost");
+  }
+}
+
+void neap_calls_clear(struct neap_channel *channel)
+{
+  while (first_call(channel))
+    finish(first_call(channel), channel->rejoining ? NEAP_RESET : NEAP_CLOSED);
+}

@@ -1,0 +1,148 @@
+/* Calls: a request to one or more members, each of which sends a reply.
+ *
+ * Requests and replies are messages with the header of JGroups' RequestCorrelator, so a Java
+ * MessageDispatcher can be either end. The header's `correlator` field says what the payload is
+ * (enum neap_correlator). Message callbacks never see such messages.
+ *
+ *     caller                                      called member
+ *     neap_channel_call
+ *     neap_channel_send        --- request -->    inbox, in order with the caller's messages
+ *                                                 neap_channel_accept
+ *     (on arrival)             <--- reply ----    neap_channel_reply, at any later time
+ *     delivery queue: `call`
+ *
+ * The caller sends the requests itself, so that they pass the gate and any queue of blocked sends
+ * like its other messages. Replies that would block wait in the channel instead. A reply, or a
+ * request for inspection, does not enter an inbox. A suspended callback can therefore call the
+ * sender of its message, and a member that is stuck can still be inspected.
+ *
+ * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
+ * negated error code in one byte, followed by a text.
+ *
+ * Invariant: each result of a call is settled by a reply, the member's departure, a merge, a
+ * connection reset, the timeout, the stack's closing, or the other results. */
+
+#ifndef NEAP_CHANNEL_CALL_H
+#define NEAP_CHANNEL_CALL_H
+
+#include "base/list.h"
+#include "core/rate_limit.h"
+#include "core/stack.h"
+
+struct neap_channel;
+
+/* Values of the header field `type`. */
+enum neap_call_type { NEAP_CALL_REQUEST, NEAP_CALL_REPLY, NEAP_CALL_EXCEPTION };
+
+/* Values of the header field `correlator`. Only the first goes to JGroups members. */
+enum neap_correlator {
+  NEAP_CORRELATOR_BYTES = 200,       /* The application's own payloads, as in MessageDispatcher. */
+  NEAP_CORRELATOR_NAMED = 1024,      /* A Lua service; see lua/neap/channel/rpc.lua. */
+  NEAP_CORRELATOR_INSPECTION = 1025, /* The same, for remote inspection. */
+  /* An exception that says that the replies to all calls up to its id may have been lost. */
+  NEAP_CORRELATOR_RESET = 1026,
+};
+
+/* How many of the called members must answer without an error. */
+enum neap_call_mode { NEAP_CALL_ALL, NEAP_CALL_FIRST, NEAP_CALL_MAJORITY };
+
+enum {
+  NEAP_CALL_TIMEOUT_SECONDS = 5, /* The default of both APIs. */
+  NEAP_CALL_PENDING = 1,         /* The code of a result that is not known yet. */
+};
+
+/* What became of a call at one member. It does not refer to the stack, and can outlive it. */
+struct neap_call_result {
+  struct neap_addr addr; /* Null if the member is not in the view. */
+  char name[NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT];
+  bool is_superseded; /* A newer member has the same name. */
+  int code;           /* NEAP_CALL_PENDING, 0 for an answer, or a negative code. */
+  /* Owned, and followed by a NUL: the answer, or the explanation of `code`. May be NULL. */
+  char *data;
+  uint32_t len;
+};
+
+struct neap_call {
+  struct neap_link link; /* In neap_calls.pending, until the call ends. */
+  struct neap_channel *channel;
+  struct neap_timer timer;
+  uint64_t id, timeout;
+  uint8_t mode;      /* enum neap_call_mode */
+  bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
+  bool is_for_c_api; /* For use by libneap, whose Lua state can make calls too. */
+  uint32_t needed, answered, unsettled;
+  uint32_t first; /* Index of the first answer to arrive, if `answered` is not 0. */
+  /* NEAP_CALL_PENDING, 0 if enough members have answered, or the code of a member that has not. */
+  int code;
+  char *detail; /* Owned. For a negative `code`, names the members that have failed. */
+  uint32_t count;
+  struct neap_call_result *results; /* Owned; `count` entries. */
+};
+
+/* A channel's calls in both directions. */
+struct neap_calls {
+  struct neap_link pending;    /* Owned struct neap_call, oldest first. */
+  struct neap_link unanswered; /* Owned; the requests that the application has accepted. */
+  struct neap_link unsent;     /* Owned; replies that could not be sent yet, oldest first. */
+  uint32_t pending_count, unanswered_count, unsent_count;
+  uint32_t queued_inspections; /* Requests for inspection in the delivery queue. */
+  uint64_t unsent_bytes;
+  uint64_t last_call_id;
+  uint64_t dropped; /* Requests and replies that were malformed, or exceeded a limit. */
+  struct neap_rate_limit warning_limit;
+  struct neap_timer retry_timer; /* Sends the unsent replies. */
+};
+
+/* ---- Calling ---- */
+
+/* The arguments of neap_channel_call. */
+struct neap_call_args {
+  const char *const *to; /* `to_count` names or addresses, or NULL for all members. */
+  uint32_t to_count;
+  bool no_loopback;    /* Omit this member if `to` is NULL. */
+  uint8_t mode;        /* enum neap_call_mode */
+  uint16_t correlator; /* enum neap_correlator */
+  uint32_t len;        /* Size of the request. */
+  uint64_t timeout;    /* In ns; 0 for none. */
+};
+
+/* Starts a call, and stores it in *call. While its code is NEAP_CALL_PENDING, the caller sends the
+ * request with neap_channel_send: as a multicast if `is_multicast` is set, and otherwise to each
+ * member whose result is pending. The call comes out of neap_channel_next when it has ended, and is
+ * borrowed until then.
+ *
+ * Returns 0, NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_WOULD_BLOCK if too many calls are
+ * pending, or NEAP_REFUSED if `to` has more entries than a view can. */
+NEAP_EXPORT int neap_channel_call(
+  struct neap_channel *channel, const struct neap_call_args *args, struct neap_call **call);
+
+/* Settles one result with a negative code and an explanation, unless it is settled already. */
+void neap_call_fail_member(struct neap_call *call, uint32_t index, int code, const char *detail);
+
+/* Frees a call that has come out of neap_channel_next, or cancels one that is pending. */
+NEAP_EXPORT void neap_call_free(struct neap_call *call);
+
+/* ---- Serving ---- */
+
+/* Returns true if a message from an inbox is for neap_channel_accept, and not for a callback. */
+static inline bool neap_msg_is_call(const struct neap_msg *m)
+{
+  return (m->present & NEAP_CALL_HEADERS) != 0;
+}
+
+/* Takes up the request `m`, which is borrowed. Returns a positive id that the caller must pass to
+ * neap_channel_reply once, and stores the request's enum neap_correlator. Returns 0 if there is
+ * nothing to do, because the request is for other members, malformed or has been refused. */
+NEAP_EXPORT int neap_channel_accept(
+  struct neap_channel *channel, const struct neap_msg *m, int *correlator);
+
+/* Answers a request with `len` bytes, or with no payload if `body` is NULL. If `code` is negative,
+ * reports that error instead, and `body` explains it. Sends nothing if the caller expects no reply.
+ *
+ * Returns 0, or NEAP_CLOSED if the request is unknown, for example because the stack has closed. A
+ * reply that is NEAP_TOO_BIG, or NEAP_WOULD_BLOCK because too many wait, is replaced by that error,
+ * which is also returned. */
+NEAP_EXPORT int neap_channel_reply(
+  struct neap_channel *channel, int request_id, int code, const void *body, size_t len);
+
+#endif

@@ -1,0 +1,309 @@
+/* The called member's side of a call: accepting requests and sending replies. See call.h.
+ *
+ * A reply waits in the `unsent` list while the gate is closed. It also waits for one view if the
+ * caller is not a member, because a member that joins or merges can install the new view, and call,
+ * before this one has. */
+
+#include "base/text.h"
+#include "channel/delivery.h"
+#include "channel/private.h"
+#include "schema/protocols.h"
+#include "wire/java.h"
+#include "wire/object.h"
+
+#include <limits.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* Limits on the requests that the application has not answered, and on the unsent replies. They
+ * are guesses. The last is that of frag.max_message. */
+enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
+
+/* Space for the class descriptors around the message of a Java exception. */
+enum { EXCEPTION_OVERHEAD = 256 };
+
+#define WARNING_INTERVAL NEAP_S(10)
+
+/* A request, and later its reply. */
+struct request {
+  struct neap_link link; /* In neap_calls.unanswered or neap_calls.unsent. */
+  int id;
+  struct neap_addr caller;
+  bool is_from_jgroups;
+  /* The reply. Its body is owned while the request is in the `unsent` list; `to` is not kept. */
+  struct neap_send reply;
+};
+
+static struct request *request_at(struct neap_link *link)
+{
+  return NEAP_CONTAINER_OF(link, struct request, link);
+}
+
+/* ---- Shared with the caller's side ---- */
+
+struct neap_correlator_many_hdr neap_calls_header(const struct neap_msg *m)
+{
+  const struct neap_slot *slots = m->stack->registry.slots;
+  if (m->present >> NEAP_SLOT_CALL_MANY & 1)
+    return *(const struct neap_correlator_many_hdr *)neap_slot_at(&slots[NEAP_SLOT_CALL_MANY], m);
+  const struct neap_correlator_hdr *hdr = neap_slot_at(&slots[NEAP_SLOT_CALL], m);
+  return (struct neap_correlator_many_hdr){
+    .type = hdr->type, .id = hdr->id, .correlator = hdr->correlator};
+}
+
+void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, bool excludes_self)
+{
+  unsigned number = excludes_self ? NEAP_SLOT_CALL_MANY : NEAP_SLOT_CALL;
+  const struct neap_slot *slot = &m->stack->registry.slots[number];
+  struct neap_correlator_many_hdr hdr = {
+    .type = (int8_t)send->call_type, .id = send->call_id, .correlator = (int16_t)send->correlator};
+  m->present |= (uint64_t)1 << number;
+  *neap_slot_variant(slot, m) = 0;
+  if (!excludes_self) {
+    *(struct neap_correlator_hdr *)neap_slot_at(slot, m) =
+      (struct neap_correlator_hdr){.type = hdr.type, .id = hdr.id, .correlator = hdr.correlator};
+    return;
+  }
+  uint8_t list[64];
+  struct neap_writer w = {list, list + sizeof list, false};
+  neap_write_u16(&w, 1);
+  neap_write_addr(&w, &m->from->addr);
+  hdr.excluded = neap_msg_store(m, list, (uint32_t)(w.at - list));
+  *(struct neap_correlator_many_hdr *)neap_slot_at(slot, m) = hdr;
+}
+
+void neap_calls_add_printable(struct neap_text *text, struct neap_slice bytes)
+{
+  for (uint32_t at = 0; at < bytes.len && text->len + 4 < NEAP_CALL_ERROR_SIZE;) {
+    char next[5] = "";
+    uint32_t code;
+    memcpy(next, bytes.at + at, bytes.len - at < 4 ? bytes.len - at : 4);
+    size_t len = next[0] ? neap_text_decode_utf8(next, &code) : 0;
+    /* Java's modified UTF-8 has no sequences of four bytes. */
+    bool is_printable = len && len < 4 && code >= ' ' && (code < 0x7f || code >= 0xa0);
+    neap_text_add(text, "%.*s", is_printable ? (int)len : 1, is_printable ? next : "?");
+    at += len ? (uint32_t)len : 1;
+  }
+}
+
+void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const char *what)
+{
+  channel->calls.dropped++;
+  if (!neap_rate_limit_allow(&channel->calls.warning_limit, channel->world->now, WARNING_INTERVAL))
+    return;
+  struct neap_event event = NEAP_EVENT(warning, .peer = peer);
+  snprintf(event.warning.text, sizeof event.warning.text, "dropped %s", what);
+  neap_delivery_add_event(channel, &event);
+}
+
+/* ---- Sending replies ---- */
+
+static int try_send(struct neap_channel *channel, const struct request *request)
+{
+  struct neap_send send = request->reply;
+  send.to = neap_peer_find(channel->stack, &request->caller);
+  int code = send.to ? (int)neap_channel_send(channel, &send) : NEAP_NOT_A_MEMBER;
+  if (code < 0 || request->is_from_jgroups) return code;
+  struct neap_inbox *inbox = neap_delivery_inbox(channel, send.to);
+  if (send.call_id > inbox->highest_replied) inbox->highest_replied = send.call_id;
+  return 0;
+}
+
+static void free_unsent(struct neap_calls *calls, struct request *request)
+{
+  neap_link_remove(&request->link);
+  calls->unsent_count--;
+  calls->unsent_bytes -= request->reply.len;
+  free((void *)(uintptr_t)request->reply.body);
+  free(request);
+}
+
+/* Sends request->reply, or keeps a copy for later. Returns 0, NEAP_TOO_BIG, or NEAP_WOULD_BLOCK if
+ * there is no space for the copy. */
+static int send_reply(struct neap_channel *channel, const struct request *request)
+{
+  struct neap_calls *calls = &channel->calls;
+  const struct neap_send *reply = &request->reply;
+  int code = try_send(channel, request);
+  if (code != NEAP_WOULD_BLOCK && code != NEAP_NOT_A_MEMBER) return code == NEAP_TOO_BIG ? code : 0;
+  if (reply->call_type == NEAP_CALL_REPLY && calls->unsent_bytes + reply->len > MAX_UNSENT_BYTES)
+    return NEAP_WOULD_BLOCK;
+  if (calls->unsent_count == MAX_UNSENT) {
+    free_unsent(calls, request_at(calls->unsent.next));
+    neap_calls_drop(channel, NULL, "a reply, because too many are waiting to be sent");
+  }
+  struct request *copy = malloc(sizeof *copy);
+  void *body = malloc((size_t)reply->len + 1);
+  NEAP_ASSERT(copy && body);
+  *copy = *request;
+  copy->reply.body = reply->len ? memcpy(body, reply->body, reply->len) : body;
+  neap_link_insert_before(&calls->unsent, &copy->link);
+  calls->unsent_count++;
+  calls->unsent_bytes += reply->len;
+  return 0;
+}
+
+static void send_error(
+  struct neap_channel *channel, struct request request, int code, struct neap_slice explanation)
+{
+  char message[NEAP_CALL_ERROR_SIZE];
+  uint8_t body[sizeof message + EXCEPTION_OVERHEAD];
+  struct neap_text text = neap_text_of(message, sizeof message);
+  struct neap_writer w = {body, body + sizeof body, false};
+  if (!request.reply.call_id) return;
+  if (request.is_from_jgroups) {
+    neap_calls_add_printable(&text, explanation);
+    request.reply.flags |= NEAP_SERIALIZED;
+    neap_write_u8(&w, NEAP_VALUE_JAVA);
+    neap_java_write_exception(&w, code == NEAP_REFUSED, message);
+  } else {
+    neap_write_u8(&w, (uint8_t)-code);
+    neap_write_bytes(
+      &w, explanation.at, explanation.len < sizeof message ? explanation.len : sizeof message);
+  }
+  request.reply.call_type = NEAP_CALL_EXCEPTION;
+  request.reply.body = body;
+  request.reply.len = (uint32_t)(w.at - body);
+  request.reply.null_body = false;
+  send_reply(channel, &request);
+}
+
+static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, calls.retry_timer);
+  struct neap_link *unsent = &channel->calls.unsent;
+  for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
+    int code = try_send(channel, request_at(at));
+    next = at->next;
+    if (code != NEAP_WOULD_BLOCK && code != NEAP_NOT_A_MEMBER)
+      free_unsent(&channel->calls, request_at(at));
+  }
+}
+
+/* ---- Requests ---- */
+
+static bool is_excluded(const struct neap_correlator_many_hdr *hdr, const struct neap_peer *self)
+{
+  struct neap_addr addr;
+  if (!hdr->excluded.at) return false;
+  for (struct neap_addrs it = neap_addrs_of(hdr->excluded); neap_addrs_next(&it, &addr);)
+    if (neap_addr_equal(&addr, &self->addr)) return true;
+  return false;
+}
+
+static struct request *find_unanswered(struct neap_calls *calls, int id)
+{
+  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
+    if (request_at(at)->id == id) return request_at(at);
+  return NULL;
+}
+
+int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
+{
+  struct neap_calls *calls = &channel->calls;
+  if (m->stack != channel->stack) return 0;
+  struct neap_correlator_many_hdr hdr = neap_calls_header(m);
+  if (is_excluded(&hdr, channel->stack->self)) return 0;
+  bool is_from_jgroups = neap_peer_is_jgroups(m->from);
+  bool is_named =
+    hdr.correlator == NEAP_CORRELATOR_NAMED || hdr.correlator == NEAP_CORRELATOR_INSPECTION;
+  if (hdr.type != NEAP_CALL_REQUEST ||
+      !(hdr.correlator == NEAP_CORRELATOR_BYTES || (is_named && !is_from_jgroups))) {
+    neap_calls_drop(channel, m->from, "a call message that is not a known kind of request");
+    return 0;
+  }
+  struct request request = {.caller = m->from->addr,
+    .is_from_jgroups = is_from_jgroups,
+    .reply = {.flags = m->flags & (NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC | NEAP_INSPECTION),
+      .correlator = (uint16_t)hdr.correlator,
+      .call_type = NEAP_CALL_REPLY,
+      .call_id = hdr.id}};
+  if (calls->unanswered_count == MAX_UNANSWERED) {
+    if (!hdr.id) neap_calls_drop(channel, m->from, "a request, because too many are in progress");
+    send_error(
+      channel, request, NEAP_WOULD_BLOCK, neap_text_slice("too many requests are in progress"));
+    return 0;
+  }
+  request.id = (int)((neap_channel_new_request_id(channel) - 1) % INT_MAX) + 1;
+  struct request *stored = malloc(sizeof *stored);
+  NEAP_ASSERT(stored);
+  *stored = request;
+  neap_link_insert_before(&calls->unanswered, &stored->link);
+  calls->unanswered_count++;
+  *correlator = hdr.correlator;
+  return request.id;
+}
+
+static void free_unanswered(struct neap_calls *calls, struct request *request)
+{
+  neap_link_remove(&request->link);
+  calls->unanswered_count--;
+  free(request);
+}
+
+int neap_channel_reply(
+  struct neap_channel *channel, int request_id, int code, const void *body, size_t len)
+{
+  struct request *stored = find_unanswered(&channel->calls, request_id);
+  if (!stored) return NEAP_CLOSED;
+  struct request request = *stored;
+  struct neap_slice bytes = {body, len < UINT32_MAX ? (uint32_t)len : UINT32_MAX};
+  free_unanswered(&channel->calls, stored);
+  if (code < 0) send_error(channel, request, code, bytes);
+  if (code < 0 || !request.reply.call_id) return 0;
+  request.reply.body = body;
+  request.reply.len = bytes.len;
+  request.reply.null_body = !body;
+  code = bytes.len > channel->stack->max_body ? NEAP_TOO_BIG : send_reply(channel, &request);
+  const char *reason = code == NEAP_TOO_BIG ? "the result is too large to send"
+                                            : "too many replies are waiting to be sent";
+  if (code < 0) send_error(channel, request, code, neap_text_slice(reason));
+  return code;
+}
+
+/* ---- Events ---- */
+
+void neap_serve_init(struct neap_channel *channel)
+{
+  neap_link_init(&channel->calls.unanswered);
+  neap_link_init(&channel->calls.unsent);
+  channel->calls.retry_timer = (struct neap_timer){.world = channel->world, .fire = on_retry_timer};
+}
+
+/* A timer keeps the sends out of the gate's own callback. */
+void neap_serve_on_writable(struct neap_channel *channel)
+{
+  struct neap_world *world = channel->world;
+  if (channel->calls.unsent_count && !channel->calls.retry_timer.armed)
+    neap_timers_start(&world->timers, &channel->calls.retry_timer, world->now);
+}
+
+void neap_serve_on_view(struct neap_channel *channel)
+{
+  struct neap_link *unsent = &channel->calls.unsent;
+  for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
+    const struct neap_peer *caller = neap_peer_find(channel->stack, &request_at(at)->caller);
+    next = at->next;
+    if (!caller || !neap_in_view(channel->stack->view, caller))
+      free_unsent(&channel->calls, request_at(at));
+  }
+  neap_serve_on_writable(channel);
+}
+
+void neap_serve_on_reset(struct neap_channel *channel, struct neap_peer *peer)
+{
+  struct request notice = {.caller = peer->addr,
+    .reply = {.null_body = true,
+      .correlator = NEAP_CORRELATOR_RESET,
+      .call_type = NEAP_CALL_EXCEPTION,
+      .call_id = neap_delivery_inbox(channel, peer)->highest_replied}};
+  if (notice.reply.call_id) send_reply(channel, &notice);
+}
+
+void neap_serve_clear(struct neap_channel *channel)
+{
+  struct neap_calls *calls = &channel->calls;
+  while (calls->unsent_count) free_unsent(calls, request_at(calls->unsent.next));
+  while (calls->unanswered_count) free_unanswered(calls, request_at(calls->unanswered.next));
+  neap_timer_stop(&calls->retry_timer);
+}

@@ -1,0 +1,116 @@
+/* Calls: neap_call(), the `request` callback and replies. */
+
+#include "harness.h"
+
+static struct probe ann, bob;
+static int held_request, ended_id, ended_code;
+static char results[512], ended_detail[256], first[64];
+
+/* Echoes a request, unless its text asks for something else. */
+static void on_request(
+  struct neap_member *member, int id, const struct neap_message *request, void *context)
+{
+  char kind = request->len ? *(const char *)request->body : 0;
+  SAME_TEXT(request->from, "ann");
+  if (kind == 'h' && context == &bob)
+    held_request = id;
+  else if (kind == 'e')
+    EQUAL(neap_reply_error(member, id, "no tea"), 0);
+  else if (kind == 'b')
+    FAILS(neap_reply(member, id, "x", SIZE_MAX), NEAP_E_TOO_BIG, "neap_reply: too big");
+  else
+    EQUAL(neap_reply(member, id, request->body, request->len), 0);
+}
+
+static void on_call_done(
+  struct neap_member *member, const struct neap_call_info *call, void *context)
+{
+  CHECK(member == ann.member && context == &ann);
+  int len = 0;
+  for (unsigned i = 0; i < call->count; i++) {
+    const struct neap_reply_info *reply = call->replies[i];
+    const char *value = reply->body ? reply->body : "null";
+    if (reply->code) value = neap_strerror(reply->code);
+    len += sprintf(results + len, "%s%s=%.*s%s%s", i ? " " : "", reply->from,
+      reply->body ? (int)reply->len : 64, value, *reply->detail ? ": " : "", reply->detail);
+  }
+  snprintf(first, sizeof first, "%s", call->first ? call->first->from : "");
+  snprintf(ended_detail, sizeof ended_detail, "%s", call->detail);
+  ended_id = call->id;
+  ended_code = call->code;
+}
+
+static void join_both(bool ann_serves)
+{
+  struct neap_callbacks on = probe_callbacks;
+  on.call_done = on_call_done;
+  on.request = ann_serves ? on_request : NULL;
+  ann.member = neap_join(neap, group, "lan", "ann", &on, &ann);
+  FAILS(neap_call(ann.member, "x", 1, NULL), NEAP_E_NOT_JOINED, "neap_call: not joined");
+  RUN_UNTIL(ann.view_size == 1);
+  on.request = on_request;
+  bob.member = neap_join(neap, group, "lan", "bob", &on, &bob);
+  RUN_UNTIL(ann.view_size == 2 && bob.view_size == 2);
+}
+
+static const char *await_call(int id)
+{
+  CHECK(id > 0);
+  RUN_UNTIL(ended_id == id);
+  return results;
+}
+
+#define START(text, ...)                                                                           \
+  neap_call(ann.member, text, strlen(text), &(struct neap_call_options){__VA_ARGS__})
+#define CALL(...) await_call(START(__VA_ARGS__))
+
+CASE(reports_the_answer_or_the_error_of_each_called_member)
+{
+  static const char *const only_bob[] = {"bob", NULL}, *const with_zed[] = {"zed", "bob", NULL};
+  join_both(false);
+  SAME_TEXT(await_call(neap_call(ann.member, NULL, 0, NULL)),
+    "ann=refused: ann has no handler for requests bob=null");
+  EQUAL(ended_code, NEAP_E_REFUSED);
+  SAME_TEXT(ended_detail, "no answer from ann (refused)");
+  SAME_TEXT(CALL("tea", .no_loopback = 1), "bob=tea");
+  EQUAL(ended_code, 0);
+  SAME_TEXT(CALL("error", .to = only_bob), "bob=error: no tea");
+  EQUAL(ended_code, NEAP_E_RAISED);
+  SAME_TEXT(CALL("big", .to = only_bob), "bob=too big: the result is too large to send");
+  CONTAINS(CALL("tea", .to = with_zed, .mode = NEAP_WAIT_FIRST), "zed=not a member");
+  EQUAL(ended_code, 0);
+  SAME_TEXT(first, "bob");
+  SAME_TEXT(
+    CALL("hold", .to = only_bob, .timeout_ms = 20), "bob=timeout: bob did not answer within 20ms");
+  EQUAL(bob.calls[ON_MESSAGE], 0);
+
+  FAILS(START("x", .mode = 3), NEAP_E_INVALID, "invalid mode 3");
+  FAILS(START("x", .timeout_ms = -2), NEAP_E_INVALID, "invalid timeout -2");
+  FAILS(START("x", .reserved = {&ann}), NEAP_E_INVALID, "'reserved' must be zero");
+  FAILS(neap_call(ann.member, NULL, 1, NULL), NEAP_E_INVALID, "no body");
+  FAILS(neap_call(ann.member, "x", SIZE_MAX, NULL), NEAP_E_TOO_BIG, "neap_call: too big");
+  FAILS(neap_reply_error(ann.member, 1, NULL), NEAP_E_INVALID, "'text' must not be NULL");
+}
+
+CASE(ends_a_call_with_a_late_reply_a_departure_or_its_own_closing)
+{
+  join_both(true);
+  int id = START("hold", .timeout_ms = NEAP_NO_TIMEOUT);
+  RUN_UNTIL(held_request);
+  EQUAL(neap_reply(bob.member, held_request, "late", 4), 0);
+  FAILS(neap_reply(bob.member, held_request, "x", 1), NEAP_E_CLOSED, "is not in progress");
+  SAME_TEXT(await_call(id), "ann=hold bob=late");
+  SAME_TEXT(CALL("hold", .mode = NEAP_WAIT_FIRST), "ann=hold bob=no answer");
+
+  id = START("hold", .mode = NEAP_WAIT_MAJORITY, .timeout_ms = NEAP_NO_TIMEOUT);
+  neap_leave(bob.member);
+  SAME_TEXT(await_call(id), "ann=hold bob=left");
+  EQUAL(ended_code, NEAP_E_LEFT);
+
+  fill_window(&ann);
+  static char large[100000];
+  FAILS(neap_call(ann.member, large, sizeof large, NULL), NEAP_E_WOULD_BLOCK, "would block");
+  RUN_UNTIL(ann.calls[ON_WRITABLE] && (id = neap_call(ann.member, "x", 1, NULL)) > 0);
+  neap_close(ann.member);
+  SAME_TEXT(await_call(id), "ann=closed");
+}
