@@ -52,13 +52,22 @@ enum neap_unseal_result {
   NEAP_UNSEAL_REJECTED,
 };
 
+struct neap_seal_copies {
+  uint32_t for_all;
+  uint32_t for_search; /* At least for_all. For a packet that looks for members outside the view. */
+};
+
 struct neap_sealer {
   /* Returns a sealed copy of `plain`, NEAP_SEAL_OVERHEAD bytes longer. The caller must free it. */
   struct neap_buffer (*seal)(
     struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain);
-  /* Returns how many times a multicast or a discovery request must be sealed and sent. It exceeds 1
-   * only while a joiner tries its keys, and each call of `seal` then uses the next one. */
-  uint32_t (*count_copies)(struct neap_sealer *sealer);
+  /* Returns how many copies must follow a packet, for receivers that may lack its key. There are
+   * none, except while keys are rotated. */
+  struct neap_seal_copies (*copies)(struct neap_sealer *sealer);
+  /* Returns copy number `index`, from 0, of `sealed`, which `seal` has made from `plain`. It has
+   * the same counter, so that a receiver accepts only one of them. The caller must free it. */
+  struct neap_buffer (*seal_copy)(
+    struct neap_sealer *sealer, struct neap_buffer sealed, struct neap_slice plain, uint32_t index);
   /* Verifies and decrypts `sealed`, which may be any bytes. `from` is used only in warnings and
    * events, and may be the null address. Always sets `plain` and `answer`, which the caller must
    * free. `plain` has bytes only if the result is NEAP_UNSEAL_ACCEPTED, and `answer` only if it is

@@ -204,7 +204,8 @@ struct neap_file {
   char name[NEAP_FILE_NAME_SIZE];
   int error; /* An errno value if the file could not be read; otherwise 0. */
   uint32_t len;
-  char bytes[]; /* Followed by a NUL. */
+  int64_t modified_at; /* In seconds, by the clock of the file system. */
+  char bytes[];        /* Followed by a NUL. */
 };
 
 /* An operation on a directory. The layer owns it, and must cancel it before freeing it. The

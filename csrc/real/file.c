@@ -90,6 +90,7 @@ static int read_all(struct job *job)
       free(file);
       continue;
     }
+    file->modified_at = entries[i].modified.tv_sec;
     bytes += file->len;
     *tail = file;
     tail = &file->next;

@@ -118,7 +118,8 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
 /* A message from one Neap transport to another, always alone in its packet. */
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
-  FIELD(u8, type, "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable")   \
+  FIELD(u8, type,                                                                                  \
+    "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable, 7 leaving")      \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
   WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest unicast received, or whole packet size") \
   WHEN(u16, multicast_size, type, NEAP_IN(2), "largest multicast received")                        \
@@ -137,6 +138,7 @@ enum {
   NEAP_TP_SEGMENT = 4,
   NEAP_TP_REFUSAL = 5,
   NEAP_TP_UNREACHABLE = 6,
+  NEAP_TP_LEAVING = 7,
 };
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */

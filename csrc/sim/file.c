@@ -21,6 +21,7 @@ int neap_sim_write_file(struct neap_world *world, const char *path, struct neap_
   if (!content.at) return 0;
   file = neap_file_new(path, content.len);
   memcpy(file->bytes, content.at, content.len);
+  file->modified_at = (int64_t)(world->now / NEAP_S(1));
   file->next = sim->files;
   sim->files = file;
   return 0;
@@ -51,6 +52,7 @@ static void read_all(const struct sim *sim, struct neap_file_request *request)
     bool is_too_big = file->len > NEAP_FILE_MAX_BYTES;
     struct neap_file *copy = *tail = neap_file_new(name, is_too_big ? 0 : file->len);
     memcpy(copy->bytes, file->bytes, copy->len);
+    copy->modified_at = file->modified_at;
     copy->error = is_too_big ? EFBIG : 0;
     tail = &copy->next;
     if (++count == NEAP_FILES_MAX || (bytes += copy->len) >= NEAP_FILES_MAX_BYTES) return;

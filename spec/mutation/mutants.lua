@@ -382,8 +382,8 @@ return {
       to = ".counter = ++e->counters[is_multicast] - (e->counters[is_multicast] == 9)};" },
     { id = 7102, specs = { "layers/encrypt/keys_spec" },
       doc = "A joiner tries only its first key.",
-      from = "key = &e->keyring->keys[e->trials++ % e->keyring->count];",
-      to = "e->trials++;" },
+      from = "keys[e->order[index + 1]]",
+      to = "keys[e->order[0]]" },
   },
   ["csrc/layers/encrypt/keys.c"] = {
     { id = 7103, specs = { "layers/encrypt/keys_spec", "layers/encrypt/encrypt_spec" },
@@ -1167,8 +1167,8 @@ return {
   ["csrc/layers/discovery/file_ping.c"] = {
     { id = 7421, specs = { "layers/discovery/file_ping_spec" },
       doc = "A coordinator whose file was deleted cannot be found again.",
-      from = "update_file(f, f->content && !has_own_file);",
-      to = "update_file(f, false && has_own_file);" },
+      from = "update_file(f, f->content && !is_up_to_date);",
+      to = "update_file(f, false && is_up_to_date);" },
   },
   ["csrc/layers/discovery/mping.c"] = {
     { id = 7422, specs = { "layers/discovery/mping_spec" },

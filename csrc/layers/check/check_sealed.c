@@ -157,10 +157,18 @@ static struct neap_buffer seal(
   return sealed;
 }
 
-static uint32_t count_copies(struct neap_sealer *wrapper)
+static struct neap_seal_copies copies(struct neap_sealer *wrapper)
 {
   struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
-  return c->sealer->count_copies(c->sealer);
+  return c->sealer->copies(c->sealer);
+}
+
+/* The record of the original serves for its copies, so that accepting two of them is reported. */
+static struct neap_buffer seal_copy(
+  struct neap_sealer *wrapper, struct neap_buffer sealed, struct neap_slice plain, uint32_t index)
+{
+  struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
+  return c->sealer->seal_copy(c->sealer, sealed, plain, index);
 }
 
 static enum neap_unseal_result unseal(struct neap_sealer *wrapper, enum neap_expect expect,
@@ -195,7 +203,8 @@ static int check_sealed_open(struct neap_layer *layer, struct neap_error *err)
   for (uint32_t i = 0; i < c->sessions->count && !layer->inserted; i++)
     for (int kind = 0; kind < 2; kind++)
       received_from(c, i)->first[kind] = c->sessions->list[i].checksums[kind].count;
-  c->wrapper = (struct neap_sealer){.seal = seal, .count_copies = count_copies, .unseal = unseal};
+  c->wrapper =
+    (struct neap_sealer){.seal = seal, .copies = copies, .seal_copy = seal_copy, .unseal = unseal};
   c->sealer = layer->stack->sealer;
   layer->stack->sealer = &c->wrapper;
   return 0;

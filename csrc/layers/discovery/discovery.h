@@ -124,7 +124,7 @@ struct discovery {
     uint64_t interval, timeout; /* Parameters. */
     uint64_t count, failures;   /* Metrics. */
     uint64_t started_at;
-    struct neap_addr *seeds; /* Owned. The distinct seeds of the latest refresh. */
+    struct neap_add_seed_event *seeds; /* Owned. The distinct seeds of the latest refresh. */
     uint32_t seed_count, seed_capacity;
     bool running;
     bool has_finished;       /* The first refresh is over. */
@@ -246,7 +246,8 @@ void discovery_introduce(struct discovery *d, struct neap_peer *peer, const stru
 void discovery_refresh(struct discovery *d);
 void discovery_on_refresh_timer(struct neap_layer *layer, struct neap_timer *timer);
 bool discovery_awaits_source(const struct discovery *d);
-void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range);
+void discovery_add_seeds(
+  struct discovery *d, struct neap_addr addr, uint64_t port_range, const struct neap_addr *member);
 void discovery_end_refresh(struct discovery *d);
 void discovery_report(struct discovery *d, const char *format, ...)
   __attribute__((format(printf, 2, 3)));

@@ -4,9 +4,14 @@
  * itself until it has a view. Each line has a name, a UUID, a physical address, and T for the
  * coordinator or F. A member removes its file when it leaves or is no longer the coordinator.
  *
- * Every address in the directory is a seed. Only members that respond count, so the file of a
- * crashed coordinator does no harm. Files are replaced atomically, but JGroups rewrites its own in
- * place, so a record that is cut short at the end of a file is ignored without a warning.
+ * Every address in the directory is a seed for the member that is listed with it. Only members that
+ * respond count, so the file of a crashed coordinator does no harm. Files are replaced atomically,
+ * but JGroups rewrites its own in place, so a record that is cut short at the end of a file is
+ * ignored without a warning.
+ *
+ * A Neap member renews its file, and removes those that other Neap members have stopped renewing.
+ * It compares their times with that of its own file, so the hosts' clocks do not matter. JGroups
+ * writes its file only when the view changes, so such a file never expires.
  *
  * Source: FILE_PING in JGroups, with the same file format. */
 
@@ -21,6 +26,11 @@
 static const char SUFFIX[] = ".list";
 static const char WHITESPACE[] = " \t\r\n";
 
+/* A file is renewed after the first time, and expires after the second. The margin covers outages of
+ * the file system and the longest refresh_interval. */
+#define RENEWAL_INTERVAL NEAP_S(3600)
+enum { FILE_LIFETIME_SECONDS = 86400 };
+
 /* Upper bound on a line of a file that this layer writes. */
 enum { MAX_LINE = NEAP_NAME_MAX + 2 * NEAP_ADDR_TEXT + 8 };
 
@@ -31,7 +41,7 @@ struct file_ping {
   struct discovery d;
   char *location, *observed_group;
   bool remove_old_coords;
-  uint64_t writes;
+  uint64_t writes, expired;
 
   char *directory; /* Owned. */
   char own_name[NEAP_FILE_NAME_SIZE];
@@ -39,6 +49,7 @@ struct file_ping {
   struct neap_file_request read, write;
   /* What this member's file holds once the running write has ended; NULL for no file. Owned. */
   char *content;
+  uint64_t written_at;
   bool is_writing;
   bool is_reading; /* A read can outlast its refresh, if the file system hangs. */
 };
@@ -56,6 +67,9 @@ static const struct neap_attr file_ping_attrs[] = {
     .doc = "If set, the layer reads the files of this group instead of its own group's, and "
            "changes none. It is meant for tools such as `neap doctor`."},
   {NEAP_COUNTER, "writes", AT(writes), "files", .doc = "Number of files written."},
+  {NEAP_COUNTER, "expired", AT(expired), "files",
+    .doc = "Number of times a file was ignored and removed because its Neap member had not renewed "
+           "it for a day."},
   DISCOVERY_REFRESH_ATTRS,
   DISCOVERY_ATTRS,
   {NEAP_END},
@@ -120,6 +134,7 @@ static void update_file(struct file_ping *f, bool force)
   f->write.content =
     (struct neap_slice){(const uint8_t *)content, content ? (uint32_t)strlen(content) : 0};
   f->is_writing = true;
+  f->written_at = neap_now(&f->d.layer);
   world_of(f)->file_start(&f->write);
 }
 
@@ -134,19 +149,23 @@ static void on_written(struct neap_layer *layer, struct neap_timer *timer)
   update_file(f, false);
 }
 
+static void remove_file(struct file_ping *f, const char *name)
+{
+  struct neap_file_request removal = {NEAP_FILE_REMOVE, f->directory, name};
+  neap_timer_init(&f->d.layer, &removal.done, NULL);
+  /* Cancelling discards only the result; the file is still removed. */
+  world_of(f)->file_start(&removal);
+  world_of(f)->file_cancel(&removal);
+}
+
 static void on_changed(struct discovery *d)
 {
   struct file_ping *f = (struct file_ping *)d;
   const struct neap_peer *coordinator = d->layer.view ? d->layer.view->members[0] : NULL;
   update_file(f, false);
   if (!coordinator || *f->observed_group) return;
-  if (coordinator->self && f->remove_old_coords && *f->coordinator_name) {
-    struct neap_file_request removal = {NEAP_FILE_REMOVE, f->directory, f->coordinator_name};
-    neap_timer_init(&d->layer, &removal.done, NULL);
-    /* Cancelling discards only the result; the file is still removed. */
-    world_of(f)->file_start(&removal);
-    world_of(f)->file_cancel(&removal);
-  }
+  if (coordinator->self && f->remove_old_coords && *f->coordinator_name)
+    remove_file(f, f->coordinator_name);
   *f->coordinator_name = '\0';
   if (!coordinator->self) make_file_name(coordinator, f->coordinator_name);
 }
@@ -167,6 +186,17 @@ static bool parse_physical_addr(char *text, struct neap_addr *addr)
   return true;
 }
 
+/* Parses a UUID. In a hand-written file, JGroups also accepts a number for its lower half. */
+static bool parse_member(const char *text, struct neap_addr *member)
+{
+  char *end;
+  uint64_t number = (uint64_t)strtoll(text, &end, 10);
+  if (*end) return neap_addr_parse(text, member) && member->kind == NEAP_ADDR_UUID;
+  *member = (struct neap_addr){.kind = NEAP_ADDR_UUID};
+  neap_write_u64(&(struct neap_writer){member->bytes + 8, member->bytes + 16, false}, number);
+  return true;
+}
+
 /* Adds the addresses in a file as seeds. Returns false if a line is malformed, or if there are more
  * than a view can have, which could crowd out the other files. Modifies `file`. */
 static bool read_records(struct file_ping *f, struct neap_file *file)
@@ -176,40 +206,57 @@ static bool read_records(struct file_ping *f, struct neap_file *file)
   uint32_t records = 0;
   for (char *rest = file->bytes, *line; (line = strsep(&rest, "\n"));) {
     char *fields[FIELDS + 1], *state;
-    struct neap_addr addr;
+    struct neap_addr addr, member;
     int count = 0;
     while (count <= FIELDS && (fields[count] = strtok_r(count ? NULL : line, WHITESPACE, &state)))
       count++;
     if (!count || (count < FIELDS && !rest)) continue;
     if (++records > NEAP_MEMBERS_MAX) return false;
-    if (count == FIELDS && parse_physical_addr(fields[PHYSICAL_ADDR], &addr))
-      discovery_add_seeds(&f->d, addr, 0);
+    if (count == FIELDS && parse_member(fields[UUID], &member) &&
+        parse_physical_addr(fields[PHYSICAL_ADDR], &addr))
+      discovery_add_seeds(&f->d, addr, 0, &member);
     else
       is_valid = false;
   }
   return is_valid;
 }
 
+/* Returns true if `file` is that of a Neap member, and much older than this member's file `own`. */
+static bool has_expired(const struct neap_file *file, const struct neap_file *own)
+{
+  char uuid[NEAP_ADDR_TEXT];
+  struct neap_addr owner;
+  if (!own || file->modified_at >= own->modified_at - FILE_LIFETIME_SECONDS) return false;
+  snprintf(uuid, sizeof uuid, "%.*s", (int)strcspn(file->name, "."), file->name);
+  return neap_addr_parse(uuid, &owner) && neap_addr_generation(&owner);
+}
+
 static void on_read(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct file_ping *f = (struct file_ping *)layer;
-  bool has_own_file = false;
+  const struct neap_file *own = f->read.files;
+  while (own && strcmp(own->name, f->own_name)) own = own->next;
+  bool is_up_to_date = own && f->content && !strcmp(own->bytes, f->content) &&
+                       neap_now(layer) - f->written_at < RENEWAL_INTERVAL;
   f->is_reading = false;
   if (f->read.error)
     discovery_report(&f->d, "cannot read %s: %s", f->directory, strerror(f->read.error));
   for (struct neap_file *file = f->read.files; file; file = file->next) {
-    if (!strcmp(file->name, f->own_name))
-      has_own_file = f->content && !strcmp(file->bytes, f->content);
-    else if (file->error)
+    if (file == own) continue;
+    if (has_expired(file, own)) {
+      f->expired++;
+      remove_file(f, file->name);
+    } else if (file->error) {
       discovery_report(
         &f->d, "cannot read %s/%s: %s", f->directory, file->name, strerror(file->error));
-    else if (!read_records(f, file))
+    } else if (!read_records(f, file)) {
       discovery_report(&f->d, "ignoring corrupt lines in %s/%s", f->directory, file->name);
+    }
   }
   neap_files_free(f->read.files);
   f->read.files = NULL;
   /* The coordinator of another subgroup may have removed the file, or a write may have failed. */
-  update_file(f, f->content && !has_own_file);
+  update_file(f, f->content && !is_up_to_date);
   if (f->d.refresh.running) discovery_end_refresh(&f->d);
 }
 

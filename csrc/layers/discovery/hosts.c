@@ -38,11 +38,11 @@ static const struct neap_world_class *world_of(const struct discovery_hosts *h)
 static void add_seeds(struct discovery_hosts *h, struct neap_addr addr, uint16_t listed_port)
 {
   if (addr.port) {
-    discovery_add_seeds(&h->d, addr, 0);
+    discovery_add_seeds(&h->d, addr, 0, NULL);
     if (!h->probe_transport_ports) return;
   }
   addr.port = listed_port;
-  discovery_add_seeds(&h->d, addr, h->port_range);
+  discovery_add_seeds(&h->d, addr, h->port_range, NULL);
 }
 
 static void report_error(

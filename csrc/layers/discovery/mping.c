@@ -12,7 +12,11 @@
 #include "layers/discovery/discovery.h"
 
 #include "core/sealer.h"
+#include "wire/label.h"
 #include "wire/packet.h"
+
+/* Minimum time between warnings about other installations, which may share the group for good. */
+#define LABEL_WARNING_INTERVAL NEAP_S(3600)
 
 /* The groups that JGroups uses by default. */
 static const char IPV4_GROUP[] = "232.5.6.7:7555", IPV6_GROUP[] = "[ff0e::5:6:7]:7555";
@@ -25,6 +29,7 @@ struct mping {
   uint64_t ip_ttl;
   struct neap_port *port; /* Owned; NULL until it could be opened. */
   uint64_t send_failures; /* Failed sends of that port that have been reported. */
+  struct neap_rate_limit label_warnings;
 };
 
 static const char *validate_group(const char *text)
@@ -61,12 +66,15 @@ static void send_datagram(struct mping *p, const struct neap_addr *to, struct ne
 static void send_sealed(struct mping *p, struct neap_slice plain)
 {
   struct neap_stack *stack = p->d.layer.stack;
-  uint32_t copies = stack->sealer->count_copies(stack->sealer);
-  for (uint32_t i = 0; i < copies; i++) {
-    struct neap_buffer sealed = stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, plain);
-    send_datagram(p, NULL, sealed);
-    neap_buffer_free(stack->world, &sealed);
+  struct neap_sealer *sealer = stack->sealer;
+  struct neap_buffer sealed = sealer->seal(sealer, NEAP_SEAL_BARE, plain);
+  send_datagram(p, NULL, sealed);
+  for (uint32_t i = 0; i < sealer->copies(sealer).for_all; i++) {
+    struct neap_buffer copy = sealer->seal_copy(sealer, sealed, plain, i);
+    send_datagram(p, NULL, copy);
+    neap_buffer_free(stack->world, &copy);
   }
+  neap_buffer_free(stack->world, &sealed);
 }
 
 static void send_request(struct discovery *d, struct neap_msg *m)
@@ -89,7 +97,17 @@ static void send_request(struct discovery *d, struct neap_msg *m)
 
 /* ---- Receiving ---- */
 
-static void read_datagram(struct discovery *d, const uint8_t *at, uint32_t len)
+static void on_other_cluster(struct mping *p, struct neap_slice other, const struct neap_addr *from)
+{
+  const char *own = p->d.layer.stack->cluster;
+  p->d.dropped_wrong_cluster++;
+  if (neap_label_differs((struct neap_slice){(const uint8_t *)own, (uint32_t)strlen(own)}, other) &&
+      neap_rate_limit_allow(&p->label_warnings, neap_now(&p->d.layer), LABEL_WARNING_INTERVAL))
+    neap_label_warn(&p->d.layer, other, from);
+}
+
+static void read_datagram(
+  struct discovery *d, const uint8_t *at, uint32_t len, const struct neap_addr *source)
 {
   struct neap_stack *stack = d->layer.stack;
   struct neap_packet packet;
@@ -101,7 +119,7 @@ static void read_datagram(struct discovery *d, const uint8_t *at, uint32_t len)
   if (!hdr || hdr->type != NEAP_PING_REQUEST) {
     d->malformed++;
   } else if (discovery_is_other_cluster(d, hdr)) {
-    d->dropped_wrong_cluster++;
+    on_other_cluster((struct mping *)d, hdr->cluster, source);
   } else {
     struct neap_peer *from = neap_peer_intern(stack, &info.src);
     if (from && !from->self) {
@@ -123,11 +141,11 @@ static void on_datagram(struct neap_layer *layer, struct neap_slab *slab, const 
     stack->sealer->unseal(
       stack->sealer, NEAP_EXPECT_BARE, (struct neap_slice){at, len}, from, &plain, &answer);
     if (answer.slab) send_datagram(p, from, answer);
-    if (plain.slab) read_datagram(&p->d, plain.at, plain.len);
+    if (plain.slab) read_datagram(&p->d, plain.at, plain.len, from);
     neap_buffer_free(stack->world, &plain);
     neap_buffer_free(stack->world, &answer);
   } else {
-    read_datagram(&p->d, at, len);
+    read_datagram(&p->d, at, len, from);
   }
   if (!slab->background) stack->foreground = true;
   neap_stack_ready(stack);

@@ -63,16 +63,20 @@ int discovery_status(struct neap_layer *layer, const char *argument, struct neap
 
 /* ---- Seeds ---- */
 
-static bool has_seed(const struct discovery *d, const struct neap_addr *addr)
+static bool has_seed(const struct discovery *d, const struct neap_add_seed_event *seed)
 {
   for (uint32_t i = 0; i < d->refresh.seed_count; i++)
-    if (neap_addr_equal(&d->refresh.seeds[i], addr)) return true;
+    if (neap_addr_equal(&d->refresh.seeds[i].addr, &seed->addr) &&
+        neap_addr_equal(&d->refresh.seeds[i].member, &seed->member))
+      return true;
   return false;
 }
 
 /* Gives the transport `addr` and the `port_range` following ports as seeds. Port 0 stands for the
- * transport's bind_port. An address that the transport cannot use is reported as a problem. */
-void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t port_range)
+ * transport's bind_port. An address that the transport cannot use is reported as a problem.
+ * `member` is the only one that may answer there, or NULL for any. */
+void discovery_add_seeds(
+  struct discovery *d, struct neap_addr addr, uint64_t port_range, const struct neap_addr *member)
 {
   char text[NEAP_ADDR_TEXT];
   uint64_t lifetime = SEED_REFRESHES * (d->refresh.interval + d->refresh.timeout);
@@ -89,14 +93,16 @@ void discovery_add_seeds(struct discovery *d, struct neap_addr addr, uint64_t po
     return;
   }
   for (uint64_t i = 0; i <= port_range && addr.port; i++, addr.port++) {
-    if (has_seed(d, &addr)) continue;
+    struct neap_event event = NEAP_EVENT(add_seed, .addr = addr, .lifetime = lifetime,
+      .member = member ? *member : (struct neap_addr){.kind = NEAP_ADDR_NONE});
+    if (has_seed(d, &event.add_seed)) continue;
     if (d->refresh.seed_count == MAX_SEEDS) {
       discovery_report(d, "there are more than %d seeds; the rest are ignored", MAX_SEEDS);
       return;
     }
     NEAP_ARRAY_RESERVE(d->refresh.seeds, d->refresh.seed_capacity, d->refresh.seed_count + 1);
-    d->refresh.seeds[d->refresh.seed_count++] = addr;
-    neap_event_down(&d->layer, &NEAP_EVENT(add_seed, .addr = addr, .lifetime = lifetime));
+    d->refresh.seeds[d->refresh.seed_count++] = event.add_seed;
+    neap_event_down(&d->layer, &event);
   }
 }
 

@@ -1,4 +1,4 @@
-/* Sealing and unsealing, the choice of the key, and the handlers of encrypt. See encrypt.h. */
+/* Sealing and unsealing, and the handlers of encrypt. See encrypt.h. */
 
 #include "layers/encrypt/encrypt.h"
 
@@ -13,15 +13,10 @@
 
 static const char *const fault_names[ENCRYPT_FAULTS] = {"plaintext", "unknown_key", "bad_tag"};
 
-static bool is_auto(const char *key_id)
-{
-  return !strcmp(key_id, "auto");
-}
-
 static const char *validate_key_id(const char *text)
 {
   uint32_t id;
-  bool valid = is_auto(text) || encrypt_parse_id(text, strlen(text), &id);
+  bool valid = !strcmp(text, "auto") || encrypt_parse_id(text, strlen(text), &id);
   return valid ? NULL : "a key id in quotes such as \"3f2a9c1e\", or \"auto\"";
 }
 
@@ -34,9 +29,9 @@ static const struct neap_attr encrypt_attrs[] = {
            "each join and by the `reload` operation. Only a simulation can run without one."},
   {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,
     .validate_text = validate_key_id,
-    .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. With "
-           "`auto`, a joiner tries each key and keeps the one that the group uses. A founder, or "
-           "a change to `auto`, selects the first key. A member that lacks a key refuses it."},
+    .doc = "Id of the key that should seal outgoing packets; all keys of the file are accepted. "
+           "`auto` is the first key of the file. While another member is known to lack that key, "
+           "the first one that all have takes its place. A member that lacks a key refuses it."},
   {NEAP_GAUGE, "key_in_use", AT(key_in_use_text), "", .type = NEAP_TEXT,
     .doc = "Id of the key that seals outgoing packets."},
   {NEAP_GAUGE, "keys", AT(key_count), "keys", .doc = "Number of keys that are accepted."},
@@ -44,7 +39,8 @@ static const struct neap_attr encrypt_attrs[] = {
     .doc = "Number of confirmed sessions of current and former members, at most 2048."},
   {NEAP_GAUGE, "unconfirmed_sessions", AT(unconfirmed), "sessions",
     .doc = "Number of sessions that have not answered a challenge, at most 1024."},
-  {NEAP_COUNTER, "sealed", AT(sealed), "packets", .doc = "Number of packets sealed."},
+  {NEAP_COUNTER, "sealed", AT(sealed), "packets",
+    .doc = "Number of packets sealed, including copies with other keys."},
   {NEAP_COUNTER, "accepted", AT(accepted), "packets",
     .doc = "Number of packets that were authentic and not replayed."},
   {NEAP_COUNTER, "challenges_sent", AT(challenges_sent), "packets",
@@ -73,29 +69,6 @@ static const struct neap_attr encrypt_attrs[] = {
   {NEAP_END},
 };
 
-/* ---- The key in use ---- */
-
-/* Returns the key that a valid value of key_id selects, or NULL if the keyring lacks it. */
-static const struct encrypt_key *select_key(const struct encrypt_keyring *keyring, const char *text)
-{
-  uint32_t id;
-  if (!encrypt_parse_id(text, strlen(text), &id)) return &keyring->keys[0];
-  return encrypt_keyring_find(keyring, id);
-}
-
-static void use_key(struct encrypt *e, uint32_t id)
-{
-  e->key_in_use = id;
-  e->key_in_use_text = encrypt_id_text(id, e->key_in_use_buffer);
-}
-
-/* True while this member does not know which of its keys the group uses. During a rotation, the
- * group may not have the newest key yet, or may already have removed the oldest. */
-static bool is_trying_keys(const struct encrypt *e)
-{
-  return !e->layer.view && e->keyring->count > 1 && is_auto(e->key_id);
-}
-
 /* ---- Sealing ---- */
 
 /* Returns the address of `len` free bytes in *slab, which is replaced if it has too few. */
@@ -116,38 +89,51 @@ static struct neap_buffer take_bytes(struct neap_slab *slab, uint32_t len)
   return buffer;
 }
 
-/* Seals `plain` with the next unicast or multicast counter. The caller must free the result. */
-struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
-  enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain)
+static struct neap_buffer write_sealed(struct encrypt *e, struct neap_sealed_header header,
+  const struct encrypt_key *key, struct neap_slice plain)
 {
   uint32_t len = plain.len + NEAP_SEAL_OVERHEAD;
-  struct neap_sealed_header header = {
-    .marker = (uint16_t)marker, .key_id = key->id, .counter = ++e->counters[is_multicast]};
-  NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
-  if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
-  memcpy(header.session, e->session, sizeof e->session);
+  header.key_id = key->id;
   neap_sealed_write(
     &header, key->secret, e->layer.stack->cluster, plain, free_space(e, &e->send_slab, len));
   e->sealed++;
   return take_bytes(e->send_slab, len);
 }
 
+/* Seals `plain` with the next unicast or multicast counter. The caller must free the result. */
+struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key,
+  enum neap_sealed_marker marker, bool is_multicast, struct neap_slice plain)
+{
+  struct neap_sealed_header header = {
+    .marker = (uint16_t)marker, .counter = ++e->counters[is_multicast]};
+  NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
+  if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
+  memcpy(header.session, e->session, sizeof e->session);
+  return write_sealed(e, header, key, plain);
+}
+
 static struct neap_buffer seal(
   struct neap_sealer *sealer, enum neap_seal_kind kind, struct neap_slice plain)
 {
   struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
-  const struct encrypt_key *key = encrypt_keyring_find(e->keyring, e->key_in_use);
-  bool is_multicast = kind == NEAP_SEAL_MULTICAST;
-  if (kind != NEAP_SEAL_UNICAST && is_trying_keys(e)) /* A discovery request. */
-    key = &e->keyring->keys[e->trials++ % e->keyring->count];
-  return encrypt_seal(
-    e, key, kind == NEAP_SEAL_BARE ? NEAP_SEALED_BARE : NEAP_SEALED_PACKET, is_multicast, plain);
+  return encrypt_seal(e, &e->keyring->keys[e->order[0]],
+    kind == NEAP_SEAL_BARE ? NEAP_SEALED_BARE : NEAP_SEALED_PACKET, kind == NEAP_SEAL_MULTICAST,
+    plain);
 }
 
-static uint32_t count_copies(struct neap_sealer *sealer)
+static struct neap_seal_copies copies(struct neap_sealer *sealer)
 {
-  const struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
-  return is_trying_keys(e) ? e->keyring->count : 1;
+  return NEAP_CONTAINER_OF(sealer, struct encrypt, sealer)->copies;
+}
+
+static struct neap_buffer seal_copy(
+  struct neap_sealer *sealer, struct neap_buffer sealed, struct neap_slice plain, uint32_t index)
+{
+  struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  struct neap_sealed_header header;
+  bool is_sealed = neap_sealed_read((struct neap_slice){sealed.at, sealed.len}, &header);
+  NEAP_ASSERT(is_sealed && index + 1 < e->keyring->count);
+  return write_sealed(e, header, &e->keyring->keys[e->order[index + 1]], plain);
 }
 
 /* ---- Unsealing ---- */
@@ -166,8 +152,9 @@ static void warn_rejected(struct encrypt *e, enum encrypt_fault fault)
       from, r->key_id);
   else
     neap_warn(&e->layer, NULL,
-      "dropping packets from %s: they are forged, damaged or for another group with key %08x", from,
-      r->key_id);
+      "dropping packets from %s: they are forged, damaged or for another group with key %08x; "
+      "compare the group names and NEAP_CLUSTER_LABEL",
+      from, r->key_id);
   neap_stack_ready(e->layer.stack);
 }
 
@@ -228,10 +215,6 @@ static enum neap_unseal_result unseal(struct neap_sealer *sealer, enum neap_expe
   packet.plain = (struct neap_slice){out, len};
   enum neap_unseal_result result = encrypt_on_packet(e, &packet, answer);
   if (result != NEAP_UNSEAL_ACCEPTED) return result;
-  /* Unicasts to a joiner come from the group. Other packets may be another joiner's trials. */
-  if (is_trying_keys(e) && expect == NEAP_EXPECT_PACKET &&
-      !(header->counter & NEAP_SEALED_MULTICAST))
-    use_key(e, header->key_id);
   e->accepted++;
   *plain = take_bytes(e->receive_slab, len);
   return NEAP_UNSEAL_ACCEPTED;
@@ -248,9 +231,11 @@ static int load_keyring(struct encrypt *e, struct encrypt_keyring **keyring, str
 /* Replaces the keyring. Takes ownership of `keyring`. */
 static void install_keyring(struct encrypt *e, struct encrypt_keyring *keyring)
 {
+  encrypt_translate_holders(e, keyring);
   encrypt_keyring_free(e->keyring);
   e->keyring = keyring;
   e->key_count = keyring->count;
+  encrypt_choose_keys(e);
   if (!keyring->is_exposed) return;
   neap_warn(&e->layer, NULL, "other users can access the key file; run chmod 600 %s", e->key_file);
   neap_stack_ready(e->layer.stack);
@@ -269,18 +254,20 @@ static void add_key_ids(struct neap_result *result, const char *name, const stru
   neap_result_end(result);
 }
 
-/* Returns 0 if `keyring` has the key in use, and the key of a group-wide change that this member
- * has voted for. Otherwise returns NEAP_REFUSED with a message in `err`. */
+/* Returns 0 if `keyring` has the key of key_id, or with `auto` the key in use, and the key of a
+ * group-wide change that this member has voted for.
+ * Otherwise returns NEAP_REFUSED with a message in `err`. */
 static int check_needed_keys(
   const struct encrypt *e, const struct encrypt_keyring *keyring, struct neap_error *err)
 {
   const struct neap_set *prepared = e->layer.stack->prepared;
-  if (!encrypt_keyring_find(keyring, e->key_in_use))
-    return neap_error(err, NEAP_REFUSED, "%s lacks key %08x, which is in use; change key_id first",
-      e->key_file, e->key_in_use);
+  const char *needed = strcmp(e->key_id, "auto") ? e->key_id : e->key_in_use_text;
+  if (!encrypt_select_key(keyring, needed))
+    return neap_error(err, NEAP_REFUSED, "%s lacks key %s, which is in use; change key_id first",
+      e->key_file, needed);
   for (unsigned i = 0; prepared && i < prepared->count; i++) {
     const struct neap_change *change = &prepared->changes[i];
-    if (change->layer == &e->layer && !select_key(keyring, change->value.text))
+    if (change->layer == &e->layer && !encrypt_select_key(keyring, change->value.text))
       return neap_error(err, NEAP_REFUSED, "%s lacks key %s, to which the group is changing",
         e->key_file, change->value.text);
   }
@@ -353,16 +340,17 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
   struct encrypt_keyring *keyring;
   int code = load_keyring(e, &keyring, err);
   if (code) return code;
-  const struct encrypt_key *key = select_key(keyring, e->key_id);
-  if (!key) {
+  if (!encrypt_select_key(keyring, e->key_id)) {
     encrypt_keyring_free(keyring);
     return neap_error(err, NEAP_CONFIG, "key file %s has no key %s", e->key_file, e->key_id);
   }
-  use_key(e, key->id);
+  neap_link_init(&e->holders);
+  neap_timer_init_background(layer, &e->choice_timer, encrypt_on_choice_timer);
   install_keyring(e, keyring);
   world->class->entropy(world, e->session, sizeof e->session);
   neap_link_init(&e->unconfirmed_list);
-  e->sealer = (struct neap_sealer){.seal = seal, .count_copies = count_copies, .unseal = unseal};
+  e->sealer =
+    (struct neap_sealer){.seal = seal, .copies = copies, .seal_copy = seal_copy, .unseal = unseal};
   layer->stack->sealer = &e->sealer;
   return 0;
 }
@@ -371,7 +359,7 @@ static int encrypt_validate(const struct neap_layer *layer, const struct neap_at
   const struct neap_value *value, char *reason, size_t size)
 {
   /* Only key_id can change. */
-  if (select_key(((const struct encrypt *)layer)->keyring, value->text)) return 0;
+  if (encrypt_select_key(((const struct encrypt *)layer)->keyring, value->text)) return 0;
   snprintf(reason, size, "key %s is not loaded; add it to the key file and call %s:reload()",
     value->text, layer->name);
   return NEAP_REFUSED;
@@ -379,14 +367,20 @@ static int encrypt_validate(const struct neap_layer *layer, const struct neap_at
 
 static void encrypt_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
-  struct encrypt *e = (struct encrypt *)layer;
-  use_key(e, select_key(e->keyring, e->key_id)->id);
+  encrypt_on_key_id((struct encrypt *)layer);
+}
+
+static enum neap_verdict encrypt_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  if (event->kind == NEAP_EVENT_VIEW) encrypt_choose_keys((struct encrypt *)layer);
+  return NEAP_PASS;
 }
 
 static void encrypt_close(struct neap_layer *layer)
 {
   struct encrypt *e = (struct encrypt *)layer;
   layer->stack->sealer = NULL;
+  neap_timer_stop(&e->choice_timer);
   encrypt_keyring_free(e->keyring);
   e->keyring = NULL;
   encrypt_free_sessions(e);
@@ -397,7 +391,7 @@ static void encrypt_close(struct neap_layer *layer)
 static void encrypt_check(const struct neap_layer *layer)
 {
   const struct encrypt *e = (const struct encrypt *)layer;
-  NEAP_ASSERT(layer->stack->sealer && encrypt_keyring_find(e->keyring, e->key_in_use));
+  NEAP_ASSERT(layer->stack->sealer && e->order[0] < e->keyring->count);
   encrypt_check_sessions(e);
 }
 
@@ -414,6 +408,7 @@ const struct neap_class neap_encrypt = {
   .ops = encrypt_ops,
   .readonly = "status",
   .open = encrypt_open,
+  .event = encrypt_event,
   .validate = encrypt_validate,
   .changed = encrypt_changed,
   .close = encrypt_close,

@@ -1,6 +1,7 @@
 /* Encrypts and authenticates whole packets with a shared key, and rejects replayed ones.
  *
- *   encrypt.c   sealing and unsealing, the choice of the key, and the layer's handlers
+ *   encrypt.c   sealing and unsealing, and the layer's handlers
+ *   choice.c    the choice of the keys that seal
  *   session.c   replay windows, challenges and replies
  *   keys.c      key files
  *
@@ -8,7 +9,8 @@
  * transport and other layers with sockets call for each packet. wire/sealed.h has the format.
  *
  * Each time the layer opens, it draws a random session id. The nonce of a packet is that id and a
- * counter, so no nonce is used twice. Multicasts and unicasts count separately, because a receiver
+ * counter, so no nonce is used twice with one key.
+ * Multicasts and unicasts count separately, because a receiver
  * sees only some of the unicasts. A receiver keeps a replay window for each session and counter.
  *
  * A packet of an unknown session may be a recording. The receiver drops it and sends a challenge
@@ -27,8 +29,9 @@
  * Restarts and evictions are thus safe without clocks or disks. Source addresses can be forged, so
  * only a packet with a higher counter than any before it is answered, and at a limited rate.
  *
- * A member accepts every key of its key file and seals with one. Sessions do not depend on the
- * key, so a change of keys loses nothing. Any key holder can impersonate any member, and there is
+ * A member accepts every key of its key file, and seals with one that the others have. Sessions do
+ * not depend on the key, so a change of keys loses nothing.
+ * Any key holder can impersonate any member, and there is
  * no forward secrecy.
  *
  * The holder of a leaked key can advance a replay window so far that it rejects the real sender.
@@ -41,7 +44,8 @@
  * Invariants:
  *   - No session changes because of a packet whose tag is wrong.
  *   - Only the confirmation of a session or the removal of a key can end a confirmed session.
- *   - The key in use is in the keyring. */
+ *   - The key in use is in the keyring.
+ *   - Packets with the same nonce have the same plaintext. */
 
 #ifndef NEAP_LAYERS_ENCRYPT_H
 #define NEAP_LAYERS_ENCRYPT_H
@@ -71,6 +75,14 @@ struct encrypt_rejection {
 
 struct encrypt_session;
 
+/* What is known about the process behind a confirmed session. */
+struct encrypt_holder {
+  struct neap_addr member; /* Its address, or the null address if its reply had none. */
+  unsigned keys;           /* The keys that it has too; bit n stands for key n of the keyring. */
+  uint64_t heard_at;       /* Time of the confirmation or of its last accepted packet. */
+  struct neap_link link;   /* In encrypt.holders. */
+};
+
 struct encrypt {
   struct neap_layer layer;
   struct neap_sealer sealer;
@@ -82,9 +94,13 @@ struct encrypt {
   uint64_t dropped[ENCRYPT_FAULTS], dropped_replay, dropped_unconfirmed, dropped_own, malformed;
 
   struct encrypt_keyring *keyring; /* Owned. */
-  uint32_t key_in_use;             /* The id of the key that seals packets. */
+  /* The indexes of all keys: first the key in use, and then those of the copies. */
+  uint8_t order[ENCRYPT_MAX_KEYS];
+  struct neap_seal_copies copies;
+  unsigned sealing_keys; /* The set of the key in use and those of copies.for_all. */
   char key_in_use_buffer[ENCRYPT_ID_TEXT];
-  uint32_t trials; /* Number of packets sealed while trying keys. */
+  struct neap_link holders;       /* Borrowed from the confirmed sessions. */
+  struct neap_timer choice_timer; /* Chooses the keys again after a non-member has counted. */
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
@@ -103,6 +119,23 @@ struct encrypt_packet {
   struct neap_slice plain;
   const struct neap_addr *from;
 };
+
+/* Returns the set that has only `key`, or the empty set for NULL. */
+static inline unsigned encrypt_key_bit(
+  const struct encrypt_keyring *keyring, const struct encrypt_key *key)
+{
+  return key ? 1u << (key - keyring->keys) : 0;
+}
+
+/* ---- choice.c ---- */
+
+const struct encrypt_key *encrypt_select_key(
+  const struct encrypt_keyring *keyring, const char *key_id);
+void encrypt_choose_keys(struct encrypt *e);
+void encrypt_on_choice_timer(struct neap_layer *layer, struct neap_timer *timer);
+void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct encrypt_key *key);
+void encrypt_on_key_id(struct encrypt *e);
+void encrypt_translate_holders(struct encrypt *e, const struct encrypt_keyring *keyring);
 
 /* ---- encrypt.c ---- */
 

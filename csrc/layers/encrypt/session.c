@@ -1,10 +1,12 @@
 /* The sessions of other members: replay windows, challenges and replies. See encrypt.h.
  *
- * The plaintext of a handshake packet has a fixed size, so that no reply is larger than the
- * challenge that causes it. Unused fields are zero.
+ * The plaintext of a handshake packet starts with these fields, of which the unused are zero:
  *
  *     | flags 1 | receiver's session 16 | challenge 16 | echo 16 | unicast 8 | multicast 8 |
- *                                                      |<------------- reply ------------>| */
+ *                                                      |<------------- reply ------------>|
+ *
+ * A reply may continue with the sender's address, and the ids of the keys that it has besides that
+ * of the packet; see choice.c. It then exceeds the challenge that causes it by at most 45 bytes. */
 
 #include "layers/encrypt/encrypt.h"
 
@@ -18,6 +20,7 @@ enum {
   WINDOW_WORDS = WINDOW_PACKETS / 64 + 1, /* The newest word is only partly in use. */
   CHALLENGE_BYTES = 16,
   HANDSHAKE_BYTES = 1 + NEAP_SESSION_BYTES + 2 * CHALLENGE_BYTES + 2 * sizeof(uint64_t),
+  MAX_HOLDER_BYTES = 17 + (ENCRYPT_MAX_KEYS - 1) * sizeof(uint32_t),
   /* Challenges of one session that are sent at the short interval. They outlast a discovery round
    * under heavy loss. A session that answers none of them is probably a recording. */
   QUICK_CHALLENGES = 16,
@@ -45,13 +48,14 @@ struct window {
 struct encrypt_session {
   struct encrypt_session *next; /* Next in the bucket. */
   uint8_t id[NEAP_SESSION_BYTES];
-  struct window *windows; /* Owned; for unicasts and multicasts. NULL until confirmed. */
-  uint64_t used_at;       /* Time of its creation, confirmation or last accepted packet. */
-  uint64_t last_answered; /* Highest counter of a challenge that it has sent. */
+  struct window *windows;       /* Owned; for unicasts and multicasts. NULL until confirmed. */
+  struct encrypt_holder holder; /* Valid once it is confirmed. */
+  uint64_t last_answered;       /* Highest counter of a challenge that it has sent. */
   uint64_t reply_due;
 
   /* Used until the session is confirmed. */
-  struct neap_link link;    /* In unconfirmed_list. */
+  struct neap_link link; /* In unconfirmed_list. */
+  uint64_t created_at;
   uint64_t last_dropped[2]; /* Highest unicast and multicast counter of a dropped packet. */
   bool needs_event;         /* A packet was dropped since the last repeat_request. */
   uint8_t challenge[CHALLENGE_BYTES];
@@ -90,6 +94,7 @@ static void remove_session(struct encrypt *e, struct encrypt_session *s)
   *find_link(e, s->id) = s->next;
   if (s->windows) {
     e->confirmed--;
+    neap_link_remove(&s->holder.link);
   } else {
     e->unconfirmed--;
     neap_link_remove(&s->link);
@@ -106,14 +111,14 @@ static struct encrypt_session *get_session(struct encrypt *e, const uint8_t *id)
   if (s) return s;
   if (e->unconfirmed == ENCRYPT_MAX_UNCONFIRMED) {
     s = NEAP_CONTAINER_OF(e->unconfirmed_list.next, struct encrypt_session, link);
-    if (neap_now(&e->layer) - s->used_at < MIN_UNCONFIRMED_LIFETIME) return NULL;
+    if (neap_now(&e->layer) - s->created_at < MIN_UNCONFIRMED_LIFETIME) return NULL;
     remove_session(e, s);
     e->evictions++;
   }
   s = *find_link(e, id) = calloc(1, sizeof *s);
   NEAP_ASSERT(s);
   memcpy(s->id, id, sizeof s->id);
-  s->used_at = neap_now(&e->layer);
+  s->created_at = neap_now(&e->layer);
   neap_link_insert_before(&e->unconfirmed_list, &s->link);
   e->unconfirmed++;
   return s;
@@ -125,13 +130,13 @@ static void evict_confirmed(struct encrypt *e)
   struct encrypt_session *oldest = NULL;
   for (unsigned i = 0; i < ENCRYPT_BUCKETS; i++)
     for (struct encrypt_session *s = e->buckets[i]; s; s = s->next)
-      if (s->windows && (!oldest || s->used_at < oldest->used_at)) oldest = s;
+      if (s->windows && (!oldest || s->holder.heard_at < oldest->holder.heard_at)) oldest = s;
   remove_session(e, oldest);
   e->evictions++;
 }
 
-static void confirm(
-  struct encrypt *e, struct encrypt_session *s, const uint64_t counters[2], uint32_t key_id)
+static void confirm(struct encrypt *e, struct encrypt_session *s, const uint64_t counters[2],
+  uint32_t key_id, const struct encrypt_holder *holder)
 {
   if (e->confirmed == ENCRYPT_MAX_CONFIRMED) evict_confirmed(e);
   s->windows = calloc(2, sizeof *s->windows);
@@ -140,11 +145,13 @@ static void confirm(
     s->windows[i].floor = s->windows[i].highest = counters[i];
     s->windows[i].key_id = key_id;
   }
-  s->used_at = neap_now(&e->layer);
+  s->holder = *holder;
+  neap_link_insert_before(&e->holders, &s->holder.link);
   neap_link_remove(&s->link);
   e->unconfirmed--;
   e->confirmed++;
   e->confirmations++;
+  encrypt_choose_keys(e);
 }
 
 /* Forgets the progress of all handshakes, which the holder of a removed key may have forged. */
@@ -186,13 +193,35 @@ static const uint8_t *next_challenge(struct encrypt *e, struct encrypt_session *
   return s->challenge;
 }
 
+/* Writes the end of a reply that is sealed with `key`. */
+static void write_holder(struct encrypt *e, struct neap_writer *w, const struct encrypt_key *key)
+{
+  neap_write_addr(w, &neap_self(&e->layer)->addr);
+  for (uint32_t i = 0; i < e->keyring->count; i++)
+    if (&e->keyring->keys[i] != key) neap_write_u32(w, e->keyring->keys[i].id);
+}
+
+/* Reads the rest of a handshake packet that is sealed with `key`. */
+static struct encrypt_holder read_holder(
+  struct encrypt *e, struct neap_reader *r, const struct encrypt_key *key)
+{
+  struct encrypt_holder holder = {
+    .keys = encrypt_key_bit(e->keyring, key), .heard_at = neap_now(&e->layer)};
+  if (!neap_reader_remaining(r)) return holder;
+  neap_read_addr(r, &holder.member);
+  if (holder.member.kind != NEAP_ADDR_UUID) neap_fault(r, NEAP_FAULT_ADDRESS);
+  for (int i = 1; i < ENCRYPT_MAX_KEYS && neap_reader_remaining(r); i++)
+    holder.keys |= encrypt_key_bit(e->keyring, encrypt_keyring_find(e->keyring, neap_read_u32(r)));
+  return holder;
+}
+
 /* Returns a handshake packet for `s`: a challenge unless `s` is confirmed, and a reply to `echo`
  * unless that is NULL. It is sealed with the key of `cause`, which the other side has. */
 static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_session *s,
   const struct encrypt_packet *cause, const uint8_t *echo)
 {
   static const uint8_t unused[CHALLENGE_BYTES];
-  uint8_t bytes[HANDSHAKE_BYTES];
+  uint8_t bytes[HANDSHAKE_BYTES + MAX_HOLDER_BYTES];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_u8(
     &w, (s->windows ? 0 : NEAP_HANDSHAKE_CHALLENGE) | (echo ? NEAP_HANDSHAKE_REPLY : 0));
@@ -200,8 +229,10 @@ static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_sessio
   neap_write_bytes(&w, s->windows ? unused : next_challenge(e, s), CHALLENGE_BYTES);
   neap_write_bytes(&w, echo ? echo : unused, CHALLENGE_BYTES);
   for (int i = 0; i < 2; i++) neap_write_u64(&w, echo ? e->counters[i] : 0);
-  return encrypt_seal(
-    e, cause->key, NEAP_SEALED_HANDSHAKE, false, (struct neap_slice){bytes, sizeof bytes});
+  if (echo) write_holder(e, &w, cause->key);
+  NEAP_ASSERT(!w.full);
+  return encrypt_seal(e, cause->key, NEAP_SEALED_HANDSHAKE, false,
+    (struct neap_slice){bytes, (uint32_t)(w.at - bytes)});
 }
 
 static void raise_repeat_request(struct encrypt *e, struct encrypt_session *s)
@@ -228,6 +259,7 @@ static enum neap_unseal_result on_handshake(
   const uint8_t *challenge = neap_read_slice(&r, CHALLENGE_BYTES).at;
   const uint8_t *echo = neap_read_slice(&r, CHALLENGE_BYTES).at;
   for (int i = 0; i < 2; i++) counters[i] = neap_read_u64(&r);
+  struct encrypt_holder holder = read_holder(e, &r, packet->key);
   if (r.fault || neap_reader_remaining(&r) || (counters[0] | counters[1]) & NEAP_SEALED_MULTICAST) {
     e->malformed++;
     return NEAP_UNSEAL_REJECTED;
@@ -240,7 +272,7 @@ static enum neap_unseal_result on_handshake(
   struct encrypt_session *s = get_session(e, packet->header.session);
   if (!s) return NEAP_UNSEAL_HANDSHAKE;
   if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo))
-    confirm(e, s, counters, packet->key->id);
+    confirm(e, s, counters, packet->key->id, &holder);
   if (flags & NEAP_HANDSHAKE_CHALLENGE && packet->header.counter > s->last_answered) {
     s->last_answered = packet->header.counter;
     if (now >= s->reply_due) {
@@ -266,7 +298,7 @@ enum neap_unseal_result encrypt_on_packet(
   if (s && s->windows) {
     struct window *window = &s->windows[is_multicast];
     if (window_add(window, counter, packet->key->id)) {
-      s->used_at = neap_now(&e->layer);
+      encrypt_on_heard(e, &s->holder, packet->key);
       return NEAP_UNSEAL_ACCEPTED;
     }
     if (encrypt_keyring_find(e->keyring, window->key_id)) {

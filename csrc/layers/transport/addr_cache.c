@@ -128,8 +128,9 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
     neap_transport_path_view(t, event->view.view);
     neap_transport_fan_out_view(t, event->view.view);
   }
+  if (event->kind == NEAP_EVENT_DISCONNECT) neap_transport_announce_leave(t);
   if (event->kind == NEAP_EVENT_ADD_SEED) {
-    neap_transport_add_seed(t, event->add_seed.addr, event->add_seed.lifetime);
+    neap_transport_add_seed(t, &event->add_seed);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {

@@ -123,6 +123,24 @@ static uint8_t *make_single(struct neap_transport *t, struct neap_bundle *b)
   return begin;
 }
 
+/* Returns a unicast to `member` with the contents of a multicast in the single-message format. The
+ * caller must free it. */
+struct neap_buffer neap_transport_address_packet(
+  struct neap_transport *t, struct neap_slice multicast, const struct neap_addr *member)
+{
+  uint32_t len = multicast.len + ADDR_BYTES;
+  struct neap_slab *slab = neap_slab_new_exact(neap_world_of(&t->layer), len);
+  struct neap_writer w = {slab->at, slab->at + len, false};
+  neap_write_bytes(&w, multicast.at, SINGLE_HDR_BYTES);
+  neap_write_addr(&w, member);
+  neap_write_bytes(&w, multicast.at + SINGLE_HDR_BYTES, multicast.len - SINGLE_HDR_BYTES);
+  NEAP_ASSERT(multicast.at[2] == NEAP_PACKET_MULTICAST && !w.full && w.at == w.end);
+  slab->at[2] = 0;
+  slab->at[5] = DESTINATION | SOURCE;
+  slab->used = len;
+  return (struct neap_buffer){slab, slab->at, len};
+}
+
 /* Sends `hdr` and `body` in a packet of their own to the transport of `to`, or of all members if
  * `to` is NULL. If body.at is NULL, the whole packet is padded with zeros to body.len bytes. */
 void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,

@@ -8,6 +8,7 @@
 
 #include "debug/packet_buffer.h"
 #include "wire/compat.h"
+#include "wire/label.h"
 #include "wire/sealed.h"
 
 #include <stdio.h>
@@ -52,6 +53,25 @@ static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_a
   return t->sender;
 }
 
+/* Returns true if a warning about the format or label of the packets from t->source is due, which
+ * is once per sender. A new sender is remembered only if `is_relevant`. */
+static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
+{
+  uint64_t now = neap_now(&t->layer);
+  struct neap_mismatch *unused = NULL;
+  for (struct neap_mismatch *m = t->mismatches; m < t->mismatches + NEAP_MISMATCHES; m++) {
+    if (neap_addr_equal(&m->from, t->source)) {
+      m->expires_at = now + MISMATCH_TIMEOUT;
+      return false;
+    }
+    if (now >= m->expires_at) unused = m;
+  }
+  if (!unused || !is_relevant) return false;
+  *unused = (struct neap_mismatch){*t->source, now + MISMATCH_TIMEOUT};
+  neap_stack_ready(t->layer.stack);
+  return true;
+}
+
 /* Records the name of another cluster, in place of the one that has been silent the longest. */
 static __attribute__((cold, noinline)) void remember_cluster(
   struct neap_transport *t, struct neap_slice cluster)
@@ -66,6 +86,8 @@ static __attribute__((cold, noinline)) void remember_cluster(
     if (is_same) break;
   }
   *entry = heard;
+  if (neap_label_differs(t->cluster, cluster) && is_new_mismatch(t, true))
+    neap_label_warn(&t->layer, cluster, t->source);
 }
 
 /* Tests whether a packet belongs to another cluster, and remembers its name if so. */
@@ -142,10 +164,11 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
   if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REFUSAL) neap_transport_on_relayed_refusal(t, p, &hdr->refused);
+  if (p && hdr->type == NEAP_TP_LEAVING) neap_transport_on_leaving(t, p);
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_UNREACHABLE)
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_LEAVING)
     neap_transport_count_bad(t, NEAP_FAULT_VALUE);
   neap_msg_free(m);
 }
@@ -291,25 +314,6 @@ static bool open_packet(
   return !fault;
 }
 
-/* Returns true if a warning about the format of the packets from t->source is due, which is once
- * per sender. A new sender is remembered only if `is_relevant`. */
-static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
-{
-  uint64_t now = neap_now(&t->layer);
-  struct neap_mismatch *unused = NULL;
-  for (struct neap_mismatch *m = t->mismatches; m < t->mismatches + NEAP_MISMATCHES; m++) {
-    if (neap_addr_equal(&m->from, t->source)) {
-      m->expires_at = now + MISMATCH_TIMEOUT;
-      return false;
-    }
-    if (now >= m->expires_at) unused = m;
-  }
-  if (!unused || !is_relevant) return false;
-  *unused = (struct neap_mismatch){*t->source, now + MISMATCH_TIMEOUT};
-  neap_stack_ready(t->layer.stack);
-  return true;
-}
-
 /* Returns true if a packet with another wire version comes from a JGroups 5 member of this cluster.
  * The versions of JGroups 5 have the same layout. */
 static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct neap_slice packet)
@@ -374,7 +378,9 @@ static void observe_packet(
   if (!entry || !entry->known) return;
   bool multicast = p->bits & NEAP_PACKET_MULTICAST;
   neap_transport_path_received(t, entry, len, multicast);
-  if (!multicast || neap_addr_equal(from, &entry->physical_addr)) return;
+  if (neap_addr_equal(from, &entry->physical_addr)) return;
+  /* A unicast from a member may be a retransmission by another. A non-member's may be a search. */
+  if (!multicast && (!t->fan_out || neap_in_view(t->layer.view, t->sender))) return;
   /* The sender has moved, or is behind NAT. */
   if (!neap_addr_equal(from, &entry->path.source)) neap_transport_refresh(t, entry);
   if (t->fan_out) neap_transport_check_address(t, entry, from);

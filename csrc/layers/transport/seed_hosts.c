@@ -30,7 +30,7 @@ static const struct {
   [NEAP_SEED_LOOPBACK] = {"loopback", "cannot be reached from loopback",
     "set the transport's interface, or NEAP_INTERFACE with a shipped stack"},
   [NEAP_SEED_SILENT] = {"silent", "accepts connections but does not answer",
-    "compare the group name, key, encrypt layer and wire version"},
+    "compare the group name, label, key, encrypt layer and wire version"},
   [NEAP_SEED_ANSWERED] = {"answered", "has answered before"},
 };
 

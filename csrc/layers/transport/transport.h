@@ -43,7 +43,7 @@ enum {
   /* Upper bound on the headers of a packet from neap_transport_send_control(), in bytes, apart from
    * the cluster name. */
   NEAP_CONTROL_OVERHEAD = 72,
-  /* Number of senders with another wire version that are remembered, to warn once about each. */
+  /* Number of senders with another wire version or label that are remembered, to warn once about each. */
   NEAP_MISMATCHES = 8,
   /* Number of packets that can be reassembled from segments at once, in at most 4 MB. All senders
    * share these slots, so one can evict the incomplete packet of another. */
@@ -108,7 +108,7 @@ struct neap_segments {
   uint64_t present[4]; /* Bitmap of the segments received. */
 };
 
-/* A sender whose packets have another wire version. */
+/* A sender whose packets have another wire version or label. */
 struct neap_mismatch {
   struct neap_addr from;
   uint64_t expires_at; /* Time from which the entry can be reused. */
@@ -117,6 +117,7 @@ struct neap_mismatch {
 /* A physical address at which a member may be listening. */
 struct neap_seed {
   struct neap_addr addr;
+  struct neap_addr member; /* The only member that may answer there, or the null address for any. */
   uint64_t expires_at;
 };
 
@@ -143,7 +144,8 @@ struct neap_addr_entry {
    * its address is cached. */
   struct neap_peer *peer;
   struct neap_addr physical_addr;
-  bool known; /* physical_addr is valid. */
+  bool known;      /* physical_addr is valid. */
+  bool is_leaving; /* The member has said so, and will not return once it is out of the view. */
   /* Index in neap_transport.bundles of the packet being filled for this peer, or 0 if there is
    * none. */
   uint8_t bundle;
@@ -246,6 +248,7 @@ struct neap_transport {
   struct neap_addr *destinations; /* Owned. Scratch space for the destinations of a multicast. */
   uint32_t destination_capacity;
   struct neap_seed_table seeds, former_members;
+  struct neap_seed_table search; /* Scratch space for the destinations of a search; see fanout.c. */
   /* Returns the state of a seed, and sets *error to an errno value for NEAP_SEED_FAILED. NULL for a
    * transport without connections. */
   enum neap_seed_state (*seed_state)(
@@ -400,7 +403,9 @@ void neap_transport_address_status(const struct neap_transport *t, struct neap_r
 
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks);
-void neap_transport_add_seed(struct neap_transport *t, struct neap_addr addr, uint64_t lifetime);
+void neap_transport_add_seed(struct neap_transport *t, const struct neap_add_seed_event *event);
+void neap_transport_announce_leave(struct neap_transport *t);
+void neap_transport_on_leaving(struct neap_transport *t, struct neap_addr_entry *p);
 int neap_transport_list_seeds(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 void neap_transport_fan_out_view(struct neap_transport *t, struct neap_view *view);
@@ -437,6 +442,8 @@ bool neap_transport_receive(struct neap_transport *t, struct neap_slab *slab, co
 void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch);
 void neap_transport_send_control(struct neap_transport *t, const struct neap_addr_entry *to,
   const struct neap_tp_ext_hdr *hdr, struct neap_slice body, bool background);
+struct neap_buffer neap_transport_address_packet(
+  struct neap_transport *t, struct neap_slice multicast, const struct neap_addr *member);
 void neap_transport_flush(struct neap_transport *t);
 void neap_transport_flush_peer(struct neap_transport *t, struct neap_addr_entry *p);
 void neap_transport_bundler_open(struct neap_transport *t);

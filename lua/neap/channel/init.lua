@@ -25,6 +25,7 @@ local ffi = require "ffi"
 local flush = require "neap.channel.flush"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local label = require "neap.channel.label"
 local message = require "neap.runtime.message"
 local packet_buffer = require "neap.channel.packet_buffer"
 local policy = require "neap.channel.policy"
@@ -152,6 +153,7 @@ function Channel.open(world, group, options)
       C.NEAP_NAME_MAX - 1, type(group) == "string" and #group .. " bytes" or type(group))
   end
   check_options(options)
+  if not world.is_sim then group = label.add_to(group) end
   local buffer_setting = not world.is_sim and packet_buffer.from_environment()
   local prepared = stacks.prepare(options.stack, options.with)
   for _, layer in ipairs(prepared.description.layers) do

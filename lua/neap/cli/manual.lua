@@ -29,6 +29,8 @@ Every command accepts
 .SH COMMANDS]]
 
 local ENVIRONMENT = {
+  { "NEAP_CLUSTER_LABEL", "Separates installations of one program, by making each group NAME "
+    .. "into NAME@LABEL." },
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
   { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },
   { "NEAP_LAYERS", "Directories to search for layers, separated by colons." },

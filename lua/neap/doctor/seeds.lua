@@ -39,7 +39,7 @@ local recorder = neap.layer "seed_recorder" {
 }
 
 -- Lets a discovery layer look up its seeds once, and adds them to `found`. Returns its status,
--- with the `address` of the member as which it ran.
+-- with the `address` and the `channel_group` of the member as which it ran.
 local function run_source(exam, source, found)
   current = { exam = exam, seeds = found }
   local channel, problem = probe.open { source, recorder {}, probe.on_free_port(exam.transport) }
@@ -53,7 +53,7 @@ local function run_source(exam, source, found)
   end
   probe.await(quantity.ns(exam:get(source, "refresh_timeout") or 0) + SLACK, has_finished)
   local status = layer:status()
-  status.address = channel.address
+  status.address, status.channel_group = channel.address, channel.group
   channel:close()
   return status
 end
@@ -84,7 +84,7 @@ local function check_directory(exam, source, found)
   end
   local status = run_source(exam, source, {})
   -- Others can write here, so the directory could be a link to files that must stay.
-  if status.address then remove_files(location .. "/" .. probe.GROUP, status.address) end
+  if status.address then remove_files(location .. "/" .. status.channel_group, status.address) end
   if status.problems[1] then
     return exam:report("problem", "seeds", status.problems[1],
       "let the user who runs the member read and write " .. location)

@@ -82,7 +82,7 @@ readers.counter = readers.receipts
 local address_buffer = ffi.new("char[?]", C.NEAP_ADDR_TEXT)
 
 function readers.address(addr)
-  if addr.kind == C.NEAP_ADDR_NONE then return nil end
+  if addr.kind <= C.NEAP_ADDR_NONE then return nil end -- A zeroed address is null too.
   C.neap_addr_text(addr, address_buffer)
   return ffi.string(address_buffer)
 end

@@ -104,6 +104,24 @@ describe("file_ping", function()
     g:close()
   end)
 
+  it("removes a Neap member's file after a day without renewal, but not JGroups' #once", function()
+    local g = new_group { with = { fd_all = { interval = "1h", timeout = "4h" },
+      merge = { max_interval = "1h" }, file_ping = { refresh_interval = "10min" } } }
+    g:join("ann"):join("bob"):join("cho").sim:partition({ "ann" }, { "bob" }, { "cho" })
+    g:run "2s"
+    local paths = { path_of(g, "ann"), path_of(g, "bob"), path_of(g, "cho"),
+      ("/shared/chat/%s.A.list"):format(UUID) }
+    g.sim:write_file(paths[4], ("A %s 10.9.9.1:7800 T\n"):format(UUID))
+    assert.equal(4, #keys.sorted(g:kill("cho"):run("23h").sim:files()))
+    assert.same(keys.sorted(keys.set { paths[1], paths[2], paths[4] }),
+      keys.sorted(g:run("4h").sim:files()))
+    assert.is_true(g:total("file_ping", "expired") <= 2) -- No live file has expired.
+    local listed = { unpack(g.ann.udp:list_seeds()) }
+    table.sort(listed)
+    assert.same({ "10.0.0.2:7800", "10.9.9.1:7800" }, listed)
+    g:close()
+  end)
+
   it("uses the complete records of a truncated file, without a warning", function()
     local first = ("A \t%s \t10.9.9.1:7800 \tT\r\n"):format(UUID)
     local second = "B \t2 \t10.9.9.2:7800 \t"
@@ -118,7 +136,7 @@ describe("file_ping", function()
 
   it("warns once about a corrupt or oversized file, and still joins", function()
     for _, content in ipairs { "\0\1\2", "a b c d\n", "a 1 10.0.0.1:99999 T\n", "a 1 b:1 T\n",
-      "a 1 10.0.0.1:1 T x\n", "a 1\n", (" "):rep(300000) } do
+      "a 1 10.0.0.1:1 T x\n", "a 1\n", "a x 10.0.0.1:1 T\n", (" "):rep(300000) } do
       local g = new_group():form { "ann" }
       g.sim:write_file("/shared/chat/bad.list", content)
       g.sim:write_file("/shared/chat/ignored.txt", content)

@@ -253,15 +253,13 @@ for _, network in ipairs(sealing.NETWORKS) do
         assert.equal(NEW.id, g.bob.encrypt.key_in_use)
       end)
 
-      it("can be finished after a restart in the middle of the last step", function()
+      it("survives a restart in the middle of the last step", function()
         local g = new_group()
         for _, name in ipairs(g.names) do g.sim:kill(name) end
         g.start("dan", OLD, NEW)
         g.start("eve", NEW)
-        expect.has(select(3, g.load("dan", NEW)), "which is in use; change key_id first")
-        g.dan.encrypt.key_id = NEW.id
-        g.sim:run "1min"
         assert.equal(2, #g.eve:view().members)
+        assert(g.load("dan", NEW))
       end)
 
       it("lets parts merge that have switched differently", group.seeds(function()

@@ -111,7 +111,7 @@ describe("an encrypt session", function()
     s:confirm(1)
     local value = ("c"):rep(16)
     local answer = s:handshake { challenge = value, counter = 2e6 }
-    assert.same({ REPLY, value, 46 + 65 }, { answer.flags, answer.echo, #answer.bytes })
+    assert.same({ REPLY, value, 46 + 65 + 17 }, { answer.flags, answer.echo, #answer.bytes })
     assert.is_nil(s:handshake { challenge = value, counter = 2e6 + 1 })
     s.sim:run "1s"
     assert.is_nil(s:handshake { challenge = value, counter = 2e6 + 1 })

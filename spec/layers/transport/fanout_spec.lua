@@ -81,8 +81,8 @@ describe("udp without IP multicast", function()
     for n = 2, 71 do
       local client = sim:join("chat", { stack = unicast_stack { ALL[1] }, name = "client" .. n })
       sim:run "200ms"
-      sim:spawn(function() assert(client:leave()) end)
-      sim:run "200ms"
+      sim:kill(client)
+      repeat sim:run "200ms" until size(ann) == 1
     end
     local expected = { unpack(seeds, 2) }
     for n = 8, 71 do table.insert(expected, ("10.0.0.%d:7800"):format(n)) end

@@ -37,9 +37,9 @@ describe("a founder with seeds on other hosts", function()
       start_ann(case[2])
       local bob = start_bob("ann", case[3])
       sim:run "2min"
-      assert.same({ "tcp: found no other member: " .. SILENT .. "; compare the group name, key, "
-        .. "encrypt layer and wire version" }, warnings)
-      has(tostring(why.not_joined(bob)), "seed " .. SILENT, "compare the group name, key")
+      assert.same({ "tcp: found no other member: " .. SILENT .. "; compare the group name, "
+        .. "label, key, encrypt layer and wire version" }, warnings)
+      has(tostring(why.not_joined(bob)), "seed " .. SILENT, "compare the group name, label, key")
     end)
   end
 

@@ -1,0 +1,145 @@
+-- The rotation of keys by key files and restarts alone.
+
+local Rng = require "swarm.rng"
+local group = require "support.group"
+local sealing = require "support.sealing"
+
+local OLD, NEW, NEWER = sealing.new_key(), sealing.new_key(), sealing.new_key()
+local NAMES = { "ann", "bob", "cho" }
+
+-- Returns a group whose members share one key file, like the pods that mount a Secret.
+local function new_group(network, with)
+  local path = sealing.write(nil, OLD)
+  with = with or {}
+  with.encrypt = { key_file = path }
+  local g = group.empty { stack = sealing.checked_stack(network), with = with }
+  function g.write(...) sealing.write(path, ...) end
+  -- Fails unless the member joins the existing group, rather than founding one.
+  function g.restart(name, how)
+    if how == "leave" then
+      g:leave(name):run_until(function() return not g[name]:is_open() end)
+    else
+      assert(g.sim:kill(name))
+    end
+    g:join(name):run_until(function() return g[name]:view() end)
+    assert(#g.views[name][1].members > 1, name .. " has founded a group")
+  end
+  function g.assert_sealed_with(key)
+    for _, name in ipairs(NAMES) do assert.equal(key.id, g[name].encrypt.key_in_use) end
+  end
+  return g:form(NAMES)
+end
+
+local function assert_delivery(g)
+  local body = tostring(g.sim:now())
+  for _, name in ipairs(NAMES) do assert(g[name]:send(body .. name)) end
+  g:run_until(function()
+    for _, to in ipairs(NAMES) do
+      for _, from in ipairs(NAMES) do
+        if not g:received(to):find(body .. from, 1, true) then return false end
+      end
+    end
+    return true
+  end, "10ms", 1500)
+end
+
+local SEQUENCES = {
+  { "old new, new old, new", { OLD, NEW }, { NEW, OLD }, { NEW } },
+  { "new old, new", { NEW, OLD }, { NEW } },
+  { "old new, new", { OLD, NEW }, { NEW } },
+  { "new old, old, old new, new", { NEW, OLD }, { OLD }, { OLD, NEW }, { NEW } },
+}
+
+for _, network in ipairs(sealing.NETWORKS) do
+  describe("key rotation by restarts over " .. network, function()
+    for _, sequence in ipairs(SEQUENCES) do
+      it("keeps one group through " .. sequence[1], group.seeds(function()
+        local g = new_group(network)
+        local rng = Rng.new(g.sim.seed + #sequence[1])
+        for round = 2, #sequence do
+          g.write(unpack(sequence[round]))
+          local order = { unpack(NAMES) }
+          while order[1] do
+            g.restart(table.remove(order, rng:between(1, #order)), rng:pick { "leave", "crash" })
+            g:wait(NAMES, 5e9)
+            assert_delivery(g)
+          end
+        end
+        g.assert_sealed_with(NEW)
+        assert.same({}, g.sim:violations())
+      end))
+    end
+
+    it("merges a member that lacks the key which the others have taken", group.seeds(function()
+      local g = new_group(network)
+      g.write(NEW, OLD)
+      for _, name in ipairs { "ann", "bob" } do g.restart(name, "leave") end
+      g:run("10s").assert_sealed_with(OLD)
+      g.sim:partition({ "ann", "bob" }, { "cho" })
+      assert.equal(NEW.id, g:run("1min").ann.encrypt.key_in_use)
+      g.sim:heal()
+      g:wait(NAMES, 30e9)
+      assert_delivery(g)
+      g.assert_sealed_with(OLD)
+    end))
+  end)
+end
+
+describe("key rotation by restarts", function()
+  it("sends no copies, and takes the first key, once all members have it", group.seeds(function()
+    local g = new_group "tcp"
+    g.write(NEW, OLD)
+    for _, name in ipairs(NAMES) do g.restart(name, "leave") end
+    g:run("20s").assert_sealed_with(NEW)
+    local sealed = g.ann.encrypt.sealed
+    for _ = 1, 100 do g:send("ann", 1, 1):run "1ms" end
+    assert.is_true(g.ann.encrypt.sealed - sealed < 150)
+  end))
+
+  it("admits a joiner while a hung member with another key is in the view", group.seeds(function()
+    local g = new_group("udp", { fd_all = { timeout = "30s" } })
+    g.write(NEW, OLD)
+    for _, name in ipairs(NAMES) do g.restart(name, "leave") end
+    g.write(OLD)
+    g:form({ "dee" }).sim:pause "dee"
+    g.write(NEW)
+    g.restart("bob", "leave")
+    assert_delivery(g)
+    assert.equal(4, #g.bob:view().members)
+    g:wait(NAMES, 60e9)
+    assert.same({}, g.sim:violations())
+  end))
+
+  it("merges if only the part with the new key has a seed in the other", group.seeds(function()
+    local g = group.empty { stack = sealing.checked_stack "tcp" }
+    local function join(name, hosts, ...)
+      g:join(name, { with = { encrypt = { key_file = sealing.write(nil, ...) },
+        tcpping = { initial_hosts = hosts } } })
+    end
+    join("ann", "", OLD)
+    join("bob", "10.0.0.1", NEW, OLD)
+    g.sim:partition({ "ann" }, { "bob" })
+    g:run("20s").sim:heal()
+    g:wait({ "ann", "bob" }, 30e9)
+  end))
+
+  for _, network in ipairs { "udp", "tcp" } do
+    it("follows a rotation that has set key_id, over " .. network, group.seeds(function()
+      local g = new_group(network)
+      g.write(OLD, NEW)
+      for _, name in ipairs(NAMES) do assert(g[name].encrypt:reload()) end
+      assert(g:call(function()
+        return g.ann.stack:set({ encrypt = { key_id = NEW.id } }, { all = true })
+      end))
+      for _, keys in ipairs { { NEWER, NEW }, { NEWER } } do
+        g.write(unpack(keys))
+        for _, name in ipairs(NAMES) do
+          g.restart(name, "leave")
+          g:wait(NAMES, 5e9)
+          assert_delivery(g)
+        end
+      end
+      g.assert_sealed_with(NEWER)
+    end))
+  end
+end)
