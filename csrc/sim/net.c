@@ -175,6 +175,16 @@ static void bind_endpoint(struct port *p, struct endpoint *endpoint)
   endpoint->removed = false;
 }
 
+/* Takes the IP address of `host` away from the hosts that had it before and no longer use it. */
+static void claim_address(struct sim *sim, const struct host *host)
+{
+  for (uint32_t h = 0; h < sim->host_count; h++) {
+    struct host *other = sim->hosts[h];
+    if (neap_list_empty(&other->ports) && neap_addr_same_host(&other->addr, &host->addr))
+      other->addr = (struct neap_addr){0};
+  }
+}
+
 int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   const struct neap_port_spec *spec, neap_port_packet *packet, struct neap_port **port,
   struct neap_error *err)
@@ -205,6 +215,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   p->host = host;
   bind_endpoint(p, endpoint);
   neap_link_insert_before(&host->ports, &p->link);
+  claim_address(sim, host);
   p->buffer = spec->receive_buffer ? spec->receive_buffer : sim->defaults.buffer;
   if (!neap_addr_none(&spec->group)) {
     p->group = group_of(sim, &spec->group);

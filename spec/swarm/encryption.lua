@@ -17,9 +17,11 @@ local function id_of(index) return KEYS[index]:match "^%x+" end
 -- ---- Key rotation ----
 
 -- Replaces the contents of the key file, which all members share, with a range of KEYS.
-local function write_keys(scenario, first, last)
+local function write_keys(scenario, first, last, is_reversed)
   local file = assert(io.open(scenario.plan.key_file, "w"))
-  file:write(table.concat(KEYS, "\n", first, last), "\n")
+  for index = first, last do
+    file:write(KEYS[is_reversed and first + last - index or index], "\n")
+  end
   file:close()
   scenario.oldest_key, scenario.newest_key = first, last
 end
@@ -67,6 +69,29 @@ local function rotate(scenario, name)
   end
 end
 
+-- Takes the next step of a rotation by restarts: add a key at either end of the file, restart each
+-- member, remove the old key, and restart each again.
+local function rotate_by_restarts(scenario)
+  local oldest, newest = scenario.oldest_key, scenario.newest_key
+  local outdated = members_where(scenario, function(encrypt)
+    local ids = table.concat(encrypt:status().keys, " ")
+    return encrypt.keys ~= newest - oldest + 1 or not ids:find(id_of(newest))
+  end)
+  if outdated[1] then
+    local name = scenario.rng:pick(outdated)
+    if not scenario:can_crash(name) then return end
+    scenario:crash(name)
+    scenario.crashed = scenario.crashed - 1 -- It does not count towards the limit.
+    scenario:restart(name)
+  elseif oldest < newest then
+    scenario:on_fault("keys removed, by restarts", id_of(oldest))
+    write_keys(scenario, newest, newest)
+  elseif KEYS[newest + 1] then
+    scenario:on_fault("keys added, by restarts", id_of(newest + 1))
+    write_keys(scenario, oldest, newest + 1, scenario.rng:chance(0.5))
+  end
+end
+
 -- ---- Replays ----
 
 local function record(scenario)
@@ -94,7 +119,8 @@ end
 --- Adds the faults to a plan, and creates the file plan.key_file, which swarm.try removes.
 function encryption.add(plan, rng)
   plan.key_file, plan.log = os.tmpname(), LOG_PACKETS
-  for _, fault in ipairs { { "rotations", rotate }, { "replays", replay } } do
+  local rotation = plan.has.restarts and rng:chance(0.5) and rotate_by_restarts or rotate
+  for _, fault in ipairs { { "rotations", rotation }, { "replays", replay } } do
     local kind, inject = unpack(fault)
     plan.has[kind] = rng:chance(0.7)
     table.insert(plan.faults, { kind = kind, inject = inject })

@@ -2,7 +2,8 @@
 --
 -- A plan starts from one of swarm.lua or flush.lua, and so has the same faults and checks. It
 -- replaces the transport and the discovery layer, and may add `encrypt`. Members bind fixed ports,
--- so a restarted member has the physical address of its predecessor.
+-- so a restarted member has the physical address of its predecessor. Meanwhile, a process of
+-- another installation may have it.
 
 local Rng = require "swarm.rng"
 local encryption = require "swarm.encryption"
@@ -103,6 +104,40 @@ local function add_middlebox(plan, rng)
   table.insert(plan.variants, "middlebox " .. plan.net.middlebox)
 end
 
+-- Crashes a member, and lends its address to another installation of the same group. That needs a
+-- label only if the address is a configured seed.
+local function reuse_address(scenario, name)
+  if not scenario:can_crash(name) or scenario.crashed >= scenario.plan.count / 2 then return end
+  local plan, sim, address = scenario.plan, scenario.sim, nil
+  for index, other in ipairs(swarm.NAMES) do
+    if other == name then address = swarm.address_of(index) end
+  end
+  local group, host = "swarm", "stranger-" .. name
+  for other, hosts in pairs(plan.hosts) do
+    if other ~= name and hosts:find(address .. "[", 1, true) then group = "swarm@other" end
+  end
+  scenario:crash(name)
+  scenario:sleep(scenario.rng:pick { 1, 500, 5000 })
+  scenario:on_fault(group == "swarm" and "addresses reused" or "addresses reused, with a label",
+    name)
+  sim:interface(host, { address = address })
+  local stranger = assert(sim:join(group, { name = host, stack = plan.stranger_stack, on = {
+    warning = function() end,
+    view = function(view)
+      if #view.members > 1 then scenario.oracle:fail("merge: %s has joined the group", host) end
+    end } }))
+  scenario:sleep(scenario.rng:pick { 3000, 15000 })
+  stranger:close()
+  if plan.has.restarts and scenario.rng:chance(0.5) then scenario:restart(name) end
+end
+
+local function add_address_reuse(plan, rng, base)
+  plan.has.reused_addresses = rng:chance(0.4)
+  table.insert(plan.faults, { kind = "reused_addresses", inject = reuse_address })
+  if plan.has.reused_addresses then table.insert(plan.kinds, "reused_addresses") end
+  plan.stranger_stack = convert(plan, base, PORT)
+end
+
 -- `networks` lists the ways to connect the members, each as often as it should be drawn.
 local function new_plan(seed, offset, networks, is_secure)
   local rng = Rng.new(seed + offset + 0.375)
@@ -117,6 +152,9 @@ local function new_plan(seed, offset, networks, is_secure)
   local middlebox_rng = Rng.new(seed + offset + 0.4375)
   if middlebox_rng:chance(MIDDLEBOX_PROBABILITY) then add_middlebox(plan, middlebox_rng) end
   if is_secure then encryption.add(plan, rng) end
+  if plan.hosts and not is_secure then
+    add_address_reuse(plan, rng, has_flush and "vsync" or "state")
+  end
   -- No layer may be inserted between encrypt and the transport.
   plan.lowest_layer = is_secure and "encrypt" or plan.transport
   plan.stack = convert(plan, plan.stack, PORT, plan.key_file)

@@ -278,7 +278,7 @@ function Sim:resume(member) return apply_to_member(self, core.sim_resume, member
 --- Options of sim:interface. Those that are omitted return to their defaults.
 ---@class neap.InterfaceOptions: NeapStrict
 ---@field up? boolean false takes the interface down
----@field address? string another IP address
+---@field address? string another IP address, which may be that of a member that has stopped
 ---@field multicast? boolean false drops incoming multicasts, as a host firewall would
 
 --- Sets the state of a host's network interface.
