@@ -3,7 +3,7 @@ max_line_length = 100
 self = false
 files["spec"] = { std = "+busted" }
 files["examples/11-plugin/timed.lua"] = { ignore = { "113" } } -- a stack file
-files["examples/19-kv/stack.lua"] = { ignore = { "113" } }
+files["examples/19-kv/stack*.lua"] = { ignore = { "113" } }
 files["examples/22-causal/stack.lua"] = { ignore = { "113" } }
 files["examples/27-flow-control/stack.lua"] = { ignore = { "113" } }
 files["stacks"] = { ignore = { "113" } } -- layer names are looked up by the loader

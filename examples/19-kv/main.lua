@@ -16,7 +16,7 @@ local NAME = os.getenv "KV_NAME" or uv.os_gethostname()
 local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
 local PORT = number_setting("KV_PORT", 8080)
 local MIN_REPLICAS = number_setting("KV_MIN_REPLICAS", 2) -- A majority of up to three nodes.
-local STACK = arg[0]:gsub("[^/]*$", "stack.lua", 1)
+local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 
 local map -- nil until this node has joined the group and fetched the contents
 local writes = { acknowledged = 0, failed = 0 }

@@ -58,6 +58,7 @@ probe() {
     library lua5.2 liblua5.2-dev
     library lua5.4 liblua5.4-dev
     lua_module luv lua-luv
+    lua_module lyaml lua-yaml
     need "the zlib library" zlib1g luajit -e "require('ffi').load 'libz.so.1'"
     program curl curl
     program luarocks luarocks

@@ -1,0 +1,11 @@
+-- The stack of the key-value store where there is no IP multicast, as in Kubernetes. KV_PEERS is a
+-- DNS name that lists the nodes, and NEAP_KEY_FILE has the keys.
+---@diagnostic disable: undefined-global
+
+return extend("secure_tcp", {
+  "The secure_tcp stack, with discovery through DNS.",
+
+  rsvp { timeout = "15s" }, -- A write waits long enough for a failed host to be excluded.
+  replace("tcpping", dns_ping { dns_query = env("KV_PEERS", "localhost"), port_range = 0 }),
+  tcp  { bind_port = 7800, port_range = 0 },
+})

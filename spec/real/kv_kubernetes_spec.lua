@@ -1,0 +1,185 @@
+-- Runs examples/19-kv as its Containerfile and kubernetes.yaml describe. This spec plays the parts
+-- of the kubelet and of the cluster's DNS, and takes all values from those files.
+
+local build = require "support.build"
+local dkjson = require "dkjson"
+local dnsmasq = require "support.dnsmasq"
+local expect = require "support.expect"
+local fs = require "neap.base.fs"
+local lyaml = require "lyaml"
+local netns = require "support.netns"
+local sealing = require "support.sealing"
+
+local PATIENCE = 60 -- Seconds to wait for a condition.
+
+local objects = {} -- By kind and name.
+local manifests = assert(fs.read_file "examples/19-kv/kubernetes.yaml")
+for _, object in ipairs(lyaml.load(manifests, { all = true })) do
+  objects[object.kind .. "/" .. object.metadata.name] = object.spec
+end
+local set = objects["StatefulSet/kv"]
+local template, peers = set.template.spec, objects["Service/" .. set.serviceName]
+local container = template.containers[1]
+local image = assert(fs.read_file "examples/19-kv/Containerfile")
+
+local function named(list, name)
+  for _, item in ipairs(list) do
+    if item.name == name then return item end
+  end
+  error("the manifest has no item " .. name)
+end
+
+local function environment(pod)
+  local words = { image:match "\nENV ([^\n]*)" }
+  if template.enableServiceLinks ~= false then
+    table.insert(words, "KV_PORT=tcp://10.96.0.9:8080")
+  end
+  local fields = { ["metadata.name"] = pod.name, ["metadata.namespace"] = pod.namespace }
+  for _, variable in ipairs(container.env) do
+    table.insert(words,
+      variable.name .. "=" .. (variable.value or fields[variable.valueFrom.fieldRef.fieldPath]))
+  end
+  return table.concat(words, " ")
+end
+
+describe("the key-value store in imitated pods #real #serial", function()
+  local prefix, net, pods, dns
+
+  setup(function()
+    prefix = build.temp_dir()
+    local text, code = build.run(("chmod 755 %s && %s"):format(prefix,
+      build.make("install PREFIX=" .. prefix)))
+    assert(code == 0, text)
+  end)
+  teardown(function() build.run("rm -rf " .. prefix) end)
+
+  local function await(condition, failure) return net:await(PATIENCE, condition, failure) end
+
+  local function request(pod, port, path, options)
+    local url = ("http://%s:%d%s"):format(pod.address, named(container.ports, port).containerPort,
+      path)
+    local body, status = net:run("node", ("curl -s -m %d -w '\\n%%{http_code}' %s %s || true")
+      :format(PATIENCE, options or "", url)):match "^(.*)\n(%d+)$"
+    return tonumber(status), body
+  end
+
+  local function await_probe(pod, probe)
+    await(function() return request(pod, probe.httpGet.port, probe.httpGet.path) == 200 end,
+      pod.name .. " does not pass " .. probe.httpGet.path)
+  end
+
+  -- Replaces the file of the Secret volume, which running pods see too.
+  local function write_secret(...)
+    net:run("node", ("cd %s/secret; install -m %o -g %d %s next; mv next group.key"):format(net.dir,
+      named(template.volumes, "key").secret.defaultMode, template.securityContext.fsGroup,
+      net:run("node", "realpath " .. sealing.write(nil, ...)):match "[^\n]*"))
+  end
+
+  -- Lists pods under the headless service. None of them is ready yet when it needs the others.
+  local function publish(listed)
+    assert(peers.clusterIP == "None" and peers.publishNotReadyAddresses)
+    assert.same(set.template.metadata.labels, peers.selector)
+    local hosts = {}
+    for _, pod in ipairs(listed) do
+      local name = ("%s.%s.svc.cluster.local"):format(set.serviceName, pod.namespace)
+      hosts[name] = hosts[name] or {}
+      table.insert(hosts[name], pod.address)
+    end
+    if dns then dns:kill() end
+    dns = dnsmasq.start(net, "node", { hosts = hosts, port = 53 })
+  end
+
+  local function in_container(pod, command)
+    local user = template.securityContext
+    return ("setpriv --reuid %d --regid %d --groups %d --no-new-privs --pdeathsig KILL "
+      .. "env -C / -i PATH=/usr/bin LD_PRELOAD=\"$LD_PRELOAD\" ASAN_OPTIONS=detect_leaks=0 %s %s")
+      :format(user.runAsUser, user.runAsGroup, user.fsGroup, environment(pod),
+        (command:gsub("/usr/local", prefix)))
+  end
+
+  local function start(pod)
+    local path = ("%s/%s"):format(net.dir, pod.host)
+    assert(fs.write_file(path .. ".conf", ("nameserver %s\nsearch %s.svc.cluster.local "
+      .. "svc.cluster.local cluster.local\noptions ndots:5\n")
+      :format(net:address "node", pod.namespace)))
+    assert(fs.write_file(path .. ".sh", table.concat({
+      ("ip addr flush dev eth0; ip addr add %s/24 dev eth0"):format(pod.address),
+      ("chmod 644 %s.conf; mount --bind %s.conf /etc/resolv.conf"):format(path, path),
+      ("mount --bind -o ro %s/secret %s"):format(net.dir,
+        named(container.volumeMounts, "key").mountPath),
+      "mount -t tmpfs none " .. named(container.volumeMounts, "run").mountPath,
+      "mount -o remount,bind,ro /",
+      "exec " .. in_container(pod, table.concat(dkjson.decode(image:match "\nCMD ([^\n]*)"), " ")),
+    }, "\n")))
+    pod.process = net:spawn(pod.host, ("unshare -m sh -e %s.sh"):format(path))
+  end
+
+  local function stop(pod)
+    pod.process:terminate()
+    await(function() return not pod.process:is_running() end, pod.name .. " did not exit")
+    assert.equal(0, pod.process:exit_status(), pod.process:output())
+  end
+
+  local function await_group(size)
+    for _, pod in ipairs(pods) do
+      await_probe(pod, container.readinessProbe)
+      await(function()
+        return select(2, request(pod, "http", "/metrics"))
+          :match "\nneap_channel_view_members[^\n]* (%d+)\n" == tostring(size)
+      end, pod.name .. " lacks a member")
+    end
+  end
+
+  it("keeps its contents through a key rotation, and apart from another namespace", function()
+    local reason = netns.unavailable() or dnsmasq.unavailable()
+    if reason then pending(reason) return end
+    local hosts, old, new = { "node", "other" }, sealing.new_key(), sealing.new_key()
+    for index = 1, set.replicas do table.insert(hosts, "pod" .. index) end
+    netns.with(hosts, function(created)
+      net, pods, dns = created, {}, nil
+      net:run("node", ("chmod 755 %s; install -d %s/secret"):format(net.dir, net.dir))
+      write_secret(old)
+      local last_address = 100
+      local function new_address()
+        last_address = last_address + 1
+        return "10.77.0." .. last_address
+      end
+      for index = 1, set.replicas do
+        pods[index] = { name = "kv-" .. index - 1, namespace = "prod", host = "pod" .. index,
+          address = new_address() }
+      end
+      publish(pods)
+      assert.equal("Parallel", set.podManagementPolicy)
+      for _, pod in ipairs(pods) do start(pod) end
+      await_group(set.replicas)
+      await_probe(pods[1], container.livenessProbe)
+      assert.equal(204, (request(pods[1], "http", "/keys/tea", "-X PUT -d 3")))
+
+      for _, keys in ipairs { { old, new }, { new } } do
+        write_secret(unpack(keys))
+        for index = #pods, 1, -1 do
+          stop(pods[index])
+          pods[index].address = new_address()
+          publish(pods)
+          start(pods[index])
+          await_probe(pods[index], container.readinessProbe)
+          assert.same({ 200, "3" }, { request(pods[index], "http", "/keys/tea") })
+        end
+      end
+      expect.has(net:run("node", ("echo \"all 'encrypt.key_in_use'\" | nsenter -m -t %d %s")
+        :format(pods[1].process.pid, in_container(pods[1], "/usr/local/bin/neap repl --attach"))),
+        new.id)
+
+      -- A pod of another namespace has the same key, and a stale record leads it here.
+      local other = { name = "kv-0", namespace = "staging", host = "other",
+        address = new_address() }
+      publish { other, { namespace = "staging", address = pods[1].address }, unpack(pods) }
+      start(other)
+      await(function() return pods[1].process:output():find "NEAP_CLUSTER_LABEL" end,
+        "the other installation was not reported")
+      await(function() return other.process:output():find "serving" end, "staging did not start")
+      assert.equal(503, (request(other, "http", "/ready")))
+      await_group(set.replicas)
+    end)
+  end)
+end)
