@@ -639,6 +639,28 @@ NEAP_API int neap_set(struct neap_member *member, const char *attribute, const c
  * @return A positive request id that is later passed to `done`, or a negative error code. */
 NEAP_API int neap_set_all(struct neap_member *member, const char *attribute, const char *value);
 
+/** Makes one running member match a stack file, as one step. The file is a Lua program, which this
+ * call runs. If any change is invalid or needs a restart, nothing changes.
+ * @param member The member to change.
+ * @param stack  The path of the file, or the name of a stack.
+ * @return 0, `NEAP_E_INVALID` if the file has errors, `NEAP_E_REFUSED` if a change is not possible
+ *   at run time, or `NEAP_E_CLOSED`. neap_last_error() names the setting. */
+NEAP_API int neap_apply(struct neap_member *member, const char *stack);
+
+/** Starts making every member of the group match a stack file, like neap_apply(). Either all
+ * members change or none. Values that the file takes from `env` stay each member's own.
+ * @param member The member that runs the file and proposes the change.
+ * @param stack  As for neap_apply().
+ * @return A positive request id that is later passed to `done`, or a negative error code. */
+NEAP_API int neap_apply_all(struct neap_member *member, const char *stack);
+
+/** Writes the running configuration as a stack file that extends the member's original one.
+ * @param member    The member whose parameters and layers are saved.
+ * @param path      The file to write.
+ * @param overwrite Non-zero to replace an existing file.
+ * @return 0, `NEAP_E_REFUSED` if the file exists, or another negative error code. */
+NEAP_API int neap_save(struct neap_member *member, const char *path, int overwrite);
+
 /** Inserts a layer without a wire header, such as a fault injector, into one running member. No
  * queued message is lost. A change at all members can be made through the member's REPL.
  * @param member The member to change.

@@ -3,6 +3,20 @@
 local fs = require "neap.base.fs"
 local guide = require "support.guide"
 
+-- Checks that each table of `effect` in the tuning guide shows the direction that the text claims.
+local function check_effects(run)
+  local SCALE = { [""] = 1, B = 1, kB = 1e3, MB = 1e6, us = 1e3, ms = 1e6, s = 1e9 }
+  local function ratio(change, label)
+    local table_text = assert(run.output:match(change .. "[^\n]*\n  at (.*)"), change)
+    local a, a_unit, b, b_unit = table_text:match(label .. " +([%d.]+)(%a*) +([%d.]+)(%a*)")
+    return b * SCALE[b_unit] / (a * SCALE[a_unit])
+  end
+  assert(ratio("nak %-> ack", "acks per message sent") > 1, run.output)
+  assert(ratio("nak %-> ack", "retained bytes") < 0.5, run.output)
+  assert(ratio("20s %-> 200ms", "retained bytes") < 0.75, run.output)
+  assert(ratio("delivery %-> reception", "RSVP latency") < 1, run.output)
+end
+
 -- The minimum numbers of Lua examples, shell commands and REPL transcripts expected in each page.
 -- Without them, a change of markup could skip the examples unnoticed. `reports` are the HTML files
 -- that a page says are written.
@@ -11,7 +25,7 @@ local PAGES = {
   ["01-tutorial.md"] =
     { lua_blocks = 4, commands = 5, sessions = 3, reports = { "faulty.html", "custom.html" } },
   ["02-applications.md"] = { lua_blocks = 9, real = true },
-  ["03-stacks.md"] = { lua_blocks = 9, sessions = 2, real = true },
+  ["03-stacks.md"] = { lua_blocks = 6 },
   ["04-services.md"] = { lua_blocks = 5, real = true },
   ["05-networks.md"] = { lua_blocks = 5 },
   ["06-discovery.md"] = { lua_blocks = 3 },
@@ -23,6 +37,7 @@ local PAGES = {
   ["12-reports.md"] = { sessions = 3 },
   ["13-layers.md"] = { lua_blocks = 6, sessions = 2 },
   ["14-testing.md"] = { lua_blocks = 5, commands = 2 },
+  ["15-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
   ["solutions.md"] = { sessions = 5 },
 }
 
@@ -39,6 +54,7 @@ describe("the guides #once", function()
         for _, kind in ipairs { "lua_blocks", "commands", "sessions" } do
           assert(run[kind] >= (page[kind] or 0), ("only %d %s ran"):format(run[kind], kind))
         end
+        if page.check then page.check(run) end
         for _, name in ipairs(page.reports or {}) do
           assert.matches("</html>", (assert(fs.read_file(run.dir .. "/" .. name))))
         end

@@ -65,9 +65,9 @@ int neap_set_all(struct neap_member *member, const char *attribute, const char *
   return code;
 }
 
-/* Calls a function of the embed module that changes the layers. It gets the channel id and the
- * strings, and returns nothing or an error code's name and a message. */
-static int edit_layers(struct neap_member *member, const char *operation, const char *name,
+/* Calls a function of the embed module that changes or saves the stack. It gets the channel id and
+ * the strings, and returns nothing or an error code's name and a message. */
+static int call_with_strings(struct neap_member *member, const char *operation, const char *name,
   const char *layer, const char *function)
 {
   lua_State *L = member->neap->L;
@@ -87,7 +87,7 @@ int neap_insert_layer(struct neap_member *member, const char *layer, const char 
   int code = check_open(member, __func__);
   if (code < 0) return code;
   if (!layer || !above) return neap_api_fail_null(__func__, layer ? "above" : "layer");
-  return edit_layers(member, "insert_layer", above, layer, __func__);
+  return call_with_strings(member, "insert_layer", above, layer, __func__);
 }
 
 int neap_remove_layer(struct neap_member *member, const char *name)
@@ -95,7 +95,57 @@ int neap_remove_layer(struct neap_member *member, const char *name)
   int code = check_open(member, __func__);
   if (code < 0) return code;
   if (!name) return neap_api_fail_null(__func__, "name");
-  return edit_layers(member, "remove_layer", name, NULL, __func__);
+  return call_with_strings(member, "remove_layer", name, NULL, __func__);
+}
+
+int neap_apply(struct neap_member *member, const char *stack)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!stack) return neap_api_fail_null(__func__, "stack");
+  return call_with_strings(member, "apply", stack, NULL, __func__);
+}
+
+/* finish(code_name?, detail?): queues the outcome of neap_apply_all(), for `done`. The upvalues are
+ * the channel, which must have a stack, and the request id. */
+static int finish_apply(lua_State *L)
+{
+  struct neap_channel *channel = lua_touserdata(L, lua_upvalueindex(1));
+  struct neap_event event =
+    NEAP_EVENT(settings_done, .request_id = (uint32_t)lua_tonumber(L, lua_upvalueindex(2)));
+  if (lua_isstring(L, 1)) {
+    const char *detail = lua_tostring(L, 2);
+    event.settings_done.code = code_of(lua_tostring(L, 1));
+    event.settings_done.detail =
+      neap_msg_new_bytes(channel->stack, detail, (uint32_t)strlen(detail));
+  }
+  neap_channel_handle_event(channel, &event);
+  neap_event_release(&event);
+  return 0;
+}
+
+int neap_apply_all(struct neap_member *member, const char *stack)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!stack) return neap_api_fail_null(__func__, "stack");
+  lua_State *L = member->neap->L;
+  uint32_t id = neap_channel_new_request_id(member->channel);
+  lua_pushinteger(L, member->channel->id);
+  lua_pushstring(L, stack);
+  lua_pushlightuserdata(L, member->channel);
+  lua_pushnumber(L, id);
+  lua_pushcclosure(L, finish_apply, 2);
+  code = neap_api_call(member->neap, "apply_all", 3, 0, __func__);
+  return code < 0 ? code : neap_api_add_request(member, id);
+}
+
+int neap_save(struct neap_member *member, const char *path, int overwrite)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!path) return neap_api_fail_null(__func__, "path");
+  return call_with_strings(member, "save", path, overwrite ? "overwrite" : NULL, __func__);
 }
 
 int neap_reload_keys(struct neap_member *member)

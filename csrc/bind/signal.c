@@ -3,6 +3,9 @@
  * The first signal is recorded and wakes the event loop through an eventfd. The second ends the
  * process from within the handler, so it works even if Lua is busy or blocked.
  *
+ * SIGHUP asks for the stack files to be applied again. If it means that the process's terminal has
+ * gone, it keeps its usual effect.
+ *
  * SIGPIPE is caught too, so that a write to a closed socket fails with EPIPE. A handler is used
  * instead of SIG_IGN because child processes do not inherit it. */
 
@@ -27,6 +30,9 @@ enum { SIGNAL_COUNT = sizeof SIGNALS / sizeof *SIGNALS };
 static struct sigaction saved[SIGNAL_COUNT];
 static volatile sig_atomic_t catching; /* True from core.signal_catch to core.signal_release. */
 static volatile sig_atomic_t caught;   /* The first signal, or 0. */
+static volatile sig_atomic_t hangup;   /* A SIGHUP has not been taken yet. */
+static struct sigaction saved_hangup;
+static int terminal_fd; /* A standard stream that was a terminal at the start, or -1. */
 static uint64_t caught_at;
 static int wake_fd = -1; /* Never closed, because a handler may be running on another thread. */
 
@@ -54,6 +60,26 @@ static void on_signal(int number)
     eventfd_write(wake_fd, 1);
   }
   errno = error;
+}
+
+static void on_hangup(int number)
+{
+  int error = errno;
+  struct pollfd terminal = {.fd = terminal_fd};
+  bool is_hung_up = poll(&terminal, 1, 0) > 0 && terminal.revents & POLLHUP;
+  if (is_hung_up && saved_hangup.sa_handler == SIG_DFL) die(number);
+  hangup = true;
+  eventfd_write(wake_fd, 1);
+  errno = error;
+}
+
+/* Catches SIGHUP, unless the program has a handler of its own. */
+static void catch_hangup(void)
+{
+  for (terminal_fd = STDERR_FILENO; terminal_fd >= 0 && !isatty(terminal_fd);) terminal_fd--;
+  sigaction(SIGHUP, NULL, &saved_hangup);
+  if (saved_hangup.sa_handler != SIG_DFL && saved_hangup.sa_handler != SIG_IGN) return;
+  sigaction(SIGHUP, &(struct sigaction){.sa_handler = on_hangup, .sa_flags = SA_RESTART}, NULL);
 }
 
 /* Lua's `print` ignores errors, so `neap run x.lua | head` ends only if the signal ends it. */
@@ -95,6 +121,7 @@ static int signal_catch(lua_State *L)
   catching = true;
   for (int i = 0; i < SIGNAL_COUNT; i++) sigaction(SIGNALS[i], &action, &saved[i]);
   replace_sigpipe_handler(SIG_DFL, on_sigpipe);
+  catch_hangup();
   return 0;
 }
 
@@ -102,8 +129,10 @@ static int signal_catch(lua_State *L)
  * Restores the previous handlers, except where the program has installed its own since. */
 static int signal_release(lua_State *L)
 {
+  struct sigaction installed;
+  sigaction(SIGHUP, NULL, &installed);
+  if (installed.sa_handler == on_hangup) sigaction(SIGHUP, &saved_hangup, NULL);
   for (int i = 0; i < SIGNAL_COUNT; i++) {
-    struct sigaction installed;
     sigaction(SIGNALS[i], NULL, &installed);
     if (installed.sa_handler == on_signal) sigaction(SIGNALS[i], &saved[i], NULL);
   }
@@ -116,6 +145,14 @@ static int signal_release(lua_State *L)
 NEAP_EXPORT int neap_bind_signal_caught(void)
 {
   return caught;
+}
+
+/* Returns true if a SIGHUP has arrived since the last call. */
+NEAP_EXPORT bool neap_bind_signal_take_hangup(void)
+{
+  if (!hangup) return false;
+  hangup = false;
+  return true;
 }
 
 /* core.signal_die(number): flushes the C streams and lets a signal end the process. */

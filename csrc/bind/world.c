@@ -105,57 +105,31 @@ static int channel_release(lua_State *L)
   return 0;
 }
 
-/* core.set(world, channel_id, set, all) -> code | request_id, error
- * Applies the parameter changes in `set`, a cdata struct neap_set, at this member. If `all` is
- * true, starts applying them at every member instead and returns a positive request id. On failure,
- * returns a negative code and a message. */
+/* core.set(world, channel_id, set, edits, check_only) -> code | request_id, error
+ * Applies the parameter changes in `set`, a cdata struct neap_set, and the changes of layers in
+ * `edits`, a struct neap_edit_set, at this member. If `edits` is group-wide, starts applying them
+ * at every member instead and returns a positive request id. On failure, returns a negative code
+ * and a message. `check_only` just checks the step, which must then have edits. */
 static int stack_set(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_channel *channel = neap_bind_check_channel(bind);
   const struct neap_set *set = lua_topointer(L, 4);
-  char error[NEAP_RESULT_ERROR_SIZE] = "";
+  struct neap_edit_set edits = *(const struct neap_edit_set *)lua_topointer(L, 5);
+  char error[2 * NEAP_RESULT_ERROR_SIZE] = "";
   int64_t code = NEAP_CLOSED;
-  if (channel->stack && lua_toboolean(L, 5))
-    code = neap_channel_set_group(channel, set, error, sizeof error);
+  edits.changes = set->count ? set : NULL;
+  edits.undo = set->undo;
+  if (channel->stack && lua_toboolean(L, 6))
+    code = neap_stack_edit_check(channel->stack, &edits, error, sizeof error);
+  else if (channel->stack && edits.is_group_wide)
+    code = neap_channel_set_group(channel, set, &edits, error, sizeof error);
+  else if (channel->stack && edits.count)
+    code = neap_layout_edit_locally(channel->stack, &edits, error, sizeof error);
   else if (channel->stack)
     code = neap_stack_set(channel->stack, set, error, sizeof error);
   neap_bind_leave(bind);
   lua_pushinteger(L, (lua_Integer)code);
-  lua_pushstring(L, error);
-  return 2;
-}
-
-/* core.edit_group(world, channel_id, edit, undo, timeout) -> code, error
- * Starts to apply `edit`, a cdata struct neap_stack_edit, at every member. Returns a positive
- * request id, or a negative code and a message. */
-static int stack_edit_group(lua_State *L)
-{
-  const struct neap_stack_edit *edit = lua_topointer(L, 3);
-  bool undo = lua_toboolean(L, 4);
-  uint64_t timeout = (uint64_t)luaL_checknumber(L, 5);
-  char error[NEAP_RESULT_ERROR_SIZE] = "";
-  struct neap_bind *bind = neap_bind_enter(L);
-  int64_t code = neap_channel_edit_group(
-    neap_bind_check_channel(bind), edit, undo, timeout, error, sizeof error);
-  neap_bind_leave(bind);
-  lua_pushinteger(L, (lua_Integer)code);
-  lua_pushstring(L, error);
-  return 2;
-}
-
-/* core.edit(world, channel_id, edit, undo) -> code, error
- * Applies `edit`, a cdata struct neap_stack_edit, at this member. */
-static int stack_edit(lua_State *L)
-{
-  struct neap_edit_set set = {
-    .edits = lua_topointer(L, 3), .count = 1, .undo = lua_toboolean(L, 4)};
-  struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
-  char error[2 * NEAP_RESULT_ERROR_SIZE] = "";
-  int code = stack ? neap_layout_edit_locally(stack, &set, error, sizeof error) : NEAP_CLOSED;
-  neap_bind_leave(bind);
-  lua_pushinteger(L, code);
   lua_pushstring(L, error);
   return 2;
 }
@@ -440,12 +414,10 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"close", channel_close},
   {"free", channel_release},
   {"set", stack_set},
-  {"edit", stack_edit},
   {"op", stack_op},
   {"ask", layer_ask},
   {"check", spec_check},
   {"guarantees", spec_guarantees},
-  {"edit_group", stack_edit_group},
   {"set_layer_factory", set_layer_factory},
   {"sim", world_sim},
   {"real", world_real},

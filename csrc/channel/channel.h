@@ -350,16 +350,12 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
 
 /* ---- Group settings ---- */
 
-/* Requests that all members apply the parameter changes in `set`. Returns a positive request id,
- * which the settings_done event carries, or a negative code. Except for NEAP_NOT_JOINED and
- * NEAP_CLOSED, an explanation of at most `size` bytes is written to `reason`. */
-int64_t neap_channel_set_group(
-  struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size);
-
-/* Requests that all members insert, remove or replace a layer. `timeout` is in ns, or 0 for the
- * default. The results are those of neap_channel_set_group(). */
-int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_stack_edit *edit,
-  bool undo, uint64_t timeout, char *reason, size_t size);
+/* Requests that all members apply the parameter changes in `set` and the changes of layers in
+ * `edits`, as one step. Either may be empty. Returns a positive request id, which the settings_done
+ * event carries, or a negative code. Except for NEAP_NOT_JOINED and NEAP_CLOSED, an explanation of
+ * at most `size` bytes is written to `reason`. */
+int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_set *set,
+  const struct neap_edit_set *edits, char *reason, size_t size);
 
 /* ---- Membership policy ---- */
 

@@ -132,6 +132,7 @@ static int format_change(struct neap_text *text, const struct neap_change *chang
 {
   char value[MAX_VALUE_TEXT];
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
+  if (change->member) neap_text_add(text, "@%s", change->member);
   if (!change->is_local) {
     neap_attr_text(change->attr, &change->value, value, sizeof value);
     if (strchr(value, '\n')) return NEAP_REFUSED;
@@ -154,15 +155,38 @@ static int check_can_request(const struct neap_channel *channel, char *reason, s
   return 0;
 }
 
-int64_t neap_channel_set_group(
-  struct neap_channel *channel, const struct neap_set *set, char *reason, size_t size)
+/* Validates a group-wide change of layers, and appends the request for it to `text`. */
+static int format_edits(struct neap_stack *stack, const struct neap_edit_set *set,
+  struct neap_text *text, char *reason, size_t size)
 {
-  int code = check_can_request(channel, reason, size);
-  if (!code) code = neap_stack_validate_set(channel->stack, set, reason, size);
+  int flush = neap_find_provider(stack->layers, stack->count, "sync");
+  if (flush < 0 || neap_find_provider(stack->layers, stack->count, "settings") < flush) {
+    snprintf(reason, size,
+      "a group-wide change of layers requires the flush layer above settings, as in the vsync "
+      "stack");
+    return NEAP_REFUSED;
+  }
+  int code = neap_stack_edit_check(stack, set, reason, size);
   if (code < 0) return code;
+  struct neap_text problem = neap_text_of(reason, size);
+  for (unsigned i = 0; i < set->count && !code; i++)
+    code = neap_layout_format_edit(stack, &set->edits[i], text, &problem);
+  if (set->changes) neap_text_add(text, "\n");
+  return code;
+}
+
+int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_set *set,
+  const struct neap_edit_set *edits, char *reason, size_t size)
+{
   struct neap_stack *stack = channel->stack;
   char lines[MAX_SETTINGS_TEXT];
   struct neap_text text = neap_text_of(lines, sizeof lines);
+  int code = check_can_request(channel, reason, size);
+  /* Values for named members need not suit this one. Their votes decide. */
+  if (!code && set->count && !set->changes[0].member)
+    code = neap_stack_validate_set(stack, set, reason, size);
+  if (!code && edits->count) code = format_edits(stack, edits, &text, reason, size);
+  if (code < 0) return code;
   for (unsigned i = 0; i < set->count && !code; i++) code = format_change(&text, &set->changes[i]);
   if (code < 0) {
     if (code == NEAP_TOO_BIG)
@@ -176,41 +200,8 @@ int64_t neap_channel_set_group(
   uint32_t request_id = neap_channel_new_request_id(channel);
   neap_stack_event_down(
     stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
-             .is_undo = set->undo, .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
-  return request_id;
-}
-
-/* Returns true if the stack has a flush layer with the settings layer below it. */
-static bool can_change_layers(const struct neap_stack *stack)
-{
-  int flush = neap_find_provider(stack->layers, stack->count, "sync");
-  return flush >= 0 && neap_find_provider(stack->layers, stack->count, "settings") > flush;
-}
-
-int64_t neap_channel_edit_group(struct neap_channel *channel, const struct neap_stack_edit *edit,
-  bool undo, uint64_t timeout, char *reason, size_t size)
-{
-  struct neap_stack *stack = channel->stack;
-  struct neap_edit_set set = {.edits = edit, .count = 1, .is_group_wide = true};
-  char request[NEAP_LAYOUT_SIZE];
-  int code = check_can_request(channel, reason, size);
-  if (code < 0) return code;
-  if (!can_change_layers(stack)) {
-    snprintf(reason, size,
-      "a group-wide change of layers requires the flush layer above settings, as in the vsync "
-      "stack");
-    return NEAP_REFUSED;
-  }
-  code = neap_stack_edit_check(stack, &set, reason, size);
-  if (code < 0) return code;
-  struct neap_text text = neap_text_of(request, sizeof request);
-  struct neap_text problem = neap_text_of(reason, size);
-  code = neap_layout_format_edit(stack, edit, &text, &problem);
-  if (code < 0) return code;
-  uint32_t request_id = neap_channel_new_request_id(channel);
-  neap_stack_event_down(stack,
-    &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = timeout, .is_undo = undo,
-      .is_edit = true, .msg = neap_msg_new_bytes(stack, request, (uint32_t)text.len)));
+             .is_undo = set->undo, .is_edit = edits->count > 0,
+             .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
   return request_id;
 }
 

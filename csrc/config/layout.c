@@ -23,6 +23,8 @@ enum {
   REASON_SIZE = 1024,
 };
 
+#define MALFORMED_REQUEST "malformed group change request"
+
 enum mark { MARK_SHARED = '*', MARK_POSITION = '.', MARK_ADDED = '+', MARK_REMOVED = '-' };
 
 /* One line of a layout. The pointers are borrowed. */
@@ -272,64 +274,75 @@ static void list_group_layers(
   }
 }
 
-/* Writes the "-" lines, newest first. `removed` may be empty. */
+/* Writes the "-" lines, newest first. The request has turned the layers `old` into `layers`. */
 static void format_removals(const struct neap_stack *stack, const struct lines *applied,
-  const struct lines *layers, const char *removed, struct neap_text *text)
+  const struct lines *old, const struct lines *layers, struct neap_text *text)
 {
   unsigned others = 0;
-  if (*removed && find_line(layers, removed) < 0)
-    format_line(text, &(struct line){.mark = MARK_REMOVED, .name = removed});
+  for (const struct line *line = old->at; line < old->at + old->count; line++)
+    if (find_line(layers, line->name) < 0)
+      format_line(text, &(struct line){.mark = MARK_REMOVED, .name = line->name});
   for (const struct line *line = applied->at; line < applied->at + applied->count; line++) {
     if (line->mark != MARK_REMOVED || find_line(layers, line->name) >= 0) continue;
     if (find_original(stack, line->name) || ++others < OTHER_REMOVALS_MAX) format_line(text, line);
   }
 }
 
-/* Applies `request` to m->layers. m->to provides the storage for the new line. */
-static int edit_layers(
-  struct migration *m, const char *request, uint64_t epoch, char *removed, struct neap_text *reason)
+/* Applies the edit on the line `target` of a request to m->layers. `added` is the "+" line that
+ * follows it, or NULL. */
+static int edit_layer(
+  struct migration *m, char *target, const struct line *added, struct neap_text *reason)
 {
-  char first[2 * NEAP_NAME_MAX], *target = first;
-  size_t len = strcspn(request, "\n");
-  snprintf(first, sizeof first, "%.*s", (int)len, request);
   const char *op = next_field(&target, '\t');
   bool below = !strcmp(op, "below"), inserts = below || !strcmp(op, "above");
   bool adds = inserts || !strcmp(op, "replace");
-  struct line *added = &m->to.lines.at[0];
-  if (!request[len] || !is_name(target) || (!adds && strcmp(op, "remove")) ||
-      !parse(&m->to, request + len + 1) || m->to.lines.count != adds ||
-      (adds && added->mark != MARK_ADDED))
-    return report_refusal(reason, "malformed group change request");
+  if (!is_name(target) || (!adds && strcmp(op, "remove")) || adds == !added)
+    return report_refusal(reason, MALFORMED_REQUEST);
   int index = find_line(&m->layers, target);
   if (index < 0) {
     neap_text_add(reason, "the stack has no layer called '%s'", target);
     return NEAP_REFUSED;
   }
-  if (!inserts) {
-    strcpy(removed, target);
-    remove_line(&m->layers, index);
-  }
+  if (!inserts) remove_line(&m->layers, index);
   if (!adds) return 0;
   if (find_line(&m->layers, added->name) >= 0) {
     neap_text_add(reason, "the stack already has a layer called '%s'", added->name);
     return NEAP_REFUSED;
   }
-  added->epoch = epoch;
   return insert_line(&m->layers, index + below, *added) ? 0 : report_too_big(reason);
 }
 
+/* Applies `request` to m->layers. m->to provides the storage for the new lines. */
+static int edit_layers(
+  struct migration *m, const char *request, uint64_t epoch, struct neap_text *reason)
+{
+  if (!*request || strlen(request) >= sizeof m->to.text)
+    return report_refusal(reason, MALFORMED_REQUEST);
+  int code = 0;
+  for (char *at = strcpy(m->to.text, request); !code && *at;) {
+    struct line added = {0};
+    char *edit = next_field(&at, '\n');
+    bool adds = at && *at == MARK_ADDED;
+    if ((adds && !parse_line(&m->to, next_field(&at, '\n'), &added)) || !at)
+      return report_refusal(reason, MALFORMED_REQUEST);
+    added.epoch = epoch;
+    code = edit_layer(m, edit, adds ? &added : NULL, reason);
+  }
+  return code;
+}
+
 int neap_layout_edit(const struct neap_stack *stack, const char *request,
-  struct neap_layout *layout, char removed[NEAP_NAME_MAX], struct neap_text *reason)
+  struct neap_layout *layout, struct neap_text *reason)
 {
   struct neap_text text = neap_text_of(layout->text, sizeof layout->text);
   struct migration *m = calloc(1, sizeof *m);
   NEAP_ASSERT(m);
-  *removed = 0;
   parse(&m->from, stack->owner->layouts->applied.text);
   list_group_layers(stack, &m->from.lines, &m->layers);
-  int code = edit_layers(m, request, layout->epoch, removed, reason);
+  struct lines old = m->layers;
+  int code = edit_layers(m, request, layout->epoch, reason);
   for (unsigned i = 0; i < m->layers.count; i++) format_line(&text, &m->layers.at[i]);
-  format_removals(stack, &m->from.lines, &m->layers, removed, &text);
+  format_removals(stack, &m->from.lines, &old, &m->layers, &text);
   free(m);
   return !code && text.truncated ? report_too_big(reason) : code;
 }
@@ -342,6 +355,13 @@ static const struct line *find_change(const struct parsed *layout, const char *n
   int index = find_line(&layout->lines, name);
   const struct line *line = index < 0 ? NULL : &layout->lines.at[index];
   return line && (line->mark == MARK_ADDED || line->mark == MARK_REMOVED) ? line : NULL;
+}
+
+bool neap_layout_ends_layer(const struct neap_layout *layout, const char *name)
+{
+  struct parsed parsed;
+  const struct line *line = parse(&parsed, layout->text) ? find_change(&parsed, name) : NULL;
+  return line && (line->mark == MARK_REMOVED || line->epoch == layout->epoch);
 }
 
 static bool same_change(const struct line *a, const struct line *b)
@@ -473,8 +493,8 @@ static int plan_migration(struct neap_stack *stack, const struct neap_layout *la
   return compare_shared(m, reason);
 }
 
-static int migrate(
-  struct neap_stack *stack, const struct neap_layout *layout, bool apply, struct neap_text *reason)
+static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
+  const struct neap_set *changes, bool apply, struct neap_text *reason)
 {
   char name[NEAP_ADDR_TEXT], text[REASON_SIZE] = "";
   struct migration *m = calloc(1, sizeof *m);
@@ -484,6 +504,7 @@ static int migrate(
     struct neap_peer *requester = neap_peer_find(stack, &layout->requester);
     struct neap_edit_set set = {.edits = m->edits,
       .count = m->count,
+      .changes = changes,
       .is_group_wide = true,
       .epoch = layout->epoch,
       .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&layout->requester, name),
@@ -501,16 +522,16 @@ static int migrate(
   return code;
 }
 
-int neap_layout_prepare(
-  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
+int neap_layout_prepare(struct neap_stack *stack, const struct neap_layout *layout,
+  const struct neap_set *changes, struct neap_text *reason)
 {
-  return migrate(stack, layout, false, reason);
+  return migrate(stack, layout, changes, false, reason);
 }
 
 int neap_layout_apply(
   struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason)
 {
-  int code = migrate(stack, layout, true, reason);
+  int code = migrate(stack, layout, NULL, true, reason);
   if (!code) stack->owner->layouts->applied = *layout;
   return code;
 }

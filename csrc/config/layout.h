@@ -15,7 +15,7 @@
  *     - NAME                                   Removed by the group. These lines come last.
  *
  * A request for an edit is a line "above", "below", "remove" or "replace" with the name of a layer,
- * followed by a "+" line for the new layer, if any.
+ * followed by a "+" line for the new layer, if any. A request can have several edits.
  *
  * All texts come from the network. Functions that take `reason` return 0, or a negative error code
  * after appending an explanation. */
@@ -66,15 +66,17 @@ int neap_layout_format_edit(struct neap_stack *stack, const struct neap_stack_ed
   struct neap_text *request, struct neap_text *reason);
 
 /* Writes to layout->text the result of applying `request` to the stack's applied layout.
- * layout->epoch must be set. Stores the name of the layer that is removed or replaced, or "", in
- * `removed`. The resulting stack is not validated. */
+ * layout->epoch must be set. The resulting stack is not validated. */
 int neap_layout_edit(const struct neap_stack *stack, const char *request,
-  struct neap_layout *layout, char removed[NEAP_NAME_MAX], struct neap_text *reason);
+  struct neap_layout *layout, struct neap_text *reason);
 
-/* Checks that this member can run `layout`, and registers its headers; see
- * neap_stack_edit_prepare(). The layers do not change. */
-int neap_layout_prepare(
-  struct neap_stack *stack, const struct neap_layout *layout, struct neap_text *reason);
+/* Returns true if `layout` has removed the layer `name`, or its latest edits have replaced it. */
+bool neap_layout_ends_layer(const struct neap_layout *layout, const char *name);
+
+/* Checks that this member can run `layout`, also after the parameter `changes` (which may be NULL),
+ * and registers its headers; see neap_stack_edit_prepare(). The layers do not change. */
+int neap_layout_prepare(struct neap_stack *stack, const struct neap_layout *layout,
+  const struct neap_set *changes, struct neap_text *reason);
 
 /* Changes the layers to match `layout`, or none of them; see neap_stack_edit_apply(). */
 int neap_layout_apply(

@@ -54,8 +54,7 @@ void neap_problem_append(void *context, const char *text)
   neap_text_add(reason, "%s%s", reason->len ? "\n" : "", text);
 }
 
-/* Checks the requirements of `layers` as if `set`, which may be NULL, had been applied. */
-static unsigned check_planned(struct neap_layer *const *layers, unsigned count,
+unsigned neap_layers_check(struct neap_layer *const *layers, unsigned count,
   const struct neap_set *set, struct neap_text *reason)
 {
   struct planned plans[NEAP_LAYERS_MAX];
@@ -69,12 +68,6 @@ static unsigned check_planned(struct neap_layer *const *layers, unsigned count,
   unsigned problems =
     neap_guarantees_check(configs, count, known_classes, neap_problem_append, reason);
   return problems + neap_constraints_check(configs, count, NULL, neap_problem_append, reason);
-}
-
-unsigned neap_layers_check(
-  struct neap_layer *const *layers, unsigned count, struct neap_text *reason)
-{
-  return check_planned(layers, count, NULL, reason);
 }
 
 static int validate_change(const struct neap_change *change, struct neap_text *reason)
@@ -105,18 +98,25 @@ uint64_t neap_pending_value(const struct neap_layer *layer, size_t at, uint64_t 
   return current;
 }
 
+int neap_stack_validate_changes(
+  struct neap_stack *stack, const struct neap_set *set, struct neap_text *reason)
+{
+  int code = 0;
+  stack->validating = set;
+  for (unsigned i = 0; i < set->count; i++) {
+    int result = validate_change(&set->changes[i], reason);
+    if (!code) code = result;
+  }
+  stack->validating = NULL;
+  return code;
+}
+
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *text, size_t size)
 {
   struct neap_text reason = neap_text_of(text, size);
-  int code = 0;
-  stack->validating = set;
-  for (unsigned i = 0; i < set->count; i++) {
-    int result = validate_change(&set->changes[i], &reason);
-    if (!code) code = result;
-  }
-  stack->validating = NULL;
-  unsigned problems = check_planned(stack->layers, stack->count, set, &reason);
+  int code = neap_stack_validate_changes(stack, set, &reason);
+  unsigned problems = neap_layers_check(stack->layers, stack->count, set, &reason);
   if (problems && !code) code = NEAP_REFUSED;
   return code;
 }
@@ -138,7 +138,6 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
   if (!stack->owner) return;
   struct neap_journal *journal = stack->owner->journal;
   char from[TEXT_SIZE], to[TEXT_SIZE];
-  journal->sets++;
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_change *change = &set->changes[i];
     struct neap_value before = neap_attr_get(change->layer, change->attr);
@@ -161,10 +160,8 @@ static void journal_set(struct neap_stack *stack, const struct neap_set *set)
   stack->owner->ops->sample(stack->owner);
 }
 
-int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
+void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set)
 {
-  int code = neap_stack_validate_set(stack, set, reason, size);
-  if (code < 0) return code;
   journal_set(stack, set);
   stack->foreground = true;
   for (unsigned i = 0; i < set->count; i++)
@@ -173,6 +170,14 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
     if (set->changes[i].layer->class->changed)
       set->changes[i].layer->class->changed(set->changes[i].layer, set->changes[i].attr);
   neap_stack_ready(stack);
+}
+
+int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size)
+{
+  int code = neap_stack_validate_set(stack, set, reason, size);
+  if (code < 0) return code;
+  if (stack->owner) neap_journal_start_set(stack->owner->journal, set->epoch, false);
+  neap_stack_store_set(stack, set);
   return 0;
 }
 
@@ -254,6 +259,12 @@ static void free_entry(struct neap_journal_entry *entry)
   neap_stack_edit_free(entry->edit);
   neap_stack_edit_free(entry->inverse);
   free(entry);
+}
+
+void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit)
+{
+  const struct neap_journal_entry *last = neap_journal_at(journal, journal->written - 1);
+  if (!epoch || !last || last->epoch != epoch || !last->edit != is_edit) journal->sets++;
 }
 
 /* The entry and its strings share one allocation. */

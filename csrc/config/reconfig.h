@@ -22,6 +22,7 @@ struct neap_change {
    * values. For neap_stack_set(), true records in the journal that the old value was a local
    * one. */
   bool is_local;
+  const char *member; /* For neap_channel_set_group(): the one member to change, or NULL for all. */
 };
 
 /* A change set: parameter changes that are applied atomically. All pointers are borrowed. */
@@ -41,6 +42,10 @@ struct neap_set {
 int neap_stack_validate_set(
   struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
 
+/* The part of neap_stack_validate_set() that concerns single layers. Appends to `reason`. */
+int neap_stack_validate_changes(
+  struct neap_stack *stack, const struct neap_set *set, struct neap_text *reason);
+
 /* Returns the proposed new value of the parameter at offset `at` in the layer's struct, or
  * `current` if that parameter is not being changed. A `validate` callback uses this to compare
  * parameters that may be changed together. */
@@ -48,9 +53,10 @@ NEAP_EXPORT uint64_t neap_pending_value(
   const struct neap_layer *layer, size_t at, uint64_t current);
 
 /* Checks that `layers`, ordered from the top, would meet each other's requirements with their
- * current parameters. Appends one line per problem to `reason` and returns their number. */
-unsigned neap_layers_check(
-  struct neap_layer *const *layers, unsigned count, struct neap_text *reason);
+ * parameters after `set`, which may be NULL. Appends one line per problem to `reason` and returns
+ * their number. */
+unsigned neap_layers_check(struct neap_layer *const *layers, unsigned count,
+  const struct neap_set *set, struct neap_text *reason);
 
 /* A neap_problem_fn that appends the problem as a line to the struct neap_text in `context`. */
 void neap_problem_append(void *context, const char *text);
@@ -58,6 +64,9 @@ void neap_problem_append(void *context, const char *text);
 /* Validates `set`, then applies all of it and records it in the journal. Returns the result of
  * neap_stack_validate_set(); nothing changes on failure. */
 int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *reason, size_t size);
+
+/* Applies a `set` that has been validated, and adds it to the journal's current change set. */
+void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set);
 
 /* After a rejoin, applies to the new stack the local parameter changes that were made on the old
  * one, as recorded in the journal. Warns the application if the new stack refuses them. */
@@ -93,6 +102,10 @@ struct neap_journal {
   /* Owned; entry n is at index n % NEAP_JOURNAL_SIZE. */
   struct neap_journal_entry *entries[NEAP_JOURNAL_SIZE];
 };
+
+/* Starts the next change set. A group-wide change sets its parameters at the commit and changes its
+ * layers at the flush, in either order; the later of these parts continues the set of the first. */
+void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit);
 
 /* Appends a copy of `entry`, including its strings. Takes ownership of its edits. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);

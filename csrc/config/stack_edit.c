@@ -267,7 +267,12 @@ static void check_result(struct plan *plan)
     layers[count++] = plan->layers[i];
   }
   check_spec(plan, specs, count);
-  if (!plan->problems) plan->problems += neap_layers_check(layers, count, &plan->reason);
+  const struct neap_set *changes = plan->set->changes;
+  if (changes && neap_stack_validate_changes(plan->stack, changes, &plan->reason)) plan->problems++;
+  if (!plan->problems) plan->problems += neap_layers_check(layers, count, changes, &plan->reason);
+  /* The group's layers can reach a member before its parameters do. */
+  if (!plan->problems && changes && plan->set->is_group_wide)
+    plan->problems += neap_layers_check(layers, count, NULL, &plan->reason);
 }
 
 static void plan_headers(struct plan *plan, struct neap_layer *layer)
@@ -472,7 +477,7 @@ static void journal_edits(struct plan *plan)
   struct neap_stack *stack = plan->stack;
   struct neap_journal *journal = stack->owner->journal;
   char text[3 * LINE_SIZE];
-  journal->sets++;
+  neap_journal_start_set(journal, set->epoch, true);
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_stack_edit *edit = &set->edits[i];
     struct neap_journal_entry entry = {
@@ -518,6 +523,7 @@ static int carry_out(struct plan *plan)
     neap_text_add(&plan->reason, "%s", error.text);
   } else {
     journal_edits(plan);
+    if (plan->set->changes) neap_stack_store_set(stack, plan->set->changes);
     stack->owner->ops->edited(stack->owner, plan->set);
   }
   stack->in_turn = in_turn;

@@ -34,6 +34,8 @@ struct neap_stack_edit {
 struct neap_edit_set {
   const struct neap_stack_edit *edits;
   unsigned count;
+  /* Changes to parameters of the layers that stay, which belong to the same step; may be NULL. */
+  const struct neap_set *changes;
   bool is_group_wide; /* All members make the change at the same point. */
   uint64_t epoch;     /* For the journal: the epoch of a group-wide change, otherwise 0. */
   const char *by;     /* Name of the requester, or NULL for the local application. */
@@ -41,7 +43,7 @@ struct neap_edit_set {
   bool undo;          /* This set reverts an earlier one. */
 };
 
-/* Checks `set` without side effects. The resulting stack must be valid with the current parameter
+/* Checks `set` without side effects. The resulting stack must be valid with its new parameter
  * values, and the new headers must fit into a message. A local change is limited to layers without
  * headers. A group-wide change can also affect failure detectors and the layers above the one that
  * provides "sync". Returns 0, or NEAP_REFUSED with one line per problem in `reason`. */

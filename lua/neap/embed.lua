@@ -8,6 +8,7 @@ local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
 local real = require "neap.runtime.real"
@@ -186,6 +187,34 @@ end
 ---@param id integer
 ---@param name string
 function embed.remove_layer(id, name) return edit_failure(world.channels[id].stack:remove(name)) end
+
+-- ---- Stack files --------------------------------------------------------------------------------
+
+--- Applies a stack file at this member. The results are those of embed.insert_layer.
+---@param id integer
+---@param source string
+function embed.apply(id, source) return edit_failure(world.channels[id].stack:apply(source)) end
+
+--- Starts applying a stack file at all members. Raises an error if the file is invalid.
+---@param id integer
+---@param source string
+---@param finish fun(code?:string,detail?:string) gets the outcome, unless the stack has closed
+function embed.apply_all(id, source, finish)
+  local channel = world.channels[id]
+  local request = channel.stack:apply(source, { all = true, wait = false })
+  world:spawn(function()
+    local code, detail = edit_failure(request:wait())
+    if introspect.has_stack(channel) then finish(code, detail) end
+  end)
+end
+
+--- Saves the running configuration. The results are those of embed.insert_layer.
+---@param id integer
+---@param path string
+---@param overwrite? string any string allows replacing the file
+function embed.save(id, path, overwrite)
+  return edit_failure(world.channels[id].stack:save(path, { overwrite = overwrite ~= nil }))
+end
 
 -- ---- Event loop ---------------------------------------------------------------------------------
 

@@ -52,7 +52,8 @@ end
 ---  unless the program was started with `neap run --repl` or NEAP_REPL=1.
 ---@field signals? boolean On SIGTERM or SIGINT, call the shutdown hooks, leave all groups and exit
 ---  the process. A second signal exits at once. A write to a closed socket fails instead of raising
----  SIGPIPE. On by default only under `neap run`.
+---  SIGPIPE, and SIGHUP applies each channel's stack file again at that member.
+---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
 ---  for leaving the groups (default "5s"). If it expires, the remaining hooks are skipped or the
 ---  channels are closed, and neap.run raises an error.
@@ -70,6 +71,7 @@ local function new_run(operation, f, options, schema)
     errors.raise("%s: cannot be called inside neap.run, neap.start or a simulation", operation)
   end
   return Run.new(f, { signals = options.signals, shutdown_timeout = timeout,
+    reload = require("neap.channel.apply").reload,
     open_server = repl and function(world) require("neap.repl.server").open(world, repl) end })
 end
 

@@ -134,6 +134,26 @@ CASE(changes_a_parameter_at_all_members)
   neap_close(bob.member);
 }
 
+CASE(saves_and_applies_a_stack_file)
+{
+  char path[256];
+  snprintf(path, sizeof path, "%s/tuned.lua", getenv("HOME"));
+  join_pair(&ann, &bob, "lan");
+  EQUAL(neap_set(ann.member, "stable.interval", "5s"), 0);
+  EQUAL(neap_save(ann.member, path, 0), 0);
+  FAILS(neap_save(ann.member, path, 0), NEAP_E_REFUSED, "exists");
+  EQUAL(outcome(&ann, neap_apply_all(ann.member, path)), 0);
+  CHECK(number(&bob, "stable.interval") == 5);
+  EQUAL(outcome(&ann, neap_apply_all(ann.member, path)), 0); /* Nothing differs. */
+  EQUAL(neap_apply(bob.member, "lossy"), 0);
+  CHECK(number(&bob, "stable.interval") == 20 && number(&bob, "discard.up") == 0.1);
+  run_at_home("echo 'return extend(\"lan\", { udp { ip_ttl = 3 } })' >tuned.lua");
+  FAILS(neap_apply(ann.member, path), NEAP_E_REFUSED, "udp.ip_ttl");
+  EQUAL(outcome(&ann, neap_apply_all(ann.member, path)), NEAP_E_REFUSED);
+  CONTAINS(ann.detail, "needs a restart");
+  FAILS(neap_apply_all(ann.member, "nonesuch.lua"), NEAP_E_INVALID, "cannot read");
+}
+
 /* ---- Metrics ---- */
 
 static void find_metric(const struct neap_metric_info *metric, void *context)

@@ -5,7 +5,7 @@
 --     ```console   `$ ` starts a shell command, and `neap> ` a line of input for that command. The
 --                  other lines must equal its output, where `...` matches any text. The exit status
 --                  must be 0, or 1 if the command ends in `# fails`. A command that ends in `&`
---                  runs until the end of the guide.
+--                  runs until the end of the guide, or until `kill %N` names it by its number.
 --                  A block with prompts such as `ann$ ` runs on hosts; see guide.run.
 --
 -- Blocks in other languages are not run. The directory has links to examples/ and build/.
@@ -68,6 +68,9 @@ end
 
 local function run_command(run, command)
   local output, status
+  command.line = command.line:gsub("^kill %%(%d)$", function(job)
+    return "kill " .. run.pids[tonumber(job)]
+  end)
   if run.hosts then command.line = run.hosts.prefix(command.host) .. " " .. command.line end
   if command.line:find "&$" then
     output, status = start_background(run, command), 0
@@ -82,7 +85,7 @@ local function run_command(run, command)
   assert(status == expected_status and guide.matches(output, command.expected),
     ("$ %s\n%sexpected status %d and:\n%sgot status %d and:\n%s")
       :format(command.line, command.input, expected_status, command.expected, status, output))
-  run.commands = run.commands + 1
+  run.commands, run.output = run.commands + 1, run.output .. output
   if command.input ~= "" then run.sessions = run.sessions + 1 end
 end
 
@@ -105,14 +108,15 @@ end
 --- Runs the code blocks of a Markdown guide. Raises an error for the first block that fails.
 ---@param path string the Markdown file
 ---@param check function Called at the end with a table. `lua_blocks`, `commands` and `sessions`
----  count what was run. `dir` is the temporary working directory, which is removed afterwards.
+---  count what was run, and `output` is what the commands printed. `dir` is the temporary working
+---  directory, which is removed afterwards.
 ---@param hosts? table If given, only the blocks for hosts run, instead of all others. The function
 ---  `prefix(name)` returns the prefix of a command for that host, and `normalize(text)` removes
 ---  what varies between runs from output.
 function guide.run(path, check, hosts)
   local text = assert(fs.read_file(path))
   local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {}, hosts = hosts,
-    lua_blocks = 0, commands = 0, sessions = 0 }
+    lua_blocks = 0, commands = 0, sessions = 0, output = "" }
   build.run(("ln -s $PWD/examples %s/examples"):format(run.dir))
   build.run(("ln -s $(realpath %s) %s/build"):format(build.dir, run.dir))
   local ok, err = pcall(function()

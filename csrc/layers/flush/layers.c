@@ -220,7 +220,7 @@ bool flush_layers_prepare(struct flush *f)
   f->changes_layers = choose_layout(f->next);
   if (neap_layout_compare(layout, &layouts->newest) > 0) layouts->newest = *layout;
   /* The text is empty if no valid annotation has described the layers. */
-  if (*layout->text && neap_layout_prepare(f->layer.stack, layout, &reason) < 0) {
+  if (*layout->text && neap_layout_prepare(f->layer.stack, layout, NULL, &reason) < 0) {
     leave(f, text);
     return false;
   }

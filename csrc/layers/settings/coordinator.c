@@ -71,6 +71,14 @@ static struct request *first_request(const struct settings *s)
   return neap_list_empty(&s->queue) ? NULL : NEAP_CONTAINER_OF(s->queue.next, struct request, link);
 }
 
+/* Returns the part of a request's text that changes parameters. */
+static const char *settings_of(const struct request *r)
+{
+  if (!r->is_edit) return r->text;
+  const char *separator = strstr(r->text, "\n\n");
+  return separator ? separator + 2 : r->text + strlen(r->text);
+}
+
 static struct request *enqueue_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
@@ -102,7 +110,7 @@ void settings_on_request(struct settings *s, struct neap_peer *requester,
   else if (s->queued > s->max_queued)
     fail_request(
       s, r, NEAP_WOULD_BLOCK, "too many group changes at the coordinator (settings.max_queued)");
-  else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || (!r->is_edit && !settings_is_valid(r->text)))
+  else if (strlen(r->text) >= SETTINGS_TEXT_SIZE || !settings_is_valid(settings_of(r)))
     fail_request(s, r, NEAP_REFUSED, "malformed group change request");
   settings_process_queue(s);
 }
@@ -262,10 +270,13 @@ static int propose(struct settings *s, const struct request *r, struct neap_text
   s->round.table.request_id = r->request_id;
   s->round.table.undo = r->undo;
   s->round.layout.epoch = 0;
-  if (r->is_edit) return settings_propose_edit(s, r, reason);
-  if (settings_merge(&s->current, r->text, &s->round.table) &&
-      s->round.table.len <= neap_min(s->max_bytes, s->max_payload))
-    return 0;
+  char edits[SETTINGS_TEXT_SIZE];
+  const char *settings = settings_of(r);
+  /* The empty line between the two parts belongs to neither. */
+  snprintf(edits, sizeof edits, "%.*s", (int)(settings - r->text) - (*settings != 0), r->text);
+  if (settings_merge(&s->current, settings, &s->round.table) &&
+      (!*settings || s->round.table.len <= neap_min(s->max_bytes, s->max_payload)))
+    return r->is_edit ? settings_propose_edit(s, edits, reason) : 0;
   neap_text_add(reason, "the group settings would exceed settings.max_bytes or the packet size");
   return NEAP_TOO_BIG;
 }

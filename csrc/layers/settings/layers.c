@@ -13,6 +13,9 @@
  * coordinator has the newest one once the flush of its view has ended, and starts no edit before.
  * The same flush tells a requester whose coordinator has crashed whether its edit was committed.
  *
+ * A request can also change parameters of the layers that stay. Members set these at COMMIT, so the
+ * stack must be valid with either part alone as well as with both.
+ *
  * The group settings of a layer end when it is removed or replaced. */
 
 #include "layers/settings/settings.h"
@@ -35,19 +38,17 @@ void settings_label_layout(struct neap_layout *layout, const struct table *table
   layout->undo = table->undo;
 }
 
-/* Fills in s->round.table and s->round.layout for the edit `r`. The table's version must be set.
- * Returns 0, or a negative error code with an explanation in `reason`. */
-int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason)
+/* Fills in s->round.layout for `edits`, and completes s->round.table, which must have the version
+ * and the requested settings. Returns 0, or a negative error code with text in `reason`. */
+int settings_propose_edit(struct settings *s, const char *edits, struct neap_text *reason)
 {
   struct table *table = &s->round.table;
   struct neap_layout *layout = &s->round.layout;
-  char removed[NEAP_NAME_MAX];
   settings_label_layout(layout, table);
-  int code = neap_layout_edit(s->layer.stack, r->text, layout, removed, reason);
+  int code = neap_layout_edit(s->layer.stack, edits, layout, reason);
   if (code < 0) return code;
-  memcpy(table->text, s->current.text, sizeof table->text);
-  table->len = s->current.len;
-  if (*removed) settings_drop_layer(table, removed);
+  settings_drop_ended(table->text, layout);
+  table->len = (uint32_t)strlen(table->text);
   if (table->len + 1 + strlen(layout->text) <= s->max_payload) return 0;
   neap_text_add(reason, "the group settings and layers would exceed the packet size");
   return NEAP_TOO_BIG;
@@ -86,8 +87,8 @@ void settings_commit_layout(
       neap_event_up(&s->layer, &NEAP_EVENT(flush_request));
   }
   if (settings_compare(table, &s->current) > 0) {
-    /* The table only drops the settings of a layer that is about to go. Restore none of them. */
-    settings_forget_dropped(s, table);
+    /* The table drops the settings of the layers that are about to go. Restore none of them. */
+    settings_drop_ended(s->local_values, layout);
     settings_adopt(s, table);
   }
   s->unconfirmed.round = round;

@@ -218,7 +218,8 @@ int settings_prepare(struct settings *s, const struct table *table,
     (struct neap_set){.changes = s->prepared.plan.changes, .count = s->prepared.plan.count};
   int code = neap_stack_validate_set(s->layer.stack, &s->prepared.set, text, sizeof text);
   neap_text_add(reason, "%s", text);
-  if (!code && layout->epoch) code = neap_layout_prepare(s->layer.stack, layout, reason);
+  if (!code && layout->epoch)
+    code = neap_layout_prepare(s->layer.stack, layout, &s->prepared.set, reason);
   if (code < 0) return code;
   s->layer.stack->prepared = &s->prepared.set;
   settings_layouts(s)->voted = layout->epoch > 0;

@@ -65,7 +65,8 @@ struct request {
   struct neap_peer *requester; /* Owned reference. */
   uint32_t request_id;
   bool undo;
-  bool is_edit;      /* `text` is an edit of the layers (config/layout.h) instead of settings. */
+  /* `text` starts with edits of the layers (config/layout.h). Settings follow an empty line. */
+  bool is_edit;
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
   /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */
@@ -207,8 +208,7 @@ void settings_describe(const char *text, struct neap_result *result);
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);
 void settings_adopt(struct settings *s, const struct table *table);
 void settings_reapply(struct settings *s);
-void settings_forget_dropped(struct settings *s, const struct table *table);
-void settings_drop_layer(struct table *table, const char *layer);
+void settings_drop_ended(char text[SETTINGS_TEXT_SIZE], const struct neap_layout *layout);
 
 /* ---- layers.c ---- */
 
@@ -219,7 +219,7 @@ static inline struct neap_layouts *settings_layouts(const struct settings *s)
 }
 
 bool settings_layers_may_change(const struct settings *s);
-int settings_propose_edit(struct settings *s, const struct request *r, struct neap_text *reason);
+int settings_propose_edit(struct settings *s, const char *edits, struct neap_text *reason);
 void settings_label_layout(struct neap_layout *layout, const struct table *table);
 void settings_commit_layout(
   struct settings *s, const struct table *table, const struct neap_layout *layout, uint64_t round);

@@ -2,6 +2,10 @@
  *
  *     nakack.retransmission=ack
  *     stable.interval=5s
+ *     stable.interval@bob=1s
+ *
+ * An entry with "@" applies only to the members of that name, and takes precedence there. It ends
+ * when the parameter is next set for all.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
  * removes the entry from the table.
@@ -62,6 +66,18 @@ static bool find_entry(const char *text, struct neap_slice name, struct entry *e
   return false;
 }
 
+/* Returns the name of an entry without its "@member". */
+static struct neap_slice parameter_of(struct entry entry)
+{
+  const uint8_t *at = memchr(entry.name.at, '@', entry.name.len);
+  return at ? (struct neap_slice){entry.name.at, (uint32_t)(at - entry.name.at)} : entry.name;
+}
+
+static bool names_member(struct entry entry)
+{
+  return parameter_of(entry).len < entry.name.len;
+}
+
 /* Finds the entry with the smallest name greater than `after`. Returns false if there is none. */
 static bool find_successor(const char *text, struct neap_slice after, struct entry *found)
 {
@@ -83,13 +99,31 @@ static void append_entry(struct neap_text *text, struct entry entry)
     (int)entry.value.len, (const char *)entry.value.at);
 }
 
+/* Writes the entries of `text` that apply to this member to `own`, without "@member". */
+static const char *select_own(
+  const struct settings *s, const char *text, char own[SETTINGS_TEXT_SIZE])
+{
+  struct neap_text out = neap_text_of(own, SETTINGS_TEXT_SIZE);
+  char name[3 * NEAP_NAME_MAX];
+  struct entry entry, other;
+  for (const char *at = text; next_entry(&at, &entry);) {
+    struct neap_slice parameter = parameter_of(entry);
+    snprintf(name, sizeof name, "%.*s@%s", (int)parameter.len, (const char *)parameter.at,
+      s->layer.stack->owner->name);
+    if (names_member(entry) ? slice_equals(entry.name, name)
+                            : !find_entry(text, neap_text_slice(name), &other))
+      append_entry(&out, (struct entry){parameter, entry.value, false});
+  }
+  return own;
+}
+
 /* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
 bool settings_is_valid(const char *text)
 {
   struct entry entry;
   const char *at = text;
   while (next_entry(&at, &entry))
-    if (!memchr(entry.name.at, '.', entry.name.len)) return false;
+    if (!memchr(entry.name.at, '.', parameter_of(entry).len)) return false;
   return !*at && (at == text || at[-1] == '\n');
 }
 
@@ -139,24 +173,26 @@ bool settings_merge(const struct table *table, const char *change, struct table 
     bool use_new = has_new && (!has_old || compare_slices(new.name, old.name) <= 0);
     struct entry entry = use_new ? new : old;
     last = entry.name;
-    if (!entry.is_removal) append_entry(&text, entry);
+    bool is_superseded =
+      !use_new && find_entry(change, parameter_of(entry), &new) && !new.is_removal;
+    if (!entry.is_removal && !is_superseded) append_entry(&text, entry);
   }
   into->len = (uint32_t)text.len;
   return !text.truncated;
 }
 
-/* Removes the settings of the layer called `layer` from `table`. */
-void settings_drop_layer(struct table *table, const char *layer)
+/* Removes from `text` the entries of the layers that `layout` removes or replaces. */
+void settings_drop_ended(char text[SETTINGS_TEXT_SIZE], const struct neap_layout *layout)
 {
-  char kept[SETTINGS_TEXT_SIZE];
+  char kept[SETTINGS_TEXT_SIZE], layer[NEAP_NAME_MAX];
   struct neap_text out = neap_text_of(kept, sizeof kept);
   struct entry entry;
-  size_t len = strlen(layer);
-  for (const char *at = table->text; next_entry(&at, &entry);)
-    if (entry.name.len <= len || memcmp(entry.name.at, layer, len) || entry.name.at[len] != '.')
-      append_entry(&out, entry);
-  memcpy(table->text, kept, out.len + 1);
-  table->len = (uint32_t)out.len;
+  for (const char *at = text; next_entry(&at, &entry);) {
+    const char *name = (const char *)entry.name.at;
+    snprintf(layer, sizeof layer, "%.*s", (int)strcspn(name, "."), name);
+    if (!neap_layout_ends_layer(layout, layer)) append_entry(&out, entry);
+  }
+  memcpy(text, kept, out.len + 1);
 }
 
 /* ---- Planning local changes ---- */
@@ -216,13 +252,15 @@ static const char *format_current_value(const struct neap_change *change, char *
  * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
 {
-  char value[VALUE_SIZE];
+  char value[VALUE_SIZE], own[SETTINGS_TEXT_SIZE], current[SETTINGS_TEXT_SIZE];
   struct entry entry, old;
+  text = select_own(s, text, own);
+  select_own(s, s->current.text, current);
   plan->count = plan->used = 0;
   plan->problems = neap_text_of(plan->problems_text, sizeof plan->problems_text);
   for (const char *at = text; next_entry(&at, &entry);) {
     struct neap_change change = {0};
-    bool known = find_entry(s->current.text, entry.name, &old);
+    bool known = find_entry(current, entry.name, &old);
     bool unchanged = known && !compare_slices(old.value, entry.value);
     /* The group settings may name a parameter that this stack lacks. Report that as an error only
      * if the setting is new or changed. Otherwise one old setting would make this member refuse all
@@ -234,7 +272,7 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
   }
   /* For each group setting that is being removed, restore the value that the parameter had before
    * the group set it. Skip parameters that have been changed locally in the meantime. */
-  for (const char *at = s->current.text; next_entry(&at, &entry);) {
+  for (const char *at = current; next_entry(&at, &entry);) {
     struct neap_change change = {0};
     if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))
       continue;
@@ -251,10 +289,10 @@ void settings_make_plan(const struct settings *s, const char *text, struct plan 
  * local_values is not saved. */
 static void save_local_values(struct settings *s, const char *text)
 {
-  char saved[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
+  char saved[SETTINGS_TEXT_SIZE], own[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
   struct entry entry, old;
   struct neap_text out = neap_text_of(saved, sizeof saved);
-  for (const char *at = text; next_entry(&at, &entry);) {
+  for (const char *at = select_own(s, text, own); next_entry(&at, &entry);) {
     struct neap_change change;
     size_t old_len = out.len;
     if (find_entry(s->local_values, entry.name, &old)) {
@@ -271,13 +309,6 @@ static void save_local_values(struct settings *s, const char *text)
     }
   }
   memcpy(s->local_values, saved, sizeof saved);
-}
-
-/* Discards the saved local values of the parameters that `table` does not set, so that adopting it
- * does not restore them. */
-void settings_forget_dropped(struct settings *s, const struct table *table)
-{
-  save_local_values(s, table->text);
 }
 
 static void warn_not_applied(struct settings *s, const char *reason)
@@ -307,6 +338,50 @@ static void apply_plan(struct settings *s, const struct plan *plan, const struct
   }
 }
 
+/* Records in the requester's journal that `table` changes the entry `name`, which has "@member".
+ * The requester needs that for an undo, even if its own parameters stay. */
+static void journal_named(struct settings *s, const struct table *table, struct neap_slice name)
+{
+  struct neap_stack_owner *owner = s->layer.stack->owner;
+  char path[3 * NEAP_NAME_MAX], values[2][VALUE_SIZE] = {"", ""};
+  const char *texts[] = {s->current.text, table->text};
+  bool found[2];
+  for (unsigned i = 0; i < 2; i++) {
+    struct entry entry;
+    if ((found[i] = find_entry(texts[i], name, &entry)))
+      snprintf(values[i], VALUE_SIZE, "%.*s", (int)entry.value.len, (const char *)entry.value.at);
+  }
+  snprintf(path, sizeof path, "%.*s", (int)name.len, (const char *)name.at);
+  char *dot = strchr(path, '.');
+  if (!dot || (found[0] == found[1] && !strcmp(values[0], values[1]))) return;
+  *dot = 0;
+  const struct neap_journal_entry *last =
+    neap_journal_at(owner->journal, owner->journal->written - 1);
+  if (!last || last->epoch != table->epoch) neap_journal_start_set(owner->journal, 0, false);
+  neap_journal_add(owner->journal, &(struct neap_journal_entry){.set = owner->journal->sets,
+                                     .time = neap_now(&s->layer),
+                                     .epoch = table->epoch,
+                                     .by = owner->name,
+                                     .layer = path,
+                                     .attr = dot + 1,
+                                     .from = values[0],
+                                     .to = values[1],
+                                     .live = NEAP_NOW,
+                                     .mine = true,
+                                     .was_local = !found[0],
+                                     .undo = table->undo});
+}
+
+static void journal_named_changes(struct settings *s, const struct table *table)
+{
+  struct entry entry, other;
+  for (const char *at = table->text; next_entry(&at, &entry);)
+    if (names_member(entry)) journal_named(s, table, entry.name);
+  for (const char *at = s->current.text; table->undo && next_entry(&at, &entry);)
+    if (names_member(entry) && !find_entry(table->text, entry.name, &other))
+      journal_named(s, table, entry.name);
+}
+
 /* Warns about each parameter that gets a different value from another part's settings. */
 static void warn_replaced(struct settings *s, const struct plan *plan)
 {
@@ -328,8 +403,9 @@ void settings_reapply(struct settings *s)
   struct entry entry;
   settings_make_plan(s, s->current.text, &plan);
   if (s->has_unapplied && !settings_layers_may_change(s)) {
+    char own[SETTINGS_TEXT_SIZE];
     s->has_unapplied = false;
-    for (const char *at = s->current.text; next_entry(&at, &entry);)
+    for (const char *at = select_own(s, s->current.text, own); next_entry(&at, &entry);)
       find_attr(s, entry.name, &change, &plan.problems);
     if (plan.problems.len) warn_not_applied(s, plan.problems_text);
   }
@@ -353,6 +429,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   if (s->merging) warn_replaced(s, &plan);
   save_local_values(s, table->text);
   if (plan.count) apply_plan(s, &plan, table);
+  if (request) journal_named_changes(s, table);
   s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);

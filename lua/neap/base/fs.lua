@@ -7,7 +7,16 @@ ffi.cdef [[
   unsigned umask(unsigned mask);
   int neap_fs_mkstemp(char *template) asm("mkstemp");
   int neap_fs_close(int fd) asm("close");
+  char *neap_fs_realpath(const char *path, char *resolved) asm("realpath");
+  int neap_fs_statx(int at, const char *path, int flags, unsigned mask, void *out) asm("statx");
+  int neap_fs_fchmod(int fd, unsigned mode) asm("fchmod");
+  int neap_fs_fileno(void *file) asm("fileno");
+  int neap_fs_fsync(int fd) asm("fsync");
+  int neap_fs_getpid(void) asm("getpid");
 ]]
+
+local PATH_MAX, AT_FDCWD, STATX_MODE = 4096, -100, 2
+local STATX_WORDS, STATX_MODE_WORD = 128, 14 -- The size of struct statx and its stx_mode, in u16.
 
 local fs = {}
 
@@ -57,6 +66,38 @@ function fs.write_file(path, contents)
   local err = write_error or close_error
   if err then return nil, ("%s: %s"):format(path, err) end
   return true
+end
+
+--- Returns the absolute path of a file, without symbolic links.
+---@param path string
+---@return string? path nil if the file does not exist
+function fs.real_path(path)
+  local buffer = ffi.new("char[?]", PATH_MAX)
+  return ffi.C.neap_fs_realpath(path, buffer) ~= nil and ffi.string(buffer) or nil
+end
+
+--- Creates or replaces a file atomically, and keeps the permissions of an existing one.
+---@param path string
+---@param contents string
+---@param check fun(temporary:string):string? may reject the complete file by returning an error
+---@return true? ok
+---@return string? error
+function fs.replace_file(path, contents, check)
+  local temporary = ("%s.%d.tmp"):format(path, ffi.C.neap_fs_getpid())
+  local file, err = io.open(temporary, "wb")
+  if not file then return nil, path .. err:sub(#temporary + 1) end
+  local fd, status = ffi.C.neap_fs_fileno(file), ffi.new("uint16_t[?]", STATX_WORDS)
+  if ffi.C.neap_fs_statx(AT_FDCWD, path, 0, STATX_MODE, status) == 0 then
+    ffi.C.neap_fs_fchmod(fd, status[STATX_MODE_WORD] % 512)
+  end
+  err = select(2, file:write(contents)) or select(2, file:flush())
+    or ffi.C.neap_fs_fsync(fd) ~= 0 and "cannot write to the disk"
+  file:close()
+  err = err and ("%s: %s"):format(path, err) or check(temporary)
+    or select(2, os.rename(temporary, path))
+  if not err then return true end
+  os.remove(temporary)
+  return nil, err
 end
 
 --- Like fs.write_file, but a new file is accessible only to the current user.

@@ -6,14 +6,10 @@
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
-local PRIVATE = require "neap.runtime.private"
-local Recorder = require "neap.runtime.recorder"
 local classes = require "neap.stack.classes"
-local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -65,17 +61,14 @@ end
 
 local function check_options(op, options)
   options = Options.check(op, options, op == "insert" and INSERT_OPTIONS or OPTIONS)
-  for _, key in ipairs { "timeout", "wait" } do
-    if options[key] ~= nil and not options.all then
-      errors.raise("%s: option '%s' requires all = true", op, key)
-    end
-  end
-  if options.timeout then quantity.ns(options.timeout) end -- Raises if it is invalid.
+  reconfig.check_options(op, { all = options.all, timeout = options.timeout, wait = options.wait })
   return options
 end
 
--- Builds an edit. Raises an error if the parameters of its layer are invalid.
-local function new_edit(op, target, below, layer)
+--- Builds an edit from the fields of a LayerEdit. Raises an error if its layer's parameters are
+--- invalid.
+---@return LayerEdit edit
+function layer_edit.new(op, target, below, layer)
   if type(target) ~= "string" or target:find "%z" then
     errors.raise("%s: expected the name of a layer, got %s", op,
       type(target) == "string" and ("%q"):format(target) or type(target))
@@ -92,30 +85,10 @@ end
 
 -- ---- Applying -----------------------------------------------------------------------------------
 
-local function record(private, edit, options)
-  private.world:input { "edit", private.label, edit.op, edit.target, edit.layer,
-    below = edit.below, all = options.all, undo = options.undo,
-    timeout = options.timeout and Recorder.plain(options.timeout) }
-end
+local new_edit = layer_edit.new
 
--- Applies an edit. `options` has those of stack:insert, and `undo` and `undoes` as in reconfig.lua.
 local function submit(channel, edit, options)
-  local private = channel[PRIVATE]
-  if options.all and options.wait ~= false then
-    private.world:check_can_wait(options.undo and "undo" or edit.op .. " with all = true")
-  end
-  if not private.pointer then return nil, "closed" end
-  if private.layer_error and options.all then return nil, "closed", private.layer_error end
-  if private.world.tracks_input then record(private, edit, options) end
-  local class = edit.layer and edit.layer.class
-  if class and class.factory then
-    core.set_layer_factory(private.world.handle, class.class, class.factory)
-  end
-  if options.all then return require("neap.channel.group_edit").request(channel, edit, options) end
-  -- Passing `edit` keeps the memory that edit.native points to alive.
-  local code, problem = core.edit(private.world.handle, private.id, edit.native, options.undo, edit)
-  if code < 0 then return nil, errors.code_name(code), problem ~= "" and problem or nil end
-  return true, reconfig.finish_local(channel, options)
+  return reconfig.apply_step(channel, { edits = { edit } }, options)
 end
 
 --- Implements stack:insert, which documents the parameters and results.
@@ -145,26 +118,27 @@ end
 ---@param entry table an "edit" entry of a recording
 ---@param layer? table the entry's layer, as an element of a stack description's `layers`
 function layer_edit.replay(channel, entry, layer)
-  submit(channel, new_edit(entry[3], entry[4], entry.below, layer),
-    { all = entry.all, undo = entry.undo, timeout = entry.timeout, wait = false })
+  reconfig.replay(channel, entry, new_edit(entry[3], entry[4], entry.below, layer))
 end
 
---- Reverts a change of layers. The results are those of stack:undo.
+--- Returns the edit that reverts a line of the journal.
+---@param line table
+---@return LayerEdit|nil edit
+---@return string? problem
+function layer_edit.invert(line)
+  local inverse = line.inverse
+  if inverse.layer and not classes.find(inverse.layer[1]) then
+    return nil, ("the layer '%s' is no longer defined"):format(inverse.layer[1])
+  end
+  return new_edit(inverse.op, inverse.target, inverse.below,
+    inverse.layer and layer_of("undo", inverse.layer))
+end
+
+--- Reverts a journal entry, which need not be the latest. The results are those of stack:undo.
 ---@param channel neap.Channel
 ---@param entry neap.JournalEntry
 function layer_edit.undo(channel, entry)
-  if #entry > 1 then
-    return nil, "refused", "the last change affected several layers; change them back one by one"
-  end
-  local inverse, layer = entry[1].inverse, nil
-  if inverse.layer then
-    if not classes.find(inverse.layer[1]) then
-      return nil, "refused", ("the layer '%s' is no longer defined"):format(inverse.layer[1])
-    end
-    layer = layer_of("undo", inverse.layer)
-  end
-  return submit(channel, new_edit(inverse.op, inverse.target, inverse.below, layer),
-    { all = entry.all or nil, undo = true, undoes = entry.set })
+  return reconfig.revert(channel, entry, layer_edit.invert)
 end
 
 return layer_edit

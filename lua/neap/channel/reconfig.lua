@@ -5,6 +5,9 @@
 -- atomically: at once for a local change, or through the settings layer for a group-wide one, whose
 -- result arrives later as an event. C also keeps a journal of changes, which undo reads.
 --
+-- A "step" is a list of plans, with changes of layers (layer_edit.lua) in its optional field
+-- `edits`. Every change of a running stack is submitted as one step.
+--
 -- A change of retransmission mode is complete only when the receivers have switched too. stack:set
 -- waits for that if the caller can yield.
 
@@ -17,15 +20,14 @@ local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
 local reconfig = {}
 
-local OPTIONS = { all = "boolean", timeout = "any", wait = "boolean" }
-
-local MODE_SWITCH_EFFECT = "applies per stream as receivers switch"
+local OPTIONS = { all = "boolean", members = "table", timeout = "any", wait = "boolean" }
 
 local value, error_text = ffi.new "struct neap_value", ffi.new "char[512]"
 
@@ -92,35 +94,114 @@ local function plans_of(channel, values)
   return plans
 end
 
--- ---- Submitting ---------------------------------------------------------------------------------
-
--- Adds a parameter change to the simulation's recording, with the values still unparsed.
-local function record_change(private, plans, options)
-  local items = {}
-  for index, item in ipairs(plans) do
-    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.is_local }
+--- Checks the options of stack:set, stack:apply or stack:diff. Raises an error if one is invalid.
+---@param operation string
+---@param options? neap.SetOptions
+---@return table options a copy in which `members` are names, and `all` is true if there are any
+function reconfig.check_options(operation, options)
+  options = keys.copy(Options.check(operation, options, OPTIONS))
+  if options.members then
+    if options.all then errors.raise("%s: give either 'all' or 'members'", operation) end
+    local names = {}
+    for index, member in ipairs(options.members) do
+      names[index] = introspect.name_of(member)
+      if type(names[index]) ~= "string" or not names[index]:find "^[^=%c]+$" then
+        errors.raise("%s: members[%d] must be a member's name without '='", operation, index)
+      end
+    end
+    if not names[1] then errors.raise("%s: option 'members' must list a member", operation) end
+    options.members, options.all = names, true
   end
-  private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
-    timeout = options.timeout and Recorder.plain(options.timeout) }
+  for _, key in ipairs { "timeout", "wait" } do
+    if options[key] ~= nil and not options.all then
+      errors.raise("%s: option '%s' requires all = true", operation, key)
+    end
+  end
+  if options.timeout then quantity.ns(options.timeout) end -- Raises if it is invalid.
+  return options
 end
 
--- Asks C to apply validated parameter values. Returns a result code and an error text. For a change
--- at all members, the code on success is the request id.
+--- Returns the members that a change with `options` concerns.
+---@param channel neap.Channel
+---@param options table from reconfig.check_options
+---@return string[]|nil names
+---@return string? code "closed", "not joined", or "refused" if a named member is not in the view
+---@return string? detail
+function reconfig.targets(channel, options)
+  if not introspect.has_stack(channel) then return nil, "closed" end
+  if not options.all then return { channel.name } end
+  local view = introspect.newest_view(channel)
+  if not view then return nil, "not joined" end
+  for _, name in ipairs(options.members or {}) do
+    if not keys.set(view.members)[name] then
+      return nil, "refused", ("no member is called '%s'%s"):format(name,
+        suggest.nearest(name, view.members))
+    end
+  end
+  return options.members or view.members
+end
+
+-- ---- Submitting ---------------------------------------------------------------------------------
+
+-- Adds a step to the simulation's recording, with the values still unparsed: an entry for each
+-- edit, then one for the parameters. `more` marks an entry that does not complete the step.
+local function record_step(private, plans, options)
+  local timeout, items = options.timeout and Recorder.plain(options.timeout), {}
+  for index, edit in ipairs(plans.edits or {}) do
+    private.world:input { "edit", private.label, edit.op, edit.target, edit.layer,
+      below = edit.below, all = options.all, undo = options.undo, timeout = timeout,
+      more = index < #plans.edits or #plans > 0 or nil }
+  end
+  if #plans == 0 then return end
+  for index, item in ipairs(plans) do
+    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.is_local,
+      member = item.member }
+  end
+  private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
+    timeout = timeout }
+end
+
+-- Asks C to apply a step or, with `options.check_only`, to check one. Returns a result code and an
+-- error text. For a change at all members, the code on success is the request id.
 local function submit(channel, plans, options)
-  local private = channel[PRIVATE]
+  local private, edits = channel[PRIVATE], plans.edits or {}
+  if not private.pointer then return C.NEAP_CLOSED, "" end
   if private.layer_error and options.all then return C.NEAP_CLOSED, private.layer_error end
-  if private.world.tracks_input then record_change(private, plans, options) end
+  if private.world.tracks_input and not options.check_only then
+    record_step(private, plans, options)
+  end
+  local edit_list = ffi.new("struct neap_stack_edit[?]", math.max(1, #edits))
+  for index, edit in ipairs(edits) do
+    edit_list[index - 1] = edit.native
+    local class = edit.layer and edit.layer.class
+    if class and class.factory then
+      core.set_layer_factory(private.world.handle, class.class, class.factory)
+    end
+  end
+  local edit_set = ffi.new("struct neap_edit_set",
+    { edits = edit_list, count = #edits, is_group_wide = options.all or false })
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
   for index, item in ipairs(plans) do
     local change = list[index - 1]
     change.layer, change.attr, change.is_local = item.pointer, item.attr, item.is_local or false
     change.value.type, change.value.number, change.value.real = item.type, item.number, item.real
-    if item.text then change.value.text = item.text end
+    change.value.text, change.member = item.text, item.member
   end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.timeout = options.timeout and quantity.ns(options.timeout) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
-  return core.set(private.world.handle, private.id, set, options.all or false, list, plans)
+  return core.set(private.world.handle, private.id, set, edit_set, options.check_only, list,
+    edit_list, plans)
+end
+
+--- Checks whether a step that changes layers could be applied at this member.
+---@param channel neap.Channel
+---@param step table
+---@param all? boolean as part of a group-wide change
+---@return string|nil problem
+function reconfig.check_step(channel, step, all)
+  local code, problem = submit(channel, step, { all = all, check_only = true })
+  return code < 0 and problem or nil
 end
 
 -- ---- Journal ------------------------------------------------------------------------------------
@@ -128,7 +209,8 @@ end
 --- An entry of stack:journal(): a change of parameters or layers. `tostring` formats it as a
 --- line. Its array part has one `{ layer, name, from, to, effect }` per parameter, where `effect`
 --- says when the new value applies. A change of layers has `{ layer, op, text }` instead, where
---- `op` is "insert", "remove" or "replace", and `text` describes the change.
+--- `op` is "insert", "remove" or "replace", and `text` describes the change. The journal of the
+--- member that requested a change at named members also has a `member` line for each of them.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
 ---@field unix_time? number The same in seconds since 1970; nil in a simulation.
@@ -138,10 +220,6 @@ end
 ---@field undo boolean The change reverts an earlier one.
 ---@field undone boolean The change has been reverted.
 local Entry, Journal = {}, {}
-
-local function effect(item)
-  return item.name == "retransmission" and MODE_SWITCH_EFFECT or attribute.TAKES_EFFECT[item.live]
-end
 
 local function format_value(given)
   return quantity.is(given) and quantity.short(given) or tostring(given)
@@ -190,7 +268,13 @@ local function parameter_line(channel, item)
     was_local = item.was_local }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
-  line.effect = effect(line)
+  local parameter, member = name:match "^(.-)@(.*)$"
+  if member then
+    line.name, line.member = parameter, member
+    line.text = ("%s.%s %s at %s"):format(layer, parameter,
+      line.to_text == "" and "restored" or "= " .. line.to_text, member)
+  end
+  line.effect = attribute.effect(line.name, line.live)
   return line
 end
 
@@ -261,6 +345,8 @@ local TimeoutDetail = {
 local function timeout_detail(missing, committed)
   return setmetatable({ missing = missing, committed = committed }, TimeoutDetail)
 end
+
+reconfig.timeout_detail = timeout_detail
 
 -- ---- Mode switches ------------------------------------------------------------------------------
 
@@ -374,13 +460,9 @@ function reconfig.fail_pending(private, code, detail)
   end
 end
 
---- Waits for a group-wide change that was submitted to C, unless `options.wait` is false.
----@param channel neap.Channel
----@param options table `wait` and `undoes`
----@param request_id integer or a negative error code
----@param problem string explains an error code
----@return any ... the results of stack:set
-function reconfig.track_request(channel, options, request_id, problem)
+-- Waits for a group-wide change that was submitted to C, unless `options.wait` is false. Returns
+-- the results of stack:set. `request_id` may be a negative error code, which `problem` explains.
+local function track_request(channel, options, request_id, problem)
   local private = channel[PRIVATE]
   if request_id < 0 then
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
@@ -393,11 +475,11 @@ end
 
 local function apply_to_group(channel, plans, options)
   if options.wait == false then
-    return reconfig.track_request(channel, options, submit(channel, plans, options))
+    return track_request(channel, options, submit(channel, plans, options))
   end
-  channel[PRIVATE].world:check_can_wait(options.undo and "undo" or "set with all = true")
-  local ok, result, detail = reconfig.track_request(channel, options,
-    submit(channel, plans, options))
+  channel[PRIVATE].world:check_can_wait(options.undo and "undo"
+    or (plans.edits and plans.edits[1] and plans.edits[1].op or "set") .. " with all = true")
+  local ok, result, detail = track_request(channel, options, submit(channel, plans, options))
   if not ok then return nil, result, detail end
   local switched, code, missing = await_mode_switch(channel, plans)
   if not switched then return nil, code, missing end
@@ -406,21 +488,17 @@ end
 
 -- ---- Set and undo -------------------------------------------------------------------------------
 
---- Completes a change that C has just applied at this member.
+--- Applies a step that is not empty, and returns the results of stack:set.
 ---@param channel neap.Channel
----@param options table `undoes` is the number of the change that this one reverts, if any
----@return neap.JournalEntry entry
-function reconfig.finish_local(channel, options)
-  local entry = last_entry(channel, function() return true end)
-  if options.undoes then mark_undone(channel, options.undoes) end
-  return entry
-end
-
-local function apply(channel, plans, options)
+---@param plans table
+---@param options table `all`, `timeout` and `wait`; for an undo also `undo`, and `undoes`, the
+---  number of the journal entry that the step reverts
+function reconfig.apply_step(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
-  if code < 0 then return nil, errors.code_name(code), problem end
-  local entry = reconfig.finish_local(channel, options)
+  if code < 0 then return nil, errors.code_name(code), problem ~= "" and problem or nil end
+  local entry = last_entry(channel, function() return true end)
+  if options.undoes then mark_undone(channel, options.undoes) end
   local ok, detail
   ok, code, detail = await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
@@ -445,44 +523,88 @@ function reconfig.assign(channel, layer, name, given)
   end
 end
 
---- Repeats a parameter change while a recorded simulation is replayed.
+--- Repeats a step while a recorded simulation is replayed.
 ---@param channel neap.Channel
----@param entry table a "change" entry of a recording
-function reconfig.replay(channel, entry)
-  local plans = {}
-  for index, item in ipairs(entry[3]) do
+---@param entry table a "change" or "edit" entry of a recording
+---@param edit? LayerEdit that of an "edit" entry
+function reconfig.replay(channel, entry, edit)
+  local private = channel[PRIVATE]
+  local plans = private.replayed_step or { edits = {} }
+  plans.edits[#plans.edits + 1] = edit
+  for index, item in ipairs(edit and {} or entry[3]) do
     plans[index] = plan(channel, item[1], item[2], item[3])
-    plans[index].is_local = item.own
+    plans[index].is_local, plans[index].member = item.own, item.member
   end
+  private.replayed_step = entry.more and plans or nil
+  if entry.more then return end
   submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
+end
+
+--- Validates `{ layer = { parameter = value } }`, and raises an error that lists all problems.
+---@param channel neap.Channel
+---@param values table
+---@param members? string[] the members to change, instead of this one or all
+---@return table step
+function reconfig.step(channel, values, members)
+  local plans, step = plans_of(channel, values), {}
+  if not members then return plans end
+  for _, item in ipairs(plans) do
+    for _, name in ipairs(members) do
+      step[#step + 1] = keys.copy(item)
+      step[#step].member = name
+    end
+  end
+  return step
 end
 
 --- Implements stack:set, which documents the parameters and results.
 function reconfig.set(channel, values, options)
-  options = Options.check("set", options, OPTIONS)
-  for _, key in ipairs { "timeout", "wait" } do
-    if options[key] ~= nil and not options.all then
-      errors.raise("set: option '%s' requires all = true", key)
-    end
+  options = reconfig.check_options("set", options)
+  local plans = reconfig.step(channel, values, options.members)
+  if options.members then
+    local names, code, detail = reconfig.targets(channel, options)
+    if not names then return nil, code, detail end
   end
-  local plans = plans_of(channel, values)
-  if #plans > 0 then return apply(channel, plans, options) end
+  if #plans > 0 then return reconfig.apply_step(channel, plans, options) end
   if options.wait ~= false then return true end
   local request = Request.new(channel[PRIVATE].world)
   request:finish(true)
   return request
 end
 
+--- Calls `f`, which returns results like stack:set, in a new coroutine.
+---@param channel neap.Channel
+---@param f function
+---@return neap.Handle handle
+function reconfig.start(channel, f)
+  local request = Request.new(channel[PRIVATE].world)
+  request.world:spawn(function() request:finish(f()) end)
+  return request
+end
+
+-- Returns the group's value for a journal line with a `member`, or "" if there is none.
+local function named_value(channel, item)
+  local wanted = ("%s.%s@%s"):format(item.layer, item.name, item.member)
+  for _, setting in ipairs(introspect.inspect(channel, "settings", "group").settings) do
+    if setting.name == wanted then return setting.value end
+  end
+  return ""
+end
+
 -- Checks that the parameter change `item` can still be undone. Returns an error message if the
 -- parameter has been set to another value since.
 local function changed_since(channel, item)
   local _, now = attribute.read_text(channel, item.layer, item.name)
+  if item.member then now = named_value(channel, item) end
   if now == item.to_text then return end
   local newest = last_entry(channel, function(entry)
     for _, line in ipairs(entry) do
       if line.layer == item.layer and line.name == item.name then return true end
     end
   end)
+  if item.member then
+    return ("%s.%s has since been changed at %s"):format(item.layer, item.name, item.member)
+  end
   return ("%s.%s has since been set to %s by %s"):format(item.layer, item.name, now,
     newest and newest.by or "an unknown member")
 end
@@ -504,10 +626,38 @@ local function edited_since(channel, entry)
   return newer and ("%s has since %s"):format(newer.by, found.text)
 end
 
+--- Reverts a journal entry. The results are those of stack:undo.
+---@param channel neap.Channel
+---@param entry neap.JournalEntry
+---@param invert fun(line:table):LayerEdit|nil,string? gives the edit that reverts a line
+function reconfig.revert(channel, entry, invert)
+  local plans, problems, is_named = { edits = {} }, {}, false
+  for _, item in ipairs(entry) do is_named = is_named or item.member ~= nil end
+  for _, item in ipairs(entry) do
+    if item.op then
+      local edit, problem = invert(item)
+      table.insert(edit and plans.edits or problems, 1, edit or problem)
+    -- The member lines cover this member too. A layer that has gone has taken its values with it.
+    elseif (item.member or not is_named) and introspect.layer(channel, item.layer) then
+      local problem = changed_since(channel, item)
+      local text = item.member and item.was_local and item.to_text or item.from_text
+      local revert = not problem and plan(channel, item.layer, item.name, text)
+      if revert then revert.is_local, revert.member = item.was_local, item.member end
+      table.insert(revert and plans or problems, revert or problem)
+    end
+  end
+  if #problems + #plans + #plans.edits == 0 then
+    problems[1] = ("the stack has no layer called '%s'"):format(entry[1].layer)
+  end
+  if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
+  return reconfig.apply_step(channel, plans,
+    { all = entry.all or nil, undo = true, undoes = entry.set })
+end
+
 --- Implements stack:undo, which documents the results.
 ---@param channel neap.Channel
----@param undo_edit fun(channel:neap.Channel,entry:neap.JournalEntry) reverts a change of layers
-function reconfig.undo(channel, undo_edit)
+---@param invert function as for reconfig.revert
+function reconfig.undo(channel, invert)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
@@ -516,16 +666,7 @@ function reconfig.undo(channel, undo_edit)
   end
   local conflict = edited_since(channel, entry)
   if conflict then return nil, "refused", conflict end
-  if entry[1].op then return undo_edit(channel, entry) end
-  local plans, problems = {}, {}
-  for _, item in ipairs(entry) do
-    local problem = changed_since(channel, item)
-    local revert = not problem and plan(channel, item.layer, item.name, item.from_text)
-    if revert then revert.is_local = item.was_local end
-    table.insert(revert and plans or problems, revert or problem)
-  end
-  if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
-  return apply(channel, plans, { all = entry.all, undo = true, undoes = entry.set })
+  return reconfig.revert(channel, entry, invert)
 end
 
 return reconfig

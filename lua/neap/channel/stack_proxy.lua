@@ -12,6 +12,7 @@
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local Recorder = require "neap.runtime.recorder"
+local apply = require "neap.channel.apply"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local effect = require "neap.channel.effect"
@@ -27,6 +28,7 @@ local reconfig = require "neap.channel.reconfig"
 local reference = require "neap.doc.reference"
 local reject_self = require("neap.base.argument").reject_self
 local result = require "neap.runtime.result"
+local save = require "neap.channel.save"
 local suggest = require "neap.base.suggest"
 
 local Stack = {}
@@ -186,9 +188,11 @@ local function channel_of(self, name)
   reject_self("stack:" .. name)
 end
 
---- Options of stack:set.
+--- Options of stack:set, stack:apply and stack:diff.
 ---@class neap.SetOptions: NeapStrict
 ---@field all? boolean Apply the change at every member of the view, or at none.
+---@field members? string[] Like `all`, but change only the members of these names. Their values are
+---  group settings: they outlast a restart, until the parameter is next set for all.
 ---@field timeout? neap.DurationLike With `all`: time limit for the members to confirm.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
 ---  Outside a coroutine, `all` requires this.
@@ -273,6 +277,56 @@ function methods:replace(name, layer, options)
   return layer_edit.replace(channel_of(self, "replace"), name, layer, options)
 end
 
+--- Lists what stack:apply would change, and when each change would take effect. Raises an error
+--- that lists all problems if the stack is invalid. Yields if `options` names other members.
+---
+---     print(ann.stack:diff "tuned.lua")
+---@api stack:diff
+---@param source string|function|neap.StackDescription As for neap.stack.
+---@param options? neap.SetOptions Without `wait`.
+---@return neap.StackDiff|nil diff
+---@return string? code An error code of stack:apply.
+---@return any detail
+function methods:diff(source, options)
+  return apply.diff(channel_of(self, "diff"), source, options)
+end
+
+--- Makes the running stack match a stack file. All changes of parameters and layers form one step,
+--- which has one journal entry and is reverted by one stack:undo. If any of them needs a restart or
+--- a member rejects it, nothing changes anywhere. Raises an error if the file is invalid.
+---
+---     neap.assert(ann.stack:apply("tuned.lua", { all = true }))
+---
+--- The file runs only at this member. A parameter that it does not set returns to its default.
+--- Values that it takes from `env` or `find_address` are never sent, so each member keeps its own.
+--- So it does with those of its join option `with`, unless the file has a new value for them.
+--- Layers change at this member or at all, by the rules of stack:insert.
+---@api stack:apply
+---@param source string|function|neap.StackDescription As for neap.stack.
+---@param options? neap.SetOptions
+---@return true|neap.Handle|nil ok a handle if `wait` is false
+---@return neap.JournalEntry|string|nil entry nil if nothing differs. Or an error code of stack:set.
+---@return any detail For "refused", the members and settings that prevent the change.
+function methods:apply(source, options)
+  return apply.apply(channel_of(self, "apply"), source, options)
+end
+
+--- Options of stack:save.
+---@class neap.SaveOptions: NeapStrict
+---@field overwrite? boolean Replace the file if it exists.
+
+--- Writes the running configuration as a stack file that extends the one that the member joined
+--- with. Values from `env`, this host's addresses and ports, and paths such as that of a key file
+--- are left out. The file appears atomically. Saving over the original file keeps its text, and
+--- appends the changes.
+---@api stack:save
+---@param path string
+---@param options? neap.SaveOptions
+---@return true|nil ok
+---@return string? code "refused" if the file exists or would not be valid, "system" or "closed"
+---@return string? detail
+function methods:save(path, options) return save.write(channel_of(self, "save"), path, options) end
+
 --- Reverts this member's most recent change of parameters or layers that has not been reverted yet.
 --- A removed layer returns with the parameters that it had, but without its state.
 --- A group-wide change is reverted at all members. They return to the previous group-wide value or,
@@ -282,7 +336,7 @@ end
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
 ---  nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
-function methods:undo() return reconfig.undo(channel_of(self, "undo"), layer_edit.undo) end
+function methods:undo() return reconfig.undo(channel_of(self, "undo"), layer_edit.invert) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
 --- for the whole group.

@@ -121,6 +121,17 @@ check:option("--memory", "Limit of memory for a history (default: 1GB)."):argnam
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")
 
+local apply = add_command("apply", "Make running members match a stack file.", [[
+The process must have been started with `neap run --repl`. It runs the file, with its own
+environment. If a change is invalid or needs a restart, none is made and the exit status is 1.]])
+apply:argument("file", "A stack name or file.")
+apply:argument("member", "The member that applies it, or its process id or socket, as for "
+  .. "`neap repl --attach`. Not needed if there is only one process."):args "?"
+apply:mutex(apply:flag("--all", "Change every member of the group, instead of only that one."),
+  apply:option("--members", "Change the members of these names, separated by commas.")
+    :argname "<names>")
+apply:flag("--dry-run", "List the changes and when each would take effect, but make none.")
+
 local doctor = add_command("doctor", "Check that this host can run a stack, and list groups.", [[
 It checks the interface, multicast, ports, MTU, socket buffers, keys and seeds, and says what to
 change. It joins no group and only listens for members, so it can miss one that is idle.

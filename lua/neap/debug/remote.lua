@@ -7,7 +7,7 @@
 -- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
---     name address group view layers params metrics applied journal history why progress
+--     name address group view layers params config metrics applied journal history why progress
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
@@ -19,6 +19,7 @@
 -- but its packet buffer.
 
 local Options = require "neap.base.options"
+local apply = require "neap.channel.apply"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
@@ -50,6 +51,7 @@ function handlers.address(channel) return channel.address end
 function handlers.group(channel) return channel.group end
 function handlers.view(channel) return channel:view() end
 function handlers.layers(channel) return channel.stack:layers() end
+function handlers.config(channel) return apply.running(channel) end
 function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
@@ -180,7 +182,7 @@ end
 
 local function reject_write()
   errors.raise("remote members are read-only; to change a parameter at all members, use "
-    .. "channel.stack:set({ ... }, { all = true })")
+    .. "channel.stack:set({ ... }, { all = true }), or { members = { ... } } for some")
 end
 
 -- Proxy for a remote layer. Its attributes are a snapshot taken on first access.

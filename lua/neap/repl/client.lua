@@ -292,6 +292,23 @@ local function piped(conn)
   return (conn.closed or conn.has_failed) and 1 or failed
 end
 
+local function open(name, mode)
+  return (name and name:find "/" and open_path or find)(name, mode)
+end
+
+--- Runs one line of Lua in a process, and prints its output.
+---@param name? string as for client.main
+---@param write boolean allow changes
+---@param make_line fun(member?:string):string gets `name` if that is a member of the process
+---@return integer status
+---@return string? error
+function client.execute(name, write, make_line)
+  local conn, err = open(name, (write and "write" or "read") .. " piped")
+  if not conn then return 1, err end
+  local is_member = name and (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true)
+  return run(conn, make_line(is_member and name or nil)) == "done" and 0 or 1
+end
+
 --- Attaches to a process and runs a REPL on standard input until the user quits.
 ---@param name? string a member name, a pid, or the path of a socket, which must contain a slash;
 ---  may be omitted if only one process is listening
@@ -301,7 +318,7 @@ function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped")
     .. (reader.can_redraw() and " redraw width=" .. core.line_width() or "")
-  local conn, err = (name and name:find "/" and open_path or find)(name, mode)
+  local conn, err = open(name, mode)
   if not conn then
     io.stderr:write("neap repl: ", err, "\n")
     return 1

@@ -55,8 +55,9 @@ local function wrap_layer(layer, name, reason)
 end
 
 local STACK_GETTERS = { layers = true, metrics = true, journal = true, applied = true,
-  effect = true }
-local STACK_MUTATORS = { set = true, undo = true, insert = true, remove = true, replace = true }
+  effect = true, diff = true }
+local STACK_MUTATORS = { set = true, undo = true, insert = true, remove = true, replace = true,
+  apply = true, save = true }
 
 local function wrap_stack(channel, reason)
   local stack = channel.stack

@@ -17,6 +17,15 @@ attribute.LAYER = {}
 attribute.TAKES_EFFECT = { now = "applies at its next use", tick = "applies from the next round",
   timer = "reschedules its timer immediately", no = "set in the stack file only" }
 
+--- Says when a change of a parameter takes effect.
+---@param name string
+---@param live string a key of attribute.TAKES_EFFECT
+---@return string phrase
+function attribute.effect(name, live)
+  return name == "retransmission" and "applies per stream as receivers switch"
+    or attribute.TAKES_EFFECT[live]
+end
+
 local reading, error_text = ffi.new "struct neap_reading", ffi.new "char[512]"
 
 --- Finds a layer of a channel. Raises an error if there is none, or if the channel has no stack.

@@ -54,15 +54,16 @@ end
 
 --- Creates a real world and queues the main function. Follow it with Run:wait or Run:start.
 ---@param main function
----@param options table `signals` (boolean or nil), `shutdown_timeout` (ns), and `open_server`, an
----  optional function that opens the REPL server of a world
+---@param options table `signals` (boolean or nil), `shutdown_timeout` (ns), `open_server`, an
+---  optional function that opens the REPL server of a world, and `reload`, which is called with
+---  each channel on SIGHUP and returns the level and text of a log record
 ---@return table run
 function Run.new(main, options)
   Logger.warn_of_luajit()
   local world = real.new()
   metrics.serve_if_requested(world)
   local self = setmetatable({
-    world = world, phase = "running", timeout = options.shutdown_timeout,
+    world = world, phase = "running", timeout = options.shutdown_timeout, reload = options.reload,
     catches_signals = options.signals or options.signals == nil and owns_process,
     started = false, -- the main function has been called
     returned = false, -- the main function has returned
@@ -148,12 +149,24 @@ local function caught_signal(self)
   return number ~= 0 and (number == C.NEAP_BIND_SIGINT and "SIGINT" or "SIGTERM")
 end
 
+-- Applies each channel's stack file again, at this member, and logs the outcome.
+local function reload_stacks(self)
+  local world = self.world
+  for _, channel in ipairs(world:list_channels()) do
+    world:spawn(function()
+      local level, text = self.reload(channel)
+      world.logger:write(level, "reload", ("SIGHUP: %s: %s"):format(channel.name, text))
+    end)
+  end
+end
+
 local function stop_if_ended(self, is_luv_idle, is_idle)
   local signal = caught_signal(self)
   if signal then
     log(self, "info", "shutting down on " .. signal)
     return self:stop(signal)
   end
+  if self.catches_signals and C.neap_bind_signal_take_hangup() then reload_stacks(self) end
   local is_done = self.returned and self.world.open_channels == 0
   if not (is_done or is_idle) or is_luv_idle and not is_luv_idle() then return end
   if not is_done then self.failure = { value = DEADLOCK } end

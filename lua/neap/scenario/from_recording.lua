@@ -60,13 +60,16 @@ function steps.send(player, entry)
 end
 
 function steps.change(_, entry)
-  local values = {}
+  local values, members = {}, {}
   for _, change in ipairs(entry[3]) do
+    if change.member then members[change.member] = true end
     local layer, name, value = unpack(change, 1, 3)
     values[layer] = values[layer] or {}
     values[layer][name] = value
   end
-  return { "set", member(entry[2]), values, entry.all and { all = true, wait = false } or nil }
+  local options = next(members) and { members = keys.sorted(members), wait = false }
+    or entry.all and { all = true, wait = false } or nil
+  return { "set", member(entry[2]), values, options }
 end
 
 function steps.edit(_, entry)

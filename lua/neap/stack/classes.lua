@@ -96,7 +96,7 @@ end
 function classes.names() return names end
 
 -- Names of stack methods and stack file functions, which a plug-in must not shadow.
-local RESERVED = "set undo layers metrics applied journal effect insert remove "
+local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "
   .. "stack extend env find_address before after replace over_tcp encrypted plugin"
 local error_buffer = ffi.new "char[1024]"
 local loaded = {} -- Plug-in classes by path.

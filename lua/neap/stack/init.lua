@@ -34,6 +34,26 @@ local LOCATION_MARK = native.LOCATION_MARK
 local Description = {}
 Description.__index = Description
 
+-- A description also says where it comes from: `source` is the name, path or function that was
+-- evaluated, and `base` is the description that it extends or overrides.
+
+-- ---- Values of the host ----
+
+local host_filter -- See stack.load_filtered.
+
+-- Every value that a stack file gets from its host passes through here. `expression` is the code
+-- that yields it in a stack file.
+local function from_host(expression, value)
+  if host_filter and value ~= nil then return host_filter(expression, value) end
+  return value
+end
+
+local function getenv(name, default)
+  local literal = type(default) == "string" and ("%q"):format(default) or tostring(default)
+  return from_host(("env(%q%s)"):format(name, default == nil and "" or ", " .. literal),
+    os.getenv(name) or default)
+end
+
 -- ---- Problems ----
 
 local function report(problems, at, format, ...)
@@ -181,7 +201,7 @@ end
 local function copy(description)
   local new = setmetatable({
     name = description.name, file = description.file, at = description.at,
-    summary = description.summary, layers = {},
+    summary = description.summary, layers = {}, base = description,
   }, Description)
   for index, layer in ipairs(description.layers) do new.layers[index] = copy_layer(layer) end
   return new
@@ -242,7 +262,7 @@ local function apply_over_tcp(layers, edit, problems)
 
   local ping = find_class(layers, "ping")
   if ping then
-    local params = { initial_hosts = os.getenv "NEAP_HOSTS" or "localhost", port_range = 10 }
+    local params = { initial_hosts = getenv("NEAP_HOSTS", "localhost"), port_range = 10 }
     layers[ping] = new_layer(classes.find "tcpping", params, edit.at, problems)
   end
 end
@@ -256,7 +276,7 @@ local function apply_encrypted(layers, edit, problems)
   if find_class(layers, "encrypt") then
     return report(problems, edit.at, "encrypted: the stack already has an encrypt layer")
   end
-  local encrypt, key_file = copy_layer(edit.layer), os.getenv "NEAP_KEY_FILE" or ""
+  local encrypt, key_file = copy_layer(edit.layer), getenv("NEAP_KEY_FILE", "")
   encrypt.settings = { { name = "key_file", value = key_file, at = edit.at } }
   merge_settings(encrypt, edit.layer.settings)
   local bottom = math.max(#layers, 1)
@@ -378,7 +398,8 @@ end
 ---       before("udp", discard { up = 0.1 }),
 ---     })
 ---@api stackfile.extend
----@param base string|function|neap.StackDescription As for neap.stack.
+---@param base string|function|neap.StackDescription As for neap.stack. A relative path is tried
+---  first in the directory of the stack file, then in the working directory.
 ---@param changes table Applied in order. A string replaces the summary, a layer sets parameters of
 ---  the existing layer of that name, and `before`, `after`, `replace`, `remove`, `over_tcp` and
 ---  `encrypted` edit the list.
@@ -429,10 +450,9 @@ local function env(name, default, at, problems)
     report(problems, at, "env: the variable name must be a string, got %s", type(name))
     return default
   end
-  local value = os.getenv(name)
-  if value ~= nil then return value end
-  if default == nil then report(problems, at, "the environment variable %s is not set", name) end
-  return default
+  local value = getenv(name, default)
+  if value == nil then report(problems, at, "the environment variable %s is not set", name) end
+  return value
 end
 
 --- Selects an IP address of this host for `bind_addr`, when the stack file is loaded. It is an
@@ -451,7 +471,7 @@ local function find_address(rules, ip_version, at, problems)
     address, problem = netif.find(rules, ip_version)
   end
   if not address then report(problems, at, "find_address: %s", problem) end
-  return address or "auto"
+  return from_host(("find_address(%q, %s)"):format(tostring(rules), ip_version), address or "auto")
 end
 
 -- Returns the layer class from load(...). If that raises an error, adds it to `problems` with the
@@ -504,6 +524,10 @@ local function environment(file, problems, locate, stack_dir)
     if extra ~= nil then
       report(problems, where, "extend: too many arguments; put all changes into one table")
     end
+    if stack_dir and type(base) == "string" and base:find "^[^/]" and loader.path(base) == base
+      and loader.readable(stack_dir .. base) then
+      base = stack_dir .. base
+    end
     if list ~= nil then return extend(base, list, where, file, problems) end
     return function(more) return extend(base, more, where, file, problems) end
   end
@@ -521,7 +545,8 @@ local function environment(file, problems, locate, stack_dir)
     end
     constructor_names[globals[kind]] = kind
   end
-  --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`.
+  --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`. A path
+  --- that ends in ".lua" loads a Lua layer.
   ---
   --- To build a plug-in, run `make install PREFIX=DIR`, add `DIR/lib/pkgconfig` to
   --- `PKG_CONFIG_PATH`, and compile it with:
@@ -536,12 +561,14 @@ local function environment(file, problems, locate, stack_dir)
       report(problems, where, "plugin: expected the path of a shared object, got %s", type(path))
       return placeholder()
     end
-    local class = try_load(where, problems, classes.plugin,
+    local class = try_load(where, problems,
+      path:find "%.lua$" and classes.load_file or classes.plugin,
       path:match "^/" and path or (stack_dir or "") .. path)
     return class and constructor(class, locate, problems) or placeholder()
   end
   return setmetatable(globals, {
     __index = function(_, name)
+      if name == "print" and host_filter then return function() end end
       if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
       local class, failed = classes.find(name), nil
       if not class then
@@ -627,15 +654,21 @@ local function load_file(path, at, problems)
   return description
 end
 
+local function label(description, source)
+  if description then description.source = description.source or source end
+  return description
+end
+
 --- Evaluates a stack without validating its parameters and guarantees.
 ---@param source string|function|neap.StackDescription as for neap.stack
 ---@param problems string[] error messages are appended to it
 ---@param at? string location to report if the stack is not found; default: the application's line
 ---@return neap.StackDescription|nil description may be incomplete if problems were added
 function stack.load(source, problems, at)
-  if getmetatable(source) == Description then return source end
-  if type(source) == "function" then
-    return evaluate(source, debug.getinfo(source, "S").short_src, problems)
+  if getmetatable(source) == Description then
+    return host_filter and source.source and stack.load(source.source, problems, at) or source
+  elseif type(source) == "function" then
+    return label(evaluate(source, debug.getinfo(source, "S").short_src, problems), source)
   end
   if type(source) ~= "string" then
     report(problems, at or errors.where(),
@@ -654,7 +687,20 @@ function stack.load(source, problems, at)
       table.concat(loader.search_path(), ", "))
     return nil
   end
-  return load_file(path, at, problems)
+  return label(load_file(path, at, problems), source)
+end
+
+--- Evaluates a stack again, also one that is given as a description, and lets `filter` replace each
+--- value that it gets from the environment or from find_address.
+---@param source string|function|neap.StackDescription
+---@param filter fun(expression:string,value:any):any
+---@return neap.StackDescription|nil description nil if there is any problem
+function stack.load_filtered(source, filter)
+  local problems = {}
+  host_filter = filter
+  local ok, description = pcall(stack.load, source, problems)
+  host_filter = nil
+  return ok and #problems == 0 and description or nil
 end
 
 -- ---- Overrides ----
@@ -662,6 +708,7 @@ end
 -- Returns a copy with the join option `with` applied, for example { fd_all = { timeout = "2s" } }.
 local function override(description, changes, problems)
   local new, at = copy(description), errors.where()
+  new.is_override = true
   if type(changes) ~= "table" then
     report(problems, at, "option 'with' must be a table of parameters by layer, got %s",
       type(changes))

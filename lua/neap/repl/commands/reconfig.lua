@@ -1,7 +1,8 @@
--- REPL commands that reconfigure running members: set, undo, journal and reload.
+-- REPL commands that reconfigure running members: set, apply, save, undo, journal and reload.
 
 local Options = require "neap.base.options"
 local ffi = require "ffi"
+local keys = require "neap.base.keys"
 
 local reconfig = { title = "Send and reconfigure", mutates = true }
 
@@ -22,6 +23,10 @@ reconfig.usage = {
   { "replace", "ann.stack:replace(\"discard\", shuffle {})", "replace a layer by another",
     example = "ann.stack:insert(\"drop\", { above = \"udp\" }); "
       .. "ann.stack:replace(\"drop\", shuffle {})" },
+  { "apply", "apply \"tuned.lua\"", "make all members match a stack file; diff \"tuned.lua\" lists "
+    .. "the changes first", example = "apply(\"lan\", { members = { bob } })" },
+  { "save", "save \"tuned.lua\"", "write a member's running configuration as a stack file",
+    example = "save(os.tmpname(), { overwrite = true })" },
   { "undo", "undo()", "revert the latest change; undo(bob) reverts the latest made by bob" },
   { "journal", "journal(ann)", "list a member's configuration changes", readonly = true },
   { "reload", "reload \"my_layer\"", "reload the code of a Lua layer, keeping its state",
@@ -51,6 +56,13 @@ local function undo(session, member)
   return code -- On success, `code` holds the journal entry that records the undo.
 end
 
+-- Returns a copy of a command's options in which all members are the default.
+local function for_all(command, options)
+  options = keys.copy(Options.check(command, options, { ["*"] = "any" }))
+  if not options.members then options.all = options.all ~= false end
+  return options
+end
+
 -- Describes the result of reloading `count` instances of the layer `name`.
 local function describe_reload(session, name, count)
   local names = {}
@@ -65,12 +77,24 @@ local function describe_reload(session, name, count)
     or ("%d members of another group"):format(count))
 end
 
---- Defines the REPL commands set, undo, journal and reload by calling `define(name, f)` for each.
+--- Defines the REPL commands of this file by calling `define(name, f)` for each.
 function reconfig.register(session, define)
   define("set", function(changes, options)
-    options = Options.check("set", options, { ["*"] = "any" })
-    options.all = options.all ~= false
-    return session.member().stack:set(changes, options)
+    return session.member().stack:set(changes, for_all("set", options))
+  end)
+  define("apply", function(member, source, options)
+    if source == nil or type(source) == "table" and not source.layers then
+      member, source, options = nil, member, source
+    end
+    local ok, result, detail = session.member(member).stack:apply(source, for_all("apply", options))
+    if not ok then return nil, result, detail end
+    return result or ok == true and "no changes" or ok
+  end)
+  define("save", function(member, path, options)
+    if type(path) ~= "string" then member, path, options = nil, member, path end
+    local ok, code, detail = session.member(member).stack:save(path, options)
+    if not ok then return nil, code, detail end
+    return "wrote " .. path
   end)
   define("undo", function(member) return undo(session, member) end)
   define("journal", function(member) return session.member(member).stack:journal() end)

@@ -28,6 +28,8 @@ remote.usage = {
   { "all", "all(function(m) return m:view().id end)",
     "like on(), for every member; waits up to 2s for responses" },
   { "diff", "diff(ann, bob)", "compare parameters, layers, views and wire versions" },
+  { "diff", "diff \"tuned.lua\"", "list what apply would change; diff(ann, FILE) for one member",
+    example = "diff \"./stacks/lossy.lua\"" },
   { "effect", "effect(bob)", "compare traffic, memory and latency before and after the latest "
     .. "change; effect(bob, 2) is for the second entry of journal(bob)",
     example = "bob.stable.interval = \"5s\"; effect(bob)" },
@@ -265,7 +267,14 @@ local function shorten_layers(lists)
   for index, list in ipairs(lists) do list["(layers)"] = texts[index] end
 end
 
+local function is_file(value)
+  return type(value) == "string" and (value:find "%.lua$" or value:find "^%.*/")
+end
+
 local function diff(session, ...)
+  local first, second, third = ...
+  if is_file(second) then return session.member(first).stack:diff(second, third) end
+  if is_file(first) then return session.member().stack:diff(first, second or { all = true }) end
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
     local target = select(index, ...)

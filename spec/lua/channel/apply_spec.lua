@@ -1,0 +1,359 @@
+-- stack:diff, stack:apply and stack:save.
+
+local build = require "support.build"
+local config = require "neap.stack.config"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
+local group = require "support.group"
+local introspect = require "neap.runtime.introspect"
+local loader = require "neap.stack.loader"
+local neap = require "neap"
+local seeds = require "support.seeds"
+
+ffi.cdef "int setenv(const char *, const char *, int); int unsetenv(const char *);"
+
+local ALL = { all = true }
+local NAMES = { "ann", "bob", "cho" }
+local dir
+
+local function write(name, base, body)
+  local path = dir .. "/" .. name
+  assert(fs.write_file(path, ("return extend(%q, {\n%s\n})\n"):format(base, body)))
+  return path
+end
+
+local function call(g, name, method, ...)
+  local arguments, stack = { ... }, g[name].stack
+  return g:call(function() return stack[method](stack, unpack(arguments)) end)
+end
+
+-- Returns a member's layers, and the parameters that differ from their defaults.
+local function running(channel)
+  local layers = {}
+  for index, layer in ipairs(introspect.layers(channel)) do
+    layers[index] = config.format_layer(config.of_layer(layer))
+  end
+  return table.concat(layers, "\n")
+end
+
+local function each(g, layer, name)
+  local values = {}
+  for index, member in ipairs(g.names) do values[index] = tostring(g[member][layer][name]) end
+  return table.concat(values, " ")
+end
+
+local function alone(stack, with)
+  return group.new { names = { "ann" }, stack = stack, with = with }
+end
+
+local function assert_refused(text, ok, code, detail)
+  assert.same({ nil, "refused" }, { ok, code })
+  assert.matches(text, detail, 1, true)
+end
+
+before_each(function() dir = assert(build.run("mktemp -d"):match "^/%S+") end)
+after_each(function()
+  ffi.C.unsetenv "APPLY_SPEC"
+  build.run("rm -r " .. dir)
+end)
+
+describe("stack:diff", function()
+  it("lists each change and when it takes effect, and makes none", function()
+    local g = alone(write("old.lua", "lan", 'mfc { max_credits = "8MB" }'))
+    local diff = g.ann.stack:diff(write("new.lua", "lan", [[stable { interval = "5000ms" },
+      udp { ip_ttl = 3 }, rsvp { timeout = "10000ms" }, before("udp", discard { up = 0.1 })]]))
+    assert.matches("^insert discard { up = 0.1 } above udp %(applies immediately%)\n"
+      .. "mfc.max_credits 8MB %-> %w+ %(.-%)\n"
+      .. "stable.interval 20s %-> 5s %(reschedules its timer immediately%)\n"
+      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%)$", tostring(diff))
+    assert.same({ "stable", "interval", "5s", false, true },
+      { diff[3].layer, diff[3].name, tostring(diff[3].to), diff[3].restart, diff[4].restart })
+    assert.equal(0, #g.ann.stack:journal())
+  end)
+end)
+
+describe("stack:apply", function()
+  local MIXED = [[stable { interval = "5s" }, nakack { retransmission = "ack" },
+    before("udp", discard { up = 0.01 }), before("udp", delay { up = "1ms" }), remove "barrier",]]
+
+  it("changes parameters and layers of one member in one undoable step", function()
+    local g = group.new { stack = "state" }
+    local before, file = running(g.ann), write("new.lua", "state", MIXED)
+    assert.equal(5, #select(2, assert(call(g, "ann", "apply", file))))
+    assert.same({ 0, 1, before },
+      { #g.ann.stack:diff(file), #g.ann.stack:journal(), running(g.bob) })
+    assert.same({ true }, { call(g, "ann", "apply", file) })
+    assert(call(g, "ann", "undo"))
+    assert.equal(before, running(g.ann))
+  end)
+
+  it("does the same at all members, and at a joiner", function()
+    local g = group.synchronous(NAMES)
+    local before = running(g.ann)
+    local file = write("new.lua", "vsync", MIXED .. 'before("flush", sequencer {})')
+    assert.equal(6, #select(2, assert(call(g, "bob", "apply", file, ALL))))
+    g:join("dan"):wait_idle { "ann", "bob", "cho", "dan" }
+    g:run "1s"
+    assert.equal("no changes", tostring(call(g, "dan", "diff", file, ALL)))
+    assert.equal(1, #g.cho.stack:journal())
+    assert(call(g, "bob", "undo"))
+    for _, name in ipairs { "ann", "bob", "cho", "dan" } do
+      assert.equal(before, running(g[name]))
+    end
+  end)
+
+  it("moves a layer", function()
+    local g = alone "teaching"
+    assert(g.ann.stack:apply(write("new.lua", "teaching",
+      'remove "discard", before("fifo", discard {})')))
+    assert.same({ "discard", "fifo", "udp" }, g.ann.stack:layers())
+  end)
+
+  it("reaches values that differ only at other members, or only in the group's settings", function()
+    local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
+    assert(call(g, "ann", "set", { rsvp = { timeout = "3s" } }, ALL))
+    for _, name in ipairs(NAMES) do g[name].rsvp.timeout = "10s" end
+    assert(g.ann.stack:apply(file))
+    g.cho.mfc.max_credits = "8MB"
+    assert.matches("bob, cho: stable.interval 20s -> 5s",
+      tostring(call(g, "ann", "diff", file, ALL)), 1, true)
+    assert(call(g, "ann", "apply", file, ALL))
+    for _, name in ipairs(NAMES) do assert.equal(0, #g[name].stack:diff(file)) end
+  end)
+
+  it("changes named members only, until the parameter is set for all", function()
+    local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
+    local _, entry = assert(call(g, "ann", "apply", file, { members = { "bob", g.cho } }))
+    assert.matches("stable.interval = 5s at bob, stable.interval = 5s at cho", tostring(entry))
+    assert(call(g, "ann", "set", { stable = { interval = "1s" } }, { members = { "ann", "bob" } }))
+    assert.equal("1s 1s 5s", each(g, "stable", "interval"))
+    assert(call(g, "ann", "undo"))
+    assert.equal("20s 5s 5s", each(g, "stable", "interval"))
+    assert(call(g, "ann", "undo"))
+    assert.equal("20s 20s 20s", each(g, "stable", "interval"))
+    assert(call(g, "ann", "apply", file, { members = { "bob" } }))
+    assert(call(g, "cho", "set", { stable = { interval = "2s" } }, ALL))
+    assert.equal("2s 2s 2s", each(g, "stable", "interval"))
+    assert_refused("has since been changed at bob", call(g, "ann", "undo"))
+    assert_refused("no member is called 'bo'",
+      call(g, "ann", "apply", file, { members = { "bo" } }))
+  end)
+
+  it("leaves each member its values from env, even computed ones, and from `with`", function()
+    local OWN = [[rsvp { timeout = tonumber(env "APPLY_SPEC") * 2 .. "s" },
+      udp { ip_ttl = env "APPLY_SPEC" },]]
+    local g = group.empty { stack = write("old.lua", "lan", OWN) }
+    for index, name in ipairs(NAMES) do
+      ffi.C.setenv("APPLY_SPEC", tostring(index), 1)
+      g:join(name, { with = { gms = { join_timeout = index .. "00ms" } } }):run "2s"
+    end
+    g.names = NAMES
+    local file = write("new.lua", "lan", OWN .. 'stable { interval = "6s" }')
+    assert(call(g, "cho", "apply", file, ALL))
+    assert.same({ "2s 4s 6s", "100ms 200ms 300ms", "6s 6s 6s", 1 }, { each(g, "rsvp", "timeout"),
+      each(g, "gms", "join_timeout"), each(g, "stable", "interval"), g.ann.settings.entries })
+  end)
+
+  it("changes nothing if any part fails", function()
+    local picky = neap.layer "picky" { doc = "Needs total order.", requires = "total" }
+    local g = group.synchronous(NAMES)
+    g.cho.fd_all.interval = "1s"
+    local before = { running(g.ann), running(g.cho) }
+    local function apply(body, options)
+      return call(g, "ann", "apply",
+        write("new.lua", "vsync", 'stable { interval = "5s" },' .. body), options)
+    end
+    assert_refused("ann, bob, cho: udp.ip_ttl", apply("udp { ip_ttl = 3 }", ALL))
+    assert_refused("udp is the transport", apply("over_tcp {}", ALL))
+    assert_refused("use all = true", apply 'before("flush", sequencer {})')
+    assert_refused("at named members", apply('remove "barrier"', { members = { "bob" } }))
+    assert_refused("delay.up comes from the environment",
+      apply('before("udp", delay { up = env("APPLY_SPEC", "1ms") })', ALL))
+    local _, problem = pcall(g.ann.stack.apply, g.ann.stack,
+      write("bad.lua", "lan", "gms { x = 1 }"))
+    assert.matches("bad.lua:2: gms has no parameter 'x'", problem, 1, true)
+    assert.same(before, { running(g.ann), running(g.cho) })
+    -- Only cho's vote can find that its own layer needs the sequencer.
+    assert(call(g, "ann", "apply", "total", ALL))
+    assert(g.cho.stack:insert(picky {}, { above = "rsvp" }))
+    before = running(g.ann)
+    assert_refused("cho: picky", apply("", ALL))
+    assert.equal(before, running(g.ann))
+  end)
+
+  it("is replayed from a recording as one step", function()
+    local sim = neap.sim { seed = 1, record = dir .. "/apply.run" }
+    local ann = sim:join("g", { stack = "vsync", name = "ann" })
+    sim:join("g", { stack = "vsync", name = "bob" })
+    sim:run "5s"
+    local handle = ann.stack:apply(write("new.lua", "vsync", MIXED), { all = true, wait = false })
+    sim:run "1s"
+    assert(handle:wait())
+    sim:close()
+    local output, status = build.run(("%s/neap replay %s/apply.run"):format(build.dir, dir))
+    assert(status == 0, output)
+  end)
+
+  -- ann is the coordinator, and bob applies. With a latency of 1 ms, the delays cover each phase.
+  for _, stack in ipairs { "lan", "vsync" } do
+    for _, fault in ipairs { "crash", "partition" } do
+      it(("leaves each view of %s with equal settings after a %s"):format(stack, fault), function()
+        local FAST = 'fd_all { timeout = "1s", interval = "300ms" }, merge { max_interval = "1s", '
+          .. 'min_interval = "500ms" },'
+        local old = write("old.lua", stack, FAST)
+        local new = write("new.lua", stack, FAST .. 'stable { interval = "5s" }, '
+          .. (stack == "vsync" and 'before("flush", sequencer {}), remove "barrier", ' or "")
+          .. 'nakack { retransmission = "ack" }')
+        local outcomes = {}
+        seeds.each(4, function(seed)
+          for delay = 0, 11 do
+            local victim = NAMES[(delay + seed) % 3 + 1]
+            local g = group.empty { seed = seed, stack = old, latency = "1ms" }:form(NAMES)
+            local before, others = running(g.ann), {}
+            for _, name in ipairs(NAMES) do others[#others + 1] = name ~= victim and name or nil end
+            local function assert_equal(names)
+              g:wait(names, 60e9)
+              g:run "2s"
+              for _, name in ipairs(names) do
+                assert.equal(running(g[names[1]]), running(g[name]))
+              end
+            end
+            g.bob.stack:apply(new, { all = true, wait = false })
+            g:run(delay * 1000 + 500 .. "us")
+            if fault == "crash" then g:kill(victim) else g.sim:partition({ victim }, others) end
+            assert_equal(others)
+            local survivor = g[others[1]]
+            local is_applied = #survivor.stack:diff(new) == 0
+            assert(is_applied or running(survivor) == before, "only a part was applied")
+            outcomes[is_applied] = true
+            if fault == "partition" then
+              g.sim:heal()
+              assert_equal(NAMES)
+            end
+            g:close()
+          end
+        end)
+        assert.same({ [true] = true, [false] = true }, outcomes)
+      end)
+    end
+  end
+end)
+
+describe("stack:save", function()
+  local function save(g, name, options)
+    assert(g.ann.stack:save(dir .. "/" .. name, options))
+    assert.equal("no changes", tostring(g.ann.stack:diff(dir .. "/" .. name)))
+    return (assert(fs.read_file(dir .. "/" .. name)))
+  end
+
+  it("writes only what differs from the original, readably", function()
+    local g = alone "lan"
+    assert(g.ann.stack:set { stable = { interval = "90000ms", max_bytes = "500000B" } })
+    assert(g.ann.stack:insert({ "discard", up = 0.1, as = "loss" }, { above = "udp" }))
+    assert.equal([[
+-- Saved from a running member.
+return extend("lan", {
+  before("udp", discard { as = "loss", up = 0.1 }),
+  stable { interval = "90s", max_bytes = "500KB" },
+})
+]], save(g, "saved.lua"))
+    assert_refused("exists", g.ann.stack:save(dir .. "/saved.lua"))
+    assert.equal("system", select(2, g.ann.stack:save(dir .. "/none/saved.lua")))
+    assert.same({ "saved.lua" }, fs.list(dir))
+  end)
+
+  it("refers to the original and to Lua layers relative to the new file", function()
+    fs.make_directory(dir .. "/a/out")
+    fs.write_file(dir .. "/a/idle.lua", 'return require("neap").layer "idle" { doc = "Idle." }')
+    local g = alone(write("a/old.lua", "lan", "before('rsvp', idle {})"))
+    assert(g.ann.stack:insert({ "idle", as = "second" }, { above = "udp" }))
+    assert.matches('plugin "../idle.lua"\nreturn extend("../old.lua"', save(g, "a/out/new.lua"), 1,
+      true)
+    os.rename(dir .. "/a", dir .. "/b")
+    local output, status = build.run(("%s/neap check %s/b/out/new.lua"):format(build.dir, dir))
+    assert(status == 0, output)
+  end)
+
+  it("keeps the text and permissions of the original when it overwrites that", function()
+    local path = write("old.lua", "lan", 'rsvp { timeout = env("APPLY_SPEC", "3s") }, -- Mine.')
+    build.run("chmod 640 " .. path)
+    local g = alone(path)
+    for _, interval in ipairs { "5s", "6s" } do
+      g.ann.stable.interval = interval
+      assert.matches('env("APPLY_SPEC", "3s") }, -- Mine.',
+        save(g, "old.lua", { overwrite = true }), 1, true)
+    end
+    assert.equal("640\n", (build.run("stat -c %a " .. path)))
+    g = alone(write("child.lua", "./old.lua", ""))
+    assert_refused("extends that file", g.ann.stack:save(path, { overwrite = true }))
+  end)
+
+  it("leaves out addresses, key files and values from env", function()
+    ffi.C.setenv("APPLY_SPEC", "7", 1)
+    local g = alone(function(s)
+      return s.extend("lan", { s.encrypted {}, s.stable { interval = s.env "APPLY_SPEC" .. "s" },
+        s.gms { join_timeout = "300ms" }, s.udp { ip_ttl = s.env "APPLY_SPEC" } })
+    end, { udp = { bind_addr = "127.0.0.9" } })
+    assert(g.ann.stack:save(dir .. "/saved.lua"))
+    assert.equal([[
+-- Saved from a running member.
+-- stable.interval is left out: it is each member's own.
+-- udp.bind_addr is left out: it is each member's own.
+return extend("lan", {
+  before("udp", encrypt { key_file = env("NEAP_KEY_FILE", "") }),
+  gms { join_timeout = "300ms" },
+  udp { ip_ttl = env("APPLY_SPEC") },
+})
+]], fs.read_file(dir .. "/saved.lua"))
+  end)
+
+  it("lists all layers of a stack that has no file", function()
+    assert.matches('return stack "minimal" {', save(alone(group.MINIMAL), "saved.lua"), 1, true)
+  end)
+
+  -- Tries a random change. Many are invalid, and are refused.
+  local function change_randomly(g, random)
+    local stack, layers = g.ann.stack, g.ann.stack:layers()
+    local name, kind = layers[random(#layers)], random(8)
+    local options = random(3) == 1 and { all = true } or {}
+    local layer = ({ "discard", "delay", "dupl", "sequencer" })[random(4)]
+    layer = { layer, as = random(2) == 1 and "extra" .. random(3) or nil }
+    if kind == 1 then return stack:insert(layer, { above = name, all = options.all }) end
+    if kind == 2 then return stack:remove(name, options) end
+    if kind == 3 then return stack:replace(name, layer, options) end
+    if kind == 4 then return stack:undo() end
+    local parameters = config.parameters(introspect.layer(g.ann, name).class)
+    local parameter = parameters[random(#parameters)]
+    local value, choices = stack[name][parameter.name], {}
+    if parameter.attr.choices ~= nil then
+      for word in ffi.string(parameter.attr.choices):gmatch "%S+" do table.insert(choices, word) end
+      value = choices[random(#choices)]
+    elseif type(value) == "boolean" then
+      value = not value
+    else
+      value = tostring(value):gsub("^[%d.]+", function(n) return n * (1 + random(4) / 4) end)
+    end
+    return stack:set({ [name] = { [parameter.name] = value } }, options)
+  end
+
+  for _, name in ipairs(loader.names()) do
+    it("reproduces random changes to the stack " .. name, function()
+      seeds.each(10, function(seed)
+        local g = group.empty { seed = seed, stack = name }:join("ann"):run "3s"
+        local state = seed * 7919 + #name
+        local function random(n)
+          state = state * 16807 % 2147483647
+          return state % n + 1
+        end
+        g:call(function()
+          for _ = 1, 40 do pcall(change_randomly, g, random) end
+        end)
+        assert(#g.ann.stack:journal() > 0)
+        save(g, "saved.lua", { overwrite = true })
+        local twin = g.sim:join("other", { stack = dir .. "/saved.lua", name = "twin" })
+        assert.equal(running(g.ann), running(twin))
+        g.sim:close()
+      end)
+    end)
+  end
+end)
