@@ -294,6 +294,21 @@ void neap_skip_addr_class(struct neap_reader *r, uint16_t class)
   }
 }
 
+const char *neap_addr_class_name(const struct neap_addr *a)
+{
+  struct neap_reader r = neap_reader_of(a->raw.at, a->raw.len);
+  switch (a->kind == NEAP_ADDR_OTHER ? neap_read_u16(&r) : CLASS_SITE) {
+  case CLASS_EXTENDED:
+    return "ExtendedUUID";
+  case CLASS_FLAGS:
+    return "FlagsUUID";
+  case CLASS_NUMBER:
+    return "MillisAddress";
+  default:
+    return "SiteUUID, an ExtendedUUID";
+  }
+}
+
 static void read_raw(struct neap_reader *r, struct neap_addr *a)
 {
   const uint8_t *start = r->at;

@@ -124,6 +124,9 @@ NEAP_EXPORT void neap_read_addr(struct neap_reader *r, struct neap_addr *a);
 /* Encodes an address of any kind, starting with its kind byte. */
 NEAP_EXPORT void neap_write_addr(struct neap_writer *w, const struct neap_addr *a);
 
+/* Returns the JGroups class of an address of the kind OTHER, SITE or SITE_MASTER, for messages. */
+const char *neap_addr_class_name(const struct neap_addr *a);
+
 /* Skips an address object with the JGroups class id `class`. Sets NEAP_FAULT_ADDRESS if that is
  * not an address class. */
 void neap_skip_addr_class(struct neap_reader *r, uint16_t class);

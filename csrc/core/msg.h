@@ -151,7 +151,8 @@ struct neap_msg {
   uint8_t charge_count;
   /* If the message is marked NEAP_STRAY, it has the header of a protocol that this stack lacks.
    * This is then the slot of the next lower header, or UINT8_MAX. The layers above that slot's
-   * owner would misinterpret the message, so it is dropped before it reaches them. */
+   * owner would misinterpret the message, so it is dropped before it reaches them. For a
+   * forked message, it is NEAP_STRAY_AT_TOP. */
   uint8_t stray_slot;
   uint64_t hdrs[]; /* Header slots, laid out by core/registry.h. */
 };

@@ -121,11 +121,15 @@ static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const str
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
 }
 
+/* A value of neap_msg.stray_slot: all layers may see the message, but the application may not. */
+enum { NEAP_STRAY_AT_TOP = UINT8_MAX - 1 };
+
 /* Returns the position of the highest layer that may see `m`, which is marked NEAP_STRAY, or
  * UINT8_MAX if none may. */
 static inline unsigned neap_stray_limit(
   const struct neap_registry *registry, const struct neap_msg *m)
 {
+  if (m->stray_slot == NEAP_STRAY_AT_TOP) return 0;
   return m->stray_slot == UINT8_MAX ? UINT8_MAX : registry->slots[m->stray_slot].owner;
 }
 

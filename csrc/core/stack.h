@@ -162,9 +162,10 @@ struct neap_sweep {
 struct neap_compat {
   uint16_t sent[NEAP_ROLES];            /* Protocol ids from neap_compat_set_protocol(), or 0. */
   struct neap_rate_limit warning_limit; /* For senders outside the view. */
-  /* Why this member must not found a group: a JGroups member of the cluster was heard whose version
-   * or discovery protocol differs. Empty if none was. */
+  /* Why this member must not found a group: a JGroups member of the cluster was heard whose
+   * version, discovery protocol or address type does not fit. Empty if none was. */
   char founding_error[NEAP_EVENT_TEXT];
+  uint64_t founding_error_at; /* When such a member was last heard. */
 };
 
 /* A stack's supply of the objects that it allocates for each message or event. */

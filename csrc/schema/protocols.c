@@ -48,6 +48,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_HEADER_DEF("sequencer", NEAP_P_SEQUENCER, 61, neap_sequencer_hdr, "total order"),
   NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
   NEAP_CORRELATOR_HEADERS,
+  NEAP_HEADER_DEF("fork", NEAP_P_FORK, 83, neap_fork_hdr, "message of a fork channel"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
     "mode changes, purge notices, receive windows and checkpoints"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,

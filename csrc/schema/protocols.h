@@ -533,6 +533,12 @@ NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
     NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,                 \
       "RPC request with a list of excluded members")
 
+/* JGroups FORK: a message of a fork channel, which shares the stack of the main channel. */
+#define NEAP_FORK_HDR(FIELD, WHEN)                                                                 \
+  FIELD(str, stack, "name of the fork stack")                                                      \
+  FIELD(str, channel, "name of the fork channel")
+NEAP_HEADER(neap_fork_hdr, NEAP_FORK_HDR)
+
 /* A reliable multicast under virtual synchrony. Receivers only test the numbers for equality, so
  * their low 32 bits suffice. */
 #define NEAP_FLUSH_HDR(FIELD, WHEN)                                                                \

@@ -6,6 +6,7 @@
 
 #include "core/layer.h"
 #include "schema/protocols.h"
+#include "wire/packet.h"
 
 /* Minimum time between warnings about senders outside the view, whose addresses anybody can
  * invent. The value is a guess. */
@@ -104,6 +105,13 @@ static void describe_mismatch(
   const struct protocol *own = find_protocol(stack->compat.sent[p->role]);
   char name[NEAP_ADDR_TEXT], own_name[NEAP_ADDR_TEXT];
   if (own && !is_sent(stack, own)) own = NULL; /* The layer was removed. */
+  if (p->id == NEAP_P_FORK) {
+    snprintf(text, NEAP_EVENT_TEXT,
+      "%.36s uses FORK; Neap drops the messages of fork channels, and delivers those of the main "
+      "channel",
+      neap_peer_text(peer, name));
+    return;
+  }
   if (!p->remedy) {
     snprintf(text, NEAP_EVENT_TEXT, "%.36s uses %s, which Neap does not support",
       neap_peer_text(peer, name), p->name);
@@ -145,8 +153,56 @@ void neap_compat_observe(
     return;
   }
   if (p->is_essential) peer->mismatch = protocol;
-  if (p->role == NEAP_ROLE_DISCOVERY) describe_mismatch(peer, p, compat->founding_error);
+  if (p->role == NEAP_ROLE_DISCOVERY) {
+    describe_mismatch(peer, p, compat->founding_error);
+    compat->founding_error_at = neap_now(transport);
+  }
   warn_mismatch(transport, peer, p);
+}
+
+bool neap_compat_is_unsupported_addr(const struct neap_addr *addr)
+{
+  return !neap_addr_none(addr) && addr->kind != NEAP_ADDR_UUID && addr->kind != NEAP_ADDR_IP;
+}
+
+void neap_compat_describe_addr(
+  const char *member, const struct neap_addr *addr, char text[NEAP_EVENT_TEXT])
+{
+  snprintf(text, NEAP_EVENT_TEXT,
+    "%.64s has an address of the JGroups type %s; Neap can share a group only with members that "
+    "have a plain UUID, and so not with Infinispan 16, RELAY or jgroups-raft",
+    member, neap_addr_class_name(addr));
+}
+
+void neap_compat_observe_addr(
+  struct neap_layer *transport, const struct neap_addr *addr, const struct neap_addr *source)
+{
+  struct neap_compat *compat = &transport->stack->compat;
+  char from[NEAP_ADDR_TEXT];
+  neap_compat_describe_addr(neap_addr_text(source, from), addr, compat->founding_error);
+  compat->founding_error_at = neap_now(transport);
+  if (neap_rate_limit_allow(&compat->warning_limit, neap_now(transport), WARNING_INTERVAL))
+    neap_warn(transport, NULL, "%s", compat->founding_error);
+}
+
+void neap_compat_observe_version(
+  struct neap_layer *transport, uint16_t version, const struct neap_addr *source)
+{
+  struct neap_compat *compat = &transport->stack->compat;
+  char from[NEAP_ADDR_TEXT];
+  int major = version >> 11, minor = version >> 6 & 31, micro = version & 63;
+  neap_addr_text(source, from);
+  compat->founding_error_at = neap_now(transport);
+  if (version < NEAP_OLDEST_VERSION || major > NEAP_WIRE_VERSION >> 11)
+    snprintf(compat->founding_error, NEAP_EVENT_TEXT,
+      "%.47s uses JGroups %d.%d.%d, which Neap cannot join; it needs JGroups 5, "
+      "from " NEAP_OLDEST_VERSION_TEXT " on",
+      from, major, minor, micro);
+  else
+    snprintf(compat->founding_error, NEAP_EVENT_TEXT,
+      "%.47s uses JGroups %d.%d; set %.12s.version, or NEAP_JGROUPS_VERSION in a jgroups stack, to "
+      "%d.%d.%d",
+      from, major, minor, transport->name, major, minor, micro);
 }
 
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role)

@@ -30,6 +30,23 @@ enum neap_role neap_compat_role(uint16_t protocol);
 void neap_compat_observe(
   struct neap_layer *transport, struct neap_peer *peer, uint16_t protocol, bool is_stray);
 
+/* Returns true if `addr` is a JGroups member address of another class than UUID. */
+bool neap_compat_is_unsupported_addr(const struct neap_addr *addr);
+
+/* Explains that Neap cannot share a group with `member`, which has the unsupported `addr`. */
+void neap_compat_describe_addr(
+  const char *member, const struct neap_addr *addr, char text[NEAP_EVENT_TEXT]);
+
+/* Records that a member of this cluster at the physical address `source` has the unsupported
+ * `addr`. Warns at a limited rate. This member will then not found a group. */
+void neap_compat_observe_addr(
+  struct neap_layer *transport, const struct neap_addr *addr, const struct neap_addr *source);
+
+/* Records that a JGroups member of this cluster at `source` has another wire version. This member
+ * will then not found a group. */
+void neap_compat_observe_version(
+  struct neap_layer *transport, uint16_t version, const struct neap_addr *source);
+
 /* Returns true if the JGroups member `peer` has sent a header of a protocol with this role. */
 bool neap_compat_has_seen(const struct neap_peer *peer, enum neap_role role);
 

@@ -49,7 +49,11 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
 }
 
 /* Skips a header that no layer of this stack has registered. If it belongs to a known protocol, the
- * message is meant for a layer that this stack lacks, and is marked NEAP_STRAY. */
+ * message is meant for a layer that this stack lacks, and is marked NEAP_STRAY.
+ *
+ * A forked message uses the reliability, flow control and fragmentation of the main channel, so all
+ * layers must see it. The headers before that of FORK belong to the fork stack. They are removed,
+ * because the layers of the main channel would take them for their own. */
 static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, uint16_t class,
   struct neap_msg *m, struct neap_decode_info *info)
 {
@@ -57,6 +61,10 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
   if (known) {
     m->marks |= NEAP_STRAY;
     m->stray_slot = UINT8_MAX;
+  }
+  if (known && protocol == NEAP_P_FORK) {
+    m->stray_slot = NEAP_STRAY_AT_TOP;
+    m->present = info->order_count = 0;
   }
   if (known || !neap_header_is_extension(protocol, class)) info->stray_protocol = protocol;
   neap_skip_header(r, protocol, class);

@@ -18,9 +18,12 @@
 
 enum {
   NEAP_WIRE_VERSION = 5 << 11 | 5 << 6 | 6, /* JGroups 5.5.6 */
+  /* The oldest version whose packets Neap can read. Earlier transport headers have no `flag`. */
+  NEAP_OLDEST_VERSION = 5 << 11 | 3 << 6 | 8,
   NEAP_PACKET_LIST = 1,
   NEAP_PACKET_MULTICAST = 2,
 };
+#define NEAP_OLDEST_VERSION_TEXT "5.3.8"
 
 enum {
   NEAP_LEAD_DEST = 1,        /* Bit in a message's leading byte: a destination follows. */

@@ -195,6 +195,8 @@ end
 ---@return string? problem
 function Member:try_connect()
   local result, problem = self:request("connect", { config = self.config, uuid = self.options.uuid,
+    extended = self.options.extended, fork = self.options.fork,
+    view_delay_ms = self.options.view_delay_ms,
     cluster = self.options.cluster or "interop" })(2 * PATIENCE)
   if not result then return nil, problem end
   self.address, self.active = result.address, true
@@ -236,7 +238,7 @@ end
 --- Starts to send a stream of numbered messages, as fast as possible unless `interval_ms` is set.
 ---@param options? table `count` (default 1; math.huge: until Stream:stop), `size` (default 100, at
 ---  least 7), `to` (a member; default all), `interval_ms`, `oob`, `rsvp`, and for JGroups `object`,
----  which sends each byte array in an ObjectMessage
+---  which sends each byte array in an ObjectMessage, and `forked`, which uses the fork channel
 ---@return table stream
 function Member:send(options)
   local cluster, args = self.cluster, { size = 100 }
@@ -331,7 +333,9 @@ end
 --- Starts the process of a member, without connecting it.
 ---@param options? table For both kinds, `cluster` is the name of the group. For JGroups, `uuid` is
 ---  the address, `xml` a function that derives a configuration from the text of the setting's file,
----  and `java_options` more arguments for the JVM. For Neap, `stack` is another name or path,
+---  `java_options` more arguments for the JVM, `extended` selects an ExtendedUUID, `fork` adds a
+---  fork channel, and `view_delay_ms` delays each view.
+---  For Neap, `stack` is another name or path,
 ---  `edits` is Lua source for `extend`, such as 'before("frag", rsvp {})', `log` is NEAP_LOG, and
 ---  `env` sets more variables, as in "A=1 B=2".
 function Cluster:start(name, options)

@@ -492,6 +492,11 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   if (will_retry || g->state == GMS_DISCOVERING)
     neap_result_uint(result, "attempt", g->join.attempts);
   if (will_retry) neap_result_duration(result, "retry_in", time_until(g, &g->join.timer));
+  const struct neap_compat *compat = &layer->stack->compat;
+  if (*compat->founding_error) {
+    neap_result_string(result, "outsider", compat->founding_error);
+    neap_result_duration(result, "outsider_age", neap_now(layer) - compat->founding_error_at);
+  }
   if (g->state != GMS_MEMBER) return 0;
 
   neap_result_string(result, "view", g->metrics.view_text);
@@ -684,6 +689,10 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
   }
   if (event->kind == NEAP_EVENT_SEND_FILLER) {
     gms_send_filler(g, event->send_filler.bytes);
+    return NEAP_STOP;
+  }
+  if (event->kind == NEAP_EVENT_PURGED && event->purged.requester) {
+    gms_send_own_digest(g, event->purged.requester, event->purged.seqno);
     return NEAP_STOP;
   }
   if (gms_defer_event(g, event)) return NEAP_STOP;

@@ -202,6 +202,8 @@ struct gms_leave {
   struct neap_peer *target;
   uint64_t deadline;
   struct neap_timer timer;
+  /* Why this member cannot stay in the group. Empty if the application has asked it to leave. */
+  char failure[NEAP_EVENT_TEXT];
 };
 
 /* The view changes that this member makes as coordinator. */
@@ -423,6 +425,7 @@ void gms_cancel_proposal(struct gms *g);
 /* ---- leave.c ---- */
 
 void gms_leave(struct gms *g);
+void gms_leave_with_failure(struct gms *g, const char *reason);
 void gms_continue_leave(struct gms *g);
 void gms_forward_leave_reqs(struct gms *g);
 void gms_finish_leave(struct gms *g);
@@ -506,6 +509,9 @@ void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 /* ---- jgroups.c ---- */
 
 void gms_send_filler(struct gms *g, uint64_t total);
+void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno);
+bool gms_has_unsupported_member(struct neap_slice members, char reason[NEAP_EVENT_TEXT]);
+bool gms_leave_unsupported_view(struct gms *g, const struct neap_msg *m);
 void gms_update_digest_poll(struct gms *g);
 neap_timer_fn gms_on_digest_poll_timer;
 void gms_on_polled_digest(struct gms *g, const struct neap_msg *m);

@@ -1,4 +1,5 @@
-/* Workarounds for JGroups members: polling them for their highest sent seqno, and sending filler.
+/* Workarounds for JGroups members: polling them for their highest sent seqno, sending filler,
+ * moving a joiner past purged multicasts, and refusing views with unsupported addresses.
  *
  * NAKACK2 announces its last multicast only once. If that announcement is lost with the message,
  * as happens when a socket buffer overflows, only a stability round reveals the loss, which takes
@@ -8,6 +9,7 @@
 
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
+#include "wire/compat.h"
 
 /* A guess: rare enough to be negligible, and comparable to the time that JGroups takes to repair a
  * gap. */
@@ -72,4 +74,59 @@ void gms_send_filler(struct gms *g, uint64_t total)
     neap_msg_init_body(m, bytes, len);
     gms_send(g, m);
   }
+}
+
+/* Makes the JGroups member `to` continue this member's multicasts after `seqno`, unless it has come
+ * further. The message is unreliable, because nakack asks again for as long as it is needed. */
+void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno)
+{
+  uint8_t bytes[64];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  struct neap_digest *digest = neap_digest_new(1);
+  neap_digest_add(
+    digest, (struct neap_digest_entry){gms_self(g), .delivered = seqno, .received = seqno});
+  neap_write_u16(&w, NEAP_VD_DIGEST | NEAP_VD_MEMBERS);
+  neap_write_digest(&w, digest);
+  NEAP_ASSERT(!w.full);
+  neap_digest_unref(digest);
+  struct neap_msg *m =
+    gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | NEAP_NO_RELIABILITY, NEAP_GMS_INSTALL_DIGEST, NULL);
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  gms_send(g, m);
+}
+
+/* Returns true and fills in `reason` if the encoded list `members` has an unsupported address. */
+bool gms_has_unsupported_member(struct neap_slice members, char reason[NEAP_EVENT_TEXT])
+{
+  struct neap_addr addr;
+  struct neap_addrs it = neap_addrs_of(members);
+  while (neap_addrs_next(&it, &addr)) {
+    if (!neap_compat_is_unsupported_addr(&addr)) continue;
+    neap_compat_describe_addr("a member of the cluster", &addr, reason);
+    return true;
+  }
+  return false;
+}
+
+/* Leaves the group and returns true if a JGroups member of the view has sent a newer view with an
+ * unsupported address. This member could not receive from that address, and would block the others
+ * by never acking. Packets from such an address itself prove nothing about this group. */
+bool gms_leave_unsupported_view(struct gms *g, const struct neap_msg *m)
+{
+  struct neap_view_digest payload;
+  struct neap_view_parts parts = {0};
+  struct neap_delta_view_parts delta;
+  char reason[NEAP_EVENT_TEXT];
+  if (!neap_peer_is_jgroups(m->from) || !neap_in_view(gms_view(g), m->from)) return false;
+  /* A decoding error zeroes `payload`, so the result need not be checked. */
+  neap_view_digest_read((struct neap_slice){m->body, m->len}, &payload);
+  if (payload.delta_view.at && neap_delta_view_parts_read(payload.delta_view, &delta))
+    parts = (struct neap_view_parts){.number = delta.number, .members = delta.joined};
+  else if (!payload.view.at || !neap_view_parts_read(payload.view, &parts))
+    return false;
+  if (parts.number <= gms_view(g)->number || !gms_has_unsupported_member(parts.members, reason))
+    return false;
+  gms_send_ack(g, m->from); /* The coordinator handles no leave until it has all acks. */
+  gms_leave_with_failure(g, reason);
+  return true;
 }

@@ -227,6 +227,7 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   const struct neap_member_list *found = event->members;
   if (g->state != GMS_DISCOVERING) return;
   const struct neap_member_info *coordinator = choose_coordinator(found, g->join.target);
+  const char *founding_error = g->layer.stack->compat.founding_error;
   bool group_exists = false, is_lowest = true;
   if (coordinator) {
     if (!fail_if_incompatible(g, coordinator->peer)) send_join_req(g, coordinator->peer);
@@ -234,6 +235,11 @@ void gms_on_members_found(struct gms *g, const struct neap_members_found_event *
   }
   for (uint32_t i = 0; i < found->count; i++) {
     const struct neap_member_info *entry = &found->entries[i];
+    /* The coordinator of this JGroups member may be the one whose packets Neap drops. */
+    if (entry->has_joined && neap_peer_is_jgroups(entry->peer) && *founding_error) {
+      fail_join(g, founding_error);
+      return;
+    }
     if (entry->has_joined)
       group_exists = true;
     else if (neap_addr_compare(&entry->peer->addr, &gms_self(g)->addr) < 0)
@@ -347,6 +353,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
 {
   struct neap_join_rsp rsp;
   struct neap_view_parts parts;
+  char reason[NEAP_EVENT_TEXT];
   bool joining = g->state == GMS_DISCOVERING || g->state == GMS_BACKOFF || g->state == GMS_JOINING;
   if (!joining && g->state != GMS_MEMBER) return;
   if (!neap_join_rsp_read((struct neap_slice){m->body, m->len}, &rsp)) {
@@ -359,6 +366,11 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   }
   if (!rsp.view.at || !rsp.pairs.at || !neap_view_parts_read(rsp.view, &parts)) {
     g->metrics.malformed++;
+    return;
+  }
+  if (joining && m->from == g->join.target && gms_has_unsupported_member(parts.members, reason)) {
+    fail_join(g, reason);
+    decline_join(g, m);
     return;
   }
   struct neap_view *view = gms_decode_view(g, &parts.creator, parts.number, parts.members);

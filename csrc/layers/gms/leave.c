@@ -17,6 +17,8 @@
 
 #include "layers/gms/gms.h"
 
+#include <stdio.h>
+
 static void send_leave_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver)
 {
   gms_send(g, gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &leaver->addr));
@@ -28,11 +30,16 @@ static void send_leave_rsp(struct gms *g, struct neap_peer *to)
 }
 
 /* Completes this member's leave: enters GMS_LEFT, stops all timers and sends the `disconnected`
- * event up the stack. Does nothing if the member has already left. */
+ * event up the stack, or `connect_failed` if it could not stay. Does nothing if the member has
+ * already left. */
 void gms_finish_leave(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(disconnected);
   if (g->state == GMS_LEFT) return;
+  if (*g->leave.failure) {
+    event = NEAP_EVENT(connect_failed, .code = NEAP_REFUSED);
+    memcpy(event.connect_failed.reason, g->leave.failure, sizeof g->leave.failure);
+  }
   gms_flush_deferred(g);
   g->state = GMS_LEFT;
   gms_stop(g);
@@ -127,12 +134,22 @@ void gms_leave(struct gms *g)
   }
   g->state = GMS_LEAVING;
   gms_cancel_proposal(g);
-  gms_log_routine_decision(g, gms_self(g), "leaving", "requested by the application");
+  gms_log_routine_decision(g, gms_self(g), "leaving",
+    *g->leave.failure ? g->leave.failure : "requested by the application");
   gms_peer_state(g, gms_self(g))->leaving = true;
   g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
   neap_timer_start(&g->layer, &g->leave.timer, g->params.leave_timeout / 2);
   gms_cancel_merge(g, "this member is leaving");
   gms_continue_leave(g);
+}
+
+/* Leaves a group in which this member cannot stay, and tells the application why. */
+void gms_leave_with_failure(struct gms *g, const char *reason)
+{
+  if (g->state != GMS_MEMBER) return;
+  snprintf(g->leave.failure, sizeof g->leave.failure, "%s", reason);
+  neap_warn(&g->layer, NULL, "leaving: %s", reason);
+  gms_leave(g);
 }
 
 /* Records that the member named in a LEAVE_REQ wants to leave. The coordinator then schedules a

@@ -669,7 +669,7 @@ void gms_on_merge_message(struct gms *g, struct neap_msg *m, const struct neap_g
       gms_on_merge_rsp(g, m, hdr);
     break;
   case NEAP_GMS_INSTALL_MERGE:
-    if (!gms_on_merge_view(g, m)) g->metrics.malformed++;
+    if (!gms_leave_unsupported_view(g, m) && !gms_on_merge_view(g, m)) g->metrics.malformed++;
     break;
   case NEAP_GMS_CANCEL_MERGE:
     if (is_current(g, hdr))

@@ -10,6 +10,7 @@
  *     view, so that it can create one that supersedes both.
  *   - If the view omits this member, the group has split. The members of that view are removed from
  *     the local view. All members keep their addresses, and the two sides can merge later.
+ *   - If the view has a JGroups member whose address Neap does not support, this member leaves.
  *   - A view from a non-member is dropped. If it lists this member, the creator gets a LEAVE_REQ.
  *
  * Only a merge view (see merge.c) can reunite members, because only its digest tells them where to
@@ -482,7 +483,7 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
 {
   struct neap_view_digest payload;
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
-  if (gms_on_merge_view(g, m)) return;
+  if (gms_leave_unsupported_view(g, m) || gms_on_merge_view(g, m)) return;
   if (!neap_in_view(gms_view(g), m->from) || m->from->self) {
     g->metrics.dropped_non_member++;
     /* During a merge, the view may be a successor of the merge view that has overtaken it. */

@@ -241,6 +241,7 @@ static void install_entry(struct nakack *n, const struct neap_digest_entry *entr
 void nakack_set_digest(struct nakack *n, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) install_entry(n, &digest->entries[i]);
+  if (!n->layer.view) nakack_allow_late_start(n, digest);
 }
 
 /* ---- Merges ----
@@ -365,20 +366,22 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   nakack_on_progress(n, s);
 }
 
-/* Skips the missing messages up to `low`, and warns that their sender has purged them. */
-void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low)
+/* Skips the missing messages up to `low`, and warns that their sender has purged them.
+ * `when` continues "purged before". */
+void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when)
 {
   char name[NEAP_ADDR_TEXT];
-  neap_warn(&n->layer, s->peer,
-    "skipped multicasts %llu..%llu, which %.32s purged before the groups merged",
-    (unsigned long long)(s->win.hd + 1), (unsigned long long)low, neap_peer_text(s->peer, name));
+  neap_warn(&n->layer, s->peer, "skipped multicasts %llu..%llu, which %.32s purged before %s",
+    (unsigned long long)(s->win.hd + 1), (unsigned long long)low, neap_peer_text(s->peer, name),
+    when);
   skip_to(n, s, low);
 }
 
 /* Skips the missing messages up to `low`, with a warning, if all were sent before a merge. */
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
 {
-  if (low > s->win.hd && low <= s->merge_seqno) nakack_skip_with_warning(n, s, low);
+  if (low > s->win.hd && low <= s->merge_seqno)
+    nakack_skip_with_warning(n, s, low, "the groups merged");
 }
 
 /* Opens or advances the streams of the members that the merge view `view` reunites. */

@@ -116,7 +116,7 @@ void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
     s->merge_purge = PURGE_NONE;
   if (!has_advanced && !neap_gaps_are_suspended(&s->gaps)) {
     uint64_t last = s->win.hd < s->merge_seqno ? s->merge_seqno : end_of_first_gap(s);
-    if (last > s->win.hd) nakack_skip_with_warning(n, s, last);
+    if (last > s->win.hd) nakack_skip_with_warning(n, s, last, "the groups merged");
   }
   start_merge_timer(n, s);
 }
@@ -128,4 +128,122 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
       nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4)
     s->merge_purge = PURGE_IN_PROGRESS;
   start_merge_timer(n, s);
+}
+
+/* ---- Joins through a NAKACK4 coordinator ----
+ *
+ * The coordinator continues to ack after it has taken a joiner's digest. Until a sender has the new
+ * view, it can therefore purge multicasts that the joiner expects. The joiner would wait for them
+ * forever, and the sender for its ack. The joiner skips them instead, with a warning:
+ *
+ *     joiner    sender    the joiner skips
+ *     Neap      Neap      when the sender, which has the view by then, reports the purge
+ *     Neap      JGroups   when the sender is alive, but has ignored its NAKs for a whole period
+ *     JGroups   Neap      when the sender answers its NAK with a digest; the sender warns
+ *
+ * The skipped multicasts were all sent in the sender's previous view. */
+
+/* A sender answers a NAK at once. This period allows for several lost ones. A guess. */
+#define LATE_START_PERIOD NEAP_S(2)
+/* The time within which all senders should have the view: five times as long as a JGroups
+ * coordinator waits for their acks. */
+#define VIEW_SPREAD_TIME NEAP_S(10)
+
+static void start_late_start_timer(struct nakack *n, struct stream *s)
+{
+  s->late_start.progress = s->win.hd;
+  s->late_start.requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  neap_timer_start(&n->layer, &s->late_start.timer, LATE_START_PERIOD);
+}
+
+/* Lets all streams skip purged multicasts if the join `digest` comes from a NAKACK4 coordinator. */
+void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest)
+{
+  if (!digest->count || !neap_peer_is_jgroups(digest->entries[0].peer) ||
+      nakack_variant(n, n->sender.mode) != NEAP_NAK_VARIANT_4)
+    return;
+  for (uint32_t i = 0; i < digest->count; i++) {
+    struct stream *s = neap_peer_state_find(&n->layer, digest->entries[i].peer);
+    if (s == n->own) continue;
+    s->late_start.joined_at = neap_now(&n->layer);
+    start_late_start_timer(n, s);
+  }
+}
+
+/* Returns the highest seqno up to `max` that is missing, or win.hd if none is. */
+static uint64_t last_missing(const struct stream *s, uint64_t max)
+{
+  while (max > s->win.hd && neap_window_get(&s->win, max)) max--;
+  return neap_max(max, s->win.hd);
+}
+
+/* Returns the last seqno of the gap that continues after `seqno`, or `seqno` if none does. NAKs
+ * cover only the start of a long gap. */
+static uint64_t end_of_gap(const struct stream *s, uint64_t seqno)
+{
+  if (neap_window_get(&s->win, seqno)) return seqno;
+  while (seqno < s->win.high && !neap_window_get(&s->win, seqno + 1)) seqno++;
+  return seqno < s->win.high ? seqno : neap_max(seqno, s->gaps.highest_known);
+}
+
+/* Continues the stream after its last missing multicast up to `low`, which the sender has purged.
+ * The few that have arrived before that one are given up too, so that there is only one gap. */
+void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low)
+{
+  uint64_t last = last_missing(s, low);
+  if (last > s->win.hd) nakack_skip_with_warning(n, s, last, "it learned of this member's join");
+}
+
+void nakack_on_late_start_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct nakack *n = (struct nakack *)layer;
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, late_start.timer);
+  const struct late_start *late = &s->late_start;
+  uint64_t now = neap_now(layer);
+  bool has_advanced = s->win.hd != late->progress;
+  if (has_advanced && s->win.hd >= late->requested && now - late->joined_at >= VIEW_SPREAD_TIME)
+    return;
+  /* A sender that awaits an ack announces its highest seqno at every xmit_interval. */
+  bool is_alive = now - s->peer->heard_at <= LATE_START_PERIOD / 2;
+  if (!has_advanced && late->requested > s->win.hd && is_alive && neap_peer_is_jgroups(s->peer) &&
+      !neap_gaps_are_suspended(&s->gaps))
+    nakack_start_late(n, s, end_of_gap(s, late->requested));
+  start_late_start_timer(n, s);
+}
+
+/* Returns true for a JGroups member that has not acked all purged multicasts. Only a member that
+ * has joined since the purge can be in that state. */
+static bool is_behind_purge(const struct nakack *n, const struct stream *s)
+{
+  return s && s->remote.in_view && neap_peer_is_jgroups(s->peer) &&
+         nakack_variant(n, n->sender.mode) == NEAP_NAK_VARIANT_4 &&
+         neap_seqno_after(n->own->win.low, s->remote.highest_acked);
+}
+
+/* Called after an ack from the member of `s`. A joiner drops the multicasts beyond its capacity,
+ * and may thus never notice the purged ones. Announcing the last of those makes it send a NAK if it
+ * lacks them, and has no effect if it is only slow to deliver them. */
+void nakack_probe_jgroups_joiner(struct nakack *n, struct stream *s)
+{
+  if (!is_behind_purge(n, s)) return;
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_hdr_put_variant(m, &n->layer, NEAP_NAK_VARIANT_4) =
+    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = n->own->win.low};
+  neap_pass_down_msg(&n->layer, m);
+}
+
+/* Has the membership layer move a JGroups joiner past the purged multicasts that it requests. */
+void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer)
+{
+  struct stream *s = neap_peer_state_find(&n->layer, peer);
+  char name[NEAP_ADDR_TEXT];
+  if (!is_behind_purge(n, s)) return;
+  if (!s->remote.warned_late_start)
+    neap_warn(&n->layer, peer,
+      "%.32s skips multicasts up to %llu, which this member purged before it learned of the join",
+      neap_peer_text(peer, name), (unsigned long long)n->own->win.low);
+  s->remote.warned_late_start = true;
+  n->metrics.purge_notices_sent++;
+  neap_event_up(&n->layer, &NEAP_EVENT(purged, .view = neap_view_ref(n->layer.view),
+                             .seqno = n->own->win.low, .requester = neap_peer_ref(peer)));
 }

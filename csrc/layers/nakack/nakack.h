@@ -93,6 +93,7 @@ struct remote_receiver {
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
+  bool warned_late_start;    /* It has been reported to lack purged multicasts. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
@@ -110,6 +111,15 @@ struct receiver_lag {
 struct receiver_loss {
   uint64_t total_sent, total_received; /* The totals of its path at the latest sample. */
   double sent, received;               /* Sums in which earlier samples count less. */
+};
+
+/* A stream whose sender may have purged multicasts before it learned that this member had joined;
+ * see jgroups.c. */
+struct late_start {
+  struct neap_timer timer; /* Runs for as long as that is possible. */
+  uint64_t joined_at;
+  uint64_t progress;  /* win.hd when the timer was started. */
+  uint64_t requested; /* The highest seqno that had been requested by then. */
 };
 
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them
@@ -155,6 +165,7 @@ struct stream {
   uint64_t merge_known;          /* gaps.highest_known at that time. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
   enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
+  struct late_start late_start;
 
   struct ack_state ack;
   struct remote_receiver remote;
@@ -421,7 +432,7 @@ void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *
 int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
-void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low);
+void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when);
 bool nakack_can_provide_state(const struct nakack *n);
 bool nakack_replay_accept(
   struct nakack *n, struct stream *s, struct neap_msg *m, bool is_xmit, struct neap_batch *out);
@@ -441,6 +452,12 @@ uint64_t nakack_jgroups_window_end(const struct nakack *n);
  * the rest. */
 uint64_t nakack_delay_purge(struct nakack *n, uint64_t to);
 neap_timer_fn nakack_on_purge_timer;
+
+void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest);
+void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low);
+neap_timer_fn nakack_on_late_start_timer;
+void nakack_probe_jgroups_joiner(struct nakack *n, struct stream *s);
+void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer);
 
 void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);
 

@@ -51,7 +51,8 @@ bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, 
 /* ---- Requesting missing messages ----
  *
  * reliable/repair.h decides when to send a NAK. If the sender has purged a missing message, the
- * stream stalls with a warning. Skipping the message would silently break reliability. */
+ * stream stalls with a warning, because skipping the message would break reliability. The
+ * exceptions are merges (digest.c) and joins through a JGroups coordinator (jgroups.c). */
 
 static struct stream *stream_of_gaps(const struct neap_gaps *gaps)
 {
@@ -150,6 +151,11 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
     nakack_report_replay(n, NEAP_REPLAY_FAILED);
   if (!excluded) nakack_skip_purged(n, s, low);
+  if (s->late_start.timer.armed) {
+    /* A sender that lacks the view of this member's join is still purging, so ask it again. */
+    if (!excluded) nakack_start_late(n, s, low);
+    return;
+  }
   if (!mark_unrecoverable(s, low)) return;
   if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
   char name[NEAP_ADDR_TEXT];

@@ -703,6 +703,7 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
     record_received(n, s, ext->received);
   }
   record_ack(n, s, seqno);
+  if (!n->all_neap) nakack_probe_jgroups_joiner(n, s);
   if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->metrics.malformed++;
 }
 
@@ -768,11 +769,13 @@ static void send_checkpoint(
   neap_pass_down_msg(&n->layer, m);
 }
 
-/* Tells `requester`, which sent a NAK, up to which seqno the send window has been purged. Does
- * nothing for a JGroups member, because JGroups has no such message. */
+/* Tells `requester`, which sent a NAK, up to which seqno the send window has been purged. */
 static void send_purge_notice(struct nakack *n, struct neap_peer *requester)
 {
-  if (neap_peer_is_jgroups(requester)) return;
+  if (neap_peer_is_jgroups(requester)) {
+    nakack_advance_jgroups_joiner(n, requester);
+    return;
+  }
   struct neap_msg *m = neap_msg_new_internal(&n->layer, requester, NEAP_OOB | NEAP_NO_FC);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_PURGED,
     .sender = neap_self(&n->layer)->addr,

@@ -41,7 +41,9 @@ const char *neap_transport_validate_interface(const char *text)
 const char *neap_transport_validate_version(const char *text)
 {
   uint16_t version;
-  return parse_version(text, &version) ? NULL : "a version such as \"5.5.6\"";
+  if (!parse_version(text, &version)) return "a version such as \"5.5.6\"";
+  if (version >= NEAP_OLDEST_VERSION) return NULL;
+  return NEAP_OLDEST_VERSION_TEXT " or later, because Neap cannot join older versions of JGroups";
 }
 
 /* Sets t->version, spec->interface and spec->bind from the parameters. */

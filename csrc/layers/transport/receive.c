@@ -54,8 +54,8 @@ static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_a
 }
 
 /* Returns true if a warning about the format or label of the packets from t->source is due, which
- * is once per sender. A new sender is remembered only if `is_relevant`. */
-static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
+ * is once per sender. */
+static bool is_new_mismatch(struct neap_transport *t)
 {
   uint64_t now = neap_now(&t->layer);
   struct neap_mismatch *unused = NULL;
@@ -66,7 +66,7 @@ static bool is_new_mismatch(struct neap_transport *t, bool is_relevant)
     }
     if (now >= m->expires_at) unused = m;
   }
-  if (!unused || !is_relevant) return false;
+  if (!unused) return false;
   *unused = (struct neap_mismatch){*t->source, now + MISMATCH_TIMEOUT};
   neap_stack_ready(t->layer.stack);
   return true;
@@ -86,7 +86,7 @@ static __attribute__((cold, noinline)) void remember_cluster(
     if (is_same) break;
   }
   *entry = heard;
-  if (neap_label_differs(t->cluster, cluster) && is_new_mismatch(t, true))
+  if (neap_label_differs(t->cluster, cluster) && is_new_mismatch(t))
     neap_label_warn(&t->layer, cluster, t->source);
 }
 
@@ -115,6 +115,14 @@ static enum neap_fault validate_msg(struct neap_transport *t, const struct neap_
   if (p->bits & NEAP_PACKET_LIST) return NEAP_FAULT_NONE;
   if (hdr && hdr->cluster.at && is_other_cluster(t, hdr->cluster)) return NEAP_FAULT_CLUSTER;
   return is_other_target(t, &arrival->dest) ? NEAP_FAULT_TARGET : NEAP_FAULT_NONE;
+}
+
+/* Returns true if the valid message `m` or its packet names the cluster, as all from JGroups do. */
+static bool has_cluster_name(
+  const struct neap_transport *t, const struct neap_packet *p, const struct neap_msg *m)
+{
+  const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);
+  return p->bits & NEAP_PACKET_LIST ? p->cluster.at != NULL : hdr && hdr->cluster.at;
 }
 
 static void drop(struct neap_msg *m, uint64_t *counter)
@@ -229,8 +237,10 @@ static bool read_next(
     return false;
   }
   struct neap_peer *from = sender_of(t, &arrival.src);
-  if (!from && neap_addr_none(&arrival.src)) {
+  if (!from && arrival.src.kind != NEAP_ADDR_UUID) {
     neap_transport_count_bad(t, NEAP_FAULT_ADDRESS);
+    if (neap_compat_is_unsupported_addr(&arrival.src) && has_cluster_name(t, p, m))
+      neap_compat_observe_addr(&t->layer, &arrival.src, t->source);
     neap_msg_free(m);
   } else if (!from) {
     drop(m, &t->metrics.dropped_peer_limit);
@@ -304,6 +314,8 @@ static bool open_packet(
   enum neap_fault fault = NEAP_FAULT_NONE;
   if (!neap_packet_open(p, &t->layer.stack->registry, at, len, t->version))
     fault = p->r.fault;
+  else if (p->version < NEAP_OLDEST_VERSION)
+    fault = p->r.fault = NEAP_FAULT_VERSION;
   else if (!(p->bits & NEAP_PACKET_LIST))
     return true;
   else if (is_other_cluster(t, p->cluster))
@@ -314,23 +326,34 @@ static bool open_packet(
   return !fault;
 }
 
-/* Returns true if a packet with another wire version comes from a JGroups 5 member of this cluster.
- * The versions of JGroups 5 have the same layout. */
+/* Returns true if `packet` contains the start of a transport header with this cluster's name. That
+ * part is the same in all versions of JGroups since 3. */
+static bool has_transport_header(const struct neap_transport *t, struct neap_slice packet)
+{
+  uint8_t start[2 * sizeof(uint16_t) + NEAP_NAME_MAX];
+  struct neap_writer w = {start, start + sizeof start, false};
+  neap_write_u16(&w, neap_transport_headers[0].class);
+  neap_write_u16(&w, (uint16_t)t->cluster.len);
+  neap_write_bytes(&w, t->cluster.at, t->cluster.len);
+  return !w.full && memmem(packet.at, packet.len, start, (size_t)(w.at - start));
+}
+
+/* Returns true if a packet with another wire version comes from a JGroups member of this cluster.
+ * All versions have the same packet header, but the messages of old ones cannot be decoded. */
 static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct neap_slice packet)
 {
   struct neap_stack *stack = t->layer.stack;
   struct neap_packet p;
   struct neap_decode_info arrival;
-  if (version >> 11 != NEAP_WIRE_VERSION >> 11) return false;
   if (!neap_packet_open(&p, &stack->registry, packet.at, packet.len, version)) return false;
+  bool is_list = p.bits & NEAP_PACKET_LIST;
+  if (is_list && (!p.cluster.at || is_other_cluster(t, p.cluster))) return false;
+  if (version < NEAP_OLDEST_VERSION) return is_list || has_transport_header(t, packet);
   struct neap_msg *m = neap_msg_new(stack);
   bool is_jgroups = neap_packet_next(&p, m, &arrival) && !validate_msg(t, &p, m, &arrival) &&
-                    !neap_addr_generation(&arrival.src);
-  const struct neap_tp_hdr *hdr = is_jgroups ? neap_tp_hdr_get(m, &t->layer) : NULL;
-  struct neap_slice cluster = p.bits & NEAP_PACKET_LIST ? p.cluster : (struct neap_slice){0};
-  if (hdr && hdr->cluster.at) cluster = hdr->cluster;
+                    !neap_addr_generation(&arrival.src) && has_cluster_name(t, &p, m);
   neap_msg_free(m);
-  return is_jgroups && cluster.at && !is_other_cluster(t, cluster);
+  return is_jgroups;
 }
 
 /* Warns about a packet with another wire version. The layout of that version is unknown, so a
@@ -338,17 +361,13 @@ static bool is_from_jgroups(struct neap_transport *t, uint16_t version, struct n
 static void warn_version(struct neap_transport *t, uint16_t version, struct neap_slice packet)
 {
   char text[NEAP_ADDR_TEXT];
-  if (!is_new_mismatch(t, memmem(packet.at, packet.len, t->cluster.at, t->cluster.len))) return;
+  if (!memmem(packet.at, packet.len, t->cluster.at, t->cluster.len)) return;
   if (is_from_jgroups(t, version, packet)) {
-    char *reason = t->layer.stack->compat.founding_error;
-    snprintf(reason, NEAP_EVENT_TEXT,
-      "%.47s uses JGroups %d.%d; set %.12s.version, or NEAP_JGROUPS_VERSION in a jgroups stack, to "
-      "%d.%d.%d",
-      neap_addr_text(t->source, text), version >> 11, version >> 6 & 31, t->layer.name,
-      version >> 11, version >> 6 & 31, version & 63);
-    neap_warn(&t->layer, NULL, "%s", reason);
+    neap_compat_observe_version(&t->layer, version, t->source);
+    if (is_new_mismatch(t)) neap_warn(&t->layer, NULL, "%s", t->layer.stack->compat.founding_error);
     return;
   }
+  if (!is_new_mismatch(t)) return;
   neap_warn(&t->layer, NULL,
     "dropping packets from %s: its wire version is %d.%d, this member's is %d.%d; set the same "
     "%s.version at all members",
@@ -361,7 +380,7 @@ static void warn_sealed(struct neap_transport *t)
 {
   char text[NEAP_ADDR_TEXT];
   neap_transport_count_bad(t, NEAP_FAULT_SEALED);
-  if (!is_new_mismatch(t, true)) return;
+  if (!is_new_mismatch(t)) return;
   neap_warn(&t->layer, NULL,
     "dropping encrypted packets from %s; if it belongs to this group, this stack needs the "
     "encrypt layer",

@@ -309,7 +309,7 @@ extern const struct neap_header neap_transport_headers[];
     {NEAP_PARAM, "version", NEAP_TRANSPORT_AT(version_text), "", .type = NEAP_TEXT,                \
       .text = "5.5.6", .validate_text = neap_transport_validate_version,                           \
       .doc = "JGroups version written into each packet. Packets with a different major or minor "  \
-             "version are dropped."},                                                              \
+             "version are dropped. The oldest is " NEAP_OLDEST_VERSION_TEXT "."},                  \
   {                                                                                                \
     NEAP_GAUGE, "local_port", NEAP_TRANSPORT_AT(metrics.local_port), "port",                       \
       .doc = "Port to which the transport is bound."                                               \

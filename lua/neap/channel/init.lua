@@ -597,7 +597,7 @@ function on_event.flush_done(channel, payload) flush.on_done(channel[PRIVATE], p
 function on_event.connect_failed(channel, payload)
   local private = channel[PRIVATE]
   local code, reason = errors.code_name(payload.code), ffi.string(payload.reason)
-  private.join_failure = { code = code, reason = reason }
+  private.join_failure = { code = code, reason = reason, has_left = channel:view() ~= nil }
   wake_all(private.joiners, nil, code, reason)
 end
 

@@ -36,6 +36,7 @@ end
 -- Lists the JGroups headers that a group has multicast, and for which a stack has no layer.
 local function missing_protocols(description, group)
   local layers, accepted = { tp = true, correlator = true }, { [C.NEAP_P_CORRELATOR] = true }
+  layers.fork, accepted[C.NEAP_P_FORK] = true, true -- Every stack drops forked messages.
   for _, layer in ipairs(description.layers) do layers[layer.class.name] = layer end
   for _, header in ipairs(dissect.layer_headers()) do accepted[header.protocol] = true end
   local nakack, missing = C["NEAP_P_" .. reference.setting(layers.nakack, "protocol")], {}

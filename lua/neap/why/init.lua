@@ -42,7 +42,9 @@ local function query(operation, explain, channel, ...)
     answer.cause = "killed"
   end
   local failure = snapshot:join_failure(channel)
-  if failure then answer:add("its join failed: %s", failure.reason) end
+  if failure then
+    answer:add(failure.has_left and "it had to leave: %s" or "its join failed: %s", failure.reason)
+  end
   if snapshot:member(channel.name, channel.group) then
     return answer:add "a newer channel has the same name"
   end

@@ -105,6 +105,15 @@ local function check_encryption(findings, snapshot, channel)
   end
 end
 
+-- Reports a JGroups member of the same cluster name that can never be in the channel's view.
+local function check_outsider(findings, snapshot, channel)
+  local status = snapshot:inspect(channel, "gms", "status")
+  if not status.outsider or status.outsider_age.ns >= RECENT_REJECTION_NS then return end
+  add_fault(findings, "incompatible member",
+    "stop or reconfigure that JGroups member, or give it another cluster name",
+    "%s drops the packets of a member with its group name: %s", channel.name, status.outsider)
+end
+
 -- Reports the faults that the channel's transport has found on the path to the named member, or on
 -- all paths if that is the channel itself.
 local function check_paths(findings, snapshot, channel, name)
@@ -424,6 +433,7 @@ function member.local_findings(snapshot, channel, findings)
   end
   check_interface(findings, snapshot, channel)
   check_encryption(findings, snapshot, channel)
+  check_outsider(findings, snapshot, channel)
   check_callbacks(findings, snapshot, channel)
   check_handler(findings, snapshot, channel)
   check_layers(findings, snapshot, channel)

@@ -199,7 +199,7 @@ function Snapshot:inboxes(channel) return core.inboxes(self.world.handle, channe
 --- Returns the error that has stopped the channel's stack, if any, and the layer that raised it.
 function Snapshot.layer_error(_, channel) return introspect.layer_error(channel) end
 
---- Returns `{ code, reason }` if the channel's join has failed.
+--- Returns `{ code, reason, has_left }` if the channel's join has failed, or it had to leave.
 function Snapshot.join_failure(_, channel) return channel[PRIVATE].join_failure end
 
 --- Returns true if the application has a handler for an event.

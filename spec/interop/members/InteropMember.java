@@ -10,9 +10,12 @@ import java.util.logging.*;
 import java.util.stream.Collectors;
 import org.jgroups.*;
 import org.jgroups.blocks.*;
+import org.jgroups.fork.ForkChannel;
+import org.jgroups.protocols.FRAG2;
 import org.jgroups.stack.Protocol;
 import org.jgroups.stack.ProtocolStack;
 import org.jgroups.stack.ProtocolStack.Position;
+import org.jgroups.util.ExtendedUUID;
 import org.jgroups.util.MessageBatch;
 import org.jgroups.util.Rsp;
 import org.jgroups.util.RspList;
@@ -45,13 +48,29 @@ public class InteropMember implements Receiver {
     @Override public void up(MessageBatch batch) { up_prot.up(batch); }
   }
 
+  /** Delays the messages of the protocol above it. */
+  static class Delay extends Protocol {
+    final int millis;
+
+    Delay(int millis) { this.millis = millis; }
+
+    @Override public Object up(Message msg) {
+      if (msg.getDest() == null && msg.getHeader(up_prot.getId()) != null) Util.sleep(millis);
+      return up_prot.up(msg);
+    }
+
+    @Override public void up(MessageBatch batch) {
+      for (Message msg : batch) up(msg);
+    }
+  }
+
   final String name;
   final Map<Integer, Stream> streams = new TreeMap<>(); // Guarded by this, like the strays.
   final List<String> strays = new ArrayList<>();
   final Set<Integer> stopped = ConcurrentHashMap.newKeySet();
   int strayCount;
-  volatile JChannel channel;
   volatile MessageDispatcher dispatcher;
+  volatile JChannel channel, fork;
   volatile Map<String, String> provided = Map.of();
   volatile Map<String, Object> fetched;
 
@@ -252,13 +271,22 @@ public class InteropMember implements Receiver {
     channel = new JChannel(args.get("config")).name(name).setReceiver(this);
     if (args.containsKey("uuid"))
       channel.addAddressGenerator(() -> org.jgroups.util.UUID.fromString(args.get("uuid")));
+    if (args.containsKey("extended"))
+      channel.addAddressGenerator(() -> ExtendedUUID.randomUUID(name));
     ProtocolStack stack = channel.getProtocolStack();
+    if (args.containsKey("view_delay_ms")) {
+      stack.insertProtocolInStack(new Delay(number(args, "view_delay_ms", 0)),
+          stack.findProtocol("GMS"), Position.BELOW);
+    }
+    if (args.containsKey("fork"))
+      fork = new ForkChannel(channel, "side", "one", true, Position.ABOVE, FRAG2.class);
     Protocol verifier = stack.findProtocol("VERIFY_SUSPECT2");
     if (verifier != null) {
       stack.insertProtocolInStack(new SuspicionTap("suspect"), verifier, Position.BELOW);
       stack.insertProtocolInStack(new SuspicionTap("failed"), verifier, Position.ABOVE);
     }
     channel.connect(args.get("cluster"));
+    if (fork != null) fork.connect(args.get("cluster"));
     return table("address", ((org.jgroups.util.UUID) channel.getAddress()).toStringLong());
   }
 
@@ -276,7 +304,7 @@ public class InteropMember implements Receiver {
       if (args.containsKey("oob")) msg.setFlag(Message.Flag.OOB);
       if (args.containsKey("rsvp")) msg.setFlag(Message.Flag.RSVP);
       long before = System.nanoTime();
-      channel.send(msg);
+      (args.containsKey("forked") ? fork : channel).send(msg);
       longest = Math.max(longest, System.nanoTime() - before);
       if (interval > 0) Thread.sleep(interval);
     }

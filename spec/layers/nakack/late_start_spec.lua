@@ -1,0 +1,147 @@
+-- Joins through a JGroups coordinator with NAKACK4, which lets senders purge what a joiner needs.
+
+local codec = require "support.codec"
+local foreign = require "fixtures.jgroups_member"
+local group = require "support.group"
+
+local header = foreign.header
+local NAKACK4 = { 77, 99 }
+local MSG, XMIT_REQ, HIGHEST, ACK = 1, 2, 4, 5
+local VIEW, INSTALL_DIGEST = 5, 15
+
+describe("a join through a NAKACK4 coordinator", function()
+  local g, fay, warnings
+
+  local function join(name, members, seqnos)
+    g:join(name, { stack = "jgroups_udp_new",
+      with = { unicast = { protocol = "UNICAST3" }, nakack = { window_messages = 64 } } })
+    g[name]:on("warning", function(warning) table.insert(warnings, warning.text) end)
+    g.sim:run "10ms"
+    fay:answer_discovery(true)
+    g.sim:run "200ms"
+    table.insert(members, g[name].address)
+    fay:admit(g[name].address, members, seqnos)
+    fay.streams[g[name].address] = 0
+    g.sim:run "100ms"
+  end
+
+  local function send_view(to)
+    fay:reliable(to.address, { header("gms", { type = VIEW, bits = 0 }) },
+      codec.write_payload("view_digest", { bits = 1, view = fay.view }))
+  end
+
+  local function multicast(seqno)
+    fay:unreliable(nil, { header(NAKACK4, { type = MSG, seqno = seqno }) }, tostring(seqno))
+  end
+
+  -- Lets fay announce `seqno` twice per second, as a sender does that waits for an ack.
+  local function announce(seqno, seconds)
+    for _ = 1, 2 * seconds do
+      fay:unreliable(nil, { header(NAKACK4, { type = HIGHEST, seqno = seqno }) })
+      g.sim:run "500ms"
+    end
+  end
+
+  local function flood(first, last)
+    for from = first, last, 20 do
+      g:send("ann", from, math.min(from + 19, last))
+      g.sim:run "50ms"
+    end
+  end
+
+  before_each(function()
+    g = group.new { names = {}, check = false }
+    fay, warnings = foreign.new(g.sim, "fay", "chat"), {}
+    fay:start()
+    join("ann", { fay.address })
+  end)
+
+  it("skips what a Neap sender has purged before it had the view, and reports that", function()
+    flood(1, 100)
+    join("bob", { fay.address, g.ann.address }, { [g.ann.address] = 10 })
+    flood(101, 200)
+    send_view(g.ann)
+    flood(201, 400)
+    g.sim:run "1s"
+    local bodies = g.bodies.bob
+    assert.same({ "400", 401 - bodies[1] }, { bodies[#bodies], #bodies })
+    assert.is_true(tonumber(bodies[1]) <= 201)
+    assert.same({ ("nakack: skipped multicasts 11..%d, which ann purged before it learned of this "
+      .. "member's join"):format(bodies[1] - 1) }, warnings)
+  end)
+
+  it("skips what a JGroups sender does not retransmit, and reports that", function()
+    for _, seqno in ipairs { 1, 3, 5, 7, 8 } do multicast(seqno) end
+    announce(8, 5)
+    assert.same({ "1", "7", "8" }, g.bodies.ann)
+    assert.same({ "nakack: skipped multicasts 2..6, which fay purged before it learned of this "
+      .. "member's join" }, warnings)
+    assert.equal(8, g.ann.nakack:windows():get("fay").applied)
+  end)
+
+  it("starts after a JGroups sender's multicasts if all are beyond the window", function()
+    announce(50000, 5)
+    multicast(50001)
+    g.sim:run "10ms"
+    assert.same({ "50001" }, g.bodies.ann)
+  end)
+
+  it("skips nothing while the JGroups sender is silent", function()
+    fay:stop()
+    multicast(2)
+    g.sim:run "8s"
+    multicast(1)
+    g.sim:run "10ms"
+    assert.same({ { "1", "2" }, {} }, { g.bodies.ann, warnings })
+  end)
+
+  it("skips nothing once the sender has shown that it retains its multicasts", function()
+    for seqno = 1, 13 do
+      multicast(seqno)
+      g.sim:run "1s"
+    end
+    multicast(15)
+    announce(15, 10)
+    assert.same({ 13, {} }, { #g.bodies.ann, warnings })
+  end)
+
+  it("moves a JGroups joiner past what a Neap sender has purged", function()
+    local ann, gus = g.ann.address, foreign.new(g.sim, "gus-1", "chat")
+    local function ack(seqno)
+      gus:unreliable(ann, { header(NAKACK4, { type = ACK, seqno = seqno }) })
+    end
+    local function nak(seqno)
+      gus:unreliable(ann, { header(NAKACK4, { type = XMIT_REQ, sender = ann }) },
+        codec.write_payload("object", { class = 15, value = { seqno, first = seqno, bits = 1 } }),
+        { type = "object" })
+    end
+    flood(1, 100)
+    g.sim:run "2s"
+    fay.view = { creator = fay.address, number = 2, members = { fay.address, ann, gus.address } }
+    send_view(g.ann)
+    g.sim:run "10ms"
+    fay:stop()
+    gus:start()
+    g.sim:run "10ms"
+
+    -- An ack alone does not show that the joiner lacks anything, so it is only probed.
+    local sent = g.ann.nakack.announcements_sent
+    gus.header_counts = {}
+    ack(10)
+    g.sim:run "10ms"
+    assert.equal(g.ann.nakack.announcements_sent - sent + 1, gus.header_counts["nakack highest"])
+    assert.is_nil(gus.inbox[INSTALL_DIGEST])
+
+    nak(100)
+    g.sim:run "10ms"
+    assert.same({ { address = ann, delivered = 100, received = 100 } },
+      gus.inbox[INSTALL_DIGEST].payload.digest)
+    assert.matches("skips multicasts up to 100, which this member purged", warnings[1])
+
+    gus.inbox = {}
+    ack(100)
+    nak(100) -- It was delayed.
+    g.sim:run "10ms"
+    assert.same({ {}, 1 }, { gus.inbox, #warnings })
+  end)
+end)
