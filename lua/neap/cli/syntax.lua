@@ -150,8 +150,8 @@ An unsupported protocol is an error. This command needs the Lua module lxp (lua-
 import:argument("file", "The XML file.")
 import:option("--jgroups", "The JGroups version of the cluster, for example 5.4.12. The default "
   .. "is that of udp.version."):argname "<version>":convert(function(text)
-  return text:match "^(5%.%d+%.%d+)$" or text:match "^(5%.%d+%.%d+)%.%a%w*$",
-    ("option '--jgroups' must be a JGroups 5 version such as 5.4.12, got '%s'"):format(text)
+  return text:match "^%d+%.%d+%.%d+$" or text:match "^(%d+%.%d+%.%d+)%.%a%w*$",
+    ("option '--jgroups' must be a JGroups version such as 5.4.12, got '%s'"):format(text)
 end)
 
 local new = add_command("new", "Create a Lua layer from a template.",

@@ -3,8 +3,10 @@
 -- Every protocol and attribute becomes a layer or parameter, is named in a comment, or is an error.
 -- The result is validated like any stack, but problems are reported at the lines of the XML file.
 
+local C = require "neap.base.cdef"
 local classes = require "neap.stack.classes"
 local format = require "neap.base.format"
+local infinispan = require "neap.import.infinispan"
 local keys = require "neap.base.keys"
 local protocols = require "neap.import.protocols"
 local reference = require "neap.doc.reference"
@@ -17,6 +19,12 @@ local import = {}
 
 local WIDTH = 100
 
+local function wire_version(major, minor, micro) return (major * 32 + minor) * 64 + micro end
+
+local OLDEST = ("%d.%d.%d"):format(C.NEAP_OLDEST_VERSION / wire_version(1, 0, 0),
+  C.NEAP_OLDEST_VERSION / wire_version(0, 1, 0) % 32, C.NEAP_OLDEST_VERSION % 64)
+local VERSIONS = ("Neap can join only JGroups 5, from %s on"):format(OLDEST)
+
 local function default_of(layer_name, parameter)
   for _, attr in ipairs(reference.layer(layer_name).attrs) do
     if attr.name == parameter then return attr.default end
@@ -28,7 +36,6 @@ end
 --- The conversion of one XML element to a layer.
 ---@class import.Converter
 ---@field version string the JGroups version
----@field minor integer its second number
 ---@field transport import.Converter that of the first element
 local Converter = {}
 Converter.__index = Converter
@@ -113,9 +120,14 @@ end
 local function convert_element(self)
   local protocol = protocols.SUPPORTED[self.name]
   if not protocol then
-    local alternative = protocols.ALTERNATIVES[self.name]
+    local alternative = protocols.alternative(self.name)
     return self:fail(self.element.at, " is not supported%s", alternative
-      and (" (Neap can join if all members use %s instead)"):format(alternative) or "")
+      and (" (Neap can join if all members use %s instead, and JGroups %s or later)")
+        :format(alternative, OLDEST) or "")
+  end
+  if protocol.warning then
+    table.insert(self.warnings,
+      ("%s: warning: %s: %s"):format(self.element.at, self.name, protocol.warning))
   end
   self.layer = protocol.layer
   if not self.layer then return end
@@ -184,6 +196,69 @@ local function validate(path, layers)
   return (stack.problems(description))
 end
 
+-- ---- The cluster ----
+
+local function is_joinable(major, minor, micro)
+  return major == 5 and wire_version(major, minor, micro) >= C.NEAP_OLDEST_VERSION
+end
+
+-- Returns an error if the cluster runs a version that cannot be joined, whatever its protocols.
+-- `version` is the one that the user has given, if any. Otherwise the schema is the only evidence.
+local function check_version(config, elements, version, warnings)
+  local major, minor, micro = (version or ""):match "^(%d+)%.(%d+)%.(%d+)$"
+  if version and not is_joinable(tonumber(major), tonumber(minor), tonumber(micro)) then
+    return ("a cluster that runs JGroups %s cannot be joined: %s"):format(version, VERSIONS)
+  end
+  for _, element in ipairs(elements) do
+    if protocols.REMOVED[xml.protocol_name(element.name)] then
+      return ("%s: %s exists only in old versions of JGroups; %s"):format(element.at, element.name,
+        VERSIONS)
+    end
+  end
+  local schema = config and xml.attribute(config, "xsi:schemaLocation")
+  major, minor = (schema and schema.text or ""):lower():match "jgroups%-(%d+)%.(%d+)[.%d]*%.xsd"
+  if version or not major then return nil end
+  local named = ("the file is for JGroups %s.%s"):format(major, minor)
+  if not is_joinable(tonumber(major), tonumber(minor), 63) then
+    return ("%s: %s; %s. If the cluster runs such a version, give it with --jgroups")
+      :format(schema.at, named, VERSIONS)
+  end
+  local default = default_of("udp", "version")
+  if default:match "^%d+%.%d+" == major .. "." .. minor then return nil end
+  table.insert(warnings, ("%s: warning: %s, but the stack is for %s; give the cluster's version "
+    .. "with --jgroups"):format(schema.at, named, default))
+end
+
+-- Returns the <subsystem> element of a WildFly configuration, or nil.
+local function find_subsystem(root)
+  local queue = { root }
+  for _, element in ipairs(queue) do
+    if element.name == "subsystem" then return element end
+    for _, child in ipairs(element.children) do table.insert(queue, child) end
+  end
+end
+
+-- Returns the protocols in a file of any known format, or nil and an error.
+local function read_protocols(path, version, warnings)
+  local root, problem = xml.read(path)
+  if not root then return nil, problem end
+  local subsystem, elements, config = find_subsystem(root), nil, root
+  if subsystem then
+    problem = subsystem.at .. ": this is a WildFly subsystem, which cannot be imported: its "
+      .. "addresses and defaults are defined elsewhere. Do not join the channel of WildFly's own "
+      .. "services. For an application's channel, write its protocols as a JGroups <config> file"
+  elseif root.name == "infinispan" then
+    table.insert(warnings, root.at .. ": warning: do not join the cluster of Infinispan nodes, "
+      .. "which a Neap member stalls. The stack is for plain JGroups channels that use the same "
+      .. "protocols; `neap decode` and `neap report` can examine Infinispan itself")
+    elements, problem, config = infinispan.protocols(root, path)
+  else
+    elements, problem = xml.protocols(root, path)
+  end
+  problem = problem or check_version(config, elements, version, warnings)
+  return not problem and elements or nil, problem
+end
+
 -- ---- Output ----
 
 local function layer_source(converter)
@@ -237,15 +312,17 @@ end
 ---@return string? source nil if there are errors
 ---@return string[] messages the warnings, then all errors; each starts with its file and line
 function import.convert(path, version)
-  local elements, problem = xml.read(path)
-  if not elements then return nil, { problem } end
-  version = version or default_of("udp", "version")
   local converters, errors, messages = {}, {}, {}
+  local elements, problem = read_protocols(path, version, messages)
+  if not elements then
+    table.insert(messages, problem)
+    return nil, messages
+  end
+  version = version or default_of("udp", "version")
   for index, element in ipairs(elements) do
     converters[index] = setmetatable({ element = element, errors = errors, warnings = messages,
-      name = element.name:gsub("^org%.jgroups%.protocols%.", ""), version = version,
-      minor = tonumber(version:match "%.(%d+)"), settings = {}, handled = {}, ignored = {},
-      unknown = {} }, Converter)
+      name = xml.protocol_name(element.name), version = version, settings = {}, handled = {},
+      ignored = {}, unknown = {} }, Converter)
     converters[index].transport = converters[1]
     convert_element(converters[index])
   end

@@ -2,11 +2,13 @@
 --
 -- The names and defaults are those of JGroups 5.5.
 
+local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
 local value = require "neap.import.value"
 
 ---@class import.Protocol
 ---@field layer? string the Neap layer; nil if the protocol sends nothing and can be left out
+---@field warning? string what a member loses without the protocol
 ---@field protocol? string the value of the layer's parameter `protocol`
 ---@field params? table[] Each is `{ attribute, type, default, as = parameter }`. The parameter has
 ---  the attribute's name unless `as` is given. The JGroups default is listed if it must be set.
@@ -23,9 +25,8 @@ protocols.COMMON = "after_creation_hook ergonomics level policies preview_warnin
 
 -- ---- Addresses ----
 
--- Until 5.3, the default multicast addresses were different.
-local function group_of(element, old_address, address, port)
-  local ip = element:read("mcast_addr", "text", element.minor < 3 and old_address or address)
+local function group_of(element, address, port)
+  local ip = element:read("mcast_addr", "text", address)
   local is_ipv6 = (ip.default or ""):find ":" ~= nil
   return value.concat { value.constant(is_ipv6 and "[" or ""), ip,
     value.constant(is_ipv6 and "]:" or ":"), element:read("mcast_port", "integer", port) }, is_ipv6
@@ -73,7 +74,7 @@ local TRANSPORT_IGNORED = [[
 local UDP = {
   layer = "udp",
   convert = function(element)
-    local group, is_ipv6 = group_of(element, "228.8.8.8", "239.8.8.8", "7600")
+    local group, is_ipv6 = group_of(element, "239.8.8.8", "7600")
     element:set("group", group)
     convert_bind_addr(element, is_ipv6)
     element:set("version", value.constant(element.version))
@@ -127,7 +128,7 @@ local TCPPING = discovery {
 local MPING = discovery {
   layer = "mping",
   convert = function(element)
-    element:set("group", (group_of(element, "230.5.6.7", "232.5.6.7", "7555")))
+    element:set("group", (group_of(element, "232.5.6.7", "7555")))
   end,
   params = { { "ip_ttl", "integer" } },
   ignored = "bind_addr bind_interface receive_interfaces receive_on_all_interfaces "
@@ -243,6 +244,8 @@ protocols.SUPPORTED = {
   FRAG2 = frag "FRAG2", FRAG3 = frag "FRAG3", FRAG4 = frag "FRAG4",
   RSVP = RSVP,
   ["pbcast.STATE_TRANSFER"] = { layer = "state_transfer" },
+  FORK = { warning = "Neap members use only the main channel, and drop the messages of fork "
+    .. "channels" },
 }
 
 -- These add no header and send no message. They measure, queue or drop within one JVM.
@@ -252,13 +255,25 @@ for name in ([[
   protocols.SUPPORTED[name] = {}
 end
 
---- For some unsupported protocols, the one that the whole cluster could use instead. Even the
---- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
-protocols.ALTERNATIVES = {
+-- For some unsupported protocols, the one that the whole cluster could use instead. Even the
+-- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
+local ALTERNATIVES = {
   FD_ALL = "FD_ALL3", FD_ALL2 = "FD_ALL3", FD_SOCK = "FD_SOCK2", FRAG = "FRAG2", MFC_NB = "MFC",
   UFC_NB = "UFC", VERIFY_SUSPECT = "VERIFY_SUSPECT2",
   ["pbcast.STATE"] = "pbcast.STATE_TRANSFER", ["pbcast.STATE_SOCK"] = "pbcast.STATE_TRANSFER",
   ["kubernetes.KUBE_PING"] = "dns.DNS_PING",
 }
+
+--- Returns what all members could use instead of an unsupported protocol, or nil.
+---@param name string
+function protocols.alternative(name)
+  local is_discovery = name:find "PING%d?$" or name == "TCPGOSSIP"
+  return ALTERNATIVES[name] or is_discovery and "TCPPING, dns.DNS_PING or FILE_PING" or nil
+end
+
+--- The set of common protocols that no version of JGroups which Neap can join has any more.
+protocols.REMOVED = keys.set { "ENCRYPT", "FC", "FD", "FD_PING", "FD_SIMPLE", "MERGE2", "SCOPE",
+  "TCP_NIO", "UNICAST", "UNICAST2", "VIEW_SYNC", "pbcast.NAKACK",
+  "pbcast.STREAMING_STATE_TRANSFER" }
 
 return protocols

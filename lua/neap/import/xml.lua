@@ -16,7 +16,9 @@ local value = require "neap.import.value"
 local xml = {}
 
 local MAX_BYTES = 256 * 1024 -- The configurations in the JGroups jar have less than 4 kB.
-local MAX_PROTOCOLS = 100 -- They have fewer than 20.
+
+--- The limit on the protocols of a configuration. Those in the JGroups jar have fewer than 20.
+xml.MAX_PROTOCOLS = 100
 
 local function read_file(path)
   local file, open_error = io.open(path, "rb")
@@ -48,8 +50,31 @@ local function new_element(path, text, parser, name, attributes)
   return element
 end
 
+-- Blanks the comments but keeps their lines. Unlike XML, JGroups accepts a comment inside a tag or
+-- another comment, and "--" within it. Returns nil and an error if one is not closed.
+local function strip_comments(path, text)
+  local parts, depth, copied, opened_at, at = {}, 0, 0, nil, text:find "[<-]"
+  while at do
+    local opened = text:match("^<%s*!%s*%-%s*%-()", at)
+    local closed = depth > 0 and text:match("^%-%s*%-%s*>()", at)
+    if opened and depth == 0 then opened_at = at end
+    depth = depth + (opened and 1 or closed and -1 or 0)
+    if closed and depth == 0 then
+      table.insert(parts, text:sub(copied + 1, opened_at - 1) .. " "
+        .. text:sub(opened_at, closed - 1):gsub("[^\n]", ""))
+      copied = closed - 1
+    end
+    at = text:find("[<-]", opened or closed or at + 1)
+  end
+  if depth == 0 then return table.concat(parts) .. text:sub(copied + 1) end
+  return nil, ("%s:%d: malformed XML: the comment is not closed"):format(path,
+    select(2, text:sub(1, opened_at):gsub("\n", "")) + 1)
+end
+
 -- Returns the root element of a document, or nil and an error.
-local function parse(path, text)
+local function parse(path, source)
+  local text, comment_error = strip_comments(path, source)
+  if not text then return nil, comment_error end
   local open, doctype_line = { { children = {} } }, nil
   local parser = lxp.new {
     StartDoctypeDecl = function(parser)
@@ -63,15 +88,13 @@ local function parse(path, text)
     end,
     EndElement = function() table.remove(open) end,
   }
-  local ok, problem, line, _, offset = parser:parse(text)
-  if ok then ok, problem, line, _, offset = parser:parse() end
+  local ok, problem, line = parser:parse(text)
+  if ok then ok, problem, line = parser:parse() end
   if doctype_line then
     return nil, ("%s:%d: a DOCTYPE and its entities are not allowed"):format(path, doctype_line)
   end
   if ok then return open[1].children[1] end
-  local is_at_comment = text:sub(math.max(offset - #"<!--", 1), offset + 3):find "<!%-%-"
-  return nil, ("%s:%d: malformed XML: %s%s"):format(path, line, problem, is_at_comment
-    and "; JGroups accepts a comment inside a tag or another comment, but XML does not" or "")
+  return nil, ("%s:%d: malformed XML: %s"):format(path, line, problem)
 end
 
 --- Returns an attribute of an element, or nil.
@@ -113,30 +136,42 @@ local function read_include(include, directory)
   return protocols
 end
 
---- Reads a configuration.
+--- Reads a file.
 ---@param path string
----@return import.Element[]? protocols from the transport upwards
+---@return import.Element? root
 ---@return string? error starts with the file and, if it is known, the line
 function xml.read(path)
   local text, read_error = read_file(path)
   if not text then return nil, read_error end
-  local root, parse_error = parse(path, text)
-  if not root then return nil, parse_error end
+  return parse(path, text)
+end
+
+--- Lists the protocols of a configuration.
+---@param root import.Element
+---@param path string its file
+---@return import.Element[]? protocols from the transport upwards
+---@return string? error
+function xml.protocols(root, path)
   if root.name:lower() ~= "config" then
-    return nil, ("%s: the root element must be <config>, got <%s>"):format(root.at, root.name)
+    return nil, ("%s: the root element must be <config> or <infinispan>, got <%s>")
+      :format(root.at, root.name)
   end
   local protocols = {}
   for index, child in ipairs(root.children) do
     local list, problem = { child }, nil
     if child.name == "include" then list, problem = read_include(child, path:match "^.*/" or "") end
     if not list then return nil, problem end
-    if math.max(index, #protocols + #list) > MAX_PROTOCOLS then
-      return nil, ("%s: more than %d protocols or includes"):format(child.at, MAX_PROTOCOLS)
+    if math.max(index, #protocols + #list) > xml.MAX_PROTOCOLS then
+      return nil, ("%s: more than %d protocols or includes"):format(child.at, xml.MAX_PROTOCOLS)
     end
     for _, protocol in ipairs(list) do protocols[#protocols + 1] = protocol end
   end
   if not protocols[1] then return nil, root.at .. ": the configuration has no protocols" end
   return protocols
 end
+
+--- Returns the name of a protocol within org.jgroups.protocols.
+---@param name string of an element
+function xml.protocol_name(name) return (name:gsub("^org%.jgroups%.protocols%.", "")) end
 
 return xml

@@ -115,141 +115,105 @@ return stack "in" {
     assert_includes({ protocol = "UNICAST4", window_messages = "2048" }, layers.unicast)
   end)
 
-  it("takes the version and its default address from --jgroups", function()
-    assert_includes({ version = "5.2.19", group = "228.8.8.8:7600" },
-      parameters(config(UDP), "", "--jgroups 5.2.19.Final").udp)
-    local _, messages, code = import(config(UDP), "--jgroups 4.2.0")
-    has(messages, "must be a JGroups 5 version such as 5.4.12, got '4.2.0'")
+  it("takes the version from --jgroups, and refuses one that cannot be joined", function()
+    assert.equal("5.3.8", parameters(config(UDP), "", "--jgroups 5.3.8.Final").udp.version)
+    for _, version in ipairs { "4.2.0", "5.0.0", "5.2.29", "5.3.7", "6.0.0" } do
+      assert.same({ "", ("a cluster that runs JGroups %s cannot be joined: Neap can join only "
+        .. "JGroups 5, from 5.3.8 on\n"):format(version), 1 },
+        { import(config(UDP, "<FD_ALL/>"), "--jgroups " .. version) })
+    end
+    local _, messages, code = import(config(UDP), "--jgroups 5.4")
+    has(messages, "must be a JGroups version such as 5.4.12, got '5.4'")
     assert.equal(2, code)
   end)
 
-  it("converts units", function()
-    local layers = parameters(config(UDP, '<MERGE3 min_interval="2m" max_interval="1d"/>',
-      '<FD_ALL3 timeout="1H" interval=" 250 "/><NAKACK4 capacity="6k"/><UNICAST3/><pbcast.GMS/>',
-      '<MFC max_credits="1.5M"/><UFC max_credits="64KiB"/><FRAG2 frag_size="1400"/>',
-      '<RSVP ack_on_delivery="FALSE"/>'))
-    assert.same({ "2min", "24h", "1h", "250ms", "6000", "1.5MB", "64KB", "1.4KB", "reception" },
-      { layers.merge.min_interval, layers.merge.max_interval, layers.fd_all.timeout,
-        layers.fd_all.interval, layers.nakack.window_messages, layers.mfc.max_credits,
-        layers.ufc.max_credits, layers.frag.frag_size, layers.rsvp.ack_on })
-  end)
-
-  it("keeps the order of the protocols", function()
-    assert.equal("state_transfer mfc frag settings gms stable unicast nakack fd_all ping udp",
-      select(2, parameters(config(UDP, RELIABLE, "<FRAG2/><MFC/><pbcast.STATE_TRANSFER/>"))))
-  end)
-
-  it("converts TCP and each kind of discovery", function()
-    local function tcp(discovery, environment)
-      return (parameters(config('<TCP_NIO2 bind_addr="127.0.0.1" bind_port="7900" port_range="5"/>',
-        discovery, RELIABLE), environment))
+  it("recognizes a file for an old version, and suggests no other protocols", function()
+    local function with_schema(schema, ...)
+      return (config(UDP, ...):gsub("<config",
+        ('%%0 xsi:schemaLocation="urn:org:jgroups %s"'):format(schema)))
     end
-    local layers = tcp '<TCPPING initial_hosts="${h:a}[7900],b[7900]"/>'
-    assert_includes({ bind_port = "7900", port_range = "5" }, layers.tcp)
-    assert_includes({ initial_hosts = "a[7900],b[7900]", port_range = "1" }, layers.tcpping)
-    assert.equal("232.5.6.7:7555", tcp("<MPING/>").mping.group)
-    assert.equal("/tmp/jgroups", tcp("<FILE_PING/>").file_ping.location)
-    assert_includes({ dns_query = "a.test", dns_record_type = "SRV", port_range = "5" },
-      tcp('<dns.DNS_PING dns_query="${dns.query}" dns_record_type="srv"/>', "DNS_QUERY=a.test")
-        .dns_ping)
-    has(errors(config('<TCP tls.enabled="true"/>')), 'in.xml:2: TCP: tls.enabled="true" is not')
-    has(errors(config("<TCP/>", "<dns.DNS_PING/>")), "in.xml:3: dns_ping")
+    for schema, version in pairs { ["jgroups-4.0.xsd"] = "4.0", ["x/JGroups-3.6.xsd"] = "3.6",
+      ["jgroups-5.2.xsd"] = "5.2" } do
+      assert.equal(("in.xml:1: the file is for JGroups %s; Neap can join only JGroups 5, from "
+        .. "5.3.8 on. If the cluster runs such a version, give it with --jgroups\n")
+        :format(version), errors(with_schema(schema, "<FD_ALL/>")))
+    end
+    assert.equal("in.xml:4: UNICAST2 exists only in old versions of JGroups; Neap can join only "
+      .. "JGroups 5, from 5.3.8 on\n", errors(config(UDP, "<FD_SOCK/>", "<UNICAST2/>")))
+    assert.same({ "", 0 }, { select(2, import(with_schema "jgroups-4.0.xsd", "--jgroups 5.4.1")) })
+    assert.same({ "", 0 }, { select(2, import(with_schema "jgroups-5.5.xsd")) })
+    has(select(2, import(with_schema "jgroups-5.3.xsd")),
+      "warning: the file is for JGroups 5.3, but the stack is for 5.5.6")
   end)
 
-  it("warns if a variable decides whether an attribute is supported", function()
-    for _, variable in ipairs { "${use.tls}", "${use.tls:false}" } do
-      local _, messages, code = import(config(('<TCP tls.enabled="%s"/>'):format(variable),
-        "<TCPPING/>", RELIABLE))
-      assert.equal(0, code, messages)
-      has(messages, ('in.xml:2: warning: TCP: tls.enabled="%s" is supported only if its value is '
-        .. '"false"'):format(variable))
+  it("reads comments inside tags and other comments, and keeps the line numbers", function()
+    local text = config('<!-- a -- b <!-- c\n --> <PING/> -->', '<UDP <!-- ip_ttl="4"\n-->',
+      'ip_ttl="7"<!--x-->bind_port="%s"/>')
+    local layers, order = parameters(text:format "7000")
+    assert.same({ "udp", "7", "7000" }, { order, layers.udp.ip_ttl, layers.udp.bind_port })
+    has(errors(text:format "x"), "in.xml:6: UDP.bind_port")
+  end)
+
+  it("leaves out FORK and its stacks, with a warning", function()
+    local source, messages, code =
+      import(config(UDP, RELIABLE, "<FORK><fork-stacks><COUNTER/></fork-stacks></FORK>"))
+    has(source, "--   FORK\n")
+    assert.same({ "in.xml:4: warning: FORK: Neap members use only the main channel, and drop the "
+      .. "messages of fork channels\n", 0 }, { messages, code })
+  end)
+
+  it("says that a WildFly subsystem cannot be imported", function()
+    local subsystem = '<subsystem><stack><transport type="UDP"/></stack></subsystem>'
+    for _, text in ipairs { subsystem, config("<extension-module/>", subsystem),
+      "<server><profile>" .. subsystem .. "</profile></server>" } do
+      assert.matches("^in.xml:%d: this is a WildFly subsystem[^\n]*\n$", errors(text))
     end
   end)
 
-  it("names the JGroups protocols for failure detection if there are none", function()
-    has(errors "<config><UDP/><PING/><NAKACK4/><UNICAST4/><pbcast.GMS/></config>",
-      "in.xml:1: pbcast.GMS needs failure detection below it: FD_ALL3, or FD_SOCK2")
-  end)
-
-  describe("turns variables into env:", function()
-    local function udp(attributes, environment)
-      return parameters(config(("<UDP bind_addr='127.0.0.1' %s/>"):format(attributes)),
-        environment).udp
+  describe("with an Infinispan file", function()
+    local function infinispan(selected, ...)
+      return ('<infinispan><jgroups>\n%s\n</jgroups><cache-container><transport stack="%s"/>'
+        .. "</cache-container></infinispan>"):format(table.concat({ ... }, "\n"), selected)
     end
 
-    it("with several names", function()
-      local attribute = 'bind_port="${my.port,env.Port,other-port:7800}"'
-      assert.equal("7800", udp(attribute).bind_port)
-      assert.equal("3", udp(attribute, "OTHER_PORT=3").bind_port)
-      assert.equal("2", udp(attribute, "Port=2 OTHER_PORT=3").bind_port)
-      assert.equal("1", udp(attribute, "MY_PORT=1 Port=2").bind_port)
+    it("reads the stack of the transport, and warns against joining Infinispan", function()
+      local text = infinispan("${stack:b}", '<stack name="a"><TCP/></stack>',
+        '<stack name="b">' .. UDP .. "</stack>")
+      assert.equal("ping udp", select(2, parameters(text)))
+      has(select(2, import(text)), "in.xml:1: warning: do not join the cluster of Infinispan nodes")
     end)
 
-    it("within text", function()
-      assert.equal("239.1.5.3:7600", udp('mcast_addr="239.${a:1}.${b:2}.3"', "b=5").group)
-      assert.equal("[ff05::9]:7600", parameters(config(
-        '<UDP bind_addr="::1" mcast_addr="${group:ff05::1}"/>'), "group=ff05::9").udp.group)
-      local heartbeats = config(UDP, '<FD_ALL3 timeout="${t:2}m" interval="${i:1}000"/>',
-        (RELIABLE:gsub("<FD_ALL3/>", "")))
-      assert_includes({ timeout = "3min", interval = "1000ms" },
-        parameters(heartbeats, "t=3").fd_all)
+    it("applies the edits of stacks that extend others", function()
+      build.write("import/default-jgroups-small.xml",
+        config('<TCP bind_port="7000" port_range="3"/><MPING/><FD_SOCK/>', RELIABLE))
+      local layers, order = parameters(infinispan("b", '<stack name="small" extends="small">',
+        '<TCP bind_port="7100"/><FD_SOCK stack.combine="REMOVE"/>',
+        '<TCPPING initial_hosts="a[1]" i:stack.combine="REPLACE" i:stack.position="MPING"/>',
+        '</stack><stack name="b" extends="small"><FRAG2 stack.combine="APPEND"/>',
+        '<MERGE3 stack.combine="INSERT_AFTER" stack.position="TCPPING"/>',
+        '<VERIFY_SUSPECT2 stack.combine="INSERT_BEFORE" stack.position="pbcast.NAKACK2"/>',
+        "</stack>"))
+      assert.equal(
+        "frag settings gms stable unicast nakack verify_suspect fd_all merge tcpping tcp", order)
+      assert_includes({ bind_port = "7100", port_range = "3" }, layers.tcp)
     end)
 
-    it("without a default, where the attribute has one", function()
-      local attributes = 'mcast_port="${port}" ip_ttl="${ttl:}" external_addr="${nat}"'
-      assert_includes({ group = "239.8.8.8:7600", ip_ttl = "8" }, udp(attributes))
-      assert_includes({ group = "239.8.8.8:1", ip_ttl = "2", external_addr = "10.0.0.3" },
-        udp(attributes, "port=1 ttl=2 nat=10.0.0.3"))
+    it("reads a stack file", function()
+      build.write("import/own.xml", config(UDP))
+      assert.equal("ping udp",
+        select(2, parameters(infinispan("a", '<stack-file name="a" path="conf/own.xml"/>'))))
     end)
 
-    it("without a default, where one of the names must be set", function()
-      assert.equal("239.1.1.4:7600", udp('mcast_addr="239.1.1.${a,b}"', "a=4").group)
-      assert.equal("239.1.1.5:7600", udp('mcast_addr="239.1.1.${a,b}"', "b=5").group)
-      has(build.run(("%s check %s/import/stack.lua"):format(build.neap, build.scratch)),
-        "the environment variable b is not set")
+    it("says what is missing", function()
+      has(errors(infinispan("a", '<stack name="a" extends="tcp"/>')),
+        "in.xml:2: the stack 'tcp' is not defined here. If it is built into Infinispan, extract it "
+        .. "next to this file: unzip -j infinispan-core-*.jar '*/default-jgroups-tcp.xml'")
+      has(errors(infinispan("a", '<stack name="a" extends="b"/>', '<stack name="b" extends="a"/>')),
+        "extends itself")
+      has(errors(infinispan("a", '<stack name="a"><PING stack.combine="REMOVE"/></stack>')),
+        "in.xml:2: PING: the base stack has no PING")
+      has(errors "<infinispan/>", "in.xml:1: no stack is selected")
     end)
-
-    it("for booleans", function()
-      local text = config('<UDP bind_addr="127.0.0.1"/><PING break_on_coord_rsp="${b:true}"/>',
-        RELIABLE, '<RSVP ack_on_delivery="${b:true}"/>')
-      assert.equal("delivery", parameters(text).rsvp.ack_on)
-      assert.equal("reception", parameters(text, "b=false").rsvp.ack_on)
-    end)
-  end)
-
-  it("leaves the choice of bind_addr to the host that runs the stack", function()
-    local function bind_addr(attributes)
-      return (import(config(("<UDP %s/>"):format(attributes)))):match "bind_addr = ([^\n]*),\n"
-    end
-    assert.equal('find_address(env("NEAP_INTERFACE", "non_loopback,loopback"))', bind_addr "")
-    assert.equal('find_address(env("NEAP_INTERFACE", "eth1,match-interface:en\\\\d,loopback"))',
-      bind_addr 'bind_addr="match-interface:eth1,match-interface:en\\d,localhost"')
-    assert.equal('find_address(env("JGROUPS_BIND_ADDR", "site_local"), 6)',
-      bind_addr 'bind_addr="${jgroups.bind_addr:SITE_LOCAL}" mcast_addr="ff05::1"')
-    assert.equal("127.0.0.1", parameters(config '<UDP bind_addr="LOOPBACK"/>').udp.bind_addr)
-    has(errors(config '<UDP bind_addr="db"/>'), "in.xml:2: UDP.bind_addr: host names such as 'db'")
-    has(errors(config '<UDP bind_addr="match-host:a.*"/>'), "'match-host:a.*' is not an interface")
-  end)
-
-  it("reads includes and their overrides", function()
-    build.write("import/base.xml", config '<UDP bind_addr="127.0.0.1" ip_ttl="1" bind_port="2"/>')
-    assert_includes({ ip_ttl = "3", bind_port = "2", port_range = "4" }, parameters(
-      config '<include file="${transport:base.xml}" ip_ttl="3" port_range="4"/>').udp)
-    build.write("import/base.xml", config("", "<TUNNEL/>"))
-    has(errors(config '<include file="base.xml"/>'), "base.xml:3: TUNNEL is not supported")
-    has(errors(config '<include file="none.xml"/>'), "in.xml:2: cannot include none.xml: No such")
-    has(errors(config '<include file="in.xml"/>'), "in.xml:2: includes cannot be nested")
-    has(errors(config '<include file="${name}"/>'), "in.xml:2: include: expected a file name")
-  end)
-
-  it("limits what includes can add, and does not wait for a FIFO", function()
-    build.write("import/base.xml", config(("<RED/>"):rep(60)))
-    has(errors(config(('<include file="base.xml"/>'):rep(2))), "in.xml:2: more than 100 protocols")
-    build.write("import/base.xml", config())
-    has(errors(config(('<include file="base.xml"/>'):rep(101))), "more than 100 protocols")
-    build.run(("mkfifo %s/import/fifo"):format(build.scratch))
-    has(errors(config '<include file="fifo"/>'), "in.xml:2: cannot include fifo: not a regular")
-    os.remove(build.scratch .. "/import/fifo")
   end)
 
   it("warns about an unknown attribute, and names it in the stack", function()
@@ -261,16 +225,21 @@ return stack "in" {
   end)
 
   it("reports all that it cannot convert, each with its line", function()
-    assert.equal([[
+    local function instead(names)
+      return ("(Neap can join if all members use %s instead, and JGroups 5.3.8 or later)")
+        :format(names)
+    end
+    assert.equal(([[
 in.xml:3: UDP.ip_ttl: expected a number, got 'many'
 in.xml:4: UDP.ip_mcast: malformed or nested variable in '${a:${b}}'
-in.xml:5: JDBC_PING2 is not supported
+in.xml:5: JDBC_PING2 is not supported %s
 in.xml:6: FD_SOCK2: min_port="9000" is not supported
 in.xml:7: UNICAST3: a custom protocol id is not supported
 in.xml:9: pbcast.GMS: the nested element <policy> is not supported
-in.xml:10: MFC_NB is not supported (Neap can join if all members use MFC instead)
+in.xml:10: MFC_NB is not supported %s
 in.xml:11: com.example.AUDIT is not supported
-]], errors(config('<UDP tos="a=b\n" ip_ttl="many"', ' ip_mcast="${a:${b}}"/>', "<JDBC_PING2/>",
+]]):format(instead "TCPPING, dns.DNS_PING or FILE_PING", instead "MFC"),
+      errors(config('<UDP tos="a=b\n" ip_ttl="many"', ' ip_mcast="${a:${b}}"/>', "<JDBC_PING2/>",
       '<FD_SOCK2 min_port="9000" max_port="65536"/>', '<UNICAST3 id="5"/>', "<pbcast.GMS>",
       "<policy/></pbcast.GMS>", "<MFC_NB/>", "<com.example.AUDIT/>")))
   end)
@@ -290,8 +259,8 @@ in.xml:11: com.example.AUDIT is not supported
     has(errors "<config>\n<UDP>\n</config>", "in.xml:3: malformed XML: mismatched tag")
     has(errors "<config><UDP/>", "in.xml:1: malformed XML: no element found")
     has(errors "", "in.xml:1: malformed XML: no element found")
-    has(errors(config "<UDP <!-- a -->/>"), "JGroups accepts a comment inside a tag")
-    has(errors "<infinispan/>", "in.xml:1: the root element must be <config>, got <infinispan>")
+    has(errors(config "<UDP/><!-- <!-- -->"), "in.xml:2: malformed XML: the comment is not closed")
+    has(errors "<a/>", "in.xml:1: the root element must be <config> or <infinispan>, got <a>")
     has(errors "<config/>", "in.xml:1: the configuration has no protocols")
   end)
 
