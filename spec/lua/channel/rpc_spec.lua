@@ -147,6 +147,19 @@ describe("channel:call", function()
     end))
   end)
 
+  it("waits for a callback of the caller's earlier message that has yielded", function()
+    local seen
+    m.bob:on("message", function(msg)
+      neap.sleep "50ms"
+      seen = msg.body
+    end)
+    m.bob:serve("seen", function() return seen end)
+    assert.equal("slow", in_sim(sim, function()
+      m.ann:send("slow", { to = "bob" })
+      return m.ann:call("bob", "seen")
+    end))
+  end)
+
   it("can call the sender of a message from the message callback", function()
     local answer
     m.ann:on("message", function(msg)
