@@ -89,6 +89,9 @@ CASE(rotates_the_key)
   run_at_home("cp both group.key");
   EQUAL(neap_reload_keys(bob.member), 0);
   EQUAL(outcome(&ann, neap_set_all(ann.member, "encrypt.key_id", new)), 0);
+  EQUAL(outcome(&ann, neap_apply_all(ann.member, "secure")), 0); /* Keeps the new key. */
+  EQUAL(neap_get(bob.member, "encrypt.key_id", old, sizeof old), 0);
+  SAME_TEXT(old, new);
   run_at_home("sed -i 1d group.key");
   EQUAL(neap_reload_keys(bob.member), 0);
   EQUAL(send_text(&ann, "hello", 0), 0);

@@ -145,7 +145,8 @@ local function keeps_own(layer, parameter, wanted, is_from_env, options)
   local name, default = parameter.name, parameter.default
   local is_edited = wanted ~= (layer.initial[name] or default)
   if is_from_env then return options.all or not is_edited end
-  if parameter.is_host and layer.from_program and wanted == default then return true end
+  local is_unmanaged = parameter.is_key or parameter.is_host and layer.from_program
+  if is_unmanaged and wanted == default then return true end
   local joined = layer.joined[name] or default
   return not is_edited and (layer.values[name] or default) == joined
 end
@@ -213,7 +214,7 @@ local function outdated_settings(channel, file, kept)
     local layer = not file.own[key] and layers[layer_name]
     for _, parameter in ipairs(layer and config.parameters(layer.described.class.class) or {}) do
       local text = layer.values[name] or parameter.default
-      if parameter.name == name and text ~= setting.value then
+      if parameter.name == name and not parameter.is_key and text ~= setting.value then
         values[layer_name] = values[layer_name] or {}
         values[layer_name][name] = text
       end

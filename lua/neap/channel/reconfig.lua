@@ -234,13 +234,15 @@ local function format_time(entry)
 end
 
 function Entry.__tostring(entry)
-  local items = {}
+  local items, scope = {}, "all"
   for index, item in ipairs(entry) do
+    if item.member then scope = "named members" end
     items[index] = item.text or ("%s.%s %s -> %s (%s)"):format(item.layer, item.name,
       format_value(item.from), format_value(item.to), item.effect)
   end
   return ("%s %s%s%s: %s%s"):format(format_time(entry), entry.by,
-    entry.all and (" for all (epoch %d)"):format(entry.epoch) or "", entry.undo and ", undo" or "",
+    entry.all and (" for %s (epoch %d)"):format(scope, entry.epoch) or "",
+    entry.undo and ", undo" or "",
     #items > 0 and table.concat(items, ", ") or "no change at this member",
     entry.undone and " [undone]" or "")
 end

@@ -53,7 +53,7 @@ local function changed_values(out, layer, old)
       codes[name] = out.own[key]
     elseif differs and (is_inherited or out.own[key] or parameter.is_host) then
       table.insert(out.notes, ("-- %s is left out: it is each member's own."):format(key))
-    elseif differs then
+    elseif differs and not parameter.is_key then
       codes[name] = config.literal(text, parameter.attr)
     end
   end

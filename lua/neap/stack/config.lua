@@ -26,7 +26,8 @@ end
 --- Lists the parameters of a layer class.
 ---@param class ffi.cdata* struct neap_class
 ---@return table[] parameters each with `name`, `attr` (the declaration), `default` (as text),
----  `live` (a key of attribute.TAKES_EFFECT), and `is_host`: it is an address or path on one host
+---  `live` (a key of attribute.TAKES_EFFECT), `is_host`: it is an address or path on one host, and
+---  `is_key`: it selects the key in use, which a rotation changes and a stack file should not pin
 function config.parameters(class)
   local list, index = {}, 0
   while class.attrs ~= nil and class.attrs[index].kind ~= 0 do
@@ -35,7 +36,8 @@ function config.parameters(class)
       local name = ffi.string(attr.name)
       value.number, value.real, value.text = attr.value, tonumber(attr.value) / 1e6, attr.text
       list[#list + 1] = { name = name, attr = attr, default = text_of(attr, value),
-        live = ffi.string(C.neap_live_text(attr.live)), is_host = attr.is_path or ADDRESSES[name] }
+        live = ffi.string(C.neap_live_text(attr.live)), is_host = attr.is_path or ADDRESSES[name],
+        is_key = name == "key_id" and ffi.string(class.name) == "encrypt" }
     end
     index = index + 1
   end
