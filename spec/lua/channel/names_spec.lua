@@ -29,6 +29,7 @@ local function join_second_bob(g)
 end
 
 local function restart_bob(g)
+  g.sim:set { firewall = "drop_icmp" } -- A refusal would end the old incarnation at once.
   g.sim:kill("bob", { silent = true })
   return join_second_bob(g)
 end
