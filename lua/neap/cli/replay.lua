@@ -1,5 +1,6 @@
 -- neap replay: replays a recorded simulation and compares its hash with the recorded one. It can
--- stop at a time or a breakpoint, write a report and open the REPL.
+-- stop at a time or a breakpoint, write a report and open the REPL. To go back in time, it
+-- replays the recording again up to an earlier point.
 
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
@@ -64,15 +65,58 @@ local function write_report(sim, options)
   print(ok and "wrote " .. options.report or detail)
 end
 
+-- Steps through a replay until f(position) is true, or the time `limit` has passed.
+local function step_until(player, limit, f)
+  local sim = player.sim -- The errors of layers are ignored here, because they have been shown.
+  pcall(sim.run_until, sim, function() return f(sim:position()) end, quantity.time(limit + 1))
+end
+
+local function is_past(position, other)
+  return position.steps > other.steps
+    or position.steps == other.steps and position.items >= other.items
+end
+
+-- Returns a new player at `distance` (`steps` or `time`) before the position `from`.
+local function rewind(open, from, distance)
+  local player = open()
+  if distance.time then
+    player:play(math.max(0, from.time - tonumber(distance.time)))
+    return player
+  end
+  local positions = {}
+  step_until(player, from.time, function(position)
+    if is_past(position, from) then return true end
+    if not positions[1] or not is_past(positions[#positions], position) then
+      positions[#positions + 1] = position
+    end
+  end)
+  player.sim:close()
+  player = open()
+  local goal = positions[#positions + 1 - distance.steps] or positions[2] or from
+  step_until(player, from.time, function(position) return is_past(position, goal) end)
+  return player
+end
+
+-- Runs the REPL until the user quits. Returns the distance to go back, or nil.
+local function run_repl(sim) -- The REPL sees its caller's locals, so the user can type `sim`.
+  local request
+  function sim.on_back(distance) request = distance end
+  require("neap").repl(sim)
+  return request
+end
+
 --- Runs `neap replay`. Raises an error if the recording or an option's value is invalid.
 ---@param options table the arguments declared in syntax.lua
 ---@return integer status 1 if the replay diverged
 function command.main(options)
   local limit = options["until"] and tonumber(quantity.ns(options["until"]))
-  local state = {}
-  local player = replay.open(replay.read(options.file), { report = true, record = true,
-    log = options.report and REPORT_LOG or LOG, handlers = handlers_for(state), now = options.now,
-    trust = options.trust })
+  local state, entries = {}, replay.read(options.file)
+  local function open()
+    state.verbose = false
+    return replay.open(entries, { report = true, record = true, handlers = handlers_for(state),
+      log = options.report and REPORT_LOG or LOG, now = options.now, trust = options.trust })
+  end
+  local player = open()
   if options.stop then player.sim:stop_when(parse_condition(options.stop)) end
   local ok, result = pcall(player.play, player, limit)
   local text = ok and describe_outcome(player, result) or tostring(result)
@@ -81,10 +125,15 @@ function command.main(options)
   for _, note in ipairs(player.notes) do print(note) end
   if player.raised then print_recorded_error(player.raised) end
   if options.report then write_report(player.sim, options) end
-  if options.repl or ok and result ~= "end" then
-    local sim = player.sim -- The REPL sees its caller's locals, so the user can type `sim`.
+  while options.repl or ok and result ~= "end" do
     state.verbose = true
-    require("neap").repl(sim)
+    local distance = run_repl(player.sim)
+    if not distance then break end
+    local position = player.sim:position()
+    player.sim:close()
+    player = rewind(open, position, distance)
+    print(("back at %s, without breakpoints and your own changes; step or run continues the replay")
+      :format(tostring(quantity.time(player.sim:now()))))
   end
   player.sim:close()
   return ok and player.same ~= false and 0 or 1

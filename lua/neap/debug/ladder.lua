@@ -19,6 +19,7 @@ local argument = require "neap.base.argument"
 local dissect = require "neap.wire.dissect"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
 local time_slice = require "neap.base.time_slice"
 local user_headers = require "neap.wire.user_headers"
@@ -55,8 +56,19 @@ local function is_checkpoint(packet)
   return (types.nakack or types.unicast) == "checkpoint"
 end
 
+-- The periodic packets of a user's layer are the subject of the test, and may be all that it sends.
+local function has_user_header(packet)
+  if not user_headers.list()[1] then return false end
+  for _, message in ipairs(dissect.packet(packet.plaintext).messages) do
+    for _, header in ipairs(message.headers) do
+      if kinds.is_custom(header) then return true end
+    end
+  end
+  return false
+end
+
 local function is_detail(packet)
-  if packet.background then return not is_merge_step(packet) end
+  if packet.background then return not (is_merge_step(packet) or has_user_header(packet)) end
   return is_checkpoint(packet)
 end
 
@@ -344,7 +356,7 @@ local function is_name(value) return type(value) == "string" end
 ---@field layer? string only packets whose description contains this text
 ---@field lost? boolean only packets that did not reach one of their receivers
 ---@field background? boolean include background traffic such as heartbeats, and checkpoints.
----  By default it is included only if `layer` matches nothing else.
+---  By default it is included only if it has a user's header, or if `layer` matches nothing else.
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
 --- With more than 8 members, the least recently active ones share a lane.

@@ -25,10 +25,8 @@ local function value_text(value)
   return format.printable(Recorder.text(Recorder.plain(value)), MAX_VALUE_BYTES)
 end
 
---- Describes an operation, as in "cas 1 to 2 -> true".
----@param operation neap.Operation
----@return string
-function verdict.describe(operation)
+-- Returns a text such as "cas 1 to 2 -> true".
+local function operation_text(operation)
   local words = { format.printable(operation.op) }
   if operation.expect ~= nil or operation.op == "cas" then
     table.insert(words, value_text(operation.expect) .. " to")
@@ -40,6 +38,17 @@ function verdict.describe(operation)
     table.insert(words, "-> " .. value_text(operation.result))
   end
   return table.concat(words, " ")
+end
+
+--- Describes an operation as in a neap.Verdict, without a `note`. `index` and `end_index` give the
+--- order of its invocation and completion among the events of the history.
+---@param operation neap.Operation
+---@return table
+function verdict.describe(operation)
+  local has_ended = operation.status ~= "unknown" or nil
+  return { client = format.printable(tostring(operation.client)), text = operation_text(operation),
+    invoked = operation.invoked, completed = has_ended and operation.completed,
+    index = operation.invoke_order, end_index = has_ended and operation.complete_order }
 end
 
 -- Returns notes by operation, for the operations that explain why `order` cannot be continued: the
@@ -86,15 +95,14 @@ local function select_operations(model, order, completion)
   return notes
 end
 
-local function explain(result, operations, notes, origin)
+local function explain(result, operations, notes, stuck, origin)
   local rows = { { "invoked", "completed", "client", "operation", "remark" } }
   local function time(ns) return ns and ("%.6fs"):format((ns - origin) / 1e9) or "-" end
   result.operations = {}
   for _, operation in ipairs(operations) do
     if notes[operation] then
-      local item = { client = format.printable(tostring(operation.client)),
-        invoked = operation.invoked, text = verdict.describe(operation), note = notes[operation],
-        completed = operation.status == "ok" and operation.completed or nil }
+      local item = verdict.describe(operation)
+      item.note, item.is_impossible = notes[operation], operation == stuck
       table.insert(result.operations, item)
       table.insert(rows, { time(item.invoked), time(item.completed), item.client, item.text,
         item.note .. (operation.location and (" (%s)"):format(operation.location) or "") })
@@ -160,7 +168,7 @@ function verdict.check(model, operations, options)
   if violation then
     result.at = violation.completion.operation.completed
     explain(result, found.list, select_operations(model, found.order, found.completion),
-      options.origin)
+      found.completion.operation, options.origin)
   else
     result.text = ("%s: the check ran out of %s; raise its limit, or use more keys or fewer "
       .. "concurrent clients"):format(result.text, undecided.limit)

@@ -161,7 +161,7 @@ local function finish_call(instance, discarded)
     instance.pending, instance.has_new_held = 0, false
   end
   if instance.strict and instance.boxes_used > 0 then instance.boxes = {} end
-  instance.boxes_used = 0
+  instance.boxes_used, instance.callback_count = 0, instance.callback_count + 1
   publish_metrics(instance)
 end
 
@@ -425,6 +425,7 @@ local function new_factory(class)
       c = c, discarded = c.discarded,
       class = class, object = object, header = class.header, strict = strict,
       current = new_box(), boxes = layer_api.preallocate_boxes(strict), boxes_used = 0, pending = 0,
+      callback_count = 0,
       held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
       in_batch = false,
       states = {}, names = {}, peers = {}, max_slot = -1, trackers = {},

@@ -47,6 +47,7 @@ local view_of = require "neap.runtime.view"
 ---@field current neap.Message the box that batch:each() returned last
 ---@field boxes neap.Message[] pool of boxes for the other messages of the current callback
 ---@field boxes_used integer number of `boxes` that the current callback has used
+---@field callback_count integer tells observers whether the state may have changed
 ---@field pending integer number of those that have not been passed on, freed or held
 ---@field held neap.Message[] messages retained by self:hold()
 ---@field held_count integer Their number. In Debian 12's luajit, a compiled `#held` misses a change

@@ -66,6 +66,16 @@ function state.names(instance)
   return { unpack(names, 1, math.min(#names, MAX_FIELDS)) }
 end
 
+--- Tests whether a part of a layer's state is data, and not a timer, a function or the like.
+---@param instance LayerInstance
+---@param name string one of state.names()
+---@return boolean
+function state.is_data(instance, name)
+  local value = find(instance, name)
+  return type(value) ~= "function" and not Timers.is_timer(value)
+    and not layer_api.is_tracker(value)
+end
+
 -- ---- Copying ----
 
 local function member_names(instance)

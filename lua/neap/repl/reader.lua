@@ -9,6 +9,8 @@ local session = require "neap.repl.session"
 
 local reader = {}
 
+local unread = "" -- Piped input that a session has left for the next one.
+
 -- Redirects print, io.write and the log of the whole process to the session, so that they
 -- appear above the line being edited. Returns a function that undoes this.
 local function redirect_output(self)
@@ -60,7 +62,7 @@ end
 -- input failed, otherwise 0.
 local function piped(self, wait, run_until)
   self.sequential = run_until ~= nil
-  local text, bytes, failed = nil, "", 0
+  local text, bytes, failed = nil, unread, 0
   local function finished() return not session.is_suspended(self) end
   while not self.exiting do
     local line, rest = bytes:match "^([^\n]*)\n(.*)$"
@@ -81,6 +83,7 @@ local function piped(self, wait, run_until)
       bytes = bytes .. (more or "\n") -- The last line may lack a newline.
     end
   end
+  unread = bytes
   if text then
     self.print "unexpected end of input: the last statement is incomplete"
     failed = 1

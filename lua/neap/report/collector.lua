@@ -4,6 +4,8 @@
 --     deliveries   the time, member, sender and seqno of each delivery to an application
 --     samples      counters and gauges of every member over virtual time
 --
+-- A failing scenario also sets `states` (scenario/states.lua) and `failure` (scenario/explain.lua).
+--
 -- All three are bounded. The earliest marks and the latest deliveries are kept. When there are
 -- MAX_SAMPLES samples, adjacent pairs are merged and the sampling interval doubles. While the
 -- simulation is idle, no samples are stored and polling backs off.
@@ -63,17 +65,19 @@ local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view" }
 -- ---- Marks --------------------------------------------------------------------------------------
 
 --- Adds an event (a "mark") to the report's timeline at the current time.
----@param kind string "view", "warning", "end", or the name of a Sim method
+---@param kind string "view", "warning", "end", "restart", "step", or the name of a Sim method
 ---@param member? string nil if the event concerns the whole network
 ---@param text? string full description
 ---@param label? string short description for the diagram
 function Collector:mark(kind, member, text, label)
-  if #self.marks >= MAX_MARKS then
+  -- A workload with many steps must leave room for the faults.
+  if #self.marks >= (kind == "step" and MAX_MARKS / 2 or MAX_MARKS) then
     self.marks_omitted = self.marks_omitted + 1
     return
   end
-  table.insert(self.marks, { time = self.world:now(), kind = kind, member = member,
-    text = (text or ""):sub(1, MAX_TEXT_BYTES), label = label })
+  self.last_mark = { time = self.world:now(), kind = kind, member = member,
+    text = (text or ""):sub(1, MAX_TEXT_BYTES), label = label }
+  table.insert(self.marks, self.last_mark)
 end
 
 local function format_arguments(args)
@@ -170,6 +174,7 @@ end
 --- Starts sampling a channel that has just been opened.
 function Collector:on_open(channel)
   local member = member_record(self, channel.name)
+  if member.stack and not member.channel then self:mark("restart", channel.name) end
   member.channel, member.sources = channel, find_sources(self, channel)
   local description, layers = introspect.description(channel), {}
   for index, layer in ipairs(description.layers) do layers[index] = layer.name end

@@ -56,7 +56,8 @@ function showPacket(packet) {
   const badges = element("div", "badges");
   const kindBadge = badge(kind.name);
   kindBadge.title = kind.doc;
-  kindBadge.prepend(lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name]), " ");
+  kindBadge.prepend(lineSample(kindColour(kind), DASHES[kind.name].join(" "), WIDTHS[kind.name]),
+    " ");
   badges.append(kindBadge);
   if (packet.flags & MULTICAST) badges.append(badge("multicast"));
   if (packet.flags & BACKGROUND) badges.append(badge("background"));
@@ -138,10 +139,12 @@ const LEGEND = !simulated ? [
   ["toggle", "Retransmission mode changed"],
   ["setting", "Parameter changed"],
   ["kill", "Member killed (on an arrow: packet lost)"],
+  ["restart", "Member restarted"],
   ["end", "Channel closed"],
   ["dropped", "Message dropped by a layer"],
   ["pause", "Member paused"],
   ["warning", "Warning"],
+  ...run.failure ? [["step", "Step of the schedule"], ["state", "State changed"]] : [],
   ["cut", "Link cut or network partitioned"],
 ];
 

@@ -151,7 +151,8 @@ function drawTimes() {
 // of it, or "paused".
 function laneStates() {
   const lanes = run.lanes.map(() => [{ from: 0, state: run.collected ? "out" : "in" }]);
-  const stateAfter = { view: "in", kill: "out", end: "out", pause: "paused", resume: "in" };
+  const stateAfter = { view: "in", kill: "out", end: "out", pause: "paused", resume: "in",
+    restart: "in" };
   for (const mark of marks) {
     const spans = lanes[mark.lane], state = stateAfter[mark.kind];
     if (!spans || !state) continue;
@@ -402,8 +403,8 @@ const markX = (mark) => mark.lane < 0 ? gutter + 12 : laneX(mark.lane);
 function drawMark(mark, y) {
   const wide = mark.lane < 0, x = markX(mark);
   if (wide) {
-    ctx.strokeStyle = theme.soft;
-    ctx.setLineDash([6, 4]);
+    ctx.strokeStyle = mark.kind === "violation" ? theme.bad : theme.soft;
+    ctx.setLineDash(mark.kind === "violation" ? [] : [6, 4]);
     ctx.lineWidth = 1;
     ctx.strokeRect(gutter, Math.round(y) + 0.5, view.width, 0);
     ctx.setLineDash([]);
@@ -413,7 +414,7 @@ function drawMark(mark, y) {
   ctx.arc(x, y, 10, 0, 7);
   ctx.fill();
   ctx.strokeStyle = { kill: theme.bad, dropped: theme.bad, nak: theme.bad, warning: theme.warn,
-    toggle: theme.retransmission, view: theme.accent }[mark.kind] || theme.ink;
+    violation: theme.bad, toggle: theme.retransmission, view: theme.accent }[mark.kind] || theme.ink;
   ctx.lineWidth = 2;
   ctx.stroke(markPath(mark.kind, x, y));
   occupy(cellsUnder(x - 8, y, 16, 0, 16));
@@ -445,7 +446,7 @@ function markLabel(mark) {
   if (mark.kind === "toggle") return mark.label;
   if (mark.kind === "dropped") return `dropped ${mark.label}`;
   if (mark.kind === "nak") return laneGap() < 140 ? mark.label : `missing ${mark.label}`;
-  if (mark.kind === "warning") return mark.text;
+  if (["warning", "state", "step"].includes(mark.kind)) return mark.text;
   return mark.lane < 0 ? describeMark(mark) : markName(mark);
 }
 
@@ -514,8 +515,10 @@ function drawDelivery(delivery) {
 
 function readTheme() {
   theme = { font: getComputedStyle(document.body).fontFamily };
-  for (const name of ["card", "inset", "line", "ink", "soft", "accent", "good", "bad", "warn",
-    ...run.kinds.map((kind) => kind.name)]) theme[name] = resolveColour(name);
+  for (const name of ["card", "inset", "line", "ink", "soft", "accent", "good", "bad", "warn"]) {
+    theme[name] = resolveColour(name);
+  }
+  for (const kind of run.kinds) theme[kind.name] = resolveColour(kindColour(kind));
 }
 
 function drawDiagram() {

@@ -38,13 +38,16 @@ local OPTIONS = { title = "string", events = "number" }
 
 -- The report's JavaScript files. They are concatenated in this order and share one scope.
 local SCRIPTS = { "format.js", "model.js", "scale.js", "diagram.js", "navigation.js", "details.js",
-  "charts.js", "summary.js", "observed.js", "history.js", "page.js" }
+  "charts.js", "summary.js", "observed.js", "history.js", "failure.js", "page.js" }
 
 -- ---- Page data ----------------------------------------------------------------------------------
 
-local function describe_kinds()
+local function describe_kinds(decoded)
   local list = {}
   for index, kind in ipairs(kinds.list) do list[index] = { name = kind, doc = kinds.doc[kind] } end
+  for index, name in ipairs(decoded.custom_kinds) do
+    list[#list + 1] = { name = name, doc = "Header type of a custom layer", custom = index - 1 }
+  end
   return list
 end
 
@@ -182,6 +185,7 @@ local function sim_source(sim, events)
     collected = collector ~= nil, logged = sim.world.log_size > 0, log_full = full,
     settings = network_settings(sim), members = members, checks = check_results(sim, members),
     counts = sim:counts(), dropped = collector and collector.dropped or 0,
+    failure = collector and collector.failure,
     marks_omitted = collector and collector.marks_omitted or 0,
     samples = collector and sample_data(collector) or { times = {}, metrics = {}, members = {} },
   }
@@ -196,7 +200,7 @@ local function page_data(source, options)
   local data = {
     title = options.title or not source.page.seed and source.title or "",
     lanes = decoded.lanes, constants = packets.CONSTANTS,
-    kinds = describe_kinds(), layers = describe_layers(decoded),
+    kinds = describe_kinds(decoded), layers = describe_layers(decoded),
     strings = decoded.strings, templates = decoded.templates, packets = decoded.list,
     events = decoded.events, omitted = source.skipped + #source.log - #log + decoded.omitted,
     deliveries = source.collector and delays.read(source.collector, decoded) or {},

@@ -23,7 +23,7 @@ kinds.doc = {
   announcement = "Announcement of a sender's progress, which reveals tail loss and congestion",
   control = "Discovery, membership, flush, order, mode change, group settings or state transfer",
   heartbeat = "Detection of failures, partitions and paths that drop large packets",
-  other = "Encrypted or undecodable packet, or control message of a custom layer",
+  other = "Encrypted or undecodable packet, or control message of an unknown layer",
 }
 
 -- Maps a layer name and header type to a message kind. The key `true` matches all other types. A
@@ -86,6 +86,13 @@ function kinds.classify(message)
   end
   if unlisted then return message.body and "data" or "other", unlisted end
   return "data", nil
+end
+
+--- Tests whether a header belongs to a user's layer.
+---@param header wire.Header
+---@return boolean
+function kinds.is_custom(header)
+  return header.protocol >= C.NEAP_USER_HEADERS and not header.unknown
 end
 
 --- Tests whether a packet has only messages that members send periodically, even when idle. The

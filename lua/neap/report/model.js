@@ -137,6 +137,14 @@ const packetsByKey = indexByKey(packets);
 const deliveries = groupByKey(simulated ? unpackDeliveries(run.deliveries) : firstArrivals());
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
+if (run.failure) {
+  for (const { time, kind, members, text } of run.failure.rows) {
+    if (kind !== "state") continue;
+    for (const name of members) marks.push({ time, kind, lane: run.lanes.indexOf(name), text });
+  }
+  marks.push({ time: run.failure.at, kind: "violation", lane: -1, text: run.failure.summary });
+  marks.sort((a, b) => a.time - b.time);
+}
 
 // True if the diagram has only some of the packets that a real network's marks and charts cover.
 const isPartial = !simulated && (run.omitted > 0 || run.ends_early);
@@ -203,6 +211,18 @@ const DASHES = { data: [], retransmission: [9, 4], request: [2, 3], ack: [7, 3, 
 const WIDTHS = { data: 1.4, retransmission: 2, request: 2.2, ack: 1.3, announcement: 1.3,
   control: 2.2, heartbeat: 1.2, other: 1.5 };
 
+// Returns the name of a kind's colour variable. Users' header types take CUSTOM_COLOURS in turn,
+// and then repeat them with dashes.
+function kindColour({ name, custom }) {
+  return custom === undefined ? name : CUSTOM_COLOURS[custom % CUSTOM_COLOURS.length];
+}
+
+const CUSTOM_COLOURS = ["five", "three", "two", "four", "seven", "one"];
+for (const { name, custom } of run.kinds.filter((kind) => kind.custom !== undefined)) {
+  DASHES[name] = [[], [9, 4], [2, 3], [7, 3, 2, 3]][Math.floor(custom / CUSTOM_COLOURS.length)];
+  WIDTHS[name] = 1.6;
+}
+
 const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1 2"];
 
 // ---- Marks and icons ----------------------------------------------------------------------------
@@ -210,9 +230,9 @@ const MEMBER_DASHES = ["", "7 3", "2 3", "9 3 2 3", "4 4", "12 4", "1 3", "6 2 1
 // Display names for the kinds of timeline event. Other kinds are displayed unchanged.
 const MARK_NAMES = { toggle: "mode change", setting: "parameter change", set: "network settings",
   drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed",
-  nak: "is missing" };
+  nak: "is missing", restart: "restarted", step: "", state: "", violation: "" };
 
-const markName = (mark) => MARK_NAMES[mark.kind] || mark.kind;
+const markName = (mark) => MARK_NAMES[mark.kind] ?? mark.kind;
 const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(" ");
 
 // Icons by kind of timeline event, as SVG paths on a 16 x 16 grid. `note` is the fallback.
@@ -222,12 +242,14 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   dropped: "M8 2a6 6 0 1 0 .01 0M4 12l8-8",
   end: "M3 3h10v10H3z", pause: "M5 3v10M11 3v10", resume: "M4 3 13 8 4 13z",
   warning: "M8 2 14.5 13.5H1.5zM8 6v4", cut: "M8 1v5M8 10v5M3 8h10",
-  partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8" };
+  partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8",
+  state: "M8 5.5a2.5 2.5 0 1 0 .01 0", step: "M5 3l5 5-5 5", violation: "M10 1 4 9h8l-6 6",
+  restart: "M13 8a5 5 0 1 1-2-4M11 1v3H8" };
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
   const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn",
-    toggle: "two", view: "accent" }[kind];
+    violation: "bad", toggle: "two", view: "accent" }[kind];
   svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
   return svg;

@@ -97,8 +97,8 @@ function drawMinimap() {
     }
   }
   for (const mark of marks) {
-    if (["setting", "dropped"].includes(mark.kind) || !markIsShown(mark)) continue;
-    minimapCtx.fillStyle = { kill: theme.bad, nak: theme.bad,
+    if (["setting", "dropped", "state", "step"].includes(mark.kind) || !markIsShown(mark)) continue;
+    minimapCtx.fillStyle = { kill: theme.bad, nak: theme.bad, violation: theme.bad,
       toggle: theme.retransmission }[mark.kind] || theme.accent;
     const y = view.timeScale.toHeight(mark.time) / view.timeScale.height * height;
     minimapCtx.fillRect(width - 8, y - 1, 6, 2.4);

@@ -36,6 +36,7 @@ local MAX_LOG_BYTES = 16 * 1024 * 1024 -- Only the newest packets up to this tot
 local MAX_PER_PACKET, MAX_MESSAGES = 16, 80000
 local BODY_PREVIEW_BYTES = 48
 local MAX_RANGES = 6 -- Maximum number of seqno ranges in the label of a packet's arrow.
+local MAX_CUSTOM_KINDS = 24 -- Header types of users' layers that get their own line styles.
 local MAX_LAYERS = 30 -- A packet's mask has one bit per layer and must fit in a positive int32.
 
 -- Bit flags in the report's data. The first line applies to a whole packet, and the second to one
@@ -109,7 +110,15 @@ local function message_label(message, header)
   end
   local requested = requested_seqnos(message)
   if requested then return label .. " " .. format_ranges(requested) end
-  return label, seqno_of(header)
+  if not kinds.is_custom(header) or seqno_of(header) then return label, seqno_of(header) end
+  label = header.type_name or header.label or label
+  for _, name in ipairs(header.order) do
+    local value = header.fields[name]
+    if name ~= "type" and type(value) == "number" then
+      label = ("%s %s=%s"):format(label, name, wire_format.number(value))
+    end
+  end
+  return label
 end
 
 -- Joins the { label, seqno } pairs of a packet, merging consecutive seqnos: "msg 5..9, ack 3".
@@ -176,6 +185,7 @@ local function new_reader(source)
   local reader = setmetatable({
     strings = strings, string = string_number,
     layers = layers, layer = layer_number, key = key_number,
+    custom_kinds = {}, custom_numbers = {},
     templates = {}, template_of = {}, docs = field_docs(),
     names = {}, lanes = {}, lane_of = {},
     list = {}, first_sends = {}, seen = {}, message_count = 0,
@@ -314,17 +324,32 @@ local function learn_name(self, entry, packet)
   if address and not self.names[address] then self.names[address] = entry.from end
 end
 
+-- Returns the number of a packet's kind. Each header type of a user's layer is a kind of its own,
+-- unless a header without types merely accompanies the application's data.
+function Reader:kind_number(kind, header)
+  local variant = header and (header.type_name or header.label)
+  if not (header and kinds.is_custom(header) and (variant or kind == "other")) then
+    return kind_number[kind]
+  end
+  local name = ("%s %s"):format(header.name, variant or "message")
+  if not self.custom_numbers[name] and #self.custom_kinds < MAX_CUSTOM_KINDS then
+    table.insert(self.custom_kinds, name)
+    self.custom_numbers[name] = #kinds.list + #self.custom_kinds - 1
+  end
+  return self.custom_numbers[name] or kind_number[kind]
+end
+
 -- Encodes a packet as an array for the report. `entries` are its log entries, one per receiver. Its
 -- send time is stored relative to `previous_time`, the send time of the previous packet.
 function Reader:encode_packet(entries, previous_time)
   local entry = entries[1]
   local decoded = dissect.packet(entry.plaintext, nil, self.wire)
   learn_name(self, entry, decoded)
-  local kind, labels, layers, messages = nil, {}, 0, {}
+  local kind, kind_header, labels, layers, messages = nil, nil, {}, 0, {}
   for index, message in ipairs(decoded.messages) do
     local info = {}
     info.kind, info.header, info.key = self:classify(entry, message, decoded)
-    kind = kinds.dominant(kind, info.kind)
+    if kinds.dominant(kind, info.kind) ~= kind then kind, kind_header = info.kind, info.header end
     labels[index] = { message_label(message, info.header) }
     for _, header in ipairs(message.headers) do
       local number = header.name ~= "tp" and self.layer(header.name)
@@ -345,8 +370,9 @@ function Reader:encode_packet(entries, previous_time)
   if background == nil then background = kinds.is_periodic(decoded) end
   local flags = (entry.multicast and MULTICAST or 0) + (background and BACKGROUND or 0)
     + (malformed and MALFORMED or 0) + (entry.estimated and ESTIMATED or 0)
-  return { entry.sent - previous_time, self:lane(entry.from), kind_number[kind or "other"],
-    self.string(label), layers, flags, #entry.bytes, messages, self:encode_copies(entries) }
+  return { entry.sent - previous_time, self:lane(entry.from),
+    self:kind_number(kind or "other", kind_header), self.string(label), layers, flags,
+    #entry.bytes, messages, self:encode_copies(entries) }
 end
 
 function Reader:encode_copies(entries)
@@ -390,6 +416,7 @@ end
 ---
 ---     list                         the encoded packets
 ---     strings, templates, layers   the tables that the packets refer to
+---     custom_kinds                 the names of the kinds that follow those of kinds.list
 ---     lanes, lane_of               host names in lane order, and lanes by host name
 ---     names                        member names by address
 ---     first_sends                  { time, from, to, seqno, key } for each key, in time order
@@ -419,7 +446,7 @@ function packets.decode(entries, source)
   end
   return { strings = reader.strings, templates = reader.templates, layers = reader.layers,
     lanes = reader.lanes, lane_of = reader.lane_of, names = reader.names,
-    list = reader.list, first_sends = reader.first_sends,
+    list = reader.list, first_sends = reader.first_sends, custom_kinds = reader.custom_kinds,
     events = #entries - first + 1, omitted = first - 1 }
 end
 

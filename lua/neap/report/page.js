@@ -55,7 +55,7 @@ function addKindChips() {
   for (const [number, kind] of run.kinds.entries()) {
     if (!counts[number]) continue;
     const button = chip(kind.name, counts[number], kind.doc,
-      lineSample(kind.name, DASHES[kind.name].join(" "), WIDTHS[kind.name] + 0.4));
+      lineSample(kindColour(kind), DASHES[kind.name].join(" "), WIDTHS[kind.name] + 0.4));
     setPressed([button], () => filters.kinds.has(number));
     button.addEventListener("click", () => {
       if (!filters.kinds.delete(number)) filters.kinds.add(number);
@@ -116,9 +116,11 @@ function noteText() {
 
 // ---- Initialization -----------------------------------------------------------------------------
 
-// Returns the time to which the diagram is first scrolled. In order of preference: the first fault
-// or retransmission mode change, the first loss or retransmission, or the first message.
+// Returns the time to which the diagram is first scrolled. In order of preference: a scenario's
+// violation, the first fault or retransmission mode change, the first loss or retransmission, or
+// the first message.
 function initialTime() {
+  if (failure) return failure.at;
   const wanted = ["toggle", "kill", "pause", "cut", "partition", "nak"];
   const mark = marks.find((item) => wanted.includes(item.kind) && isDrawn(item.time));
   if (mark) return mark.time;
@@ -158,6 +160,7 @@ function init() {
   const [, linkedIndex] = location.hash.match(/^#packet-(\d+)$/) || [];
   showDetails(null);
   if (simulated) showSummary(); else showObservedSummary();
+  if (failure) showFailure();
   if (run.history) showHistory(run.history);
   if (simulated) showCharts(); else showObservedCharts();
   new ResizeObserver(resizeDiagram).observe(byId("diagram").parentElement);

@@ -102,6 +102,7 @@ function showChecks() {
         `${status}; checked by ${checker}`);
     }
   };
+  if (failure) addResult("bad", "\u2717", "scenario failed", failure.summary);
   addGroups("violated", "bad", "\u2717");
   for (const item of violations.slice(0, MAX_VIOLATIONS)) {
     addResult("bad", "\u2717", "violation", item.text);
@@ -127,7 +128,7 @@ function showChecks() {
 function timelineEntries() {
   const lines = [], naks = new Set(marks.filter((item) => item.kind === "nak")
     .sort((a, b) => isDrawn(b.time) - isDrawn(a.time)).slice(0, MAX_NAKS));
-  for (const mark of marks.filter((item) => item.kind !== "dropped")) {
+  for (const mark of marks.filter((item) => !["dropped", "state"].includes(item.kind))) {
     if (mark.kind === "nak" && !naks.has(mark)) continue;
     const previous = lines.findLast((line) => line.kind === "view" && line.text === mark.text);
     const name = mark.lane >= 0 ? run.lanes[mark.lane] : "all";

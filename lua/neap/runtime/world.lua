@@ -672,7 +672,9 @@ local function run_sampled(world, limit, settle, stepping)
     -- Ctrl-C takes effect only at the next simulated event, which may be far in the future. Go
     -- straight there instead of pausing for every metrics sample on the way.
     local slice_end = core.guard_interrupted() and limit or math.min(limit, collector.due)
+    if collector.states then collector.states:poll() end -- The application may have run.
     local outcome = run_engine(world, slice_end, settle, stepping)
+    if collector.states then collector.states:poll() end
     if world:now() >= collector.due then collector:sample(world:now()) end
     if outcome ~= "time" or slice_end >= limit then return outcome end
   end

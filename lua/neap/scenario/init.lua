@@ -8,6 +8,7 @@
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
 --- keys name them. A condition is called as `f(members, sim)`. `members` maps names to channels,
 --- and each channel's `received` lists the bodies delivered to it. Shrinking may remove members.
+--- A condition may return a second value, such as a text with the values involved, for the failure.
 ---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] members that join before the schedule starts (default ann, bob and cho)
 ---@field stack? any as for neap.join (default "lan")
@@ -29,6 +30,8 @@
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
 ---  the group with its sender, within the time `within` (default: the value of `checkers`).
+---@field watch? table The state to show for a failure: entries "LAYER.FIELD", "LAYER" and
+---  `NAME = function(channel)` (default: `received`, and the attributes and fields of your layers).
 ---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
 ---  (default: against a register for each key)
 ---@field direct? boolean as for neap.sim
@@ -50,13 +53,14 @@
 ---@field report? string path of the HTML report
 ---@field original table The `case`, `recording` and `report` of the run before shrinking. If
 ---  nothing was removed, these are the files above.
----@field diagnosis string the summary, minimized schedule, ladder diagram and paths
+---@field diagnosis string the summary, minimized schedule, timeline, ladder diagram and paths
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
 local Recorder = require "neap.runtime.recorder"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
+local explain = require "neap.scenario.explain"
 local fs = require "neap.base.fs"
 local ladder = require "neap.debug.ladder"
 local quantity = require "neap.base.quantity"
@@ -98,11 +102,11 @@ local function rerun_command(seed)
   return table.concat(words, " ")
 end
 
--- Returns a ladder diagram of the latest packets, omitting those sent before the schedule started.
-local function draw_ladder(run)
+-- Returns a ladder diagram of the latest packets between the start of the schedule and time `at`.
+local function draw_ladder(run, at)
   local packets = {}
   for _, packet in ipairs(run.sim:log()) do
-    if packet.sent >= (run.start or 0) then packets[#packets + 1] = packet end
+    if packet.sent >= (run.start or 0) and packet.sent <= at then table.insert(packets, packet) end
   end
   return ladder.text(packets, run.names, { last = LADDER_PACKETS })
 end
@@ -126,13 +130,16 @@ local function rerun_and_save(spec, case, suffix)
   local failure, run = runner.run_case(spec, case,
     { log = LOG_PACKETS, record = files.recording, report = true, is_stepwise = true })
   files.replay = run.sim.world.recorder:replay_command(files.recording)
-  local lines = { draw_ladder(run) }
+  local lines = { draw_ladder(run, failure and failure.at or math.huge) }
   -- A run ends at its first violation, so whatever is pending then is not a stall.
   if not failure or failure.kind ~= "checker" then lines[2] = explain_stall(run) end
+  if failure then table.insert(lines, 1, explain.run(run, failure)) end
   local path = type(spec.report) == "string" and spec.report or base .. ".html"
   local stem, extension = path:match "^(.*)(%.%w+)$"
   path = (stem or path) .. suffix .. (extension or "")
-  if spec.report ~= false and run.sim:report(path) then files.report = path end
+  if spec.report ~= false and run.sim:report(path, { title = spec[1] }) then
+    files.report = path
+  end
   run.sim:close()
   os.remove(base)
   return files, failure, table.concat(lines, "\n")
@@ -151,9 +158,7 @@ local function add_diagnostics(spec, failure, original_case, reason)
       quantity.short(quantity.time(minimized.at)), minimized.summary),
   }
   local function add(label, value) lines[#lines + 1] = value and label .. value end
-  if minimized.detail ~= minimized.subject then
-    add("", minimized.detail and errors.trimmed(minimized.detail))
-  end
+  add("", explain.detail(minimized))
   add(("members %s; "):format(table.concat(case.members, " ")),
     reason and ("not shrunk, because %s:"):format(reason)
     or ("shrunk to %d of %d steps, in %d runs:"):format(#case.steps, case.original_steps,

@@ -25,6 +25,7 @@ local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
+local States = require "neap.scenario.states"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
@@ -44,7 +45,7 @@ runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table",
   seeds = "any", net = "table", schedule = "any", always = "function|table",
   never = "function|table", eventually = "function|table", direct = "any", within = "any",
   holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any",
-  history = "table", check_delivery = "boolean" }
+  watch = "table", history = "table", check_delivery = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
@@ -89,6 +90,12 @@ local function check_spec(spec)
   for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
   check_seeds(spec.seeds)
   history.read_options(spec.history)
+  for key, entry in keys.each(spec.watch or {}) do -- any order: the loop only checks types
+    if type(entry) ~= (type(key) == "string" and "function" or "string") then
+      errors.raise("scenario: option 'watch' must contain strings such as \"raft.term\" and named "
+        .. "functions, got %s", type(entry))
+    end
+  end
 end
 
 --- Validates a definition, and returns a copy whose stacks have their checkers.
@@ -188,10 +195,14 @@ end
 local function check_conditions(run, kind)
   local expected = kind ~= "never"
   for _, condition in ipairs(run[kind]) do
-    local ok, value = pcall(condition.test, run.channels, run.sim)
+    local ok, value, values = pcall(condition.test, run.channels, run.sim)
     if not ok then return condition_error(kind, condition, tostring(value)) end
     if (value and true or false) ~= expected then
-      return runner.new_failure(kind, condition.name)
+      local failure = runner.new_failure(kind, condition.name)
+      if values == nil and type(value) == "string" then values = value end
+      failure.values = values and (type(values) == "string" and values
+        or Recorder.text(Recorder.plain(values)))
+      return failure
     end
   end
 end
@@ -315,6 +326,7 @@ end
 local function await_liveness(run)
   run.sim:heal()
   run.sim:set(NO_FAULTS)
+  if run.states then run.reset_mark = run.sim.world.collector.last_mark end
   return await(run, function() return check_conditions(run, "eventually") end)
     or await(run, function() return check_deliveries(run) end)
     or runner.advance(run, run.sim:now() + quantity.ns(run.spec.holds_for or "1s"))
@@ -374,7 +386,7 @@ function runner.run_case(spec, case, options)
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
     mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
     log = options.log, record = options.record, report = options.report }
-  run.history = history.new()
+  run.history, run.states = history.new(), options.report and States.new(run.sim, spec.watch)
   run.history.world, runner.history = run.sim.world, run.history
   local failure
   local ok, problem = errors.pcall(function()

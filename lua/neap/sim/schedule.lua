@@ -139,7 +139,12 @@ end
 ---@param step table
 ---@param run table `sim`, `channels` (by name) and the function `join(name)`
 function schedule.perform(step, run)
-  local action = step[1]
+  local action, collector = step[1], run.sim.world.collector
+  if collector and channel_actions[action] then -- The simulation reports its own calls.
+    local words = { action }
+    for index = 3, #step do words[index - 1] = Recorder.text(Recorder.plain(step[index])) end
+    collector:mark("step", step[2], table.concat(words, " "))
+  end
   if type(action) == "function" then return action(run.channels, run.sim, run.join) end
   if action == "join" then return run.join(step[2]) end
   if action == "net" then return run.sim:set(step[2]) end

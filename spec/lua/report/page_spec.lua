@@ -35,6 +35,24 @@ describe("the report page #real #serial", function()
     return page:value 'document.getElementById("details").innerText'
   end
 
+  it("opens at a scenario's failure, and shows the states at a selected event", function()
+    if missing then pending(missing) end
+    local path = build.write("failure.html", "")
+    local failure = require "fixtures.failing_scenario" { report = path }
+    os.remove(failure.recording)
+    page = page or chromium.start { width = 1280, height = 900 }
+    page:visit(path)
+    local function text(id)
+      return page:value(("document.getElementById(%q).innerText"):format(id))
+    end
+    assert.matches("two leaders", text "failure-head")
+    assert.matches("role%s+leader%s+leader", text "states")
+    assert.matches("crown claim.*crown beat", text "kinds")
+    page:value 'document.querySelector("#story tr.state").dispatchEvent(new Event("focus"))'
+    assert.matches("role%s+leader%s+follower", text "states")
+    assert.same({}, page:errors())
+  end)
+
   it("shows the headers and the message history of a clicked arrow", function()
     if missing then pending(missing) end
     local sim, members = run_sample { report = true }

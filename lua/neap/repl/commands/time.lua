@@ -3,6 +3,7 @@
 -- Time does not advance between commands. Each session starts with one breakpoint, which stops the
 -- simulation when a checker reports a violation.
 
+local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
@@ -17,6 +18,8 @@ time.usage = {
     example = "run_until(function() return now() > \"12s\" end)" },
   { "step", "step()", "run one stack turn, packet, timer or application task" },
   { "step", "step(bob)", "run until bob's next turn; if bob is paused, step its queued work" },
+  { "back", "back()", "in neap replay: go back one step; back(10) goes back ten steps, and "
+    .. "back \"50ms\" that much time", example = "assert(not pcall(back))" },
   { "stop", "stop.when { member = \"bob\", layer = \"nakack\", type = \"msg\", seqno = 5 }",
     "set a breakpoint; other keys are direction, event, view, timer, packet, from, body, times, "
     .. "where (a function) and any header field (a value or a range such as \"5..9\")" },
@@ -131,6 +134,15 @@ function time.register(session, define)
   end)
   define("step", function(member)
     return advance(session, function() return sim:step(member) end)
+  end)
+  define("back", function(distance)
+    if not sim.on_back then
+      errors.raise "back: only available in neap replay; save this session with record(FILE)"
+    end
+    if type(distance) == "number" then argument.integer("back", "steps", distance, 1, 2 ^ 53) end
+    local is_steps = distance == nil or type(distance) == "number"
+    sim.on_back(is_steps and { steps = distance or 1 } or { time = quantity.ns(distance) })
+    session.exiting = true -- The replay starts again, with a new session.
   end)
   register_stop(session, define)
   register_held(session, define)

@@ -1,0 +1,251 @@
+-- Explains a failed run: merges its faults and steps with the changes of the members' states into
+-- one timeline, for the text of the failure and for its report (report/failure.js).
+
+local checkers = require "neap.stack.checkers"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+local search = require "neap.history.search"
+local verdict = require "neap.history.verdict"
+
+local explain = {}
+
+local MAX_TEXT_ROWS, MAX_REPORT_ROWS = 80, 600
+-- While a timeline has more than SHORT_ROWS rows, the field with the most values at one member is
+-- left out, if it has more than BUSY_VALUES. This removes deadlines and the like, which change with
+-- every packet. A gauge or table is more likely to matter, and may have five times as many.
+local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 40, 12, 1 / 5
+local MERGE_WINDOW = 5e6 -- Nanoseconds: a few times the default latency.
+local MAX_MEMBERS = 9 -- Members whose final states the text shows.
+local MAX_OPERATIONS = 60 -- Operations around a violation of linearizability, in the report.
+local LINE_WIDTH = 100
+
+-- Names the fields, without the layer if there is only one.
+local function label_fields(fields)
+  local layers = {}
+  for _, field in ipairs(fields) do
+    if field.layer then layers[field.layer] = true end
+  end
+  for _, field in ipairs(fields) do
+    field.label = #keys.sorted(layers) > 1 and field.id or field.name
+  end
+end
+
+-- ---- The timeline -------------------------------------------------------------------------------
+
+-- Returns rows { time, kind, member, text } up to time `at`. A row of the kind "state" has the
+-- simultaneous changes of one member; the others are the collector's marks.
+local function build_rows(run, at, is_omitted)
+  local rows, marks, next_mark = {}, run.sim.world.collector.marks, 1
+  local has_views = checkers.provides(run.spec.stack, "view")
+  local function add_marks(last)
+    for index = next_mark, last do
+      local mark = marks[index]
+      local is_setup = mark.time <= (run.start or 0) and (mark.kind == "view" or mark.kind == "set")
+        or mark.kind == "view" and not has_views
+      -- The runner's own reset of the network settings is long, and follows a "heal".
+      if mark.time <= at and not is_setup and mark ~= run.reset_mark then rows[#rows + 1] = mark end
+    end
+    next_mark = last + 1
+  end
+  for _, change in ipairs(run.states.changes) do
+    add_marks(change.marks_before)
+    if change.time <= at and change.differences and not is_omitted[change.field] then
+      local label, row = change.field.label, rows[#rows]
+      local text = label .. table.concat(change.differences, "  " .. label)
+      if row and row.kind == "state" and row.member == change.member
+        and row.time == change.time then
+        row.text = row.text .. "  " .. text
+      else
+        rows[#rows + 1] =
+          { time = change.time, kind = "state", member = change.member, text = text }
+      end
+    end
+  end
+  add_marks(#marks)
+  return rows
+end
+
+-- Inserts the operations that cannot be ordered, at their invocations and results.
+local function add_operations(rows, run, failure)
+  for _, item in ipairs(failure.verdict and failure.verdict.operations or {}) do
+    for index, time in ipairs { item.invoked, item.completed } do
+      local position = #rows + 1
+      while position > 1 and rows[position - 1].time >= time + index - 1 do
+        position = position - 1
+      end
+      if time <= failure.at then
+        table.insert(rows, position, { time = time, kind = "step",
+          member = run.channels[item.client] and item.client,
+          text = ("%s %s %s"):format(item.client, index == 1 and "starts" or "ends", item.text) })
+      end
+    end
+  end
+  return rows
+end
+
+-- Gives each row a list `members`, and merges neighbours that say the same about different members.
+local function merge_rows(rows)
+  local merged = {}
+  for _, row in ipairs(rows) do
+    local last = merged[#merged]
+    if last and row.member and last.member and last.kind == row.kind and last.text == row.text
+      and row.time - last.time <= MERGE_WINDOW and not keys.set(last.members)[row.member] then
+      table.insert(last.members, row.member)
+      table.sort(last.members)
+    else
+      last = keys.copy(row)
+      last.members, merged[#merged + 1] = { row.member }, last
+    end
+  end
+  return merged
+end
+
+-- Returns the last `limit` rows, the number of earlier ones and the labels of the omitted fields.
+local function timeline(run, failure, limit)
+  local at = failure.at
+  local is_omitted, omitted, busiest, values = {}, {}, {}, {}
+  for _, change in ipairs(run.states.changes) do
+    local field, seen = change.field, values[change.series] or { count = 0, texts = {} }
+    if change.time <= at and not seen.texts[change.text] then
+      local is_important = field.kind == "gauge" or type(change.series.value) == "table"
+      seen.texts[change.text], values[change.series] = true, seen
+      seen.count = seen.count + (is_important and IMPORTANT_WEIGHT or 1)
+      busiest[field] = math.max(busiest[field] or 0, seen.count)
+    end
+  end
+  for _, field in ipairs(run.states.fields) do
+    is_omitted[field] = field.kind == "counter" and not field.is_chosen
+  end
+  while true do
+    local rows = merge_rows(add_operations(build_rows(run, at, is_omitted), run, failure))
+    local worst, max = nil, BUSY_VALUES
+    for _, field in ipairs(run.states.fields) do
+      if not is_omitted[field] and not field.is_chosen and (busiest[field] or 0) > max then
+        worst, max = field, busiest[field]
+      end
+    end
+    if #rows <= SHORT_ROWS or not worst then
+      local earlier = math.max(0, #rows - limit)
+      local latest = {}
+      for index = earlier + 1, #rows do latest[#latest + 1] = rows[index] end
+      return latest, earlier, omitted
+    end
+    is_omitted[worst], omitted[#omitted + 1] = true, worst.label
+  end
+end
+
+-- ---- Text ---------------------------------------------------------------------------------------
+
+local function ms(time) return ("%10.1f"):format(time / 1e6) end
+
+local function timeline_text(run, failure)
+  local rows, earlier, omitted = timeline(run, failure, MAX_TEXT_ROWS)
+  local cells = { earlier > 0 and { "", "", ("(%d earlier)"):format(earlier) } or nil }
+  for _, row in ipairs(rows) do
+    local prefix = row.kind == "state" and "" or row.kind == "step" and "* "
+      or ("* %s%s"):format(row.kind, row.text ~= "" and " " or "")
+    table.insert(cells,
+      { ms(row.time), format.names(row.members), format.printable(prefix .. row.text) })
+  end
+  table.insert(cells, { ms(failure.at), "", "* " .. failure.summary })
+  local lines = { ("timeline in ms (the schedule starts at %s; * is a fault or other event):")
+    :format(quantity.short(quantity.time(run.start or 0))), format.columns(cells) }
+  lines[3] = omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
+    :format(table.concat(omitted, ", "))
+  return table.concat(lines, "\n")
+end
+
+local function states_text(run, at)
+  local texts, rows = {}, {}
+  for _, change in ipairs(run.states.changes) do
+    if change.time <= at then texts[change.member .. " " .. change.field.id] = change.text end
+  end
+  for _, name in ipairs(run.names) do
+    local parts = {}
+    for _, field in ipairs(run.states.fields) do
+      local text = texts[name .. " " .. field.id]
+      parts[#parts + 1] = text and text ~= "nil" and field.label .. "=" .. text or nil
+    end
+    if parts[1] and #rows < MAX_MEMBERS then
+      if run.sim:now() == at and not run.channels[name]:is_open() then
+        table.insert(parts, 1, "(stopped)")
+      end
+      table.insert(rows, { name, table.concat(parts, "  ") })
+    end
+  end
+  return rows[1] and "last state of each member:\n" .. format.columns(rows, LINE_WIDTH)
+end
+
+-- Lists the entries of the option `watch` that never had a value, such as misspelled ones.
+local function unknown_text(run)
+  local found, unknown = {}, {}
+  for _, change in ipairs(run.states.changes) do
+    found[change.field.id], found[change.field.layer or ""] = true, true
+  end
+  for _, name in ipairs(run.spec.watch or {}) do
+    if not found[name] then table.insert(unknown, name) end
+  end
+  return unknown[1] and "watch: no member has a value for " .. table.concat(unknown, ", ")
+end
+
+-- ---- Report -------------------------------------------------------------------------------------
+
+-- Returns the operations that cannot be ordered, and the latest others on the same key.
+local function operations_data(run, result)
+  local list, is_listed, others = {}, {}, {}
+  for index, item in ipairs(result.operations) do
+    list[index], is_listed[item.index] = item, true
+  end
+  for _, operation in ipairs(run.history.operations) do
+    if search.is_equal(operation.key, result.key) and not is_listed[operation.invoke_order]
+      and operation.invoked >= list[1].invoked and operation.invoked <= result.at then
+      others[#others + 1] = operation
+    end
+  end
+  for index = math.max(1, #others - MAX_OPERATIONS + 1), #others do
+    list[#list + 1] = verdict.describe(others[index])
+  end
+  return list
+end
+
+local function report_data(run, failure)
+  local rows, earlier, omitted = timeline(run, failure, MAX_REPORT_ROWS)
+  local fields, changes, numbers = {}, {}, {}
+  for index, field in ipairs(run.states.fields) do
+    fields[index] = { name = field.label, doc = field.doc, is_counter = field.kind == "counter" }
+    numbers[field] = index - 1
+  end
+  for index, change in ipairs(run.states.changes) do
+    changes[index] = { change.time, change.member, numbers[change.field], change.text }
+  end
+  local result = failure.verdict
+  return { summary = failure.summary, at = failure.at, detail = explain.detail(failure),
+    rows = rows, earlier = earlier, omitted = omitted, fields = fields, changes = changes,
+    operations = result and result.operations and operations_data(run, result) }
+end
+
+--- Returns what a failure says beyond its summary, or nil.
+---@param failure table
+---@return string|nil
+function explain.detail(failure)
+  return failure.values or failure.detail ~= failure.subject and failure.detail
+    and errors.trimmed(failure.detail) or nil
+end
+
+--- Explains the failure of a run, and adds the explanation to the run's report.
+---@param run table from runner.run_case with the option `report`; its simulation must be open
+---@param failure table
+---@return string text
+function explain.run(run, failure)
+  run.states:poll()
+  label_fields(run.states.fields)
+  run.sim.world.collector.failure = report_data(run, failure)
+  local parts = { timeline_text(run, failure) }
+  parts[#parts + 1] = states_text(run, failure.at)
+  parts[#parts + 1] = unknown_text(run)
+  return table.concat(parts, "\n")
+end
+
+return explain

@@ -1,0 +1,207 @@
+-- Records how the state of each member changes while a failing case is rerun.
+--
+-- A "field" is an attribute or a field of a layer, the result of a user's function, or the list of
+-- delivered bodies. The event loop calls poll around each step, so a change has its exact time.
+--
+-- Invariant: polling only reads, so it changes neither the run nor its hash.
+
+local Recorder = require "neap.runtime.recorder"
+local attribute = require "neap.runtime.attribute"
+local classes = require "neap.stack.classes"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local layer_state = require "neap.layer.state"
+local lua_layer = require "neap.layer"
+local reference = require "neap.doc.reference"
+local wire_format = require "neap.wire.format"
+
+local States = {}
+States.__index = States
+
+local MAX_CHANGES = 20000 -- Then the older half is reduced to the values at its end.
+local COPY_LIMITS = { values = 20000, bytes = 60 }
+local MAX_ENTRIES = 6 -- The last entries of a table that are shown, and those in one change.
+local MAX_ENTRY_BYTES = 80
+
+-- ---- Values -------------------------------------------------------------------------------------
+
+local function is_equal(a, b)
+  if type(a) ~= "table" or type(b) ~= "table" then
+    return type(a) == type(b) and (a == b or a ~= a and b ~= b)
+  end
+  for key, value in keys.each(a) do -- any order: all must be equal
+    if not is_equal(value, b[key]) then return false end
+  end
+  for key in keys.each(b) do -- any order: all must be present
+    if a[key] == nil then return false end
+  end
+  return true
+end
+
+local function entry_text(self, value)
+  if keys.is_name(value) then return value:sub(1, MAX_ENTRY_BYTES) end
+  local text = Recorder.text(Recorder.plain(value))
+    :gsub('"(' .. wire_format.ADDRESS .. ')"', self.names)
+  if type(value) == "table" then text = text:gsub(" = ", "="):gsub("{ ", "{"):gsub(" }", "}") end
+  return format.printable(text, MAX_ENTRY_BYTES)
+end
+
+local function value_text(self, value)
+  if type(value) ~= "table" then return entry_text(self, value) end
+  local names, parts = keys.sorted(value), {}
+  if #names > MAX_ENTRIES then parts[1] = ("(%d more)"):format(#names - MAX_ENTRIES) end
+  for index = math.max(1, #names - MAX_ENTRIES + 1), #names do
+    local key = names[index]
+    parts[#parts + 1] = (key == index and "" or entry_text(self, key) .. "=")
+      .. entry_text(self, value[key])
+  end
+  return "{" .. table.concat(parts, ", ") .. "}"
+end
+
+-- Describes a change as texts that follow the field's name, such as "=3" or "[2] removed".
+local function differences(self, old, new)
+  if type(old) ~= "table" or type(new) ~= "table" or next(new) == nil then
+    return { "=" .. value_text(self, new) }
+  end
+  local changed, list = {}, {}
+  for _, side in ipairs { old, new } do
+    for key in keys.each(side) do -- any order: builds a set
+      changed[key] = not is_equal(old[key], new[key]) or nil
+    end
+  end
+  for _, key in ipairs(keys.sorted(changed)) do
+    if #list == MAX_ENTRIES then
+      list[#list + 1] = "[...]"
+      break
+    end
+    local text = new[key] == nil and " removed" or "=" .. entry_text(self, new[key])
+    local was = old[key] ~= nil and (" (was %s)"):format(entry_text(self, old[key])) or ""
+    list[#list + 1] = ("[%s]%s%s"):format(entry_text(self, key), text, was)
+  end
+  return list
+end
+
+-- ---- Recording ----------------------------------------------------------------------------------
+
+local function drop_old_changes(self)
+  local half, latest, kept = MAX_CHANGES / 2, {}, {}
+  for index = 1, half do latest[self.changes[index].series] = self.changes[index] end
+  for index, change in ipairs(self.changes) do
+    if index <= half then change.differences = nil end
+    if index > half or latest[change.series] == change then kept[#kept + 1] = change end
+  end
+  self.changes = kept
+end
+
+-- `field` has `name`, and optionally `layer`, `kind`, `doc` and `is_chosen`. `value` is not copied.
+local function record(self, member, field, value)
+  local id = (field.layer and field.layer .. "." or "") .. field.name
+  local series = member.series[id] or {}
+  if is_equal(series.value, value) then return end
+  if not self.fields[id] then
+    field.id, self.fields[id] = id, field
+    table.insert(self.fields, field)
+  end
+  table.insert(self.changes, { time = self.collector.world:now(), member = member.name,
+    field = self.fields[id], series = series, text = value_text(self, value),
+    marks_before = #self.collector.marks,
+    differences = member.is_known and differences(self, series.value, value) or nil })
+  member.series[id], series.value = series, value
+  if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
+end
+
+local function is_users(class)
+  local source = class and (class.file or class.source)
+  return source and source:sub(1, #errors.source_prefix) ~= errors.source_prefix
+end
+
+local function poll_layer(self, member, layer)
+  local name, instance = ffi.string(layer.name), lua_layer.instance(layer)
+  local is_whole = self.chosen[name]
+    or not self.has_choice and is_users(classes.find(ffi.string(layer.class.name)))
+  if not (is_whole or self.chosen_layers[name]) then return end
+  if instance then
+    if self.polled[instance] == instance.callback_count then return end
+    self.polled[instance] = instance.callback_count
+  end
+  local function poll(field, read)
+    field.layer, field.is_chosen = name, self.chosen[name .. "." .. field.name]
+    -- What a layer stores about each peer is bulky, and mostly mirrors that peer's own state.
+    if field.is_chosen or is_whole and field.kind ~= "param" and field.name ~= "peers" then
+      record(self, member, field, read())
+    end
+  end
+  self.attributes[name] = self.attributes[name] or reference.attributes(layer.class)
+  for _, attr in ipairs(self.attributes[name]) do
+    poll(attr, function()
+      local found = attribute.find(layer, attr.name)
+      return found and Recorder.plain(attribute.read(layer, found))
+    end)
+  end
+  -- A field that has become nil is no longer listed.
+  local names = member.field_names[name] or {}
+  member.field_names[name] = names
+  for _, field in ipairs(layer_state.names(instance)) do
+    names[field] = layer_state.is_data(instance, field)
+  end
+  for _, field in ipairs(keys.sorted(names)) do
+    if names[field] then
+      poll({ name = field }, function() return layer_state.copy(instance, field, COPY_LIMITS) end)
+    end
+  end
+end
+
+local function poll_member(self, member, channel)
+  for _, layer in ipairs(introspect.layers(channel)) do poll_layer(self, member, layer) end
+  for _, field in ipairs(self.functions) do
+    local ok, value = pcall(function() return Recorder.plain((field.read(channel))) end)
+    if not ok then value = "error: " .. tostring(value) end
+    record(self, member, field, value)
+  end
+  local received = not self.has_choice and channel.received
+  if received and #received ~= member.received_count then
+    member.received_count = #received
+    member.series.received = member.series.received or { value = {} }
+    record(self, member, { name = "received" }, keys.copy(received))
+  end
+  member.is_known = true
+end
+
+--- Records the changes since the previous call.
+function States:poll()
+  for _, entry in ipairs(self.collector.members) do
+    local name, channel = entry.name, entry.channel
+    if channel and introspect.has_stack(channel) then
+      self.members[name] = self.members[name] or { name = name, series = {}, field_names = {} }
+      self.names[channel.address] = name
+      poll_member(self, self.members[name], channel)
+    end
+  end
+end
+
+--- Starts recording in a simulation that collects data for a report. The result has `fields`, in
+--- the order of their appearance, and `changes`. A change has `time`, `member`, `field`, the new
+--- value as `text`, `marks_before` (the number of the collector's marks at that time) and, unless
+--- it is an initial value, `differences`.
+---@param sim neap.Sim
+---@param watch? table the option of the scenario
+---@return table states
+function States.new(sim, watch)
+  local self = setmetatable({ collector = sim.world.collector, has_choice = watch ~= nil,
+    chosen = keys.set(watch or {}), chosen_layers = {}, functions = {}, attributes = {},
+    polled = {}, names = {}, members = {}, fields = {}, changes = {} }, States)
+  for _, key in ipairs(keys.sorted(watch or {})) do
+    if type(key) == "string" then
+      table.insert(self.functions, { name = key, read = watch[key], is_chosen = true })
+    else
+      self.chosen_layers[watch[key]:match "^[^.]*"] = true
+    end
+  end
+  self.collector.states = self
+  return self
+end
+
+return States

@@ -1,0 +1,71 @@
+-- What the failure of a scenario says about its cause, and going back in its replay.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local fs = require "neap.base.fs"
+local run_scenario = require "fixtures.failing_scenario"
+local scenario = require "neap.scenario"
+
+local has = expect.has
+
+local function fail(options)
+  local failure = run_scenario(options)
+  os.remove(failure.recording)
+  return failure
+end
+
+local function timeline(failure)
+  return (failure.text:match "timeline in ms[^\n]*\n(.-)\nlast state":gsub(" +", " "))
+end
+
+describe("a failed scenario #once", function()
+  it("tells the faults and state changes in order, without counters and busy fields", function()
+    local failure = fail {}
+    has(failure.text, 'two leaders\n{ ann = "leader" }')
+    assert.equal([[
+ 100.0 ann * op "crown" "claim"
+ 100.0 ann term=1 log[1]=claimed (was empty) role=leader
+ 101.0 bob term=1
+ 500.0 bob * kill
+ 510.0 bob * restart
+ 510.0 bob term=0
+ 525.0 bob * op "crown" "claim"
+ 525.0 bob term=1 log[1]=claimed (was empty) role=leader
+ 525.0 * 'never' condition became true: two leaders
+ left out, because they change too often: last_beat (see 'watch')]], timeline(failure))
+    has(failure.text, "bob  term=1  beats=1  log={claimed}  role=leader")
+    has(failure.text, "crown beat term=1") -- The ladder has the layer's periodic packets.
+  end)
+
+  it("shows what the option 'watch' selects, and names entries that do not exist", function()
+    local failure = fail { watch = { "crown.role", "crown.rolle",
+      size = function(channel) return #channel.crown.log[1] end } }
+    has(timeline(failure), " 100.0 ann role=leader size=7\n 500.0 bob * kill")
+    has(failure.text, "watch: no member has a value for crown.rolle")
+    expect.fails("option 'watch' must contain", run_scenario, { watch = { print } })
+  end)
+
+  it("names the scenario and the condition in its report", function()
+    local page = fs.read_file(fail { report = build.write("explain.html", "") }.report)
+    has(page, "<title>one leader</title>")
+    has(page, "became true: two leaders")
+  end)
+
+  it("can be replayed backwards by steps and by time", function()
+    local failure = scenario.try { "bob hears nothing", members = { "ann", "bob" }, seeds = 1,
+      shrink = 0, report = false, schedule = { scenario.at "1s" { "send", "ann", "x" } },
+      never = function(members) return members.bob.received[1] end }
+    local input = build.write("back.txt", [[
+print("A", bob.nakack.received, now())
+back(3)
+print("B", bob.nakack.received, now())
+run "1ms"
+print("C", bob.nakack.received)
+back "500ms"
+print("D", now())
+]])
+    local text = build.run(("%s replay %s --repl <%s"):format(build.neap, failure.recording, input))
+    os.remove(failure.recording)
+    assert.matches("A%s+1%s+2.201s.*B%s+0%s+2.200.*C%s+1.*D%s+1.701", text)
+  end)
+end)
