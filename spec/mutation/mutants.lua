@@ -1161,8 +1161,8 @@ return {
       to = "" },
     { id = 1123, specs = { "scenarios/jgroups_interop_spec" },
       doc = "A purge notice is sent to a JGroups member.",
-      from = "if (neap_peer_is_jgroups(requester)) return;",
-      to = "" },
+      from = "if (neap_peer_is_jgroups(requester)) {",
+      to = "if (false) {" },
   },
   ["csrc/layers/discovery/file_ping.c"] = {
     { id = 7421, specs = { "layers/discovery/file_ping_spec" },
