@@ -16,6 +16,7 @@ local MAX_TEXT_ROWS, MAX_REPORT_ROWS = 80, 600
 -- left out, if it has more than BUSY_VALUES. This removes deadlines and the like, which change with
 -- every packet. A gauge or table is more likely to matter, and may have five times as many.
 local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 40, 12, 1 / 5
+local RARE_VALUES = 4 -- A counter with more values counts routine work, and is always left out.
 local MERGE_WINDOW = 5e6 -- Nanoseconds: a few times the default latency.
 local MAX_MEMBERS = 9 -- Members whose final states the text shows.
 local MAX_OPERATIONS = 60 -- Operations around a violation of linearizability, in the report.
@@ -117,6 +118,7 @@ local function timeline(run, failure, limit)
   end
   for _, field in ipairs(run.states.fields) do
     is_omitted[field] = field.kind == "counter" and not field.is_chosen
+      and (busiest[field] or 0) > RARE_VALUES
   end
   while true do
     local rows = merge_rows(add_operations(build_rows(run, at, is_omitted), run, failure))

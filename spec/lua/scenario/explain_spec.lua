@@ -19,7 +19,7 @@ local function timeline(failure)
 end
 
 describe("a failed scenario #once", function()
-  it("tells the faults and state changes in order, without counters and busy fields", function()
+  it("tells the faults and state changes in order, without busy counters and fields", function()
     local failure = fail {}
     has(failure.text, 'two leaders\n{ ann = "leader" }')
     assert.equal([[
