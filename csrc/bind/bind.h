@@ -124,6 +124,7 @@ enum neap_lua_callback {
   NEAP_CALLBACK_OPEN,
   NEAP_CALLBACK_CLOSE,
   NEAP_CALLBACK_REMOVING,
+  NEAP_CALLBACK_STORE,
 };
 
 /* An instance of a layer written in Lua. */

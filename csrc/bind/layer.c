@@ -202,6 +202,19 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   dispatch(l, NEAP_CALLBACK_TIMER);
 }
 
+static void on_store(struct neap_layer *layer, struct neap_store *store)
+{
+  dispatch(lua_layer(layer), NEAP_CALLBACK_STORE);
+}
+
+/* Opens a store for a Lua layer. Returns like neap_store_open(). */
+NEAP_EXPORT int neap_bind_store_open(struct neap_bind_layer *l, struct neap_store_spec *spec,
+  struct neap_store **store, struct neap_error *err)
+{
+  spec->callback = on_store;
+  return neap_store_open(&l->layer, spec, store, err);
+}
+
 /* ---- Handlers of struct neap_class ---- */
 
 /* Opens a Lua layer by calling the factory function registered for its class. The factory returns
@@ -486,7 +499,7 @@ NEAP_EXPORT double neap_bind_timer_start(
   timer->background = background;
   neap_real_update_time(l->layer.stack->world); /* The handler may have run for a long time. */
   neap_timer_start(&l->layer, timer, delay);
-  return (double)timer->at;
+  return (double)neap_timer_due(timer);
 }
 
 NEAP_EXPORT void neap_bind_timer_stop(struct neap_bind_layer *l, int number)

@@ -87,6 +87,13 @@ NEAP_EXPORT struct neap_peer *neap_bind_peer_intern(struct neap_layer *layer, co
   return neap_addr_parse(text, &addr) ? neap_peer_intern(layer->stack, &addr) : NULL;
 }
 
+/* Like neap_peer_named(), but returns NULL if `text` is an address. */
+NEAP_EXPORT struct neap_peer *neap_bind_peer_named(struct neap_layer *layer, const char *text)
+{
+  struct neap_addr addr;
+  return neap_addr_parse(text, &addr) ? NULL : neap_peer_named(layer, text);
+}
+
 /* Returns the 0-based rank of `peer` in the layer's view, or -1 if it is not a member. */
 NEAP_EXPORT int neap_bind_rank(const struct neap_layer *layer, const struct neap_peer *peer)
 {
@@ -217,4 +224,9 @@ NEAP_EXPORT uint64_t neap_bind_pending_value(
 NEAP_EXPORT void neap_bind_violation(const struct neap_layer *layer, const char *text)
 {
   neap_checker_violation(layer, "%s", text);
+}
+
+NEAP_EXPORT double neap_bind_layer_now(const struct neap_layer *layer)
+{
+  return (double)neap_now(layer);
 }

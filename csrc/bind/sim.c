@@ -249,6 +249,21 @@ static int sim_kill(lua_State *L)
   return 1;
 }
 
+/* core.sim_disk_fault(world, member, fault): `fault` is an enum neap_disk_fault. */
+static int sim_disk_fault(lua_State *L)
+{
+  neap_sim_disk_fault(neap_bind_check_world(L), luaL_checkstring(L, 2),
+    (enum neap_disk_fault)luaL_checkinteger(L, 3));
+  return 0;
+}
+
+/* core.sim_drift(world, member, rate): sets the rate of a member's clock. */
+static int sim_drift(lua_State *L)
+{
+  neap_sim_drift(neap_bind_check_world(L), luaL_checkstring(L, 2), luaL_checknumber(L, 3));
+  return 0;
+}
+
 /* core.sim_member_state(world, member) -> "paused" | "killed" | nothing
  * Returns nothing if the member is running or unknown. */
 static int sim_member_state(lua_State *L)
@@ -461,6 +476,8 @@ const luaL_Reg neap_bind_sim_functions[] = {
   {"sim_files", sim_files},
   {"sim_resume", sim_resume},
   {"sim_kill", sim_kill},
+  {"sim_disk_fault", sim_disk_fault},
+  {"sim_drift", sim_drift},
   {"sim_member_state", sim_member_state},
   {"sim_is_cut", sim_is_cut},
   {"sim_view", sim_view},

@@ -113,7 +113,8 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
   struct neap_world *world = request->channel->world;
   struct neap_event query = NEAP_EVENT(get_awaited);
   neap_stack_ask_down(request->channel->stack, &query);
-  uint64_t deadline = query.get_awaited.progress_at + request->timeout;
+  uint64_t deadline = neap_clock_when(
+    request->channel->stack->clock, query.get_awaited.progress_at + request->timeout);
   neap_event_release(&query);
   if (deadline > world->now) {
     neap_timers_start(&world->timers, timer, deadline);

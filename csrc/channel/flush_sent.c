@@ -210,7 +210,7 @@ int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeo
 
 uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to)
 {
-  if (to) return channel->world->now - to->ucast_progress.sent_at;
+  if (to) return neap_stack_now(to->stack) - to->ucast_progress.sent_at;
   if (!channel->stack) return channel->world->now;
   const struct neap_view *view = channel->stack->view;
   struct neap_event query = NEAP_EVENT(get_awaited);
@@ -220,7 +220,7 @@ uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_
   for (uint32_t i = 0; view && i < view->count; i++)
     if (!view->members[i]->self)
       latest = neap_max(latest, view->members[i]->mcast_progress.sent_at);
-  return channel->world->now - latest;
+  return neap_stack_now(channel->stack) - latest;
 }
 
 void neap_flush_sent_clear(struct neap_channel *channel)

@@ -27,6 +27,7 @@
 #include "core/gate.h"
 #include "core/guarantee.h"
 #include "core/log.h"
+#include "core/names.h"
 #include "core/receipt.h"
 #include "core/registry.h"
 #include "core/result.h"
@@ -35,7 +36,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 11 };
+enum { NEAP_ABI = 12 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -248,11 +249,12 @@ static inline struct neap_world *neap_world_of(const struct neap_layer *layer)
   return layer->stack->world;
 }
 
-/* Returns the world's monotonic time in nanoseconds. The value is cached, and does not advance
- * while the stack is processing its queued messages and events. */
+/* Returns the member's monotonic time in nanoseconds. The value is cached, and does not advance
+ * while the stack is processing its queued messages and events. It differs from the world's time
+ * only if a simulation lets the member's clock drift. */
 static inline uint64_t neap_now(const struct neap_layer *layer)
 {
-  return layer->stack->world->now;
+  return neap_stack_now(layer->stack);
 }
 
 /* Returns a uniformly distributed number in [0, bound) from the stack's seeded generator. */

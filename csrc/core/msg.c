@@ -140,7 +140,7 @@ struct neap_msg *neap_msg_new_internal(
   m->marks |= NEAP_INTERNAL;
   if (layer->stack->world->background) m->marks |= NEAP_BACKGROUND;
   m->flags = (uint16_t)flags;
-  m->to = neap_peer_ref(to);
+  neap_msg_set_to(m, to);
   return m;
 }
 
@@ -396,6 +396,8 @@ void neap_msg_set_from(struct neap_msg *m, struct neap_peer *from)
 void neap_msg_set_to(struct neap_msg *m, struct neap_peer *to)
 {
   if (to != m->to) m->charge = m->charge_count = 0; /* A charge is for one destination. */
+  /* Acks and credits would come from another peer. */
+  if (to && to->is_placeholder) m->flags |= NEAP_NO_RELIABILITY | NEAP_NO_FC;
   neap_peer_ref(to);
   if (m->to) neap_peer_unref(m->to);
   m->to = to;

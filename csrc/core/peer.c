@@ -94,6 +94,18 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   return &entry->peer;
 }
 
+struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *name)
+{
+  struct neap_peer *found = NULL;
+  if (!strcmp(stack->self->name, name)) return stack->self;
+  for (uint32_t s = 0; s < stack->peers->used && name[0]; s++) {
+    struct neap_peer *peer = stack->peers->slots[s] ? &stack->peers->slots[s]->peer : NULL;
+    if (!peer || peer->is_placeholder || strcmp(peer->name, name)) continue;
+    if (!found || peer->heard_at > found->heard_at) found = peer;
+  }
+  return found;
+}
+
 void neap_peers_note_jgroups(struct neap_stack *stack)
 {
   stack->peers->jgroups_until = stack->world->now + NONMEMBER_TIMEOUT;

@@ -47,7 +47,8 @@ struct neap_peer {
   uint32_t refs; /* References from messages, events, views, digests and layers. */
   /* Version of Neap's protocol extensions that the peer supports; 0 for a JGroups member. */
   uint8_t generation;
-  bool self; /* True for the local member. */
+  bool self;           /* True for the local member. */
+  bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
   /* For the log: why the peer is expected to leave the view. Empty if no reason is known. */
   char departure[160];
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */

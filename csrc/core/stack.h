@@ -269,6 +269,11 @@ struct neap_stack {
   const struct neap_set *prepared;
   uint32_t holders; /* References, other than messages, that keep a closed stack allocated. */
   void *host;       /* The simulated host that the stack runs on; NULL on a real network. */
+  const struct neap_clock *clock; /* Borrowed; NULL unless that host's clock drifts. */
+  struct {
+    bool required; /* See neap_require_names(). */
+    uint64_t next_lookup;
+  } names;
 
   /* The first rule of core/layer.h that a layer has broken while world->checking was set. `check`
    * reports and clears it. */
@@ -279,6 +284,12 @@ struct neap_stack {
   /* If set, runs instead of neap_stack_check_invariants() at the end of a turn. */
   void (*check)(const struct neap_stack *stack);
 };
+
+/* Returns the time on the member's clock; see neap_now(). */
+static inline uint64_t neap_stack_now(const struct neap_stack *stack)
+{
+  return stack->clock ? neap_clock_read(stack->clock, stack->world->now) : stack->world->now;
+}
 
 /* Creates a stack for the member `name` of `cluster`, with a new random address, and opens its
  * layers from bottom to top. `spec` must have passed neap_stack_check(). If a layer fails to open,

@@ -4,6 +4,7 @@
 #include "core/timer.h"
 
 #include "base/array.h"
+#include "base/minmax.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -56,6 +57,13 @@ void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uin
   sift_up(timers, timer);
 }
 
+void neap_timers_move(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
+{
+  timer->at = at;
+  sift_up(timers, timer);
+  sift_down(timers, timer);
+}
+
 /* Removes a timer from the list of timers that expired while its stack was paused. */
 static void unpark(struct neap_timer *timer)
 {
@@ -87,6 +95,33 @@ struct neap_timer *neap_timers_first(const struct neap_timers *timers)
   return timers->count ? timers->heap[1] : NULL;
 }
 
+/* Returns base + span, or UINT64_MAX (never) if that is out of range. */
+static uint64_t add_span(uint64_t base, double span)
+{
+  return span < 0x1p62 ? base + (uint64_t)span : UINT64_MAX;
+}
+
+uint64_t neap_clock_read(const struct neap_clock *clock, uint64_t at)
+{
+  if (!clock || at == UINT64_MAX) return at;
+  return add_span(
+    clock->reading, at > clock->since ? (double)(at - clock->since) * clock->rate : 0);
+}
+
+uint64_t neap_clock_when(const struct neap_clock *clock, uint64_t reading)
+{
+  if (!clock || reading == UINT64_MAX) return reading;
+  if (reading <= clock->reading) return clock->since;
+  uint64_t at = add_span(clock->since, (double)(reading - clock->reading) / clock->rate);
+  while (neap_clock_read(clock, at) < reading) at++; /* Rounding must not make a timer early. */
+  return at;
+}
+
+uint64_t neap_timer_due(const struct neap_timer *timer)
+{
+  return neap_clock_read(timer->layer->stack->clock, timer->at);
+}
+
 void neap_timer_init(struct neap_layer *layer, struct neap_timer *timer, neap_timer_fn *fire)
 {
   NEAP_ASSERT(!timer->armed);
@@ -103,15 +138,17 @@ void neap_timer_init_background(
 void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
   struct neap_world *world = layer->stack->world;
-  uint64_t at = world->now + delay;
+  uint64_t now = neap_now(layer), due = now + delay < now ? UINT64_MAX : now + delay;
+  uint64_t at = neap_max(neap_clock_when(layer->stack->clock, due), world->now);
   neap_timers_stop(&world->timers, timer);
   timer->background_now = timer->background || world->background;
-  neap_timers_start(&world->timers, timer, at < world->now ? UINT64_MAX : at);
+  neap_timers_start(&world->timers, timer, at);
 }
 
 void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
 {
-  if (!timer->armed || timer->at > neap_now(layer) + delay) neap_timer_start(layer, timer, delay);
+  if (!timer->armed || neap_timer_due(timer) > neap_now(layer) + delay)
+    neap_timer_start(layer, timer, delay);
 }
 
 void neap_timer_promote(struct neap_timer *timer)

@@ -70,6 +70,21 @@ void neap_timer_promote(struct neap_timer *timer);
 /* Stops the timer if it is running. */
 NEAP_EXPORT void neap_timer_stop(struct neap_timer *timer);
 
+/* Returns the expiry time of a layer's timer, comparable with neap_now(). */
+NEAP_EXPORT uint64_t neap_timer_due(const struct neap_timer *timer);
+
+/* The clock of a simulated host that drifts. It showed `reading` at the world's time `since`. */
+struct neap_clock {
+  uint64_t since, reading;
+  double rate;
+};
+
+/* Returns what a clock shows at the world's time `at`. NULL stands for the world's own clock. */
+NEAP_EXPORT uint64_t neap_clock_read(const struct neap_clock *clock, uint64_t at);
+
+/* The inverse: returns the world's time at which a clock reaches `reading`. */
+NEAP_EXPORT uint64_t neap_clock_when(const struct neap_clock *clock, uint64_t reading);
+
 /* The timer queue of a world. Layers do not use it directly. */
 struct neap_timers {
   struct neap_timer **heap; /* Binary min-heap; index 0 is unused. */
@@ -81,6 +96,9 @@ struct neap_timers {
 
 /* Starts or restarts `timer` to expire at the absolute time `at`. */
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at);
+
+/* Changes the expiry time of a timer in the queue, which keeps its rank among equal times. */
+void neap_timers_move(struct neap_timers *timers, struct neap_timer *timer, uint64_t at);
 
 /* Removes `timer` from the queue if it is armed. */
 void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer);

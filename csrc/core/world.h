@@ -1,4 +1,4 @@
-/* The world: the source of time, random numbers and network I/O for a set of stacks.
+/* The world: the source of time, random numbers, network I/O and storage for a set of stacks.
  *
  * There are two implementations: real/ uses libuv and sim/ simulates a network in virtual time.
  * Most layers use the world only through core/layer.h and core/timer.h; some also open datagram
@@ -19,6 +19,7 @@
 #include "base/random.h"
 #include "core/msg.h"
 #include "core/observer.h"
+#include "core/store.h"
 #include "core/time_slice.h"
 #include "core/timer.h"
 
@@ -292,6 +293,10 @@ struct neap_world_class {
   void (*file_start)(struct neap_file_request *request);
   /* Discards the results of a request and stops its timer. A write or removal still happens. */
   void (*file_cancel)(struct neap_file_request *request);
+  /* Optional. Allocates a store whose common part is zeroed except for `class`. The name is valid.
+   * Returns like neap_store_open(). */
+  int (*store_open)(struct neap_world *world, const char *member,
+    const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err);
   /* Runs timers, I/O and the stacks' queued work until the application has something to process or
    * the clock reaches `until` (ns). Returns an enum neap_step. */
   int (*step)(struct neap_world *world, uint64_t until);

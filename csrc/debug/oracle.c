@@ -131,11 +131,11 @@ void neap_checker_violation(const struct neap_layer *layer, const char *format, 
   NEAP_ARRAY_RESERVE(oracle->stored, oracle->capacity, (uint32_t)oracle->violations);
   struct neap_violation *v = &oracle->stored[oracle->violations - 1];
   const char *name = neap_peer_text(neap_self(layer), member);
-  v->time = neap_now(layer);
+  v->time = neap_world_of(layer)->now;
   snprintf(v->member, sizeof v->member, "%s", name);
   snprintf(v->layer, sizeof v->layer, "%s", layer->name);
   snprintf(v->text, sizeof v->text, "%s %s: %s, at %.6f s", name, layer->name, message,
-    (double)neap_now(layer) / 1e9);
+    (double)neap_world_of(layer)->now / 1e9);
 }
 
 const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index)

@@ -60,6 +60,8 @@ const struct neap_attr neap_sim_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Time after which the `middlebox` forgets an idle TCP connection. 0 means never. TCP's "
            "keepalive counts as traffic for a firewall, but not for a proxy."},
+  {NEAP_PARAM, "sync_time", AT(sync_time), "ns", NEAP_MS(2), 0, NEAP_S(3600), .live = NEAP_NOW,
+    .doc = "Mean time that a sync of a store takes. A host uses the value of its link to itself."},
   {NEAP_END},
 };
 

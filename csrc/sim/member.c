@@ -1,4 +1,4 @@
-/* Member faults (pause, single-step, kill, view injection) and the report of pending work. */
+/* Member faults (pause, single-step, kill, drift, view injection) and the report of pending work. */
 
 #include "sim/net.h"
 
@@ -6,6 +6,7 @@
 #include "channel/channel.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 enum { PENDING_LINES = 16 };
 
@@ -121,6 +122,7 @@ int neap_sim_kill(struct neap_world *world, const char *name, bool silent)
 {
   struct sim *sim = neap_sim_of(world);
   struct neap_stack *stack = first_stack(world, name), *next;
+  neap_sim_crash_stores(sim, name); /* An application can have a store without a stack. */
   if (!stack) return NEAP_NOT_A_MEMBER;
   struct host *host = neap_sim_host(sim, name);
   neap_sim_hash_event(sim, SIM_KILLED, host, silent);
@@ -137,6 +139,33 @@ int neap_sim_kill(struct neap_world *world, const char *name, bool silent)
   }
   host->paused = false; /* A restarted member must not inherit the pause. */
   return 0;
+}
+
+void neap_sim_drift(struct neap_world *world, const char *name, double rate)
+{
+  struct host *host = neap_sim_host(neap_sim_of(world), name);
+  struct neap_timers *timers = &world->timers;
+  struct neap_clock old = host->clock.rate ? host->clock : (struct neap_clock){.rate = 1};
+  neap_sim_hash_event(neap_sim_of(world), SIM_DRIFT, host, neap_sim_checksum(&rate, sizeof rate));
+  host->clock = (struct neap_clock){world->now, neap_clock_read(&old, world->now), rate};
+  for (struct neap_stack *stack = first_stack(world, name); stack; stack = next_stack(stack, name))
+    stack->clock = &host->clock;
+  struct neap_timer **running = calloc(timers->count + 1, sizeof *running);
+  uint32_t count = 0;
+  NEAP_ASSERT(running);
+  for (uint32_t t = 1; t <= timers->count; t++)
+    if (timers->heap[t]->layer && timers->heap[t]->layer->stack->clock == &host->clock)
+      running[count++] = timers->heap[t];
+  for (uint32_t t = 0; t < count; t++)
+    neap_timers_move(
+      timers, running[t], neap_clock_when(&host->clock, neap_clock_read(&old, running[t]->at)));
+  free(running);
+}
+
+const struct neap_clock *neap_sim_clock(struct neap_world *world, const char *name)
+{
+  const struct host *host = neap_sim_host_find(neap_sim_of(world), name);
+  return host && host->clock.rate ? &host->clock : NULL;
 }
 
 static const struct neap_op *op_named(const struct neap_class *class, const char *name)

@@ -39,7 +39,7 @@ enum middlebox { MIDDLEBOX_FIREWALL, MIDDLEBOX_PROXY };
 struct net_config {
   uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
   uint64_t black_hole, multicast_black_hole;
-  uint64_t loss_burst, tcp_window;
+  uint64_t loss_burst, tcp_window, sync_time;
   uint64_t firewall;  /* enum firewall */
   uint64_t middlebox; /* enum middlebox */
   uint64_t middlebox_timeout;
@@ -81,7 +81,8 @@ struct host {
   struct neap_addr member; /* Logical address of the member that last opened a socket here. */
   struct neap_addr addr;   /* Physical address of that socket. */
   uint32_t link_count;
-  struct link **links; /* Owned. Indexed by destination host; created on first use. */
+  struct link **links;     /* Owned. Indexed by destination host; created on first use. */
+  struct neap_clock clock; /* Its rate is 0 until it first drifts. */
 };
 
 struct endpoint {
@@ -203,6 +204,7 @@ struct sim {
   uint32_t scratch_size;
   uint8_t *plain; /* Owned. The plaintext of the sealed packet that was decoded last. */
 
+  struct disk_store *stores;  /* Owned list; see store.c. */
   struct dns_name *dns_names; /* Owned list; see dns.c. */
   struct neap_file *files;    /* Owned list, newest first. Each name is a whole path. */
 
@@ -256,6 +258,7 @@ enum sim_event {
   SIM_STREAM,
   SIM_DNS,
   SIM_FILE,
+  SIM_DRIFT,
 };
 
 /* Mixes an event and the current time into the hash that is used to check that a simulation is
@@ -407,6 +410,16 @@ uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const st
  * corrects the entry if the receiver drops the packet. Does nothing if newer packets have
  * overwritten the entry. */
 void neap_sim_log_lost(struct sim *sim, uint64_t log_id, enum neap_lost lost);
+
+/* ---- store.c ---- */
+
+/* The store_open method of struct neap_world_class. */
+int neap_sim_store_open(struct neap_world *world, const char *member,
+  const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err);
+/* Fails the open stores of a member, which lose some of what is not durable and can be reopened. */
+void neap_sim_crash_stores(struct sim *sim, const char *name);
+/* Deletes all stores. Those that an application still has open can only be closed. */
+void neap_sim_free_stores(struct sim *sim);
 
 /* ---- stream.c ---- */
 

@@ -254,6 +254,7 @@ static void sim_free(struct neap_world *world)
   neap_sim_queue_free(sim);
   neap_sim_rules_free(sim);
   neap_sim_net_free(sim);
+  neap_sim_free_stores(sim);
   neap_sim_dns_free(sim);
   neap_files_free(sim->files);
   free(sim);
@@ -296,6 +297,7 @@ static const struct neap_world_class sim_class = {
   .dns_cancel = neap_sim_dns_cancel,
   .file_start = neap_sim_file_start,
   .file_cancel = neap_sim_file_cancel,
+  .store_open = neap_sim_store_open,
   .step = sim_step,
   .wake = sim_wake,
 };

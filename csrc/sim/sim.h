@@ -143,8 +143,18 @@ int neap_sim_set_interface(
   struct neap_world *world, const char *name, const struct neap_sim_interface *interface);
 /* Crashes a member, like SIGKILL. Packets that it has already sent stay in flight. The host
  * resets the member's streams and refuses further packets, unless `silent` is set, which models a
- * power loss. Returns 0, or NEAP_NOT_A_MEMBER if no open stack has that name. */
+ * power loss. Either way, its stores lose some of what is not durable. Returns 0, or
+ * NEAP_NOT_A_MEMBER if no open stack has that name. */
 int neap_sim_kill(struct neap_world *world, const char *name, bool silent);
+
+enum neap_disk_fault { NEAP_DISK_OK, NEAP_DISK_FAIL_WRITE, NEAP_DISK_FAIL_SYNC, NEAP_DISK_WIPE };
+
+/* Makes the next write or sync fail in each open store of a host, or deletes all its stores. */
+void neap_sim_disk_fault(struct neap_world *world, const char *name, enum neap_disk_fault fault);
+/* Makes the clock of a host advance `rate` times as fast as the world's, also after a restart. */
+void neap_sim_drift(struct neap_world *world, const char *name, double rate);
+/* Returns the clock of a host (borrowed), or NULL if it has never drifted. */
+NEAP_EXPORT const struct neap_clock *neap_sim_clock(struct neap_world *world, const char *name);
 /* Forces member `name` to install a view of `members`, in that order. Returns 0 on success, or
  * NEAP_NOT_A_MEMBER if any of the named members has no open stack. Other failures, such as a stack
  * without an inject_view operation, return a negative code with a message in `reason`. */

@@ -20,6 +20,7 @@ local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
+local store = require "neap.runtime.store"
 
 ---@class Neap
 local neap = {}
@@ -92,6 +93,7 @@ end
 
 --- Starts a coroutine, which first runs after the caller yields or returns.
 --- An error in the coroutine is raised by neap.run or sim:run. May be called in a luv callback.
+--- In a simulation, it belongs to the same member as the caller; see sim:start.
 --- Once the shutdown of neap.run has begun to leave the groups, no such coroutine is resumed, not
 --- even one that a callback starts later.
 ---@api neap.spawn
@@ -116,7 +118,9 @@ function neap.sleep(time)
   local world = world_for "sleep"
   local length = quantity.ns(time)
   world:check_can_wait "sleep"
-  world:wait(world:waiter(), length == 0 and world.is_sim and SIMULATED_YIELD or length)
+  if length == 0 and world.is_sim then length = SIMULATED_YIELD end
+  if world.process then return world.process:sleep(length) end
+  world:wait(world:waiter(), length)
 end
 
 --- Suspends the calling coroutine until a callback is called, and returns the callback's arguments.
@@ -139,11 +143,30 @@ function neap.await(start)
   return unpack(results, 1, results.n)
 end
 
---- Returns the monotonic time, or the virtual time in a simulation.
+--- Returns the monotonic time, or the virtual time in a simulation (see sim:drift).
 ---@api neap.now
 ---@return number time nanoseconds
 function neap.now()
-  return world_for("now"):now()
+  local world = world_for "now"
+  return (world.process or world):now()
+end
+
+--- Opens or creates a store of this process. A store can be open only once at a time.
+--- In a simulation, the caller must belong to a member, whose stores survive sim:restart. Outside
+--- a simulation, stores are not supported yet.
+---@api neap.open_store
+---@param name string up to 63 letters, digits, "_" and "-"
+---@param options? { directory?: string, [string]: "unknown option" }
+---  `directory` is the member's data directory, which a simulation ignores
+---@return neap.Store|nil store
+---@return string? code "refused" if it is open, or "system"
+---@return string? detail
+function neap.open_store(name, options)
+  local world = world_for "open_store"
+  if world.is_sim and not world.process then
+    errors.raise "open_store: must be called in a member's handler or program; see sim:start"
+  end
+  return store.open_for_application(world, world.process, name, options)
 end
 
 --- Ends neap.run or neap.start once the caller yields or returns: calls the shutdown hooks and

@@ -5,13 +5,13 @@ local fs = require "neap.base.fs"
 local neap = require "neap"
 local stacks = require "neap.stack"
 
-local NO_GMS, HAS_TCP = "the stack has no gms layer", "the stack already runs over tcp"
+local NO_DISCOVERY, HAS_TCP = "the stack has no discovery layer", "the stack already runs over tcp"
 local HAS_ENCRYPT = "the stack already has an encrypt layer"
 
 -- The reasons for which an edit does not apply, by stack and edit.
 local REJECTED = {
-  bare = { over_tcp = NO_GMS },
-  teaching = { over_tcp = NO_GMS },
+  bare = { over_tcp = NO_DISCOVERY },
+  teaching = { over_tcp = NO_DISCOVERY },
   tcp = { over_tcp = HAS_TCP },
   jgroups_tcp = { over_tcp = HAS_TCP },
   secure = { encrypted = HAS_ENCRYPT },

@@ -115,7 +115,7 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
       continue;
     struct peer *p = m->to ? peer_state(layer, m->to) : NULL;
     uint64_t *counter = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
-    if (p && !p->incarnation) p->incarnation = neap_now(layer) + 1;
+    if (p && !p->incarnation) p->incarnation = neap_world_of(layer)->now + 1;
     *neap_check_fifo_hdr_put(m, layer) =
       (struct neap_check_fifo_hdr){.position = (*counter)++, .incarnation = p ? p->incarnation : 1};
     c->marked++;

@@ -99,7 +99,7 @@ static void check_applied(struct check_settings *c, const struct neap_settings_d
 static int check_settings_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct check_settings *c = (struct check_settings *)layer;
-  c->join_time = layer->view ? neap_now(layer) : UINT64_MAX;
+  c->join_time = layer->view ? neap_world_of(layer)->now : UINT64_MAX;
   neap_checker_open(&c->checker, layer);
   return 0;
 }
@@ -110,9 +110,9 @@ static enum neap_verdict check_settings_event(
   struct check_settings *c = (struct check_settings *)layer;
   if (event->kind == NEAP_EVENT_SETTINGS_REQUEST && !up)
     c->requests[c->next++ % REQUESTS_MAX] =
-      (struct request){event->settings_request.request_id, neap_now(layer)};
+      (struct request){event->settings_request.request_id, neap_world_of(layer)->now};
   if (event->kind == NEAP_EVENT_VIEW && up && (c->join_time == UINT64_MAX || layer->view->merged))
-    c->join_time = neap_now(layer);
+    c->join_time = neap_world_of(layer)->now;
   if (event->kind == NEAP_EVENT_SETTINGS_CHANGED && up) check_table(c, &event->settings_changed);
   if (event->kind == NEAP_EVENT_SETTINGS_DONE && up && !event->settings_done.code &&
       event->settings_done.all_applied)

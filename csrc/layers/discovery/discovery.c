@@ -102,16 +102,21 @@ static void send_response(struct discovery *d, struct neap_peer *to, bool is_joi
   neap_pass_down_msg(&d->layer, m);
 }
 
+static bool wants_all_members(const struct discovery *d)
+{
+  return d->round.running || neap_now(&d->layer) < d->names_wanted_until;
+}
+
 static void on_repeat_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery *d = (struct discovery *)layer;
-  if (d->round.running) send_request(d, (struct neap_slice){0});
+  if (wants_all_members(d)) send_request(d, (struct neap_slice){0});
 }
 
 /* Makes the running round, if any, send an extra request, because it can now reach more members. */
 static void repeat_request(struct discovery *d)
 {
-  if (d->round.running) neap_timer_reduce(&d->layer, &d->repeat_timer, 0);
+  if (wants_all_members(d)) neap_timer_reduce(&d->layer, &d->repeat_timer, 0);
 }
 
 /* ---- Known peers ---- */
@@ -365,7 +370,11 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
  * at once. Otherwise, or with `refresh`, schedules a request that asks the peer for them. */
 static void on_resolve_peer(struct discovery *d, struct neap_peer *peer, bool refresh)
 {
-  if (peer->self) return;
+  if (peer->self && d->layer.stack->names.required) {
+    d->names_wanted_until = neap_now(&d->layer) + NEAP_NAME_LOOKUP_INTERVAL;
+    repeat_request(d);
+  }
+  if (peer->self || peer->is_placeholder) return;
   struct discovery_peer *entry = peer_state(d, peer);
   if (entry->physical_addr.kind) notify_transport(d, entry);
   if (entry->physical_addr.kind && peer->name[0] && !refresh) {
@@ -383,7 +392,7 @@ static void on_repeat_request(struct discovery *d)
   /* All members challenge a joiner at about the same time, and all answer each request. Waiting for
    * a part of the round trip lets one request serve many of them. */
   uint64_t delay = neap_min((neap_now(&d->layer) - d->round.started_at) / 4, MAX_REPEAT_DELAY);
-  if (d->round.running && !d->round.found_coordinator)
+  if (d->round.running ? !d->round.found_coordinator : wants_all_members(d))
     neap_timer_reduce(&d->layer, &d->repeat_timer, delay);
   neap_each_peer (&d->layer, entry) {
     if (!entry->lookup_sent || !neap_in_view(d->layer.view, entry->peer)) continue;
@@ -520,6 +529,14 @@ const struct neap_op discovery_ops[] = {
 
 /* ---- Handlers ---- */
 
+/* Passes up the messages whose senders have told their names. */
+static void pass_named(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_batch ready = {0};
+  neap_name_queue_take(&((struct discovery *)layer)->nameless, &ready);
+  neap_pass_up(layer, &ready);
+}
+
 /* Initializes the layer. `source` must be static. */
 void discovery_open(struct discovery *d, const struct discovery_source *source)
 {
@@ -527,6 +544,8 @@ void discovery_open(struct discovery *d, const struct discovery_source *source)
   d->source = source;
   read_local_addresses(d);
   neap_timer_init(layer, &d->round.timer, on_round_timer);
+  neap_timer_init_background(layer, &d->nameless.timer, pass_named);
+  layer->bypass_disabled = layer->stack->names.required;
   neap_timer_init(layer, &d->lookup_timer, on_lookup_timer);
   neap_timer_init(layer, &d->repeat_timer, on_repeat_timer);
   neap_timer_init_background(layer, &d->refresh.timer, discovery_on_refresh_timer);
@@ -538,14 +557,19 @@ void discovery_up(struct neap_layer *layer, struct neap_batch *batch)
   struct discovery *d = (struct discovery *)layer;
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!neap_batch_has(batch, layer, 0)) {
+  /* The messages of a batch have one sender. */
+  bool needs_name = layer->stack->names.required && batch->first && !batch->first->from->name[0];
+  if (!neap_batch_has(batch, layer, 0) && !needs_name && !d->nameless.count) {
     neap_pass_up(layer, batch);
     return;
   }
   while ((m = neap_batch_pop(batch))) {
     const struct neap_ping_hdr *hdr = neap_ping_hdr_get(m, layer);
     if (!hdr) {
-      neap_batch_push(&out, m);
+      if (needs_name)
+        neap_name_queue_add(&d->nameless, m);
+      else
+        neap_batch_push(&out, m);
       continue;
     }
     if (hdr->type == NEAP_PING_REQUEST || hdr->type == NEAP_PING_RESPONSE)
@@ -554,6 +578,7 @@ void discovery_up(struct neap_layer *layer, struct neap_batch *batch)
       d->malformed++;
     neap_msg_free(m);
   }
+  if (d->nameless.count) pass_named(layer, NULL);
   neap_pass_up(layer, &out);
 }
 
@@ -596,6 +621,7 @@ void discovery_close(struct neap_layer *layer)
 {
   struct discovery *d = (struct discovery *)layer;
   neap_peer_unref(d->round.named_coordinator);
+  neap_name_queue_close(&d->nameless);
   free(d->refresh.seeds);
   if (d->source->close) d->source->close(d);
 }

@@ -17,6 +17,9 @@
  * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
  * answer. The response raises peer_resolved. Lookups are not retried here.
  *
+ * For a layer that addresses members by name (core/names.h), a lookup of the local member asks all
+ * members instead. Messages of senders without a name then wait here.
+ *
  * A member whose physical address changes announces it in a lookup that lists no members.
  *
  * Without IP multicast, a request reaches only the addresses that its sender knows, so members also
@@ -119,6 +122,9 @@ struct discovery {
   /* Zero-delay timer for an extra request, when a round has learned of new addresses. */
   struct neap_timer repeat_timer;
 
+  uint64_t names_wanted_until;     /* The end of the latest request for all names. */
+  struct neap_name_queue nameless; /* Received messages that wait for their sender's name. */
+
   /* Refreshes of the source. */
   struct {
     uint64_t interval, timeout; /* Parameters. */
@@ -181,6 +187,9 @@ struct discovery {
       .doc =                                                                                       \
         "Number of responses received outside a discovery round, including answers to address "    \
         "lookups. Their names and addresses are still cached."},                                   \
+    {NEAP_COUNTER, "dropped_no_name", DISCOVERY_AT(nameless.dropped), "messages",                  \
+      .doc = "Number of messages dropped because a layer needs the names of senders, and the "     \
+             "name was not found in time."},                                                       \
     {NEAP_COUNTER, "dropped_wrong_cluster", DISCOVERY_AT(dropped_wrong_cluster), "messages",       \
       .doc = "Number of discovery requests dropped because they named another cluster."},          \
   {                                                                                                \

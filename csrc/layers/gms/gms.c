@@ -442,7 +442,7 @@ static int op_decisions(struct neap_layer *layer, const char *argument, struct n
 static uint64_t time_until(const struct gms *g, const struct neap_timer *timer)
 {
   uint64_t now = neap_now(&g->layer);
-  return timer->armed && timer->at > now ? timer->at - now : 0;
+  return timer->armed && neap_timer_due(timer) > now ? neap_timer_due(timer) - now : 0;
 }
 
 static void add_merge_status(const struct gms *g, struct neap_result *result)

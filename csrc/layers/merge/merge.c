@@ -190,7 +190,7 @@ static void schedule_early_info(struct merge *mg)
 {
   uint64_t now = neap_now(&mg->layer), max_jitter = mg->min_interval / JITTER_DIVISOR;
   uint64_t earliest = neap_max(now, mg->info_allowed_at);
-  if (mg->info_timer.at <= earliest + max_jitter) return;
+  if (neap_timer_due(&mg->info_timer) <= earliest + max_jitter) return;
   neap_timer_start(
     &mg->layer, &mg->info_timer, earliest - now + neap_layer_random(&mg->layer, max_jitter));
 }

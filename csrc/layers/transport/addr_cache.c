@@ -117,6 +117,17 @@ static void reap(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, REAP_INTERVAL);
 }
 
+/* Sends the messages to names that have been found; see core/names.h. */
+static void send_resolved(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_transport *t = (struct neap_transport *)layer;
+  struct neap_batch ready = {0};
+  neap_name_queue_take(&t->unresolved, &ready);
+  t->metrics.dropped_no_address += t->unresolved.dropped;
+  t->unresolved.dropped = 0;
+  if (ready.first) layer->class->down(layer, &ready);
+}
+
 /* Event handler for transports. For add_physical_addr and add_seed, stores the address and
  * returns NEAP_STOP. For get_physical_addr, stores the requested address in the event and returns
  * NEAP_ANSWER. Returns NEAP_PASS for all other events. */
@@ -139,6 +150,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
     while (
       t->metrics.cached_addresses > NEAP_NONMEMBERS_MAX + (layer->view ? layer->view->count : 0))
       evict_oldest(t);
+    if (t->unresolved.count) send_resolved(layer, NULL);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->query) {
@@ -219,6 +231,7 @@ void neap_transport_on_relayed_refusal(
 void neap_transport_cache_open(struct neap_transport *t)
 {
   neap_timer_init_background(&t->layer, &t->relay_timer, on_relay_timer);
+  neap_timer_init_background(&t->layer, &t->unresolved.timer, send_resolved);
   neap_timer_init_background(&t->layer, &t->reaper, reap);
   neap_timer_start(&t->layer, &t->reaper, REAP_INTERVAL);
 }

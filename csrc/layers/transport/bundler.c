@@ -355,6 +355,11 @@ void neap_transport_down(struct neap_layer *layer, struct neap_batch *batch)
   while (send_batch_fast(t, batch), (m = neap_batch_pop(batch))) {
     if (m->to && m->to->self) {
       loop_back(t, m, &up);
+    } else if (m->to && m->to->is_placeholder) {
+      neap_name_queue_add(&t->unresolved, m);
+      neap_timer_reduce(layer, &t->unresolved.timer, 0);
+      if (!(m->marks & NEAP_BACKGROUND)) neap_timer_promote(&t->unresolved.timer);
+      continue;
     } else {
       send_msg(t, m);
       if (!m->to && t->loopback && !(m->marks & (NEAP_INTERNAL | NEAP_NO_LOOPBACK)))

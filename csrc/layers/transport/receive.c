@@ -522,6 +522,7 @@ void neap_transport_open(struct neap_transport *t)
  * socket is still open. */
 void neap_transport_close(struct neap_transport *t)
 {
+  neap_name_queue_close(&t->unresolved);
   neap_transport_bundler_close(t);
   neap_transport_fan_out_close(t);
   neap_transport_discard_segments(t);

@@ -267,7 +267,7 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
   world->background = background;
   if (written < len) {
     r->active->blocked = true;
-    r->blocked_since = world->now;
+    r->blocked_since = neap_now(&tcp->t.layer);
     tcp->send_blocked++;
   }
   advance(tcp, r, written);

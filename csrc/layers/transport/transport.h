@@ -253,9 +253,10 @@ struct neap_transport {
    * transport without connections. */
   enum neap_seed_state (*seed_state)(
     struct neap_transport *t, const struct neap_addr *addr, int *error);
-  struct neap_timer report_timer; /* Warns if a founder stays alone; see seed_hosts.c. */
-  struct neap_timer reaper;       /* Evicts unused entries from the address cache. */
-  struct neap_timer relay_timer;  /* Relays refusals to the other members on this host. */
+  struct neap_timer report_timer;    /* Warns if a founder stays alone; see seed_hosts.c. */
+  struct neap_name_queue unresolved; /* Messages to names without an address. */
+  struct neap_timer reaper;          /* Evicts unused entries from the address cache. */
+  struct neap_timer relay_timer;     /* Relays refusals to the other members on this host. */
 };
 
 /* Returns the bytes that encryption adds to each packet. The size limits of a transport and of its

@@ -305,7 +305,7 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
 {
   if (timer->armed && timer->background_now && !timer->background &&
       !neap_world_of(layer)->background) {
-    uint64_t left = timer->at > neap_now(layer) ? timer->at - neap_now(layer) : 0;
+    uint64_t due = neap_timer_due(timer), left = due > neap_now(layer) ? due - neap_now(layer) : 0;
     neap_timer_start(layer, timer, left < delay ? left : delay);
   }
   neap_timer_reduce(layer, timer, delay);

@@ -12,6 +12,7 @@ local Dispatcher = require "neap.channel.deliver"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
+local Process = require "neap.runtime.process"
 local Rpc = require "neap.channel.rpc"
 local Sender = require "neap.channel.send"
 local Stack = require "neap.channel.stack_proxy"
@@ -165,7 +166,8 @@ function Channel.open(world, group, options)
     end
   end
   if prepared.description.hidden then world:hide_layers(prepared.description.hidden) end
-  local name = options.name or world:default_name()
+  local name = options.name or world.process and world.process.has_program and world.process.name
+    or world:default_name()
   local recorded = world:input { "join", name, group, prepared.description }
   local pointer, id = core.open(world.handle, prepared.spec, group, name)
   if not pointer then return nil, "system", id end
@@ -173,6 +175,7 @@ function Channel.open(world, group, options)
   local channel = setmetatable({ name = name, group = group }, Channel)
   channel[PRIVATE] = {
     world = world, id = id, description = prepared.description, handlers = {},
+    process = world.is_sim and Process.named(world, name) or nil,
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     view = nil, -- the newest view that is known to be installed in the stack
@@ -207,6 +210,7 @@ function Channel.join(world, group, options)
   world:check_can_wait "join"
   local channel, code, detail = Channel.open(world, group, options)
   if not channel then return nil, code, detail end
+  if world.is_sim then world:adopt(channel[PRIVATE].process) end
   local waiter = world:waiter()
   table.insert(channel[PRIVATE].joiners, waiter)
   local joined

@@ -20,6 +20,7 @@ local SECTIONS = {
   { title = "Replicated maps", "map" },
   { title = "Stack files", "stackfile" },
   { title = "Writing a layer", "layer", "self", "batch", "timer", "receipts", "byte_counter" },
+  { title = "Stores", "store" },
   { title = "Simulation", "sim", "trace" },
   { title = "Scenarios and replay", "scenario", "replay", "player" },
   { title = "Histories and linearizability", "history", "operation" },

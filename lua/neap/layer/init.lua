@@ -33,6 +33,7 @@ local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
+local store = require "neap.runtime.store"
 local stack = require "neap.stack"
 local wrap_result = require("neap.runtime.result").wrap
 
@@ -284,6 +285,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   end
   instance.held, instance.held_count = {}, 0
   instance.timers:cancel_all()
+  store.close_all(instance.stores)
   for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     tracker:close()
   end
@@ -294,6 +296,11 @@ end
 
 callbacks[C.NEAP_CALLBACK_TIMER] = function(instance)
   instance.timers:fire(instance.c.number)
+  finish_call(instance)
+end
+
+callbacks[C.NEAP_CALLBACK_STORE] = function(instance)
+  store.notify(instance)
   finish_call(instance)
 end
 
@@ -428,7 +435,7 @@ local function new_factory(class)
       callback_count = 0,
       held = {}, held_count = 0, has_new_held = false, direction = 1, arrivals = 0,
       in_batch = false,
-      states = {}, names = {}, peers = {}, max_slot = -1, trackers = {},
+      states = {}, names = {}, peers = {}, max_slot = -1, trackers = {}, stores = {},
     }
     instances_created = instances_created + 1
     instance.number = instances_created

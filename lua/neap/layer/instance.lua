@@ -33,6 +33,7 @@ local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
+local store = require "neap.runtime.store"
 local view_of = require "neap.runtime.view"
 
 --- The private state of a running Lua layer, stored as self[INSTANCE]. A "box" is the Lua object
@@ -60,6 +61,7 @@ local view_of = require "neap.runtime.view"
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
 ---@field timers LayerTimers
+---@field stores neap.Store[] those that are open
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
 
 local PREALLOCATED_BOXES = 128 -- Initial pool of Lua message wrappers; enough for a typical batch.
@@ -334,16 +336,21 @@ local function view_members(instance)
 end
 
 -- Returns the peer (borrowed) for a name, an address or the sender of a message. An unknown member
--- raises a usage error, or gives nil if `lenient` is set.
-local function find_peer(instance, to, lenient)
+-- raises a usage error, or gives nil if `lenient` is set. With `is_destination`, a name can give a
+-- placeholder (csrc/core/names.h).
+local function find_peer(instance, to, lenient, is_destination)
   if ffi.istype(new_box, to) then return unbox(instance, to).from end
   if to == nil and lenient then return nil end
   if type(to) ~= "string" then
     argument.reject(instance.class.name, "a member", "a name, an address or a message", to)
   end
-  local found = view_members(instance)[to]
-  if found then return message.newest(found) end
+  local stack, found = instance.c.layer.stack, view_members(instance)[to]
+  if found and not stack.names.required then return message.newest(found) end
   local peer = C.neap_bind_peer_find(pointer(instance), to)
+  if peer == nil and (stack.names.required or instance.c.layer.view == nil) then
+    peer = is_destination and C.neap_bind_peer_named(pointer(instance), to)
+      or C.neap_peer_find_named(stack, to)
+  end
   if peer ~= nil then return peer end
   -- Also search the members for which the layer has state: a stack without gms has no views.
   for slot = 0, instance.max_slot do
@@ -360,7 +367,8 @@ local function find_destination(instance, to) return to and find_peer(instance, 
 
 --- Options of self:new, self:clone, self:mark and self:unpack. An omitted option keeps its value.
 ---@class neap.LayerMessageOptions: NeapStrict
----@field to? string|neap.Message|false The destination member, or false for a multicast.
+---@field to? string|neap.Message|false The destination member, or false for a multicast. For a name
+---  that is not in a view, see self:require_names.
 ---@field from? string|neap.Message The member to record as the sender. An address need not belong
 ---  to a known member.
 ---@field body? string The payload (self:new and self:clone only).
@@ -438,7 +446,7 @@ end
 -- Returns the peers for the options `to` and `from`. The original sender of a forwarded message may
 -- have left the group, or not have been heard of yet.
 local function find_addresses(instance, options)
-  local to, from = find_destination(instance, options.to), options.from
+  local to, from = options.to and find_peer(instance, options.to, false, true) or nil, options.from
   if from == nil then return to end
   local sender = type(from) == "string" and C.neap_bind_peer_intern(pointer(instance), from) or nil
   return to, sender ~= nil and sender or find_peer(instance, from)
@@ -719,7 +727,19 @@ function Layer:timer(f, options) return instance_of(self).timers:create("timer",
 ---@api self:now
 ---@return number time In nanoseconds, for example `self:now() - started > self.timeout.ns`.
 function Layer:now()
-  return tonumber(instance_of(self).c.layer.stack.world.now)
+  return C.neap_bind_layer_now(instance_of(self).c.layer)
+end
+
+--- Opens or creates a store of this member, which survives restarts. Raises an error if that fails,
+--- for example because it is open already. Outside a simulation, stores are not supported yet.
+---@api self:open_store
+---@param name string Up to 63 letters, digits, "_" and "-".
+---@param options? { failed?: function, directory?: string, [string]: "unknown option" }
+---  `failed(self, text)` is called once if a write or sync fails. By default, that is an error of
+---  the layer, which stops the stack. `directory` is as for neap.open_store.
+---@return neap.Store store
+function Layer:open_store(name, options)
+  return store.open_for_layer(instance_of(self), name, options)
 end
 
 --- Returns a random integer from the stack's generator, so that a seed reproduces the run.
@@ -827,6 +847,18 @@ end
 ---@return string address
 function Layer:address()
   return message.address(instance_of(self).c.layer.stack.self)
+end
+
+--- Declares that the layer knows its members by name, whatever the views say. Call it in `open`.
+--- The member announces itself, and from then on self:name_of knows the sender of every message. A
+--- name stands for the address that was heard last, so it follows a member that restarts. A message
+--- to a name that is still unknown is unreliable: it is sent if discovery finds the name within
+--- 2 s, and is lost otherwise. Without a view, sending to a name implies this call.
+--- Raises an error if no discovery layer is below this one.
+---@api self:require_names
+function Layer:require_names()
+  if C.neap_require_names(pointer(instance_of(self))) then return end
+  errors.raise "require_names: the layer needs a discovery layer, such as ping, below it"
 end
 
 --- Returns a member's position in the layer's view.

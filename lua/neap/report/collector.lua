@@ -60,7 +60,8 @@ local BUILTIN_METRICS = {
 }
 
 -- The fault injection methods of a simulation whose first argument is a member.
-local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view" }
+local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view", "wipe", "fail_disk",
+  "drift" }
 
 -- ---- Marks --------------------------------------------------------------------------------------
 

@@ -19,12 +19,14 @@
 
 local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
+local PRIVATE = require "neap.runtime.private"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
 local keys = require "neap.base.keys"
+local store = require "neap.runtime.store"
 
 --- World.new describes the fields that every world starts with. These are set later:
 ---@class World
@@ -44,6 +46,7 @@ local keys = require "neap.base.keys"
 ---@field stdin? table real worlds: buffered standard input (stdin.lua)
 ---@field is_sim? boolean
 ---@field sim? neap.Sim
+---@field process? Process simulations: the owner of the code that is running (process.lua)
 ---@field seed? integer simulations
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
@@ -160,6 +163,10 @@ function World.new(handle, env, is_sim)
     open_channels = 0,
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see World:cancel
+    processes = {}, -- in a simulation, the live processes by member name (process.lua)
+    owners = setmetatable({}, { __mode = "k" }), -- by coroutine, its process
+    adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
+    stores = {}, -- on a real network, the application's open stores
     cancelled = false,
     armed = false, -- another event loop may be about to block; see World:arm
     sleepers = heap(), -- waiters that have a deadline, earliest first
@@ -218,6 +225,8 @@ function World:finish()
   if self.recorder then self.recorder:finish() end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
+  store.close_all(self.stores)
+  for _, name in ipairs(keys.sorted(self.processes)) do self.processes[name]:kill() end
   local _, _, lost = capture(self, false)
   if lost then io.stderr:write("neap: ", lost, "\n") end
   core.finish(self.handle)
@@ -290,18 +299,23 @@ local function push(world, entry)
   end
 end
 
+--- Puts an entry that a paused process has set aside back into the ready queue.
+World.enqueue = push
+
 --- Resumes a coroutine immediately. An error goes to its error handler, or to World:report_error.
 ---@param co thread
 ---@param ... any passed to the coroutine
 function World:resume(co, ...)
   if self.cancelled and self.cancellable[co] then return end
+  local owner, outer_process = self.owners[co], self.process
+  if owner and owner.dead then return end
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
-  current, current_coroutine = self, co
+  current, current_coroutine, self.process = self, co, owner
   local guard = self.guards[co]
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
-  current, current_coroutine = outer_world, outer_coroutine
+  current, current_coroutine, self.process = outer_world, outer_coroutine, outer_process
   if recorder then recorder:after_resume(delivery) end
   if ok then return end
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
@@ -318,6 +332,7 @@ end
 function World:spawn(f, on_failure, ...)
   local co = coroutine.create(f)
   if on_failure then failure_handlers[co] = on_failure end
+  if self.process then self.owners[co] = self.process end
   push(self, { co = co, n = select("#", ...), ... })
   return co
 end
@@ -341,8 +356,26 @@ end
 ---@return thread co
 function World:start(f, ...)
   local co = coroutine.create(f)
+  if self.process then self.owners[co] = self.process end
   self:resume(co, ...)
   return co
+end
+
+--- Gives the calling coroutine to the process of a member that it has created with neap.join,
+--- unless it has an owner. If it then creates another member, it is a test and not a member's code.
+---@param process Process
+function World:adopt(process)
+  local co = current_coroutine
+  if self.process ~= process then self:disown() end
+  if self.process or self.adopted[co] == false then return end
+  self.adopted[co], self.owners[co], self.process = true, process, process
+end
+
+--- Undoes World:adopt for good, because the calling coroutine acts as a test.
+function World:disown()
+  local co = current == self and current_coroutine
+  if not (co and self.adopted[co]) then return end
+  self.adopted[co], self.owners[co], self.process = false, nil, nil
 end
 
 --- Queues a function for the event loop to call, in order with the coroutines that are ready.
@@ -359,8 +392,11 @@ local function run_queued(world)
     local entry = ready[world.first]
     ready[world.first] = nil
     world.first = world.first + 1
+    local owner = world.is_sim and world.owners[entry.co]
     if entry.f then
       entry.f()
+    elseif owner and owner.paused then
+      table.insert(owner.parked, entry)
     elseif entry.n then
       world:resume(entry.co, unpack(entry, 1, entry.n))
     else
@@ -454,7 +490,7 @@ end
 function World:wait(w, limit)
   if not w.done then
     w.co = current_coroutine
-    if limit and limit < FOREVER then
+    if limit and limit < FOREVER and not (self.process and self.process.dead) then
       w.at = self:now() + limit
       self.sleepers:add(w)
     end
@@ -539,6 +575,7 @@ function World:drain()
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
+    self.process = self.is_sim and channel[PRIVATE].process or nil
     if self.next_item.event ~= nil then
       channel:on_event(self.next_item.event)
     elseif self.next_item.inbox ~= nil then
@@ -546,6 +583,7 @@ function World:drain()
     else
       channel:on_call_entry(self.next_item)
     end
+    self.process = nil
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:play_due() end
   end
@@ -641,7 +679,7 @@ function World:drive(goal, settle, finished, stepping)
   -- Remember whether the run stopped early, so that a replay of its recording can stop at the same
   -- point. between_steps is still set if the stepping.again callback ended the run with an error.
   self.halted = result == "halt" or self.between_steps == true
-  self.driving, self.between_steps = false, false
+  self.driving, self.between_steps, self.process = false, false, nil
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
   if not ok then error(result, 0) end
   if core.guard_interrupted() then error("interrupted", 0) end

@@ -100,7 +100,8 @@ function steps.leave(_, entry) return { "leave", member(entry[2]) } end
 function steps.close(_, entry) return { "close", member(entry[2]) } end
 
 for _, name in ipairs { "kill", "pause", "resume", "inject_view", "cut", "heal", "partition",
-  "drop", "delay", "duplicate", "clear", "inject", "reset", "interface", "dns", "write_file" } do
+  "drop", "delay", "duplicate", "clear", "inject", "reset", "interface", "dns", "write_file",
+  "wipe", "fail_disk", "drift" } do
   steps[name] = function(_, entry)
     local step = {}
     for index = 1, #entry do step[index] = entry[index] end

@@ -27,6 +27,8 @@
 ---@field holds_for? neap.DurationLike time to keep checking `always` and `never` after that
 ---  (default "1s")
 ---@field on? function called as `on(name, members)`; returns the handlers for that member
+---@field program? function|table Runs as `program(channel)` in each member's process, as for
+---  sim:start, when the member starts to join and after each restart. A table has one by name.
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
 ---  the group with its sender, within the time `within` (default: the value of `checkers`).

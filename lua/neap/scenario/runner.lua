@@ -22,6 +22,7 @@
 
 local Deliveries = require "neap.scenario.deliveries"
 local Options = require "neap.base.options"
+local Process = require "neap.runtime.process"
 local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
@@ -45,7 +46,7 @@ runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table",
   seeds = "any", net = "table", schedule = "any", always = "function|table",
   never = "function|table", eventually = "function|table", direct = "any", within = "any",
   holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any",
-  watch = "table", history = "table", check_delivery = "boolean" }
+  watch = "table", history = "table", program = "function|table", check_delivery = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
@@ -74,7 +75,7 @@ local function check_spec(spec)
     errors.raise("scenario: the first element must be a title string, got %s", type(spec[1]))
   end
   Options.check("scenario", spec, runner.OPTIONS)
-  for _, key in ipairs { "always", "never", "eventually" } do
+  for _, key in ipairs { "always", "never", "eventually", "program" } do
     local functions = type(spec[key]) == "table" and spec[key] or {}
     for _, f in keys.each(functions) do -- any order: the loop only checks types
       if type(f) ~= "function" then
@@ -293,6 +294,10 @@ local function join_members(run)
     if not run.channels[name] then table.insert(run.names, name) end
     run.channels[name], channel.received = channel, received
     if run.observer then run.observer:on_join(channel, on) end
+    run.sim:on_restart(name, "scenario", function() return run.join(name) end)
+    local program = spec.program
+    if type(program) == "table" then program = program[name] end
+    if program then Process.named(run.sim.world, name):run(program, channel) end
     return channel
   end
   for _, name in ipairs(case.members) do run.join(name) end

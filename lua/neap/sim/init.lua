@@ -1,14 +1,13 @@
 -- The Lua interface to the deterministic simulator (csrc/sim).
 --
 -- A simulation runs the same channels and layers as a real process, on a virtual clock and network.
--- This file creates simulations, adds members, injects faults and advances time. The debugger
--- methods are in debug/breakpoint.lua.
+-- This file creates simulations, injects network faults and advances time. The methods that start
+-- and stop members are in process.lua, and those of the debugger in debug/breakpoint.lua.
 --
 -- Invariant: the same seed and inputs give the same run. A method that injects a fault or otherwise
 -- changes the run must be listed in Sim.INPUT_METHODS, so that it is recorded.
 
 local C = require "neap.base.cdef"
-local Channel = require "neap.channel"
 local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
@@ -30,7 +29,7 @@ require "neap.debug.live" -- Adds channel methods, and lets other members inspec
 --- A simulated network with a virtual clock, created by neap.sim.
 ---@class neap.Sim
 ---@field seed integer
-local Sim = {}
+local Sim = keys.copy(require "neap.sim.process")
 Sim.__index = Sim
 
 local SETTLE_LIMIT_NS = 3600e9
@@ -94,6 +93,8 @@ end
 ---  its segments, and a "proxy" acknowledges and discards them, so that TCP notices nothing.
 ---@field middlebox_timeout? neap.DurationLike time after which an idle TCP connection is forgotten
 ---  (default 0: never)
+---@field sync_time? neap.DurationLike Mean time that store:sync takes (default "2ms"). For one
+---  member, set it with that member as both `from` and `to`.
 ---@field from? string|neap.Channel with `to`: apply the settings only to this link, in this
 ---  direction
 ---@field to? string|neap.Channel
@@ -207,6 +208,7 @@ function Sim.new(options)
     handle = handle, world = world, seed = seed,
     hosts = {},         -- names of all hosts, in order of first appearance
     has_host = {}, -- set of the names in `hosts`
+    launches = {}, -- by member name, what sim:restart does (process.lua)
     cuts = {}, -- active link cuts and partitions, for display in the REPL
     random_faults = {}, -- nonzero loss, duplicate and reorder probabilities, by setting and link
     rules = {}, -- drop, delay and duplicate rules by id, including cleared ones
@@ -224,56 +226,12 @@ end
 
 -- ---- Members ------------------------------------------------------------------------------------
 
---- Adds a member. Unlike neap.join, it returns at once; the member joins as time advances.
----@api sim:join
----@param group string group name
----@param options neap.JoinOptions
----@return neap.Channel channel nil only if a layer cannot be opened, as for neap.join
----@return string? code
----@return string? detail
-function Sim:join(group, options)
-  return Channel.open(self.world, group, options)
-end
+local member_name = Sim.member_name
 
 local function to_result(code)
   if code >= 0 then return true end
   return nil, errors.code_name(code)
 end
-
-local function member_name(member, method)
-  local name = type(member) == "table" and rawget(member, "name")
-  if type(name) == "string" then return name end
-  if type(member) ~= "string" then
-    errors.raise("%s: expected a member name or channel, got %s", method, type(member))
-  end
-  return member
-end
-
--- Calls the C function `f` (pause, resume or kill) for a member. If that fails because the name is
--- unknown, the returned error detail suggests a similar name.
-local function apply_to_member(sim, f, member, method, ...)
-  local name = member_name(member, method)
-  local ok, code = to_result(f(sim.handle, name, ...))
-  if ok then return true end
-  if sim.has_host[name] then return nil, code, ("'%s' has no open channel"):format(name) end
-  return ok, code, ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
-end
-
---- Freezes a member, like SIGSTOP. Incoming packets accumulate in its receive buffer.
----@api sim:pause
----@param member string|neap.Channel
----@return true|nil ok
----@return string? code "not a member"
----@return string? detail
-function Sim:pause(member) return apply_to_member(self, core.sim_pause, member, "pause") end
-
---- Lets a paused member continue.
----@api sim:resume
----@param member string|neap.Channel
----@return true|nil ok
----@return string? code "not a member"
----@return string? detail
-function Sim:resume(member) return apply_to_member(self, core.sim_resume, member, "resume") end
 
 --- Options of sim:interface. Those that are omitted return to their defaults.
 ---@class neap.InterfaceOptions: NeapStrict
@@ -299,21 +257,6 @@ function Sim:interface(member, options)
   end
   add_host(self, name)
   return true
-end
-
---- Crashes a member: its channel closes at once, without notifying the group.
---- As after kill -9, its host resets the member's connections and refuses packets for it.
----@api sim:kill
----@param member string|neap.Channel
----@param options? { silent?: boolean, [string]: "unknown option" }
----  With `silent = true` the host sends nothing, as after a power loss. Only missing heartbeats
----  then reveal the crash.
----@return true|nil ok
----@return string? code "not a member"
----@return string? detail
-function Sim:kill(member, options)
-  options = Options.check("kill", options, { silent = "boolean" })
-  return apply_to_member(self, core.sim_kill, member, "kill", options.silent)
 end
 
 --- Installs a view at one member, without the agreement of the others.
@@ -633,12 +576,14 @@ end
 
 --- Starts a coroutine in the simulation, for calls that yield.
 --- It first runs when time advances. An error in it is raised by sim:run or sim:settle.
+--- It belongs to no member, so pauses and crashes do not affect it. If it calls neap.join, it
+--- belongs to that member, until it joins under another name or pauses or kills a member.
 ---@api sim:spawn
 ---@param f function
 ---@param ... any arguments for `f`
 function Sim:spawn(f, ...)
   if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
-  self.world:spawn(f, nil, ...)
+  self.world.owners[self.world:spawn(f, nil, ...)] = nil
 end
 
 --- Returns the virtual time.
@@ -791,7 +736,8 @@ require("neap.debug.breakpoint").add(Sim)
 --- shown in HTML reports.
 Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interface",
   "drop", "delay", "duplicate", "clear", "partition", "cut", "heal", "inject", "step_paused",
-  "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset" }
+  "held_drop", "held_duplicate", "held_delay", "held_edit", "dns", "write_file", "reset",
+  "wipe", "fail_disk", "drift" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
   local f = Sim[name]
@@ -807,6 +753,6 @@ function Sim:__tostring()
   return ("sim seed %d at %s"):format(self.seed, tostring(quantity.time(self.world:now())))
 end
 
-argument.check_self(Sim, "sim", { new = true })
+argument.check_self(Sim, "sim", { new = true, member_name = true })
 
 return Sim

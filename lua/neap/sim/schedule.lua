@@ -28,8 +28,8 @@ local schedule = {}
 ---   closed.
 --- - op: a member name, a layer, an operation and its argument.
 --- - join: the name of a new member.
---- - kill, pause, resume, inject_view, cut, heal, partition, drop, delay, duplicate, clear, inject,
----   dns, write_file, reset: the arguments of the simulation method.
+--- - kill, restart, pause, resume, wipe, fail_disk, drift, inject_view, cut, heal, partition, drop,
+---   delay, duplicate, clear, inject, dns, write_file, reset: as for the simulation method.
 --- - net: the settings for sim:set.
 ---@api scenario.at
 ---@param time neap.DurationLike offset from the start of the schedule
@@ -65,7 +65,8 @@ function channel_actions.op(channel, layer, name, ...)
 end
 
 -- Schedule actions that inject a fault by calling a method of the simulation.
-local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view", "interface" }
+local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view", "interface", "restart", "wipe",
+  "fail_disk", "drift" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
   "inject", "dns", "write_file", "reset" }
 

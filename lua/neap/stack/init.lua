@@ -13,6 +13,7 @@ local World = require "neap.runtime.world"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
@@ -225,12 +226,19 @@ local function find_target(description, edit, name, problems)
   return index, layer
 end
 
+local function has_discovery(layers)
+  for _, layer in ipairs(layers) do
+    if guarantees.of(layer.class, "provides").discovery then return true end
+  end
+  return false
+end
+
 --- Replaces `udp` with `tcp`, for networks without IP multicast. Use it in the list given to
 --- `extend`, as in `extend("total", { over_tcp {} })`.
 ---
 --- Settings that both transports have, such as `interface`, are kept. `ping` is replaced with a
 --- `tcpping` that tries the hosts in `NEAP_HOSTS`, or else this host, and ten further ports of
---- each. Any other discovery layer stays. The stack must have `gms`.
+--- each. Any other discovery layer stays. The stack must have one.
 ---@api stackfile.over_tcp
 ---@param params table Parameters of `tcp`.
 ---@return table edit
@@ -239,9 +247,9 @@ local function apply_over_tcp(layers, edit, problems)
   if not index then
     return report(problems, edit.at, "over_tcp: the stack %s",
       find_class(layers, "tcp") and "already runs over tcp" or "has no udp layer to replace")
-  elseif not find_class(layers, "gms") then
-    return report(problems, edit.at, "over_tcp: the stack has no gms layer; tcp sends a multicast "
-      .. "to each member of the view, so it would reach no other member")
+  elseif not has_discovery(layers) then
+    return report(problems, edit.at, "over_tcp: the stack has no discovery layer, such as ping; "
+      .. "tcp sends a multicast to each known address, so it would reach no other member")
   end
   local tcp = copy_layer(edit.layer)
   tcp.settings = {}

@@ -37,6 +37,12 @@ faults.usage = {
   { "resume", "resume \"bob\"", "resume a paused member", simulated = true },
   { "kill", "kill \"bob\"",
     "crash a member; kill(\"bob\", { silent = true }) is a power loss", simulated = true },
+  { "restart", "restart \"bob\"", "start a member again, after killing it if it is running",
+    simulated = true },
+  { "wipe", "wipe \"bob\"", "crash a member and delete its stores", simulated = true },
+  { "fail_disk", "fail_disk(\"bob\", \"sync\")", "make a member's next write or sync fail",
+    simulated = true },
+  { "drift", "drift(\"bob\", 1.05)", "set the rate of a member's clock", simulated = true },
   { "join", "join \"dee\"", "add a member to the group", simulated = true },
 }
 
@@ -132,7 +138,7 @@ end
 
 local function register_members(session, define)
   local sim = session.sim
-  for _, name in ipairs { "pause", "resume", "kill" } do
+  for _, name in ipairs { "pause", "resume", "kill", "restart", "wipe", "fail_disk", "drift" } do
     define(name, function(...)
       local ok, code, detail = sim[name](sim, ...)
       if not ok and detail then errors.raise("%s (%s)", detail, code) end

@@ -1,0 +1,215 @@
+-- The methods of a simulation that start, stop and disturb a member's process and host.
+--
+-- csrc/sim does this for the member's stacks, and runtime/process.lua for its coroutines. A restart
+-- is not an input of its own: a recording has the kill and the joins that it consists of.
+
+local C = require "neap.base.cdef"
+local Channel = require "neap.channel"
+local Options = require "neap.base.options"
+local Process = require "neap.runtime.process"
+local argument = require "neap.base.argument"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
+local suggest = require "neap.base.suggest"
+
+---@class neap.Sim
+local Sim = {}
+
+local MAX_DRIFT = 100 -- Limit on the rate of a clock, and on its inverse.
+local DISK_FAULTS = { write = C.NEAP_DISK_FAIL_WRITE, sync = C.NEAP_DISK_FAIL_SYNC }
+
+--- Returns the name of a member that is given by its name or channel.
+---@package
+function Sim.member_name(member, method)
+  local name = type(member) == "table" and rawget(member, "name")
+  if type(name) == "string" then return name end
+  if type(member) ~= "string" then
+    errors.raise("%s: expected a member name or channel, got %s", method, type(member))
+  end
+  return member
+end
+
+local function is_known(sim, name) return sim.has_host[name] or sim.launches[name] end
+
+local function not_a_member(sim, name)
+  return nil, "not a member", is_known(sim, name) and ("'%s' has no open channel"):format(name)
+    or ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
+end
+
+-- ---- Starting -----------------------------------------------------------------------------------
+
+--- Makes sim:restart call `launch` for a member, instead of the function that had the same key.
+---@package
+---@param name string
+---@param key any
+---@param launch function may return a channel
+function Sim:on_restart(name, key, launch)
+  local launches = self.launches[name] or { by_key = {} }
+  if not launches.by_key[key] then table.insert(launches, key) end
+  self.launches[name], launches.by_key[key] = launches, launch
+end
+
+--- Adds a member. Unlike neap.join, it returns at once; the member joins as time advances.
+--- Its handlers, and the coroutines that they spawn, belong to the member's process.
+---@api sim:join
+---@param group string group name
+---@param options neap.JoinOptions
+---@return neap.Channel channel nil only if a layer cannot be opened, as for neap.join
+---@return string? code
+---@return string? detail
+function Sim:join(group, options)
+  local channel, code, detail = Channel.open(self.world, group, options)
+  if not channel then return nil, code, detail end
+  local caller, again = self.world.process, keys.copy(options)
+  again.name = channel.name
+  if not (caller and caller.has_program and caller.name == channel.name) then
+    self:on_restart(channel.name, group, function() return self:join(group, again) end)
+  end
+  return channel
+end
+
+--- Runs a member's program in a coroutine, now and after each sim:restart.
+--- The coroutine and those that it spawns belong to the member's process: sim:pause stops them,
+--- sim:kill ends them, and they use its clock and its stores. neap.join uses the member's name by
+--- default, so the function can be the one that a real process gives to neap.run.
+---@api sim:start
+---@param name string
+---@param program function
+---@param ... any arguments for `program`
+function Sim:start(name, program, ...)
+  argument.typed("start", "the member's name", name, "string")
+  argument.typed("start", "the program", program, "function")
+  argument.integer("start", "the length of the name", #name, 1, C.NEAP_NAME_MAX)
+  local arguments = { n = select("#", ...), ... }
+  local function launch()
+    Process.named(self.world, name):run(program, unpack(arguments, 1, arguments.n))
+  end
+  self:on_restart(name, program, launch)
+  launch()
+end
+
+--- Starts a member again under its name, with its stores and a new address. Kills it first if it is
+--- running. This repeats its sim:start, or its sim:join with the same options and handlers.
+---@api sim:restart
+---@param member string|neap.Channel
+---@param options? { silent?: boolean, [string]: "unknown option" } as for sim:kill
+---@return neap.Channel|true|nil result the new channel if the member was added by sim:join
+---@return string? code "not a member", or "refused" if neither method has started the member
+---@return string? detail
+function Sim:restart(member, options)
+  options = Options.check("restart", options, { silent = "boolean" })
+  local name, result = Sim.member_name(member, "restart"), true
+  local launches = self.launches[name]
+  if not is_known(self, name) then return not_a_member(self, name) end
+  if not launches then return nil, "refused", ("use sim:start to run '%s'"):format(name) end
+  if self.world.processes[name] then self:kill(name, options.silent and options or nil) end
+  for _, key in ipairs(launches) do
+    local channel, code, detail = launches.by_key[key]()
+    if code then return nil, code, detail end
+    result = channel or result
+  end
+  return result
+end
+
+-- ---- Pauses and crashes -------------------------------------------------------------------------
+
+-- Applies `method` (pause, resume or kill) to the stacks and the coroutines of a member.
+local function apply(sim, method, member, ...)
+  local name = Sim.member_name(member, method)
+  sim.world:disown()
+  local has_stack = core["sim_" .. method](sim.handle, name, ...) >= 0
+  local process = sim.world.processes[name]
+  local is_running = has_stack or process and (process.has_program or process.paused)
+  if process and (is_running or method == "kill") then process[method](process) end
+  if is_running then return true end
+  return not_a_member(sim, name)
+end
+
+--- Freezes a member, like SIGSTOP: its layers, timers and coroutines. Incoming packets accumulate
+--- in its receive buffer.
+---@api sim:pause
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:pause(member) return apply(self, "pause", member) end
+
+--- Lets a paused member continue.
+---@api sim:resume
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:resume(member) return apply(self, "resume", member) end
+
+--- Crashes a member: its channel closes at once, without notifying the group, and its coroutines
+--- are never resumed. Its stores keep what is durable, and a random number of the batches whose
+--- sync is running. As after kill -9, its host resets the member's connections and refuses packets
+--- for it.
+---@api sim:kill
+---@param member string|neap.Channel
+---@param options? { silent?: boolean, [string]: "unknown option" }
+---  With `silent = true` the host sends nothing, as after a power failure. Only missing heartbeats
+---  then reveal the crash.
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:kill(member, options)
+  options = Options.check("kill", options, { silent = "boolean" })
+  return apply(self, "kill", member, options.silent)
+end
+
+-- ---- Disks and clocks ---------------------------------------------------------------------------
+
+--- Deletes all stores of a member, as if its disk were replaced. A running member first suffers a
+--- power failure; see sim:restart.
+---@api sim:wipe
+---@param member string|neap.Channel
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:wipe(member)
+  local name = Sim.member_name(member, "wipe")
+  core.sim_disk_fault(self.handle, name, C.NEAP_DISK_WIPE)
+  if self.world.processes[name] then self:kill(name, { silent = true }) end
+  if not is_known(self, name) then return not_a_member(self, name) end
+  return true
+end
+
+--- Makes the next write or sync fail in each store that a member has open. The store stays failed
+--- until it is opened again.
+---@api sim:fail_disk
+---@param member string|neap.Channel
+---@param operation? "write"|"sync" default "sync", after which the batch may or may not be durable
+---@return true|nil ok
+---@return string? code "not a member"
+---@return string? detail
+function Sim:fail_disk(member, operation)
+  local name, fault = Sim.member_name(member, "fail_disk"), DISK_FAULTS[operation or "sync"]
+  if not fault then
+    argument.reject("fail_disk", "the operation", '"write" or "sync"', operation)
+  end
+  core.sim_disk_fault(self.handle, name, fault)
+  if not is_known(self, name) then return not_a_member(self, name) end
+  return true
+end
+
+--- Sets the rate of a member's clock, which never jumps. It applies to the time and the timers of
+--- the member's layers, and to neap.now and neap.sleep in its coroutines, also after a restart.
+---@api sim:drift
+---@param member string|neap.Channel need not have joined yet
+---@param rate number from 0.01 to 100; 1.05 is 5% fast, and 1 ends the drift
+---@return true ok
+function Sim:drift(member, rate)
+  local name = Sim.member_name(member, "drift")
+  if type(rate) ~= "number" or not (rate >= 1 / MAX_DRIFT and rate <= MAX_DRIFT) then
+    argument.reject("drift", "the rate", "a number from 0.01 to 100", rate)
+  end
+  core.sim_drift(self.handle, name, rate)
+  local process = self.world.processes[name]
+  if process then process:on_drift() end
+  return true
+end
+
+return Sim
