@@ -375,6 +375,16 @@ return {
       from = "!neap_checker_record_view(layer, view))",
       to = "!neap_checker_record_view(layer, view) && !view->count)" },
   },
+  ["csrc/layers/encrypt/choice.c"] = {
+    { id = 7141, specs = { "layers/encrypt/choice_spec" },
+      doc = "A member seals with a key that another member lacks.",
+      from = "append_key(e, 0, common ? common : all);",
+      to = "append_key(e, 0, all);" },
+    { id = 7142, specs = { "layers/encrypt/choice_spec" },
+      doc = "A subgroup that has only the old key is never found.",
+      from = "is_auto ? e->keyring->count - 1 : e->copies.for_all;",
+      to = "e->copies.for_all;" },
+  },
   ["csrc/layers/encrypt/encrypt.c"] = {
     { id = 7101, specs = { "layers/encrypt/encrypt_spec" }, output = "is used twice",
       doc = "A nonce is used twice.",
@@ -1657,6 +1667,12 @@ return {
       doc = "A packet that arrived before the path changed passes every later check.",
       from = "memset(largest, 0, sizeof p->path.largest_received);",
       to = "(void)p;" },
+  },
+  ["csrc/layers/transport/fanout.c"] = {
+    { id = 7143, specs = { "scenarios/installations_spec" },
+      doc = "Any member may answer at the address of a former member.",
+      from = "(struct neap_seed){p->physical_addr, p->peer->addr},",
+      to = "(struct neap_seed){p->physical_addr}," },
   },
   ["csrc/layers/transport/receive.c"] = {
     { id = 1354, specs = { "layers/transport/interface_spec" },

@@ -26,8 +26,8 @@
 static const char SUFFIX[] = ".list";
 static const char WHITESPACE[] = " \t\r\n";
 
-/* A file is renewed after the first time, and expires after the second. The margin covers outages of
- * the file system and the longest refresh_interval. */
+/* A file is renewed after the first time, and expires after the second. The margin covers outages
+ * of the file system and the longest refresh_interval. */
 #define RENEWAL_INTERVAL NEAP_S(3600)
 enum { FILE_LIFETIME_SECONDS = 86400 };
 
