@@ -255,8 +255,8 @@ static void add_key_ids(struct neap_result *result, const char *name, const stru
 }
 
 /* Returns 0 if `keyring` has the key of key_id, or with `auto` the key in use, and the key of a
- * group-wide change that this member has voted for.
- * Otherwise returns NEAP_REFUSED with a message in `err`. */
+ * group-wide change that this member has voted for. Otherwise returns NEAP_REFUSED with a message
+ * in `err`. */
 static int check_needed_keys(
   const struct encrypt *e, const struct encrypt_keyring *keyring, struct neap_error *err)
 {

@@ -9,9 +9,9 @@
  * transport and other layers with sockets call for each packet. wire/sealed.h has the format.
  *
  * Each time the layer opens, it draws a random session id. The nonce of a packet is that id and a
- * counter, so no nonce is used twice with one key.
- * Multicasts and unicasts count separately, because a receiver
- * sees only some of the unicasts. A receiver keeps a replay window for each session and counter.
+ * counter, so no nonce is used twice with one key. Multicasts and unicasts count separately,
+ * because a receiver sees only some of the unicasts. A receiver keeps a replay window for each
+ * session and counter.
  *
  * A packet of an unknown session may be a recording. The receiver drops it and sends a challenge
  * with a random value. The reply echoes the value and gives the sender's counters, and only later
@@ -30,9 +30,8 @@
  * only a packet with a higher counter than any before it is answered, and at a limited rate.
  *
  * A member accepts every key of its key file, and seals with one that the others have. Sessions do
- * not depend on the key, so a change of keys loses nothing.
- * Any key holder can impersonate any member, and there is
- * no forward secrecy.
+ * not depend on the key, so a change of keys loses nothing. Any key holder can impersonate any
+ * member, and there is no forward secrecy.
  *
  * The holder of a leaked key can advance a replay window so far that it rejects the real sender.
  * Each window therefore records the key that last advanced it. If a window rejects a packet after

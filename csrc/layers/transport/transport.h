@@ -43,7 +43,7 @@ enum {
   /* Upper bound on the headers of a packet from neap_transport_send_control(), in bytes, apart from
    * the cluster name. */
   NEAP_CONTROL_OVERHEAD = 72,
-  /* Number of senders with another wire version or label that are remembered, to warn once about each. */
+  /* Number of remembered senders with another wire version or label, to warn once about each. */
   NEAP_MISMATCHES = 8,
   /* Number of packets that can be reassembled from segments at once, in at most 4 MB. All senders
    * share these slots, so one can evict the incomplete packet of another. */
