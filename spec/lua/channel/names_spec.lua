@@ -116,6 +116,7 @@ describe("the name of a restarted member", function()
   it("works in get_state and stack:applied", function()
     local g = group.new { stack = "state" }
     local old = g.bob
+    g.sim:set { firewall = "drop_icmp" }
     g.sim:kill("bob", { silent = true })
     g:join("bob", { stack = "state" })
     g.sim:run "3s"
