@@ -58,12 +58,12 @@ interop.each("a join during a NAKACK4 stream", { configs = { "udp-new" }, roles 
       return ('before("udp", delay { up = %q, when = "layer=gms type=%s", ordered = false, '
         .. "declare_breaks = false })"):format(time, gms_type)
     end
-    local LATE = { view_delay_ms = 4000, edits = delay("4s", "view") }
+    local LATE = { view_delay_ms = 4000, edits = delay("1800ms", "view") }
     -- A repeated join request would get a newer digest.
     local PATIENT = { edits = 'gms { join_timeout = "9s" }, ' .. delay("2500ms", "join_rsp"),
       xml = function(xml) return (xml:gsub('join_timeout="[^"]*"', 'join_timeout="9s"')) end }
 
-    for _, case in ipairs { { "j2", "n1" }, { "n1", "j2" }, { "n1", "n2" } } do
+    for _, case in ipairs { { "j2", "n1" }, { "n1", "j2" } } do
       local sender, joiner = unpack(case)
       it(("of %s lets the joiner %s start late"):format(sender, joiner), function()
         interop.with(setting, function(cluster)

@@ -695,6 +695,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     gms_send_own_digest(g, event->purged.requester, event->purged.seqno);
     return NEAP_STOP;
   }
+  if (event->kind == NEAP_EVENT_SKIPPED) gms_on_skipped(g, event->skipped.peer);
   if (gms_defer_event(g, event)) return NEAP_STOP;
   switch (event->kind) {
   case NEAP_EVENT_MEMBERS_FOUND:

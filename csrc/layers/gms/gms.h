@@ -509,6 +509,7 @@ void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
 /* ---- jgroups.c ---- */
 
 void gms_send_filler(struct gms *g, uint64_t total);
+void gms_on_skipped(struct gms *g, struct neap_peer *sender);
 void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno);
 bool gms_has_unsupported_member(struct neap_slice members, char reason[NEAP_EVENT_TEXT]);
 bool gms_leave_unsupported_view(struct gms *g, const struct neap_msg *m);

@@ -76,6 +76,14 @@ void gms_send_filler(struct gms *g, uint64_t total)
   }
 }
 
+/* Asks a JGroups coordinator for its view, which may have been among its skipped multicasts. */
+void gms_on_skipped(struct gms *g, struct neap_peer *sender)
+{
+  if (g->state == GMS_MEMBER && !gms_view(g)->merged && neap_peer_is_jgroups(sender) &&
+      sender == gms_view(g)->members[0])
+    gms_request_view(g, sender);
+}
+
 /* Makes the JGroups member `to` continue this member's multicasts after `seqno`, unless it has come
  * further. The message is unreliable, because nakack asks again for as long as it is needed. */
 void gms_send_own_digest(struct gms *g, struct neap_peer *to, uint64_t seqno)

@@ -7,7 +7,7 @@ local group = require "support.group"
 local header = foreign.header
 local NAKACK4 = { 77, 99 }
 local MSG, XMIT_REQ, HIGHEST, ACK = 1, 2, 4, 5
-local VIEW, INSTALL_DIGEST = 5, 15
+local VIEW, INSTALL_DIGEST, GET_VIEW = 5, 15, 16
 
 describe("a join through a NAKACK4 coordinator", function()
   local g, fay, warnings
@@ -77,6 +77,7 @@ describe("a join through a NAKACK4 coordinator", function()
     assert.same({ "nakack: skipped multicasts 2..6, which fay purged before it learned of this "
       .. "member's join" }, warnings)
     assert.equal(8, g.ann.nakack:windows():get("fay").applied)
+    assert.truthy(fay.inbox[GET_VIEW]) -- The skipped multicasts may have included a view.
   end)
 
   it("starts after a JGroups sender's multicasts if all are beyond the window", function()
