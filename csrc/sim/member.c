@@ -1,4 +1,4 @@
-/* Member faults (pause, single-step, kill, drift, view injection) and the report of pending work. */
+/* Member faults (pause, single-step, kill, drift, view injection) and the list of pending work. */
 
 #include "sim/net.h"
 

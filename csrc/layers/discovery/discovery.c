@@ -119,6 +119,14 @@ static void repeat_request(struct discovery *d)
   if (wants_all_members(d)) neap_timer_reduce(&d->layer, &d->repeat_timer, 0);
 }
 
+/* Asks all members for their names, and so tells them this member's, if a layer requires names. */
+static void request_names(struct discovery *d)
+{
+  if (!d->layer.stack->names.required) return;
+  d->names_wanted_until = neap_now(&d->layer) + NEAP_NAME_LOOKUP_INTERVAL;
+  repeat_request(d);
+}
+
 /* ---- Known peers ---- */
 
 static struct discovery_peer *peer_state(struct discovery *d, struct neap_peer *peer)
@@ -308,6 +316,7 @@ static void start_round(struct discovery *d, uint64_t timeout)
  * when the first refresh has results. */
 void discovery_on_first_seeds(struct discovery *d)
 {
+  request_names(d);
   if (!d->round.running || d->round.found_coordinator) return;
   d->round.started_at = neap_now(&d->layer);
   d->round.deadline = d->round.started_at + d->round.timeout;
@@ -370,10 +379,7 @@ static void on_lookup_timer(struct neap_layer *layer, struct neap_timer *timer)
  * at once. Otherwise, or with `refresh`, schedules a request that asks the peer for them. */
 static void on_resolve_peer(struct discovery *d, struct neap_peer *peer, bool refresh)
 {
-  if (peer->self && d->layer.stack->names.required) {
-    d->names_wanted_until = neap_now(&d->layer) + NEAP_NAME_LOOKUP_INTERVAL;
-    repeat_request(d);
-  }
+  if (peer->self) request_names(d);
   if (peer->self || peer->is_placeholder) return;
   struct discovery_peer *entry = peer_state(d, peer);
   if (entry->physical_addr.kind) notify_transport(d, entry);

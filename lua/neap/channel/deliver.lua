@@ -260,7 +260,7 @@ local function new_worker(self, slot)
     delivery = 0, -- identifies the current invocation of the callback within the channel
     watches = {}, boxes = {} }
   worker.co = coroutine.create(function() return work(self, worker) end)
-  self.world.owners[worker.co] = self.private.process
+  self.world.owners[worker.co] = self.world.owners[self.channel]
   self.by_coroutine[worker.co] = worker
   self.workers[slot], self.max_slot = worker, math.max(self.max_slot, slot)
   return worker

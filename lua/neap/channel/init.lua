@@ -173,9 +173,9 @@ function Channel.open(world, group, options)
   if not pointer then return nil, "system", id end
 
   local channel = setmetatable({ name = name, group = group }, Channel)
+  if world.is_sim then world.owners[channel] = Process.named(world, name) end
   channel[PRIVATE] = {
     world = world, id = id, description = prepared.description, handlers = {},
-    process = world.is_sim and Process.named(world, name) or nil,
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     view = nil, -- the newest view that is known to be installed in the stack
@@ -210,7 +210,7 @@ function Channel.join(world, group, options)
   world:check_can_wait "join"
   local channel, code, detail = Channel.open(world, group, options)
   if not channel then return nil, code, detail end
-  if world.is_sim then world:adopt(channel[PRIVATE].process) end
+  if world.is_sim then world:adopt(world.owners[channel]) end
   local waiter = world:waiter()
   table.insert(channel[PRIVATE].joiners, waiter)
   local joined

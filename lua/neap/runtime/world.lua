@@ -19,7 +19,6 @@
 
 local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
-local PRIVATE = require "neap.runtime.private"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -164,7 +163,7 @@ function World.new(handle, env, is_sim)
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see World:cancel
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
-    owners = setmetatable({}, { __mode = "k" }), -- by coroutine, its process
+    owners = setmetatable({}, { __mode = "k" }), -- by coroutine or channel, its process
     adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
     stores = {}, -- on a real network, the application's open stores
     cancelled = false,
@@ -575,7 +574,7 @@ function World:drain()
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
-    self.process = self.is_sim and channel[PRIVATE].process or nil
+    self.process = self.is_sim and self.owners[channel] or nil
     if self.next_item.event ~= nil then
       channel:on_event(self.next_item.event)
     elseif self.next_item.inbox ~= nil then

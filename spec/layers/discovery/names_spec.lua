@@ -18,6 +18,7 @@ neap.layer "by_name" {
   },
   each_up = function(self, m)
     if not self:get(m) then return self:pass_up(m) end
+    if m.body == "" then return end
     local name = self:name_of(self:address())
     heard[name] = (heard[name] or "") .. ("%s:%s "):format(self:name_of(m), m.body)
   end,
@@ -54,7 +55,12 @@ describe("addressing by name #once", function()
       join("bob", stack())
       sim:run "500ms"
       for _, silent in ipairs { false, true } do
-        local bob = sim:restart("bob", { silent = silent })
+        sim:kill("bob", { silent = silent })
+        for _ = 1, 20 do
+          ann.by_name:tell("bob", "")
+          sim:run "1s"
+        end
+        local bob = sim:restart "bob"
         bob.by_name:tell("ann", "back")
         sim:run "100ms"
         ann.by_name:tell("bob", "again")
