@@ -6,7 +6,8 @@
  *
  * The receiver counts the bytes that its application has processed (see core/receipt.h). It returns
  * them in a REPLENISH message when they reach max_credits - min_credits, or an eighth of
- * max_credits (half for a JGroups sender) if that is less. All positions are cumulative byte counts:
+ * max_credits (half for a JGroups sender) if that is less. All positions are cumulative byte
+ * counts:
  *
  *     sender      spent                    limit
  *                   |-- remaining credits ---|
