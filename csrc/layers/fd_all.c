@@ -21,10 +21,12 @@
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
  *
  *   PROBE, REPLY  A member probes a peer whose heartbeat is overdue, or from which it has had no
- *                 unicast for a while. It continues until it has a multicast and a unicast, and
- *                 speeds up after SLOW_PROBES. Over TCP, any message counts as both.
+ *                 unicast for half a timeout. If it has sent that peer none either, it waits
+ *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
+ *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
+ *                 counts as both.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
- *                 all members, and raises a silent_links event at each.
+ *                 the COHORT_SIZE oldest members, and raises a silent_links event at each.
  *   VOUCH         Answers a report with those of its members whose multicasts the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
@@ -33,7 +35,8 @@
  * transport check its connection.
  *
  * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
- * is between one and two timeouts after it broke. The membership layer then removes one end.
+ * is between one and two timeouts after it broke. A link that fails only for unicasts, and carries
+ * none, takes up to (members + 8) / 6 timeouts. The membership layer then removes one end.
  *
  * False exclusions. About 100 probes in a row must fail before a member is suspected and verified,
  * and 136 before a link is bad. At 30% loss in each direction a probe fails with probability 0.51,
@@ -68,9 +71,12 @@ enum {
   FAST_PROBES_PER_TIMEOUT = 128,
   /* More silent links than this share their probes, so that a partition causes no flood. */
   MAX_FAST_LINKS = 8,
-  /* Working links whose unicasts a member tests per half timeout. In a larger group, each link is
-   * tested less often, so that a member's idle traffic does not grow with the group. */
-  MAX_TESTED_LINKS = 12,
+  /* Unused links whose unicasts a member tests per half timeout. In a larger group, each is tested
+   * less often, so that a member's idle traffic does not grow with the group. */
+  MAX_TESTED_LINKS = 3,
+  /* A report goes to this many members, the oldest that seem alive. They include the coordinator,
+   * and are enough to vouch for a member. As many members send their heartbeats at the same time. */
+  COHORT_SIZE = 16,
   REPORTS_PER_TIMEOUT = 8,
 };
 
@@ -96,6 +102,7 @@ struct fd_peer {
   uint64_t joined_in;      /* The number of that view. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
+  bool is_used;            /* An upper layer has sent it a unicast since then. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   /* Probes sent since the link last worked. They decide whether it is silent. */
   uint64_t unanswered_probes;
@@ -264,9 +271,9 @@ static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p
   return neap_now(&f->layer) - neap_max(p->last_heard, p->alive_at);
 }
 
-static void schedule_tick(struct fd_all *f)
+static void schedule_tick(struct fd_all *f, uint64_t delay)
 {
-  neap_timer_reduce(&f->layer, &f->tick, effective_interval(f));
+  neap_timer_reduce(&f->layer, &f->tick, delay);
   f->tick_due = f->tick.at;
 }
 
@@ -327,7 +334,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
       check_connection(f, p);
     if (time_since_alive(f, p) >= limit) suspect(f, p);
   }
-  schedule_tick(f);
+  schedule_tick(f, effective_interval(f));
 }
 
 /* ---- Links ---- */
@@ -351,7 +358,7 @@ static uint64_t multicast_deadline(const struct fd_all *f, const struct fd_peer 
 /* Returns the time from which the peer's unicasts need a test. */
 static uint64_t unicast_deadline(const struct fd_all *f, const struct fd_peer *p)
 {
-  uint64_t links = neap_max(f->layer.view->count - 1, MAX_TESTED_LINKS);
+  uint64_t links = neap_max(p->is_used ? 0 : f->layer.view->count - 1, MAX_TESTED_LINKS);
   return neap_max(p->last_unicast, p->joined_at) + f->timeout / 2 * links / MAX_TESTED_LINKS;
 }
 
@@ -394,6 +401,7 @@ static void record_unicast(struct fd_all *f, struct fd_peer *p)
   /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
   if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->silent_for = 0;
   p->last_unicast = neap_now(&f->layer);
+  p->is_used = false;
   /* Over TCP, multicasts and unicasts share a connection, in which a reply can wait behind data. */
   if (f->layer.stack->transport.over_streams) p->last_multicast = p->last_unicast;
 }
@@ -473,9 +481,11 @@ static void report_silent_links(struct fd_all *f)
   struct neap_link_hdr hdr = {
     .type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout, .view = view->number};
   list_silent_links(f, list, false);
-  for (uint32_t i = 0; list->count && i < view->count; i++) {
+  for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < COHORT_SIZE; i++) {
     const struct fd_peer *p = link_with(f, view->members[i]);
-    if (p && seems_alive(f, p)) send_link_message(f, p->peer, hdr, list);
+    if (!p || !seems_alive(f, p)) continue;
+    send_link_message(f, p->peer, hdr, list);
+    sent += !is_silent(p);
   }
   f->has_silent_links = list->count > 0;
   f->report_allowed_at = neap_now(&f->layer) + f->timeout / REPORTS_PER_TIMEOUT;
@@ -639,6 +649,10 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   /* A multicast from this member replaces its next heartbeat. Checking the first message is enough,
    * because a batch has one sender and never mixes multicasts with unicasts. */
   if (!batch->first->to && batch->first->from->self) f->multicast_at = neap_now(layer);
+  for (const struct neap_msg *m = batch->first; m && m->to; m = m->next) {
+    struct fd_peer *p = neap_peer_state_find(layer, m->to);
+    if (p) p->is_used = true;
+  }
   neap_pass_down(layer, batch);
 }
 
@@ -707,7 +721,11 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
 /* Never postpones a running timer, or frequent parameter changes would stop the heartbeats. */
 static void start_timers(struct fd_all *f)
 {
-  schedule_tick(f);
+  /* The heartbeats of a large group are spread over the interval, or they would overflow queues. */
+  const struct neap_view *view = f->layer.view;
+  uint64_t cohorts = (view->count + COHORT_SIZE - 1) / COHORT_SIZE;
+  uint64_t cohort = (uint64_t)(neap_rank(view, neap_self(&f->layer)) / COHORT_SIZE);
+  schedule_tick(f, effective_interval(f) - effective_interval(f) / cohorts * cohort);
   f->heartbeat_allowed_at = f->report_allowed_at = 0;
   struct fd_peer *p;
   neap_each_peer (&f->layer, p) p->probe_allowed_at = 0;

@@ -213,3 +213,55 @@ describe("a group with bad links", function()
     end)
   end)
 end)
+
+describe("a large group #once", function()
+  local function large_group(size)
+    local g, names = group.empty { stack = STACK, checking = false }, {}
+    cuts = {}
+    for index = 1, size do
+      names[index] = "m" .. index
+      g:join(names[index]):run(index == 1 and "2s" or "20ms")
+    end
+    g:wait(names, 5e9)
+    return g, names
+  end
+
+  it("sends no more idle packets per member than a small one", function()
+    local function per_minute(size)
+      local g = large_group(size):run "30s"
+      local before = g.sim:counts().sent
+      local packets = (g:run("60s").sim:counts().sent - before) / size
+      g:close()
+      return packets
+    end
+    local small, large = per_minute(8), per_minute(40)
+    assert(large <= 120 and large <= 1.2 * small, small .. " and " .. large)
+  end)
+
+  for _, kind in ipairs { false, "multicast", "unicast" } do
+    it(("removes one end of a bad link in use (%s)"):format(kind or "all traffic"), function()
+      local g, names = large_group(40)
+      local views = g:gms("m1").views
+      cut(g, "m30", "m40", kind)
+      assert(g.m30:send("x", { to = "m40" }))
+      table.remove(names)
+      g:wait(names, 16e9)
+      assert.equal(views + 1, g:gms("m1").views)
+      g:close()
+    end)
+  end
+
+  it("finds an unused link that drops unicasts within the documented time", function()
+    local g, names = large_group(24)
+    cut(g, "m20", table.remove(names), "unicast")
+    g:wait(names, (24 + 8) / 6 * 8e9)
+    g:close()
+  end)
+
+  it("excludes its 18 oldest members within 12 s when their hosts die", function()
+    local g, names = large_group(40)
+    for _ = 1, 18 do g:kill(table.remove(names, 1)) end
+    g:wait(names, 12e9)
+    g:close()
+  end)
+end)
