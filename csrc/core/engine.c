@@ -30,6 +30,9 @@ enum { TURN_BUDGET = 4096 };
  * cache. */
 enum { SWEEP_ITEMS = 2 };
 
+/* Up to this many peers, even sampled checks run after every turn. */
+enum { MAX_CHECKED_PEERS = 32 };
+
 enum sweep_phase { PHASE_UP, PHASE_OWNER, PHASE_DOWN };
 
 static void dispatch_batch(struct neap_layer *layer, struct neap_batch *batch, bool up)
@@ -247,6 +250,14 @@ static void begin_turn(struct neap_stack *stack)
   }
 }
 
+/* Returns true if this turn checks the invariants. A check visits every peer, so with sampling, the
+ * share of such turns falls with their number. A broken invariant usually stays broken. */
+static bool is_check_due(const struct neap_stack *stack)
+{
+  uint32_t peers = stack->layers[stack->count - 1]->peers_capacity;
+  return !stack->world->samples_checks || peers <= MAX_CHECKED_PEERS || stack->turns % peers == 0;
+}
+
 /* Cleans up after the layers have run: frees departed peers, checks invariants, and closes the
  * stack if that was requested meanwhile. Returns true if the stack must be scheduled again. */
 static bool finish_turn(struct neap_stack *stack, bool work_left)
@@ -257,7 +268,7 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   if (stack->removed && !stack->pending) neap_stack_free_removed(stack);
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */
-  if (world->checking && !work_left && !stack->closing)
+  if (world->checking && !work_left && !stack->closing && is_check_due(stack))
     (stack->check ? stack->check : neap_stack_check_invariants)(stack);
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;

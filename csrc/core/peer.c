@@ -4,6 +4,7 @@
 
 #include "core/peer.h"
 
+#include "base/minmax.h"
 #include "core/layer.h"
 
 #include <stdio.h>
@@ -28,6 +29,7 @@ struct neap_peers {
   uint32_t count;         /* Number of peers in the table. */
   uint32_t *index;        /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
   uint32_t index_size;    /* Number of buckets; a power of two. */
+  uint64_t next_expiry;   /* No peer outside the view expires before this time. */
   uint64_t jgroups_until; /* A JGroups member counts as present until this time. */
 };
 
@@ -64,6 +66,11 @@ struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_add
   return found ? &stack->peers->slots[found - 1]->peer : NULL;
 }
 
+static void collect_if_expired(struct neap_stack *stack)
+{
+  if (stack->world->now >= stack->peers->next_expiry) stack->collect_due = true;
+}
+
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr)
 {
   struct neap_peers *peers = stack->peers;
@@ -74,13 +81,14 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
   /* Start freeing expired peers well before the table is full. */
-  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) stack->collect_due = true;
-  uint32_t slot = 0;
+  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) collect_if_expired(stack);
+  uint32_t slot = peers->count == peers->used ? peers->used : 0;
   while (slot < peers->used && peers->slots[slot]) slot++;
   if (slot == PEERS_MAX) return NULL;
   struct entry *entry = calloc(1, sizeof *entry);
   NEAP_ASSERT(entry);
   entry->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
+  peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
   entry->peer.addr = *addr;
   entry->peer.stack = stack;
   entry->peer.slot = slot;
@@ -120,7 +128,7 @@ void neap_peer_unref(struct neap_peer *peer)
 {
   if (!peer) return;
   NEAP_ASSERT(peer->refs);
-  if (!--peer->refs) peer->stack->collect_due = true;
+  if (!--peer->refs && peer->stack->peers) collect_if_expired(peer->stack);
 }
 
 bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
@@ -253,6 +261,7 @@ void neap_peers_collect(struct neap_stack *stack)
   struct neap_peers *peers = stack->peers;
   uint64_t now = stack->world->now;
   stack->collect_due = false;
+  peers->next_expiry = UINT64_MAX;
   for (uint32_t s = 0; s < peers->used; s++) {
     struct entry *entry = peers->slots[s];
     if (!entry || entry->peer.self) continue;
@@ -263,6 +272,7 @@ void neap_peers_collect(struct neap_stack *stack)
     /* A member expires as soon as it leaves. If it is heard again, it is like any non-member. */
     if (entry->was_member) entry->expires_at = now;
     entry->was_member = false;
+    peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
     if (now < entry->expires_at) continue;
     bool keep = false;
     for (uint32_t i = 0; i < stack->count; i++) {

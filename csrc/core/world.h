@@ -335,6 +335,7 @@ struct neap_world {
   bool background;         /* The running code is periodic background work, such as a heartbeat. */
   /* If true, a stack asserts all its invariants each time it finishes its queued work. */
   bool checking;
+  bool samples_checks; /* In a large group, only some turns check the invariants. */
   /* A batch normally skips the layers that have no work for it. Tracing disables this optimization,
    * unless `direct` is true. */
   bool direct;

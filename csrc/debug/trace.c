@@ -178,14 +178,20 @@ static void init_entry_with_view(struct neap_world *world, const struct neap_sta
   if (view->count) copy_name(entry->creator, view->members[0]);
 }
 
+static void init_event_entry(struct neap_stack *stack, const struct neap_layer *layer,
+  const struct neap_event *event, bool up, struct neap_trace_entry *entry)
+{
+  init_entry_with_view(
+    stack->world, stack, layer, up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN, entry);
+  copy_string(entry->detail, sizeof entry->detail, neap_event_name(event->kind));
+  entry->first = entry->last = neap_event_key(event);
+}
+
 void neap_trace_entry(struct neap_stack *stack, const struct neap_layer *layer,
   const struct neap_item *item, bool up, struct neap_trace_entry *entry)
 {
   if (item->is_event) {
-    init_entry_with_view(
-      stack->world, stack, layer, up ? NEAP_TRACE_EVENT_UP : NEAP_TRACE_EVENT_DOWN, entry);
-    copy_string(entry->detail, sizeof entry->detail, neap_event_name(item->event->kind));
-    entry->first = entry->last = neap_event_key(item->event);
+    init_event_entry(stack, layer, item->event, up, entry);
     neap_event_format(item->event, entry->fields, sizeof entry->fields);
     return;
   }
@@ -347,8 +353,12 @@ void neap_trace_item(
    * the ring buffer has no reader, so do not write to it. */
   if (world->taps && world->taps->owns_ring) return;
   struct neap_trace_entry *entry = next_entry(world->trace);
-  if (world->trace->detailed || item->is_event) {
+  if (world->trace->detailed) {
     neap_trace_entry(stack, layer, item, up, entry);
+    return;
+  }
+  if (item->is_event) {
+    init_event_entry(stack, layer, item->event, up, entry);
     return;
   }
   init_entry(world, stack, layer, up ? NEAP_TRACE_UP : NEAP_TRACE_DOWN, entry);

@@ -46,7 +46,7 @@ struct neap_trace_entry {
 struct neap_trace {
   uint64_t written; /* Total number of entries written; the last `size` are retained. */
   uint32_t size;    /* Capacity of the ring, a power of two. */
-  bool detailed;    /* If false, batch entries omit headers, addresses and the view, for speed. */
+  bool detailed;    /* If false, entries omit headers, addresses and events' fields, for speed. */
   struct neap_trace_entry entries[];
 };
 

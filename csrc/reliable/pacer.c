@@ -54,9 +54,6 @@ enum {
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
-  /* More bytes in flight do not raise throughput on a LAN, and retransmissions would queue behind
-   * them. Over TCP, retransmissions are too rare to need a short queue. */
-  MAX_LAN_WINDOW = 2000000,
   /* Bytes that may wait even on the slowest path, so that short bursts do not block. */
   MIN_BACKLOG = 64000,
   /* Protocol messages up to this size are control traffic. Larger ones carry state or payloads. */
@@ -163,7 +160,7 @@ static uint64_t find_max_window(const struct neap_pacer *p)
   uint64_t rtt = SHORT_RTT;
   for (const struct neap_path *path = p->paths; path; path = path->next)
     if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, path->congestion.base_rtt);
-  double window = (double)neap_min(p->limit, MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
+  double window = (double)neap_min(p->limit, NEAP_MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
   return (uint64_t)fmin(window, NEAP_AUTO_WINDOW_BYTES);
 }
 

@@ -40,6 +40,9 @@
 #include "reliable/rtt.h"
 
 enum {
+  /* More bytes in flight do not raise throughput on a LAN, and retransmissions would queue behind
+   * them. Over TCP, retransmissions are too rare to need a short queue. */
+  NEAP_MAX_LAN_WINDOW = 2000000,
   /* The default size of a send window: about what a loopback interface carries in the time needed
    * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
    * each, and its 4 MB of credits. */

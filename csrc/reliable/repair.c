@@ -67,7 +67,7 @@ static uint64_t rtt_of(const struct neap_gaps *g)
 
 static struct neap_evidence *evidence_at(struct neap_gaps *g, uint64_t index)
 {
-  return &g->evidence[index % NEAP_EVIDENCE_MAX];
+  return g->evidence ? &g->evidence[index % NEAP_EVIDENCE_MAX] : &g->first;
 }
 
 static uint64_t reorder_window(const struct neap_gaps *g)
@@ -123,6 +123,11 @@ static struct neap_evidence *add_evidence(struct neap_gaps *g)
 {
   uint64_t now = now_of(g);
   if (now - g->reordered_at > REORDER_MEMORY) g->reorder_window = 0;
+  if (!g->evidence) { /* Most streams of a large group never have a gap. */
+    g->evidence = calloc(NEAP_EVIDENCE_MAX, sizeof *g->evidence);
+    NEAP_ASSERT(g->evidence);
+    g->evidence[0] = g->first;
+  }
   mature(g, reorder_window(g));
   struct neap_evidence *last = evidence_at(g, g->added - 1);
   if (g->added - g->matured == NEAP_EVIDENCE_MAX ||
@@ -597,7 +602,9 @@ void neap_gaps_reset(struct neap_gaps *g)
   g->timed_seqno = 0;
   neap_link_remove(&g->suspended);
   g->added = g->matured = 1;
-  g->evidence[0] = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};
+  free(g->evidence);
+  g->evidence = NULL;
+  g->first = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};
   neap_gaps_update(g);
 }
 

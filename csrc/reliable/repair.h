@@ -144,7 +144,8 @@ struct neap_gaps {
   uint64_t received_size;    /* Total neap_pacer_size() of the transmissions that have arrived. */
 
   /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */
-  struct neap_evidence evidence[NEAP_EVIDENCE_MAX];
+  struct neap_evidence *evidence; /* Owned, or NULL while `first` is the only entry. */
+  struct neap_evidence first;
   uint64_t added, matured;
   uint64_t echo;                         /* `repairs` of the last entry that matured. */
   uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
@@ -176,8 +177,8 @@ struct neap_gaps {
 void neap_gaps_init(struct neap_gaps *gaps, struct neap_repair *repair,
   const struct neap_window *window, struct neap_peer *sender);
 
-/* Forgets all gaps and stops the timer, because the window has been reopened or closed. Keeps what
- * is known about the path. */
+/* Forgets all gaps, frees their memory and stops the timer, because the window has been reopened or
+ * closed. Keeps what is known about the path. */
 void neap_gaps_reset(struct neap_gaps *gaps);
 
 /* Returns true if a message is known to be missing. */

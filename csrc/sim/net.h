@@ -174,6 +174,7 @@ struct sim {
   /* Number of times that a protocol stack has been run in the current scheduler iteration. At
    * MAX_TURNS the scheduler moves on, so that busy stacks cannot starve the application. */
   uint32_t turns;
+  uint32_t packets;         /* Delivered in the current PACKETS phase. */
   uint64_t work_at_advance; /* world.steps + world.items when virtual time last advanced. */
   /* Highest datagram id and timer id that the current scheduler iteration handles. A datagram sent
    * while datagrams are being delivered thus waits for the next iteration, and so does a timer

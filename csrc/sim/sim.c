@@ -18,6 +18,9 @@
 enum {
   /* Maximum number of times that stacks run before the application gets a chance to run. */
   MAX_TURNS = 4096,
+  /* Stacks get a turn after this many packets. When a large group sends at one instant, every stack
+   * would otherwise hold a message from every member. */
+  MAX_PACKETS = 4096,
   /* This many steps, batches and events without an advance of virtual time indicate a livelock. A
    * guess: they take several seconds, and a burst of a million messages needs far fewer. */
   MAX_WORK_AT_ONCE = 10000000,
@@ -157,12 +160,17 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
   set_clock(sim, next);
   /* Packets sent from now on wait for the next iteration of the scheduler. */
   sim->max_datagram_id = sim->last_datagram_id;
+  sim->packets = 0;
   sim->phase = PHASE_PACKETS;
   return KEEP_RUNNING;
 }
 
 static int deliver_packet(struct sim *sim, const struct neap_sim_run *options)
 {
+  if (sim->packets++ == MAX_PACKETS) {
+    sim->phase = PHASE_TURNS;
+    return KEEP_RUNNING;
+  }
   if (neap_sim_deliver_next(sim, sim->max_datagram_id)) return finish_step(sim, options);
   struct neap_timer *first = neap_world_due(&sim->world, UINT64_MAX);
   sim->max_timer_id = sim->world.timers.next_id;

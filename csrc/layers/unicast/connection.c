@@ -97,11 +97,8 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
-  /* The stack keeps running totals of what the application has sent to the peer, and blocks sends
-   * when they reach a limit (core/gate.h). Start the window's own totals at the same values. No
-   * message is counted twice, because the application cannot send to a member before this state
-   * exists. */
-  p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
+  /* The window's totals start where those of the gate (core/gate.h) did when the peer joined. */
+  if (!p->is_member) p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
   neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops);
   neap_unicast_update_limits(u, p);
   return p;
@@ -368,9 +365,14 @@ void neap_unicast_on_view(struct unicast *u)
   neap_each_peer (&u->layer, p) {
     if (p->peer) set_member(u, p, neap_in_view(view, p->peer));
   }
-  /* Create the state for every member now. This sets the limit on unacked messages before the
-   * application sees the view and starts sending to new members. */
-  for (uint32_t i = 0; i < view->count; i++) neap_unicast_peer(u, view->members[i]);
+  for (uint32_t i = 0; i < view->joined_count; i++) {
+    struct neap_gate_position admitted = neap_gate_admitted(&u->layer, view->joined[i]);
+    if (!admitted.messages || neap_peer_state_find(&u->layer, view->joined[i])) continue;
+    p = neap_unicast_peer(u, view->joined[i]); /* It was a member before. */
+    p->out.charged = p->out.freed = admitted;
+    neap_unicast_update_gate(u, p);
+  }
+  neap_unicast_limit_new_peers(u);
   /* A pending switch between ack and nak mode no longer needs acks from members that have left, so
    * it may now be complete. */
   neap_unicast_update_mode_pending(u);

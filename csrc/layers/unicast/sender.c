@@ -52,6 +52,16 @@ void neap_unicast_update_limits(struct unicast *u, struct peer *p)
     is_paced && !u->params.window_bytes);
 }
 
+void neap_unicast_limit_new_peers(struct unicast *u)
+{
+  const struct neap_view *view = u->layer.view;
+  uint64_t bytes = u->params.window_bytes;
+  if (!bytes) bytes = neap_min(neap_window_auto(&u->layer), NEAP_MAX_LAN_WINDOW);
+  for (uint32_t i = 0; view && i < view->count; i++)
+    if (!neap_peer_state_find(&u->layer, view->members[i]))
+      neap_gate_set_limit(&u->layer, view->members[i], bytes, u->params.window_messages);
+}
+
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)
 {
   if (!m->charge_count && !m->charge) return;

@@ -434,6 +434,8 @@ static int find_peer(
   bool is_address = neap_addr_parse(wanted, &addr);
   struct neap_suggestion suggestion = neap_suggestion_for(wanted);
   struct peer *p;
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++)
+    neap_unicast_peer((struct unicast *)layer, layer->view->members[i]);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
     neap_suggestion_consider(&suggestion, p->peer->name);
@@ -907,6 +909,7 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   struct unicast *u = (struct unicast *)layer;
   struct peer *p;
   if (attr->at == AT(params.retransmission)) change_all_modes(u);
+  neap_unicast_limit_new_peers(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
     if (attr->at == AT(params.window_messages) || attr->at == AT(params.window_bytes) ||

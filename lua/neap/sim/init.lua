@@ -161,7 +161,8 @@ end
 ---  stays in memory until sim:record saves it.
 ---@field report? boolean|string[] Collect events and metrics for sim:report. A list names extra
 ---  attributes to chart, such as "nakack.buffered". Does not change the run.
----@field checking? boolean check each layer's invariants when its stack goes idle (default true)
+---@field checking? boolean check each layer's invariants whenever its stack goes idle (default true).
+---  Except under busted, a member with more than 32 peers checks them only now and then.
 ---@field direct? boolean Let batches bypass layers that would only forward them, as on a real
 ---  network. Does not change the run.
 
@@ -199,6 +200,7 @@ function Sim.new(options)
   local world = World.new(handle, env, true)
   world.is_sim, world.seed, world.log_size = true, seed, log
   world.pointer.checking = options.checking ~= false
+  world.pointer.samples_checks = not package.loaded.busted
   world.pointer.direct = options.direct == true
   function world:default_name()
     self.generated_names = (self.generated_names or 0) + 1
