@@ -399,12 +399,14 @@ function methods:metrics()
   return all
 end
 
+Stack.METHODS = keys.sorted(methods)
+
 function StackProxy.__index(self, name)
   if methods[name] then return methods[name] end
   local layer = self[attribute.LAYER](name)
   if layer then return layer end
   local known = self:layers()
-  for _, method in ipairs(keys.sorted(methods)) do known[#known + 1] = method end
+  for _, method in ipairs(Stack.METHODS) do known[#known + 1] = method end
   errors.raise("the stack has no layer called '%s'%s", tostring(name), suggest.nearest(name, known))
 end
 

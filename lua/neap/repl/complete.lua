@@ -1,5 +1,6 @@
 -- Tab completion for globals, members, layers, attributes, operations and the values of parameters.
--- Inside other string literals it completes help topics, member names and file names.
+-- Inside other string literals it completes help topics, paths such as "stable.interval", member
+-- names and file names.
 --
 -- Completion runs without the session's time limit, so it must never call user code: tables are
 -- read with rawget and next, and only a bounded number of keys is examined.
@@ -17,8 +18,7 @@ local WORDS_MAX, KEYS_MAX = 200, 5000
 
 local CHANNEL_FIELDS = { "address", "close", "flush", "flush_sent", "get_state", "is_open",
   "leave", "name", "on", "send", "stack", "view" }
-local STACK_METHODS = { "applied", "effect", "insert", "journal", "layers", "metrics", "remove",
-  "replace", "set", "undo" }
+local STACK_METHODS = stack_proxy.METHODS
 
 -- ---- Known names --------------------------------------------------------------------------------
 
@@ -163,7 +163,32 @@ local function add_fields(found, value, methods)
   end
 end
 
--- ---- Values of parameters -----------------------------------------------------------------------
+-- ---- Parameters and their values ----------------------------------------------------------------
+
+-- Returns the class of the layer `name`. They differ if a member's layer was renamed with `as`.
+local function class_of(session, name)
+  for _, member in ipairs(session.names()) do
+    local proxy = introspect.has_stack(session.members[member])
+      and field_of(session.members[member], name)
+    if stack_proxy.class_of(proxy) then return stack_proxy.class_of(proxy) end
+  end
+  return name
+end
+
+local function add_layers(found, session)
+  for _, name in ipairs(session.names()) do found:add_all(session.members[name].stack:layers()) end
+end
+
+-- If a key can follow `text`, offers layers within `set {`, and parameters within `LAYER = {`.
+local function add_keys(found, session, text)
+  local owner = text:find "[{,]%s*$" and text:gsub("%b{}", ""):match "([%w_]+)[%s=(]*{[^{]*$"
+  if owner == "set" then return add_layers(found, session) end
+  local is_command = rawget(session.globals, owner) -- Such as `drop`, which has other options.
+  local class = owner and not is_command and reference.layer(class_of(session, owner))
+  for _, attr in ipairs(class and class.attrs or {}) do
+    if attr.kind == "param" and attr.visibility ~= "hidden" then found:add(attr.name) end
+  end
+end
 
 -- If `text` ends in `LAYER.NAME =`, or in `NAME =` within `LAYER = {` or `LAYER {`, returns the
 -- description of that parameter.
@@ -171,15 +196,7 @@ local function assigned_parameter(session, text)
   local before, name = text:match "^(.-)%f[%w_]([%w_]+)%s*[=~]?=%s*$"
   local layer = before and (before:match "([%w_]+)%.$" or before:match "([%w_]+)[%s=]*{[^{}]*$")
   if not layer then return nil end
-  for _, member in ipairs(session.names()) do -- The layer may have been renamed with `as`.
-    local proxy = introspect.has_stack(session.members[member])
-      and field_of(session.members[member], layer)
-    if stack_proxy.class_of(proxy) then
-      layer = stack_proxy.class_of(proxy)
-      break
-    end
-  end
-  local class = reference.layer(layer)
+  local class = reference.layer(class_of(session, layer))
   for _, attr in ipairs(class and class.attrs or {}) do
     if attr.name == name and attr.kind == "param" then return attr end
   end
@@ -257,8 +274,21 @@ local function in_string(session, word, before)
     end
     return found
   end
+  if call == "all" or before:find "%f[%w_]on%s*%([^(),]*,%s*$" then
+    local layer = word:match "^([%w_]+)[.]"
+    found = new_candidates(word, layer and #layer + 2 or 1)
+    if not layer then add_layers(found, session) end
+    if layer then add_attributes(found, class_of(session, layer)) end
+    return found
+  end
   found:add_all(session.names())
-  add_files(found, word)
+  if call == "on" or call == "effect" or call == "journal" then
+    for _, name in ipairs(session.names()) do
+      found:add_all((session.members[name]:view() or {}).members or {})
+    end
+  else
+    add_files(found, word)
+  end
   return found
 end
 
@@ -284,6 +314,8 @@ function complete.at(session, text)
   local base = word:match "^(.*[.:])[%w_]*$"
   local found = new_candidates(word, #(base or "") + 1)
   if not base then
+    add_keys(found, session, text:sub(1, #text - #word))
+    if found.words[1] then return found end
     found:add_all(complete.globals(session))
     found:add_all(keys.KEYWORDS)
     table.sort(found.words)

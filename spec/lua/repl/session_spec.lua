@@ -68,6 +68,15 @@ describe("completion", function()
       ["ann.gms.use_delta_views = "] = "true false",
       ["ann.slow.up = "] = '"0"',
       ["ann.stable.interval = an"] = "and ann",
+      ["set { sta"] = "stable",
+      ['ann.stack:set({ stable = { interval = "1s" }, nak'] = "nakack",
+      ["set { stable = { int"] = "interval",
+      ['set { slow = { down = "1s", up'] = "up",
+      ['all "stable.int'] = "stable.interval",
+      ['on("ann", "nak'] = "nakack",
+      ['effect "'] = "ann",
+      ["ann.stack:app"] = "ann.stack:applied ann.stack:apply",
+      ["ann.stack:sa"] = "ann.stack:save",
     } do
       assert.equal(expected, completions(t, text), text)
     end
