@@ -216,8 +216,14 @@ function remote.class_of(value)
   return debug.getmetatable(value) == Layer and caches[value].class or nil
 end
 
+local stack_methods = {}
+
 local function layer_proxy(self, name)
   if type(name) ~= "string" then errors.raise("expected a layer name, got %s", type(name)) end
+  if handlers[name] then -- The reply would not describe a layer.
+    errors.raise("there is no layer '%s'%s", name,
+      stack_methods[name] and ("; use stack:%s()"):format(name) or "")
+  end
   local layers = caches[self]
   if not layers[name] then
     local query = queries[self]
@@ -230,7 +236,6 @@ local function layer_proxy(self, name)
 end
 
 local Stack = { __newindex = reject_write }
-local stack_methods = {}
 for _, path in ipairs { "layers", "applied", "journal", "metrics" } do
   stack_methods[path] = function(self) return queries[self](path) end
 end

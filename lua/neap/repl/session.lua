@@ -77,8 +77,8 @@ local function reject_remote_member(self, name)
   for _, other in ipairs(view and view.members or {}) do
     if other == name then
       errors.raise("%s is in another process, and this command needs a local member; inspect it "
-        .. "remotely, for example with on(%q, \"why\") or diff(%q, %q)",
-        name, name, name, member.name)
+        .. "remotely, for example with on(%q, \"why\"), effect %q or diff(%q, %q), or change it "
+        .. "with set({ ... }, { members = { %q } })", name, name, name, name, member.name, name)
     end
   end
 end

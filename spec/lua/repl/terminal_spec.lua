@@ -38,6 +38,9 @@ describe("a REPL with its own group #real", function()
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
       has(t:eval(line), "this REPL is read-only")
     end
+    has(t:eval "bob.stable.interval = '1s'", 'set({ ... }, { members = { "bob" } })')
+    t:type "journal 'bob'\r"
+    t:expect "nothing was set"
     t:type "all 'stable.interval'\r"
     t:expect "ann   20s\n  bob   20s\n"
     bob:signal(19) -- SIGSTOP. A member that exits would be excluded at once.

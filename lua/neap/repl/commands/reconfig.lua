@@ -3,6 +3,7 @@
 local Options = require "neap.base.options"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local remote = require "neap.repl.commands.remote"
 
 local reconfig = { title = "Send and reconfigure", mutates = true }
 
@@ -15,7 +16,8 @@ reconfig.usage = {
   { "set", "ann.stable.interval = \"5s\"", "change a parameter of one member" },
   { "set", "ann.stack:set { ... }", "change several parameters atomically",
     example = "ann.stack:set { stable = { interval = \"5s\" }, fd_all = { timeout = \"20s\" } }" },
-  { "set", "set { stable = { interval = \"5s\" } }", "change parameters on all members" },
+  { "set", "set { stable = { interval = \"5s\" } }", "change parameters on all members; a second "
+    .. "argument such as { members = { \"bob\" } } selects some" },
   { "insert", "ann.stack:insert(discard { up = 0.1 }, { above = \"udp\" })",
     "add a layer to one member; with all = true, to all members" },
   { "remove", "ann.stack:remove \"discard\"", "remove a layer",
@@ -48,12 +50,16 @@ local function last_changed(session)
   return found
 end
 
+-- Reduces the results of a successful change to its journal entry, or its handle.
+local function outcome(ok, entry, detail)
+  if not ok then return nil, entry, detail end
+  return entry or ok == true and "no changes" or ok
+end
+
 local function undo(session, member)
   member = member and session.member(member) or last_changed(session)
   if not member then return nil, "refused", "there is no configuration change to undo" end
-  local ok, code, detail = member.stack:undo()
-  if not ok then return nil, code, detail end
-  return code -- On success, `code` holds the journal entry that records the undo.
+  return outcome(member.stack:undo())
 end
 
 -- Returns a copy of a command's options in which all members are the default.
@@ -80,15 +86,13 @@ end
 --- Defines the REPL commands of this file by calling `define(name, f)` for each.
 function reconfig.register(session, define)
   define("set", function(changes, options)
-    return session.member().stack:set(changes, for_all("set", options))
+    return outcome(session.member().stack:set(changes, for_all("set", options)))
   end)
   define("apply", function(member, source, options)
     if source == nil or type(source) == "table" and not source.layers then
       member, source, options = nil, member, source
     end
-    local ok, result, detail = session.member(member).stack:apply(source, for_all("apply", options))
-    if not ok then return nil, result, detail end
-    return result or ok == true and "no changes" or ok
+    return outcome(session.member(member).stack:apply(source, for_all("apply", options)))
   end)
   define("save", function(member, path, options)
     if type(path) ~= "string" then member, path, options = nil, member, path end
@@ -97,7 +101,12 @@ function reconfig.register(session, define)
     return "wrote " .. path
   end)
   define("undo", function(member) return undo(session, member) end)
-  define("journal", function(member) return session.member(member).stack:journal() end)
+  define("journal", function(member)
+    if type(member) == "string" and not session.members[member] then
+      return remote.on(session, member, "stack.journal")
+    end
+    return session.member(member).stack:journal()
+  end)
   define("reload", function(name)
     local count = require("neap.layer.reload")(name)
     return describe_reload(session, name, count)

@@ -136,7 +136,8 @@ end
 
 -- ---- on and all ---------------------------------------------------------------------------------
 
-local function on(session, target, f, options)
+--- Implements the command `on`. Returns the value of `f` for one member, or nil and an error.
+function remote.on(session, target, f, options)
   local name = introspect.name_of(target)
   if name == nil then raise_not_member(target) end
   local result = gather(session, { name }, f, timeout_of(options))[1]
@@ -316,7 +317,7 @@ local function effect(session, target, n)
   if type(target) == "number" or type(target) == "table" and rawget(target, "by") then
     target, n = nil, target
   end
-  return on(session, target or session.member(), function(member)
+  return remote.on(session, target or session.member(), function(member)
     local result, _, detail = member.stack:effect(n)
     return result or errors.raise("%s", detail)
   end)
@@ -324,7 +325,7 @@ end
 
 --- Defines the REPL commands on, all, diff and effect by calling `define(name, f)` for each.
 function remote.register(session, define)
-  define("on", function(target, f, options) return on(session, target, f, options) end)
+  define("on", function(target, f, options) return remote.on(session, target, f, options) end)
   define("all", function(f, options) return all(session, f, options) end)
   define("effect", function(target, n) return effect(session, target, n) end)
   define("diff", function(...) return diff(session, ...) end)
