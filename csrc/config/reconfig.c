@@ -124,6 +124,7 @@ int neap_stack_validate_set(
 static void log_change(const struct neap_layer *layer, const struct neap_journal_entry *entry)
 {
   char text[3 * TEXT_SIZE];
+  if (!strcmp(entry->from, entry->to)) return;
   snprintf(text, sizeof text, "%s.%s changed from %s to %s", entry->layer, entry->attr, entry->from,
     entry->to);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_INFO, "setting", text,

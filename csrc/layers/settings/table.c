@@ -338,8 +338,9 @@ static void apply_plan(struct settings *s, const struct plan *plan, const struct
   }
 }
 
-/* Records in the requester's journal that `table` changes the entry `name`, which has "@member".
- * The requester needs that for an undo, even if its own parameters stay. */
+/* Records in the journal that `table` changes the entry `name`, which has "@member". The requester
+ * needs that for an undo, even if its own parameters stay. At another member, it only extends the
+ * record of that member's own change, which would otherwise seem to have been made at all. */
 static void journal_named(struct settings *s, const struct table *table, struct neap_slice name)
 {
   struct neap_stack_owner *owner = s->layer.stack->owner;
@@ -357,17 +358,18 @@ static void journal_named(struct settings *s, const struct table *table, struct 
   *dot = 0;
   const struct neap_journal_entry *last =
     neap_journal_at(owner->journal, owner->journal->written - 1);
-  if (!last || last->epoch != table->epoch) neap_journal_start_set(owner->journal, 0, false);
+  if (last && last->epoch != table->epoch) last = NULL;
+  if (!last) neap_journal_start_set(owner->journal, 0, false);
   neap_journal_add(owner->journal, &(struct neap_journal_entry){.set = owner->journal->sets,
                                      .time = neap_now(&s->layer),
                                      .epoch = table->epoch,
-                                     .by = owner->name,
+                                     .by = last ? last->by : owner->name,
                                      .layer = path,
                                      .attr = dot + 1,
                                      .from = values[0],
                                      .to = values[1],
                                      .live = NEAP_NOW,
-                                     .mine = true,
+                                     .mine = !last || last->mine,
                                      .was_local = !found[0],
                                      .undo = table->undo});
 }
@@ -428,8 +430,11 @@ void settings_adopt(struct settings *s, const struct table *table)
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
   save_local_values(s, table->text);
+  const struct neap_journal *journal = s->layer.stack->owner->journal;
+  uint64_t written = journal->written;
   if (plan.count) apply_plan(s, &plan, table);
-  if (request) journal_named_changes(s, table);
+  if (request || (journal->written > written && table->epoch == s->current.epoch + 1))
+    journal_named_changes(s, table);
   s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);

@@ -76,7 +76,10 @@ local function plans_of(channel, values)
   local plans, problems = {}, {}
   for _, layer in ipairs(keys.sorted(values)) do
     local settings = values[layer]
-    if not channel.stack[attribute.LAYER](layer) then
+    if type(layer) ~= "string" or layer:find "%." then
+      problems[#problems + 1] = "set: expected parameters by layer name, as in "
+        .. "{ stable = { interval = \"5s\" } }"
+    elseif not channel.stack[attribute.LAYER](layer) then
       problems[#problems + 1] = ("the stack has no layer called '%s'%s"):format(tostring(layer),
         layer == "all" and ": options come second, set({ ... }, { all = true })"
         or suggest.nearest(layer, channel.stack:layers()))
@@ -209,8 +212,8 @@ end
 --- An entry of stack:journal(): a change of parameters or layers. `tostring` formats it as a
 --- line. Its array part has one `{ layer, name, from, to, effect }` per parameter, where `effect`
 --- says when the new value applies. A change of layers has `{ layer, op, text }` instead, where
---- `op` is "insert", "remove" or "replace", and `text` describes the change. The journal of the
---- member that requested a change at named members also has a `member` line for each of them.
+--- `op` is "insert", "remove" or "replace", and `text` describes the change. A change at named
+--- members also has a `member` line for each of them.
 ---@class neap.JournalEntry
 ---@field time number When the change was applied, in nanoseconds of the monotonic or virtual clock.
 ---@field unix_time? number The same in seconds since 1970; nil in a simulation.
@@ -275,6 +278,9 @@ local function parameter_line(channel, item)
     line.name, line.member = parameter, member
     line.text = ("%s.%s %s at %s"):format(layer, parameter,
       line.to_text == "" and "restored" or "= " .. line.to_text, member)
+  end
+  if not member and line.from_text == line.to_text then
+    line.text = ("%s.%s stays %s"):format(layer, name, format_value(line.to))
   end
   line.effect = attribute.effect(line.name, line.live)
   return line

@@ -121,10 +121,20 @@ describe("stack:apply", function()
     for _, name in ipairs(NAMES) do assert.equal(0, #g[name].stack:diff(file)) end
   end)
 
+  it("reports no change at a joiner whose file has the group's value", function()
+    local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
+    assert(call(g, "ann", "apply", file, ALL))
+    local dee = g.sim:join("chat", { stack = file, name = "dee" })
+    g.sim:run "3s"
+    assert.matches(": stable.interval stays 5s$", tostring(dee.stack:journal()))
+  end)
+
   it("changes named members only, until the parameter is set for all", function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     local _, entry = assert(call(g, "ann", "apply", file, { members = { "bob", g.cho } }))
     assert.matches("stable.interval = 5s at bob, stable.interval = 5s at cho", tostring(entry))
+    assert.matches("ann for named members .*20s %-> 5s", tostring(g.bob.stack:journal()))
+    assert_refused("bob has no change to undo", call(g, "bob", "undo"))
     assert(call(g, "ann", "set", { stable = { interval = "1s" } }, { members = { "ann", "bob" } }))
     assert.equal("1s 1s 5s", each(g, "stable", "interval"))
     assert(call(g, "ann", "undo"))

@@ -97,7 +97,9 @@ describe("stack:set", function()
     fails("the stack has no layer called 'stabel' (did you mean 'stable'?)", m.ann.stack.set,
       m.ann.stack, { stabel = {} })
     fails("expected a table of parameters", m.ann.stack.set, m.ann.stack, { stable = "5s" })
-    fails("set: expected parameters by layer", m.ann.stack.set, m.ann.stack, "x")
+    for _, values in ipairs { "x", { { "stable" } }, { ["stable.interval"] = "5s" } } do
+      fails("set: expected parameters by layer", m.ann.stack.set, m.ann.stack, values)
+    end
     fails("set: unknown option 'al' (did you mean 'all'?)", m.ann.stack.set, m.ann.stack, {},
       { al = true })
   end)
