@@ -235,7 +235,7 @@ static bool read_table(const struct neap_msg *m, const struct neap_settings_ext_
     layout->text[len] = 0;
   }
   bool has_origin = table->epoch > 0;
-  return settings_is_valid(table->text) && is_uuid(&table->creator) == has_origin &&
+  return settings_is_table(table->text) && is_uuid(&table->creator) == has_origin &&
          is_uuid(&table->requester) == has_origin;
 }
 
@@ -435,7 +435,7 @@ static void settings_check(const struct neap_layer *layer)
     missing += p && p->response_pending;
     missing_statuses += !p || !p->has_status;
   }
-  NEAP_ASSERT(s->current.len == strlen(s->current.text) && settings_is_valid(s->current.text));
+  NEAP_ASSERT(s->current.len == strlen(s->current.text) && settings_is_table(s->current.text));
   NEAP_ASSERT(s->epoch == s->current.epoch && s->entries == settings_count(s->current.text));
   NEAP_ASSERT(pending == s->pending && queued == s->queued && missing == s->missing_responses);
   NEAP_ASSERT(!s->is_coordinator || missing_statuses == s->missing_statuses);

@@ -203,6 +203,7 @@ struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 int settings_compare(const struct table *a, const struct table *b);
 bool settings_merge(const struct table *table, const char *change, struct table *into);
 bool settings_is_valid(const char *text);
+bool settings_is_table(const char *text);
 uint32_t settings_count(const char *text);
 void settings_describe(const char *text, struct neap_result *result);
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan);

@@ -127,6 +127,17 @@ bool settings_is_valid(const char *text)
   return !*at && (at == text || at[-1] == '\n');
 }
 
+/* True if `text` is valid, sorted, and free of duplicates and removals. The buffers for planning
+ * and for rewriting a table are large enough only then. */
+bool settings_is_table(const char *text)
+{
+  struct neap_slice last = neap_text_slice("");
+  struct entry entry;
+  for (const char *at = text; next_entry(&at, &entry); last = entry.name)
+    if (entry.is_removal || compare_slices(entry.name, last) <= 0) return false;
+  return settings_is_valid(text);
+}
+
 /* Returns the number of entries in the text of a settings table. */
 uint32_t settings_count(const char *text)
 {
@@ -248,7 +259,7 @@ static const char *format_current_value(const struct neap_change *change, char *
 }
 
 /* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
- * `text`. Applies nothing. `text` must satisfy settings_is_valid(). Settings that are invalid for
+ * `text`. Applies nothing. `text` must satisfy settings_is_table(). Settings that are invalid for
  * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
 {

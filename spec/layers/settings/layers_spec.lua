@@ -249,6 +249,20 @@ describe("a group-wide change of layers", function()
     assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
   end)
 
+  for name, text in pairs { removals = ("abcdef.g\n"):rep(450),
+    duplicates = ("rsvp.timeout=3s\n"):rep(2) } do
+    it("ignores a settings table with " .. name, function()
+      local g = new_group {}
+      g.sim:stop_when { member = "cho", layer = "settings", direction = "up", header = "settings",
+        times = 1 }
+      local request = g.ann.stack:set({ rsvp = { timeout = "3s" } }, START)
+      assert.equal("stopped", select(2, g.sim:run "1s"))
+      g.sim:held_edit(1, { body = text })
+      g.sim:run "10s"
+      assert.same({ 1, true }, { g.cho.settings.malformed, (request:wait()) })
+    end)
+  end
+
   it("waits for a unicast of the old layers that has to be retransmitted", function()
     local g = new_group {}
     assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
