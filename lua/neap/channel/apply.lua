@@ -71,8 +71,9 @@ local function is_configuration(layers)
   if type(layers) ~= "table" or #layers == 0 or #layers > C.NEAP_LAYERS_MAX then return false end
   for index = 1, #layers do
     local layer = layers[index]
-    if type(layer) ~= "table" or type(layer.name) ~= "string" or not is_text_map(layer.values)
-      or not is_text_map(layer.initial) or not is_text_map(layer.joined) then
+    if type(layer) ~= "table" or type(layer.name) ~= "string" or layer.name:find "[^%w_]"
+      or not is_text_map(layer.values) or not is_text_map(layer.initial)
+      or not is_text_map(layer.joined) then
       return false
     end
   end

@@ -580,13 +580,15 @@ function reconfig.set(channel, values, options)
   return request
 end
 
---- Calls `f`, which returns results like stack:set, in a new coroutine.
+--- Calls `f`, which returns results like stack:set, in a new coroutine. An error that it raises
+--- becomes the result "refused".
 ---@param channel neap.Channel
 ---@param f function
 ---@return neap.Handle handle
 function reconfig.start(channel, f)
   local request = Request.new(channel[PRIVATE].world)
-  request.world:spawn(function() request:finish(f()) end)
+  request.world:spawn(function() request:finish(f()) end,
+    function(problem) request:finish(nil, "refused", errors.text(problem)) end)
   return request
 end
 

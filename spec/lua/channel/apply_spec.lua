@@ -191,6 +191,16 @@ describe("stack:apply", function()
     assert.equal(before, running(g.ann))
   end)
 
+  it("reports a late error through the handle", function()
+    local g = group.new {}
+    assert(g.ann.stack:insert({ "discard", as = "extra" }, { above = "udp" }))
+    assert(g.bob.stack:insert({ "delay", as = "extra" }, { above = "udp" }))
+    local file = write("new.lua", "lan", 'before("udp", delay { as = "extra", up = "1ms" })')
+    local handle = g.ann.stack:apply(file, { members = { "bob" }, wait = false })
+    g:run "1s"
+    assert_refused("extra.up", handle:wait())
+  end)
+
   it("is replayed from a recording as one step", function()
     local sim = neap.sim { seed = 1, record = dir .. "/apply.run" }
     local ann = sim:join("g", { stack = "vsync", name = "ann" })
