@@ -12,7 +12,8 @@
 #include <string.h>
 #include <sys/stat.h>
 
-/* core.file_type(path) -> "file" | "directory" | "other" | nothing: follows symbolic links. */
+/* core.file_type(path) -> "file" | "directory" | "other", permissions
+ * Follows symbolic links. Returns nothing if `path` does not exist. */
 static int file_type(lua_State *L)
 {
   struct stat status;
@@ -21,7 +22,8 @@ static int file_type(lua_State *L)
     lua_pushliteral(L, "directory");
   else
     lua_pushstring(L, S_ISREG(status.st_mode) ? "file" : "other");
-  return 1;
+  lua_pushinteger(L, status.st_mode & (S_IRWXU | S_IRWXG | S_IRWXO));
+  return 2;
 }
 
 /* core.list_directory(path) -> names

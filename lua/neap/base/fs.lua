@@ -8,15 +8,12 @@ ffi.cdef [[
   int neap_fs_mkstemp(char *template) asm("mkstemp");
   int neap_fs_close(int fd) asm("close");
   char *neap_fs_realpath(const char *path, char *resolved) asm("realpath");
-  int neap_fs_statx(int at, const char *path, int flags, unsigned mask, void *out) asm("statx");
   int neap_fs_fchmod(int fd, unsigned mode) asm("fchmod");
   int neap_fs_fileno(void *file) asm("fileno");
   int neap_fs_fsync(int fd) asm("fsync");
-  int neap_fs_getpid(void) asm("getpid");
 ]]
 
-local PATH_MAX, AT_FDCWD, STATX_MODE = 4096, -100, 2
-local STATX_WORDS, STATX_MODE_WORD = 128, 14 -- The size of struct statx and its stx_mode, in u16.
+local PATH_MAX = 4096
 
 local fs = {}
 
@@ -83,13 +80,12 @@ end
 ---@return true? ok
 ---@return string? error
 function fs.replace_file(path, contents, check)
-  local temporary = ("%s.%d.tmp"):format(path, ffi.C.neap_fs_getpid())
-  local file, err = io.open(temporary, "wb")
+  local temporary = ("%s.%d.tmp"):format(path, core.pid())
+  os.remove(temporary)
+  local file, err = io.open(temporary, "wbx") -- Exclusive, so that a planted link is not followed.
   if not file then return nil, path .. err:sub(#temporary + 1) end
-  local fd, status = ffi.C.neap_fs_fileno(file), ffi.new("uint16_t[?]", STATX_WORDS)
-  if ffi.C.neap_fs_statx(AT_FDCWD, path, 0, STATX_MODE, status) == 0 then
-    ffi.C.neap_fs_fchmod(fd, status[STATX_MODE_WORD] % 512)
-  end
+  local fd, permissions = ffi.C.neap_fs_fileno(file), select(2, core.file_type(path))
+  if permissions then ffi.C.neap_fs_fchmod(fd, permissions) end
   err = select(2, file:write(contents)) or select(2, file:flush())
     or ffi.C.neap_fs_fsync(fd) ~= 0 and "cannot write to the disk"
   file:close()

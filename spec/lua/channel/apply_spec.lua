@@ -308,6 +308,13 @@ return extend("lan", {
     assert_refused("extends that file", g.ann.stack:save(path, { overwrite = true }))
   end)
 
+  it("does not write through a link at the name of its temporary file", function()
+    assert(fs.write_file(dir .. "/victim", "kept"))
+    build.run(("ln -s victim %s/saved.lua.%d.tmp"):format(dir, require("neap.core").pid()))
+    save(alone "lan", "saved.lua")
+    assert.equal("kept", fs.read_file(dir .. "/victim"))
+  end)
+
   it("leaves out addresses, key files and values from env", function()
     ffi.C.setenv("APPLY_SPEC", "7", 1)
     local g = alone(function(s)
