@@ -54,17 +54,15 @@ local function wrap_layer(layer, name, reason)
   end, class)
 end
 
-local STACK_GETTERS = { layers = true, metrics = true, journal = true, applied = true,
-  effect = true, diff = true }
-local STACK_MUTATORS = { set = true, undo = true, insert = true, remove = true, replace = true,
-  apply = true, save = true }
+local STACK_GETTERS = keys.set { "layers", "metrics", "journal", "applied", "effect", "diff" }
+local STACK_METHODS = keys.set(stack_proxy.METHODS)
 
 local function wrap_stack(channel, reason)
   local stack = channel.stack
   return new_proxy(stack, "stack", reason, function(_, key)
     if STACK_GETTERS[key] then
       return function(_, ...) return stack[key](stack, ...) end
-    elseif STACK_MUTATORS[key] then
+    elseif STACK_METHODS[key] then
       return refused_method("stack", key, reason)
     end
     return wrap_layer(stack[key], key, reason) -- stack[key] raises an error for an unknown layer.

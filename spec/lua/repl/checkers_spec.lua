@@ -48,7 +48,7 @@ ladder()
   end)
 
   it("leave time at 0 if the stack has no membership, and list changed parameters", function()
-    assert.matches("^0\n.*  udp +offload=off\n", repl(build.write("bare_stack.lua",
+    assert.matches("^0\n.*  udp +offload=false\n", repl(build.write("bare_stack.lua",
       'return extend("bare", { udp { offload = false } })'), "sim:now()\nstack(ann)\n"))
   end)
 

@@ -1,9 +1,10 @@
 -- REPL commands that show the members of the session, their views and their stacks.
 
 local attribute = require "neap.runtime.attribute"
+local config = require "neap.stack.config"
 local format = require "neap.base.format"
+local keys = require "neap.base.keys"
 local readonly = require "neap.repl.readonly"
-local reference = require "neap.doc.reference"
 
 local inspect = { title = "Inspect" }
 
@@ -34,14 +35,8 @@ end
 local function stack(member)
   local names, rows = member.stack:layers(), {}
   for index, name in ipairs(names) do
-    local changed = {}
-    for _, attr in ipairs(reference.attributes(attribute.layer(member, name).class)) do
-      local value, text = attribute.read_text(member, name, attr.name)
-      if type(value) == "boolean" then text = value and "on" or "off" end
-      if attr.kind == "param" and text ~= attr.default then
-        table.insert(changed, attr.name .. "=" .. text)
-      end
-    end
+    local values, changed = config.of_layer(attribute.layer(member, name)).values, {}
+    for i, key in ipairs(keys.sorted(values)) do changed[i] = key .. "=" .. values[key] end
     rows[index] = { name, table.concat(changed, " ") }
   end
   local text = names[1] and format.columns(rows, 80):gsub(" +%f[\n%z]", "") or "no layers"
