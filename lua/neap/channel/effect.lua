@@ -133,7 +133,7 @@ local function find_entry(journal, n)
   if n ~= nil and type(n) ~= "number" and not (type(n) == "table" and rawget(n, "set")) then
     errors.raise("stack:effect: expected a journal entry or its position, got %s", type(n))
   end
-  if type(n) ~= "table" then return journal[n and n < 0 and #journal + 1 + n or n or #journal] end
+  if type(n) ~= "table" then return journal[n or #journal] end
   for _, entry in ipairs(journal) do
     if entry.set == n.set and entry.time == n.time then return entry end
   end

@@ -85,8 +85,6 @@ end
 
 -- ---- Applying -----------------------------------------------------------------------------------
 
-local new_edit = layer_edit.new
-
 local function submit(channel, edit, options)
   return reconfig.apply_step(channel, { edits = { edit } }, options)
 end
@@ -98,18 +96,18 @@ function layer_edit.insert(channel, layer, options)
   if (options.above == nil) == (options.below == nil) then
     errors.raise "insert: give exactly one of the options 'above' and 'below'"
   end
-  local edit = new_edit("insert", options.above or options.below, options.below ~= nil, layer)
+  local edit = layer_edit.new("insert", options.above or options.below, options.below ~= nil, layer)
   return submit(channel, edit, options)
 end
 
 --- Implements stack:remove, which documents the parameters and results.
 function layer_edit.remove(channel, name, options)
-  return submit(channel, new_edit("remove", name), check_options("remove", options))
+  return submit(channel, layer_edit.new("remove", name), check_options("remove", options))
 end
 
 --- Implements stack:replace, which documents the parameters and results.
 function layer_edit.replace(channel, name, layer, options)
-  local edit = new_edit("replace", name, false, layer_of("replace", layer))
+  local edit = layer_edit.new("replace", name, false, layer_of("replace", layer))
   return submit(channel, edit, check_options("replace", options))
 end
 
@@ -118,27 +116,27 @@ end
 ---@param entry table an "edit" entry of a recording
 ---@param layer? table the entry's layer, as an element of a stack description's `layers`
 function layer_edit.replay(channel, entry, layer)
-  reconfig.replay(channel, entry, new_edit(entry[3], entry[4], entry.below, layer))
+  reconfig.replay(channel, entry, layer_edit.new(entry[3], entry[4], entry.below, layer))
 end
 
---- Returns the edit that reverts a line of the journal.
----@param line table
----@return LayerEdit|nil edit
----@return string? problem
-function layer_edit.invert(line)
+-- Returns the edit that reverts a line of the journal, or nil and a problem.
+local function invert(line)
   local inverse = line.inverse
   if inverse.layer and not classes.find(inverse.layer[1]) then
     return nil, ("the layer '%s' is no longer defined"):format(inverse.layer[1])
   end
-  return new_edit(inverse.op, inverse.target, inverse.below,
+  return layer_edit.new(inverse.op, inverse.target, inverse.below,
     inverse.layer and layer_of("undo", inverse.layer))
 end
 
---- Reverts a journal entry, which need not be the latest. The results are those of stack:undo.
+--- Implements stack:undo, which documents the results.
 ---@param channel neap.Channel
----@param entry neap.JournalEntry
+---@param entry? neap.JournalEntry the entry to revert, instead of the latest
 function layer_edit.undo(channel, entry)
-  return reconfig.revert(channel, entry, layer_edit.invert)
+  local problem
+  if not entry then entry, problem = reconfig.undoable(channel) end
+  if problem then return nil, "refused", problem end
+  return reconfig.revert(channel, entry, invert)
 end
 
 return layer_edit

@@ -348,13 +348,11 @@ local TimeoutDetail = {
   __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
 }
 
--- Builds the error detail for a change that timed out. `missing` lists the members that did not
--- answer. `committed` is true if the change took effect anyway.
-local function timeout_detail(missing, committed)
+--- Builds the error detail for a change that timed out. `missing` lists the members that did not
+--- answer. `committed` is true if the change took effect anyway.
+function reconfig.timeout_detail(missing, committed)
   return setmetatable({ missing = missing, committed = committed }, TimeoutDetail)
 end
-
-reconfig.timeout_detail = timeout_detail
 
 -- ---- Mode switches ------------------------------------------------------------------------------
 
@@ -405,7 +403,7 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
     elseif code < 0 then
       local missing = {}
       for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      entry.waiter.wake(nil, errors.code_name(code), timeout_detail(missing, true))
+      entry.waiter.wake(nil, errors.code_name(code), reconfig.timeout_detail(missing, true))
     else
       entry.waiter.wake(true)
     end
@@ -431,7 +429,7 @@ local function finish(channel, request, code, epoch, text)
   if code == C.NEAP_TIMEOUT then
     local missing = {}
     for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
-    return request:finish(nil, "timeout", timeout_detail(missing, epoch > 0))
+    return request:finish(nil, "timeout", reconfig.timeout_detail(missing, epoch > 0))
   elseif code < 0 then
     return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
   end
@@ -664,19 +662,18 @@ function reconfig.revert(channel, entry, invert)
     { all = entry.all or nil, undo = true, undoes = entry.set })
 end
 
---- Implements stack:undo, which documents the results.
+--- Returns the journal entry that stack:undo reverts, or nil and the reason why there is none.
 ---@param channel neap.Channel
----@param invert function as for reconfig.revert
-function reconfig.undo(channel, invert)
+---@return neap.JournalEntry|nil entry
+---@return string? problem
+function reconfig.undoable(channel)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
-  if not entry then
-    return nil, "refused", ("%s has no change to undo"):format(channel.name)
-  end
+  if not entry then return nil, ("%s has no change to undo"):format(channel.name) end
   local conflict = edited_since(channel, entry)
-  if conflict then return nil, "refused", conflict end
-  return reconfig.revert(channel, entry, invert)
+  if conflict then return nil, conflict end
+  return entry
 end
 
 return reconfig

@@ -336,7 +336,7 @@ function methods:save(path, options) return save.write(channel_of(self, "save"),
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
 ---  nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
-function methods:undo() return reconfig.undo(channel_of(self, "undo"), layer_edit.invert) end
+function methods:undo() return layer_edit.undo(channel_of(self, "undo")) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
 --- for the whole group.
@@ -352,7 +352,7 @@ function methods:journal() return reconfig.journal(channel_of(self, "journal")) 
 ---     print(ann.stack:effect().retained.after)
 ---@api stack:effect
 ---@param n? integer|neap.JournalEntry An entry of stack:journal, or its position there: 1 is the
----  oldest, and -1, the default, is the latest.
+---  oldest. The default is the latest.
 ---@return neap.Effect|nil effect
 ---@return string? code "closed", or "refused" if there is no such change or it is too old
 ---@return string? detail

@@ -61,7 +61,7 @@ describe("stack:effect", function()
     load(2, { rsvp = true })
     local _, third = g.ann.stack:set { stable = { interval = "3s" } }
     load(1)
-    for _, n in ipairs { 1, 2, -2, g.ann.stack:journal()[1] } do
+    for _, n in ipairs { 1, 2, g.ann.stack:journal()[1] } do
       local result = g.ann.stack:effect(n)
       assert.equal(2e9, result.after)
       assert.equal(100, result.sent.after)
