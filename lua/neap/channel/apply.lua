@@ -260,7 +260,7 @@ local function compare(channel, members, file, options)
     end
     has_edits = has_edits or line.op ~= nil
     if line.op and #line.members < #members then
-      refuse("%s is not needed at the other members; the members' layers must be equal", line.text)
+      refuse("%s is not needed at the other members; apply the file at each member", line.text)
     elseif line.restart then
       refuse("%s %s", line.text, RESTART)
     elseif not line.op and not introspect.layer(channel, line.layer) then

@@ -98,7 +98,7 @@ end
 local function assign_original(text)
   local before, after = ("\n" .. text):match "^(.*\n)return(%f[^%w_].*)$"
   if before and not before:gsub("%-%-[^\n]*", ""):find "%f[%w_]return%f[^%w_]" then
-    return (before:sub(2) .. "local original =" .. after):gsub("%s*$", "\n")
+    return (before:sub(2) .. "local original =" .. after):gsub("%s*$", "\n", 1)
   end
   return ("local original = (function()\n%s\nend)()\n"):format(text)
 end

@@ -121,6 +121,13 @@ describe("stack:apply", function()
     for _, name in ipairs(NAMES) do assert.equal(0, #g[name].stack:diff(file)) end
   end)
 
+  it("says what to do if only some members lack a layer of the file", function()
+    local g, file = group.new {}, write("new.lua", "lan", 'before("udp", discard {})')
+    assert(call(g, "ann", "apply", file))
+    assert_refused("other members; apply the file at each member",
+      call(g, "ann", "apply", file, ALL))
+  end)
+
   it("reports no change at a joiner whose file has the group's value", function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     assert(call(g, "ann", "apply", file, ALL))
@@ -303,6 +310,7 @@ return extend("lan", {
       assert.matches('env("APPLY_SPEC", "3s") }, -- Mine.',
         save(g, "old.lua", { overwrite = true }), 1, true)
     end
+    assert.not_matches("\n\n\n", fs.read_file(path))
     assert.equal("640\n", (build.run("stat -c %a " .. path)))
     g = alone(write("child.lua", "./old.lua", ""))
     assert_refused("extends that file", g.ann.stack:save(path, { overwrite = true }))
