@@ -75,7 +75,7 @@ enum {
    * less often, so that a member's idle traffic does not grow with the group. */
   MAX_TESTED_LINKS = 3,
   /* A report goes to this many members, the oldest that seem alive. They include the coordinator,
-   * and are enough to vouch for a member. As many members send their heartbeats at the same time. */
+   * and are enough to vouch for a member. As many send their heartbeats at the same time. */
   COHORT_SIZE = 16,
   REPORTS_PER_TIMEOUT = 8,
 };

@@ -161,7 +161,7 @@ end
 ---  stays in memory until sim:record saves it.
 ---@field report? boolean|string[] Collect events and metrics for sim:report. A list names extra
 ---  attributes to chart, such as "nakack.buffered". Does not change the run.
----@field checking? boolean check each layer's invariants whenever its stack goes idle (default true).
+---@field checking? boolean check each layer's invariants when its stack goes idle (default true).
 ---  Except under busted, a member with more than 32 peers checks them only now and then.
 ---@field direct? boolean Let batches bypass layers that would only forward them, as on a real
 ---  network. Does not change the run.
