@@ -52,23 +52,23 @@ void neap_packet_open_bare(struct neap_packet *p, const struct neap_registry *re
  * message is meant for a layer that this stack lacks, and is marked NEAP_STRAY.
  *
  * A forked message uses the reliability, flow control and fragmentation of the main channel, so all
- * layers must see it. The headers before that of FORK belong to the fork stack. They are removed,
- * because the layers of the main channel would take them for their own. */
+ * layers must see it. The headers of the fork stack can be on both sides of that of FORK. Those
+ * before it are removed, because the layers of the main channel would take them for their own.
+ * Those after it do not stop the message. */
 static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, uint16_t class,
   struct neap_msg *m, struct neap_decode_info *info)
 {
   const struct neap_header *known = neap_known_header(protocol, class);
-  if (known) {
-    m->marks |= NEAP_STRAY;
-    m->stray_slot = UINT8_MAX;
-  }
-  if (known && protocol == NEAP_P_FORK) {
-    m->stray_slot = NEAP_STRAY_AT_TOP;
-    m->present = info->order_count = 0;
-  }
-  if (known || !neap_header_is_extension(protocol, class)) info->stray_protocol = protocol;
   neap_skip_header(r, protocol, class);
-  if (!known) info->skipped++;
+  if (!known) {
+    if (!neap_header_is_extension(protocol, class)) info->stray_protocol = protocol;
+    info->skipped++;
+  } else if (m->stray_slot != NEAP_STRAY_AT_TOP) {
+    info->stray_protocol = protocol;
+    m->marks |= NEAP_STRAY;
+    m->stray_slot = protocol == NEAP_P_FORK ? NEAP_STRAY_AT_TOP : UINT8_MAX;
+    if (protocol == NEAP_P_FORK) m->present = info->order_count = 0;
+  }
 }
 
 static void read_header(struct neap_reader *r, const struct neap_registry *registry,

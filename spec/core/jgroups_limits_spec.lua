@@ -59,16 +59,18 @@ describe("forked messages", function()
         .. "those of the main channel" }, warnings)
     end)
 
-    it("return the credits of " .. kind, function()
+    it("return the credits of " .. kind .. ", whatever the fork stack's protocols", function()
       local replenish = kind == "multicasts" and "mfc replenish" or "ufc replenish"
       local before = fay.header_counts[replenish] or 0
       for _ = 1, 190 do
-        send({ fork() }, ("x"):rep(1000))
+        send({ fork(), header("sequencer", { type = 3, seqno = 1 }) }, ("x"):rep(1000))
         g.sim:run "1ms"
       end
       g.sim:run "100ms"
       assert.is_true((fay.header_counts[replenish] or 0) > before)
       assert.equal(190, dropped())
+      assert.equal(1, #warnings)
+      has(warnings[1], "fay uses FORK")
     end)
 
     it("are reassembled and dropped whole if they are fragmented " .. kind, function()
