@@ -24,6 +24,7 @@
  * and neap_free(), unless their description says otherwise. The library installs no signal
  * handlers. It starts short-lived threads, with all signals blocked, only to look up host names and
  * for the files of `file_ping`. neap_free() waits for file operations, but not for name servers.
+ * A lookup reads the environment, so do not call setenv() once a member has joined.
  *
  * **Processes.** An instance belongs to the process that created it, so a daemon must fork first.
  * In a child, neap_free() of an inherited instance does nothing, and other calls on it or its

@@ -7,7 +7,10 @@
  * is slow therefore also looks up the name as it is, and reports addresses as they arrive. The
  * search still runs to its end, because the name may mean something else in a search domain.
  *
- * getaddrinfo() cannot return SRV records or use a given server. res_search() does that. */
+ * getaddrinfo() cannot return SRV records or use a given server. res_search() does that.
+ *
+ * The timeout, the search and the server are set in `_res`, which glibc keeps for each thread.
+ * Other C libraries ignore it, so they keep their own timeouts and cannot use a given server. */
 
 #include "real/private.h"
 
@@ -63,11 +66,12 @@ struct resolver {
   bool has_answer;              /* The name itself has been resolved. */
 };
 
-/* ---- A lookup's thread. Functions return NULL or an error. `_res` is local to the thread. ---- */
+/* ---- A lookup's thread. Functions return NULL or an error. ---- */
 
-/* The C library has no function for this. It keeps IPv6 addresses in allocated memory. */
-static void use_server(const struct neap_addr *server)
+/* glibc has no function for this. It keeps IPv6 addresses in allocated memory. */
+static const char *use_server(const struct neap_addr *server)
 {
+#ifdef __GLIBC__
   struct sockaddr_storage name;
   neap_real_sockaddr(server, &name);
   for (int i = 0; i < _res.nscount; i++) {
@@ -77,15 +81,19 @@ static void use_server(const struct neap_addr *server)
   _res.nscount = 1;
   if (server->size == 4) {
     memcpy(_res.nsaddr_list, &name, sizeof *_res.nsaddr_list);
-    return;
+    return NULL;
   }
   struct sockaddr_in6 *ipv6 = malloc(sizeof *ipv6);
   NEAP_ASSERT(ipv6);
   _res.nsaddr_list[0].sin_family = AF_UNSPEC;
   _res._u._ext.nsaddrs[0] = memcpy(ipv6, &name, sizeof *ipv6);
+  return NULL;
+#else
+  return "dns_address needs glibc; name the server in /etc/resolv.conf instead";
+#endif
 }
 
-static const char *ask_system(struct lookup *l, uint8_t addr_size)
+static const char *call_getaddrinfo(struct lookup *l, uint8_t addr_size)
 {
   struct addrinfo *list,
     hints = {.ai_family = addr_size == 16 ? AF_INET6 : AF_INET, .ai_socktype = SOCK_STREAM};
@@ -112,7 +120,7 @@ static void read_srv(struct lookup *l, const ns_msg *message, const ns_rr *recor
                 target->name, sizeof target->name) > 0;
 }
 
-static const char *ask_server(struct lookup *l, uint8_t addr_size)
+static const char *call_res_search(struct lookup *l, uint8_t addr_size)
 {
   uint8_t answer[NS_MAXMSG];
   ns_type type = l->is_srv ? ns_t_srv : addr_size == 16 ? ns_t_aaaa : ns_t_a;
@@ -136,7 +144,7 @@ static const char *ask_server(struct lookup *l, uint8_t addr_size)
 }
 
 /* Tries a short timeout first. If that has expired somewhere, the result is not reliable. */
-static const char *ask(struct lookup *l, uint8_t addr_size)
+static const char *resolve_name(struct lookup *l, uint8_t addr_size)
 {
   const char *error = NULL;
   bool needs_server = l->is_srv || !neap_addr_none(&l->server);
@@ -144,7 +152,7 @@ static const char *ask(struct lookup *l, uint8_t addr_size)
   for (size_t i = 0; i < sizeof timeouts / sizeof *timeouts; i++) {
     uint64_t start = neap_real_clock();
     _res.retrans = timeouts[i];
-    error = needs_server ? ask_server(l, addr_size) : ask_system(l, addr_size);
+    error = needs_server ? call_res_search(l, addr_size) : call_getaddrinfo(l, addr_size);
     _res.retrans = timeouts[1];
     if (!error || neap_real_clock() - start < NEAP_S(SERVER_TIMEOUT_SECONDS) / 2) return error;
   }
@@ -157,9 +165,11 @@ static void run_lookup(struct real_job *job)
   l->error = SYSTEM_FAILED;
   if (res_init()) return;
   if (l->kind != SEARCH) _res.options &= ~(unsigned long)(RES_DNSRCH | RES_DEFNAMES);
-  if (!neap_addr_none(&l->server)) use_server(&l->server);
-  l->error = ask(l, l->addr_size);
-  if (l->error && l->error != NO_ANSWER && !l->is_srv && !ask(l, l->addr_size == 4 ? 16 : 4))
+  l->error = neap_addr_none(&l->server) ? NULL : use_server(&l->server);
+  if (l->error) return;
+  l->error = resolve_name(l, l->addr_size);
+  if (l->error && l->error != NO_ANSWER && !l->is_srv &&
+      !resolve_name(l, l->addr_size == 4 ? 16 : 4))
     l->error = NULL;
 }
 
