@@ -1,4 +1,4 @@
--- The channel API with a JGroups member: the payloads of Java objects, and flush_sent.
+-- The channel API with a JGroups member: the payloads of Java objects, calls, and flush_sent.
 
 local group = require "support.group"
 local jgroups_member = require "fixtures.jgroups_member"
@@ -39,6 +39,54 @@ describe("the payload of a Java object", function()
       assert.same({ body, #body }, delivered("object", body))
     end
     assert.same({ "\17\1\0\0\0\9a", 7 }, delivered("bytes", "\17\1\0\0\0\9a"))
+  end)
+end)
+
+describe("an exception from a JGroups member", function()
+  local function utf(text) return "\0" .. string.char(#text) .. text end
+  -- The start of a serialized object whose last field, `cause`, must follow.
+  local function throwable(class, message)
+    return "sr" .. utf(class) .. ("\0"):rep(8) .. "\2\0\2L" .. utf "detailMessage" .. "t" .. utf "S"
+      .. "L" .. utf "cause" .. "t" .. utf "T" .. "xp" .. "t" .. utf(message)
+  end
+  local JAVA = "\51\172\237\0\5"
+  local g, fay, id
+
+  local function detail_of(body)
+    local result
+    g.sim:spawn(function() result = { g.ann:call("fay", nil, "request") } end)
+    g.sim:run "5ms"
+    id = id + 1
+    fay:reliable(g.ann.address,
+      { jgroups_member.header("correlator", { type = 2, id = id, correlator = 200 }) }, body,
+      { flags = SERIALIZED })
+    g.sim:run "5ms"
+    assert.equal("error", result[2])
+    return result[3]
+  end
+
+  before_each(function()
+    g, id = group.new { names = { "ann" } }, 0
+    fay = jgroups_member.new(g.sim, "fay", "chat")
+    fay:join(g.ann.address)
+    g.sim:run "3s"
+  end)
+  after_each(function() g.sim:close() end)
+
+  it("is described with its first causes, as printable text", function()
+    assert.equal("A: one?[2J?; caused by B: two",
+      detail_of(JAVA .. throwable("A", "one\27[2J\255") .. throwable("B", "two") .. "p"))
+    assert.equal("A: x" .. ("; caused by A: x"):rep(3),
+      detail_of(JAVA .. throwable("A", "x"):rep(500)))
+    local long = detail_of(JAVA .. throwable(("A"):rep(255), ("x"):rep(255)):rep(4) .. "p")
+    assert.is_true(#long > 1000 and #long < 1024)
+  end)
+
+  it("fails the call wherever it is cut off", function()
+    local body = JAVA .. throwable("A", "one") .. "p"
+    assert.equal("an exception that cannot be decoded", detail_of(JAVA))
+    for len = 0, #body - 1 do detail_of(body:sub(1, len)) end
+    assert.equal("A: one", detail_of(body:sub(1, -2)))
   end)
 end)
 

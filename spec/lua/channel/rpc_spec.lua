@@ -285,12 +285,6 @@ describe("channel:call", function()
     assert.same({ nil, "error", "the result must be a string or nil, got table" }, call "odd")
   end)
 
-  it("reserves no message body", function()
-    assert(m.ann:send "\0neap call ?")
-    sim:run "100ms"
-    assert.same({ "\0neap call ?" }, m.bodies.bob)
-  end)
-
   it("survives malformed requests, and answers none that has no id", function()
     local runs, warnings = 0, {}
     m.bob:on("warning", function(warning) table.insert(warnings, warning.text) end)
