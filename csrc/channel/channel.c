@@ -165,7 +165,7 @@ static void on_writable(struct neap_stack_owner *owner, struct neap_peer *peer)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
   if (!channel->stack) return;
-  neap_history_set_blocked(channel, false);
+  neap_history_on_writable(channel);
   neap_flush_sent_on_writable(channel);
   neap_serve_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable, .peer = peer));

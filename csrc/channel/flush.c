@@ -86,7 +86,7 @@ void neap_flush_update_blocked(struct neap_channel *channel)
   if (channel->is_blocked || !channel->has_blocked_sender) return;
   channel->has_blocked_sender = false;
   neap_timer_stop(&channel->blocked_timer);
-  neap_history_set_blocked(channel, false);
+  neap_history_on_writable(channel);
   neap_delivery_add_event(channel, &NEAP_EVENT(writable));
 }
 

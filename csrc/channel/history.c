@@ -133,6 +133,15 @@ void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked)
     neap_histogram_add(&history->blocked, channel->world->now - history->blocked_since);
 }
 
+void neap_history_on_writable(struct neap_channel *channel)
+{
+  const struct neap_stack *stack = channel->stack;
+  bool has_waiter = channel->has_blocked_sender || stack->gate.rsvp_has_waiter;
+  for (uint32_t i = 0; !has_waiter && i < stack->gate.capacity; i++)
+    has_waiter = stack->gate.classes[i] && stack->gate.classes[i]->has_waiter;
+  if (!has_waiter) neap_history_set_blocked(channel, false);
+}
+
 bool neap_history_read(
   struct neap_channel *channel, uint32_t back, struct neap_history_sample *sample)
 {

@@ -58,6 +58,9 @@ void neap_history_update(struct neap_channel *channel);
 /* Starts or ends a period in which the application cannot send. Repeated calls have no effect. */
 void neap_history_set_blocked(struct neap_channel *channel, bool is_blocked);
 
+/* Ends such a period, unless a send to another destination is still waiting. */
+void neap_history_on_writable(struct neap_channel *channel);
+
 /* Stores the current totals in `sample` if `back` is 0, the newest sample if it is 1, and so on.
  * Returns false if there is no such sample. */
 NEAP_EXPORT bool neap_history_read(

@@ -109,6 +109,23 @@ describe("stack:effect", function()
     assert.is_true(sample "count" >= 1 and sample "sum" > 0.8 and sample "sum" < 2.1)
   end)
 
+  it("counts the time blocked until the last of several destinations is free", function()
+    g = group.new { with = { ufc = { max_credits = "100kB" } } }
+    g.ann.stable.interval = "9s"
+    for _, name in ipairs { "bob", "cho" } do
+      g.sim:pause(g[name])
+      g.sim:spawn(function()
+        for _ = 1, 200 do g.ann:send(("x"):rep(1000), { to = name }) end
+      end)
+    end
+    g:run "500ms"
+    g.sim:resume(g.bob)
+    g:run "2s"
+    local function blocked() return samples_of(g.ann, "channel_blocked_time") "sum" end
+    g:kill "cho":run "20s"
+    assert.is_true(blocked() > 2.4, blocked())
+  end)
+
   it("says why it has no values", function()
     g = group.new { names = { "ann", "bob" } }
     local stack = g.ann.stack
