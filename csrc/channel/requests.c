@@ -130,12 +130,12 @@ int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_
  * that each member returns to its local value. */
 static int format_change(struct neap_text *text, const struct neap_change *change)
 {
-  char value[MAX_VALUE_TEXT];
+  char buffer[MAX_VALUE_TEXT + 1];
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
   if (change->member) neap_text_add(text, "@%s", change->member);
   if (!change->is_local) {
-    neap_attr_text(change->attr, &change->value, value, sizeof value);
-    if (strchr(value, '\n')) return NEAP_REFUSED;
+    const char *value = neap_attr_text(change->attr, &change->value, buffer, sizeof buffer);
+    if (strchr(value, '\n') || strlen(value) >= MAX_VALUE_TEXT) return NEAP_REFUSED;
     neap_text_add(text, "=%s", value);
   }
   neap_text_add(text, "\n");
@@ -194,13 +194,15 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
         "the parameter names and values of a group-wide change must total less than %d bytes",
         MAX_SETTINGS_TEXT);
     else
-      snprintf(reason, size, "the value of a group-wide change must not contain a newline");
+      snprintf(reason, size,
+        "the value of a group-wide change must not contain a newline or exceed %d bytes",
+        MAX_VALUE_TEXT - 1);
     return code;
   }
   uint32_t request_id = neap_channel_new_request_id(channel);
   neap_stack_event_down(
     stack, &NEAP_EVENT(settings_request, .request_id = request_id, .timeout = set->timeout,
-             .is_undo = set->undo, .is_edit = edits->count > 0,
+             .below_epoch = set->below_epoch, .is_undo = set->undo, .is_edit = edits->count > 0,
              .msg = neap_msg_new_bytes(stack, lines, (uint32_t)text.len)));
   return request_id;
 }

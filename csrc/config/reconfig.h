@@ -34,6 +34,8 @@ struct neap_set {
   bool undo;        /* This change set reverts an earlier one. */
   uint64_t epoch;   /* Version of the group-wide settings, or 0 for a local change. */
   uint64_t timeout; /* Timeout of a group-wide change in ns; 0 selects the stack's default. */
+  /* If not 0, a group-wide change fails with NEAP_RESET if the settings have reached this epoch. */
+  uint64_t below_epoch;
 };
 
 /* Checks the parameter changes in `set` without applying them. Each parameter must be changeable at

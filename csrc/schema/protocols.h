@@ -471,7 +471,7 @@ enum { NEAP_RSVP_REUNITED = 3 };
   FIELD(u8, type, "message type (enum neap_settings_type)")                                        \
   FIELD(u8, bits, "1 undo, 2 sender awaits a result, 4 all statuses, 8 status wanted, 16 layers")  \
   FIELD(clong, view, "number of the sender's view")                                                \
-  FIELD(clong, epoch, "version of the group settings; 0 if there are none or it is omitted")       \
+  FIELD(clong, epoch, "version of the group settings, or 0; in a request, one not to be reached")  \
   FIELD(clong, round, "round number assigned by the coordinator; 0 outside a round")               \
   FIELD(cint, request_id, "id of the change, assigned by its requester")                           \
   WHEN(addr, creator, type, NEAP_SETTINGS_TABLES, "coordinator that created the settings table")   \

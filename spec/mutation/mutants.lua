@@ -1379,8 +1379,8 @@ return {
       to = [[if (s->round.committed) finish_round(s, "");]] },
     { id = 3311, specs = { "layers/reunion_spec" },
       doc = "The coordinator does not ask for a member's status.",
-      from = "hdr.bits |= NEAP_SETTINGS_STATUS_WANTED;",
-      to = "" },
+      from = "if (s->is_coordinator && view->merged && !s->awaits_first_part)",
+      to = "if (false)" },
   },
   ["csrc/layers/settings/member.c"] = {
     { id = 1003, specs = { "layers/settings/settings_spec" }, asserts = true,

@@ -88,6 +88,7 @@ static struct request *enqueue_request(struct settings *s, struct neap_peer *req
   r->request_id = hdr->request_id;
   r->undo = hdr->bits & NEAP_SETTINGS_UNDO;
   r->is_edit = hdr->bits & NEAP_SETTINGS_LAYERS;
+  r->below_epoch = hdr->epoch;
   r->timeout = hdr->time ? hdr->time : s->timeout;
   r->deadline = neap_now(&s->layer) + r->timeout;
   if (text.len) memcpy(r->text, text.at, text.len);
@@ -263,6 +264,10 @@ static void record_refusal(
  * an explanation in `reason`. */
 static int propose(struct settings *s, const struct request *r, struct neap_text *reason)
 {
+  if (r->below_epoch && s->current.epoch >= r->below_epoch) {
+    neap_text_add(reason, "another group-wide change came first; nothing was changed");
+    return NEAP_RESET;
+  }
   /* A layout can outlive the table that it came with, for example across a rejoin. */
   s->round.table.epoch = neap_max(s->current.epoch, settings_layouts(s)->newest.epoch) + 1;
   s->round.table.creator = neap_self(&s->layer)->addr;
@@ -275,9 +280,10 @@ static int propose(struct settings *s, const struct request *r, struct neap_text
   /* The empty line between the two parts belongs to neither. */
   snprintf(edits, sizeof edits, "%.*s", (int)(settings - r->text) - (*settings != 0), r->text);
   if (settings_merge(&s->current, settings, &s->round.table) &&
-      (!*settings || s->round.table.len <= neap_min(s->max_bytes, s->max_payload)))
+      (!*settings || s->round.table.len <= s->max_payload))
     return r->is_edit ? settings_propose_edit(s, edits, reason) : 0;
-  neap_text_add(reason, "the group settings would exceed settings.max_bytes or the packet size");
+  neap_text_add(
+    reason, "the names and values of the group settings would exceed %u bytes", s->max_payload);
   return NEAP_TOO_BIG;
 }
 
@@ -419,11 +425,26 @@ void settings_resend_table(struct settings *s, struct neap_peer *to)
   if (p->has_status && s->epoch && !s->round.committed) send_table(s, to, false);
 }
 
+/* Gives all members the first part's table, under an epoch that no other part has reached. */
+static void impose_first_part(struct settings *s)
+{
+  struct table *table = &s->round.table;
+  s->prefers_first_part = false;
+  if (s->overruled_epoch && s->overruled_epoch >= table->epoch) {
+    table->creator = neap_self(&s->layer)->addr;
+    if (!table->epoch) table->requester = table->creator;
+    table->epoch = s->overruled_epoch + 1;
+  }
+  if (settings_compare(table, &s->current) > 0) settings_adopt(s, table);
+  for (uint32_t i = 0; s->epoch && i < s->layer.view->count; i++) send_table_to_rank(s, i);
+}
+
 /* Called when every member has reported its settings, so this coordinator has the newest table.
  * Sends that table to the members that requested a change from an earlier coordinator and got no
  * answer. The table shows them whether their change was committed. */
 static void on_all_statuses(struct settings *s)
 {
+  if (s->prefers_first_part) impose_first_part(s);
   settings_resolve_orphans(s);
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
     struct peer *p = member_at(s, i);
@@ -440,16 +461,21 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
   const struct neap_settings_ext_hdr *hdr, const struct table *table)
 {
   struct peer *p = neap_peer_state(&s->layer, from);
-  if (p->has_status) {
+  p->has_layer = true;
+  if (p->has_status || s->awaits_first_part) {
     s->stale++;
     return;
   }
-  p->has_layer = p->has_status = true;
+  p->has_status = true;
   p->has_orphans = hdr->bits & NEAP_SETTINGS_HAS_ORPHANS;
   s->missing_statuses--;
   s->statuses_received++;
   int order = settings_compare(table, &s->current);
-  if (order > 0) {
+  if (s->prefers_first_part && p->is_overruled) {
+    s->overruled_epoch = neap_max(s->overruled_epoch, table->epoch);
+  } else if (s->prefers_first_part) {
+    if (settings_compare(table, &s->round.table) > 0) s->round.table = *table;
+  } else if (order > 0) {
     settings_adopt(s, table);
     for (uint32_t i = 0; i < s->layer.view->count; i++)
       if (member_at(s, i)->has_status && s->layer.view->members[i] != from)
@@ -480,6 +506,14 @@ static void update_round_for_view(struct settings *s)
   if (!s->missing_responses || !s->is_coordinator || s->layer.view->merged) finish_round(s, text);
 }
 
+/* Asks all members for their STATUS. The table in this message is empty, so that none adopts it. */
+static void request_statuses(struct settings *s)
+{
+  struct neap_settings_ext_hdr hdr = {
+    .type = NEAP_SETTINGS_TABLE, .bits = NEAP_SETTINGS_STATUS_WANTED};
+  settings_send_all(s, &hdr, (struct neap_slice){0});
+}
+
 /* Updates the coordinator's state after a view change. Aborts an uncommitted settings change and
  * drops the requests of members that left. If this member is no longer coordinator, fails all
  * queued requests. Also forgets which members have reported their settings, so every member must
@@ -506,11 +540,28 @@ void settings_coordinator_on_view(struct settings *s)
   s->missing_statuses = s->is_coordinator ? view->count : 0;
   for (uint32_t i = 0; i < view->count; i++)
     member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;
-  if (!s->is_coordinator || !view->merged) return;
+  s->prefers_first_part = false;
   /* Members can install a merge view before its coordinator, which then drops their statuses. */
-  struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_TABLE, &s->current);
-  hdr.bits |= NEAP_SETTINGS_STATUS_WANTED;
-  settings_send_all(s, &hdr, settings_table_body(&s->current));
+  if (s->is_coordinator && view->merged && !s->awaits_first_part) request_statuses(s);
+}
+
+/* Starts the exchange of tables after a merge. `view` has the parts that the flush has found. */
+void settings_on_merge_flushed(struct settings *s, const struct neap_view *view)
+{
+  s->awaits_first_part = false;
+  if (!s->is_coordinator) return;
+  s->prefers_first_part = view->part_count > 1 && settings_layouts(s)->applied.epoch;
+  if (s->prefers_first_part) {
+    s->round.table = (struct table){0};
+    s->overruled_epoch = 0;
+    for (uint32_t part = 0; part < view->part_count; part++)
+      for (uint32_t i = 0; i < view->parts[part].count; i++) {
+        struct peer *p = neap_peer_state(&s->layer, view->parts[part].members[i]);
+        p->is_overruled = part > 0;
+      }
+  }
+  request_statuses(s);
+  settings_send_status(s);
 }
 
 static void expire_request(struct settings *s, struct request *r)

@@ -114,6 +114,7 @@ void settings_on_layout_applied(struct settings *s, const struct neap_layout_app
   if (s->unflushed && neap_view_same_id(s->unflushed, event->view)) {
     neap_view_unref(s->unflushed);
     s->unflushed = NULL;
+    if (s->awaits_first_part) settings_on_merge_flushed(s, event->view);
   }
   if (event->changed || s->has_unapplied) settings_reapply(s);
   resolve_orphaned_edits(s);

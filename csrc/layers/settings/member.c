@@ -70,6 +70,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
+    .epoch = event->below_epoch,
     .request_id = event->request_id,
     .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),
     .time = timeout};

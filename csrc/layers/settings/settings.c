@@ -20,7 +20,8 @@
  * the same settings one round trip after the view.
  *
  * The same exchange follows a merge. The winning table replaces the others as a whole, and a member
- * whose values change names them in a warning.
+ * whose values change names them in a warning. If the group has ever changed its layers, the first
+ * part's table wins, as its layers do. Otherwise half of a change of both could survive.
  *
  * A member can still override a group setting locally. The override lasts until the next group
  * change.
@@ -53,11 +54,6 @@ static const struct neap_attr settings_attrs[] = {
            "of group-wide settings. It is also the time that a new member has to report its "
            "settings to the coordinator. Without that report, the coordinator assumes that the "
            "member has no `settings` layer and refuses changes."},
-  {NEAP_PARAM, "max_bytes", AT(max_bytes), "bytes", 1000, 64, SETTINGS_TEXT_SIZE - 1,
-    .live = NEAP_NOW,
-    .doc = "Maximum total size of the group-wide settings, encoded as text; they must also fit "
-           "in one packet. Only the coordinator's limit matters, and it is checked when settings "
-           "change."},
   {NEAP_PARAM, "max_queued", AT(max_queued), "changes", 16, 1, SETTINGS_MAX_QUEUED,
     .live = NEAP_NOW,
     .doc = "Maximum number of changes of group-wide settings queued at the coordinator, "
@@ -409,6 +405,7 @@ static enum neap_verdict settings_event(struct neap_layer *layer, struct neap_ev
   bool is_flushed = neap_find_provider(layer->stack->layers, layer->position, "sync") >= 0;
   neap_view_unref(s->unflushed);
   s->unflushed = is_flushed ? neap_view_ref(layer->view) : NULL;
+  s->awaits_first_part |= is_flushed && layer->view->merged;
   settings_coordinator_on_view(s);
   settings_member_on_view(s);
   settings_process_queue(s);

@@ -69,6 +69,7 @@ struct request {
   bool is_edit;
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
+  uint64_t below_epoch; /* As in the settings_request event. */
   /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */
   char text[];
 };
@@ -108,6 +109,7 @@ struct peer {
   /* The member requested a settings change from an earlier coordinator and got no answer. This
    * coordinator must send it the newest settings, which show whether the change was committed. */
   bool has_orphans;
+  bool is_overruled;     /* Its table does not count, because its part's layers lost in a merge. */
   bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
 };
 
@@ -115,7 +117,7 @@ struct settings {
   struct neap_layer layer;
 
   /* Parameters and metrics, described in settings_attrs. */
-  uint64_t timeout, max_bytes, max_queued;
+  uint64_t timeout, max_queued;
   uint64_t epoch, entries, queued, pending, missing_responses;
   uint64_t requests_received, commits, refused, timeouts, aborted, xmits, validated, adopted;
   uint64_t statuses_received, apply_failures, stale, malformed;
@@ -132,6 +134,12 @@ struct settings {
   uint64_t merge_view; /* Number of the last merge view, or 0. */
   /* No change has been proposed since that view, so newer settings come from another part. */
   bool merging;
+  /* The flush of a merge has not yet chosen the first part. Statuses are ignored until then. */
+  bool awaits_first_part;
+  /* The coordinator is collecting the first part's newest table in round.table, and the highest
+   * epoch of the other parts' tables in overruled_epoch. */
+  bool prefers_first_part;
+  uint64_t overruled_epoch;
 
   /* The settings change that this member has voted for in a two-phase commit. Until the commit
    * ends, stack->prepared points to `set`. The stack then rejects local parameter changes that
@@ -261,5 +269,6 @@ void settings_process_queue(struct settings *s);
 void settings_expire_queue(struct settings *s, uint64_t now);
 void settings_free_queue(struct settings *s);
 void settings_coordinator_on_view(struct settings *s);
+void settings_on_merge_flushed(struct settings *s, const struct neap_view *view);
 
 #endif

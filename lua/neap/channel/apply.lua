@@ -2,7 +2,8 @@
 --
 -- The file is code, so it runs only here. Other members report their configurations as data, over
 -- the inspection service. Whatever differs at any of them becomes one step (reconfig.lua), which
--- every member validates like any other change.
+-- every member validates like any other change. The coordinator rejects it if another group-wide
+-- change came first, because the result would match neither; the comparison is then repeated.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -21,6 +22,7 @@ local stacks = require "neap.stack"
 local apply = {}
 
 local DEFAULT_TIMEOUT = "5s" -- For the members' configurations; that of a phase of the change.
+local MAX_ATTEMPTS = 5 -- Of an apply that other changes overtake. The value is a guess.
 local RESTART = "needs a restart"
 
 -- ---- Configurations -----------------------------------------------------------------------------
@@ -141,7 +143,8 @@ function Diff.__tostring(diff)
   return lines[1] and table.concat(lines, "\n") or "no changes"
 end
 
--- Returns true if a member keeps its value of a parameter, although the file gives `wanted`.
+-- Returns true if a member keeps its value of a parameter, although the file gives `wanted`. The
+-- second result is true if it does so only while no other member needs that value.
 local function keeps_own(layer, parameter, wanted, is_from_env, options)
   local name, default = parameter.name, parameter.default
   local is_edited = wanted ~= (layer.initial[name] or default)
@@ -149,23 +152,25 @@ local function keeps_own(layer, parameter, wanted, is_from_env, options)
   local is_unmanaged = parameter.is_key or parameter.is_host and layer.from_program
   if is_unmanaged and wanted == default then return true end
   local joined = layer.joined[name] or default
-  return not is_edited and (layer.values[name] or default) == joined
+  return not is_edited and (layer.values[name] or default) == joined, true
 end
 
 local function quote(text) return text == "" and '""' or format.printable(text, 200) end
 
--- Calls `add` with a line for each parameter in which `layer` differs from `new`, that of the file.
+-- Calls `add` with a line for each parameter in which `layer` differs from `new`, that of the file,
+-- and with true if the member itself does not need that change.
 local function compare_layer(channel, layer, new, own, options, add)
   for _, parameter in ipairs(config.parameters(new.described.class.class)) do
     local name, key = parameter.name, layer.name .. "." .. parameter.name
     local from, to = layer.values[name] or parameter.default, new.values[name] or parameter.default
-    if from ~= to and not keeps_own(layer, parameter, to, own[key], options) then
+    local keeps, is_optional = keeps_own(layer, parameter, to, own[key], options)
+    if from ~= to and (not keeps or is_optional) then
       local restart = parameter.live == "no"
-      add { layer = layer.name, name = name, to_text = to, restart = restart,
+      add({ layer = layer.name, name = name, to_text = to, restart = restart,
         from = attribute.from_text(channel, layer.name, name, from),
         to = attribute.from_text(channel, layer.name, name, to),
         text = ("%s %s -> %s"):format(key, quote(from), quote(to)),
-        effect = restart and RESTART or attribute.effect(name, parameter.live) }
+        effect = restart and RESTART or attribute.effect(name, parameter.live) }, keeps)
     end
   end
 end
@@ -204,20 +209,25 @@ local function check_edits(channel, step, file, options)
   return everywhere, "applies at the next flush"
 end
 
--- Returns the file's values for the group settings that contradict it, by layer and name. Even if
--- every member has overridden such a setting, the next group-wide change would bring it back.
+-- Returns the file's values that the group settings need even if every member has them, by layer
+-- and name. Otherwise a joiner would lack them, or the next change would bring back older ones.
 local function outdated_settings(channel, file, kept)
-  local values, layers = {}, {}
-  for _, layer in ipairs(file) do layers[layer.name] = kept[layer] and layer end
-  local group = layers.settings and introspect.inspect(channel, "settings", "group")
-  for _, setting in ipairs(group and group.settings or {}) do
-    local key, layer_name, name = setting.name:match "^(([^.]*)%.([^@]*))"
-    local layer = not file.own[key] and layers[layer_name]
-    for _, parameter in ipairs(layer and config.parameters(layer.described.class.class) or {}) do
+  if not introspect.layer(channel, "settings") then return {} end
+  local values, settings = {}, introspect.inspect(channel, "settings", "group").settings
+  for _, layer in ipairs(file) do
+    local parameters = kept[layer] and config.parameters(layer.described.class.class) or {}
+    for _, parameter in ipairs(parameters) do
+      local name, key = parameter.name, layer.name .. "." .. parameter.name
       local text = layer.values[name] or parameter.default
-      if parameter.name == name and not parameter.is_key and text ~= setting.value then
-        values[layer_name] = values[layer_name] or {}
-        values[layer_name][name] = text
+      local is_needed = text ~= (kept[layer].initial[name] or parameter.default)
+      for _, setting in ipairs(settings) do -- Those for named members follow the one for all.
+        if setting.name == key then is_needed = false end
+        if setting.name:match "^[^@]*" == key and setting.value ~= text then is_needed = true end
+      end
+      if is_needed and parameter.live ~= "no" and not (file.own[key] or parameter.is_key
+        or parameter.is_host) then
+        values[layer.name] = values[layer.name] or {}
+        values[layer.name][name] = text
       end
     end
   end
@@ -227,13 +237,17 @@ end
 -- Returns the diff of `members` with `file`, and the step that makes them match it.
 local function compare(channel, members, file, options)
   local diff, by_text = setmetatable({ is_group_wide = options.all }, Diff), {}
-  local edits, values = {}, {}
+  local edits, values, optional = {}, {}, {}
+  local function list(line, name)
+    if not by_text[line.text] then
+      by_text[line.text], diff[#diff + 1], line.members = line, line, {}
+    end
+    table.insert(by_text[line.text].members, name)
+  end
   for _, member in ipairs(members) do
-    local function add(line)
-      if not by_text[line.text] then
-        by_text[line.text], diff[#diff + 1], line.members = line, line, {}
-      end
-      table.insert(by_text[line.text].members, member.name)
+    local function add(line, is_optional)
+      if not is_optional then return list(line, member.name) end
+      table.insert(optional, { line = line, name = member.name })
     end
     local layers = {} -- The group leaves a layer alone that one member has inserted for itself.
     for _, layer in ipairs(member) do
@@ -269,6 +283,9 @@ local function compare(channel, members, file, options)
       values[line.layer] = values[line.layer] or {}
       values[line.layer][line.name] = line.to_text
     end
+  end
+  for _, item in ipairs(optional) do
+    if (values[item.line.layer] or {})[item.line.name] then list(item.line, item.name) end
   end
   local step = reconfig.step(channel, values, options.members)
   step.edits = {}
@@ -310,7 +327,26 @@ function apply.diff(channel, source, options)
   return (compare(channel, members, file, options))
 end
 
-local function apply_file(channel, file, options)
+-- Tells stack:save which values came from the environment. An undo can bring back earlier ones.
+local function remember_host_values(channel, file)
+  local private = channel[PRIVATE]
+  private.host_values = private.host_values or {}
+  for _, layer in ipairs(file) do
+    for name, text in keys.each(layer.values) do -- any order
+      local key = layer.name .. "." .. name
+      if file.own[key] then private.host_values[key .. "=" .. text] = file.own[key] end
+    end
+  end
+end
+
+local function settings_epoch(channel)
+  local has_settings = introspect.has_stack(channel) and introspect.layer(channel, "settings")
+  return has_settings and tonumber(channel.stack.settings.epoch) or 0
+end
+
+local function apply_file(channel, file, options, attempt)
+  local epoch = settings_epoch(channel)
+  options.below_epoch = options.all and epoch + 1 or nil
   local members, code, detail = survey(channel, options)
   if not members then return nil, code, detail end
   local diff, step = compare(channel, members, file, options)
@@ -319,8 +355,12 @@ local function apply_file(channel, file, options)
   if step[1] or step.edits[1] then
     ok, result, detail = reconfig.apply_step(channel, step, options)
   end
+  if result == "reset" and settings_epoch(channel) > epoch and attempt < MAX_ATTEMPTS then
+    return apply_file(channel, file, options, attempt + 1)
+  end
+  -- After a timeout, the step may have been applied too.
+  remember_host_values(channel, file)
   if not ok then return nil, result, detail end
-  channel[PRIVATE].host_values = file.own -- For stack:save.
   return true, result
 end
 
@@ -328,9 +368,9 @@ end
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
   local file = load(source)
-  if options.wait ~= false then return apply_file(channel, file, options) end
+  if options.wait ~= false then return apply_file(channel, file, options, 1) end
   options.wait = nil
-  return reconfig.start(channel, function() return apply_file(channel, file, options) end)
+  return reconfig.start(channel, function() return apply_file(channel, file, options, 1) end)
 end
 
 --- Applies the file that a channel joined with again, at this member. Raises no error.

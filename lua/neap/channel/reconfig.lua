@@ -153,7 +153,7 @@ local function record_step(private, plans, options)
   for index, edit in ipairs(plans.edits or {}) do
     private.world:input { "edit", private.label, edit.op, edit.target, edit.layer,
       below = edit.below, all = options.all, undo = options.undo, timeout = timeout,
-      more = index < #plans.edits or #plans > 0 or nil }
+      below_epoch = options.below_epoch, more = index < #plans.edits or #plans > 0 or nil }
   end
   if #plans == 0 then return end
   for index, item in ipairs(plans) do
@@ -161,7 +161,7 @@ local function record_step(private, plans, options)
       member = item.member }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
-    timeout = timeout }
+    timeout = timeout, below_epoch = options.below_epoch }
 end
 
 -- Asks C to apply a step or, with `options.check_only`, to check one. Returns a result code and an
@@ -191,6 +191,7 @@ local function submit(channel, plans, options)
     change.value.text, change.member = item.text, item.member
   end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
+  set.below_epoch = options.below_epoch or 0
   set.timeout = options.timeout and quantity.ns(options.timeout) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   return core.set(private.world.handle, private.id, set, edit_set, options.check_only, list,
@@ -497,8 +498,8 @@ end
 --- Applies a step that is not empty, and returns the results of stack:set.
 ---@param channel neap.Channel
 ---@param plans table
----@param options table `all`, `timeout` and `wait`; for an undo also `undo`, and `undoes`, the
----  number of the journal entry that the step reverts
+---@param options table `all`, `timeout`, `wait`, and `below_epoch` as in struct neap_set; for an
+---  undo also `undo`, and `undoes`, the number of the journal entry that the step reverts
 function reconfig.apply_step(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
@@ -543,7 +544,8 @@ function reconfig.replay(channel, entry, edit)
   end
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
-  submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout })
+  submit(channel, plans, { all = entry.all, undo = entry.undo, timeout = entry.timeout,
+    below_epoch = entry.below_epoch })
 end
 
 --- Validates `{ layer = { parameter = value } }`, and raises an error that lists all problems.

@@ -1,6 +1,6 @@
 -- Writes the running configuration as a stack file: stack:save.
 --
--- The file extends the nearest stack file in the ancestry of the member's stack, and lists how the
+-- The file extends the nearest valid file in the ancestry of the member's stack, and lists how the
 -- running stack differs from that file as it is on disk now. Without such a file, it lists all
 -- layers. It is loaded and validated before it gets its name.
 
@@ -12,7 +12,6 @@ local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
-local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local stacks = require "neap.stack"
 
@@ -49,9 +48,13 @@ local function changed_values(out, layer, old)
     local text = layer.values[name] or parameter.default
     local differs = text ~= (old and old.values[name] or parameter.default)
     local is_inherited = old and out.inherited[key]
-    if type(out.own[key]) == "string" and not is_inherited then
-      codes[name] = out.own[key]
-    elseif differs and (is_inherited or out.own[key] or parameter.is_host) then
+    -- A file that has been edited or deleted since the join no longer shows where a value is from.
+    local was_in_file = differs and out.is_from_file and text == layer.initial[name]
+    local own = out.own[key] or out.applied[key .. "=" .. text]
+      or was_in_file and stacks.find_env_value(text)
+    if type(own) == "string" and not is_inherited then
+      codes[name] = own
+    elseif differs and (is_inherited or own or parameter.is_host) then
       table.insert(out.notes, ("-- %s is left out: it is each member's own."):format(key))
     elseif differs and not parameter.is_key then
       codes[name] = config.literal(text, parameter.attr)
@@ -107,18 +110,18 @@ end
 local function compose(channel, path)
   local original = apply.original(channel)
   local sources = ancestors(original)
-  local source, base = sources[1], nil
+  local source, base
+  for _, ancestor in ipairs(sources) do
+    if not source and not stacks.problems(ancestor)[1] then source = ancestor end
+  end
   local out = { channel = channel, directory = path:match "^.*/", notes = {}, loaded = {},
     inherited = source and config.host_values(source) or {},
-    own = keys.copy(channel[PRIVATE].host_values or {}) }
-  if original.source ~= source then
-    for key, code in keys.each(config.host_values(original)) do out.own[key] = code end -- any order
-  end
+    applied = channel[PRIVATE].host_values or {}, is_from_file = type(original.source) == "string",
+    own = type(original.source) ~= "string" and config.host_values(original) or {} }
   local head = "-- Saved from a running member.\n"
   local opening = ("stack %q {"):format(original.name)
   if source then
-    local problems, description = stacks.problems(source)
-    if problems[1] then return nil, table.concat(problems, "\n") end
+    local _, description = stacks.problems(source)
     base, sources = config.of_description(description), ancestors(description)
     opening = ("extend(%q, {"):format(loader.is_shipped(source) and source
       or relative_path(loader.path(source), out.directory))

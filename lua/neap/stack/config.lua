@@ -157,6 +157,7 @@ function config.host_values(source)
         own[key] = original == text and input or own[key] or true
       end
     end
+    for key in keys.each(others) do own[key] = own[key] or not values[key] or nil end -- any order
   end
   return own
 end

@@ -13,6 +13,7 @@ local World = require "neap.runtime.world"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
@@ -42,6 +43,19 @@ Description.__index = Description
 
 local host_filter -- See stack.load_filtered.
 
+-- The code that has yielded each value of an environment variable so far, by that value.
+local env_codes = {}
+
+--- Tests whether `text` contains the value of an environment variable that a stack has read.
+---@param text string
+---@return string|boolean own the code that yields `text`, or true if it only contains such a value
+function stack.find_env_value(text)
+  for value in keys.each(env_codes) do -- any order
+    if text:find(value, 1, true) then return env_codes[text] or true end
+  end
+  return false
+end
+
 -- Every value that a stack file gets from its host passes through here. `expression` is the code
 -- that yields it in a stack file.
 local function from_host(expression, value)
@@ -51,8 +65,10 @@ end
 
 local function getenv(name, default)
   local literal = type(default) == "string" and ("%q"):format(default) or tostring(default)
-  return from_host(("env(%q%s)"):format(name, default == nil and "" or ", " .. literal),
-    os.getenv(name) or default)
+  local code = ("env(%q%s)"):format(name, default == nil and "" or ", " .. literal)
+  local value = os.getenv(name)
+  if value and value ~= "" then env_codes[value] = code end
+  return from_host(code, value or default)
 end
 
 -- ---- Problems ----
@@ -646,7 +662,8 @@ end
 local loading = {} -- Paths of the files being evaluated, to detect cycles of `extend`.
 
 local function load_file(path, at, problems)
-  if loading[path] then
+  local real_path = fs.real_path(path) or path
+  if loading[real_path] then
     report(problems, at or errors.where(), "%s extends itself", loader.short_path(path))
     return nil
   end
@@ -656,9 +673,9 @@ local function load_file(path, at, problems)
     return nil
   end
   local outer_file = World.stack_file
-  loading[path], World.stack_file = true, loader.short_path(path)
+  loading[real_path], World.stack_file = true, loader.short_path(path)
   local description = evaluate(chunk, loader.short_path(path), problems)
-  loading[path], World.stack_file = nil, outer_file
+  loading[real_path], World.stack_file = nil, outer_file
   return description
 end
 

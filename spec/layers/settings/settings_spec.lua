@@ -392,11 +392,23 @@ describe("settings refuses a change", function()
     assert.truthy(reason:find("settings {}", 1, true), reason)
   end)
 
-  it("that exceeds max_bytes or max_queued", function()
-    local g = settings_group.group { with = { settings = { max_bytes = "64B", max_queued = 1 } } }
-    local ok, code = set_all(g, "bob", { nakack = { retransmission = "ack", ack_delay = "3ms" },
-      stable = { interval = "1s" } })
-    assert.same({ nil, "too big" }, { ok, code })
+  it("that exceeds the size of a table or max_queued", function()
+    local g = settings_group.group { with = { settings = { max_queued = 1 } } }
+    local long = {}
+    for index = 1, 6 do
+      long["d" .. index] = { from = ("x"):rep(255) }
+      for _, name in ipairs(g.names) do
+        assert(g[name].stack:insert({ "discard", as = "d" .. index }, { above = "udp" }))
+      end
+    end
+    local function set_at(...)
+      local members = { ... }
+      return g:call(function() return g.bob.stack:set(long, { members = members }) end)
+    end
+    assert(set_at("ann", "bob"))
+    assert.equal("too big", select(2, set_at "cho"))
+    assert.matches("exceed 255 bytes",
+      select(3, set_all(g, "bob", { d1 = { from = ("x"):rep(256) } })))
     local codes = {}
     for index = 1, 3 do
       g.sim:spawn(function()

@@ -171,6 +171,89 @@ describe("stack:apply", function()
       each(g, "gms", "join_timeout"), each(g, "stable", "interval"), g.ann.settings.entries })
   end)
 
+  it("leaves a member a value that the file sets only if a variable is set", function()
+    local OWN = 'mfc { max_credits = env("APPLY_SPEC", "") ~= "" and "8MB" or nil },'
+    local g = group.empty { stack = write("old.lua", "lan", OWN) }:form { "ann" }
+    ffi.C.setenv("APPLY_SPEC", "1", 1)
+    g:form { "bob" }
+    ffi.C.unsetenv "APPLY_SPEC"
+    assert.equal("no changes", tostring(call(g, "ann", "diff", dir .. "/old.lua", ALL)))
+  end)
+
+  it("lists a value from `with` that is replaced because another member differs", function()
+    local g = alone("lan", { rsvp = { timeout = "1s" } }):form { "bob" }
+    g.bob.rsvp.timeout = "4s"
+    assert.matches("\nann: rsvp.timeout 1s -> 10s", tostring(call(g, "bob", "diff", "lan", ALL)), 1,
+      true)
+  end)
+
+  it("gives joiners a value that all members had already set for themselves", function()
+    local g, file = alone "lan", write("new.lua", "lan", 'stable { interval = "5s" }')
+    g.ann.stable.interval = "5s"
+    assert(call(g, "ann", "apply", file, ALL))
+    assert(call(g, "ann", "apply", file, ALL))
+    g:form { "bob" }
+    assert.same({ "5s", 1 }, { tostring(g.bob.stable.interval), g.bob.settings.epoch })
+  end)
+
+  it("leaves the group with one of the files that members apply at the same time", function()
+    local g, files, handles = group.new {}, {}, {}
+    for index, layer in ipairs { "rsvp", "settings", "verify_suspect" } do
+      files[index] = write(layer .. ".lua", "lan", layer .. ' { timeout = "3s" }')
+      handles[index] = g[NAMES[index]].stack:apply(files[index], { all = true, wait = false })
+    end
+    g:run "1s"
+    local matches = 0
+    for index, file in ipairs(files) do
+      assert(handles[index]:wait())
+      if #call(g, "ann", "diff", file, ALL) == 0 then matches = matches + 1 end
+    end
+    assert.equal(1, matches)
+  end)
+
+  for _, name in ipairs { "ann", "cho" } do
+    for _, is_larger in ipairs { true, false } do
+      it(("is %s as a whole by a merge with %s"):format(is_larger and "kept" or "reverted", name),
+        function()
+          local g = group.synchronous(NAMES)
+          local before, other = running(g.ann), name == "ann" and "cho" or "ann"
+          g.sim:partition({ name }, { "bob", other })
+          g:run "20s"
+          local applier = is_larger and "bob" or name
+          assert(call(g, applier, "apply", write("new.lua", "vsync",
+            'stable { interval = "5s" }, before("flush", sequencer {})'), ALL))
+          local expected = is_larger and running(g.bob) or before
+          for _, timeout in ipairs { "3s", "4s" } do
+            assert(call(g, name, "set", { rsvp = { timeout = timeout } }, ALL))
+          end
+          g.sim:heal()
+          g:wait(NAMES, 120e9)
+          g:run "2s"
+          for _, member in ipairs(NAMES) do assert.equal(expected, running(g[member])) end
+          g:close()
+        end)
+    end
+  end
+
+  it("can set every live parameter of a stack at all members", function()
+    local g, values = group.synchronous { "ann", "bob" }, {}
+    for _, layer in ipairs(g.ann.stack:layers()) do
+      values[layer] = {}
+      for _, parameter in ipairs(config.parameters(introspect.layer(g.ann, layer).class)) do
+        if parameter.live ~= "no" then
+          values[layer][parameter.name] = g.ann.stack[layer][parameter.name]
+        end
+      end
+    end
+    assert(call(g, "bob", "set", values, ALL))
+    assert.is_true(g.ann.settings.entries > 60)
+  end)
+
+  it("names a file that extends itself by a relative path", function()
+    local g, file = alone "lan", write("new.lua", "./new.lua", "")
+    assert.error_matches(function() g.ann.stack:apply(file) end, "new.lua extends itself")
+  end)
+
   it("changes nothing if any part fails", function()
     local picky = neap.layer "picky" { doc = "Needs total order.", requires = "total" }
     local g = group.synchronous(NAMES)
@@ -340,6 +423,26 @@ return extend("lan", {
   udp { ip_ttl = env("APPLY_SPEC") },
 })
 ]], fs.read_file(dir .. "/saved.lua"))
+  end)
+
+  local SECRET = 'before("udp", discard { from = env "APPLY_SPEC" })'
+
+  it("writes no value from env after the original was edited, broken or deleted", function()
+    ffi.C.setenv("APPLY_SPEC", "secret", 1)
+    local g = alone(write("old.lua", "lan", SECRET))
+    for _, body in ipairs { "", "broken", false } do
+      if body then write("old.lua", "lan", body) else os.remove(dir .. "/old.lua") end
+      assert.matches('from = env("APPLY_SPEC")', save(g, "new.lua", { overwrite = true }), 1, true)
+    end
+  end)
+
+  it("follows applied values from env through an undo", function()
+    ffi.C.setenv("APPLY_SPEC", "secret", 1)
+    local g = alone "lan"
+    assert(g.ann.stack:apply(write("a.lua", "lan", SECRET)))
+    assert(g.ann.stack:apply(write("b.lua", "lan", 'stable { interval = env("UNSET", "3s") }')))
+    assert(g.ann.stack:undo())
+    assert.matches('from = env("APPLY_SPEC")', save(g, "saved.lua"), 1, true)
   end)
 
   it("lists all layers of a stack that has no file", function()
