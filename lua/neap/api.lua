@@ -163,9 +163,6 @@ end
 ---@return string? detail
 function neap.open_store(name, options)
   local world = world_for "open_store"
-  if world.is_sim and not world.process then
-    errors.raise "open_store: must be called in a member's handler or program; see sim:start"
-  end
   return store.open_for_application(world, world.process, name, options)
 end
 

@@ -111,6 +111,35 @@ describe("a simulated process #once", function()
     assert.is_true(player.same)
   end)
 
+  it("replays a pause and a crash in the middle of a message handler", function()
+    local sim, replies = new_sim { record = true }, 0
+    local ann = sim:join("g", { stack = "lan", name = "ann", on = { message = function(msg)
+      if msg.body == "reply" then replies = replies + 1 end
+    end } })
+    sim:start("bob", function()
+      local bob = neap.join("g", { stack = "lan" })
+      bob:on("message", function(msg)
+        if msg.body == "reply" then return end
+        neap.sleep "1s"
+        bob:send "reply"
+      end)
+    end)
+    local pairs_of_faults = { { "pause", "resume" }, { "kill", "restart" }, { "pause", "restart" } }
+    for _, faults in ipairs(pairs_of_faults) do
+      sim:run "5s"
+      ann:send "request"
+      sim:run "500ms"
+      sim[faults[1]](sim, "bob")
+      sim:run "1s"
+      sim[faults[2]](sim, "bob")
+    end
+    sim:run "5s"
+    assert.equal(1, replies)
+    local player = replay.play(sim.world.recorder:contents())
+    player.sim:close()
+    assert.is_true(player.same)
+  end)
+
   it("restarts in a scenario, whose failure shrinks to the wipe", function()
     local at, lost = scenario.at, nil
     local failure = scenario.try {

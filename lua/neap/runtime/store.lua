@@ -185,6 +185,9 @@ end
 ---@param process Process|nil the owner; nil on a real network
 function store.open_for_application(world, process, name, options)
   options = Options.check("open_store", options, { directory = "string" })
+  if world.is_sim and not process then
+    errors.raise "open_store: must be called in a member's handler or program; see sim:start"
+  end
   local self, code, detail = open_with(function(...)
     return C.neap_store_open_for_application(world.pointer, process and process.name or "", ...)
   end, (process or world).stores, name, options)
