@@ -99,6 +99,7 @@ application.calls = {
   ["neap.map"] = function(f) return "map", { name = "r" .. f.random:below(3), stack = "state" } end,
   ["neap.metrics.text"] = channel,
   ["neap.now"] = nothing,
+  ["neap.open_store"] = function() return "app" end,
   ["neap.param"] = function()
     return { "size", unit = "bytes", default = "1kB", min = 0, max = "2kB", live = "now",
       doc = "." }
@@ -205,6 +206,11 @@ application.calls = {
   end,
   ["sim:join"] = function(f) return f.sim, "g", join_options(f) end,
   ["sim:kill"] = function(f) return f.sim, name(f), { silent = maybe(f, true) } end,
+  ["sim:restart"] = function(f) return f.sim, name(f), { silent = maybe(f, true) } end,
+  ["sim:start"] = function(f) return f.sim, name(f), f.callback end,
+  ["sim:wipe"] = sim_member,
+  ["sim:fail_disk"] = function(f) return f.sim, name(f), maybe(f, "write") end,
+  ["sim:drift"] = function(f) return f.sim, name(f), f.random:pick { 0.5, 1, 1.1 } end,
   ["sim:ladder"] = function(f) return f.sim, ladder_options(f, {}) end,
   ["sim:log"] = sim,
   ["sim:now"] = sim,
@@ -275,7 +281,7 @@ application.calls = {
 
 application.results = { ["neap.join"] = "channel", ["sim:join"] = "channel", ["neap.map"] = "map",
   ["channel:send"] = "handle", ["sim:trace"] = "trace", ["map:each"] = "iterator",
-  ["sim:position"] = "position" }
+  ["sim:position"] = "position", ["neap.open_store"] = "store" }
 
 --- The functions to call on a real network too.
 application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer", "channel:report",
@@ -284,6 +290,7 @@ application.live = { "channel:follow", "channel:ladder", "channel:packet_buffer"
 --- The probability with which a function is called when it is picked. These end most activity,
 --- or are slow.
 application.rarely = { ["sim:close"] = 0.05, ["channel:close"] = 0.3, ["channel:leave"] = 0.3,
+  ["sim:restart"] = 0.2, ["sim:wipe"] = 0.1,
   ["sim:kill"] = 0.3, ["sim:pause"] = 0.3, ["map:leave"] = 0.3, ["scenario.compare"] = 0.5 }
 
 --- Where to find the functions that are not methods, by the first part of their name.

@@ -137,6 +137,10 @@ end
 local function on_timer(self) self.fuzz_act(self) end
 local function delay(f) return f.random:pick { 0, "1us", "20ms", "1s" } end
 local function timer_options(f) return { background = f.random:chance(0.5) } end
+local function store_keys(f)
+  return f:recall "store", "k" .. f.random:below(4), "k" .. f.random:below(8)
+end
+
 local function timer_delay(f) return f:recall "timer", delay(f) end
 
 local function plain(_, self) return self end
@@ -204,6 +208,19 @@ layer.calls = {
   ["self:violation"] = function(_, self) return self, "%s %d", "text", 1 end,
   ["self:warn"] = function(f, self) return self, "text", member(f, self) end,
   ["self:wrap"] = with_message,
+  ["self:require_names"] = plain,
+  ["self:open_store"] = function(f, self)
+    return self, f.random:pick { "a", "b" }, { failed = on_timer }
+  end,
+  ["store:put"] = store_keys,
+  ["store:get"] = store_keys,
+  ["store:remove"] = store_keys,
+  ["store:remove_range"] = store_keys,
+  ["store:first"] = store_keys,
+  ["store:last"] = store_keys,
+  ["store:each"] = store_keys,
+  ["store:sync"] = function(f) return f:recall "store", on_timer end,
+  ["store:close"] = recalled "store",
   ["timer:cancel"] = recalled "timer",
   ["timer:due"] = recalled "timer",
   ["timer:no_later_than"] = timer_delay,
@@ -227,7 +244,7 @@ layer.results = { ["self:clone"] = "message", ["self:new"] = "message", ["self:h
   ["self:put"] = "message", ["self:mark"] = "message", ["self:get"] = "header",
   ["self:receipts"] = "receipts", ["self:byte_counter"] = "byte_counter",
   ["self:pack"] = "packed", ["self:unpack"] = "message", ["self:wrap"] = "message",
-  ["self:after"] = "timer", ["self:timer"] = "timer",
+  ["self:after"] = "timer", ["self:timer"] = "timer", ["self:open_store"] = "store",
   ["self:peers"] = "iterator", ["self:others"] = "iterator", ["batch:each"] = "iterator" }
 
 -- ---- The layer ----
