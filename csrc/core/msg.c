@@ -7,13 +7,14 @@
 
 #include "base/array.h"
 #include "core/custody.h"
+#include "core/guarantee.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
 
 /* Limits on the free lists, so that memory is released after a burst. The values are estimates that
  * keep each pool at several megabytes. */
-enum { MSG_POOL_MAX = 16384, SLAB_POOL_MAX = 128 };
+enum { MSG_POOL_MAX = 16384, JOINER_POOL_MAX = 16, SLAB_POOL_MAX = 128 };
 
 /* ---- Slabs ---- */
 
@@ -81,7 +82,9 @@ static inline struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 static __attribute__((noinline)) void grow_pool_or_free(
   struct neap_stack *stack, struct neap_msg *m)
 {
-  if (stack->closed || stack->pools.msgs_pooled >= MSG_POOL_MAX) {
+  /* A joiner gets a discovery response from every member, a burst that does not recur. */
+  bool is_joining = !stack->view && !stack->closed && neap_stack_provides(stack, "view");
+  if (stack->closed || stack->pools.msgs_pooled >= (is_joining ? JOINER_POOL_MAX : MSG_POOL_MAX)) {
     free(m);
     return;
   }
