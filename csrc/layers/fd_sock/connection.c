@@ -17,12 +17,14 @@
  *
  * That does not apply if the stack has a sealer. Frames are then sealed and cannot be replayed, and
  * the greeting, which only JGroups needs, is left out. The sealer's challenges and replies travel
- * as frames, and CONNECT is repeated after them. */
+ * as frames, and CONNECT is repeated after them. While keys are rotated, a frame is followed by
+ * copies with other keys. The sealer accepts at most one, and the others are skipped. */
 
 #include "layers/fd_sock/fd_sock.h"
 
 #include "wire/framing.h"
 #include "wire/packet.h"
+#include "wire/sealed.h"
 
 #include <stdio.h>
 
@@ -78,6 +80,20 @@ static void write_frame(
   write_bytes(f, c, bytes, &w);
 }
 
+static void write_sealed(struct fd_sock *f, struct fd_sock_connection *c, struct neap_slice plain)
+{
+  struct neap_stack *stack = f->layer.stack;
+  struct neap_sealer *sealer = stack->sealer;
+  struct neap_buffer sealed = sealer->seal(sealer, NEAP_SEAL_BARE, plain);
+  write_frame(f, c, sealed.at, sealed.len);
+  for (uint32_t i = 0; i < sealer->copies(sealer).for_all; i++) {
+    struct neap_buffer copy = sealer->seal_copy(sealer, sealed, plain, i);
+    write_frame(f, c, copy.at, copy.len);
+    neap_buffer_free(stack->world, &copy);
+  }
+  neap_buffer_free(stack->world, &sealed);
+}
+
 static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t type)
 {
   struct neap_stack *stack = f->layer.stack;
@@ -91,11 +107,11 @@ static void send_frame(struct fd_sock *f, struct fd_sock_connection *c, int8_t t
   neap_packet_write_bare(&w, &stack->registry, m, NULL, &stack->self->addr);
   neap_msg_free(m);
   NEAP_ASSERT(!w.full);
-  struct neap_buffer body = {NULL, bytes, (uint32_t)(w.at - bytes)};
+  struct neap_slice body = {bytes, (uint32_t)(w.at - bytes)};
   if (stack->sealer)
-    body = stack->sealer->seal(stack->sealer, NEAP_SEAL_BARE, (struct neap_slice){bytes, body.len});
-  write_frame(f, c, body.at, body.len);
-  neap_buffer_free(stack->world, &body);
+    write_sealed(f, c, body);
+  else
+    write_frame(f, c, body.at, body.len);
 }
 
 /* Sends an empty frame. It says nothing, and so needs no seal. */
@@ -236,7 +252,10 @@ static enum input_result unseal_frame(
   struct neap_buffer plain, answer;
   enum neap_unseal_result opened = stack->sealer->unseal(
     stack->sealer, NEAP_EXPECT_BARE, sealed, &c->stream->addr, &plain, &answer);
-  enum input_result result = opened == NEAP_UNSEAL_REJECTED ? INPUT_MALFORMED : INPUT_OK;
+  struct neap_sealed_header header;
+  bool may_be_copy = neap_sealed_read(sealed, &header) && header.marker == NEAP_SEALED_BARE;
+  enum input_result result =
+    opened == NEAP_UNSEAL_REJECTED && !may_be_copy ? INPUT_MALFORMED : INPUT_OK;
   if (plain.slab) result = decode_frame(f, c, (struct neap_slice){plain.at, plain.len});
   if (answer.slab) write_frame(f, c, answer.at, answer.len);
   /* The sealer limits the rate of its answers, and with that these repetitions. */

@@ -63,6 +63,7 @@ for _, network in ipairs(sealing.NETWORKS) do
             g.restart(table.remove(order, rng:between(1, #order)), rng:pick { "leave", "crash" })
             g:wait(NAMES, 5e9)
             assert_delivery(g)
+            for _, name in ipairs(NAMES) do assert.equal(0, g[name].fd_sock.malformed) end
           end
         end
         g.assert_sealed_with(NEW)
@@ -108,6 +109,20 @@ describe("key rotation by restarts", function()
     assert.equal(4, #g.bob:view().members)
     g:wait(NAMES, 60e9)
     assert.same({}, g.sim:violations())
+  end))
+
+  it("keeps fd_sock connected to members that need different keys", group.seeds(function()
+    local g = new_group "tcp"
+    g.write(OLD, NEW)
+    for _, name in ipairs(NAMES) do g.restart(name, "leave") end
+    g.write(OLD)
+    g:form({ "dee" }):leave "dee" -- It counts for the choice of keys for some seconds more.
+    g.write(NEW)
+    g.restart("ann", "leave")
+    g:run "500ms"
+    for _, name in ipairs(NAMES) do
+      assert.same({ 1, 0 }, { g[name].fd_sock.connected, g[name].fd_sock.malformed })
+    end
   end))
 
   it("merges if only the part with the new key has a seed in the other", group.seeds(function()
