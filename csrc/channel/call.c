@@ -36,18 +36,26 @@ static void store_error(
   store_result(call, result, code, detail ? neap_text_slice(detail) : (struct neap_slice){0});
 }
 
-/* Sets the code and the detail of a call that has too few answers. */
+/* Sets the code and the detail of a call that has too few answers. The detail quotes the first
+ * error that a service has raised. */
 static void describe_failure(struct neap_call *call, int code)
 {
-  size_t size = (size_t)(call->count + 1) * 2 * NEAP_ADDR_TEXT;
+  enum { MAX_QUOTE = 200 };
+  bool has_quote = false;
+  size_t size = (size_t)(call->count + 1) * 2 * NEAP_ADDR_TEXT + MAX_QUOTE;
   call->detail = malloc(size);
   NEAP_ASSERT(call->detail);
   struct neap_text text = neap_text_of(call->detail, size);
   for (uint32_t i = 0; i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
     if (!result->code || result->code == NEAP_NO_ANSWER) continue;
-    neap_text_add(&text, "%s%s (%s)", text.len ? ", " : "no answer from ", result->name,
+    neap_text_add(&text, "%s%s (%s", text.len ? ", " : "no answer from ", result->name,
       neap_code_text(result->code));
+    if (result->code == NEAP_RAISED && result->len && !has_quote) {
+      neap_text_add(&text, ": %.*s", MAX_QUOTE, (const char *)result->data);
+      has_quote = true;
+    }
+    neap_text_add(&text, ")");
     if (code == NEAP_NO_ANSWER) code = result->code;
   }
   if (!call->count) neap_text_add(&text, "there is no member to call");

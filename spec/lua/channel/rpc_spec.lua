@@ -264,6 +264,8 @@ describe("channel:call", function()
     assert.same({ "bob=no answer cho=refused", "refused", "no answer from cho (refused)" },
       majority { "bob", "cho" })
     assert.same({ "", "no answer", "there is no member to call" }, majority {})
+    m.cho:serve("slow", function() error("not found", 0) end)
+    assert.equal("no answer from cho (error: not found)", majority({ "bob", "cho" })[3])
   end)
 
   it("runs the service only at the chosen members", function()
