@@ -307,9 +307,14 @@ end
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
 ---
+--- The body may also be a `string.buffer`, which is not consumed, or an FFI pointer, array or
+--- struct followed by a length in bytes. Neap copies the bytes before the call yields or returns,
+--- so the caller keeps the memory and may reuse it. The length is not checked against the memory.
+---
 ---     ann:send("hello", { to = "bob", rsvp = true, timeout = "2s" })
+---     ann:send(msg.data, msg.len, { to = "cho" })
 ---@api channel:send
----@param body string|number|nil a number is sent as text
+---@param body string|number|string.buffer|ffi.cdata*|nil a number is sent as text
 ---@param options? neap.SendOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.SendResult|string|nil result Details of a synchronous send, or an error code:
@@ -317,8 +322,9 @@ end
 ---  send can also fail with "timeout", "left" (the destination left), "split" (it is in another
 ---  partition) or "reset" (the connection to it was reset).
 ---@return neap.SendResult|string|nil detail
-function methods:send(body, options)
-  return private_of(self, "send").sender:send(body, options)
+---@overload fun(self, data: ffi.cdata*, len: integer, options?: neap.SendOptions): any, any, any
+function methods:send(body, options, options_after_len)
+  return private_of(self, "send").sender:send(body, options, options_after_len)
 end
 
 --- Sends several messages with the same options, in order. Each is delivered as a separate message.

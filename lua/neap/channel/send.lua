@@ -18,12 +18,16 @@
 -- A send that neither blocks nor is synchronous allocates nothing, and LuaJIT compiles it into the
 -- caller's loop. To keep it so, the functions on that path create no tables or closures.
 --
+-- The stack copies a body when it accepts it. A body in the caller's memory (a string.buffer or a
+-- pointer) is borrowed until then, and becomes a string before anything else can run or keep it.
+--
 -- Invariant: while a queue is not empty, no new send on that stream bypasses it.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local PendingSend = require "neap.channel.pending_send"
+local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -54,6 +58,7 @@ local BATCH_OPTIONS = { to = "any", oob = "boolean", loopback = "boolean", relia
   block = "boolean" }
 local FLUSH_OPTIONS = { to = "any", timeout = "any" }
 local NONE = {}
+local MAX_LEN = 2 ^ 31 - 257 -- Of a Lua string.
 local OOB, NO_RELIABILITY, WOULD_BLOCK = C.NEAP_OOB, C.NEAP_NO_RELIABILITY, C.NEAP_WOULD_BLOCK
 
 --- Options of channel:send.
@@ -93,7 +98,44 @@ end
 local function text_of(body)
   if body == nil or type(body) == "string" then return body end
   if type(body) == "number" then return tostring(body) end
-  errors.raise("send: body must be a string or nil, got %s", type(body))
+  errors.raise("send: body must be a string, a string.buffer, a pointer or nil, got %s", type(body))
+end
+
+local converted = ffi.new "const void *[1]"
+
+-- Raises an error unless `pointer` is an address. ffi.cast would also accept an integer.
+local function is_null(pointer)
+  converted[0] = pointer
+  return converted[0] == nil
+end
+
+-- Validates a body that is given as a pointer and a length, and returns the length as a number.
+local function check_pointer(pointer, len)
+  local is_pointer, null = pcall(is_null, pointer)
+  if not is_pointer then
+    errors.raise("send: a cdata body must be a pointer, array or struct, got %s",
+      tostring(ffi.typeof(pointer)))
+  end
+  local number = type(len) == "cdata" and tonumber(len) or len
+  if type(number) ~= "number" or not argument.is_integer(number, 0, MAX_LEN + 1) then
+    errors.raise("send: a pointer must be followed by its length, an integer from 0 to %d, got %s",
+      MAX_LEN, type(number) == "number" and tostring(len) or type(len))
+  end
+  if null and number > 0 then errors.raise("send: the pointer to %d bytes is NULL", number) end
+  return number
+end
+
+-- Replaces a borrowed body with a copy.
+local function own_body(entry)
+  local len = entry.borrowed_len
+  if len then entry.body = len > 0 and ffi.string(entry.body, len) or "" end
+  entry.borrowed_len = false
+end
+
+-- Returns a record of a send that stays valid while other code runs.
+local function detach(self, entry)
+  own_body(entry)
+  return entry == self.shared_entry and keys.copy(entry) or entry
 end
 
 --- Finds a member of the current view. A name that several members have means the newest.
@@ -150,7 +192,7 @@ function Sender:entry(body, options)
   end
   self.is_sending = true
   local entry = options.rsvp and {} or self.shared_entry
-  entry.body, entry.to, entry.stream = body, nil, "all"
+  entry.body, entry.borrowed_len, entry.to, entry.stream = body, false, nil, "all"
   entry.flags = (options.oob and OOB or 0) + (options.reliable == false and NO_RELIABILITY or 0)
   entry.no_loopback = options.loopback == false
   if options == NONE then return entry end
@@ -254,7 +296,7 @@ local function to_c(self, entry)
   local send, body = self.scratch, entry.body
   send.to, send.flags, send.correlator = entry.to, entry.flags, entry.correlator or 0
   if entry.correlator then send.call_id = entry.call_id end
-  send.body, send.len, send.null_body = body, body and #body or 0, body == nil
+  send.body, send.len, send.null_body = body, entry.borrowed_len or body and #body or 0, not body
   send.no_loopback = entry.no_loopback and not entry.flush or false
   send.rsvp = entry.rsvp or false
   return send
@@ -488,7 +530,7 @@ end
 function Sender:push(entry, may_block)
   local queue, code = self.queues[entry.stream], WOULD_BLOCK
   if queue and queue.is_paused and not would_yield(self, may_block) then
-    entry = keys.copy(entry) -- A "writable" handler may send.
+    entry = detach(self, entry) -- A "writable" handler may send.
     end_burst_pause(self, queue) -- The pause must not make this send fail.
   end
   if not has_entries(queue) then
@@ -498,7 +540,7 @@ function Sender:push(entry, may_block)
       code = self:try(entry)
     end
   end
-  if code ~= 0 and entry == self.shared_entry then entry = keys.copy(entry) end
+  if code ~= 0 then entry = detach(self, entry) end
   self.is_sending = false
   if code == 0 then return true end
   if code == WOULD_BLOCK then return self:blocked(entry, may_block) end
@@ -516,10 +558,23 @@ local function send_synchronously(self, entry, options)
 end
 
 --- Implements channel:send, which documents the parameters and results.
-function Sender:send(body, options)
+function Sender:send(body, options, options_after_len)
+  local len
+  if type(body) == "cdata" then
+    len, options = check_pointer(body, options), options_after_len
+  elseif type(body) == "userdata" and getmetatable(body) == "buffer" then
+    len = #body
+  else
+    body = text_of(body)
+  end
   options = options and Options.check("send", options, SEND_OPTIONS) or NONE
-  local entry, code, detail = self:entry(text_of(body), options)
+  local entry, code, detail = self:entry(body, options)
   if not entry then return nil, code, detail end
+  if len then
+    entry.borrowed_len = len
+    -- Recorders and observers need a string, and an empty body may have no address.
+    if len == 0 or self.world.tracks_input or self.world.observers.on_send then own_body(entry) end
+  end
   if entry.rsvp then return send_synchronously(self, entry, options) end
   return self:push(entry, options.block ~= false)
 end
