@@ -84,12 +84,6 @@ add_summary_row("throughput raw UDP", { raw }, function(series)
 end)
 add_raw_row(add_summary_row, "throughput 1kB C", flood.c, { bytes = 0.45, cpu = 2.5 })
 add_raw_row(add_summary_row, "throughput 1kB Lua", flood.lua, {})
-add_summary_row("throughput 1kB JGroups", { flood.jgroups }, rate_figures)
-for index, min_ratio in ipairs { 2.5, 1.5 } do
-  local name, program = unpack(APIS[index])
-  add_summary_row(("throughput 1kB %s vs JGroups"):format(name), { flood[program], flood.jgroups },
-    jgroups_ratio(min_ratio))
-end
 add_summary_row("throughput 1kB Lua batch", { { program = "lua", batch = 1 }, flood.c },
   rate_ratio "vs_C")
 

@@ -80,7 +80,12 @@ function Group:write_stack(case, rank)
   if case.loss then
     table.insert(edits, ('before("udp", discard { up = %g })'):format(case.loss))
   end
-  if case.hosts then table.insert(edits, 'udp { interface = "eth0" }') end
+  if case.hosts and case.base == "tcp" then
+    table.insert(edits, ('tcp { interface = "eth0" }, tcpping { initial_hosts = %q }')
+      :format(self.net:address "m1"))
+  elseif case.hosts then
+    table.insert(edits, 'udp { interface = "eth0" }')
+  end
   -- Found the group without the usual wait for other members.
   if rank == 1 then table.insert(edits, 'gms { join_timeout = "50ms" }') end
   local path = ("%s/stack%d.lua"):format(self.dir, rank)
@@ -148,11 +153,13 @@ end
 
 local networks = {} -- By number of hosts.
 
+local function network_of(case)
+  networks[case.members] = networks[case.members] or create_hosts(case.members)
+  return networks[case.members]
+end
+
 function Group:start(case, program)
-  if case.hosts then
-    networks[case.members] = networks[case.members] or create_hosts(case.members)
-    self.net = networks[case.members]
-  end
+  if case.hosts then self.net = network_of(case) end
   if case.base == "secure" then
     self.key_file = self.dir .. "/key"
     local text, code = build.run(("'%s' keygen %s"):format(build.neap, self.key_file))
@@ -210,14 +217,15 @@ end
 local warm_groups = {} -- JGroups members by workload and configuration, idle between runs.
 
 local function measure_jgroups(case)
-  local key = ("%s %s"):format(case.workload, case.config)
+  local key = ("%s %s %s"):format(case.workload, case.config, case.hosts)
   local members = warm_groups[key]
   if not members then
     local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
-      config = case.config, senders = case.senders, warmup = 0, seconds = jgroups.WARMUP_SECONDS }
+      config = case.config, senders = case.senders, hosts = case.hosts, warmup = 0,
+      seconds = jgroups.WARMUP_SECONDS }
     members = new_group()
     warm_groups[key] = members
-    members:start(warmup, jgroups.command())
+    members:start(warmup, jgroups.command(case.hosts and network_of(case):address "m1"))
     members:collect(warmup)
   end
   for rank = 1, case.senders do
