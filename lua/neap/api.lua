@@ -6,21 +6,24 @@
 
 local Channel = require "neap.channel"
 local Run = require "neap.runtime.run"
-local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
-local layer = require "neap.layer"
 local log = require "neap.runtime.log"
-local map = require "neap.blocks.map"
 local metrics = require "neap.runtime.metrics"
 local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
 local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
 local store = require "neap.runtime.store"
+
+---@module "neap.sim"
+local Sim = require_lazily "neap.sim"
+---@module "neap.layer"
+local layer = require_lazily "neap.layer"
 
 ---@class Neap
 local neap = {}
@@ -68,7 +71,7 @@ end
 ---@return string? code an error code of neap.join or channel:get_state
 ---@return string? detail
 function neap.map(group, options)
-  return map(neap.join, group, options)
+  return require "neap.blocks.map"(neap.join, group, options)
 end
 
 --- Like `assert`, but includes the error detail in the message, as in "timeout: missing cho".

@@ -71,7 +71,7 @@ local function new_run(operation, f, options, schema)
     errors.raise("%s: cannot be called inside neap.run, neap.start or a simulation", operation)
   end
   return Run.new(f, { signals = options.signals, shutdown_timeout = timeout,
-    reload = require("neap.channel.apply").reload,
+    reload = function(channel) return require("neap.channel.apply").reload(channel) end,
     open_server = repl and function(world) require("neap.repl.server").open(world, repl) end })
 end
 

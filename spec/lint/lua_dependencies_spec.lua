@@ -1,5 +1,5 @@
 -- Checks that the dependencies between Lua modules go one way. A `require` inside a function counts
--- like one at the top of a file.
+-- like one at the top of a file, and so does `require_lazily`.
 
 local lfs = require "lfs"
 
@@ -22,7 +22,7 @@ end
 local function required_by(source)
   local code = ("\n" .. source):gsub("\n *%-%-[^\n]*", ""):gsub("%[(=*)%[.-%]%1%]", "")
   local modules = {}
-  for name in code:gmatch "require[%s(,]*[\"'](neap[%w_.]*)[\"']" do
+  for name in code:gmatch "require[%l_]*[%s(,]*[\"'](neap[%w_.]*)[\"']" do
     modules[#modules + 1] = name
   end
   return modules

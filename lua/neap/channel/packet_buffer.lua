@@ -12,13 +12,16 @@
 --      since oldest      begins           ends                   now
 
 local C = require "neap.base.cdef"
-local Field = require "neap.wire.field"
 local PRIVATE = require "neap.runtime.private"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
 local time_slice = require "neap.base.time_slice"
+
+---@module "neap.wire.field"
+local Field = require_lazily "neap.wire.field"
 
 local packet_buffer = {}
 

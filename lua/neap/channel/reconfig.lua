@@ -15,7 +15,6 @@ local C = require "neap.base.cdef"
 local Handle = require "neap.channel.handle"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
@@ -23,7 +22,11 @@ local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
+
+---@module "neap.runtime.recorder"
+local Recorder = require_lazily "neap.runtime.recorder"
 
 local reconfig = {}
 

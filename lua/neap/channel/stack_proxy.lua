@@ -11,25 +11,35 @@
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
-local Recorder = require "neap.runtime.recorder"
-local apply = require "neap.channel.apply"
 local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
-local effect = require "neap.channel.effect"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local layer_edit = require "neap.channel.layer_edit"
-local layer_state = require "neap.layer.state"
-local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
-local reference = require "neap.doc.reference"
 local reject_self = require("neap.base.argument").reject_self
+local require_lazily = require "neap.base.lazy"
 local result = require "neap.runtime.result"
-local save = require "neap.channel.save"
 local suggest = require "neap.base.suggest"
+
+---@module "neap.runtime.recorder"
+local Recorder = require_lazily "neap.runtime.recorder"
+---@module "neap.channel.apply"
+local apply = require_lazily "neap.channel.apply"
+---@module "neap.channel.effect"
+local effect = require_lazily "neap.channel.effect"
+---@module "neap.channel.layer_edit"
+local layer_edit = require_lazily "neap.channel.layer_edit"
+---@module "neap.layer.state"
+local layer_state = require_lazily "neap.layer.state"
+---@module "neap.layer"
+local lua_layer = require_lazily "neap.layer"
+---@module "neap.doc.reference"
+local reference = require_lazily "neap.doc.reference"
+---@module "neap.channel.save"
+local save = require_lazily "neap.channel.save"
 
 local Stack = {}
 
@@ -100,7 +110,7 @@ function LayerProxy.__index(self, name)
     end
   end
   -- The state of a Lua layer is not declared, so any other name may be a field that is now nil.
-  if instance then return layer_state.copy(instance, name, layer_state.LOCAL) end
+  if instance then return layer_state.copy(instance, name) end
   local known = attribute_names(layer.class)
   for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),

@@ -1,7 +1,6 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
 local Run = require "neap.runtime.run"
-local Sim = require "neap.sim"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 
@@ -24,7 +23,7 @@ function run.seed_random()
   for byte in file:read(6):gmatch "." do seed = seed * 256 + byte:byte() end
   file:close()
   math.randomseed(seed)
-  Sim.seeds_math_random = true
+  World.seeds_math_random = true
 end
 
 --- Runs a script, prints its error, if any, to standard error, and closes its simulations.

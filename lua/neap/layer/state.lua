@@ -18,7 +18,7 @@ local state = {}
 
 --- Limits on a copy: the number of `values`, and the `bytes` of each string. The first keeps a huge
 --- table from stalling the event loop. The second keeps a reply below the size limit of an RPC.
-state.LOCAL = { values = 200000, bytes = math.huge }
+local LOCAL = { values = 200000, bytes = math.huge }
 state.REMOTE = { values = 2000, bytes = 200 }
 
 local MAX_DEPTH = 20 -- Less than neap.base.serialize allows.
@@ -153,11 +153,12 @@ end
 --- `body` and `header`. Other values that are not data become a note such as "(function)".
 ---@param instance? LayerInstance
 ---@param name string
----@param limits table state.LOCAL or state.REMOTE; a table that exceeds it has the key "..."
+---@param limits? table for example state.REMOTE; a table that exceeds it has the key "..."
 ---@return any copy nil if there is no such part
 function state.copy(instance, name, limits)
   local original = instance and find(instance, name)
   if original == nil then return nil end
+  limits = limits or LOCAL
   return copy({ instance = instance, path = {}, values_left = limits.values,
     max_bytes = limits.bytes }, original, 1)
 end

@@ -125,6 +125,9 @@ World.passive_callback = false
 ---@type string|nil
 World.stack_file = nil
 
+--- Whether a new simulation also seeds math.random. The `neap` commands set this.
+World.seeds_math_random = false
+
 --- Raises a usage error if a stack file tries to create a world. The file is then an application
 --- that was named by mistake, as in `neap check app.lua`.
 function World.check_not_in_stack_file()

@@ -41,9 +41,6 @@ local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` ne
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
 
---- Whether a new simulation also seeds math.random. The `neap` commands set this.
-Sim.seeds_math_random = false
-
 -- ---- Creation and settings ----------------------------------------------------------------------
 
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
@@ -195,7 +192,7 @@ function Sim.new(options)
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
   Logger.warn_of_luajit()
-  if Sim.seeds_math_random then math.randomseed(seed) end
+  if World.seeds_math_random then math.randomseed(seed) end
   local handle, env = core.sim(seed, log)
   local world = World.new(handle, env, true)
   world.is_sim, world.seed, world.log_size = true, seed, log

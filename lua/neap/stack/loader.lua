@@ -34,9 +34,14 @@ local function ancestor_dir(levels)
 end
 
 -- The shipped stacks are installed among the modules. In the source tree they are beside lua/.
+local SHIPPED_DIR = ancestor_dir(1) .. "stacks/"
+if not loader.readable(SHIPPED_DIR) then SHIPPED_DIR = ancestor_dir(3) .. "stacks/" end
+local REAL_SHIPPED_DIR = fs.real_path(SHIPPED_DIR)
+
+-- A relative path is valid only until the working directory changes.
 local function shipped_dir()
-  local installed = ancestor_dir(1) .. "stacks/"
-  return loader.readable(installed) and installed or ancestor_dir(3) .. "stacks/"
+  return fs.real_path(SHIPPED_DIR) == REAL_SHIPPED_DIR and SHIPPED_DIR
+    or (REAL_SHIPPED_DIR or SHIPPED_DIR) .. "/"
 end
 
 --- Tests whether a name is that of a shipped stack.

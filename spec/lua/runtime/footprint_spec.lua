@@ -1,0 +1,71 @@
+-- What a service loads and keeps alive, which the garbage collector visits in every cycle.
+
+local build = require "support.build"
+local fs = require "neap.base.fs"
+
+local SERVICE = [[
+local neap = require "neap"
+neap.run(function()
+  local channel = assert(neap.join("footprint", { stack = "lan",
+    with = { gms = { join_timeout = "50ms" } }, on = { message = function() end } }))
+  channel:send "hello"
+  neap.sleep "1ms"
+  channel:close()
+  require("neap.runtime.run").active.heap_ballast = nil -- The collector never reads it.
+  for _ = 1, 4 do collectgarbage() end -- Each cycle halves LuaJIT's scratch buffer.
+  print("kB " .. math.floor(collectgarbage "count"))
+  for name in pairs(package.loaded) do print("loaded " .. name) end
+end)
+]]
+
+local UNUSED = { "argparse", "neap.blocks", "neap.channel.apply", "neap.channel.save",
+  "neap.cli.syntax", "neap.debug", "neap.doc", "neap.layer", "neap.repl", "neap.report",
+  "neap.runtime.recorder", "neap.sim", "neap.why", "neap.wire.dissect", "neap.wire.field" }
+local MAX_KB = 1100
+
+describe("a service #once #real", function()
+  local function check(text, code)
+    assert.equal(0, code, text)
+    assert.matches("loaded neap.channel\n", text, 1, true)
+    for _, name in ipairs(UNUSED) do assert.is_nil(text:match("loaded " .. name .. "[.\n]")) end
+    assert.is_true(tonumber(text:match "kB (%d+)") <= MAX_KB, text:match "kB %d+")
+  end
+
+  it("loads only what it uses under luajit", function()
+    check(build.script("service.lua", SERVICE))
+  end)
+
+  it("loads only what it uses under neap run", function()
+    check(build.run(("%s run %s"):format(build.neap, build.write("service.lua", SERVICE))))
+  end)
+
+  it("loads the rest after a change of directory, even from a relative module path", function()
+    local text, code = build.script("chdir.lua", [[
+      package.path = "lua/?.lua;lua/?/init.lua"
+      local neap = require "neap"
+      assert(require("lfs").chdir "/")
+      local sim = neap.sim {}
+      local ann = sim:join("group", { stack = "lan", name = "ann" })
+      sim:run "5s"
+      print(ann:view().members[1], select(2, pcall(function() neap.layer(1) end)))
+    ]])
+    assert.equal(0, code, text)
+    assert.matches("^ann\t[^\n]*chdir.lua:%d+: ", text)
+  end)
+end)
+
+describe("a lazily required module #once", function()
+  it("is used only through its functions", function()
+    local uses = 0
+    for _, path in ipairs(fs.find("lua/neap", "%.lua$")) do
+      local source = build.read(path):gsub("%-%-[^\n]*", "")
+      for variable, module in source:gmatch '([%w_]+) = require_lazily "(.-)"' do
+        for key in source:gmatch("[^%w_.]" .. variable .. "%.([%a_][%w_]*)") do
+          assert.is_function(require(module)[key], ("%s: %s.%s"):format(path, variable, key))
+          uses = uses + 1
+        end
+      end
+    end
+    assert.is_true(uses > 0)
+  end)
+end)
