@@ -15,8 +15,9 @@
  *
  * A refusal, or another member at the same address, also starts a verification without a failure
  * detector, whose connection a firewall may have forgotten. Such a "doubt" is weaker evidence, so
- * the member gets its full timeout. Only the member that would create the next view verifies it,
- * because nothing would withdraw the suspicion of another.
+ * the member gets its full timeout. A refusal must also be repeated, and the member be silent for
+ * longer than a live one would be. Only the member that would create the next view verifies a
+ * doubt, because nothing would withdraw the suspicion of another.
  *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
@@ -58,6 +59,12 @@ enum { MAX_EXTENSIONS = 30 };
  * is ahead of it. It gets this many timeouts; a dead process refuses the connection. */
 enum { RECONNECT_TIMEOUTS = 5 };
 
+/* The same for a member that is only doubted. It owes no answer to the end of a connection. */
+enum { DOUBT_RECONNECT_TIMEOUTS = 3 };
+
+/* A failure detector's detection time is at least this many heartbeat intervals; see fd_all.c. */
+enum { MIN_HEARTBEATS_PER_DETECTION = 12 };
+
 static const struct neap_header verify_suspect_headers[] = {
   NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
     "liveness request to a suspected member, or its response"),
@@ -72,8 +79,8 @@ struct verification {
   uint64_t started_at;    /* Start of the period in which the suspect must respond. */
   bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
   uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
-  const char *doubt;      /* The latest reason for doubt. */
-  uint64_t doubted_until; /* Its expiry time, or 0. */
+  uint64_t doubted_until; /* Expiry time of the last doubt, or 0. */
+  bool is_replaced;       /* Another member has its address. */
   bool is_only_doubted;   /* No other layer has asked for the pending verification. */
   uint64_t fast_requests; /* Requests sent at the higher rate that a refusal causes. */
   struct neap_timer request_timer;
@@ -159,7 +166,7 @@ static void start_timer(struct verify_suspect *v)
 static bool end_verification(struct verify_suspect *v, struct verification *entry)
 {
   if (!entry || !entry->pending) return false;
-  entry->pending = false;
+  entry->pending = entry->is_replaced = false;
   entry->refused_until = entry->doubted_until = 0;
   neap_timer_stop(&entry->request_timer);
   v->pending_verifications--;
@@ -204,6 +211,19 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
     send_request(v, entry);
 }
 
+/* Returns the time for which no packet of a live suspect may arrive. A firewall can reject the
+ * requests, and still let the suspect's heartbeats through. */
+static uint64_t max_silence(struct verify_suspect *v, const struct verification *entry)
+{
+  bool over_streams = v->layer.stack->transport.over_streams;
+  if (!entry->is_only_doubted) return (over_streams ? RECONNECT_TIMEOUTS : 1) * v->timeout;
+  if (entry->is_replaced) return v->timeout;
+  if (over_streams) return DOUBT_RECONNECT_TIMEOUTS * v->timeout;
+  struct neap_event query = NEAP_EVENT(get_detection_time);
+  neap_ask_down(&v->layer, &query);
+  return query.get_detection_time.time / MIN_HEARTBEATS_PER_DETECTION + v->timeout;
+}
+
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
@@ -221,10 +241,14 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     }
     /* A suspect that has not had a full timeout to respond is checked again at the next expiry. */
     if (now - entry->started_at < v->timeout) continue;
-    bool may_reconnect = layer->stack->transport.over_streams && !entry->is_only_doubted;
-    uint64_t timeouts = may_reconnect ? RECONNECT_TIMEOUTS : 1;
-    bool may_be_backed_up = now - entry->peer->alive_at < timeouts * v->timeout;
-    if (may_be_backed_up && now - entry->started_at < MAX_EXTENSIONS * v->timeout) continue;
+    bool may_be_backed_up = now - entry->peer->alive_at < max_silence(v, entry);
+    bool can_extend =
+      entry->is_only_doubted || now - entry->started_at < MAX_EXTENSIONS * v->timeout;
+    if (may_be_backed_up && can_extend) continue;
+    /* A closed port keeps refusing the requests. This member may only be paused. */
+    if (entry->is_only_doubted && !entry->is_replaced &&
+        entry->refused_until <= entry->started_at + NEAP_ICMP_INTERVAL)
+      continue;
     confirm_suspicion(v, entry, "");
   }
   if (v->pending_verifications) start_timer(v);
@@ -305,7 +329,8 @@ static void on_suspect(
 static const char *doubt_about(const struct verify_suspect *v, const struct neap_peer *peer)
 {
   const struct verification *entry = neap_peer_state_find(&v->layer, peer);
-  return entry && neap_now(&v->layer) < entry->doubted_until ? entry->doubt : NULL;
+  if (!entry || neap_now(&v->layer) >= entry->doubted_until) return NULL;
+  return entry->is_replaced ? "another member has its address" : "its port is closed";
 }
 
 /* Verifies the members in doubt, if this member is the first of the others. */
@@ -324,7 +349,7 @@ static void verify_doubts(struct verify_suspect *v)
 static void on_port_refused(struct verify_suspect *v, const struct neap_port_refused_event *event)
 {
   struct verification *entry = neap_peer_state(&v->layer, event->peer);
-  entry->doubt = event->reused ? "another member has its address" : "its port is closed";
+  entry->is_replaced = event->reused || (entry->is_replaced && entry->pending);
   entry->doubted_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
   if (!event->reused) entry->refused_until = entry->doubted_until;
   verify_doubts(v);

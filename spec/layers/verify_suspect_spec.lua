@@ -152,6 +152,36 @@ describe("verify_suspect", function()
     g:close()
   end)
 
+  local REFUSER = group.stack_with(neap.layer "refuser" {
+    doc = "Reports a closed port on demand.",
+    ops = { refuse = { doc = "Reports the named member.", run = function(self, member)
+      self:event_up("port_refused", { peer = member })
+    end } },
+  } {}, "verify_suspect")
+  local function refuse(g) g.ann.stack.refuser:refuse "bob" end
+
+  it("keeps a member whose port refuses while its heartbeats arrive", function()
+    local g = group.empty { stack = REFUSER, with = { fd_all = { timeout = "20s", interval = "4s" } } }
+    g:form { "ann", "bob", "cho" }:run "10s"
+    local rule = g.sim:drop { from = "ann", to = "bob" }
+    for _ = 1, 16 do refuse(g:run "500ms") end
+    assert.equal(1, verify(g, "ann").pending_verifications)
+    g.sim:clear(rule)
+    assert.equal("ann|2 {ann bob cho}", g:run("10s"):view "ann")
+    g:close()
+  end)
+
+  it("keeps a paused member after a single refusal", function()
+    local g = group.empty { stack = REFUSER, with = { fd_all = { timeout = "8s" } } }
+    g:form { "ann", "bob" }
+    g.sim:pause "bob"
+    refuse(g:run "10ms")
+    assert.equal(1, verify(g:run "6s", "ann").pending_verifications)
+    g.sim:resume "bob"
+    assert.equal("ann|1 {ann bob}", g:run("10s"):view "ann")
+    g:close()
+  end)
+
   it("prevents false exclusions at 20% packet loss", function()
     group.each_seed(20, function(seed)
       local g = group.empty { seed = seed, loss = 0.2 }:form { "ann", "bob", "cho" }
