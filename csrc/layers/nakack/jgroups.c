@@ -138,7 +138,8 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
  *
  *     joiner    sender    the joiner skips
  *     Neap      Neap      when the sender, which has the view by then, reports the purge
- *     Neap      JGroups   when the sender is alive, but has ignored its NAKs for a whole period
+ *     Neap      JGroups   when the sender answers a NAK for its last multicast, but for a whole
+ *                         period none for the first missing one
  *     JGroups   Neap      when the sender answers its NAK with a digest; the sender warns
  *
  * The skipped multicasts were all sent in the sender's previous view. */
@@ -149,10 +150,27 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
  * coordinator waits for their acks. */
 #define VIEW_SPREAD_TIME NEAP_S(10)
 
+/* Sends a NAK for `seqno`, even if it has arrived or is beyond the window. */
+static void request_seqno(struct nakack *n, struct stream *s, uint64_t seqno)
+{
+  struct neap_msg *m = nakack_repair_ops.new_nak(&s->gaps, NULL);
+  neap_seqnos_write_missing(m, &(struct neap_window){0}, seqno, seqno, 1);
+  neap_pass_down_msg(&n->layer, m);
+}
+
 static void start_late_start_timer(struct nakack *n, struct stream *s)
 {
-  s->late_start.progress = s->win.hd;
-  s->late_start.requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  struct late_start *late = &s->late_start;
+  late->progress = s->win.hd;
+  late->requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  late->probe = s->gaps.highest_known;
+  late->is_probe_answered = false;
+  /* JGroups ignores a NAK for a purged multicast, which looks like a lost or delayed NAK. A sender
+   * that waits for this member still has its last multicast, so a NAK for that tells them apart. */
+  if (late->requested > s->win.hd && neap_peer_is_jgroups(s->peer)) {
+    request_seqno(n, s, s->win.hd + 1);
+    request_seqno(n, s, late->probe);
+  }
   neap_timer_start(&n->layer, &s->late_start.timer, LATE_START_PERIOD);
 }
 
@@ -203,10 +221,8 @@ void nakack_on_late_start_timer(struct neap_layer *layer, struct neap_timer *tim
   bool has_advanced = s->win.hd != late->progress;
   if (has_advanced && s->win.hd >= late->requested && now - late->joined_at >= VIEW_SPREAD_TIME)
     return;
-  /* A sender that awaits an ack announces its highest seqno at every xmit_interval. */
-  bool is_alive = now - s->peer->heard_at <= LATE_START_PERIOD / 2;
-  if (!has_advanced && late->requested > s->win.hd && is_alive && neap_peer_is_jgroups(s->peer) &&
-      !neap_gaps_are_suspended(&s->gaps))
+  if (!has_advanced && late->requested > s->win.hd && late->is_probe_answered &&
+      neap_peer_is_jgroups(s->peer) && !neap_gaps_are_suspended(&s->gaps))
     nakack_start_late(n, s, end_of_gap(s, late->requested));
   start_late_start_timer(n, s);
 }

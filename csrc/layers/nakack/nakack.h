@@ -120,6 +120,8 @@ struct late_start {
   uint64_t joined_at;
   uint64_t progress;  /* win.hd when the timer was started. */
   uint64_t requested; /* The highest seqno that had been requested by then. */
+  uint64_t probe;     /* The sender's last seqno at that time, which was requested too. */
+  bool is_probe_answered;
 };
 
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them

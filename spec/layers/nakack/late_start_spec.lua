@@ -42,6 +42,15 @@ describe("a join through a NAKACK4 coordinator", function()
     end
   end
 
+  -- Makes fay answer the NAKs for the seqnos from `first`.
+  local function retain(first)
+    function fay.on_nak(seqnos)
+      for _, seqno in ipairs(seqnos) do
+        if seqno >= first then multicast(seqno) end
+      end
+    end
+  end
+
   local function flood(first, last)
     for from = first, last, 20 do
       g:send("ann", from, math.min(from + 19, last))
@@ -72,6 +81,7 @@ describe("a join through a NAKACK4 coordinator", function()
 
   it("skips what a JGroups sender does not retransmit, and reports that", function()
     for _, seqno in ipairs { 1, 3, 5, 7, 8 } do multicast(seqno) end
+    retain(7)
     announce(8, 5)
     assert.same({ "1", "7", "8" }, g.bodies.ann)
     assert.same({ "nakack: skipped multicasts 2..6, which fay purged before it learned of this "
@@ -81,6 +91,7 @@ describe("a join through a NAKACK4 coordinator", function()
   end)
 
   it("starts after a JGroups sender's multicasts if all are beyond the window", function()
+    retain(50000)
     announce(50000, 5)
     multicast(50001)
     g.sim:run "10ms"
@@ -96,12 +107,21 @@ describe("a join through a NAKACK4 coordinator", function()
     assert.same({ { "1", "2" }, {} }, { g.bodies.ann, warnings })
   end)
 
+  it("skips nothing while the NAKs or their answers are lost", function()
+    for _, seqno in ipairs { 1, 3 } do multicast(seqno) end
+    announce(3, 12)
+    retain(1)
+    announce(3, 5)
+    assert.same({ { "1", "2", "3" }, {} }, { g.bodies.ann, warnings })
+  end)
+
   it("skips nothing once the sender has shown that it retains its multicasts", function()
     for seqno = 1, 13 do
       multicast(seqno)
       g.sim:run "1s"
     end
     multicast(15)
+    retain(15)
     announce(15, 10)
     assert.same({ 13, {} }, { #g.bodies.ann, warnings })
   end)
