@@ -168,7 +168,7 @@ static void run_lookup(struct real_job *job)
   l->error = neap_addr_none(&l->server) ? NULL : use_server(&l->server);
   if (l->error) return;
   l->error = resolve_name(l, l->addr_size);
-  if (l->error && l->error != NO_ANSWER && !l->is_srv &&
+  if ((l->error == NOT_FOUND || l->error == NO_RECORD) && !l->is_srv &&
       !resolve_name(l, l->addr_size == 4 ? 16 : 4))
     l->error = NULL;
 }

@@ -69,6 +69,15 @@ describe("discovery on a real network #real", function()
     expect(start("bob", layer, { udp = 'bind_addr = "fd77::2"' }), "view of 2 ann|1")
   end))
 
+  it("moves to IPv6 if a name has only AAAA records", with_hosts(function(net, start, expect)
+    net:run("ann", "ip addr add fd77::1/64 dev eth0 nodad")
+    net:run("bob", "ip addr add fd77::2/64 dev eth0 nodad")
+    dnsmasq.start(net, "ann", { hosts = { ["group.test"] = { "fd77::1" } } })
+    local layer = 'dns_ping { dns_query = "group.test", dns_address = "10.77.0.1:5353" }'
+    expect(start("ann", layer), "view of 1")
+    expect(start("bob", layer), "view of 2 ann|1")
+  end))
+
   it("uses /etc/hosts and search domains", with_hosts(function(net, start, expect)
     dnsmasq.start(net, "ann", { port = 53, hosts = { ["seed.corp.test"] = { net:address "ann" } } })
     local layer = 'tcpping { initial_hosts = "seed[7800]" }'

@@ -64,7 +64,7 @@ static int dns_ping_open(struct neap_layer *layer, struct neap_error *err)
   struct dns_ping *p = (struct dns_ping *)layer;
   parse_server(p->dns_address, &p->h.server);
   p->h.is_srv = p->record_type == RECORD_SRV;
-  p->h.is_ipv6 = p->record_type == RECORD_AAAA;
+  if (p->record_type == RECORD_AAAA) p->h.preferred_size = 16;
   discovery_hosts_open(&p->h);
   return 0;
 }

@@ -73,10 +73,36 @@ static void use_results(struct discovery_hosts *h, const struct discovery_host *
   for (uint32_t i = 0; i < query->count; i++) add_seeds(h, query->addrs[i], host->port);
 }
 
+/* Asks the transport to move to the IP version of the results of `host`, and returns true if it has
+ * asked. The preferred version always wins, so that all members end up with the same one. The other
+ * is only for a member that is alone, and has no use for the preferred one. */
+static bool request_ip_version(struct discovery_hosts *h, const struct discovery_host *host)
+{
+  const struct neap_view *view = h->d.layer.view;
+  struct neap_addr numeric;
+  uint8_t size = host->has_preferred ? h->preferred_size : host->query.addrs->size;
+  if (!host->query.count || size == h->d.local_addr.size) return false;
+  if (size != h->preferred_size) {
+    if ((view && view->count > 1) || neap_addr_parse_host(host->query.name, &numeric)) return false;
+    for (uint32_t i = 0; i < h->count; i++)
+      if (h->hosts[i].has_preferred) return false;
+  }
+  neap_event_down(&h->d.layer, &NEAP_EVENT(add_seed, .addr = {.kind = NEAP_ADDR_IP, .size = size}));
+  return true;
+}
+
 static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)layer;
   struct discovery_host *host = NEAP_CONTAINER_OF(timer, struct discovery_host, query.done);
+  if (host->query.count) host->has_preferred = false;
+  for (uint32_t i = 0; i < host->query.count; i++)
+    host->has_preferred |= host->query.addrs[i].size == h->preferred_size;
+  host->is_deferred = !host->is_deferred && request_ip_version(h, host);
+  if (host->is_deferred) {
+    neap_timer_start(layer, timer, 0);
+    return;
+  }
   host->is_running = host->query.is_partial;
   use_results(h, host);
   if (!host->is_awaited) return;
@@ -90,6 +116,7 @@ static void on_resolved(struct neap_layer *layer, struct neap_timer *timer)
 static void refresh(struct discovery *d)
 {
   struct discovery_hosts *h = (struct discovery_hosts *)d;
+  if (!h->preferred_size) h->preferred_size = d->local_addr.size;
   for (uint32_t i = 0; i < h->count; i++) {
     struct discovery_host *host = &h->hosts[i];
     struct neap_addr own = d->local_addr;
@@ -103,7 +130,7 @@ static void refresh(struct discovery *d)
     h->awaited++;
     if (host->is_running) continue;
     host->is_running = true;
-    host->query.addr_size = h->is_ipv6 ? 16 : d->local_addr.size;
+    host->query.addr_size = h->preferred_size;
     world_of(h)->dns_start(&host->query);
   }
   if (!h->awaited) discovery_end_refresh(d);

@@ -9,9 +9,11 @@
 
 struct discovery_host {
   struct neap_dns_query query;
-  uint16_t port;   /* The port that the list gives, or 0. */
-  bool is_running; /* The query has not ended. */
-  bool is_awaited; /* The running refresh waits for its results. */
+  uint16_t port;      /* The port that the list gives, or 0. */
+  bool is_running;    /* The query has not ended. */
+  bool is_awaited;    /* The running refresh waits for its results. */
+  bool has_preferred; /* Its latest addresses included one of the preferred IP version. */
+  bool is_deferred;   /* The results wait for the transport to change its IP version. */
 };
 
 struct discovery_hosts {
@@ -21,7 +23,9 @@ struct discovery_hosts {
   char *list;              /* A parameter, valid according to discovery_validate_hosts(). */
   uint64_t port_range;     /* Ports to try after the first, unless an SRV record gives the port. */
   struct neap_addr server; /* The name server, or the null address for those of the system. */
-  bool is_srv, is_ipv6;    /* The record type. By default, it matches the transport's address. */
+  bool is_srv;             /* Look up SRV records. */
+  /* Address size of the preferred IP version. 0 stands for that with which the transport starts. */
+  uint8_t preferred_size;
   bool probe_transport_ports; /* Try an SRV target at the transport's ports too. */
   bool try_own_host;          /* Try the listed ports at this member's own address too. */
 

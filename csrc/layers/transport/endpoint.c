@@ -83,10 +83,42 @@ void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_a
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
 }
 
+/* Replaces *port and returns true if `event` is an add_seed that asks for the other IP version, the
+ * parameters leave that open, and the interface has such an address. */
+bool neap_transport_change_ip_version(
+  struct neap_transport *t, struct neap_port **port, const struct neap_event *event)
+{
+  const struct neap_addr *wanted = &event->add_seed.addr;
+  if (event->kind != NEAP_EVENT_ADD_SEED || wanted->kind != NEAP_ADDR_IP || wanted->words[0] ||
+      wanted->words[1] || wanted->size == t->local_addr.size)
+    return false;
+  if (strcmp(t->bind_addr, "auto") || *t->external_addr || !t->fan_out ||
+      neap_addr_is_loopback(&t->local_addr))
+    return false;
+  struct neap_world *world = neap_world_of(&t->layer);
+  struct neap_port *old = *port, *new;
+  struct neap_port_spec spec = old->spec;
+  struct neap_error err = {""};
+  spec.bind = *wanted;
+  spec.bind.port = old->local.port;
+  if (world->class->port_open(world, &t->layer, &spec, old->packet, &new, &err)) return false;
+  /* A link-local address, which every interface has, is scoped and cannot reach the seeds. */
+  if (new->local.size != wanted->size || new->local.scope) {
+    world->class->port_close(new);
+    return false;
+  }
+  new->counts = old->counts;
+  new->changed = old->changed;
+  new->refused = old->refused;
+  *port = new;
+  world->class->port_close(old);
+  return true;
+}
+
 /* Warns about a new outage of `port`. If it has moved, announces its address and returns true. */
 bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port)
 {
-  char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT];
+  char before[NEAP_ADDR_TEXT], after[NEAP_ADDR_TEXT], text[3 * NEAP_ADDR_TEXT];
   if (*port->outage.text && strcmp(port->outage.text, t->outage.text))
     neap_warn(&t->layer, NULL, "%s; waiting for the network to return", port->outage.text);
   t->outage = port->outage;
@@ -94,8 +126,12 @@ bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port
   if (info->is_tentative) info->heard_at = neap_now(&t->layer); /* Discovery starts from here. */
   info->is_tentative = port->is_tentative;
   if (neap_addr_equal(&port->local, &t->local_addr)) return false;
-  neap_warn(&t->layer, NULL, "the local address has changed from %s to %s",
+  snprintf(text, sizeof text, "the local address has changed from %s to %s",
     neap_addr_text(&t->local_addr, before), neap_addr_text(&port->local, after));
+  if (port->local.size == t->local_addr.size)
+    neap_warn(&t->layer, NULL, "%s", text);
+  else
+    neap_layer_log(&t->layer, &(struct neap_record){NEAP_LEVEL_INFO, "ip_version", text});
   neap_transport_set_local_addr(t, &port->local);
   neap_event_up(&t->layer, &NEAP_EVENT(peer_resolved, .peer = neap_peer_ref(neap_self(&t->layer)),
                              .addr = t->physical_addr));

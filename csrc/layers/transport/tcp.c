@@ -179,8 +179,11 @@ static void tcp_down(struct neap_layer *layer, struct neap_batch *batch)
 
 static enum neap_verdict tcp_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
+  struct tcp *tcp = (struct tcp *)layer;
+  if (neap_transport_change_ip_version(&tcp->t, &tcp->port, event))
+    on_port_timer(layer, &tcp->port_timer);
   if (event->kind != NEAP_EVENT_VERIFY_MEMBER) return neap_transport_event(layer, event, up);
-  tcp_replace_if_silent((struct tcp *)layer, event->verify_member.peer);
+  tcp_replace_if_silent(tcp, event->verify_member.peer);
   return NEAP_STOP;
 }
 

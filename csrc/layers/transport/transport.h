@@ -396,6 +396,8 @@ typedef int neap_transport_open_fn(
 
 int neap_transport_bind(struct neap_transport *t, struct neap_port_spec *spec,
   neap_transport_open_fn *open_port, struct neap_error *err);
+bool neap_transport_change_ip_version(
+  struct neap_transport *t, struct neap_port **port, const struct neap_event *event);
 bool neap_transport_follow_port(struct neap_transport *t, const struct neap_port *port);
 void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_addr *addr);
 void neap_transport_address_status(const struct neap_transport *t, struct neap_result *result);

@@ -237,6 +237,14 @@ static int open_port(
 
 /* ---- Handlers ---- */
 
+static enum neap_verdict udp_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct udp *u = (struct udp *)layer;
+  if (neap_transport_change_ip_version(&u->t, &u->port, event))
+    on_port_timer(layer, &u->port_timer);
+  return neap_transport_event(layer, event, up);
+}
+
 static int udp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct udp *u = (struct udp *)layer;
@@ -341,7 +349,7 @@ const struct neap_class neap_udp = {
   .readonly = "list_addresses list_seed_hosts list_seeds status",
   .open = udp_open,
   .down = udp_down,
-  .event = neap_transport_event,
+  .event = udp_event,
   .end_turn = udp_end_turn,
   .changed = udp_changed,
   .close = udp_close,

@@ -1,6 +1,7 @@
 -- tcpping, and what all discovery layers do without IP multicast: referrals and refreshes.
 
 local discovery = require "support.discovery"
+local group = require "support.group"
 local seeds = require "support.seeds"
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve" }
@@ -160,8 +161,32 @@ describe("tcpping", function()
     g:close()
   end)
 
+  for _, stack in ipairs { "udp", "tcp" } do
+    it("follows the IP version of a name's records over " .. stack, function()
+      local g = stack == "udp" and new_group "seed"
+        or group.empty { stack = stack, with = { tcpping = { initial_hosts = "seed" } } }
+      local function assert_hosts(pattern)
+        for _, name in ipairs { "ann", "bob", "cho" } do
+          assert.matches(pattern, g[name].stack[stack]:status().local_address)
+        end
+      end
+      g:form { "ann" } -- The name has no records yet.
+      g.sim:dns { name = "seed", records = { "fd00::1", "fd00::2" } }
+      g:run("11s"):form { "bob", "cho" }:agree { "ann", "bob", "cho" }
+      assert_hosts "fd00::"
+      assert.equal(1, #g.warnings)
+      g.sim:dns { name = "seed", records = { "fd00::1", "fd00::2", "10.0.0.1", "10.0.0.2" } }
+      g:join("dee"):wait({ "ann", "bob", "cho", "dee" }, 120e9)
+      assert_hosts "10.0.0."
+      g.sim:dns { name = "seed", records = { "fd00::1" } }
+      g:run("30s"):agree { "ann", "bob", "cho", "dee" }
+      assert_hosts "10.0.0."
+      g:close()
+    end)
+  end
+
   it("says that a name has only addresses of the other IP version", function()
-    local g = new_group "seed"
+    local g = new_group("seed", { bind_addr = "0.0.0.0" })
     g.sim:dns { name = "seed", records = { "fd00::1", "fd00::2" } }
     assert.same({ "tcpping: seed resolves only to IPv6 addresses; to use them, set the "
       .. "transport's bind_addr to \"::\"" }, g:form({ "ann" }).warnings)
