@@ -161,7 +161,7 @@ describe("verify_suspect", function()
   local function refuse(g) g.ann.stack.refuser:refuse "bob" end
 
   it("keeps a member whose port refuses while its heartbeats arrive", function()
-    local g = group.empty { stack = REFUSER, with = { fd_all = { timeout = "20s", interval = "4s" } } }
+    local g = group.empty { stack = REFUSER, with = { fd_all = { timeout = "20s" } } }
     g:form { "ann", "bob", "cho" }:run "10s"
     local rule = g.sim:drop { from = "ann", to = "bob" }
     for _ = 1, 16 do refuse(g:run "500ms") end
