@@ -7,7 +7,9 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local classes = require "neap.stack.classes"
+local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local reconfig = require "neap.channel.reconfig"
@@ -119,9 +121,26 @@ function layer_edit.replay(channel, entry, layer)
   reconfig.replay(channel, entry, layer_edit.new(entry[3], entry[4], entry.below, layer))
 end
 
--- Returns the edit that reverts a line of the journal, or nil and a problem.
-local function invert(line)
+-- Finds a parameter that `layer`, from the journal, has from this member's environment.
+local function find_host_value(channel, layer)
+  local description = introspect.description(channel)
+  local joined = config.find(config.of_description(description), layer.as or layer[1])
+  if not joined or joined.class ~= layer[1] then return nil end
+  local own = config.host_values(description)
+  for _, setting in ipairs(joined.described.settings) do
+    local key, text = joined.name .. "." .. setting.name, joined.values[setting.name]
+    local is_own = own[key] or text and stacks.find_env_value(text)
+    if is_own and (not text or layer[setting.name] == text) then return key end
+  end
+end
+
+-- Returns the edit that reverts a line of the journal entry `entry`, or nil and a problem.
+local function invert(channel, entry, line)
   local inverse = line.inverse
+  local key = entry.all and inverse.layer and find_host_value(channel, inverse.layer)
+  if key then
+    return nil, key .. " comes from the environment, so the layer cannot be sent to others"
+  end
   if inverse.layer and not classes.find(inverse.layer[1]) then
     return nil, ("the layer '%s' is no longer defined"):format(inverse.layer[1])
   end
@@ -136,7 +155,7 @@ function layer_edit.undo(channel, entry)
   local problem
   if not entry then entry, problem = reconfig.undoable(channel) end
   if problem then return nil, "refused", problem end
-  return reconfig.revert(channel, entry, invert)
+  return reconfig.revert(channel, entry, function(line) return invert(channel, entry, line) end)
 end
 
 return layer_edit

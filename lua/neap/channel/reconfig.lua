@@ -429,6 +429,17 @@ function Request.__tostring(request)
   return ok and tostring(result or "no change") or ("%s: %s"):format(result, tostring(detail))
 end
 
+-- Returns the `epoch` of the group settings, and their values by "layer.parameter".
+local function group_settings(channel)
+  if not (introspect.has_stack(channel) and introspect.layer(channel, "settings")) then
+    return {}
+  end
+  local group = introspect.inspect(channel, "settings", "group")
+  local values = { epoch = tonumber(group.epoch) }
+  for _, setting in ipairs(group.settings) do values[setting.name] = setting.value end
+  return values
+end
+
 local function finish(channel, request, code, epoch, text)
   if code == C.NEAP_TIMEOUT then
     local missing = {}
@@ -438,10 +449,22 @@ local function finish(channel, request, code, epoch, text)
     return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
   end
   local entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
-    or setmetatable({ time = channel[PRIVATE].world:now(), by = channel.name, all = true,
-      epoch = epoch }, Entry)
+  local private = channel[PRIVATE]
+  -- The journal has only this member's previous values, which may have overridden the group's.
+  if entry and request.previous.epoch == epoch - 1 then
+    private.previous_settings = private.previous_settings or {}
+    private.previous_settings[entry.set] = request.previous
+    local oldest = reconfig.journal(channel)[1].set
+    for set in keys.each(private.previous_settings) do -- any order
+      if set < oldest then private.previous_settings[set] = nil end
+    end
+  end
+  if not entry and not request.undoes then
+    private.unjournalled_after = tonumber(private.pointer.journal.sets)
+  end
   if request.undoes then mark_undone(channel, request.undoes) end
-  request:finish(true, entry)
+  request:finish(true, entry or setmetatable({ time = private.world:now(), by = channel.name,
+    all = true, epoch = epoch }, Entry))
 end
 
 --- Completes a group-wide parameter change with the result that the settings layer reported.
@@ -470,26 +493,25 @@ function reconfig.fail_pending(private, code, detail)
   end
 end
 
--- Waits for a group-wide change that was submitted to C, unless `options.wait` is false. Returns
--- the results of stack:set. `request_id` may be a negative error code, which `problem` explains.
-local function track_request(channel, options, request_id, problem)
-  local private = channel[PRIVATE]
+-- Submits a group-wide change and waits for it, unless `options.wait` is false. Returns the results
+-- of stack:set.
+local function request_change(channel, plans, options)
+  local private, previous = channel[PRIVATE], group_settings(channel)
+  local request_id, problem = submit(channel, plans, options)
   if request_id < 0 then
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
   end
   local request = Request.new(private.world, request_id, options.undoes)
-  private.pending_changes[request_id] = request
+  private.pending_changes[request_id], request.previous = request, previous
   if options.wait == false then return request end
   return request:wait()
 end
 
 local function apply_to_group(channel, plans, options)
-  if options.wait == false then
-    return track_request(channel, options, submit(channel, plans, options))
-  end
+  if options.wait == false then return request_change(channel, plans, options) end
   channel[PRIVATE].world:check_can_wait(options.undo and "undo"
     or (plans.edits and plans.edits[1] and plans.edits[1].op or "set") .. " with all = true")
-  local ok, result, detail = track_request(channel, options, submit(channel, plans, options))
+  local ok, result, detail = request_change(channel, plans, options)
   if not ok then return nil, result, detail end
   local switched, code, missing = await_mode_switch(channel, plans)
   if not switched then return nil, code, missing end
@@ -595,20 +617,13 @@ function reconfig.start(channel, f)
   return request
 end
 
--- Returns the group's value for a journal line with a `member`, or "" if there is none.
-local function named_value(channel, item)
-  local wanted = ("%s.%s@%s"):format(item.layer, item.name, item.member)
-  for _, setting in ipairs(introspect.inspect(channel, "settings", "group").settings) do
-    if setting.name == wanted then return setting.value end
-  end
-  return ""
-end
-
 -- Checks that the parameter change `item` can still be undone. Returns an error message if the
 -- parameter has been set to another value since.
 local function changed_since(channel, item)
   local _, now = attribute.read_text(channel, item.layer, item.name)
-  if item.member then now = named_value(channel, item) end
+  if item.member then
+    now = group_settings(channel)[("%s.%s@%s"):format(item.layer, item.name, item.member)] or ""
+  end
   if now == item.to_text then return end
   local newest = last_entry(channel, function(entry)
     for _, line in ipairs(entry) do
@@ -645,6 +660,7 @@ end
 ---@param invert fun(line:table):LayerEdit|nil,string? gives the edit that reverts a line
 function reconfig.revert(channel, entry, invert)
   local plans, problems, is_named = { edits = {} }, {}, false
+  local previous = (channel[PRIVATE].previous_settings or {})[entry.set] or {}
   for _, item in ipairs(entry) do is_named = is_named or item.member ~= nil end
   for _, item in ipairs(entry) do
     if item.op then
@@ -654,6 +670,7 @@ function reconfig.revert(channel, entry, invert)
     elseif (item.member or not is_named) and introspect.layer(channel, item.layer) then
       local problem = changed_since(channel, item)
       local text = item.member and item.was_local and item.to_text or item.from_text
+      if not item.member then text = previous[item.layer .. "." .. item.name] or text end
       local revert = not problem and plan(channel, item.layer, item.name, text)
       if revert then revert.is_local, revert.member = item.was_local, item.member end
       table.insert(revert and plans or problems, revert or problem)
@@ -675,6 +692,12 @@ function reconfig.undoable(channel)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
+  local private = channel[PRIVATE]
+  if private.unjournalled_after and private.unjournalled_after >= (entry and entry.set or 0) then
+    private.unjournalled_after = nil
+    return nil, "the last change only replaced values of other members, which cannot be restored; "
+      .. "the next undo reverts the change before it"
+  end
   if not entry then return nil, ("%s has no change to undo"):format(channel.name) end
   local conflict = edited_since(channel, entry)
   if conflict then return nil, conflict end

@@ -254,6 +254,33 @@ describe("stack:apply", function()
     assert.error_matches(function() g.ann.stack:apply(file) end, "new.lua extends itself")
   end)
 
+  it("is not undone if that would send a layer's value from env to the others", function()
+    ffi.C.setenv("APPLY_SPEC", "secret", 1)
+    local g = group.synchronous({ "ann", "bob" },
+      { stack = write("old.lua", "vsync", 'before("udp", discard { from = env "APPLY_SPEC" })') })
+    assert(call(g, "ann", "apply", "vsync", ALL))
+    assert_refused("discard.from comes from the environment", call(g, "ann", "undo"))
+  end)
+
+  it("is undone to the group's previous value, not to the requester's own", function()
+    local g = group.new {}
+    assert(call(g, "ann", "set", { stable = { interval = "9s" } }, ALL))
+    g.ann.stable.interval = "1s"
+    assert(call(g, "ann", "apply", write("new.lua", "lan", 'stable { interval = "5s" }'), ALL))
+    assert(call(g, "ann", "undo"))
+    assert.equal("9s 9s 9s", each(g, "stable", "interval"))
+  end)
+
+  it("does not let undo revert an earlier change, if only another member changed", function()
+    local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
+    assert(call(g, "ann", "apply", file, ALL))
+    g.bob.stable.interval = "1s"
+    assert(call(g, "ann", "apply", file, ALL))
+    assert_refused("only replaced values of other members", call(g, "ann", "undo"))
+    assert(call(g, "ann", "undo"))
+    assert.equal("20s 20s 20s", each(g, "stable", "interval"))
+  end)
+
   it("changes nothing if any part fails", function()
     local picky = neap.layer "picky" { doc = "Needs total order.", requires = "total" }
     local g = group.synchronous(NAMES)
