@@ -10,7 +10,7 @@ VERSION := $(shell sed -n 's/^.define NEAP_VERSION_[A-Z]* //p' csrc/neap.h | pas
 
 # CPPFLAGS, CFLAGS and LDFLAGS belong to the user. They follow the required flags, so they win.
 pkg = $(shell $(PKG_CONFIG) $(1) 2>/dev/null)
-LIBRARIES = libuv libedit libsodium
+LIBRARIES = libuv libedit libsodium sqlite3
 SANITIZE = -fsanitize=address,undefined -fno-omit-frame-pointer
 WARNINGS = -Wall -Wextra -Wshadow -Wconversion -Wno-missing-field-initializers -Wno-unused-parameter
 LANGUAGE := -std=c11 -D_GNU_SOURCE -Icsrc $(call pkg,--cflags luajit $(LIBRARIES))

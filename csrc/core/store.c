@@ -32,8 +32,6 @@ int neap_store_open_for_application(struct neap_world *world, const char *member
   if (!len || len > NEAP_STORE_NAME_MAX || strspn(spec->name, NAME_BYTES) != len)
     code = neap_error(
       err, NEAP_CONFIG, "the name must have 1 to %d letters, digits, _ or -", NEAP_STORE_NAME_MAX);
-  else if (!world->class->store_open)
-    code = neap_error(err, NEAP_SYSTEM, "stores are not supported outside a simulation");
   else
     code = world->class->store_open(world, member, spec, store, err);
   return code ? neap_error(err, code, "cannot open the store '%.80s'", spec->name) : 0;

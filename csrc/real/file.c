@@ -101,8 +101,7 @@ static int read_all(struct job *job)
   return 0;
 }
 
-/* Creates a directory and its parents. */
-static int make_directories(char *path)
+int neap_real_make_directories(char *path)
 {
   for (char *slash = path; (slash = strchr(slash + 1, '/'));) {
     *slash = '\0';
@@ -138,7 +137,8 @@ static int write_file(int dir, const struct neap_file *file)
 static int change_file(struct job *job)
 {
   bool is_write = job->op == NEAP_FILE_WRITE;
-  int error = is_write && access(job->directory, F_OK) ? make_directories(job->directory) : 0;
+  int error =
+    is_write && access(job->directory, F_OK) ? neap_real_make_directories(job->directory) : 0;
   if (error) return error;
   int dir = open(job->directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
   if (dir < 0)

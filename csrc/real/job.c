@@ -73,17 +73,23 @@ static int open_notifier(struct real *real)
   return 0;
 }
 
-int neap_real_job_start(struct real *real, struct real_job *job)
+int neap_real_thread_start(pthread_t *thread, void *(*run)(void *context), void *context)
 {
   sigset_t all, previous;
+  sigfillset(&all);
+  pthread_sigmask(SIG_SETMASK, &all, &previous);
+  int error = pthread_create(thread, NULL, run, context);
+  pthread_sigmask(SIG_SETMASK, &previous, NULL);
+  return error;
+}
+
+int neap_real_job_start(struct real *real, struct real_job *job)
+{
   int error = real->notifier ? 0 : open_notifier(real);
   if (error) return error;
   job->notifier = real->notifier;
   real->notifier->refs++;
-  sigfillset(&all); /* The thread must not receive the application's signals. */
-  pthread_sigmask(SIG_SETMASK, &all, &previous);
-  error = pthread_create(&job->thread, NULL, run_thread, job);
-  pthread_sigmask(SIG_SETMASK, &previous, NULL);
+  error = neap_real_thread_start(&job->thread, run_thread, job);
   if (error)
     real->notifier->refs--;
   else

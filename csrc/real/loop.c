@@ -177,7 +177,7 @@ static bool nothing_open(struct real *real)
   if (!neap_list_empty(&real->world.stacks) || real->world.timers.count) return false;
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next)
     if (!NEAP_CONTAINER_OF(l, struct neap_watch, link)->background) return false;
-  return true;
+  return !neap_real_is_syncing(real);
 }
 
 static bool application_has_work(struct neap_world *world)
@@ -326,6 +326,7 @@ static void real_free(struct neap_world *world)
   NEAP_ASSERT(neap_list_empty(&real->ports)); /* Closing the stacks closed their ports. */
   while (!neap_list_empty(&real->file_jobs)) uv_run(&real->loop, UV_RUN_ONCE);
   neap_real_close_jobs(real);
+  neap_real_close_stores(real);
   real->closing++;
   uv_close((uv_handle_t *)&real->clock, on_timerfd_closed);
   while (real->closing) poll_all(real);
@@ -361,6 +362,7 @@ static const struct neap_world_class real_class = {
   .dns_cancel = neap_real_dns_cancel,
   .file_start = neap_real_file_start,
   .file_cancel = neap_real_file_cancel,
+  .store_open = neap_real_store_open,
   .step = real_step,
   .wake = real_wake,
 };
@@ -394,6 +396,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   neap_link_init(&real->watches);
   neap_link_init(&real->file_jobs);
   neap_link_init(&real->jobs);
+  neap_link_init(&real->stores);
   neap_link_init(&real->metrics_servers);
   real->clock_fd = timerfd_create(CLOCK_MONOTONIC, TFD_NONBLOCK | TFD_CLOEXEC);
   if (real->clock_fd < 0 || uv_poll_init(&real->loop, &real->clock, real->clock_fd)) {

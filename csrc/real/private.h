@@ -61,7 +61,8 @@ struct real {
   struct neap_link metrics_servers;
   struct neap_link file_jobs; /* FIFO queue of file operations; the first one is running. */
   struct neap_link jobs;      /* The jobs that have a thread. */
-  struct notifier *notifier;  /* Owned reference; NULL until the first job. */
+  struct neap_link stores;
+  struct notifier *notifier; /* Owned reference; NULL until the first job. */
   uv_poll_t notifier_poll;
 };
 
@@ -200,6 +201,8 @@ struct real_job {
   atomic_bool is_released; /* The thread or the world has let go, so the other frees the job. */
 };
 
+/* Like pthread_create(), for a thread that does not receive the application's signals. */
+int neap_real_thread_start(pthread_t *thread, void *(*run)(void *context), void *context);
 /* Starts `job`, takes ownership of it and returns 0. Otherwise returns an errno value. */
 int neap_real_job_start(struct real *real, struct real_job *job);
 /* Gives up the remaining jobs, which must have been cancelled, without waiting for them. */
@@ -216,6 +219,19 @@ void neap_real_dns_cancel(struct neap_dns_query *query);
 /* The file methods of struct neap_world_class. */
 void neap_real_file_start(struct neap_file_request *request);
 void neap_real_file_cancel(struct neap_file_request *request);
+
+/* Creates a directory and its parents. Changes `path` meanwhile. Returns 0 or an errno value. */
+int neap_real_make_directories(char *path);
+
+/* ---- store.c ---- */
+
+/* The method store_open of struct neap_world_class. */
+int neap_real_store_open(struct neap_world *world, const char *member,
+  const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err);
+/* Tests whether any store has a batch that is on its way. */
+bool neap_real_is_syncing(const struct real *real);
+/* Closes the files of the stores that are still open. Their owners can then only close them. */
+void neap_real_close_stores(struct real *real);
 
 /* ---- metrics_server.c ---- */
 

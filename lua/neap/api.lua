@@ -155,12 +155,12 @@ function neap.now()
 end
 
 --- Opens or creates a store of this process. A store can be open only once at a time.
---- In a simulation, the caller must belong to a member, whose stores survive sim:restart. Outside
---- a simulation, stores are not supported yet.
+--- In a simulation, the caller must belong to a member, whose stores survive sim:restart.
+--- Otherwise the store is the files `NAME.db*`, and opening it reads and verifies all its entries.
 ---@api neap.open_store
 ---@param name string up to 63 letters, digits, "_" and "-"
 ---@param options? { directory?: string, [string]: "unknown option" }
----  `directory` is the member's data directory, which a simulation ignores
+---  `directory` defaults to `$NEAP_DATA_DIR`, or else to `neap-data`; a simulation ignores it
 ---@return neap.Store|nil store
 ---@return string? code "refused" if it is open, or "system"
 ---@return string? detail

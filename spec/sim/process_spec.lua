@@ -182,37 +182,6 @@ describe("a simulated process #once", function()
 end)
 
 describe("a simulated store #once", function()
-  local function run(sim, f)
-    local done
-    sim:start("ann", function()
-      f(assert(neap.open_store "test"))
-      done = true
-    end)
-    sim:run "1s"
-    assert.is_true(done)
-  end
-
-  it("is an ordered map that shows writes before their sync", function()
-    run(new_sim(), function(store)
-      for _, key in ipairs { "b", "a\255", "c", "a", "ab", "d" } do store:put(key, key:upper()) end
-      store:put("c", "")
-      store:remove "a"
-      assert.same({ "AB", "" }, { store:get "ab", store:get "c", (store:get "a") })
-      assert.same({ "a\255", "A\255" }, { store:last("a", "b") })
-      assert.is_nil(store:first("aa", "ab"))
-      assert.is_nil(store:last("ac", "ad"))
-      store:remove_range("ac", "c")
-      local found = {}
-      for key in store:each() do found[#found + 1] = key end
-      assert.same({ "ab", "c", "d" }, found)
-      assert.equal("refused", select(2, neap.open_store "test"))
-      assert.error_matches(function() store:put("", "x") end, "the length of the key")
-      assert.error_matches(function() neap.open_store "../x" end, "the name must have")
-      store:close()
-      assert.is_nil(neap.open_store("test"):first())
-    end)
-  end)
-
   -- Moves one key in each of four batches, of which the first is synced before the others.
   local reported, found, failed
   local function move(self, n)

@@ -46,6 +46,7 @@ probe() {
     library libuv libuv1-dev
     library libedit libedit-dev
     library libsodium libsodium-dev
+    library sqlite3 libsqlite3-dev
     lua_module argparse lua-argparse
     lua_module lxp lua-expat
     ;;

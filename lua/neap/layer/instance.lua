@@ -731,12 +731,13 @@ function Layer:now()
 end
 
 --- Opens or creates a store of this member, which survives restarts. Raises an error if that fails,
---- for example because it is open already. Outside a simulation, stores are not supported yet.
+--- for example because it is open already.
 ---@api self:open_store
 ---@param name string Up to 63 letters, digits, "_" and "-".
 ---@param options? { failed?: function, directory?: string, [string]: "unknown option" }
 ---  `failed(self, text)` is called once if a write or sync fails. By default, that is an error of
----  the layer, which stops the stack. `directory` is as for neap.open_store.
+---  the layer, which stops the stack. `directory` defaults to `$NEAP_DATA_DIR`, or else to
+---  `neap-data/MEMBER`.
 ---@return neap.Store store
 function Layer:open_store(name, options)
   return store.open_for_layer(instance_of(self), name, options)

@@ -43,6 +43,12 @@ local function failure(store)
     ("the store '%s' has failed: %s"):format(store.name, ffi.string(store.c.error.text))
 end
 
+local function wake_waiters(store)
+  local waiters = store.waiters
+  store.waiters = {}
+  for _, waiter in ipairs(waiters) do waiter.wake() end
+end
+
 local function found_entry(store, found)
   if not found then return failure(store) end
   return text_of(entry.key), text_of(entry.value)
@@ -145,7 +151,9 @@ function Store:sync(f)
   local batch = C.neap_store_sync(c)
   while C.neap_store_synced(c) < batch do
     if c.code ~= 0 then return failure(self) end
-    world:wait(world:waiter(), math.max(tonumber(c.poll_at) - world:now(), 0))
+    local waiter = world:waiter()
+    if not world.is_sim then table.insert(self.waiters, waiter) end
+    world:wait(waiter, world.is_sim and math.max(tonumber(c.poll_at) - world:now(), 0) or nil)
     if not self.c then return nil, "closed" end
   end
   return true
@@ -158,6 +166,7 @@ function Store:close()
   if getmetatable(self) == Store and not self.c then return end
   C.neap_store_close(ffi.gc(pointer(self, "close"), nil))
   self.c = false
+  wake_waiters(self)
   for index, other in ipairs(self.siblings) do
     if other == self then table.remove(self.siblings, index) end
   end
@@ -175,7 +184,8 @@ local function open_with(open, siblings, name, options)
   local code = open(spec, result, err)
   if code == C.NEAP_CONFIG then errors.raise("open_store: %s", ffi.string(err.text)) end
   if code < 0 then return nil, errors.code_name(code), ffi.string(err.text) end
-  local self = setmetatable({ c = result[0], name = name, siblings = siblings }, Store)
+  local self = setmetatable({ c = result[0], name = name, siblings = siblings, waiters = {},
+    reported = 0 }, Store)
   table.insert(siblings, self)
   return self
 end
@@ -204,7 +214,7 @@ function store.open_for_layer(instance, name, options)
   local function open(...) return C.neap_bind_store_open(instance.c, ...) end
   local self, _, detail = open_with(open, instance.stores, name, options)
   if not self then errors.raise("%s", detail) end
-  self.callbacks, self.reported, self.failed = {}, 0, options.failed
+  self.callbacks, self.failed = {}, options.failed
   return self
 end
 
@@ -227,6 +237,16 @@ end
 ---@param instance LayerInstance
 function store.notify(instance)
   for _, self in ipairs { unpack(instance.stores) } do notify(self, instance) end
+end
+
+--- Wakes the coroutines that wait for an application's real stores, if those have made progress.
+---@param stores neap.Store[]
+function store.wake_all(stores)
+  for _, self in ipairs(stores) do
+    local synced = tonumber(C.neap_store_synced(self.c))
+    if synced > self.reported or self.c.code ~= 0 then wake_waiters(self) end
+    self.reported = synced
+  end
 end
 
 --- Closes the stores in a list, which removes them from it.

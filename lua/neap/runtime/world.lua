@@ -605,8 +605,10 @@ function World:deliver_pending()
   if not ok then error(problem, 0) end
 end
 
--- Wakes the coroutines whose deadline has passed. Returns the next deadline, or FOREVER if none.
+-- Wakes the coroutines whose deadline has passed or whose store has synced. Returns the next
+-- deadline, or FOREVER if none.
 local function wake_sleepers(world)
+  if world.stores[1] then store.wake_all(world.stores) end
   local sleepers = world.sleepers
   if not sleepers[1] then return FOREVER end
   local now = world:now()

@@ -1,0 +1,403 @@
+/* Stores (core/store.h) on a real disk. database.c has the file.
+ *
+ * A write is only appended to a queue. The store's thread commits all the batches that have ended
+ * in one transaction, and then wakes the event loop, which removes them from the queue.
+ *
+ * A read combines the database with the queue, which takes precedence, so it does not matter how
+ * much of the queue the thread has committed. Reads first index the queue: the latest write of each
+ * key is in a skip list (Pugh, 1990), and the removed ranges are in a plain list.
+ *
+ * The event loop waits for the disk only to open, to close, and to read what is not cached. */
+
+#include "real/database.h"
+#include "real/private.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+/* Each level of the skip list has a quarter of the writes of the one below. */
+enum { LEVELS = 12 };
+
+enum write_kind { PUT, REMOVE_KEY, REMOVE_RANGE, END_OF_BATCH };
+
+struct write {
+  struct write *next; /* In the queue. */
+  enum write_kind kind;
+  struct neap_slice key, value; /* Follow `forward`. For a removal, they are the bounds. */
+  struct neap_link range_link;
+  uint32_t levels;
+  struct write *forward[];
+};
+
+struct real_store {
+  struct neap_store store;
+  struct real *real; /* NULL once the store has been shut down. */
+  struct neap_link link;
+  struct database *db;
+  pthread_t thread;
+  int wake_fd;
+  uv_poll_t *poll; /* Freed when libuv has closed it. */
+  uint64_t synced, writes;
+
+  struct write *oldest, *newest; /* The queue. Owned. */
+  struct write *batch;           /* The first write of the current batch, or NULL. */
+  struct write *unindexed;       /* The first write that no read has seen, or NULL. */
+  struct write *index[LEVELS];
+  struct neap_link ranges;
+  /* Owned. The last two results from the database, because a result can be an argument. */
+  void *results[2];
+
+  pthread_mutex_t mutex; /* Protects the rest. */
+  pthread_cond_t changed;
+  struct write *first_ready, *last_ready; /* The batches that the thread has yet to take. */
+  uint64_t durable;
+  bool is_closing;
+  struct neap_error failure; /* Empty unless a commit has failed. */
+};
+
+/* ---- The thread ---- */
+
+/* Commits the batches from `w` to `last`. Returns their number, or 0 with `err` set. */
+static uint64_t commit(
+  struct database *db, const struct write *w, const struct write *last, struct neap_error *err)
+{
+  uint64_t batches = 1, writes = 0;
+  for (; w != last; w = w->next) {
+    if (w->kind == PUT)
+      neap_database_put(db, w->key, w->value);
+    else if (w->kind != END_OF_BATCH)
+      neap_database_remove(db, w->key, w->value);
+    *(w->kind == END_OF_BATCH ? &batches : &writes) += 1;
+  }
+  return writes && neap_database_commit(db, err) ? 0 : batches;
+}
+
+static void *run_thread(void *context)
+{
+  struct real_store *s = context;
+  struct neap_error err = {""};
+  while (!err.text[0]) {
+    pthread_mutex_lock(&s->mutex);
+    while (!s->first_ready && !s->is_closing) pthread_cond_wait(&s->changed, &s->mutex);
+    const struct write *first = s->first_ready, *last = s->last_ready;
+    s->first_ready = NULL;
+    pthread_mutex_unlock(&s->mutex);
+    if (!first) break;
+    uint64_t batches = commit(s->db, first, last, &err);
+    pthread_mutex_lock(&s->mutex);
+    s->durable += batches;
+    if (!batches) s->failure = err;
+    pthread_mutex_unlock(&s->mutex);
+    eventfd_write(s->wake_fd, 1);
+  }
+  return NULL;
+}
+
+/* ---- The index of the queue ---- */
+
+/* Returns the indexed write with the highest key below `key`, or NULL. Stores the link to the next
+ * one, for each level, in `links`. */
+static struct write *find(struct real_store *s, struct neap_slice key, struct write **links[LEVELS])
+{
+  struct write *below = NULL, **forward = s->index;
+  for (int level = LEVELS; level--;) {
+    while (forward[level] && neap_store_compare(forward[level]->key, key) < 0) {
+      below = forward[level];
+      forward = below->forward;
+    }
+    links[level] = &forward[level];
+  }
+  return below;
+}
+
+static void unlink_next(struct write **links[LEVELS])
+{
+  const struct write *w = *links[0];
+  for (uint32_t level = 0; level < w->levels; level++) *links[level] = w->forward[level];
+}
+
+static bool range_contains(const struct write *range, struct neap_slice key)
+{
+  return neap_store_compare(key, range->key) >= 0 &&
+         (!range->value.len || neap_store_compare(key, range->value) < 0);
+}
+
+static void add_to_index(struct real_store *s, struct write *w)
+{
+  struct write **links[LEVELS];
+  find(s, w->key, links);
+  if (w->kind == REMOVE_RANGE) {
+    while (*links[0] && range_contains(w, (*links[0])->key)) unlink_next(links);
+    neap_link_insert_before(&s->ranges, &w->range_link);
+    return;
+  }
+  if (*links[0] && !neap_store_compare((*links[0])->key, w->key)) unlink_next(links);
+  for (uint32_t level = 0; level < w->levels; level++) {
+    w->forward[level] = *links[level];
+    *links[level] = w;
+  }
+}
+
+/* Frees the oldest write, and returns its kind. */
+static enum write_kind drop_oldest(struct real_store *s)
+{
+  struct write *w = s->oldest, **links[LEVELS];
+  enum write_kind kind = w->kind;
+  if (w == s->unindexed) {
+    s->unindexed = w->next;
+  } else if (kind == REMOVE_RANGE) {
+    neap_link_remove(&w->range_link);
+  } else if (kind != END_OF_BATCH) {
+    find(s, w->key, links);
+    if (*links[0] == w) unlink_next(links);
+  }
+  s->oldest = w->next;
+  free(w);
+  return kind;
+}
+
+/* ---- Reading ---- */
+
+/* Seeks in the database, outside the removed ranges. The caller frees the key of the result, which
+ * is NULL if there is none. */
+static struct neap_store_entry seek_row(struct real_store *s, struct neap_slice key, bool before)
+{
+  struct neap_store_entry row;
+  struct neap_error err;
+  int found;
+  err.text[0] = '\0';
+  while ((found = neap_database_seek(s->db, key, before, &row, &err)) > 0) {
+    const struct write *range = NULL;
+    for (struct neap_link *l = s->ranges.next; l != &s->ranges && !range; l = l->next)
+      if (range_contains(NEAP_CONTAINER_OF(l, struct write, range_link), row.key))
+        range = NEAP_CONTAINER_OF(l, struct write, range_link);
+    if (!range) return row;
+    free((void *)row.key.at);
+    key = before ? range->key : range->value;
+    if (!key.len) break;
+  }
+  if (found < 0) neap_store_fail(&s->store, found, err.text);
+  return (struct neap_store_entry){0};
+}
+
+/* Like seek_row(), in the index. */
+static const struct write *seek_write(struct real_store *s, struct neap_slice key, bool before)
+{
+  uint8_t end[NEAP_STORE_KEY_MAX + 1];
+  if (before && !key.len) key = (struct neap_slice){memset(end, 0xff, sizeof end), sizeof end};
+  struct write **links[LEVELS], *below = find(s, key, links);
+  return before ? below : *links[0];
+}
+
+static bool store_seek(
+  struct neap_store *store, struct neap_slice key, bool before, struct neap_store_entry *entry)
+{
+  struct real_store *s = (struct real_store *)store;
+  for (; s->unindexed; s->unindexed = s->unindexed->next)
+    if (s->unindexed->kind != END_OF_BATCH) add_to_index(s, s->unindexed);
+  const struct write *w = seek_write(s, key, before);
+  bool is_exact = w && w->kind == PUT && !neap_store_compare(w->key, key);
+  struct neap_store_entry row = is_exact ? (struct neap_store_entry){0} : seek_row(s, key, before);
+  for (; w && !store->code; w = seek_write(s, key, before)) {
+    int order = row.key.at ? neap_store_compare(w->key, row.key) : 0;
+    if (before ? order < 0 : order > 0) break;
+    if (w->kind == PUT) {
+      free((void *)row.key.at);
+      *entry = (struct neap_store_entry){w->key, w->value};
+      return true;
+    }
+    key = before ? w->key : w->value;
+    if (order || !row.key.at) continue;
+    free((void *)row.key.at);
+    row = seek_row(s, key, before);
+  }
+  if (!row.key.at) return false;
+  free(s->results[1]);
+  s->results[1] = s->results[0];
+  s->results[0] = (void *)row.key.at;
+  *entry = row;
+  return true;
+}
+
+/* ---- Writing ---- */
+
+static struct neap_slice copy_to(uint8_t *at, struct neap_slice bytes)
+{
+  if (bytes.len) memcpy(at, bytes.at, bytes.len);
+  return (struct neap_slice){at, bytes.len};
+}
+
+static void append(
+  struct real_store *s, enum write_kind kind, struct neap_slice key, struct neap_slice value)
+{
+  uint32_t levels = 1;
+  uint64_t random = ++s->writes * UINT64_C(0x9e3779b97f4a7c15); /* Fibonacci hashing. */
+  for (; levels < LEVELS && !(random >> 62); random <<= 2) levels++;
+  struct write *w = malloc(sizeof *w + levels * sizeof *w->forward + key.len + value.len);
+  NEAP_ASSERT(w);
+  uint8_t *bytes = (uint8_t *)(w->forward + levels);
+  w->next = NULL;
+  w->kind = kind;
+  w->key = copy_to(bytes, key);
+  w->value = copy_to(bytes + key.len, value);
+  w->levels = levels;
+  *(s->oldest ? &s->newest->next : &s->oldest) = w;
+  s->newest = w;
+  if (!s->batch) s->batch = w;
+  if (!s->unindexed) s->unindexed = w;
+}
+
+static void store_put(struct neap_store *store, struct neap_slice key, struct neap_slice value)
+{
+  append((struct real_store *)store, PUT, key, value);
+}
+
+static void store_remove_range(
+  struct neap_store *store, struct neap_slice from, struct neap_slice to)
+{
+  bool is_one_key = from.len && from.len <= NEAP_STORE_KEY_MAX && to.len == from.len + 1 &&
+                    !to.at[from.len] && !memcmp(from.at, to.at, from.len);
+  append((struct real_store *)store, is_one_key ? REMOVE_KEY : REMOVE_RANGE, from, to);
+}
+
+static void store_sync(struct neap_store *store)
+{
+  struct real_store *s = (struct real_store *)store;
+  append(s, END_OF_BATCH, (struct neap_slice){0}, (struct neap_slice){0});
+  pthread_mutex_lock(&s->mutex);
+  if (!s->first_ready) s->first_ready = s->batch;
+  s->last_ready = s->newest;
+  pthread_mutex_unlock(&s->mutex);
+  pthread_cond_signal(&s->changed);
+  s->batch = NULL;
+}
+
+static uint64_t store_synced(struct neap_store *store)
+{
+  return ((struct real_store *)store)->synced;
+}
+
+static void on_committed(uv_poll_t *poll, int status, int events)
+{
+  struct real_store *s = poll->data;
+  eventfd_read(s->wake_fd, &(eventfd_t){0});
+  if (s->store.code) return;
+  s->real->world.now = neap_real_clock(); /* The loop may have slept. */
+  s->real->watcher_called = true;         /* An application checks its stores after the step. */
+  pthread_mutex_lock(&s->mutex);
+  uint64_t durable = s->durable;
+  if (s->failure.text[0]) neap_store_fail(&s->store, NEAP_SYSTEM, s->failure.text);
+  pthread_mutex_unlock(&s->mutex);
+  while (s->synced < durable) s->synced += drop_oldest(s) == END_OF_BATCH;
+  if (s->store.done.layer) neap_timer_start(s->store.done.layer, &s->store.done, 0);
+}
+
+bool neap_real_is_syncing(const struct real *real)
+{
+  for (const struct neap_link *l = real->stores.next; l != &real->stores; l = l->next) {
+    const struct real_store *s = NEAP_CONTAINER_OF(l, struct real_store, link);
+    if (!s->store.code && s->synced < s->store.batches) return true;
+  }
+  return false;
+}
+
+/* ---- Opening and closing ---- */
+
+static void on_poll_closed(uv_handle_t *handle)
+{
+  struct real *real = handle->data;
+  real->closing--;
+  free(handle);
+}
+
+/* Waits for the batches that have ended, and releases all but the memory of `s` itself. */
+static void shut_down(struct real_store *s, bool has_thread)
+{
+  pthread_mutex_lock(&s->mutex);
+  s->is_closing = true;
+  pthread_mutex_unlock(&s->mutex);
+  pthread_cond_signal(&s->changed);
+  if (has_thread) pthread_join(s->thread, NULL);
+  if (s->poll) {
+    s->poll->data = s->real;
+    s->real->closing++;
+    uv_close((uv_handle_t *)s->poll, on_poll_closed);
+  }
+  if (s->wake_fd >= 0) close(s->wake_fd);
+  neap_database_close(s->db);
+  while (s->oldest) drop_oldest(s);
+  free(s->results[0]);
+  free(s->results[1]);
+  neap_link_remove(&s->link);
+  s->real = NULL;
+}
+
+static void store_close(struct neap_store *store)
+{
+  struct real_store *s = (struct real_store *)store;
+  if (s->real) shut_down(s, true);
+  free(s);
+}
+
+void neap_real_close_stores(struct real *real)
+{
+  while (!neap_list_empty(&real->stores)) {
+    struct real_store *s = NEAP_CONTAINER_OF(real->stores.next, struct real_store, link);
+    neap_store_fail(&s->store, NEAP_CLOSED, "its event loop has been freed");
+    shut_down(s, true);
+  }
+}
+
+static const struct neap_store_class store_class = {
+  store_put, store_remove_range, store_seek, store_sync, store_synced, store_close};
+
+/* Returns 0 or an errno value. */
+static int start_thread(struct real_store *s)
+{
+  if ((s->wake_fd = eventfd(0, EFD_NONBLOCK | EFD_CLOEXEC)) < 0) return errno;
+  uv_poll_t *poll = malloc(sizeof *poll);
+  NEAP_ASSERT(poll);
+  int error = -uv_poll_init(&s->real->loop, poll, s->wake_fd);
+  if (error) {
+    free(poll);
+    return error;
+  }
+  s->poll = poll;
+  poll->data = s;
+  uv_poll_start(poll, UV_READABLE, on_committed);
+  return neap_real_thread_start(&s->thread, run_thread, s);
+}
+
+int neap_real_store_open(struct neap_world *world, const char *member,
+  const struct neap_store_spec *spec, struct neap_store **store, struct neap_error *err)
+{
+  char fallback[sizeof "neap-data/" + NEAP_NAME_MAX];
+  int len = snprintf(fallback, sizeof fallback, "neap-data/%s", member);
+  for (char *at = fallback + len - strlen(member); (at = strchr(at, '/'));) *at = '_';
+  const char *directory = spec->directory;
+  if (!directory || !*directory) directory = getenv("NEAP_DATA_DIR");
+  if (!directory || !*directory) directory = fallback;
+  struct database *db;
+  int code = neap_database_open(directory, spec->name, &db, err);
+  if (code) return code;
+  struct real_store *s = malloc(sizeof *s);
+  NEAP_ASSERT(s);
+  *s = (struct real_store){.store = {.class = &store_class, .poll_at = UINT64_MAX},
+    .real = (struct real *)world,
+    .db = db,
+    .mutex = PTHREAD_MUTEX_INITIALIZER,
+    .changed = PTHREAD_COND_INITIALIZER};
+  neap_link_init(&s->ranges);
+  neap_link_insert_before(&s->real->stores, &s->link);
+  int error = start_thread(s);
+  if (error) {
+    shut_down(s, false);
+    free(s);
+    return neap_real_error(err, error, "cannot start its thread");
+  }
+  *store = &s->store;
+  return 0;
+}

@@ -1,0 +1,272 @@
+-- The contract of csrc/core/store.h in both worlds, and the faults of a real disk.
+-- spec/sim/process_spec.lua has the simulated faults.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local keys = require "neap.base.keys"
+local neap = require "neap"
+
+local directory
+local function open() return neap.open_store("test", { directory = directory .. "/a/b" }) end
+local function path() return directory .. "/a/b/test.db" end
+local function shell(command) assert.same({ "", 0 }, { build.run(command) }) end
+
+local function with_directory()
+  before_each(function() directory = build.temp_dir() end)
+  after_each(function() shell("rm -r " .. directory) end)
+end
+
+local function run_real(f)
+  local done
+  neap.run(function()
+    f()
+    done = true
+    neap.stop()
+  end)
+  assert.is_true(done)
+end
+
+local function run_simulated(f)
+  local sim, done = neap.sim {}, false
+  finally(function() sim:close() end)
+  sim:start("ann", function()
+    f()
+    done = true
+  end)
+  sim:run "60s"
+  assert.is_true(done)
+end
+
+-- Applies random operations to a store and to a table, and compares what they read.
+local function compare_with_model(seed)
+  math.randomseed(seed)
+  local store, model, synced = assert(open()), {}, {}
+  local function random_key()
+    local key = ("a\0\255b"):sub(math.random(4)):sub(1, math.random(2))
+    return math.random(9) == 1 and ("\255"):rep(255) or key .. ("\0"):rep(math.random(0, 3))
+  end
+  local function bound() return math.random(6) > 1 and random_key() or nil end
+  local function range(from, to)
+    local found = {}
+    for _, key in ipairs(keys.sorted(model)) do
+      if key >= (from or "") and (not to or key < to) then found[#found + 1] = key end
+    end
+    return found
+  end
+  for step = 1, 4000 do
+    local choice, key, from, to = math.random(100), random_key(), bound(), bound()
+    if choice <= 35 then
+      model[key] = tostring(step):rep(({ 0, 1, 1, 3000 })[math.random(4)])
+      store:put(key, model[key])
+    elseif choice <= 50 then
+      model[key] = nil
+      store:remove(key)
+    elseif choice <= 53 then
+      for _, removed in ipairs(range(from, to)) do model[removed] = nil end
+      store:remove_range(from, to)
+    elseif choice <= 57 then -- The next operations run while this batch is on its way.
+      synced = keys.copy(model)
+      local syncing = store
+      neap.spawn(function() syncing:sync() end)
+      neap.sleep(choice == 57 and "5ms" or "1us")
+    elseif choice == 58 and step % 4 == 0 then
+      store:close()
+      store, model = assert(open()), keys.copy(synced)
+    else
+      local found = range(from, to)
+      assert.equal(model[key], (store:get(key)))
+      assert.same({ found[1], model[found[1]] }, { store:first(from, to) })
+      assert.same({ found[#found], model[found[#found]] }, { store:last(from, to) })
+    end
+  end
+  store:close()
+end
+
+for _, world in ipairs { { "simulated", run_simulated }, { "#real", run_real } } do
+  local run = world[2]
+  describe(("a %s store #once"):format(world[1]), function()
+    with_directory()
+
+    it("is an ordered map that shows writes before their sync", function()
+      run(function()
+        local store = assert(open())
+        for _, key in ipairs { "b", "a\255", "c", "a", "ab", "d" } do
+          store:put(key, key:upper())
+        end
+        store:put("c", "")
+        store:remove "a"
+        assert.same({ "AB", "" }, { store:get "ab", store:get "c", (store:get "a") })
+        assert.same({ "a\255", "A\255" }, { store:last("a", "b") })
+        assert.is_nil(store:first("aa", "ab"))
+        assert.is_nil(store:last("ac", "ad"))
+        store:remove_range("ac", "c")
+        local found = {}
+        for key in store:each() do found[#found + 1] = key end
+        assert.same({ "ab", "c", "d" }, found)
+        assert.equal("refused", select(2, open()))
+        assert.error_matches(function() store:put("", "x") end, "the length of the key")
+        assert.error_matches(function() neap.open_store "../x" end, "the name must have")
+        store:close()
+        assert.is_nil(open():first())
+      end)
+    end)
+
+    it("agrees with a model across syncs and reopening", function()
+      run(function() compare_with_model(1) end)
+    end)
+
+    it("reports a layer's batches in order", function()
+      local reported, name = {}, "batches_" .. world[1]:match "%a+"
+      neap.layer(name) {
+        doc = "Writes batches, of which every second is empty.",
+        open = function(self)
+          local store = self:open_store("log", { directory = directory })
+          for n = 1, 50 do
+            if n % 2 == 1 then store:put("n", tostring(n)) end
+            store:sync(function() table.insert(reported, n) end)
+          end
+        end,
+      }
+      run(function()
+        local stack = neap.stack(function(s) return s.stack "s" { "S.", s[name] {}, s.udp {} } end)
+        assert(neap.join("store_spec", { stack = stack, name = "ann" }))
+        while #reported < 50 do neap.sleep "1ms" end
+      end)
+      for n = 1, 50 do assert.equal(n, reported[n]) end
+    end)
+  end)
+end
+
+describe("a store on a #real disk #once", function()
+  with_directory()
+
+  -- Appends batches to a log of 2,000 entries, and prints the last index of each durable one.
+  local WRITER = [[
+    local neap = require "neap"
+    local function key(index) return ("log/%012d"):format(index) end
+    neap.run(function()
+      local store = neap.assert(neap.open_store "test")
+      local last = tonumber(store:get "last" or 0)
+      for _ = 1, tonumber(os.getenv "BATCHES") do
+        for index = last + 1, last + 100 do store:put(key(index), key(index):rep(index % 99)) end
+        last = last + 100
+        store:remove_range(key(0), key(math.max(last - 1999, 0)))
+        store:put("last", tostring(last))
+        local ok, _, detail = store:sync()
+        io.stdout:write(ok and last or detail, "\n")
+        io.stdout:flush()
+        if not ok then break end
+      end
+    end)]]
+
+  local function writer(batches)
+    return ("env BATCHES=%d NEAP_DATA_DIR=%s/a/b %s run %s"):format(batches, directory, build.neap,
+      build.write("store_writer.lua", WRITER))
+  end
+
+  -- Runs the writer for `batches`, calls f, and kills it. Returns the last index that it printed.
+  local function kill_writer(batches, f)
+    local pipe = assert(io.popen("echo $$; exec " .. writer(1e6)))
+    local pid, last = pipe:read "*n", nil
+    for _ = 1, batches do last = pipe:read "*n" end
+    local ok, problem = pcall(f or tostring, last)
+    shell("kill -KILL " .. pid)
+    last = tonumber(pipe:read("*a"):match "(%d+)\n$") or last
+    pipe:close()
+    assert(ok, problem)
+    return (assert(last))
+  end
+
+  local function check_log(confirmed)
+    run_real(function()
+      local store = assert(open())
+      local last = tonumber(store:get "last")
+      assert(last == confirmed or last == confirmed + 100, last)
+      local index = math.max(last - 2000, 0)
+      for key, value in store:each "log/" do
+        index = index + 1
+        assert(key == ("log/%012d"):format(index) and value == key:rep(index % 99), key)
+      end
+      assert.equal(last, index)
+    end)
+  end
+
+  local function expect_refusal(code, text)
+    run_real(function()
+      local store, actual, detail = open()
+      assert.same({ nil, code }, { store, actual })
+      expect.has(detail, path() .. text)
+    end)
+  end
+
+  local function overwrite(file, find, bytes)
+    local at = type(find) == "number" and find or build.read(file):find(find, 1, true) - 1
+    local handle = assert(io.open(file, "r+b"))
+    handle:seek("set", at)
+    handle:write(bytes)
+    handle:close()
+  end
+
+  it("keeps whole batches, and all the confirmed ones, when its process is killed", function()
+    for batches = 1, 31, 6 do check_log(kill_writer(batches)) end
+  end)
+
+  it("is refused while another process has it open", function()
+    check_log(kill_writer(1, function() expect_refusal("refused", " is already open") end))
+  end)
+
+  it("reuses the space of removed entries", function()
+    expect.has(build.run(writer(300)), "\n30000\n")
+    assert.is_true(#build.read(path()) < 4e6) -- 25 MB were written, and 1.7 MB remain.
+  end)
+
+  it("reports a full disk and loses nothing", function()
+    if select(2, build.run "unshare --mount true") ~= 0 then return pending "needs root" end
+    local text = build.run(("unshare --mount sh -c 'cd %s && mkdir a b && mount -t tmpfs -o "
+      .. "size=1m none a && cd - && %s; cp -r %s/a/b %s'"):format(directory, writer(99), directory,
+      directory))
+    expect.has(text:lower(), ("has failed: %s: no space left on device"):format(path():lower()))
+    shell(("mv %s/b %s/a"):format(directory, directory))
+    check_log(tonumber(text:match "(%d+)\nthe store"))
+  end)
+
+  local DAMAGE = {
+    { "a changed value", function() overwrite(path(), ("log/000000000110"):rep(3), "L") end },
+    { "a changed page", function() overwrite(path(), 4096, ("\7"):rep(4096)) end },
+    { "a changed header", function() overwrite(path(), 0, "garbage") end },
+    { "half a file", function() shell("truncate -s 65536 " .. path()) end },
+    { "an emptied file", function() shell("truncate -s 0 " .. path()) end },
+    { "a lost write-ahead log", function()
+      kill_writer(2)
+      assert(os.remove(path() .. "-wal"))
+    end },
+    { "a damaged write-ahead log", function()
+      kill_writer(2)
+      overwrite(path() .. "-wal", 100, "garbage")
+    end },
+    { "an older copy", function()
+      shell(("cp %s %s/old && %s >/dev/null && cp %s/old %s"):format(path(), directory, writer(1),
+        directory, path()))
+    end },
+  }
+  for _, damage in ipairs(DAMAGE) do
+    it("is refused with " .. damage[1], function()
+      build.run(writer(2))
+      damage[2]()
+      expect_refusal("system", " is corrupt: ")
+    end)
+  end
+
+  it("leaves the database of another program unchanged", function()
+    build.run(writer(1))
+    overwrite(path(), 68, "\0\0\0\0") -- SQLite's application id.
+    local before = build.read(path())
+    expect_refusal("system", " is the database of another program")
+    assert.is_true(before == build.read(path()))
+  end)
+
+  it("says why it cannot create its directory", function()
+    shell(("touch %s/a"):format(directory))
+    run_real(function() expect.has(select(3, open()), "cannot create the directory") end)
+  end)
+end)
