@@ -159,7 +159,7 @@ static inline void unref_slab(struct neap_world *world, struct neap_slab *slab)
 static inline void unref_peer(struct neap_stack *stack, struct neap_peer *peer)
 {
   NEAP_ASSERT(peer->refs);
-  if (!--peer->refs) stack->collect_due = true;
+  if (!--peer->refs) neap_peers_collect_if_expired(stack);
 }
 
 /* Releases the references that `m` holds and returns the struct to the pool. The caller

@@ -66,9 +66,9 @@ struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_add
   return found ? &stack->peers->slots[found - 1]->peer : NULL;
 }
 
-static void collect_if_expired(struct neap_stack *stack)
+void neap_peers_collect_if_expired(struct neap_stack *stack)
 {
-  if (stack->world->now >= stack->peers->next_expiry) stack->collect_due = true;
+  if (stack->peers && stack->world->now >= stack->peers->next_expiry) stack->collect_due = true;
 }
 
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr)
@@ -81,7 +81,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
   /* Start freeing expired peers well before the table is full. */
-  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) collect_if_expired(stack);
+  if (peers->count >= NEAP_NONMEMBERS_MAX / 2) neap_peers_collect_if_expired(stack);
   uint32_t slot = peers->count == peers->used ? peers->used : 0;
   while (slot < peers->used && peers->slots[slot]) slot++;
   if (slot == PEERS_MAX) return NULL;
@@ -128,7 +128,7 @@ void neap_peer_unref(struct neap_peer *peer)
 {
   if (!peer) return;
   NEAP_ASSERT(peer->refs);
-  if (!--peer->refs && peer->stack->peers) collect_if_expired(peer->stack);
+  if (!--peer->refs) neap_peers_collect_if_expired(peer->stack);
 }
 
 bool neap_peer_is_newer(const struct neap_peer *a, const struct neap_peer *b)
@@ -206,7 +206,7 @@ void neap_peer_release(struct neap_layer *layer, struct neap_peer *peer)
 {
   if (!is_held(layer, peer->slot)) return;
   layer->held[peer->slot / 64] &= ~((uint64_t)1 << (peer->slot % 64));
-  layer->stack->collect_due = true;
+  neap_peers_collect_if_expired(layer->stack);
   neap_stack_ready(layer->stack);
 }
 

@@ -383,6 +383,9 @@ void neap_peers_open(struct neap_stack *stack);
  * Also frees each such peer if nothing refers to it any more. */
 void neap_peers_collect(struct neap_stack *stack);
 
+/* Schedules neap_peers_collect(), which visits every peer, unless none can have expired. */
+void neap_peers_collect_if_expired(struct neap_stack *stack);
+
 /* Frees the layer state of all peers, calling `peer_gone` for each. */
 void neap_peers_close(struct neap_stack *stack);
 
