@@ -138,7 +138,7 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
  *
  *     joiner    sender    the joiner skips
  *     Neap      Neap      when the sender, which has the view by then, reports the purge
- *     Neap      JGroups   when the sender answers a NAK for its last multicast, but for a whole
+ *     Neap      JGroups   when the sender answers NAKs for later multicasts, but for a whole
  *                         period none for the first missing one
  *     JGroups   Neap      when the sender answers its NAK with a digest; the sender warns
  *
@@ -150,27 +150,34 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
  * coordinator waits for their acks. */
 #define VIEW_SPREAD_TIME NEAP_S(10)
 
-/* Sends a NAK for `seqno`, even if it has arrived or is beyond the window. */
-static void request_seqno(struct nakack *n, struct stream *s, uint64_t seqno)
+/* Sends NAKs for the seqnos in [from, to] that `w` lacks, even beyond the receive window. */
+static void request_missing(
+  struct nakack *n, struct stream *s, const struct neap_window *w, uint64_t from, uint64_t to)
 {
-  struct neap_msg *m = nakack_repair_ops.new_nak(&s->gaps, NULL);
-  neap_seqnos_write_missing(m, &(struct neap_window){0}, seqno, seqno, 1);
-  neap_pass_down_msg(&n->layer, m);
+  while ((from = neap_window_missing(w, from, to))) {
+    struct neap_msg *m = nakack_repair_ops.new_nak(&s->gaps, NULL);
+    from = neap_seqnos_write_missing(m, w, from, to, NEAP_SEQNOS_MAX) + 1;
+    neap_pass_down_msg(&n->layer, m);
+  }
+}
+
+/* JGroups ignores a NAK for a purged multicast, which looks like a lost or delayed NAK. This
+ * requests all that the sender can have retained, so that the first answer shows where that begins.
+ * A sender that waits for this member has its last multicast, so that is requested in any case. */
+static void probe_sender(struct nakack *n, struct stream *s)
+{
+  uint64_t last = s->gaps.highest_known;
+  request_missing(n, s, &s->win, last - neap_min(last, n->params.window_messages), last - 1);
+  request_missing(n, s, &(struct neap_window){0}, last, last);
+  s->late_start.highest_probed = last;
 }
 
 static void start_late_start_timer(struct nakack *n, struct stream *s)
 {
-  struct late_start *late = &s->late_start;
-  late->progress = s->win.hd;
-  late->requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
-  late->probe = s->gaps.highest_known;
-  late->is_probe_answered = false;
-  /* JGroups ignores a NAK for a purged multicast, which looks like a lost or delayed NAK. A sender
-   * that waits for this member still has its last multicast, so a NAK for that tells them apart. */
-  if (late->requested > s->win.hd && neap_peer_is_jgroups(s->peer)) {
-    request_seqno(n, s, s->win.hd + 1);
-    request_seqno(n, s, late->probe);
-  }
+  s->late_start.progress = s->win.hd;
+  s->late_start.requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  s->late_start.highest_probed = 0;
+  s->late_start.lowest_arrived = UINT64_MAX;
   neap_timer_start(&n->layer, &s->late_start.timer, LATE_START_PERIOD);
 }
 
@@ -221,10 +228,14 @@ void nakack_on_late_start_timer(struct neap_layer *layer, struct neap_timer *tim
   bool has_advanced = s->win.hd != late->progress;
   if (has_advanced && s->win.hd >= late->requested && now - late->joined_at >= VIEW_SPREAD_TIME)
     return;
-  if (!has_advanced && late->requested > s->win.hd && late->is_probe_answered &&
-      neap_peer_is_jgroups(s->peer) && !neap_gaps_are_suspended(&s->gaps))
-    nakack_start_late(n, s, end_of_gap(s, late->requested));
+  bool is_stuck =
+    !has_advanced && neap_peer_is_jgroups(s->peer) && !neap_gaps_are_suspended(&s->gaps);
+  if (is_stuck && late->requested > s->win.hd && late->lowest_arrived <= late->highest_probed) {
+    nakack_start_late(n, s, neap_min(end_of_gap(s, late->requested), late->lowest_arrived - 1));
+    is_stuck = false;
+  }
   start_late_start_timer(n, s);
+  if (is_stuck && late->requested > s->win.hd) probe_sender(n, s);
 }
 
 /* Returns true for a JGroups member that has not acked all purged multicasts. Only a member that

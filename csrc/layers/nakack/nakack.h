@@ -118,10 +118,10 @@ struct receiver_loss {
 struct late_start {
   struct neap_timer timer; /* Runs for as long as that is possible. */
   uint64_t joined_at;
-  uint64_t progress;  /* win.hd when the timer was started. */
-  uint64_t requested; /* The highest seqno that had been requested by then. */
-  uint64_t probe;     /* The sender's last seqno at that time, which was requested too. */
-  bool is_probe_answered;
+  uint64_t progress;       /* win.hd when the timer was started. */
+  uint64_t requested;      /* The highest seqno that had been requested by then. */
+  uint64_t highest_probed; /* The last seqno that a probe requested then, or 0. */
+  uint64_t lowest_arrived; /* The lowest seqno after win.hd that has arrived since. */
 };
 
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them

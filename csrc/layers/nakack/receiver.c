@@ -441,7 +441,8 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     is_xmit |= m->flags & NEAP_REPAIR ||
                (!n->all_neap && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested));
     m->flags &= (uint16_t)~NEAP_REPAIR;
-    s->late_start.is_probe_answered |= hdr->seqno == s->late_start.probe;
+    if (hdr->seqno < s->late_start.lowest_arrived && hdr->seqno > s->win.hd)
+      s->late_start.lowest_arrived = hdr->seqno;
     on_data(n, s, m, is_xmit, out);
   }
 }

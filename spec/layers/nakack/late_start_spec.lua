@@ -82,7 +82,7 @@ describe("a join through a NAKACK4 coordinator", function()
   it("skips what a JGroups sender does not retransmit, and reports that", function()
     for _, seqno in ipairs { 1, 3, 5, 7, 8 } do multicast(seqno) end
     retain(7)
-    announce(8, 5)
+    announce(8, 7)
     assert.same({ "1", "7", "8" }, g.bodies.ann)
     assert.same({ "nakack: skipped multicasts 2..6, which fay purged before it learned of this "
       .. "member's join" }, warnings)
@@ -90,12 +90,12 @@ describe("a join through a NAKACK4 coordinator", function()
     assert.truthy(fay.inbox[GET_VIEW]) -- The skipped multicasts may have included a view.
   end)
 
-  it("starts after a JGroups sender's multicasts if all are beyond the window", function()
-    retain(50000)
-    announce(50000, 5)
+  it("starts with what a JGroups sender has retained, even beyond the window", function()
+    retain(49998)
+    announce(50000, 6)
     multicast(50001)
     g.sim:run "10ms"
-    assert.same({ "50001" }, g.bodies.ann)
+    assert.same({ "49998", "49999", "50000", "50001" }, g.bodies.ann)
   end)
 
   it("skips nothing while the JGroups sender is silent", function()
