@@ -315,7 +315,8 @@ end
 ---     ann:send(msg.data, msg.len, { to = "cho" })
 ---@api channel:send
 ---@param body string|number|string.buffer|ffi.cdata*|nil a number is sent as text
----@param options? neap.SendOptions
+---@param options? neap.SendOptions|integer the length in bytes, if `body` is a pointer
+---@param options_after_len? neap.SendOptions the options, if `body` is a pointer
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.SendResult|string|nil result Details of a synchronous send, or an error code:
 ---  "would block", "not joined", "not a member", "too big", "refused" or "closed". A synchronous

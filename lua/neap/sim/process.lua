@@ -13,7 +13,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"
 
----@class neap.Sim
+---@class (partial) neap.Sim
 local Sim = {}
 
 local MAX_DRIFT = 100 -- Limit on the rate of a clock, and on its inverse.
