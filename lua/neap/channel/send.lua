@@ -16,7 +16,9 @@
 -- first message leaves, and the sender's own copies would pile up undelivered.
 --
 -- A send that neither blocks nor is synchronous allocates nothing, and LuaJIT compiles it into the
--- caller's loop. To keep it so, the functions on that path create no tables or closures.
+-- caller's loop. To keep it so, the functions on that path create no tables or closures. Those
+-- that pause and resume a sending loop create no closures either: LuaJIT cannot compile them, and
+-- eventually leaves the helpers that both paths share to the interpreter.
 --
 -- The stack copies a body when it accepts it. A body in the caller's memory (a string.buffer or a
 -- pointer) is borrowed until then, and becomes a string before anything else can run or keep it.
@@ -464,6 +466,11 @@ local function add_to_outbox(self, queue, entry)
   return entry.handle
 end
 
+local function warn_if_still_blocked(self, entry)
+  self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
+  if not entry.waiter.done then self:warn_no_handler "sends are blocked" end
+end
+
 -- Handles a send that cannot proceed now. Normally queues it and yields. An asynchronous send from
 -- a message callback is queued without yielding. Fails with "would block" if `may_block` is false,
 -- the caller cannot yield, or callbacks have already queued QUEUE_MAX messages.
@@ -490,10 +497,7 @@ function Sender:blocked(entry, may_block)
   -- Without a message handler, a channel never consumes its own multicasts, so its sends eventually
   -- block. The warning depends on finding undelivered messages, so give them time to arrive.
   if not has_handler(self) and not self.private.warned_no_handler then
-    self.world:spawn(function()
-      self.world:wait(self.world:waiter(), NO_HANDLER_DELAY)
-      if not entry.waiter.done then self:warn_no_handler "sends are blocked" end
-    end)
+    self.world:spawn(warn_if_still_blocked, nil, self, entry)
   end
   return wait_in_queue(self, queue, entry)
 end
@@ -515,13 +519,15 @@ local function end_burst_pause(self, queue)
   self:send_queued(queue)
 end
 
+local function run_burst_pause(self, queue)
+  self.world:wait(self.world:waiter(), 0)
+  if queue.is_paused then end_burst_pause(self, queue) end
+end
+
 -- Arranges for the sends that enter the queue now to be retried after the event loop has run.
 local function begin_burst_pause(self, queue)
   queue.is_paused = true
-  self.world:spawn(function()
-    self.world:wait(self.world:waiter(), 0)
-    if queue.is_paused then end_burst_pause(self, queue) end
-  end)
+  self.world:spawn(run_burst_pause, nil, self, queue)
 end
 
 -- Sends a message. If it cannot be sent now, queues it behind earlier sends to the same destination
@@ -649,7 +655,8 @@ function Sender:notify_writable(queue)
   if not queue.writable_wanted or has_entries(queue) then return end
   queue.writable_wanted, queue.needs_rsvp_slot = false, false
   if not handler then return end
-  self.world:start(function() self.private.dispatcher:call(handler, name) end)
+  local dispatcher = self.private.dispatcher
+  self.world:start(dispatcher.call, dispatcher, handler, name)
 end
 
 -- Warns that `count` sends have failed after they returned true to a callback. A leave that is in
