@@ -81,8 +81,9 @@ function Group:write_stack(case, rank)
     table.insert(edits, ('before("udp", discard { up = %g })'):format(case.loss))
   end
   if case.hosts and case.base == "tcp" then
-    table.insert(edits, ('tcp { interface = "eth0" }, tcpping { initial_hosts = %q }')
-      :format(self.net:address "m1"))
+    -- Idle JVMs on the same hosts have the default port.
+    table.insert(edits, 'tcp { interface = "eth0", bind_port = 8800 }')
+    table.insert(edits, ('tcpping { initial_hosts = "%s[8800]" }'):format(self.net:address "m1"))
   elseif case.hosts then
     table.insert(edits, 'udp { interface = "eth0" }')
   end
