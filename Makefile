@@ -265,6 +265,10 @@ sweep: built
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/sweep/main.lua --jobs=$(JOBS) --random=$(RANDOM) \
 	  --seed=$(SEED) --only="$(ONLY)" --point="$(POINT)" --with="$(WITH)" $(if $(REAL),--real)
 
+## search: measure how fast the fault search finds planted mistakes (ONLY=raft, TRIALS=10)
+search: built
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/search/main.lua "$(ONLY)" "$(TRIALS)" "$(RUNS)"
+
 ## equivalence: compare packets and deliveries with those of commit BASE (default HEAD; SEEDS=3)
 equivalence: built
 	+@luajit spec/equivalence/main.lua $(BUILD) "$(or $(BASE),HEAD)" $(or $(SEEDS),3)
@@ -400,4 +404,4 @@ help:
 .PHONY: all bench bench-programs built built-for-tests built-with-sanitizers check-libraries clean \
   conformance deps doc equivalence format fuzz fuzz-live fuzz-repl fuzz-sealed fuzz-streams help \
   install install-lua interop lint lint-c lint-lua mutant mutants repl run shrink sim soak sweep \
-  test test-full test-san uninstall FORCE
+  search test test-full test-san uninstall FORCE

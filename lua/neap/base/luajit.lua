@@ -26,6 +26,12 @@ luajit.PROBLEM = "this LuaJIT miscompiles pairs and next (LuaJIT issue 829), so 
   .. "that uses them in the slower interpreter"
 luajit.ADVICE = "install a LuaJIT from 2023 or later (Debian 12: luajit2 and libluajit2-5.1-dev)"
 
+--- Makes room for all the compiled code of a simulation. With LuaJIT's defaults, its cache
+--- overflows and is emptied about ten times a second, which halves the speed.
+function luajit.raise_limits()
+  jit.opt.start("maxmcode=16384", "maxtrace=8000", "sizemcode=1024")
+end
+
 local ITERN, VARG = 70, 71 -- Opcodes of a faulty build.
 
 -- LuaJIT calls this before it records an instruction of `f`, or a built-in function (pc is -1).

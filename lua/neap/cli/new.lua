@@ -1,7 +1,8 @@
--- neap new layer: writes a working Lua layer, its spec and a stack file to the current directory.
+-- neap new: writes a working layer in Lua or C, its spec and a stack file to the current directory.
 -- In the templates, NAME stands for the name of the layer and ID for its header id.
 
 local C = require "neap.base.cdef"
+local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local reference = require "neap.doc.reference"
@@ -63,6 +64,102 @@ return neap.layer "NAME" {
 }
 ]=]
 
+local C_LAYER = [=[
+/* NAME: counts lost multicasts. Replace this with a description of your protocol.
+ *
+ * The sender adds a header with a sequence number to each multicast. The receiver tracks the next
+ * expected number for each sender and counts the numbers that were skipped.
+ *
+ * Build it with `make -f NAME.mk`. Stack files in this directory can then use it as NAME {}.
+ * core/layer.h documents all handlers, including those for timers, events and parameters. */
+
+#define NEAP_LAYER
+#include <neap.h>
+
+#define HEADER_FIELDS(FIELD, WHEN) FIELD(clong, seq, "Sequence number, counted per sender.")
+NEAP_HEADER(seq_hdr, HEADER_FIELDS)
+
+/* The id must be at least 2048 and unique within the stack. */
+static const struct neap_header headers[] = {
+  NEAP_HEADER_DEF("NAME", ID, ID, seq_hdr, "A multicast."),
+  {0},
+};
+NEAP_HEADER_ACCESSORS(seq_hdr, 0);
+
+/* The state for one member. It is zeroed on first use and freed after the member has left. */
+struct peer {
+  uint64_t next;
+};
+
+struct instance {
+  struct neap_layer layer; /* Must be first: handlers cast their `layer` argument. */
+  uint64_t next_down, seen, lost;
+};
+
+#define AT(member) offsetof(struct instance, member)
+static const struct neap_attr attrs[] = {
+  {NEAP_COUNTER, "seen", AT(seen), "messages", .doc = "Multicasts received."},
+  {NEAP_COUNTER, "lost", AT(lost), "messages", .doc = "Multicasts missing from the sequence."},
+  {NEAP_END},
+};
+
+/* A handler owns the messages in its batch. It must pass on, store or free each exactly once. */
+static void on_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct instance *self = (struct instance *)layer;
+  for (struct neap_msg *m = batch->first; m; m = m->next)
+    if (!m->to) *seq_hdr_put(m, layer) = (struct seq_hdr){.seq = self->next_down++};
+  neap_pass_down(layer, batch);
+}
+
+static void on_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct instance *self = (struct instance *)layer;
+  for (struct neap_msg *m = batch->first; m; m = m->next) {
+    const struct seq_hdr *hdr = seq_hdr_get(m, layer);
+    if (!hdr) continue;
+    struct peer *p = neap_peer_state(layer, m->from);
+    self->seen++;
+    if (hdr->seq < p->next) continue;
+    self->lost += hdr->seq - p->next;
+    p->next = hdr->seq + 1;
+  }
+  neap_pass_up(layer, batch);
+}
+
+static const struct neap_class layer_class = {
+  .name = "NAME",
+  .doc = "Numbers multicasts and counts those that are lost.",
+  .requires = "multicast",
+  .provides = "",
+  .breaks = "jgroups5", /* JGroups cannot parse the header. */
+  .size = sizeof(struct instance),
+  .peer_size = sizeof(struct peer),
+  .headers = headers,
+  .attrs = attrs,
+  .down = on_down,
+  .up = on_up,
+};
+NEAP_PLUGIN(layer_class);
+]=]
+
+local MAKEFILE = [=[
+# Builds the plug-in NAME.so: make -f NAME.mk
+# Build it again after updating Neap, which refuses a plug-in for another version.
+
+CFLAGS ?= -std=gnu11 -Wall -Wextra -Wno-unused-parameter -O2 -g
+NEAP_CFLAGS ?= INCLUDES
+
+NAME.so: NAME.c
+]=] .. "\t$(CC) $(CFLAGS) -fPIC -shared $(NEAP_CFLAGS) -o $@ $<\n"
+
+local LOAD_PLUGIN = [=[
+local layer
+neap.stack(function(s)
+  layer = s.plugin(here .. "NAME.so")
+  return s.stack "NAME" { "Loads the plug-in.", layer {}, s.udp {} }
+end)]=]
+
 local STACK = [=[
 -- A stack for trying NAME in the REPL:
 --
@@ -79,7 +176,7 @@ return extend("lan", {
 ]=]
 
 local SPEC = [=[
--- Tests NAME.lua on a simulated network. Run it with:
+-- Tests the layer NAME on a simulated network. Run it with:
 --
 --     neap run NAME_spec.lua
 
@@ -119,9 +216,17 @@ end)
 ]=]
 
 local TEMPLATES = {
-  { suffix = ".lua", text = LAYER },
-  { suffix = "_spec.lua", text = SPEC },
-  { suffix = "_stack.lua", text = STACK },
+  layer = {
+    { suffix = ".lua", text = LAYER },
+    { suffix = "_spec.lua", text = SPEC },
+    { suffix = "_stack.lua", text = STACK },
+  },
+  ["c-layer"] = {
+    { suffix = ".c", text = C_LAYER },
+    { suffix = ".mk", text = MAKEFILE },
+    { suffix = "_spec.lua", text = SPEC:gsub("local layer = [^\n]*", LOAD_PLUGIN) },
+    { suffix = "_stack.lua", text = STACK },
+  },
 }
 
 -- Names that are predefined in stack files. A layer with such a name could not be used there.
@@ -145,8 +250,15 @@ local function check_name(name)
   if rawget(_G, name) ~= nil or RESERVED[name] then return "it is reserved in stack files" end
 end
 
---- Runs `neap new layer`, which writes a layer, a spec and a stack file. Never overwrites a file.
----@param args { name: string }
+-- Returns the compiler flags for the headers of this Neap, which may be an uninstalled tree.
+local function include_flags()
+  local csrc = fs.real_path(errors.source_prefix:sub(2) .. "../../csrc")
+  return csrc and fs.type(csrc .. "/neap.h") and ("-I'%s'"):format(csrc)
+    or "$$(pkg-config --cflags neap-plugin)"
+end
+
+--- Runs `neap new`, which writes a layer, a spec and a stack file. Never overwrites a file.
+---@param args { kind: string, name: string }
 ---@return integer status
 ---@return string? error
 function new.main(args)
@@ -154,15 +266,17 @@ function new.main(args)
   local reason = check_name(name)
   if reason then return 2, ("invalid layer name '%s': %s"):format(name, reason) end
   if reference.layer(name) then return 1, ("a layer named '%s' already exists"):format(name) end
-  for _, template in ipairs(TEMPLATES) do
+  for _, template in ipairs(TEMPLATES[args.kind]) do
     local path = name .. template.suffix
     if fs.type(path) then return 1, path .. " already exists and was not overwritten" end
     local text = template.text:gsub("NAME", name):gsub("ID", header_id(name))
+      :gsub("INCLUDES", include_flags)
     local ok, err = fs.write_file(path, text)
     if not ok then return 1, err end
     io.write("wrote ", path, "\n")
   end
-  io.write(("next: neap run %s_spec.lua, neap repl %s_stack.lua\n"):format(name, name))
+  local build = args.kind == "c-layer" and ("make -f %s.mk, "):format(name) or ""
+  io.write(("next: %sneap run %s_spec.lua, neap repl %s_stack.lua\n"):format(build, name, name))
   return 0
 end
 

@@ -154,9 +154,10 @@ import:option("--jgroups", "The JGroups version of the cluster, for example 5.4.
     ("option '--jgroups' must be a JGroups version such as 5.4.12, got '%s'"):format(text)
 end)
 
-local new = add_command("new", "Create a Lua layer from a template.",
-  "Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory.")
-new:argument("kind", "The kind of template."):choices { "layer" }
+local new = add_command("new", "Create a layer in Lua or C from a template.", [[
+Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory. A c-layer has NAME.c and
+NAME.mk instead of NAME.lua, and builds against this Neap, whether it is installed or not.]])
+new:argument("kind", "The kind of template."):choices { "layer", "c-layer" }
 new:argument("name", "Lower-case letters, digits and underscores.")
 
 add_command("keygen", "Add a new key to a key file for the encrypt layer.", [[

@@ -129,6 +129,8 @@ function reference.attributes(class)
       attr.default, attr.range = default_of(decl), range_of(decl)
       attr.values = named_values(decl)
       attr.visibility = VISIBILITY[decl.visibility]
+    elseif decl.type == C.NEAP_CHOICE or decl.type == C.NEAP_BOOL then
+      attr.values = named_values(decl)
     end
     attr.doc = attr.doc .. constraints_text(constraints, attr.name)
     result[#result + 1] = attr

@@ -229,7 +229,7 @@ local function fill_attr(layer, def, index, c, methods)
       errors.raise("%s.%s: '%s' must be a string, got %s", layer, def.name, field, type(def[field]))
     end
   end
-  def.type = def.kind == "param" and infer_type(def) or C.NEAP_NUMBER
+  def.type = (def.kind == "param" or def.choices) and infer_type(def) or C.NEAP_NUMBER
   local scale = def.type == C.NEAP_REAL and REAL_SCALE or 1
   c.kind, c.name, c.doc, c.unit = KINDS[def.kind], def.name, def.doc, def.unit or ""
   c.type, c.live = def.type, LIVE[def.live or "no"]
@@ -239,7 +239,7 @@ local function fill_attr(layer, def, index, c, methods)
   if def.words then c.words = def.words end
   c.or_zero = def.or_zero == true
   if def.type == C.NEAP_CHOICE then
-    c.value = default_choice_index(layer, def)
+    c.value = def.kind == "param" and default_choice_index(layer, def) or 0
   elseif def.type == C.NEAP_TEXT then
     c.text = def.default
   elseif def.type == C.NEAP_BOOL then
@@ -251,7 +251,16 @@ local function fill_attr(layer, def, index, c, methods)
   end
 end
 
--- Returns the C attribute table, and the name and index of each gauge and counter.
+local function new_metric(def, index)
+  local metric, count = { name = def.name, index = index, words = def.choices }, 0
+  for word in (def.choices or ""):gmatch "%S+" do
+    metric.choices = metric.choices or {}
+    metric.choices[word], count = count, count + 1
+  end
+  return metric
+end
+
+-- Returns the C attribute table, and the name, index and choices of each gauge and counter.
 local function build_attrs(layer, defs, methods)
   if #defs > MAX_ATTRS then
     errors.raise("%s: %d attributes declared; the maximum is %d", layer, #defs, MAX_ATTRS)
@@ -263,7 +272,7 @@ local function build_attrs(layer, defs, methods)
         .. "got a plain %s", layer, index, type(def))
     end
     fill_attr(layer, def, index - 1, list[index - 1], methods)
-    if def.kind ~= "param" then metrics[#metrics + 1] = { name = def.name, index = index - 1 } end
+    if def.kind ~= "param" then metrics[#metrics + 1] = new_metric(def, index - 1) end
   end
   return list, metrics
 end

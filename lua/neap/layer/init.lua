@@ -50,6 +50,7 @@ local next_message, IN_BATCH = layer_api.next_message, layer_api.IN_BATCH
 -- ---- Attribute declarations ----
 
 local METRIC_OPTIONS = { "string", doc = "any", unit = "any" }
+local GAUGE_OPTIONS = { "string", doc = "any", unit = "any", choices = "string" }
 local PARAM_OPTIONS = { "string", doc = "any", unit = "any", default = "any", min = "any",
   max = "any", or_zero = "boolean", real = "boolean", choices = "any", words = "any", live = "any",
   visibility = "any" }
@@ -60,7 +61,7 @@ local function new_attr(kind, t)
       .. "%s { \"size\", doc = \"...\" }", kind, kind)
   end
   Options.check(("%s '%s'"):format(kind, t[1]), t,
-    kind == "param" and PARAM_OPTIONS or METRIC_OPTIONS)
+    kind == "param" and PARAM_OPTIONS or kind == "gauge" and GAUGE_OPTIONS or METRIC_OPTIONS)
   local attr = keys.copy(t)
   attr.kind, attr.name = kind, t[1]
   return attr
@@ -93,9 +94,10 @@ end
 function layer.param(declaration) return new_attr("param", declaration) end
 
 --- Declares a metric that can go up and down, such as a queue length, in a layer's `attrs`.
---- The layer maintains it as `self.NAME`, a non-negative integer that starts at 0.
+--- The layer maintains it as `self.NAME`, a non-negative integer that starts at 0. With `choices`,
+--- such as "follower leader", it is one of these words, and starts as the first.
 ---@api neap.gauge
----@param declaration table `{ "name", doc = "...", unit = "messages" }`; `unit` is optional.
+---@param declaration table `{ "name", doc = "..." }`, and optionally `unit` or `choices`
 ---@return table attribute
 function layer.gauge(declaration) return new_attr("gauge", declaration) end
 
@@ -124,6 +126,10 @@ local function publish_metrics(instance)
   local values, object = instance.c.values, instance.object
   for _, metric in ipairs(instance.class.metrics) do
     local value = object[metric.name]
+    if metric.choices then
+      value = metric.choices[value] or error(("the gauge self.%s must be one of %s, got %s")
+        :format(metric.name, metric.words, argument.describe(value)), 0)
+    end
     if type(value) == "number" then value = math.floor(value) end
     if not argument.is_integer(value, 0, 2 ^ 64) then
       -- The callback has returned, so no line is known. The report of the error names the layer.
@@ -447,7 +453,7 @@ local function new_factory(class)
       if attr.kind == "param" then
         load_param(instance, attr.name)
       else
-        object[attr.name] = 0
+        object[attr.name] = attr.choices and attr.choices:match "%S+" or 0
       end
     end
     set_batch_handlers(instance, class.definition)

@@ -12,6 +12,7 @@ local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
+local store = require "neap.runtime.store"
 local wire_format = require "neap.wire.format"
 
 local state = {}
@@ -73,7 +74,7 @@ end
 function state.is_data(instance, name)
   local value = find(instance, name)
   return type(value) ~= "function" and not Timers.is_timer(value)
-    and not layer_api.is_tracker(value)
+    and not layer_api.is_tracker(value) and not store.is_store(value)
 end
 
 -- ---- Copying ----

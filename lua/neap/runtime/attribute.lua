@@ -74,6 +74,13 @@ function attribute.read(layer, attr)
   return (convert_reading())
 end
 
+--- Like attribute.read, but returns a number: 0 or 1 for a boolean, and the index of a choice.
+---@return number
+function attribute.number(layer, attr)
+  local value = C.neap_attr_get(layer, attr)
+  return value.type == C.NEAP_REAL and value.real or tonumber(value.number)
+end
+
 --- Reads an attribute by name. The attribute must exist.
 ---@param channel neap.Channel
 ---@param layer_name string

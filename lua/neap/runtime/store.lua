@@ -249,6 +249,9 @@ function store.wake_all(stores)
   end
 end
 
+--- Tests whether a value is a neap.Store.
+function store.is_store(value) return getmetatable(value) == Store end
+
 --- Closes the stores in a list, which removes them from it.
 ---@param stores neap.Store[]
 function store.close_all(stores)

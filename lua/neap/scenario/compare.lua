@@ -88,7 +88,8 @@ local function check_options(options)
   local schema = keys.copy(runner.OPTIONS)
   for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
   schema.members = "number|table"
-  schema.shrink, schema.report, schema.check_delivery = nil, nil, nil
+  schema.with = "table"
+  schema.shrink, schema.report, schema.check_delivery, schema.search = nil, nil, nil, nil
   Options.check("compare", options, schema)
   for _, name in ipairs { "drain", "within", "holds_for" } do
     local _, problem = quantity.read(options[name] or 0, "ns")
@@ -271,7 +272,7 @@ return function(options)
   local specs, sources = cell_specs(options, cells, seeds[1]), options.measures or {}
   local measures = list_measures(sources, axes, specs)
   local progress = type(options.progress) == "function" and options.progress
-    or options.progress ~= false and new_progress() or function() end
+    or options.progress ~= false and new_progress "compare" or function() end
 
   local total = #seeds * #cells
   for _, cell in ipairs(cells) do cell.runs, cell.changes = {}, nil end

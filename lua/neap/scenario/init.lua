@@ -1,8 +1,8 @@
 -- Scenarios: property tests that run a schedule against a simulated group, once per seed.
 --
--- runner.lua runs the case of each seed. The first case that fails is minimized (shrink.lua,
--- same_failure.lua). The original and the minimized case are then run once more to produce the
--- diagnostics.
+-- runner.lua runs the case of each seed, which search.lua draws if there is no schedule. The first
+-- case that fails is minimized (shrink.lua, same_failure.lua). The original and the minimized case
+-- are then run once more to produce the diagnostics.
 
 --- The definition of a scenario. Its first element is a title, which is required.
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
@@ -10,16 +10,20 @@
 --- and each channel's `received` lists the bodies delivered to it. Shrinking may remove members.
 --- A condition may return a second value, such as a text with the values involved, for the failure.
 ---@class neap.ScenarioOptions: NeapStrict
----@field members? string[] members that join before the schedule starts (default ann, bob and cho)
+---@field members? string[] Members that join before the schedule starts. The default is ann, bob
+---  and cho; a search adds dee and eve in half of its runs.
 ---@field stack? any as for neap.join (default "lan")
 ---@field stacks? table different stacks for individual members, by name
----@field with? table parameter overrides for all members, as for neap.join
----@field seeds? integer|integer[] Number of seeds, or a list of them (default 20). The environment
----  variable NEAP_SEED selects a single seed.
+---@field with? table|function parameter overrides for all members, as for neap.join, or a function
+---  that builds them from the list of the members' names
+---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20, or 1000 for a
+---  search). The environment variable NEAP_SEED selects a single seed.
 ---@field net? neap.NetworkOptions Network settings while the schedule runs. After the last step,
 ---  cuts, random faults, jitter and bandwidth limits end; fault rules and link overrides remain.
----@field schedule? table|function a list of steps (see scenario.at), or a function that builds one
----  from a neap.Random
+---@field schedule? table|function A list of steps (see scenario.at), or a function that builds one
+---  from a neap.Random. Without it, the scenario searches for faults; for a run without any, use
+---  `schedule = {}`.
+---@field search? neap.SearchOptions the limits of the search, which then also adds to a `schedule`
 ---@field always? function|table conditions that must be true after every simulation step
 ---@field never? function|table conditions that must be false after every simulation step
 ---@field eventually? function|table conditions that must all be true at once after the schedule
@@ -37,12 +41,14 @@
 ---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
 ---  (default: against a register for each key)
 ---@field direct? boolean as for neap.sim
----@field shrink? integer maximum number of reduced cases to try after a failure (default 300)
+---@field shrink? integer maximum number of reduced cases to try after a failure (default 300, or
+---  1000 for a search)
 ---@field report? string|false path of the HTML report; false for none (default: a temporary file)
 
 --- The result of scenario.try for a scenario that failed.
 ---@class neap.ScenarioFailure
----@field kind string "always", "never", "eventually", "checker", "delivery", "history" or "error"
+---@field kind string "always", "never", "eventually", "checker", "delivery", "history", "storm" or
+---  "error"
 ---@field subject string name of the condition, source of the violation, kind of the undelivered
 ---  message, or first line of the error
 ---@field detail? string the complete violation or error, or the undelivered message
@@ -65,15 +71,22 @@ local errors = require "neap.base.errors"
 local explain = require "neap.scenario.explain"
 local fs = require "neap.base.fs"
 local ladder = require "neap.debug.ladder"
+local luajit = require "neap.base.luajit"
+local new_progress = require "neap.scenario.progress"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
+local search = require "neap.scenario.search"
 local shrink = require "neap.scenario.shrink"
+local workers = require "neap.scenario.workers"
 
 local scenario = { at = schedule.at }
 
 local DEFAULT_SHRINK_RUNS = 300
+local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 1000, 1000
+local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
+local QUIET_SECONDS = 2 -- A shorter search shows no progress.
 local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.
 local LADDER_PACKETS = 40 -- Packets in the ladder diagram of a failure: about one screen.
 
@@ -167,6 +180,7 @@ local function add_diagnostics(spec, failure, original_case, reason)
       case.tries))
   add("", schedule.text(case.steps, "  "))
   add("  net = ", next(case.net) and Recorder.text(case.net))
+  add("  parameters: ", next(case.varied or {}) and Recorder.text(case.varied))
   add("", ending)
   add("report: ", files.report)
   add("to replay: ", files.replay)
@@ -176,6 +190,69 @@ local function add_diagnostics(spec, failure, original_case, reason)
   end
   failure.diagnosis = table.concat(lines, "\n")
   failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
+end
+
+-- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
+local function minimize(spec, case, failure, limit, show)
+  local fails, reason, tries = nil, "'shrink' is 0", 0
+  if limit > 0 then
+    fails, reason = same_failure.new_predicate(case, failure, function(other)
+      return try_case(spec, other)
+    end)
+  end
+  failure.seed, failure.case = case.seed, shrink.case(case, function(other)
+    tries = tries + 1
+    show(tries, limit)
+    return fails(other)
+  end, fails and limit or 0)
+  show()
+  add_diagnostics(spec, failure, case, reason)
+  return failure
+end
+
+local function show_nothing() end
+
+-- Looks for a simpler run with the same failure, in `limit` attempts. Returns its failure and case.
+local function simplify(spec, plan, failure, case, limit, show)
+  local done = 0
+  local function attempt(index) return search.simplify(spec, plan, failure, case, done + index) end
+  while done < limit and case.fault_count > 0 do
+    local index = workers.first_failure(limit - done, plan.jobs, attempt, function(passed)
+      show(done + passed, limit)
+    end)
+    if not index then break end
+    local simpler, its_case = attempt(index)
+    failure, case, done = simpler or failure, its_case or case, done + index
+  end
+  show()
+  return failure, case
+end
+
+local function run_search(spec)
+  luajit.raise_limits()
+  local plan, seeds = search.plan(spec), runner.seeds_of(spec.seeds or SEARCH_SEEDS)
+  local function progress(label)
+    return plan.progress and new_progress(label, QUIET_SECONDS) or show_nothing
+  end
+  local show, failure, case = progress "searching", nil, nil
+  local index = workers.first_failure(#seeds, plan.jobs, function(index)
+    failure, case = search.explore(spec, plan, seeds[index])
+    return failure
+  end, function(done) show(done, #seeds) end)
+  show()
+  if not index then return nil end
+  local seed = seeds[index]
+  if not failure then -- A worker has found it. If that crashed, this process is about to.
+    if plan.progress then io.stderr:write(("searching: seed %d fails\n"):format(seed)) end
+    failure, case = search.explore(spec, plan, seed)
+  end
+  if not failure then
+    errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; does the "
+      .. "scenario keep state between runs?", spec[1], seed)
+  end
+  local limit = spec.shrink or failure.kind == "storm" and STORM_SHRINK_RUNS or SEARCH_SHRINK_RUNS
+  failure, case = simplify(spec, plan, failure, case, math.floor(limit / 2), progress "simplifying")
+  return minimize(spec, case, failure, math.ceil(limit / 2), progress "shrinking")
 end
 
 -- ---- Entry points -------------------------------------------------------------------------------
@@ -214,19 +291,13 @@ end
 ---@return neap.ScenarioFailure|nil failure for the first seed that fails; nil if all pass
 function scenario.try(spec)
   spec = runner.prepare(spec)
+  spec.search = spec.search or not spec.schedule and {} or nil
+  if spec.search then return run_search(spec) end
   for _, seed in ipairs(runner.seeds_of(spec.seeds)) do
     local case = runner.new_case(spec, seed)
     local failure = try_case(spec, case)
     if failure then
-      local limit, fails, reason = spec.shrink or DEFAULT_SHRINK_RUNS, nil, "'shrink' is 0"
-      if limit > 0 then
-        fails, reason = same_failure.new_predicate(case, failure, function(other)
-          return try_case(spec, other)
-        end)
-      end
-      failure.seed, failure.case = seed, shrink.case(case, fails, fails and limit or 0)
-      add_diagnostics(spec, failure, case, reason)
-      return failure
+      return minimize(spec, case, failure, spec.shrink or DEFAULT_SHRINK_RUNS, show_nothing)
     end
   end
 end
@@ -256,7 +327,7 @@ end
 --- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
 --- failing schedule is shrunk and raised as an error, with the seed, a ladder diagram, and the
 --- paths of a report and a recording of both the shrunk and the original run. Works in busted specs
---- and in plain scripts.
+--- and in plain scripts. Without a schedule, it draws faults and a workload, on all cores.
 ---
 ---     local scenario = require "neap.scenario"
 ---     scenario {

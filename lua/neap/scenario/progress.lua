@@ -5,7 +5,7 @@
 
 local core = require "neap.core"
 
-local BAR_WIDTH = 24 -- The whole line then fits in 60 columns, so it rarely wraps.
+local BAR_WIDTH = 24 -- The whole line then fits in 72 columns, so it rarely wraps.
 local PLAIN_LINES = 4
 
 local function format_seconds(seconds)
@@ -14,14 +14,19 @@ local function format_seconds(seconds)
   return ("%d min %d s"):format(seconds / 60, seconds % 60)
 end
 
---- Returns a function `show(done, total)`, to call before the first run and after each run.
+--- Returns a function `show(done, total)`, to call before the first run and after each run. Call it
+--- without arguments if the series ends early.
+---@param label string
+---@param quiet_seconds? number time for which nothing is shown
 ---@return function show
-return function()
+return function(label, quiet_seconds)
   local is_terminal = core.is_tty(2) and os.getenv "TERM" ~= "dumb"
   local start, start_cpu = os.time(), os.clock()
   return function(done, total)
     -- CPU time is precise, but too short on a busy machine. The wall clock has whole seconds.
     local elapsed = math.max(os.clock() - start_cpu, os.time() - start - 1)
+    if elapsed < (quiet_seconds or 0) then return end
+    if not done then return is_terminal and io.stderr:write "\r\27[K" end
     local text = ("%d/%d runs"):format(done, total)
     if done == total then
       text = ("%s in %s"):format(text, format_seconds(elapsed))
@@ -32,9 +37,9 @@ return function()
     if is_terminal then
       local filled = scaled(done, BAR_WIDTH)
       local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
-      io.stderr:write("\r\27[K", done < total and bar or "")
+      io.stderr:write("\r\27[K", done < total and label .. " " .. bar or "")
     elseif done > 0 and scaled(done, PLAIN_LINES) > scaled(done - 1, PLAIN_LINES) then
-      io.stderr:write("compare: ", text, "\n")
+      io.stderr:write(label, ": ", text, "\n")
     end
   end
 end

@@ -1,7 +1,8 @@
 -- Validates the definition of a scenario, and runs it for one seed.
 --
 -- The user's table is the "spec". Each seed turns it into a "case": concrete members, network
--- settings and steps. A case runs in four phases:
+-- settings and steps. A search (search.lua) adds `varied` parameters and a `budget` of simulation
+-- steps. A case runs in four phases:
 --
 --   1. The members join on a fault-free network.
 --   2. The network settings take effect and the schedule runs.
@@ -30,6 +31,7 @@ local States = require "neap.scenario.states"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
 local checkers = require "neap.stack.checkers"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local history = require "neap.history"
 local keys = require "neap.base.keys"
@@ -42,11 +44,12 @@ local stacks = require "neap.stack"
 local runner = {}
 
 --- The schema of neap.ScenarioOptions.
-runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table", with = "table",
-  seeds = "any", net = "table", schedule = "any", always = "function|table",
-  never = "function|table", eventually = "function|table", direct = "any", within = "any",
-  holds_for = "any", checkers = "any", on = "any", shrink = "number", report = "any",
-  watch = "table", history = "table", program = "function|table", check_delivery = "boolean" }
+runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table", search = "table",
+  with = "function|table", seeds = "any", net = "table", schedule = "any",
+  always = "function|table", never = "function|table", eventually = "function|table",
+  direct = "any", within = "any", holds_for = "any", checkers = "any", on = "any",
+  shrink = "number", report = "any", watch = "table", history = "table",
+  program = "function|table", check_delivery = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
@@ -99,6 +102,23 @@ local function check_spec(spec)
   end
 end
 
+--- Returns the parameter overrides of a run, in the form of the option `with` of neap.join.
+---@param spec table
+---@param members? string[] default: runner.DEFAULT_MEMBERS
+---@param varied? table further values, by "LAYER.PARAMETER"
+---@return table|nil with
+function runner.overrides(spec, members, varied)
+  local with = spec.with
+  if type(with) == "function" then with = with(keys.copy(members or runner.DEFAULT_MEMBERS)) end
+  for _, id in ipairs(keys.sorted(varied or {})) do
+    local layer, name = id:match "^(.-)%.(.*)"
+    with = keys.copy(with or {})
+    with[layer] = keys.copy(with[layer] or {})
+    with[layer][name] = varied[id]
+  end
+  return with
+end
+
 --- Validates a definition, and returns a copy whose stacks have their checkers.
 ---@param spec neap.ScenarioOptions
 ---@return table spec for the other functions of this module
@@ -108,7 +128,7 @@ function runner.prepare(spec)
   local function prepare(stack)
     if spec.checkers ~= false then stack = checkers.add_to(stack) end
     -- Validate the stack now, so that a configuration error is not reported as a failing seed.
-    stacks.prepare(stack, spec.with)
+    stacks.prepare(stack, runner.overrides(spec, spec.members))
     return stack
   end
   copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}
@@ -171,6 +191,7 @@ local SUMMARIES = {
   checker = "checker violation: %s",
   history = "the history is %s",
   delivery = "a reliable %s was not delivered",
+  storm = "message storm: %s",
 }
 
 --- Creates a failure. same_failure.new_predicate describes the fields that the shrinker uses.
@@ -182,6 +203,15 @@ function runner.new_failure(kind, subject, detail)
     is_liveness = kind == "eventually" or kind == "delivery",
     needs_fault_free_run = kind == "eventually",
   }
+end
+
+local function check_budget(run)
+  local budget = run.case.budget
+  if not budget or core.sim_position(run.sim.handle) < budget then return nil end
+  local failure = runner.new_failure("storm", "the run has used up its budget")
+  failure.values = ("%d packets in %d steps; if that is normal, raise search.budget")
+    :format(run.sim:counts().sent, budget)
+  return failure
 end
 
 local function condition_error(kind, condition, problem)
@@ -259,11 +289,13 @@ function runner.advance(run, goal, is_done)
   local function holds()
     if on_step then on_step(run.observer) end
     failure = first_violation(run) or check_conditions(run, "always")
-      or check_conditions(run, "never")
+      or check_conditions(run, "never") or check_budget(run)
     return not failure
   end
   local is_stepwise = run.is_stepwise or on_step or #run.always + #run.never > 0
-  world:drive(goal, false, is_done, is_stepwise and { once = true, again = holds })
+  local budget = run.case.budget
+  world:drive(goal, false, is_done, (is_stepwise or budget)
+    and { once = is_stepwise and true, again = holds, steps = budget, items = budget and 0 })
   world:raise_errors()
   -- Check once more, because world:drive does not call holds() if it had nothing to execute.
   if not failure then holds() end
@@ -283,10 +315,11 @@ end
 
 local function join_members(run)
   local case, spec = run.case, run.spec
+  local with = runner.overrides(spec, case.members, case.varied)
   function run.join(name)
     local on, received = handlers(run, name)
     local stack = spec.stacks[name] or spec.stack
-    local channel, code, detail = run.sim:join("scenario", { stack = stack, with = spec.with,
+    local channel, code, detail = run.sim:join("scenario", { stack = stack, with = with,
       name = name, on = on })
     if not channel then
       errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
@@ -329,6 +362,9 @@ end
 
 -- Heals the network and waits for everything that must happen. Returns a failure or nil.
 local function await_liveness(run)
+  for id, rule in ipairs(run.spec.search and run.sim.rules or {}) do
+    if run.sim:hits(id) < (rule.match.times or math.huge) then run.sim:clear(id) end
+  end
   run.sim:heal()
   run.sim:set(NO_FAULTS)
   if run.states then run.reset_mark = run.sim.world.collector.last_mark end
@@ -372,6 +408,17 @@ local function check_history(run)
   return failure
 end
 
+--- Makes a step run at its time, which counts from the start of the schedule.
+---@param run table
+---@param step table
+function runner.start_step(run, step)
+  local world = run.sim.world
+  run.sim:spawn(function()
+    world:wait(world:waiter(), run.start + step.at - world:now())
+    schedule.perform(step, run)
+  end)
+end
+
 --- Runs one test case in a new simulation.
 ---@param spec table result of runner.prepare
 ---@param case table
@@ -400,10 +447,7 @@ function runner.run_case(spec, case, options)
     run.start = start
     for _, step in ipairs(case.steps) do
       last = math.max(last, step.at)
-      run.sim:spawn(function()
-        run.sim.world:wait(run.sim.world:waiter(), step.at)
-        schedule.perform(step, run)
-      end)
+      runner.start_step(run, step)
     end
     failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
     -- The user's own checker can say more about a missing message than the general check.

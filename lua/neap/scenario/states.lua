@@ -8,7 +8,6 @@
 local Recorder = require "neap.runtime.recorder"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
-local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
@@ -113,15 +112,10 @@ local function record(self, member, field, value)
   if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
 end
 
-local function is_users(class)
-  local source = class and (class.file or class.source)
-  return source and source:sub(1, #errors.source_prefix) ~= errors.source_prefix
-end
-
 local function poll_layer(self, member, layer)
   local name, instance = ffi.string(layer.name), lua_layer.instance(layer)
   local is_whole = self.chosen[name]
-    or not self.has_choice and is_users(classes.find(ffi.string(layer.class.name)))
+    or not self.has_choice and classes.is_users(classes.find(ffi.string(layer.class.name)))
   if not (is_whole or self.chosen_layers[name]) then return end
   if instance then
     if self.polled[instance] == instance.callback_count then return end

@@ -30,6 +30,7 @@ local schedule = {}
 --- - join: the name of a new member.
 --- - kill, restart, pause, resume, wipe, fail_disk, drift, inject_view, cut, heal, partition, drop,
 ---   delay, duplicate, clear, inject, dns, write_file, reset: as for the simulation method.
+--- - repartition: heal, and then partition with these lists of members.
 --- - net: the settings for sim:set.
 ---@api scenario.at
 ---@param time neap.DurationLike offset from the start of the schedule
@@ -68,7 +69,7 @@ end
 local MEMBER_FAULTS = { "kill", "pause", "resume", "inject_view", "interface", "restart", "wipe",
   "fail_disk", "drift" }
 local NETWORK_FAULTS = { "net", "cut", "heal", "partition", "drop", "delay", "duplicate", "clear",
-  "inject", "dns", "write_file", "reset" }
+  "inject", "dns", "write_file", "reset", "repartition" }
 
 local ACTIONS = { "join" }
 for _, list in ipairs { keys.sorted(channel_actions), MEMBER_FAULTS, NETWORK_FAULTS } do
@@ -149,6 +150,7 @@ function schedule.perform(step, run)
   if type(action) == "function" then return action(run.channels, run.sim, run.join) end
   if action == "join" then return run.join(step[2]) end
   if action == "net" then return run.sim:set(step[2]) end
+  if action == "repartition" then return run.sim:heal() and run.sim:partition(unpack(step, 2)) end
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
   local channel = run.channels[step[2]]
   if not channel then errors.raise("schedule step '%s': unknown member '%s'", action, step[2]) end

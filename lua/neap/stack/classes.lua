@@ -9,6 +9,7 @@
 local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local bit = require "bit"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local readable = require("neap.stack.loader").readable
 local suggest = require "neap.base.suggest"
@@ -94,6 +95,14 @@ end
 --- Lists the registered classes: the built-in ones sorted, then the others in registration order.
 ---@return string[] names must not be modified
 function classes.names() return names end
+
+--- Tests whether a class comes from a plug-in or a Lua file that is not part of Neap.
+---@param class? LayerClass
+---@return boolean|nil
+function classes.is_users(class)
+  local source = class and (class.file or class.source)
+  return source and source:sub(1, #errors.source_prefix) ~= errors.source_prefix
+end
 
 -- Names of stack methods and stack file functions, which a plug-in must not shadow.
 local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "

@@ -317,7 +317,10 @@ application.wrappers = {
     if not ok then error(problem, 0) end
   end,
   ["scenario.try"] = function(spec)
-    if not is_large(spec, "seeds", 3) then scenario.try(spec) end
+    -- A search would run 1000 seeds by default.
+    local is_search = type(spec) == "table"
+      and not (rawget(spec, "schedule") or rawget(spec, "seeds"))
+    if not is_large(spec, "seeds", 3) and not is_search then scenario.try(spec) end
   end,
   ["scenario.compare"] = function(spec)
     if is_large(spec, "seeds", 3) or is_large(spec, "members", 7) then return end

@@ -229,7 +229,7 @@ assert(sim.seed ~= 3, "three is bad")
 end)
 
 describe("neap new layer", function()
-  it("writes a layer that passes its generated spec", function()
+  it("writes layers in Lua and C that pass their generated specs", function()
     local new = build.scratch .. "/new"
     -- The path from the directory `new` back to the source root.
     local up = (new:gsub("^[^/]+", "..")):gsub("/[^/]+", "/..")
@@ -250,6 +250,10 @@ describe("neap new layer", function()
     text, code = run_in_new "../../neap new layer counting"
     has(text, "already exists")
     assert.equal(1, code)
+    has(run_in_new "../../neap new c-layer native", "next: make -f native.mk, neap run native_spec")
+    text = run_in_new("make -s -f native.mk CC='cc -Werror' && ../../neap check native_stack.lua"
+      .. " && timeout 60 ../../neap run native_spec.lua")
+    has(text, "2 successes / 0 failures")
   end)
 end)
 

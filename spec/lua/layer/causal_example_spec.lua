@@ -57,7 +57,7 @@ describe("the causal broadcast example", function()
   it("passes each view on once", function()
     local views = {}
     scenario {
-      "ann is alone", stack = STACK, members = { "ann" }, seeds = 1,
+      "ann is alone", stack = STACK, members = { "ann" }, seeds = 1, schedule = {},
       on = function() return { view = function(view) table.insert(views, view.id) end } end,
     }
     assert.same({ "ann|0" }, views)

@@ -15,6 +15,7 @@ end
 
 local function try(spec)
   spec[1], spec.report, spec.seeds = "test", false, spec.seeds or 1
+  spec.schedule = spec.schedule or {}
   local failure = scenario.try(spec)
   if failure then
     os.remove(failure.recording)

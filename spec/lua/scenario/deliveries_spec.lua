@@ -17,6 +17,7 @@ local function stalling(s) return s.extend("lan", { s.before("rsvp", stalls {}) 
 
 local function try(spec)
   spec[1], spec.seeds, spec.report = "test", spec.seeds or 1, false
+  spec.schedule = spec.schedule or {}
   local failure = scenario.try(spec)
   if failure then
     os.remove(failure.recording)

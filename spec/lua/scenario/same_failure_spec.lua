@@ -15,7 +15,7 @@ local function losing(s) return s.extend("lan", { s.before("rsvp", faulty {}) })
 
 local function fails(spec)
   spec[1], spec.seeds, spec.within, spec.report = "test", 1, "3s", spec.report or false
-  spec.members = spec.members or { "ann", "bob" }
+  spec.members, spec.schedule = spec.members or { "ann", "bob" }, spec.schedule or {}
   local failure = assert(scenario.try(spec), "the scenario passed")
   finally(function()
     for _, files in ipairs { failure, failure.original } do

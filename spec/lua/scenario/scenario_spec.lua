@@ -30,6 +30,7 @@ local function lossy(s) return s.extend("lan", { s.before("rsvp", s.deaf_for_a_w
 
 -- Runs a scenario that must fail. Its files are deleted when the test ends.
 local function fails(spec)
+  spec.schedule = spec.schedule or {}
   local failed = scenario.try(spec)
   assert.truthy(failed, "the scenario passed unexpectedly")
   finally(function()
@@ -214,7 +215,7 @@ end)
 
 describe("a scenario without traffic", function()
   it("still evaluates always and never", function()
-    local failed = scenario.try { "quiet", seeds = 1, report = false, holds_for = "1ms",
+    local failed = scenario.try { "quiet", seeds = 1, schedule = {}, report = false, holds_for = "1ms",
       never = function() return true end }
     assert.equal("never", failed and failed.kind)
     os.remove(failed.recording)

@@ -1,0 +1,443 @@
+-- The fault search: draws the network, the workload and the faults of a scenario from a seed.
+--
+-- Faults at uniformly random times rarely hit the short moments in which a protocol is vulnerable,
+-- such as just after an election. So each fault waits for a "trigger", a change of a metric of the
+-- layers under test, and then hits the member at which it changed. Each run uses only a few kinds
+-- of fault and half of the triggers (Groce et al., "Swarm Testing", 2012), which makes a particular
+-- sequence of them likely. Times are multiples of the `period`, and ranges are log-uniform. The
+-- constants were chosen on the Raft layer in spec/search, and `make search` measures their effect.
+--
+-- Invariant: a fault is an ordinary timed step, and watching a trigger changes nothing. A run with
+-- the recorded steps as its schedule is therefore identical, and can be shrunk.
+
+--- The limits of a fault search. The defaults come from the declarations of the layers under test.
+---@class neap.SearchOptions: NeapStrict
+---@field layers? string[] The layers under test (default: your own, or else the top layer). Changes
+---  of their gauges and counters trigger faults, and fault rules match their header types.
+---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
+---  reorder jitter isolate minority cut pause restart drop delay". There are also "crash", "wipe"
+---  and "drift".
+---@field max_faults? integer most faults in a run, apart from network settings (default 15)
+---@field period? neap.DurationLike the time scale of the protocol (default: the longest duration
+---  parameter of the layers, or "1s")
+---@field vary? table Lists of values by "LAYER.PARAMETER", of which each run takes one. By default,
+---  an integer parameter that the stack does not set is at its positive minimum in half the runs.
+---@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
+---  application, which it returns. The default multicasts "m1", "m2" and so on, unless the scenario
+---  has a `program`.
+---@field budget? integer simulation steps after which a run fails as a storm (default 200000)
+---@field jobs? integer number of processes (default: one per core)
+---@field progress? boolean false hides the progress on standard error
+
+local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
+local Random = require "neap.sim.random"
+local argument = require "neap.base.argument"
+local attribute = require "neap.runtime.attribute"
+local checkers = require "neap.stack.checkers"
+local classes = require "neap.stack.classes"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
+local reference = require "neap.doc.reference"
+local runner = require "neap.scenario.runner"
+local schedule = require "neap.sim.schedule"
+local stacks = require "neap.stack"
+local suggest = require "neap.base.suggest"
+
+local search = {}
+
+local OPTIONS = { layers = "table", faults = "string", max_faults = "number", period = "any",
+  vary = "table", workload = "function|boolean", budget = "number", jobs = "number",
+  progress = "boolean" }
+local DEFAULT_FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"
+local ALL_FAULTS = DEFAULT_FAULTS .. " crash wipe drift"
+local DEFAULT_MAX_FAULTS = 15 -- More short runs find as much as fewer long ones, and shrink better.
+local DEFAULT_BUDGET = 200000 -- About 20 times the steps of a run of five Raft members.
+local DEFAULT_PERIOD_NS = 1e9
+local FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
+local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
+local MAX_RULE_HITS = 10
+local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
+
+local function uniform(random) return random:below(1e6) / 1e6 end
+local function log_uniform(random, low, high) return low * (high / low) ^ uniform(random) end
+local function duration_text(ns) return ("%dus"):format(math.ceil(ns / 1e3)) end
+
+-- ---- Faults -------------------------------------------------------------------------------------
+
+-- Each function adds the steps of one fault at the member `name`. `others` is in random order.
+local faults = {}
+
+local function fault_duration(self) return log_uniform(self.random, 0.1, 10) * self.period end
+
+function faults.isolate(self, name, others)
+  table.sort(others)
+  self:add { "repartition", { name }, others }
+end
+
+function faults.minority(self, name, others)
+  local minority = { name }
+  while #minority + 1 < #others - 1 do table.insert(minority, table.remove(others)) end
+  table.sort(minority)
+  table.sort(others)
+  self:add { "repartition", minority, others }
+end
+
+-- Cuts the links to some of the others, from them, or both.
+function faults.cut(self, name, others)
+  local direction = self.random:pick { "out", "in", "both" }
+  self:add { "heal" }
+  for index = 1, others[1] and self.random:between(1, direction == "both" and 1 or #others) or 0 do
+    if direction ~= "in" then self:add { "cut", { from = name, to = others[index] } } end
+    if direction ~= "out" then self:add { "cut", { from = others[index], to = name } } end
+  end
+end
+
+function faults.heal(self) self:add { "heal" } end
+
+function faults.pause(self, name)
+  self:add { "pause", name }
+  self:add({ "resume", name }, fault_duration(self))
+end
+
+function faults.restart(self, name) self:add { "restart", name, { silent = true } } end
+
+function faults.crash(self, name)
+  self:add { "kill", name, { silent = self.random:chance(0.5) } }
+  self:add({ "restart", name }, fault_duration(self))
+end
+
+-- Only a minority of the members ever lose their disks.
+function faults.wipe(self, name, others)
+  if self.wiped[name] or #keys.sorted(self.wiped) + 1 <= #others / 2 then
+    self.wiped[name] = true
+    self:add { "wipe", name }
+  end
+  faults.restart(self, name)
+end
+
+function faults.drift(self, name)
+  self:add { "drift", name, self.random:pick { 1 - MAX_DRIFT, 1 + MAX_DRIFT } }
+end
+
+local function new_rule(self, name)
+  local rule = keys.copy(self.random:pick(self.plan.headers))
+  rule[self.random:pick { "from", "to" }] = name
+  rule.times = math.floor(log_uniform(self.random, 1, MAX_RULE_HITS + 1))
+  return rule
+end
+
+function faults.drop(self, name) self:add { "drop", new_rule(self, name) } end
+
+function faults.delay(self, name)
+  local rule = new_rule(self, name)
+  rule.by = duration_text(fault_duration(self))
+  self:add { "delay", rule }
+end
+
+-- ---- Reading the declarations -------------------------------------------------------------------
+
+local function layers_under_test(description, names)
+  local is_checker, candidates, chosen = {}, {}, {}
+  for _, checker in ipairs(checkers.all()) do is_checker[checker.name] = true end
+  for _, layer in ipairs(description.layers) do
+    if not is_checker[layer.class.name] then
+      table.insert(candidates, layer.name)
+      candidates[layer.name] = layer
+      if not names and classes.is_users(layer.class) then table.insert(chosen, layer) end
+    end
+  end
+  for _, name in ipairs(names or {}) do
+    table.insert(chosen, type(name) == "string" and candidates[name]
+      or errors.raise("search: the stack has no layer '%s'%s", tostring(name),
+        suggest.choices(tostring(name), { unpack(candidates) })))
+  end
+  return chosen[1] and chosen or { candidates[candidates[1]] }
+end
+
+local function is_valid(spec, varied)
+  return not stacks.problems(spec.stack, runner.overrides(spec, spec.members, varied))[1]
+end
+
+local function read_parameter(plan, spec, layer, attr)
+  local declared, value = C.neap_attr_find(layer.class.class, attr.name), nil
+  for _, setting in ipairs(layer.settings) do
+    if setting.name == attr.name then
+      value = ffi.new "struct neap_value"
+      attribute.parse(declared, setting.value, value)
+    end
+  end
+  local id, min = layer.name .. "." .. attr.name, tonumber(declared.min)
+  if attr.unit == "ns" then
+    local ns = tonumber(value and value.number or declared.value)
+    if ns < 2 ^ 53 then plan.period = math.max(plan.period, ns) end -- Otherwise it means "never".
+  elseif not value and min > 0 and min < declared.value and is_valid(spec, { [id] = min }) then
+    plan.vary[id] = { min, tonumber(declared.value) }
+  end
+end
+
+local function read_layer(plan, spec, layer)
+  local class = layer.class.class
+  for _, attr in ipairs(reference.attributes(class)) do
+    if attr.kind == "param" then
+      if attr.type == "number" then read_parameter(plan, spec, layer, attr) end
+    elseif attr.type ~= "text" then
+      table.insert(plan.triggers, { layer = layer.name, name = attr.name })
+      for index = 1, attr.values and #attr.values or 0 do
+        table.insert(plan.triggers, { layer = layer.name, name = attr.name, becomes = index - 1 })
+      end
+    end
+  end
+  local index = 0
+  while class.headers ~= nil and class.headers[index].name ~= nil do
+    local header = class.headers[index]
+    table.insert(plan.headers, { layer = ffi.string(header.name),
+      type = header.label ~= nil and ffi.string(header.label) or nil })
+    index = index + 1
+  end
+end
+
+local function read_faults(text)
+  local allowed = {}
+  for kind in text:gmatch "%S+" do
+    if not (" " .. ALL_FAULTS .. " "):find(" " .. kind .. " ", 1, true) then
+      errors.raise("search: unknown fault '%s'; expected %s", kind, (ALL_FAULTS:gsub(" ", ", ")))
+    end
+    allowed[kind] = true
+  end
+  allowed.heal = allowed.isolate or allowed.minority or allowed.cut
+  return allowed
+end
+
+local function check_vary(spec, vary)
+  for _, id in ipairs(keys.sorted(vary)) do
+    if not tostring(id):find "^[%w_]+%.[%w_]+$" or type(vary[id]) ~= "table" or #vary[id] == 0 then
+      errors.raise("search: option 'vary' must be like { [\"raft.batch\"] = { 1, 64 } }")
+    end
+    for _, value in ipairs(vary[id]) do
+      stacks.prepare(spec.stack, runner.overrides(spec, spec.members, { [id] = value }))
+    end
+  end
+  return vary
+end
+
+local function send_number(_, member, n) return { "send", member, "m" .. n } end
+
+--- Validates the option `search`, and completes it from the declarations of the layers.
+---@param spec table result of runner.prepare
+---@return table plan the options, and the lists `triggers` and `headers`
+function search.plan(spec)
+  local options = Options.check("search", spec.search, OPTIONS)
+  for _, name in ipairs { "max_faults", "budget", "jobs" } do
+    argument.integer("search", ("option '%s'"):format(name), options[name] or 1, 1, 2 ^ 31)
+  end
+  local plan = { allowed = read_faults(options.faults or DEFAULT_FAULTS), period = 0, vary = {},
+    triggers = {}, headers = {}, jobs = options.jobs, progress = options.progress ~= false,
+    max_faults = options.max_faults or DEFAULT_MAX_FAULTS,
+    budget = options.budget or DEFAULT_BUDGET }
+  local description = stacks.prepare(spec.stack, runner.overrides(spec, spec.members)).description
+  for _, layer in ipairs(layers_under_test(description, options.layers)) do
+    read_layer(plan, spec, layer)
+  end
+  plan.headers[1] = plan.headers[1] or {}
+  plan.period = options.period and quantity.ns(options.period) or plan.period
+  if plan.period == 0 then plan.period = DEFAULT_PERIOD_NS end
+  plan.vary = options.vary and check_vary(spec, options.vary) or plan.vary
+  plan.workload = type(options.workload) == "function" and options.workload
+    or (options.workload or options.workload == nil and not spec.program) and send_number
+  return plan
+end
+
+-- ---- One run ------------------------------------------------------------------------------------
+
+local Explorer = {}
+Explorer.__index = Explorer
+
+-- Schedules and records a step. Its time is in the future, so that a run in which it is scheduled
+-- from the start executes it at the same point.
+function Explorer:add(step, delay)
+  local elapsed = self.run.sim:now() - self.run.start
+  step.at = (math.floor((elapsed + (delay or 0)) / 1e3) + 1) * 1e3
+  table.insert(self.steps, step)
+  self.last = math.max(self.last, step.at)
+  runner.start_step(self.run, step)
+end
+
+-- Runs for `ns` with the workload, or until `is_done` is true. Returns a failure or nil.
+function Explorer:wait(ns, is_done)
+  local now, random, workload = self.run.sim:now(), self.random, self.plan.workload
+  while workload and self.run.start + self.next_send <= now + ns do
+    self.sends = self.sends + 1
+    local step = workload(random, random:pick(self.run.case.members), self.sends)
+    if step then self:add(schedule.read { step }[1], self.run.start + self.next_send - now) end
+    local gap = random:chance(self.mix.race_share) and self.period / 100 or 2 * self.mix.send_gap
+    self.next_send = self.next_send + uniform(random) * gap
+  end
+  return runner.advance(self.run, now + math.floor(ns), is_done)
+end
+
+local function read_metric(channel, trigger)
+  local layer = introspect.layer(channel, trigger.layer)
+  local attr = layer and attribute.find(layer, trigger.name)
+  return attr and attribute.number(layer, attr)
+end
+
+-- Waits for a trigger. Returns a failure or nil, and the member at which it has fired, if any.
+function Explorer:await(trigger)
+  local run, values, fired = self.run, {}, nil
+  local function has_fired()
+    for index, name in ipairs(run.case.members) do
+      local value, old = read_metric(run.channels[name], trigger), values[index]
+      if value and old and value ~= old and value == (trigger.becomes or value) then
+        fired = name
+      end
+      values[index] = value
+    end
+    return fired
+  end
+  -- The breakpoints make the engine return at each change, which is cheaper than at each step.
+  local handle, ids = run.sim.handle, {}
+  for _, name in ipairs(run.case.members) do
+    ids[#ids + 1] = core.stop_add(handle, { "member", name, "layer", trigger.layer },
+      { kind = C.NEAP_BREAK_ON_COUNTER, counter = trigger.name, test = C.NEAP_BREAK_IF_CHANGED })
+  end
+  local failure = self:wait(TRIGGER_PERIODS * self.period, has_fired)
+  for _, id in ipairs(ids) do core.stop_clear(handle, id) end
+  return failure, fired
+end
+
+-- The schedule phase of a run. Returns a failure or nil.
+function Explorer:inject_faults()
+  local random, mix, period = self.random, self.mix, self.period
+  while self.fault_count < mix.max_faults do
+    local failure, name
+    if mix.triggers[1] then failure, name = self:await(random:pick(mix.triggers)) end
+    if not mix.triggers[1] or random:chance(mix.late_share) then
+      failure = failure or self:wait(uniform(random) * period)
+    end
+    if failure then return failure end
+    name, self.fault_count = name or random:pick(mix.members), self.fault_count + 1
+    local others = {}
+    for _, other in ipairs(mix.members) do
+      local position = random:between(1, #others + 1)
+      if other ~= name then table.insert(others, position, other) end
+    end
+    if mix.kinds[1] then faults[random:pick(mix.kinds)](self, name, others) end
+    failure = self:wait(uniform(random) * period)
+    if failure then return failure end
+  end
+  return self:wait(period)
+end
+
+-- Runs the simulation of `seed` with a mix, and draws the steps from `random`.
+local function run_mix(spec, plan, seed, mix, random)
+  local case = runner.new_case(spec, seed)
+  case.members, case.net, case.varied, case.budget = mix.members, mix.net, mix.varied, plan.budget
+  local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
+    steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0 },
+    Explorer)
+  local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
+    self.run, self.last = run, goal - run.start
+    local ok, failure = pcall(self.inject_faults, self)
+    self:add({ "heal" }, math.max(0, run.start + self.last - run.sim:now()))
+    if not ok then error(failure, 0) end
+    return failure or runner.advance(run, run.start + self.last)
+  end })
+  local hash = run.sim:hash()
+  run.sim:close()
+  case.steps, case.mix, case.fault_count = schedule.read(self.steps), mix, self.fault_count
+  return failure, case, hash
+end
+
+-- ---- Mixes --------------------------------------------------------------------------------------
+
+-- Returns the kinds of fault for one run: a partition, and often one of any kind. Restarts have an
+-- extra chance, because nothing else tests what a layer stores.
+local function draw_kinds(random, allowed)
+  local all, partitions = {}, {}
+  for _, kind in ipairs(keys.sorted(faults)) do
+    if allowed[kind] then table.insert(all, kind) end
+    if allowed[kind] and (kind == "isolate" or kind == "minority") then
+      table.insert(partitions, kind)
+    end
+  end
+  if not all[1] then return all end
+  local kinds = { random:pick(partitions[1] and partitions or all) }
+  if random:chance(0.5) then table.insert(kinds, random:pick(all)) end
+  if random:chance(0.25) and allowed.restart then table.insert(kinds, "restart") end
+  return kinds
+end
+
+-- Returns a "mix": what stays the same throughout a run.
+local function draw_mix(spec, plan, random)
+  local mix = { net = keys.copy(spec.net or {}), varied = {}, triggers = {},
+    members = spec.members or random:pick { runner.DEFAULT_MEMBERS, FIVE_MEMBERS },
+    kinds = draw_kinds(random, plan.allowed), max_faults = plan.max_faults,
+    send_gap = log_uniform(random, 1 / 15, 1) * plan.period,
+    race_share = random:pick { 0, 0.5 }, -- Sends that closely follow the previous one.
+    late_share = random:pick { 0, 0.3 } } -- Faults that do not follow their trigger at once.
+  local function percent(low, high) return math.floor(log_uniform(random, low, high)) / 100 end
+  local net = { loss = percent(2, 40), duplicate = percent(5, 50), reorder = percent(5, 50),
+    jitter = duration_text(log_uniform(random, 1 / 100, 1 / 2) * plan.period) }
+  for _, name in ipairs(keys.sorted(net)) do
+    if random:chance(0.5) and plan.allowed[name] then mix.net[name] = mix.net[name] or net[name] end
+  end
+  for _, id in ipairs(keys.sorted(plan.vary)) do mix.varied[id] = random:pick(plan.vary[id]) end
+  for _, trigger in ipairs(plan.triggers) do
+    if random:chance(0.5) then table.insert(mix.triggers, trigger) end
+  end
+  -- Liveness is checked only at the end, by when further faults may have hidden a stall.
+  if random:chance(0.25) then mix.max_faults = math.min(plan.max_faults, random:between(1, 3)) end
+  return mix
+end
+
+--- Draws and runs the case of one seed.
+---@param spec table result of runner.prepare
+---@param plan table result of search.plan
+---@param seed integer
+---@return table|nil failure
+---@return table case with the steps that were drawn
+---@return string hash of the run
+function search.explore(spec, plan, seed)
+  local random = Random.new(seed)
+  return run_mix(spec, plan, seed, draw_mix(spec, plan, random), random)
+end
+
+-- A guess at the effort to understand a failure, in steps.
+local function complexity(plan, failure, case)
+  return #case.steps + 2 * failure.at / plan.period + 10 * (#keys.sorted(case.net) + #case.members)
+end
+
+--- Draws new steps with a reduced form of the mix of a failing case. Removing an early step changes
+--- the timing of all that follows, so the shrinker alone rarely makes a long run much shorter.
+---@param spec table
+---@param plan table
+---@param failure table
+---@param case table
+---@param attempt integer selects the reduction and the steps
+---@return table|nil failure only if it is of the same kind, and simpler
+---@return table? case
+function search.simplify(spec, plan, failure, case, attempt)
+  local random, mix = Random.new(attempt), keys.copy(case.mix)
+  mix.net, mix.triggers, mix.max_faults = keys.copy(mix.net), {}, case.fault_count
+  for _, name in ipairs(keys.sorted(mix.net)) do
+    if random:chance(0.3) and not (spec.net or {})[name] then mix.net[name] = nil end
+  end
+  for _, trigger in ipairs(random:chance(0.5) and plan.triggers or case.mix.triggers) do
+    if random:chance(0.6) then table.insert(mix.triggers, trigger) end
+  end
+  if random:chance(0.5) then mix.members = spec.members or runner.DEFAULT_MEMBERS end
+  if random:chance(0.5) then mix.send_gap, mix.race_share = 2 * mix.send_gap, 0 end
+  if random:chance(0.5) then mix.kinds = { mix.kinds[1] } end
+  local other, other_case = run_mix(spec, plan, case.seed, mix, random)
+  if other and other.signature == failure.signature
+    and complexity(plan, other, other_case) < complexity(plan, failure, case) then
+    return other, other_case
+  end
+end
+
+return search

@@ -1,0 +1,96 @@
+-- Runs numbered tests in forked processes, and finds the first that fails.
+--
+-- With n workers, each runs every nth test and writes one byte to its pipe for each that passes.
+-- The parent reads the pipes in turn, so the result does not depend on n or on timing. A worker
+-- ends at a failure or a crash, and by SIGPIPE if the parent has gone.
+
+local ffi = require "ffi"
+
+ffi.cdef [[
+  int neap_workers_fork(void) asm("fork");
+  int neap_workers_pipe(int *fds) asm("pipe");
+  long neap_workers_read(int fd, void *buffer, size_t size) asm("read");
+  long neap_workers_write(int fd, const void *buffer, size_t size) asm("write");
+  int neap_workers_close(int fd) asm("close");
+  int neap_workers_kill(int pid, int signal) asm("kill");
+  int neap_workers_waitpid(int pid, int *status, int options) asm("waitpid");
+  int neap_workers_fflush(void *file) asm("fflush");
+  void neap_workers_exit(int status) asm("_exit");
+  int neap_workers_affinity(int pid, size_t size, uint8_t *mask) asm("sched_getaffinity");
+]]
+
+local C = ffi.C
+local SIGKILL, EINTR, MASK_BYTES = 9, 4, 128
+
+local workers = {}
+
+local function count_cores()
+  local mask, count = ffi.new("uint8_t[?]", MASK_BYTES), 0
+  C.neap_workers_affinity(0, MASK_BYTES, mask)
+  for cpu = 0, MASK_BYTES * 8 - 1 do
+    count = count + bit.band(bit.rshift(mask[math.floor(cpu / 8)], cpu % 8), 1)
+  end
+  return count
+end
+
+-- Returns { pid, fd }, or nil if the system has no room for another process.
+local function start(work, earlier)
+  local fds = ffi.new "int[2]"
+  if C.neap_workers_pipe(fds) < 0 then return nil end
+  C.neap_workers_fflush(nil) -- Otherwise the child could write buffered output again.
+  local pid = C.neap_workers_fork()
+  if pid == 0 then
+    C.neap_workers_close(fds[0])
+    for _, worker in ipairs(earlier) do C.neap_workers_close(worker.fd) end
+    pcall(work, function() return C.neap_workers_write(fds[1], "+", 1) == 1 end)
+    C.neap_workers_fflush(nil)
+    C.neap_workers_exit(0)
+  end
+  C.neap_workers_close(fds[1])
+  if pid > 0 then return { pid = pid, fd = fds[0] } end
+  C.neap_workers_close(fds[0])
+end
+
+local function has_passed(worker)
+  local count
+  repeat count = C.neap_workers_read(worker.fd, ffi.new "char[1]", 1)
+  until count >= 0 or ffi.errno() ~= EINTR
+  return count == 1
+end
+
+--- Finds the first test that fails, raises an error or crashes its worker.
+---@param count integer
+---@param jobs? integer number of processes (default: one per core); 1 uses this process
+---@param fails fun(index: integer): any its side effects stay in the worker
+---@param on_pass fun(index: integer) called in this process, in order
+---@return integer|nil index
+function workers.first_failure(count, jobs, fails, on_pass)
+  jobs = math.min(jobs or count_cores(), count)
+  local started = {}
+  for first = 1, jobs > 1 and jobs or 0 do
+    started[first] = start(function(report_pass)
+      for index = first, count, jobs do
+        if fails(index) or not report_pass() then return end
+      end
+    end, started)
+  end
+  local ok, result = pcall(function()
+    for index = 1, count do
+      local worker = started[(index - 1) % math.max(jobs, 1) + 1]
+      if worker and not has_passed(worker) or not worker and fails(index) then return index end
+      on_pass(index)
+    end
+  end)
+  for first = 1, jobs do
+    local worker = started[first]
+    if worker then
+      C.neap_workers_kill(worker.pid, SIGKILL)
+      C.neap_workers_waitpid(worker.pid, nil, 0)
+      C.neap_workers_close(worker.fd)
+    end
+  end
+  if not ok then error(result, 0) end
+  return result
+end
+
+return workers
