@@ -41,7 +41,8 @@ describe("the fault search #once", function()
     { "raft", "stale_append_truncates", 8, "committed" },
     { "raft", "compare_lengths", 4, "committed" },
     { "raft", "figure_8", 170, "committed" },
-    { "chain", "forward_before_sync", 13, "was committed there" },
+    { "chain", "sent_not_resent", 290, "all servers in the chain have all updates" },
+    { "chain", "forward_before_sync", 7, "was committed there" },
     { "paxos", "own_value", 1, "two values are chosen" },
     { "paxos", "any_value", 5, "two values are chosen" },
     { "paxos", "broken_promise", 5, "two values are chosen" },
@@ -127,7 +128,7 @@ describe("the fault search #once", function()
     local failure = try { "echo", shrink = 3, search = { budget = 3000, faults = "" },
       stack = function(s) return s.stack "echo" { "Echoes.", echo {}, s.udp {} } end }
     assert.equal("storm", failure.kind)
-    has(failure.text, "in 3000 steps; if that is normal, raise search.budget")
+    has(failure.text, "steps; if that is normal, raise search.budget")
   end)
 
   it("rejects invalid limits", function()

@@ -2,7 +2,7 @@
 --
 -- The user's table is the "spec". Each seed turns it into a "case": concrete members, network
 -- settings and steps. A search (search.lua) adds `varied` parameters and a `budget` of simulation
--- steps. A case runs in four phases:
+-- steps and messages. A case runs in four phases:
 --
 --   1. The members join on a fault-free network.
 --   2. The network settings take effect and the schedule runs.
@@ -34,6 +34,7 @@ local checkers = require "neap.stack.checkers"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local history = require "neap.history"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 local quantity = require "neap.base.quantity"
@@ -55,6 +56,7 @@ runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
 local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
+local BUDGET_CHECK_STEPS = 32 -- A storm can double in a few steps.
 local NO_FAULTS =
   { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0,
     multicast_black_hole = 0 }
@@ -205,12 +207,21 @@ function runner.new_failure(kind, subject, detail)
   }
 end
 
-local function check_budget(run)
-  local budget = run.case.budget
-  if not budget or core.sim_position(run.sim.handle) < budget then return nil end
+-- Counts steps and messages, because in a storm one step handles thousands of bundled messages.
+local function check_budget(run, stepping)
+  local steps, messages = stepping.steps and core.sim_position(run.sim.handle), 0
+  if not steps or steps < stepping.steps then return nil end
+  run.next_budget_check = steps + BUDGET_CHECK_STEPS
+  stepping.steps = run.next_budget_check
+  for _, name in ipairs(run.names) do
+    local layers = introspect.layers(run.channels[name])
+    local counter = layers[1] and attribute.find(layers[#layers], "messages_sent")
+    messages = messages + (counter and attribute.number(layers[#layers], counter) or 0)
+  end
+  if steps + messages < run.case.budget then return nil end
   local failure = runner.new_failure("storm", "the run has used up its budget")
-  failure.values = ("%d packets in %d steps; if that is normal, raise search.budget")
-    :format(run.sim:counts().sent, budget)
+  failure.values = ("%d messages in %d steps; if that is normal, raise search.budget")
+    :format(messages, steps)
   return failure
 end
 
@@ -286,16 +297,17 @@ end
 function runner.advance(run, goal, is_done)
   local world, failure = run.sim.world, nil
   local on_step = run.observer and run.observer.on_step
+  local stepping = { steps = run.case.budget and run.next_budget_check }
   local function holds()
     if on_step then on_step(run.observer) end
     failure = first_violation(run) or check_conditions(run, "always")
-      or check_conditions(run, "never") or check_budget(run)
+      or check_conditions(run, "never") or check_budget(run, stepping)
     return not failure
   end
   local is_stepwise = run.is_stepwise or on_step or #run.always + #run.never > 0
-  local budget = run.case.budget
-  world:drive(goal, false, is_done, (is_stepwise or budget)
-    and { once = is_stepwise and true, again = holds, steps = budget, items = budget and 0 })
+  stepping.once, stepping.again = is_stepwise and true, holds
+  stepping.items = stepping.steps and 0
+  world:drive(goal, false, is_done, (is_stepwise or stepping.steps) and stepping)
   world:raise_errors()
   -- Check once more, because world:drive does not call holds() if it had nothing to execute.
   if not failure then holds() end
@@ -444,7 +456,7 @@ function runner.run_case(spec, case, options)
   local ok, problem = errors.pcall(function()
     join_members(run)
     local start, last = run.sim:now(), 0
-    run.start = start
+    run.start, run.next_budget_check = start, core.sim_position(run.sim.handle) + 1
     for _, step in ipairs(case.steps) do
       last = math.max(last, step.at)
       runner.start_step(run, step)

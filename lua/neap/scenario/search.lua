@@ -25,7 +25,8 @@
 ---@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
 ---  application, which it returns. The default multicasts "m1", "m2" and so on, unless the scenario
 ---  has a `program`.
----@field budget? integer simulation steps after which a run fails as a storm (default 200000)
+---@field budget? integer simulation steps plus messages after which a run fails as a storm (default
+---  200000)
 ---@field jobs? integer number of processes (default: one per core)
 ---@field progress? boolean false hides the progress on standard error
 
@@ -56,7 +57,7 @@ local OPTIONS = { layers = "table", faults = "string", max_faults = "number", pe
 local DEFAULT_FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"
 local ALL_FAULTS = DEFAULT_FAULTS .. " crash wipe drift"
 local DEFAULT_MAX_FAULTS = 15 -- More short runs find as much as fewer long ones, and shrink better.
-local DEFAULT_BUDGET = 200000 -- About 20 times the steps of a run of five Raft members.
+local DEFAULT_BUDGET = 200000 -- Several times what a busy run of five Raft members needs.
 local DEFAULT_PERIOD_NS = 1e9
 local FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.

@@ -215,7 +215,8 @@ end)
 
 describe("a scenario without traffic", function()
   it("still evaluates always and never", function()
-    local failed = scenario.try { "quiet", seeds = 1, schedule = {}, report = false, holds_for = "1ms",
+    local failed = scenario.try { "quiet", seeds = 1, schedule = {}, report = false,
+      holds_for = "1ms",
       never = function() return true end }
     assert.equal("never", failed and failed.kind)
     os.remove(failed.recording)
