@@ -108,7 +108,7 @@ static void check_shared_names(struct neap_channel *channel)
     struct neap_peer *peer = view->members[rank];
     struct neap_peer *newest = find_newest(names, peer->name, peer);
     if (!newest || neap_peer_is_newer(peer, newest) || peer->name_reported) continue;
-    if (!peer->shadowed_at) peer->shadowed_at = world->now;
+    if (!peer->shadowed_at) peer->shadowed_at = neap_stack_now(channel->stack);
     uint64_t since = peer->shadowed_at + GRACE_PERIOD;
     peer->name_reported = is_alive(peer, since) && is_alive(newest, since);
     if (peer->name_reported)

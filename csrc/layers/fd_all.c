@@ -274,7 +274,7 @@ static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p
 static void schedule_tick(struct fd_all *f, uint64_t delay)
 {
   neap_timer_reduce(&f->layer, &f->tick, delay);
-  f->tick_due = f->tick.at;
+  f->tick_due = neap_timer_due(&f->tick);
 }
 
 /* Returns how long a member must have been silent to be suspected. Normally this is `timeout`.

@@ -179,6 +179,21 @@ describe("a simulated process #once", function()
     assert.same({ 10e9, 5.75e9 }, fired)
     assert.equal(11, counts.ann)
   end)
+
+  for _, rate in ipairs { 0.9, 1.1 } do
+    it(("admits a member and detects its crash with a clock rate of %s"):format(rate), function()
+      local sim = new_sim()
+      sim:drift("ann", rate)
+      local ann = sim:join("g", { stack = "secure", name = "ann" })
+      sim:run "1000s"
+      local bob = sim:join("g", { stack = "secure", name = "bob" })
+      sim:run "10s"
+      assert.equal(2, #ann:view().members)
+      sim:kill(bob, { silent = true })
+      sim:run "20s"
+      assert.same({ 1, 0 }, { #ann:view().members, ann.fd_all.local_pauses })
+    end)
+  end
 end)
 
 describe("a simulated store #once", function()

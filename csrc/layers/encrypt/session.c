@@ -183,12 +183,12 @@ void encrypt_check_sessions(const struct encrypt *e)
 static const uint8_t *next_challenge(struct encrypt *e, struct encrypt_session *s)
 {
   struct neap_world *world = neap_world_of(&e->layer);
-  if (world->now >= s->challenge_expires_at) {
+  uint64_t now = neap_now(&e->layer);
+  if (now >= s->challenge_expires_at) {
     world->class->entropy(world, s->challenge, sizeof s->challenge);
-    s->challenge_expires_at = world->now + CHALLENGE_LIFETIME;
+    s->challenge_expires_at = now + CHALLENGE_LIFETIME;
   }
-  s->challenge_due =
-    world->now + (++s->challenges < QUICK_CHALLENGES ? QUICK_INTERVAL : SLOW_INTERVAL);
+  s->challenge_due = now + (++s->challenges < QUICK_CHALLENGES ? QUICK_INTERVAL : SLOW_INTERVAL);
   e->challenges_sent++;
   return s->challenge;
 }
