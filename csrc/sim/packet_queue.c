@@ -15,10 +15,6 @@
 
 #include <stdlib.h>
 
-/* A unicast up to this size gets its own buffer. In a large group, so many are in flight that they
- * must not each keep a sender's slab. */
-enum { MAX_COPIED_PACKET = 512 };
-
 /* ---- Datagram pool ---- */
 
 static struct datagram *datagram_new(struct sim *sim)
@@ -112,12 +108,6 @@ void neap_sim_schedule(
     .len = packet->len,
     .background = packet->background,
     .multicast = packet->multicast};
-  if (!packet->multicast && packet->len <= MAX_COPIED_PACKET) {
-    neap_slab_free(&sim->world, datagram->slab);
-    datagram->slab = neap_slab_new_exact(&sim->world, packet->len);
-    datagram->bytes = memcpy(datagram->slab->at, packet->bytes, packet->len);
-    datagram->slab->used = packet->len;
-  }
   if (sim->log) datagram->log_id = neap_sim_log_add(sim, packet, to->host, NEAP_ARRIVES, at);
   enqueue(sim, datagram, at);
 }
