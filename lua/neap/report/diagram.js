@@ -357,13 +357,17 @@ function drawLabel(arrow, bold) {
   const space = Math.min(laneGap() - 30, Math.hypot(line.x1 - line.x0, line.y1 - line.y0) - 20);
   ctx.font = `${bold ? 600 : 400} 11.5px ${theme.font}`;
   const text = elideEnd(arrow.packet.label, Math.max(space, 60));
-  const y = isSteep ? 4 : -4, width = ctx.measureText(text).width, sign = right ? 1 : -1;
+  const { width, actualBoundingBoxAscent: ascent, actualBoundingBoxDescent: descent } =
+    ctx.measureText(text);
+  const y = isSteep ? 4 : -4, sign = right ? 1 : -1;
   // The label starts clear of the icon of a mark on the sender's lane.
   const x = line.x0 + sign * 16, rise = 16 * Math.tan(rotation);
   const dx = sign * width * Math.cos(rotation), dy = width * Math.sin(rotation);
-  const offset = y - 3; // From the arrow to the label's centre line.
+  const offset = y + (descent - ascent) / 2; // From the arrow to the label's centre line.
+  const height = (ascent + descent) / Math.cos(rotation)
+    + CELL_WIDTH * Math.abs(Math.tan(rotation));
   if (!reserve(x - sign * offset * Math.sin(rotation), line.y0 + rise + offset * Math.cos(rotation),
-    dx, dy, 12 / Math.cos(rotation) + CELL_WIDTH * Math.abs(Math.tan(rotation)))) return false;
+    dx, dy, height)) return false;
   ctx.save();
   ctx.translate(x, line.y0 + rise);
   ctx.rotate(right ? rotation : -rotation);
