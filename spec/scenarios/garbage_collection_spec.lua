@@ -105,6 +105,7 @@ describe("garbage collection", function()
       weak.sim = sim
       require("neap.stack.classes").remove "knowing"
     end
+    jit.flush() -- A trace may hold a closure of the simulation as a constant.
     collect()
     collect()
     assert.is_nil(weak.sim)
