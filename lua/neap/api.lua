@@ -20,6 +20,8 @@ local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
 local store = require "neap.runtime.store"
 
+require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
+
 ---@module "neap.sim"
 local Sim = require_lazily "neap.sim"
 ---@module "neap.layer"

@@ -13,7 +13,7 @@ local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
 local real = require "neap.runtime.real"
 
-require "neap.debug.live" -- Adds channel methods, and lets other members inspect this process.
+require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
 
 local embed = {}
 

@@ -241,7 +241,7 @@ function Rpc:serve(name, f)
 end
 
 --- Services that every channel offers unless the application replaces or removes them, by name.
---- Each is called as f(channel, args). debug/remote.lua registers remote inspection here.
+--- Each is called as f(channel, args). debug/init.lua registers remote inspection here.
 Rpc.default_services = {}
 
 --- Answers a request, as neap_channel_reply does. A replay calls this too.

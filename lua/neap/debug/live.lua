@@ -9,7 +9,6 @@
 -- note, and the packets of the others are still shown.
 
 local C = require "neap.base.cdef"
-local Channel = require "neap.channel"
 local Options = require "neap.base.options"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local dissect = require "neap.wire.dissect"
@@ -471,9 +470,5 @@ end
 ---@field ladder fun(self: neap.Channel, options?: table): string
 ---@field follow fun(self: neap.Channel, query: table, options?: neap.FetchOptions): table[]
 ---@field report fun(self: neap.Channel, path: string, options?: table): true?, string?, string?
-
-for _, name in ipairs { "packet_buffer", "ladder", "follow", "report" } do
-  Channel.add_method(name, live[name])
-end
 
 return live

@@ -286,7 +286,8 @@ function remote.member(channel, name, options)
   return new_proxy({ stack = new_proxy({}, Stack, query, {}) }, Member, query)
 end
 
-rpc.default_services[SERVICE] = function(channel, path)
+--- Answers a request of another member. Yields.
+function remote.serve(channel, path)
   if path == "why" or path == "progress" then
     -- Let the channel free this request first, or it would count as a message in flight.
     local world = introspect.world(channel)

@@ -19,14 +19,14 @@ ffi.cdef [[
   int neap_workers_affinity(int pid, size_t size, uint8_t *mask) asm("sched_getaffinity");
 ]]
 
-local C = ffi.C
+local libc = ffi.C
 local SIGKILL, EINTR, MASK_BYTES = 9, 4, 128
 
 local workers = {}
 
 local function count_cores()
   local mask, count = ffi.new("uint8_t[?]", MASK_BYTES), 0
-  C.neap_workers_affinity(0, MASK_BYTES, mask)
+  libc.neap_workers_affinity(0, MASK_BYTES, mask)
   for cpu = 0, MASK_BYTES * 8 - 1 do
     count = count + bit.band(bit.rshift(mask[math.floor(cpu / 8)], cpu % 8), 1)
   end
@@ -36,24 +36,24 @@ end
 -- Returns { pid, fd }, or nil if the system has no room for another process.
 local function start(work, earlier)
   local fds = ffi.new "int[2]"
-  if C.neap_workers_pipe(fds) < 0 then return nil end
-  C.neap_workers_fflush(nil) -- Otherwise the child could write buffered output again.
-  local pid = C.neap_workers_fork()
+  if libc.neap_workers_pipe(fds) < 0 then return nil end
+  libc.neap_workers_fflush(nil) -- Otherwise the child could write buffered output again.
+  local pid = libc.neap_workers_fork()
   if pid == 0 then
-    C.neap_workers_close(fds[0])
-    for _, worker in ipairs(earlier) do C.neap_workers_close(worker.fd) end
-    pcall(work, function() return C.neap_workers_write(fds[1], "+", 1) == 1 end)
-    C.neap_workers_fflush(nil)
-    C.neap_workers_exit(0)
+    libc.neap_workers_close(fds[0])
+    for _, worker in ipairs(earlier) do libc.neap_workers_close(worker.fd) end
+    pcall(work, function() return libc.neap_workers_write(fds[1], "+", 1) == 1 end)
+    libc.neap_workers_fflush(nil)
+    libc.neap_workers_exit(0)
   end
-  C.neap_workers_close(fds[1])
+  libc.neap_workers_close(fds[1])
   if pid > 0 then return { pid = pid, fd = fds[0] } end
-  C.neap_workers_close(fds[0])
+  libc.neap_workers_close(fds[0])
 end
 
 local function has_passed(worker)
   local count
-  repeat count = C.neap_workers_read(worker.fd, ffi.new "char[1]", 1)
+  repeat count = libc.neap_workers_read(worker.fd, ffi.new "char[1]", 1)
   until count >= 0 or ffi.errno() ~= EINTR
   return count == 1
 end
@@ -84,9 +84,9 @@ function workers.first_failure(count, jobs, fails, on_pass)
   for first = 1, jobs do
     local worker = started[first]
     if worker then
-      C.neap_workers_kill(worker.pid, SIGKILL)
-      C.neap_workers_waitpid(worker.pid, nil, 0)
-      C.neap_workers_close(worker.fd)
+      libc.neap_workers_kill(worker.pid, SIGKILL)
+      libc.neap_workers_waitpid(worker.pid, nil, 0)
+      libc.neap_workers_close(worker.fd)
     end
   end
   if not ok then error(result, 0) end

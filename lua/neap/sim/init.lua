@@ -24,7 +24,7 @@ local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
-require "neap.debug.live" -- Adds channel methods, and lets other members inspect this process.
+require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
 
 --- A simulated network with a virtual clock, created by neap.sim.
 ---@class neap.Sim

@@ -19,7 +19,7 @@ end)
 ]]
 
 local UNUSED = { "argparse", "neap.blocks", "neap.channel.apply", "neap.channel.save",
-  "neap.cli.syntax", "neap.debug", "neap.doc", "neap.layer", "neap.repl", "neap.report",
+  "neap.cli.syntax", "neap.debug.%l+", "neap.doc", "neap.layer", "neap.repl", "neap.report",
   "neap.runtime.recorder", "neap.sim", "neap.why", "neap.wire.dissect", "neap.wire.field" }
 local MAX_KB = 1100
 
@@ -37,6 +37,21 @@ describe("a service #once #real", function()
 
   it("loads only what it uses under neap run", function()
     check(build.run(("%s run %s"):format(build.neap, build.write("service.lua", SERVICE))))
+  end)
+
+  it("can be inspected by other members, and has the debugging methods", function()
+    local text, code = build.script("inspected.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local ann = assert(neap.join("footprint-inspected", { stack = "lan", name = "ann",
+          with = { gms = { join_timeout = "50ms" } } }))
+        neap.assert(ann:call("ann", "neap.look", "why"))
+        print(ann:packet_buffer()[1].buffer)
+        ann:close()
+      end)
+    ]])
+    assert.equal(0, code, text)
+    assert.equal("off\n", text)
   end)
 
   it("loads the rest after a change of directory, even from a relative module path", function()

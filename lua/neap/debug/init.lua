@@ -1,0 +1,17 @@
+-- Adds the debugging methods to channels, and lets other members inspect this process. Their code
+-- is loaded on first use.
+
+local Channel = require "neap.channel"
+local require_lazily = require "neap.base.lazy"
+local rpc = require "neap.channel.rpc"
+
+---@module "neap.debug.live"
+local live = require_lazily "neap.debug.live"
+---@module "neap.debug.remote"
+local remote = require_lazily "neap.debug.remote"
+
+Channel.add_method("packet_buffer", live.packet_buffer)
+Channel.add_method("ladder", live.ladder)
+Channel.add_method("follow", live.follow)
+Channel.add_method("report", live.report)
+rpc.default_services[rpc.INSPECT_SERVICE] = remote.serve
