@@ -121,6 +121,7 @@ struct neap_message {
   const char *from_address; /**< Address of the sender. Unlike a name, it is unique. */
   const char *to_address;   /**< Address of the destination, or NULL for a multicast. */
   uint64_t seqno;           /**< Position in the sender's multicasts, or in its unicasts to us. */
+  uint64_t index; /**< On a `raft` stack, the position of the entry in the log; otherwise 0. */
 };
 
 /** A list of members. Both arrays have `count` elements, in the same order. */
@@ -257,7 +258,10 @@ struct neap_callbacks {
   /** Reports the outcome of neap_call(), once for each call and at the latest before `closed`. */
   void (*call_done)(struct neap_member *member, const struct neap_call_info *call, void *context);
 
-  void *reserved[4]; /**< Must be zero. */
+  /** On a `raft` stack, reports a new leader, or with NULL that this member knows of none. */
+  void (*leader)(struct neap_member *member, uint64_t term, const char *leader, void *context);
+
+  void *reserved[3]; /**< Must be zero. */
 };
 
 /** Flags for neap_send(). */
@@ -554,6 +558,27 @@ NEAP_API int neap_reply_error(struct neap_member *member, int request_id, const 
  *   while the messages keep arriving.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
 NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms);
+
+/** On a `raft` stack, starts waiting until `message` has been called for all entries that are
+ * committed now. A read of the local state in `done` is then linearizable.
+ * @param member     The reader.
+ * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter raft.timeout.
+ * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` on other stacks,
+ *   `NEAP_E_WOULD_BLOCK` if 4096 requests are in progress, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
+NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);
+
+/** Returns the index of the entry for which a send with NEAP_SEND_RSVP or a barrier has waited on a
+ * `raft` stack. Call it in `done`; elsewhere, and after a failure, it returns 0. The outcome of a
+ * send for which `done` reports a failure is unknown: it may be committed, even later. */
+NEAP_API uint64_t neap_done_index(const struct neap_member *member);
+
+/** Runs an operation of a layer, and discards its value.
+ * @param member    The member.
+ * @param operation The layer and the operation, for example "raft.add_voter".
+ * @param argument  Its argument, or NULL.
+ * @return 0, the operation's error, such as `NEAP_E_REFUSED`, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
+NEAP_API int neap_run_operation(
+  struct neap_member *member, const char *operation, const char *argument);
 
 /** Starts a flush: the group installs a new view, even if its members are the same. All of them
  * have then received every multicast that any of them sent in the old view, which includes those

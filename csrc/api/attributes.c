@@ -82,6 +82,14 @@ static int call_with_strings(struct neap_member *member, const char *operation, 
   return code;
 }
 
+int neap_run_operation(struct neap_member *member, const char *operation, const char *argument)
+{
+  int code = check_open(member, __func__);
+  if (code < 0) return code;
+  if (!operation) return neap_api_fail_null(__func__, "operation");
+  return call_with_strings(member, "run_operation", operation, argument, __func__);
+}
+
 int neap_insert_layer(struct neap_member *member, const char *layer, const char *above)
 {
   int code = check_open(member, __func__);

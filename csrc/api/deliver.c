@@ -45,6 +45,7 @@ static void deliver_inbox(struct neap_member *member, struct neap_inbox *inbox)
     message.oob = m->flags & NEAP_OOB;
     message.replayed = (m->marks & NEAP_REPLAYED) != 0;
     message.seqno = m->seqno;
+    message.index = channel->has_consensus && !m->to ? m->seqno : 0;
     if (neap_msg_is_call(m)) {
       neap_api_serve(member, m, &message);
     } else {
@@ -172,6 +173,14 @@ static void on_warning(struct neap_member *member, struct neap_event *event)
   member->on.warning(member, text, peer, member->context);
 }
 
+static void on_leader(struct neap_member *member, struct neap_event *event)
+{
+  const char *name = *event->leader.name ? event->leader.name : NULL;
+  member->neap->should_return = true;
+  if (member->on.leader) member->on.leader(member, event->leader.term, name, member->context);
+  neap_channel_free_event(event);
+}
+
 /* Handles an event that ends the request `id`. `list` may be NULL. */
 static void on_request_done(struct neap_member *member, struct neap_event *event, uint32_t id,
   int code, const struct neap_member_list *list)
@@ -211,7 +220,8 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
 /* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
 static void fail_requests(struct neap_member *member, int code)
 {
-  uint32_t count = member->request_count - (member->fetch.id ? 1 : 0); /* A fetch ends first. */
+  bool is_fetching = member->fetch.id && !member->channel->has_consensus;
+  uint32_t count = member->request_count - is_fetching; /* A fetch ends first. */
   neap_api_end_state_transfers(member, code);
   for (; count; count--) neap_api_finish_request(member, member->requests[0], code, "");
 }
@@ -253,9 +263,14 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
   case NEAP_EVENT_RSVP_ACK:
     pass_to_lua_sender(member, event);
     break;
+  case NEAP_EVENT_LEADER:
+    on_leader(member, event);
+    break;
   case NEAP_EVENT_RSVP_DONE:
+    member->done_index = event->rsvp_done.index;
     on_request_done(
       member, event, event->rsvp_done.request_id, event->rsvp_done.code, event->rsvp_done.members);
+    member->done_index = 0;
     break;
   case NEAP_EVENT_FLUSH_DONE:
     on_request_done(member, event, event->flush_done.request_id, event->flush_done.code,

@@ -271,6 +271,24 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
   return neap_api_add_request(member, (uint32_t)result);
 }
 
+int neap_read_barrier(struct neap_member *member, int timeout_ms)
+{
+  int code = neap_api_check_member(member, __func__);
+  if (code < 0) return code;
+  if (timeout_ms < NEAP_NO_TIMEOUT)
+    return neap_api_fail(NEAP_E_INVALID, "neap_read_barrier: invalid timeout %d", timeout_ms);
+  int64_t result = neap_channel_read_barrier(member->channel, request_timeout(timeout_ms));
+  if (result > 0) return neap_api_add_request(member, (uint32_t)result);
+  if (result == NEAP_WOULD_BLOCK) member->was_blocked = true;
+  return neap_api_fail((int)result, "neap_read_barrier: %s",
+    result == NEAP_REFUSED ? "refused: the stack has no raft layer" : neap_strerror((int)result));
+}
+
+uint64_t neap_done_index(const struct neap_member *member)
+{
+  return neap_api_check_member(member, __func__) < 0 ? 0 : member->done_index;
+}
+
 int neap_flush_group(struct neap_member *member, int timeout_ms)
 {
   const char *reason;

@@ -76,7 +76,8 @@ struct neap_member {
   uint32_t request_count, requests_capacity;
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
-  bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
+  uint64_t done_index; /* See neap_done_index(). */
+  bool was_blocked;    /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
 };
 
 /* The directory that contains neap/init.lua, unless NEAP_ROOT is set. */

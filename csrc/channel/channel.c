@@ -32,9 +32,10 @@ enum { MAX_QUEUED_VIEWS = 1024 };
 void neap_channel_refresh(struct neap_channel *channel)
 {
   const struct neap_stack *stack = channel->stack;
-  channel->has_rsvp = neap_stack_provides(stack, "rsvp");
+  channel->has_consensus = neap_stack_provides(stack, "consensus");
+  channel->has_rsvp = channel->has_consensus || neap_stack_provides(stack, "rsvp");
   channel->has_membership = neap_stack_provides(stack, "view");
-  channel->is_total = neap_stack_provides(stack, "total");
+  channel->is_total = channel->has_consensus || neap_stack_provides(stack, "total");
   channel->stack_is_ordered = channel->is_total || neap_stack_provides(stack, "sync") ||
                               neap_stack_provides(stack, "causal") ||
                               neap_stack_provides(stack, "ordered");

@@ -14,7 +14,7 @@
  * interrupted continues before the next entry of the queue, so the order is not affected.
  *
  * Ordered delivery applies to the entries that arrive while the stack provides "total", "sync",
- * "causal" or "ordered". Messages, views, block and unblock then keep their order: such an entry is
+ * "causal", "consensus" or "ordered". Messages, views, block and unblock then keep their order: such an entry is
  * dequeued only when all deliverable messages have been taken and no callback is running. Until
  * then it waits in the `deferred` list, and so do all later ones. Other events pass them, because a
  * callback may be waiting for one:
@@ -176,6 +176,7 @@ struct neap_channel {
   bool has_rsvp;         /* The stack supports synchronous sends. */
   bool stack_is_ordered; /* The stack asks for ordered delivery. */
   bool is_total;         /* The stack provides total order. */
+  bool has_consensus;    /* Multicasts are the entries of a replicated log. */
   /* The application has a membership policy: it chooses the member order of each new view by
    * answering order_view events. */
   bool has_policy;
@@ -202,7 +203,7 @@ void neap_channel_refresh(struct neap_channel *channel);
 enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
 
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
- * has no membership layer or has not joined, except that a joiner with virtual synchrony first
+ * has neither views nor consensus, or has not joined, except that a joiner with virtual synchrony first
  * tells the group. Further calls have no effect.
  *
  * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
@@ -296,6 +297,11 @@ int64_t neap_channel_flush_sent(
  * is one rsvp_done event, with the first failure and each member that did not ack. */
 int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeout);
 
+/* Asks for an rsvp_done event once the application has processed all entries that are committed
+ * now. `timeout` is as for neap_channel_flush_sent. Returns a positive request id, NEAP_CLOSED,
+ * NEAP_WOULD_BLOCK at the limit on synchronous sends, or NEAP_REFUSED without consensus. */
+NEAP_EXPORT int64_t neap_channel_read_barrier(struct neap_channel *channel, uint64_t timeout);
+
 /* Returns the time in ns since this member's unicasts to `to` last made progress. If `to` is NULL,
  * does so for its multicasts, or for the data that they wait for in a flush or at the sequencer. */
 uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
@@ -382,7 +388,9 @@ NEAP_EXPORT int neap_channel_order_view(
  * It can end the fetch early with state_cancel. The provider answers state_request with
  * state_read_begin, neap_channel_write_state, state_read_end and a state_write without data. Chunks
  * may also follow state_read_end. A state_stop event in either direction cancels the transfer.
- * A rejoin or closed event ends the transfers in both directions. */
+ * A rejoin or closed event ends the transfers in both directions.
+ *
+ * With consensus, these events write and install snapshots. A fetch then begins unasked. */
 
 /* Returns a digest of the multicasts that the application has processed. The caller must unref it.
  * Returns NULL if no layer provides digests. With `for_state` (the digest is for a state transfer),

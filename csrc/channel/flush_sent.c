@@ -157,7 +157,9 @@ static struct confirmation *confirmation_new(
   uint32_t capacity = 1 + channel->stack->view->count;
   struct confirmation *c = calloc(1, sizeof *c + capacity * sizeof *c->streams);
   NEAP_ASSERT(c);
-  if (timeout == NEAP_TIMEOUT_DEFAULT) timeout = neap_requests_param(channel, "rsvp", "timeout", 0);
+  if (timeout == NEAP_TIMEOUT_DEFAULT)
+    timeout =
+      neap_requests_param(channel, channel->has_consensus ? "consensus" : "rsvp", "timeout", 0);
   uint64_t now = channel->world->now;
   c->channel = channel;
   c->request_id = request_id;
@@ -289,7 +291,8 @@ static void warn_unconfirmed(struct neap_channel *channel, const struct neap_mem
     neap_text_add(&text, "%s %s", event.warning.peer ? "," : "", neap_peer_text(peer, name));
     if (!event.warning.peer) event.warning.peer = peer;
   }
-  if (!event.warning.peer) neap_text_add(&text, " all members");
+  if (!event.warning.peer)
+    neap_text_add(&text, channel->has_consensus ? " a majority" : " all members");
   neap_delivery_add_event(channel, &event);
 }
 
@@ -327,7 +330,8 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
   if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
       neap_stack_provides(channel->stack, "sync")) {
     disconnect(channel); /* The group may have admitted this member, and be waiting for it. */
-  } else if (channel->state != NEAP_CHANNEL_JOINED || !channel->has_membership) {
+  } else if (channel->state != NEAP_CHANNEL_JOINED ||
+             !(channel->has_membership || channel->has_consensus)) {
     channel->state = NEAP_CHANNEL_LEAVING;
     neap_channel_close(channel);
   } else if (channel->has_rsvp) {

@@ -46,7 +46,11 @@ static const char *total_order_refusal(const struct neap_send *send)
 static inline const char *refusal(const struct neap_channel *channel, const struct neap_send *send)
 {
   if (channel->is_total && !send->to && total_order_refusal(send)) return total_order_refusal(send);
+  if (send->correlator && !send->to && channel->has_consensus)
+    return "with consensus, a multicast cannot be a call";
   if (!send->rsvp) return NULL;
+  if (send->to && channel->has_consensus)
+    return "with consensus, only a multicast can be synchronous";
   if (send->flags & NEAP_NO_RELIABILITY) return "rsvp needs a reliable message";
   return channel->has_rsvp ? NULL : "the stack has no layer that provides rsvp";
 }
@@ -122,6 +126,18 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
 int neap_requests_validate_rsvp(const struct neap_channel *channel, struct neap_peer *to)
 {
   return validate_send(channel, &(struct neap_send){.to = to, .rsvp = true});
+}
+
+int64_t neap_channel_read_barrier(struct neap_channel *channel, uint64_t timeout)
+{
+  if (!channel->has_consensus) return NEAP_REFUSED;
+  if (neap_channel_check_joined(channel) < 0) return NEAP_CLOSED;
+  if (!neap_gate_rsvp_available(channel->stack)) return NEAP_WOULD_BLOCK;
+  neap_gate_admit_rsvp(channel->stack);
+  uint32_t request_id = neap_channel_new_request_id(channel);
+  neap_stack_event_down(
+    channel->stack, &NEAP_EVENT(read_barrier, .request_id = request_id, .timeout = timeout));
+  return request_id;
 }
 
 /* ---- Group settings ---- */

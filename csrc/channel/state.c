@@ -123,6 +123,10 @@ int64_t neap_channel_get_state(
 /* Follows the progress of the fetch. Returns false if the event belongs to one that has ended. */
 static bool on_fetch_event(struct neap_channel *channel, const struct neap_event *event)
 {
+  if (channel->has_consensus && event->kind == NEAP_EVENT_STATE_BEGIN) { /* A snapshot. */
+    channel->fetch.request_id = event->state_begin.request_id;
+    channel->fetch.phase = NEAP_FETCH_RUNNING;
+  }
   if (!is_fetching(channel, (uint32_t)neap_event_key(event))) return false;
   if (event->kind == NEAP_EVENT_STATE_BEGIN) channel->fetch.has_begun = true;
   if (event->kind == NEAP_EVENT_STATE_ABORTED) channel->fetch.has_begun = false;

@@ -32,6 +32,7 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"sync", "virtual synchrony: surviving members deliver the same messages in each view"},
   {"causal", "a multicast is delivered after those that its sender had sent or delivered before"},
   {"ordered", "callbacks run one at a time, in the order in which the stack delivers"},
+  {"consensus", "multicasts form one durable log, even in partitions and across restarts"},
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},

@@ -76,6 +76,7 @@ const struct neap_header neap_known_headers[] = {
     "version of the sender's layers"),
   NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
     "the order of multicasts"),
+  NEAP_HEADER_DEF("raft", NEAP_EXT_RAFT, NEAP_EXT_RAFT, neap_raft_hdr, "the replicated log"),
   NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
   NEAP_HEADER_DEF(
     "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
@@ -127,6 +128,8 @@ static const char *const settings[] = {
 static const char *const flush[] = {"report", "ready", "request", "fetch", "forward", "stable",
   "quiesced", "draining", "reported", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
+static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",
+  "snapshot", "ack", "reject", "propose", "resend", "read", "read_ok", "timeout_now", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
 const struct neap_type_name_table neap_type_name_tables[] = {
@@ -163,6 +166,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_EXT_SETTINGS, 1, settings},
   {NEAP_EXT_FLUSH_CONTROL, 1, flush},
   {NEAP_EXT_SEQUENCER, 1, sequencer},
+  {NEAP_EXT_RAFT, 1, raft},
   {NEAP_P_STATE, 1, stream},
   {NEAP_P_STATE_SOCK, 1, stream},
   {NEAP_P_CORRELATOR, 0, correlator},

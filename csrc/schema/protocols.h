@@ -95,6 +95,7 @@ enum neap_ext_protocol {
   NEAP_EXT_FLUSH_CONTROL = 1037, /* the flush protocol */
   NEAP_EXT_SEQUENCER = 1038,     /* total order */
   NEAP_EXT_FLUSH_VERSION = 1039, /* version of the layers */
+  NEAP_EXT_RAFT = 1040,          /* the replicated log */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
   /* The CHECK ids belong to the test layers that verify ordering, reassembly and synchronous
@@ -584,6 +585,50 @@ enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK 
 #define NEAP_SEQUENCER_EXT_HDR(FIELD, WHEN)                                                        \
   FIELD(u8, type, "message type (enum neap_sequencer_type)")
 NEAP_HEADER(neap_sequencer_ext_hdr, NEAP_SEQUENCER_EXT_HDR)
+
+enum neap_raft_type {
+  NEAP_RAFT_HELLO = 1, /* The sender has no leader, or has missed a heartbeat. */
+  NEAP_RAFT_PREVOTE,   /* Asks whether the receiver would vote for the sender in the next term. */
+  NEAP_RAFT_PREVOTE_OK,
+  NEAP_RAFT_VOTE,
+  NEAP_RAFT_VOTE_OK,
+  NEAP_RAFT_APPEND,   /* The body has the entries after `index`, or none in a heartbeat. */
+  NEAP_RAFT_SNAPSHOT, /* The body is a chunk of the snapshot that ends with `index`. */
+  NEAP_RAFT_ACK,      /* The log is durable up to `index`, and a snapshot up to `offset`. */
+  NEAP_RAFT_REJECT,   /* The leader must continue after `index` or `offset`. */
+  NEAP_RAFT_PROPOSE,  /* The body has entries for the log. */
+  NEAP_RAFT_RESEND,   /* The leader lacks the proposals after `counter`. */
+  NEAP_RAFT_READ,
+  NEAP_RAFT_READ_OK,     /* The read may proceed when `index` has been applied. */
+  NEAP_RAFT_TIMEOUT_NOW, /* The leader asks its successor to campaign. */
+};
+
+/* Consensus. layers/raft/format.h describes the bodies. The macros are sets of types. */
+#define NEAP_RAFT_FROM_LEADER (NEAP_IN(6) | NEAP_IN(7))
+#define NEAP_RAFT_REPLIES (NEAP_IN(8) | NEAP_IN(9))
+#define NEAP_RAFT_WITH_TERM (NEAP_IN(2) | NEAP_IN(4) | NEAP_RAFT_FROM_LEADER)
+#define NEAP_RAFT_PROPOSALS (NEAP_IN(10) | NEAP_IN(11))
+#define NEAP_RAFT_HDR(FIELD, WHEN)                                                                 \
+  FIELD(u8, type, "message type (enum neap_raft_type)")                                            \
+  FIELD(clong, term, "the sender's current term")                                                  \
+  WHEN(clong, index, type, NEAP_RAFT_WITH_TERM | NEAP_RAFT_REPLIES | NEAP_IN(13),                  \
+    "index of an entry")                                                                           \
+  WHEN(clong, log_term, type, NEAP_RAFT_WITH_TERM, "term of that entry")                           \
+  WHEN(clong, commit, type, NEAP_RAFT_FROM_LEADER, "the leader's commit index")                    \
+  WHEN(clong, round, type, NEAP_RAFT_FROM_LEADER | NEAP_RAFT_REPLIES, "set by the leader; echoed") \
+  WHEN(clong, snapshot, type, NEAP_RAFT_REPLIES, "index of the snapshot being received, or 0")     \
+  WHEN(clong, offset, type, NEAP_IN(7) | NEAP_RAFT_REPLIES, "position in the snapshot, in bytes")  \
+  WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \
+  WHEN(clong, session, type, NEAP_RAFT_PROPOSALS, "the proposer's session, or 0 to open one")      \
+  WHEN(                                                                                            \
+    clong, counter, type, NEAP_RAFT_PROPOSALS, "the last proposal that the log is known to have")  \
+  WHEN(clong, read, type, NEAP_IN(12) | NEAP_IN(13), "identifies the read")                        \
+  WHEN(clong, listed, type, NEAP_IN(1), "hash of the names of the initial voters")                 \
+  WHEN(clong, accepted, type, NEAP_IN(1), "the cluster that the sender has agreed to found, or 0") \
+  FIELD(clong, cluster, "id of the sender's cluster, or 0 if it has none")                         \
+  FIELD(clong, storage, "id of the sender's storage")                                              \
+  FIELD(clong, target, "id of the receiver's storage, or 0 in a multicast")
+NEAP_HEADER(neap_raft_hdr, NEAP_RAFT_HDR)
 
 #define NEAP_FIFO_HDR(FIELD, WHEN) FIELD(clong, seq, "seqno assigned by the sender")
 NEAP_HEADER(neap_fifo_hdr, NEAP_FIFO_HDR)

@@ -188,6 +188,22 @@ end
 ---@param name string
 function embed.remove_layer(id, name) return edit_failure(world.channels[id].stack:remove(name)) end
 
+--- Runs an operation of a layer. The results are those of embed.insert_layer. Raises an error if
+--- there is no such operation.
+---@param id integer
+---@param path string such as "raft.add_voter"
+---@param argument? string
+function embed.run_operation(id, path, argument)
+  local layer_name, name = path:match "^([^.]+)%.(.+)$"
+  if not name then error(("expected LAYER.OPERATION, got '%s'"):format(path), 0) end
+  local layer = world.channels[id].stack[layer_name]
+  if type(layer and layer[name]) ~= "function" then
+    error(("'%s' is not an operation"):format(path), 0)
+  end
+  local _, code, detail = layer[name](layer, argument)
+  return edit_failure(not code, code, detail)
+end
+
 -- ---- Stack files --------------------------------------------------------------------------------
 
 --- Applies a stack file at this member. The results are those of embed.insert_layer.

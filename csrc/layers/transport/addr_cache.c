@@ -195,7 +195,8 @@ static void report_refusal(struct neap_transport *t, const struct neap_addr *to,
 {
   struct neap_addr_entry *p;
   neap_each_peer (&t->layer, p) {
-    if (!is_member(t, p) || !neap_addr_equal(&p->physical_addr, to)) continue;
+    bool is_watched = is_member(t, p) || (p->known && t->layer.stack->names.required);
+    if (!is_watched || !neap_addr_equal(&p->physical_addr, to)) continue;
     neap_event_up(
       &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .relayed = relayed));
     if (relayed || t->layer.stack->transport.over_streams)

@@ -12,7 +12,8 @@
 -- idle, and the event loop calls on_messages again in its next iteration.
 --
 -- If a callback raises an error, the error goes to the channel's "error" handler and delivery
--- continues with the next message. Without that handler, sim:run or neap.run raises it.
+-- continues with the next message. Without that handler, sim:run or neap.run raises it. With
+-- consensus, the channel closes first, because its state may now differ from the other replicas.
 --
 -- LuaJIT compiles the delivery of a message, together with the callback, into one loop that
 -- allocates nothing. To keep it so, the functions on that path create no closures, and do not store
@@ -69,9 +70,9 @@ end
 
 --- Calls an application handler and reports any error that it raises.
 ---@param handler function
----@param value any its argument
-function Dispatcher:call(handler, value)
-  local ok, text = errors.pcall(handler, value)
+---@param ... any its arguments
+function Dispatcher:call(handler, ...)
+  local ok, text = errors.pcall(handler, ...)
   if not ok then self:report(text) end
 end
 
@@ -163,6 +164,7 @@ end
 local function end_delivery(self, worker, token, ok, text)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
+  if not ok and self.private.has_consensus then self.channel:close() end
   release(worker.in_flight)
   worker.finished = worker.taken
   if worker.watches[1] then wake_watches(worker) end

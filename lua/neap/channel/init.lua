@@ -19,6 +19,7 @@ local Stack = require "neap.channel.stack_proxy"
 local State = require "neap.channel.state"
 local argument = require "neap.base.argument"
 local attribute = require "neap.runtime.attribute"
+local barrier = require "neap.channel.barrier"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
@@ -88,19 +89,23 @@ local methods = {} -- the public ones
 ---  at the coordinator, so register it at every member. It must not yield. An invalid result goes
 ---  to `error`, and members are ordered by age. The coordinator is not changed while the view
 ---  contains JGroups members.
+---@field leader? fun(term: integer, leader?: string) On a "raft" stack, called when there is a new
+---  leader, or with nil when this member knows of none. A leader that is cut off learns that late,
+---  so use the log to decide what only one member may do.
 ---@field state_request? fun(out: table): string? Provides the application state to another member.
 ---  It returns a string, or calls `out:write(chunk)` repeatedly, which yields for flow control.
 ---  `out:size(bytes)` announces the total size.
 ---@field state? function|table Receives the state that get_state fetches. A function gets it as one
 ---  string. A table streams it through `begin(from)`, `chunk(text, done, total)`, and `commit()` or
----  `abort(reason)`. All of these may yield.
+---  `abort(reason)`. All of these may yield. On a "raft" stack, these two handlers write and
+---  install snapshots, between two entries and unasked.
 
 --- The name of an event of a channel; see neap.Handlers.
 ---@alias neap.EventName "message"|"batch"|"view"|"error"|"warning"|"writable"|"state"
----| "state_request"|"membership"|"decision"|"block"|"unblock"
+---| "state_request"|"membership"|"decision"|"block"|"unblock"|"leader"
 
 local EVENTS = { "message", "batch", "view", "error", "warning", "writable", "state",
-  "state_request", "membership", "decision", "block", "unblock" }
+  "state_request", "membership", "decision", "block", "unblock", "leader" }
 
 local MAX_VIEW_HISTORY = 16 -- Number of views that `why` can look back. A guess.
 local OPTIONS = { stack = "any", name = "string", with = "any", on = "table" }
@@ -185,10 +190,12 @@ function Channel.open(world, group, options)
     by_address = {}, addresses = {}, -- members of the current view, and their addresses by slot
     together_since = {}, -- by address, the number of the view in which each member joined or merged
     pending_sends = {}, -- synchronous sends, by request id
+    pending_barriers = {}, -- the waiters of channel:read_barrier, by request id
     pending_flushes = {}, -- the waiters of channel:flush_group, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
   }
+  channel[PRIVATE].has_consensus = channel[PRIVATE].pointer.has_consensus
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
   channel[PRIVATE].dispatcher = Dispatcher.new(channel)
   channel[PRIVATE].state = State.new(channel)
@@ -271,6 +278,7 @@ function methods:on(event, handler)
   end
   private.handlers[event] = handler or nil
   record_handler(private, event, handler ~= nil)
+  if event == "state" then private.state:on_handler_set() end
   if event == "membership" and private.pointer then
     C.neap_channel_set_policy(private.pointer, handler ~= nil)
   end
@@ -307,6 +315,10 @@ end
 --- A timeout does not cancel a message that has been sent, so it may still be delivered. If the
 --- send was still blocked when it timed out, `detail.sent` is false and the message is never sent.
 ---
+--- On a "raft" stack, a multicast proposes an entry of up to 1 MiB. A synchronous one yields until
+--- the entry is committed and applied at this member, and returns `true, index`. After a failure,
+--- `detail.unknown` is true if the entry may be committed, now or later. Otherwise it never is.
+---
 --- The body may also be a `string.buffer`, which is not consumed, or an FFI pointer, array or
 --- struct followed by a length in bytes. Neap copies the bytes before the call yields or returns,
 --- so the caller keeps the memory and may reuse it. The length is not checked against the memory.
@@ -318,7 +330,7 @@ end
 ---@param options? neap.SendOptions|integer the length in bytes, if `body` is a pointer
 ---@param options_after_len? neap.SendOptions the options, if `body` is a pointer
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.SendResult|string|nil result Details of a synchronous send, or an error code:
+---@return neap.SendResult|integer|string|nil result Details of a synchronous send, or an error code:
 ---  "would block", "not joined", "not a member", "too big", "refused" or "closed". A synchronous
 ---  send can also fail with "timeout", "left" (the destination left), "split" (it is in another
 ---  partition) or "reset" (the connection to it was reset).
@@ -354,6 +366,20 @@ end
 ---@return any ... the results of a synchronous channel:send
 function methods:flush_sent(options)
   return private_of(self, "flush_sent").sender:flush_sent(options)
+end
+
+--- On a "raft" stack, yields until the message callback has processed all entries that were
+--- committed before the call. A read of the local state is then linearizable. It needs a majority,
+--- but no write to disk. Call it from a coroutine, but not from a message callback.
+---@api channel:read_barrier
+---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
+---  `timeout`: time limit (default: raft.timeout; 0 for none)
+---@return true|nil ok
+---@return integer|string result The index up to which it has waited, or "timeout", "refused",
+---  "closed" or "would block" (4096 barriers and synchronous sends are in progress).
+---@return string? detail
+function methods:read_barrier(options)
+  return barrier.run(private_of(self, "read_barrier"), options)
 end
 
 --- Flushes the group, and yields until it has installed a new view, even with the same members. All
@@ -529,6 +555,7 @@ local function fail_pending(private, code, detail)
   private.rpc:fail_pending(code, detail)
   private.state:fail_pending(code, detail)
   flush.fail_pending(private, code, detail)
+  barrier.fail_pending(private, code, detail)
   reconfig.fail_pending(private, code, detail)
 end
 
@@ -610,6 +637,16 @@ function on_event.connect_failed(channel, payload)
   local code, reason = errors.code_name(payload.code), ffi.string(payload.reason)
   private.join_failure = { code = code, reason = reason, has_left = channel:view() ~= nil }
   wake_all(private.joiners, nil, code, reason)
+  if not private.has_consensus then return end
+  private.world:start(function() private.dispatcher:report(reason) end)
+end
+
+function on_event.leader(channel, payload)
+  local private = channel[PRIVATE]
+  local handler, term, name = private.handlers.leader, tonumber(payload.term), payload.name
+  if not handler then return end
+  name = name[0] ~= 0 and ffi.string(name) or nil
+  private.world:start(function() private.dispatcher:call(handler, term, name) end)
 end
 
 function on_event.closed(channel)
@@ -643,7 +680,8 @@ function on_event.rsvp_done(channel, payload)
   local pending_sends = channel[PRIVATE].pending_sends
   local handle = pending_sends[payload.request_id]
   pending_sends[payload.request_id] = nil
-  if not handle then return end
+  if not handle then return barrier.on_done(channel[PRIVATE], payload) end
+  if channel[PRIVATE].has_consensus then return handle:on_applied(payload.code, payload.index) end
   handle:on_done(payload.code, PendingSend.read_outcomes(payload.members))
   if payload.code == C.NEAP_TIMEOUT and keys.set(handle.missing)[channel.name] then
     channel[PRIVATE].sender:warn_no_handler "a synchronous send timed out"

@@ -15,6 +15,7 @@ local quantity = require "neap.base.quantity"
 ---  if any. They may have the message, but lack earlier ones.
 ---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
 ---  requested one, if any: non-Neap members, and all targets of a multicast that may reach one.
+---@field unknown? boolean On a "raft" stack, true if the entry may be committed, now or later.
 ---@field sent? boolean False if the send timed out before the stack had capacity for it.
 
 local PendingSend = Handle.subclass()
@@ -94,6 +95,7 @@ end
 ---@return neap.SendResult result
 ---@package
 function PendingSend:progress()
+  if self.sender.private.has_consensus then return { unknown = true, left = {} } end
   local departures = {}
   for _, outcome in ipairs(self.sender:departures(self.entry)) do
     local has_acked = self.acked[outcome.name] or self.acked[outcome.address]
@@ -146,6 +148,16 @@ function PendingSend:on_done(code, outcomes)
   local is_unsupported = text == "refused" and self.entry.flush
   self:finish(nil, text,
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
+end
+
+--- Completes a proposal with the result of the consensus layer.
+---@param code integer 0 or a negative error code
+---@param index ffi.cdata* its index in the log
+---@package
+function PendingSend:on_applied(code, index)
+  if code < 0 then return self:finish(nil, errors.code_name(code), self:progress()) end
+  self.missing = {}
+  self:finish(true, quantity.exact(index))
 end
 
 --- Returns why waiting for the send would deadlock, or nil.

@@ -166,8 +166,9 @@ local function rsvp_defaults(self)
   local changes = tonumber(self.private.pointer.journal.written)
   if not self.rsvp_defaults or self.rsvp_defaults.changes ~= changes then
     local rsvp = self.channel.rsvp
+    local timed = rsvp or self.channel.raft
     self.rsvp_defaults = { changes = changes, ack_on = rsvp and ACK_ON[rsvp.ack_on],
-      timeout = rsvp and quantity.ns(rsvp.timeout) }
+      timeout = timed and quantity.ns(timed.timeout) }
   end
   return self.rsvp_defaults
 end

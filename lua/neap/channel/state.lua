@@ -28,6 +28,7 @@ State.__index = State
 -- The events that the channel passes to State:on_event.
 State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "state_failed",
   "state_request", "state_credit", "state_stop" }
+local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler without a warning.
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
 
@@ -213,7 +214,26 @@ local function fail_fetch(self, fetch, reason)
   steps.state_aborted(self, fetch, { text = reason })
 end
 
+-- A snapshot arrives unasked, possibly before the application has set its handlers.
+local function wait_for_handler(self, fetch)
+  local limit = NO_HANDLER_DELAY
+  while not self.private.handlers.state and not fetch.cancelled do
+    fetch.waiter = self.world:waiter()
+    if select(2, self.world:wait(fetch.waiter, limit)) == "timeout" then
+      self.private.dispatcher:warn { text = "entries cannot be delivered, because a snapshot must "
+        .. "be installed first and there is no state handler" }
+      limit = nil
+    end
+  end
+end
+
+--- Lets a snapshot be installed that waits for the "state" handler.
+function State:on_handler_set()
+  if self.fetch and self.private.has_consensus then self.fetch.waiter.wake(true) end
+end
+
 function steps.state_begin(self, fetch, item)
+  if self.private.has_consensus then wait_for_handler(self, fetch) end
   fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
   local drained = self.private.dispatcher:drain()
   -- The transfer may have been cancelled or restarted in the meantime.
@@ -293,6 +313,9 @@ local function enqueue(self, fetch, item)
 end
 
 local function on_requester_event(self, payload, kind)
+  if kind == "state_begin" and self.private.has_consensus then
+    self.fetch = { request_id = payload.request_id, attempt = 1, waiter = self.world:waiter() }
+  end
   local fetch = self.fetch
   if not fetch or fetch.request_id ~= payload.request_id then return end
   local item = { kind = kind }

@@ -62,6 +62,8 @@ local address, name = message.address, message.name
 ---@field to_address string|nil Address of the destination.
 ---@field seqno integer Sequence number in the sender's stream. Above 2^53 it is a uint64_t, which
 ---  works as a table key; the result of arithmetic on it does not.
+---@field index integer On a "raft" stack, the position of the entry in the log. Indexes increase,
+---  but not by 1. It is the same number as `seqno`.
 ---@field oob boolean Sent out of band, so it may overtake earlier messages.
 ---@field rsvp boolean The sender waits for an acknowledgement.
 ---@field reliable boolean Retransmitted if lost.
@@ -81,6 +83,7 @@ function fields.from_address(m) return address(m.from) end
 function fields.oob(m) return bit.band(m.flags, C.NEAP_OOB) ~= 0 end
 function fields.rsvp(m) return bit.band(m.flags, C.NEAP_RSVP) ~= 0 end
 function fields.seqno(m) return exact(m.seqno) end
+fields.index = fields.seqno
 function fields.internal(m) return bit.band(m.marks, C.NEAP_INTERNAL) ~= 0 end
 function fields.type(m) return m.type end
 function fields.has_plain_body(m) return m.type == C.NEAP_TYPE_BYTES end

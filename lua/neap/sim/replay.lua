@@ -202,6 +202,11 @@ function actions.flush(self, entry)
   require("neap.channel.flush").start(private, entry[3])
 end
 
+function actions.barrier(self, entry)
+  local _, private = channel_of(self, entry)
+  require("neap.channel.barrier").start(private, entry[3])
+end
+
 function actions.leave(self, entry)
   local _, private = channel_of(self, entry)
   core.leave(private.world.handle, private.id, entry[3])

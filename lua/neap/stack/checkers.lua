@@ -29,6 +29,7 @@ local BUILT_IN = {
   { name = "check_order", "mcast_fifo", "mcast_reliable", "ucast_fifo", "ucast_reliable",
     instead_of = "check_fifo", above_any = { "mcast_fifo", "ucast_fifo" }, switches = true },
   { name = "check_frag", "frag" },
+  { name = "check_raft", "consensus", evidence = "delivered" },
   { name = "check_rsvp", "rsvp", unless = "filter" },
   { name = "check_sealed", "sealed" },
   { name = "check_settings", "settings" },

@@ -1,0 +1,335 @@
+/* This member as a client of the log: its proposals and read barriers.
+ *
+ * A proposal becomes entries that fit in a packet, with consecutive counters. They are kept until
+ * they have taken effect here, and sent again to each new leader and after a time without progress.
+ * The gate bounds their size. A timeout only ends the application's wait.
+ *
+ * One READ is outstanding at a time. It serves all barriers that began before it was first sent. */
+
+#include "layers/raft/raft.h"
+
+#include <inttypes.h>
+#include <stdlib.h>
+
+enum {
+  MAX_PROPOSED_BYTES = 2 << 20,
+  MAX_PROPOSED_ENTRIES = 16384,
+  MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
+  /* What a follower sends ahead of its deliveries. It fits in a default socket buffer of Linux. */
+  FORWARD_WINDOW = 128 << 10,
+};
+
+struct request {
+  struct neap_link link;
+  uint32_t id;
+  uint64_t deadline;
+  uint64_t awaited; /* The counter of a send's last entry, or a barrier's read id, or 0. */
+  uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
+};
+
+static struct request *first_of(const struct neap_link *list)
+{
+  return neap_list_empty(list) ? NULL : (struct request *)list->next;
+}
+
+static uint64_t last_counter(const struct raft_client *c)
+{
+  return c->proposals.first + c->proposals.count - 1;
+}
+
+/* ---- Requests ---- */
+
+static struct request *add_request(
+  struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout, uint64_t awaited)
+{
+  struct request *request = malloc(sizeof *request);
+  NEAP_ASSERT(request);
+  *request = (struct request){.id = id, .deadline = UINT64_MAX, .awaited = awaited};
+  neap_link_insert_before(list, &request->link);
+  if (timeout == UINT64_MAX) timeout = r->timeout;
+  if (timeout && timeout < RAFT_NUMBER_LIMIT) {
+    request->deadline = raft_now(r) + timeout;
+    neap_timer_reduce(&r->layer, &r->client.deadline_timer, timeout);
+  }
+  return request;
+}
+
+static void finish_request(struct raft *r, struct request *request, int code)
+{
+  neap_event_up(&r->layer, &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
+                             .index = code ? 0 : request->index + r->machine.jump));
+  neap_link_remove(&request->link);
+  free(request);
+  r->client.finished_requests++;
+}
+
+static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct raft *r = (struct raft *)layer;
+  struct neap_link *lists[] = {&r->client.applying, &r->client.sends, &r->client.reads};
+  uint64_t next_deadline = UINT64_MAX;
+  for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
+    for (struct neap_link *at = lists[i]->next, *next; at != lists[i]; at = next) {
+      struct request *request = (struct request *)at;
+      next = at->next;
+      if (request->deadline <= raft_now(r))
+        finish_request(r, request, NEAP_TIMEOUT);
+      else
+        next_deadline = neap_min(next_deadline, request->deadline);
+    }
+  }
+  if (next_deadline < UINT64_MAX) neap_timer_start(layer, timer, next_deadline - raft_now(r));
+}
+
+static void finish_applied(struct raft *r, struct neap_link *list)
+{
+  for (struct request *q; (q = first_of(list)) && q->index && q->index <= r->applied;)
+    finish_request(r, q, 0);
+}
+
+/* Ends the requests whose entries have been applied, and lets the application make more. */
+void raft_client_finish(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  finish_applied(r, &c->applying);
+  finish_applied(r, &c->reads);
+  if (!first_of(&c->sends) && !first_of(&c->applying) && !first_of(&c->reads))
+    neap_timer_stop(&c->deadline_timer);
+  uint64_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
+  uint64_t entries = last_counter(c) - c->committed;
+  if (bytes <= c->proposals.size / 2) raft_segment_drop_through(&c->proposals, c->committed);
+  struct neap_gate_position admitted = neap_gate_admitted(&r->layer, NULL);
+  neap_gate_set_limit(&r->layer, NULL,
+    admitted.bytes + MAX_PROPOSED_BYTES - neap_min(bytes, MAX_PROPOSED_BYTES),
+    admitted.messages + MAX_PROPOSED_ENTRIES - neap_min(entries, MAX_PROPOSED_ENTRIES));
+  neap_gate_set_rsvp_limit(&r->layer, c->finished_requests + MAX_REQUESTS);
+}
+
+/* ---- From the application ---- */
+
+/* Copies a multicast of the application. */
+void raft_client_propose(struct raft *r, const struct neap_msg *m)
+{
+  struct raft_client *c = &r->client;
+  uint32_t done = 0, max_len = raft_body_limit(r) - RAFT_ENTRY_OVERHEAD;
+  do {
+    uint32_t len = (uint32_t)neap_min(m->len - done, max_len);
+    raft_segment_append(&c->proposals,
+      &(struct raft_entry){done + len < m->len ? RAFT_ENTRY_PART : RAFT_ENTRY_DATA,
+        .counter = last_counter(c) + 1, .payload = {len ? m->body + done : NULL, len}});
+    done += len;
+  } while (done < m->len);
+  if (m->request_id) add_request(r, &c->sends, m->request_id, c->next_timeout, last_counter(c));
+}
+
+static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *event)
+{
+  struct raft_client *c = &r->client;
+  struct request *request =
+    add_request(r, &c->sends, event->request_id, event->timeout, last_counter(c));
+  if (!last_counter(c))
+    finish_request(r, request, 0);
+  else if (last_counter(c) == c->committed)
+    raft_client_on_committed(r, c->committed);
+}
+
+/* Returns true if the event is a request for this file. */
+bool raft_client_on_event(struct raft *r, const struct neap_event *event)
+{
+  struct raft_client *c = &r->client;
+  if (event->kind == NEAP_EVENT_RSVP_REQUEST) {
+    c->next_timeout = event->rsvp_request.timeout;
+  } else if (event->kind == NEAP_EVENT_FLUSH_SENT) {
+    on_flush_sent(r, &event->flush_sent);
+  } else if (event->kind == NEAP_EVENT_READ_BARRIER) {
+    add_request(r, &c->reads, event->read_barrier.request_id, event->read_barrier.timeout, 0);
+    c->has_new_reads = true;
+  } else if (event->kind == NEAP_EVENT_MSG_DROPPED && event->msg_dropped.msg->request_id) {
+    uint32_t id = event->msg_dropped.msg->request_id;
+    finish_request(r, add_request(r, &c->sends, id, 0, 0), NEAP_REFUSED);
+  } else {
+    return false;
+  }
+  return true;
+}
+
+/* ---- Sending ---- */
+
+static void resend_after(struct raft_client *c, uint64_t counter)
+{
+  c->sent = neap_max(c->committed, counter);
+  c->is_open_sent = false;
+}
+
+static void note_progress(struct raft *r)
+{
+  r->client.retry_interval = 2 * r->heartbeat_interval;
+  neap_timer_stop(&r->client.retry_timer);
+}
+
+static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct raft *r = (struct raft *)layer;
+  resend_after(&r->client, 0);
+  r->client.retry_interval = neap_min(2 * r->client.retry_interval, r->election_timeout);
+  neap_stack_ready(layer->stack);
+}
+
+/* Arranges to repeat all requests, because r->leader has changed. */
+void raft_client_on_leader(struct raft *r)
+{
+  resend_after(&r->client, 0);
+  r->client.is_read_sent = false;
+  note_progress(r);
+}
+
+static void send_to_leader(struct raft *r, struct neap_raft_hdr hdr, struct neap_slice body)
+{
+  if (r->role == RAFT_LEADER)
+    raft_leader_receive(r, r->self, &hdr, body);
+  else
+    raft_send(r, r->leader, hdr, body);
+}
+
+static bool may_propose(const struct raft *r)
+{
+  const struct raft_client *c = &r->client;
+  if (r->role == RAFT_LEADER) return raft_leader_has_space(r);
+  uint32_t in_flight = raft_segment_bytes_after(&c->proposals, c->committed) -
+                       raft_segment_bytes_after(&c->proposals, c->sent);
+  return r->leader && in_flight < FORWARD_WINDOW;
+}
+
+static void send_open(struct raft *r)
+{
+  uint8_t bytes[RAFT_ENTRY_OVERHEAD + NEAP_NAME_MAX];
+  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
+  raft_write_entry(&out, &(struct raft_entry){RAFT_ENTRY_OPEN, .session = r->max_sessions,
+                           .counter = r->client.nonce, .payload = neap_text_slice(r->state.name)});
+  send_to_leader(r, (struct neap_raft_hdr){.type = NEAP_RAFT_PROPOSE},
+    (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
+  r->client.is_open_sent = true;
+}
+
+static void send_proposals(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session, .counter = c->committed};
+  if (!c->retry_timer.armed) neap_timer_start(&r->layer, &c->retry_timer, c->retry_interval);
+  if (!c->session && !c->is_open_sent && may_propose(r)) send_open(r);
+  for (uint32_t count; c->session && c->sent < last_counter(c) && may_propose(r); c->sent += count)
+    send_to_leader(
+      r, hdr, raft_segment_read(&c->proposals, c->sent + 1, raft_body_limit(r), &count));
+}
+
+static void begin_read(struct raft_client *c)
+{
+  c->read_id++;
+  c->awaits_read = true;
+  c->is_read_sent = c->has_new_reads = false;
+  for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
+    if (!((struct request *)at)->awaited) ((struct request *)at)->awaited = c->read_id;
+}
+
+/* Sends the leader the proposals and the READ that it lacks. */
+void raft_client_send(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  if (c->committed < last_counter(c)) send_proposals(r);
+  if (c->has_new_reads && !c->awaits_read) begin_read(c);
+  if (!c->awaits_read || c->is_read_sent || !r->leader) return;
+  c->is_read_sent = true;
+  send_to_leader(
+    r, (struct neap_raft_hdr){NEAP_RAFT_READ, .read = c->read_id}, (struct neap_slice){0});
+}
+
+/* Handles a RESEND or READ_OK. */
+void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
+{
+  struct raft_client *c = &r->client;
+  if (hdr->type == NEAP_RAFT_RESEND) {
+    if (hdr->session == c->session && hdr->counter < c->sent) resend_after(c, hdr->counter);
+    return;
+  }
+  if (!c->awaits_read || hdr->read != c->read_id || !hdr->index) return;
+  c->awaits_read = false;
+  for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
+    if (((struct request *)at)->awaited == c->read_id) ((struct request *)at)->index = hdr->index;
+  if (c->has_new_reads && r->role == RAFT_LEADER) raft_client_send(r);
+}
+
+/* ---- Outcomes ---- */
+
+/* Notes that this member's entries up to `counter` have taken effect by machine.index. */
+void raft_client_on_committed(struct raft *r, uint64_t counter)
+{
+  struct raft_client *c = &r->client;
+  c->committed = neap_min(counter, last_counter(c));
+  c->sent = neap_max(c->sent, c->committed);
+  note_progress(r);
+  for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
+    q->index = r->machine.index;
+    neap_link_remove(&q->link);
+    neap_link_insert_before(&c->applying, &q->link);
+  }
+}
+
+static void abandon_sends(struct raft *r, uint64_t counter)
+{
+  for (struct request *q; (q = first_of(&r->client.sends)) && q->awaited <= counter;)
+    finish_request(r, q, NEAP_RESET);
+}
+
+static void reset_session(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
+  c->session = c->committed = 0;
+  raft_segment_keep_through(&c->proposals, 0);
+  resend_after(c, 0);
+  note_progress(r);
+}
+
+/* Looks for this member's session, after an OPEN entry or a snapshot has changed the table. */
+void raft_client_on_sessions(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  const struct raft_session *session = raft_machine_find_nonce(&r->machine, c->nonce);
+  if (session && !c->session) {
+    c->session = session->id;
+    note_progress(r);
+  } else if (session && session->id == c->session) {
+    if (session->counter <= c->committed) return;
+    abandon_sends(r, session->counter); /* A snapshot does not tell their indexes. */
+    raft_client_on_committed(r, session->counter);
+  } else if (c->session) { /* A late copy of the OPEN entry may have opened another. */
+    if (c->committed < last_counter(c))
+      neap_warn(&r->layer, NULL,
+        "the session of this member has expired, so its latest proposals may be lost");
+    abandon_sends(r, UINT64_MAX);
+    reset_session(r);
+  }
+}
+
+void raft_client_open(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  neap_timer_init(&r->layer, &c->retry_timer, on_retry_timer);
+  neap_timer_init(&r->layer, &c->deadline_timer, on_deadline);
+  neap_link_init(&c->sends);
+  neap_link_init(&c->applying);
+  neap_link_init(&c->reads);
+  /* An answer to an earlier process of this member must not match. */
+  c->read_id = neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT / 2);
+  reset_session(r);
+}
+
+void raft_client_close(struct raft *r)
+{
+  struct neap_link *lists[] = {&r->client.applying, &r->client.sends, &r->client.reads};
+  for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
+    for (struct request *request; (request = first_of(lists[i])); free(request))
+      neap_link_remove(&request->link);
+  }
+  raft_segment_free(&r->client.proposals);
+}

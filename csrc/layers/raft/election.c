@@ -1,0 +1,235 @@
+/* Terms, elections (3.4) and the transfer of leadership (3.10).
+ *
+ * A member first asks whether it would win (PreVote, 9.6), and members that hear a leader say no.
+ * Its term therefore increases only if a majority lacks a leader. All messages carry the sender's
+ * actual term, so a PREVOTE is about the next one. Only grants are answered, and requests are
+ * repeated at each tick. A leader that no majority answers steps down (6.2). */
+
+#include "layers/raft/raft.h"
+
+/* A leaving leader waits this many ticks for its successor, which needs two syncs. */
+enum { LEAVE_TICKS = 5 };
+
+static void restart_timer(struct raft *r)
+{
+  neap_timer_start(&r->layer, &r->election_timer,
+    r->election_timeout + neap_layer_random(&r->layer, r->election_timeout));
+}
+
+/* Campaigns soon, because there is probably no leader. The delay makes a split vote unlikely. */
+void raft_election_hurry(struct raft *r)
+{
+  uint64_t delay = r->voters.count > 1 ? neap_layer_random(&r->layer, r->heartbeat_interval) : 0;
+  neap_timer_reduce(&r->layer, &r->election_timer, delay);
+}
+
+static void set_role(struct raft *r, enum raft_role role, struct raft_member *leader)
+{
+  r->role = role;
+  r->leading.successor = NULL;
+  raft_each_member (r, member) member->has_granted = member == r->self;
+  if (role == RAFT_LEADER)
+    neap_timer_stop(&r->election_timer);
+  else if (!r->election_timer.armed)
+    restart_timer(r);
+  if (leader == r->leader) return;
+  r->leader = leader;
+  raft_snapshot_stop_receiving(r); /* Two members may encode the same state differently. */
+  raft_client_on_leader(r);
+}
+
+/* Enters a higher term as a follower. */
+void raft_election_on_term(struct raft *r, uint64_t term)
+{
+  NEAP_ASSERT(term > r->state.term);
+  r->state.term = term;
+  r->state.vote = 0;
+  raft_log_promise(r);
+  memset(&r->following, 0, sizeof r->following);
+  set_role(r, RAFT_FOLLOWER, NULL);
+}
+
+/* Notes a message from the leader of the current term. */
+void raft_election_on_leader(struct raft *r, struct raft_member *leader)
+{
+  if (r->leader != leader) set_role(r, RAFT_FOLLOWER, leader);
+  r->following.heard_at = raft_now(r);
+  restart_timer(r);
+}
+
+/* Takes a hint that `member` has crashed, or has no leader. A false hint costs only a PREVOTE. */
+void raft_election_on_gone(struct raft *r, struct raft_member *member)
+{
+  if (member != r->leader || member == r->self) return;
+  set_role(r, RAFT_FOLLOWER, NULL);
+  raft_election_hurry(r);
+}
+
+/* ---- Campaigning ---- */
+
+/* A voter whose removal is uncommitted may be the only one that can commit it (4.2.2). */
+static bool may_campaign(const struct raft *r)
+{
+  return !r->is_leaving && (r->self->is_voter || (r->was_voter && r->voters_index > r->commit));
+}
+
+static void request_votes(struct raft *r)
+{
+  struct neap_raft_hdr hdr = {r->role == RAFT_CANDIDATE ? NEAP_RAFT_VOTE : NEAP_RAFT_PREVOTE,
+    .index = r->log.last, .log_term = r->log.last_term};
+  raft_each_member (r, member)
+    if (member->is_voter && !member->has_granted) raft_send(r, member, hdr, (struct neap_slice){0});
+}
+
+static void become_candidate(struct raft *r)
+{
+  raft_election_on_term(r, r->state.term + 1);
+  r->state.vote = r->state.storage;
+  r->metrics.elections++;
+  set_role(r, RAFT_CANDIDATE, NULL);
+  restart_timer(r);
+  request_votes(r);
+}
+
+static void on_election_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct raft *r = (struct raft *)layer;
+  restart_timer(r);
+  neap_stack_ready(layer->stack);
+  if (!raft_is_state_durable(r) && r->role == RAFT_CANDIDATE) return; /* Its requests still wait. */
+  set_role(r, may_campaign(r) ? RAFT_PRECANDIDATE : RAFT_FOLLOWER, NULL);
+  if (r->role == RAFT_PRECANDIDATE) request_votes(r);
+}
+
+void raft_election_open(struct raft *r)
+{
+  neap_timer_init_background(&r->layer, &r->election_timer, on_election_timeout);
+  raft_election_hurry(r);
+}
+
+/* ---- Voting ---- */
+
+/* Returns true if the candidate's log is at least as up to date as this member's (3.6.1). */
+static bool is_up_to_date(const struct raft *r, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->log_term != r->log.last_term) return hdr->log_term > r->log.last_term;
+  return hdr->index >= r->log.last;
+}
+
+static bool hears_leader(const struct raft *r)
+{
+  if (r->role == RAFT_LEADER) return true;
+  return r->leader && raft_now(r) - r->following.heard_at < r->election_timeout;
+}
+
+static void grant(struct raft *r, struct raft_member *candidate, enum neap_raft_type type)
+{
+  raft_send(r, candidate, (struct neap_raft_hdr){.type = type}, (struct neap_slice){0});
+}
+
+static void on_vote_request(
+  struct raft *r, struct raft_member *candidate, const struct neap_raft_hdr *hdr)
+{
+  if (r->role == RAFT_CANDIDATE) /* The vote may be split, so do not wait a whole timeout. */
+    neap_timer_reduce(&r->layer, &r->election_timer,
+      r->heartbeat_interval + 4 * r->metrics.sync_time.smoothed +
+        neap_layer_random(&r->layer, r->election_timeout / 4));
+  if (r->state.vote && r->state.vote != candidate->storage) return;
+  if (!is_up_to_date(r, hdr)) return;
+  if (!r->state.vote) raft_log_promise(r);
+  r->state.vote = candidate->storage;
+  if (r->role == RAFT_PRECANDIDATE) set_role(r, RAFT_FOLLOWER, NULL);
+  restart_timer(r);
+  grant(r, candidate, NEAP_RAFT_VOTE_OK);
+}
+
+/* Handles a message about elections in the current term. A member answers even if it does not know
+ * that it is a voter, because the entry that says so may not have reached it (4.1). */
+void raft_election_receive(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->type == NEAP_RAFT_PREVOTE && !hears_leader(r) && is_up_to_date(r, hdr))
+    grant(r, from, NEAP_RAFT_PREVOTE_OK);
+  if (hdr->type == NEAP_RAFT_VOTE) on_vote_request(r, from, hdr);
+  if (hdr->type == NEAP_RAFT_PREVOTE_OK && r->role == RAFT_PRECANDIDATE) from->has_granted = true;
+  if (hdr->type == NEAP_RAFT_VOTE_OK && r->role == RAFT_CANDIDATE) from->has_granted = true;
+  if (hdr->type == NEAP_RAFT_TIMEOUT_NOW && from == r->leader && may_campaign(r))
+    become_candidate(r);
+}
+
+/* ---- Giving up leadership ---- */
+
+/* Starts a transfer to `successor`, or if that is NULL, to the voter with the longest log. The
+ * leader accepts no proposals meanwhile. Returns false if there is no such voter that responds. */
+bool raft_election_transfer(struct raft *r, struct raft_member *successor)
+{
+  struct raft_member *best = NULL;
+  raft_each_member (r, member) {
+    if (member == r->self || !member->is_voter || !raft_member_is_responsive(r, member)) continue;
+    if (successor && member != successor) continue;
+    const struct raft_progress *p = &member->progress;
+    if (!best || p->match > best->progress.match ||
+        (p->match == best->progress.match && p->acked_at > best->progress.acked_at))
+      best = member;
+  }
+  r->leading.successor = best;
+  r->leading.is_successor_told = false;
+  r->leading.transfer_until =
+    raft_now(r) + (r->is_leaving ? LEAVE_TICKS * r->heartbeat_interval : r->election_timeout);
+  return best;
+}
+
+/* Returns true if this leader is leaving, or its own removal has been committed. */
+static bool must_resign(const struct raft *r)
+{
+  return r->is_leaving || (!r->self->is_voter && r->commit >= r->voters_index);
+}
+
+static void advance_transfer(struct raft *r)
+{
+  if (must_resign(r) && !r->leading.successor && !raft_election_transfer(r, NULL))
+    set_role(r, RAFT_FOLLOWER, NULL);
+  struct raft_member *successor = r->leading.successor;
+  if (!successor || r->leading.is_successor_told || successor->progress.match < r->log.last) return;
+  r->leading.is_successor_told = true;
+  grant(r, successor, NEAP_RAFT_TIMEOUT_NOW);
+}
+
+static uint64_t acked_at(const struct raft_member *member)
+{
+  return member->progress.acked_at;
+}
+
+static void tick_as_leader(struct raft *r)
+{
+  r->self->progress.acked_at = raft_now(r);
+  r->leading.is_successor_told = false;
+  bool has_majority = raft_now(r) - raft_quorum(r, acked_at) < r->election_timeout;
+  bool has_failed = r->leading.successor && raft_now(r) >= r->leading.transfer_until;
+  if (has_failed) r->leading.successor = NULL;
+  if (!has_majority || (has_failed && must_resign(r))) set_role(r, RAFT_FOLLOWER, NULL);
+}
+
+void raft_election_tick(struct raft *r)
+{
+  if (r->role == RAFT_LEADER)
+    tick_as_leader(r);
+  else if (r->role != RAFT_FOLLOWER && raft_is_state_durable(r))
+    request_votes(r);
+}
+
+static uint64_t has_granted(const struct raft_member *member)
+{
+  return member->has_granted;
+}
+
+/* Counts the votes, and continues a transfer. */
+void raft_election_advance(struct raft *r)
+{
+  if (r->role == RAFT_PRECANDIDATE && raft_quorum(r, has_granted)) become_candidate(r);
+  if (r->role == RAFT_CANDIDATE && raft_is_state_durable(r) && raft_quorum(r, has_granted)) {
+    set_role(r, RAFT_LEADER, r->self);
+    raft_leader_begin(r);
+  }
+  if (r->role == RAFT_LEADER) advance_transfer(r);
+}

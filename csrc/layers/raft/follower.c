@@ -1,0 +1,103 @@
+/* The follower: accepts the leader's entries (3.5), and acks them once they are durable. */
+
+#include "layers/raft/raft.h"
+
+/* Returns true if the body has valid entries, whose terms fit between those in the header. */
+static bool has_valid_entries(const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  struct raft_entry entry;
+  for (uint64_t term = hdr->log_term; neap_reader_remaining(&in); term = entry.term) {
+    raft_read_entry(&in, &entry);
+    if (in.fault || entry.term < term || entry.term > hdr->term) return false;
+  }
+  return true;
+}
+
+/* Returns true if the log agrees with the leader's up to `index`, whose term there is `term`. Every
+ * leader has the committed entries. */
+static bool agrees_up_to(struct raft *r, uint64_t index, uint64_t term)
+{
+  return index <= r->commit || (index <= r->log.last && raft_log_term(r, index) == term);
+}
+
+/* Asks the leader to continue after `index`, and after what has arrived of its snapshot. */
+static void reject(struct raft *r, const struct neap_raft_hdr *hdr, uint64_t index)
+{
+  if (hdr->round <= r->following.rejected_round) return; /* The leader has been told. */
+  r->following.rejected_round = hdr->round;
+  struct neap_raft_hdr reply = {NEAP_RAFT_REJECT, .index = index, .round = hdr->round};
+  if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) {
+    reply.snapshot = r->snapshot.index;
+    reply.offset = r->snapshot.bytes;
+  }
+  raft_send(r, r->leader, reply, (struct neap_slice){0});
+}
+
+static void on_append(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  if (!agrees_up_to(r, hdr->index, hdr->log_term)) {
+    uint64_t agreed = neap_max(r->commit, r->following.match);
+    reject(r, hdr, hdr->index > r->log.last ? r->log.last : agreed);
+    return;
+  }
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  uint64_t index = hdr->index;
+  while (neap_reader_remaining(&in)) {
+    struct raft_entry entry;
+    raft_read_entry(&in, &entry);
+    if (agrees_up_to(r, ++index, entry.term)) continue;
+    if (index <= r->log.last) raft_log_truncate(r, index - 1);
+    if (raft_is_stopped(r)) return;
+    r->following.match = neap_min(r->following.match, r->log.last);
+    raft_log_append(r, &entry);
+  }
+  if (index > r->following.match) raft_snapshot_stop_receiving(r);
+  r->following.match = neap_max(r->following.match, index);
+}
+
+static bool on_snapshot(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  if (!agrees_up_to(r, hdr->index, hdr->log_term) && !raft_snapshot_receive(r, hdr, body))
+    return false;
+  if (agrees_up_to(r, hdr->index, hdr->log_term)) {
+    r->following.match = neap_max(r->following.match, hdr->index);
+    if (r->snapshot.index <= hdr->index) raft_snapshot_stop_receiving(r);
+  } else if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING && hdr->offset > r->snapshot.bytes) {
+    reject(r, hdr, r->commit);
+  }
+  return true;
+}
+
+/* Handles an APPEND or SNAPSHOT of the current term. */
+bool raft_follower_receive(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  if (r->role == RAFT_LEADER || hdr->log_term > hdr->term) return false;
+  if (hdr->type == NEAP_RAFT_APPEND && !has_valid_entries(hdr, body)) return false;
+  raft_election_on_leader(r, from);
+  r->following.round = neap_max(r->following.round, hdr->round);
+  r->following.commit = neap_max(r->following.commit, hdr->commit);
+  if (hdr->type == NEAP_RAFT_APPEND)
+    on_append(r, hdr, body);
+  else if (!on_snapshot(r, hdr, body))
+    return false;
+  if (raft_is_stopped(r)) return true;
+  r->commit = neap_max(r->commit, neap_min(r->following.commit, r->following.match));
+  return true;
+}
+
+/* Tells the leader of a new round, and of what has become durable. It never waits for a sync. */
+void raft_follower_ack(struct raft *r)
+{
+  struct neap_raft_hdr *last = &r->following.last_ack;
+  struct neap_raft_hdr ack = {NEAP_RAFT_ACK, .round = r->following.round,
+    .index = neap_min(r->following.match, r->log.durable.index)};
+  if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) {
+    ack.snapshot = r->snapshot.index;
+    ack.offset = r->log.durable.snapshot_bytes;
+  }
+  if (ack.round == last->round && ack.index == last->index && ack.offset == last->offset) return;
+  *last = ack;
+  raft_send(r, r->leader, ack, (struct neap_slice){0});
+}

@@ -1,0 +1,234 @@
+/* The leader: replication (3.5), commitment (3.6) and the confirmation of reads (6.4).
+ *
+ * The leader sends entries without waiting for acks or for its own sync (10.2). A follower rejects
+ * a message that leaves a gap, and the leader goes back to what the follower has. A heartbeat is
+ * the next message without its body, so it reveals a loss at the end. A follower whose next entry
+ * has been compacted gets the snapshot in the same way. */
+
+#include "layers/raft/raft.h"
+
+enum { MIN_WINDOW = 2, INITIAL_WINDOW = 8 };
+
+/* Assumes that `member` has the whole log, until it says otherwise. */
+void raft_leader_reset_progress(struct raft *r, struct raft_member *member)
+{
+  member->progress = (struct raft_progress){
+    .next = r->log.last + 1, .acked_at = raft_now(r), .rewound_in = 1, .window = INITIAL_WINDOW};
+}
+
+void raft_leader_begin(struct raft *r)
+{
+  raft_each_member (r, member) raft_leader_reset_progress(r, member);
+  raft_log_append(r, &(struct raft_entry){.kind = RAFT_ENTRY_EMPTY, .term = r->state.term});
+  r->leading.first_index = r->leading.recent_commit[0] = r->leading.recent_commit[1] = r->log.last;
+  r->leading.broadcast_round = ++r->leading.round;
+}
+
+/* ---- Proposals ---- */
+
+/* Returns true if this leader accepts proposals now. */
+bool raft_leader_has_space(const struct raft *r)
+{
+  uint64_t settled = neap_min(r->commit, r->log.durable.index);
+  return !r->leading.successor &&
+         raft_segment_bytes_after(&r->log.tail, settled) < RAFT_MAX_UNSETTLED;
+}
+
+static void request_resend(struct raft *r, struct raft_member *from)
+{
+  struct raft_progress *p = &from->progress;
+  if (p->resend_requested == p->counter + 1) return;
+  p->resend_requested = p->counter + 1;
+  raft_send(r, from,
+    (struct neap_raft_hdr){NEAP_RAFT_RESEND, .session = p->session, .counter = p->counter},
+    (struct neap_slice){0});
+}
+
+/* Leaving out duplicates and gaps here only saves space. machine.c decides what takes effect. */
+static bool on_propose(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  struct raft_progress *p = &from->progress;
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  if (!raft_leader_has_space(r)) return true;
+  if (p->session != hdr->session) p->counter = p->resend_requested = 0;
+  p->session = hdr->session;
+  p->counter = neap_max(p->counter, hdr->counter);
+  while (neap_reader_remaining(&in)) {
+    struct raft_entry entry;
+    raft_read_entry(&in, &entry);
+    if (in.fault || entry.kind < RAFT_ENTRY_OPEN || entry.kind > RAFT_ENTRY_DATA) return false;
+    entry.term = r->state.term;
+    if (entry.kind != RAFT_ENTRY_OPEN) {
+      if (entry.counter > p->counter + 1) request_resend(r, from);
+      if (entry.counter != p->counter + 1) continue;
+      entry.session = p->session;
+      p->counter++;
+    }
+    raft_log_append(r, &entry);
+  }
+  return true;
+}
+
+/* ---- Acks ---- */
+
+static bool needs_snapshot(const struct raft *r, const struct raft_progress *p)
+{
+  return p->next <= r->state.base_index;
+}
+
+static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->index > r->log.last || hdr->round > r->leading.round) return false;
+  p->acked_at = raft_now(r);
+  p->acked_round = neap_max(p->acked_round, hdr->round);
+  p->match = neap_max(p->match, hdr->index);
+  p->next = neap_max(p->next, p->match + 1);
+  for (; p->in_flight_count && p->in_flight[p->oldest] <= p->match; p->in_flight_count--) {
+    p->oldest = (p->oldest + 1) % RAFT_MAX_WINDOW;
+    p->window += p->window < RAFT_MAX_WINDOW;
+  }
+  if (hdr->snapshot == p->snapshot_index && hdr->offset > p->snapshot_acked) {
+    p->snapshot_acked = hdr->offset;
+    p->snapshot_sent = neap_max(p->snapshot_sent, hdr->offset);
+    p->window += p->window < RAFT_MAX_WINDOW;
+  }
+  return true;
+}
+
+static void on_reject(struct raft *r, struct raft_progress *p, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->round < p->rewound_in) return;
+  p->rewound_in = ++r->leading.round;
+  p->next = neap_max(p->match, neap_min(hdr->index, p->next - 1)) + 1;
+  p->snapshot_sent = p->snapshot_acked = hdr->snapshot == p->snapshot_index ? hdr->offset : 0;
+  p->in_flight_count = 0;
+  p->window = (uint32_t)neap_max(p->window / 2, MIN_WINDOW);
+  r->metrics.rewinds++;
+}
+
+/* Handles a message of the current term for its leader, which may come from this member itself. */
+bool raft_leader_receive(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  struct raft_progress *p = &from->progress;
+  if (r->role != RAFT_LEADER) return true;
+  if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, from, hdr, body);
+  if (hdr->type == NEAP_RAFT_ACK) return on_ack(r, p, hdr);
+  if (hdr->type == NEAP_RAFT_REJECT) on_reject(r, p, hdr);
+  if (hdr->type == NEAP_RAFT_READ && hdr->read != p->read_id) {
+    p->read_id = hdr->read;
+    p->read_round = r->leading.broadcast_round = ++r->leading.round;
+  }
+  return true;
+}
+
+/* ---- Commitment and reads ---- */
+
+static uint64_t match_of(const struct raft_member *member)
+{
+  return member->progress.match;
+}
+
+/* An entry of an earlier term can still be replaced although a majority has it (3.6.2). */
+void raft_leader_commit(struct raft *r)
+{
+  r->self->progress.match = r->log.durable.index;
+  uint64_t index = raft_quorum(r, match_of);
+  if (index >= r->leading.first_index) r->commit = neap_max(r->commit, index);
+}
+
+static uint64_t acked_round_of(const struct raft_member *member)
+{
+  return member->progress.acked_round;
+}
+
+/* If a majority has answered a round that began after a read arrived, no later leader had committed
+ * anything by then. The commit index is complete once it has reached this term. */
+static void confirm_reads(struct raft *r)
+{
+  if (r->commit < r->leading.first_index) return;
+  r->self->progress.acked_round = r->leading.round;
+  uint64_t confirmed = raft_quorum(r, acked_round_of);
+  raft_each_member (r, member) {
+    struct raft_progress *p = &member->progress;
+    if (!p->read_id || p->read_round > confirmed) continue;
+    struct neap_raft_hdr hdr = {NEAP_RAFT_READ_OK, .read = p->read_id, .index = r->commit};
+    p->read_id = 0;
+    if (member == r->self)
+      raft_client_receive(r, &hdr);
+    else
+      raft_send(r, member, hdr, (struct neap_slice){0});
+  }
+}
+
+/* ---- Sending ---- */
+
+static void send_round(
+  struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
+{
+  hdr.round = to->progress.sent_round = r->leading.round;
+  hdr.commit = to->progress.sent_commit = r->commit;
+  raft_send(r, to, hdr, body);
+}
+
+static void send_append(struct raft *r, struct raft_member *to, bool has_body)
+{
+  struct raft_progress *p = &to->progress;
+  struct neap_raft_hdr hdr = {
+    NEAP_RAFT_APPEND, .index = p->next - 1, .log_term = raft_log_term(r, p->next - 1)};
+  struct neap_slice body = {0};
+  if (has_body) {
+    uint32_t count;
+    body = raft_log_read(r, p->next, raft_body_limit(r), &count);
+    p->next += count;
+    p->in_flight[(p->oldest + p->in_flight_count++) % RAFT_MAX_WINDOW] = p->next - 1;
+  }
+  send_round(r, to, hdr, body);
+}
+
+static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
+{
+  struct raft_progress *p = &to->progress;
+  struct neap_raft_hdr hdr = {NEAP_RAFT_SNAPSHOT, .index = r->state.snapshot_index,
+    .log_term = r->state.snapshot_term, .offset = p->snapshot_sent, .size = r->state.snapshot_size};
+  struct neap_slice body = {0};
+  if (has_body) body = raft_snapshot_read(r, hdr.index, hdr.offset, raft_body_limit(r));
+  p->snapshot_sent += body.len;
+  send_round(r, to, hdr, body);
+}
+
+static bool may_send_more(const struct raft *r, const struct raft_member *to)
+{
+  const struct raft_progress *p = &to->progress;
+  if (raft_is_stopped(r)) return false;
+  if (!needs_snapshot(r, p)) return p->next <= r->log.last && p->in_flight_count < p->window;
+  return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size &&
+         p->snapshot_sent - p->snapshot_acked < (uint64_t)p->window * raft_body_limit(r);
+}
+
+static void replicate_to(struct raft *r, struct raft_member *to)
+{
+  struct raft_progress *p = &to->progress;
+  void (*send)(struct raft *, struct raft_member *, bool) =
+    needs_snapshot(r, p) ? send_snapshot : send_append;
+  if (p->snapshot_index != r->state.snapshot_index) p->snapshot_sent = p->snapshot_acked = 0;
+  p->snapshot_index = r->state.snapshot_index;
+  while (may_send_more(r, to)) send(r, to, true);
+  /* A member that is behind, or paused, learns the commit index soon enough from other messages. */
+  bool awaits_commit = p->sent_commit < neap_min(r->commit, p->next - 1) && !needs_snapshot(r, p);
+  if (p->sent_round < r->leading.broadcast_round || awaits_commit) send(r, to, false);
+}
+
+/* Sends each member what it lacks, as far as its window allows, and answers the confirmed reads. */
+void raft_leader_replicate(struct raft *r)
+{
+  uint64_t max_lag = 0;
+  raft_each_member (r, member) {
+    if (member == r->self) continue;
+    replicate_to(r, member);
+    if (member->is_voter) max_lag = neap_max(max_lag, r->log.last - member->progress.match);
+  }
+  r->metrics.follower_lag = max_lag;
+  confirm_reads(r);
+}

@@ -1,0 +1,458 @@
+/* The parameters and handlers of the raft layer; see raft.h. */
+
+#include "layers/raft/raft.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+
+enum {
+  HELLO_TICKS = 4,  /* Heartbeat intervals between multicasts of HELLO. */
+  MAX_HELD = 256,   /* Further messages are dropped while the hard state is not durable. */
+  HEADER_BYTES = 96 /* At most, on the wire. */
+};
+#define WARNING_INTERVAL NEAP_S(30)
+
+static const struct neap_header raft_headers[] = {
+  NEAP_HEADER_DEF("raft", NEAP_EXT_RAFT, NEAP_EXT_RAFT, neap_raft_hdr, "the replicated log"),
+  {0},
+};
+
+#define AT(member) offsetof(struct raft, member)
+static const struct neap_attr raft_attrs[] = {
+  {NEAP_PARAM, "voters", AT(voters_text), "", .type = NEAP_TEXT, .text = "",
+    .visibility = NEAP_COMMON, .validate_text = raft_voters_validate,
+    .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
+           "found the cluster once all of them run. Other members are learners. If empty, this "
+           "member is the only voter."},
+  {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
+    .visibility = NEAP_COMMON,
+    .doc = "This member's data directory. If empty, the default directory of stores is used."},
+  {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
+    .doc =
+      "Default time limit of a synchronous send or a read barrier; 0 for none. A proposal that "
+      "has timed out may still be committed."},
+  {NEAP_PARAM, "heartbeat_interval", AT(heartbeat_interval), "ns", NEAP_MS(50), NEAP_MS(1),
+    NEAP_S(60), .live = NEAP_TICK,
+    .doc =
+      "Interval between the leader's heartbeats. A crash of its process is noticed after about "
+      "two of them."},
+  {NEAP_PARAM, "election_timeout", AT(election_timeout), "ns", NEAP_S(1), NEAP_MS(10), NEAP_S(600),
+    .live = NEAP_NOW,
+    .doc =
+      "A voter campaigns after one to two times this long without a leader, and a leader steps "
+      "down after this long without a majority. It should be several times a round trip plus "
+      "a sync."},
+  {NEAP_PARAM, "snapshot_bytes", AT(snapshot_bytes), "bytes", 16u << 20, 1, 0, .live = NEAP_NOW,
+    .doc = "A snapshot is taken when the log has grown by this much, and by the size of the last "
+           "snapshot. The log keeps the entries since the last but one."},
+  {NEAP_PARAM, "max_sessions", AT(max_sessions), "sessions", RAFT_MAX_SESSIONS, 1,
+    RAFT_MAX_SESSIONS, .visibility = NEAP_HIDDEN,
+    .doc = "Number of sessions that may exist after this member has opened its own."},
+  {NEAP_GAUGE, "term", AT(state.term), "", .doc = "The current term."},
+  {NEAP_GAUGE, "role", AT(metrics.role), "", .type = NEAP_CHOICE,
+    .choices = "follower precandidate candidate leader learner founding",
+    .doc = "This member's role. It is `founding` until the member belongs to a cluster."},
+  {NEAP_GAUGE, "leader", AT(metrics.leader), "", .type = NEAP_TEXT,
+    .doc = "Name of the leader; empty if none is known."},
+  {NEAP_GAUGE, "commit_index", AT(metrics.commit_index), "",
+    .doc = "Index of the last entry that this member has and knows to be committed."},
+  {NEAP_GAUGE, "applied_index", AT(metrics.applied_index), "",
+    .doc = "Index of the last entry that the application has processed."},
+  {NEAP_GAUGE, "lag", AT(metrics.lag), "entries",
+    .doc = "Entries that the leader has reported as committed and this member has not applied."},
+  {NEAP_GAUGE, "follower_lag", AT(metrics.follower_lag), "entries",
+    .doc = "At the leader, the entries that the slowest voter has not acknowledged; otherwise 0."},
+  {NEAP_GAUGE, "sync_time", AT(metrics.sync_time), "ns", .is_histogram = true,
+    .doc = "Moving average of the time that a sync of the store takes."},
+  {NEAP_COUNTER, "elections", AT(metrics.elections), "times",
+    .doc = "Number of terms in which this member was a candidate."},
+  {NEAP_COUNTER, "rewinds", AT(metrics.rewinds), "times",
+    .doc = "Number of times this leader went back to send a follower what it lacked."},
+  {NEAP_COUNTER, "snapshots_taken", AT(metrics.snapshots_taken), "snapshots",
+    .doc = "Number of snapshots that the application has written."},
+  {NEAP_COUNTER, "snapshots_installed", AT(metrics.snapshots_installed), "snapshots",
+    .doc = "Number of snapshots that the application has installed, after a restart or a lag."},
+  {NEAP_COUNTER, "foreign", AT(metrics.foreign), "messages",
+    .doc = "Number of messages dropped because they were for another cluster, list of voters or "
+           "storage, or came from a second process with this member's name."},
+  {NEAP_COUNTER, "malformed", AT(metrics.malformed), "messages",
+    .doc = "Number of invalid messages dropped."},
+  {NEAP_END},
+};
+
+static const struct neap_constraint raft_constraints[] = {
+  {"heartbeat_interval", "election_timeout", "no leader could keep its role"},
+  {0},
+};
+
+static const struct neap_op raft_ops[] = {
+  {"status", "Returns the role, term, leader and positions, and the known members.",
+    raft_op_status},
+  {"add_voter",
+    "At the leader, starts to make the learner with this name a voter. The field `changing` of "
+    "`status` is true until that is committed.",
+    raft_op_add_voter},
+  {"remove_voter", "At the leader, starts to make the voter with this name a learner.",
+    raft_op_remove_voter},
+  {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
+    raft_op_transfer},
+  {0},
+};
+
+/* ---- Services for the other files ---- */
+
+static void log_event(struct raft *r, enum neap_level level, const char *event, const char *text)
+{
+  neap_layer_log(&r->layer, &(struct neap_record){.level = level, .event = event, .text = text});
+}
+
+/* Stops this member for good, and has the channel close with an error. */
+void raft_stop(struct raft *r, int code, const char *format, ...)
+{
+  if (r->is_stopped) return;
+  r->is_stopped = true;
+  struct neap_event event =
+    NEAP_EVENT(connect_failed, .code = code, .reason = "raft has stopped: ");
+  char *rest = strchr(event.connect_failed.reason, 0);
+  size_t size = NEAP_EVENT_TEXT - strlen(event.connect_failed.reason);
+  va_list args;
+  va_start(args, format);
+  if (r->log.store->code) /* That is the cause of any other problem. */
+    snprintf(rest, size, "its storage has failed: %.250s", r->log.store->error.text);
+  else
+    vsnprintf(rest, size, format, args);
+  va_end(args);
+  log_event(r, NEAP_LEVEL_ERROR, "raft_stopped", event.connect_failed.reason);
+  neap_event_up(&r->layer, &event);
+}
+
+bool raft_may_warn(struct raft *r, struct neap_rate_limit *limit)
+{
+  return neap_rate_limit_allow(limit, raft_now(r), WARNING_INTERVAL);
+}
+
+/* Returns the size of a body with which a message fits in one packet. */
+uint32_t raft_body_limit(const struct raft *r)
+{
+  uint64_t space = neap_max(r->layer.stack->transport.packet_body, NEAP_FRAG_SIZE_MIN);
+  return (uint32_t)neap_min(space - HEADER_BYTES, RAFT_MAX_PAYLOAD);
+}
+
+/* Another process may have the same name, so a member that is being heard keeps its address. */
+static struct neap_peer *route_to(struct raft *r, const struct raft_member *member)
+{
+  if (member->peer && raft_now(r) - member->heard_at < NEAP_NAME_LOOKUP_INTERVAL)
+    return member->peer;
+  struct neap_peer *peer = neap_peer_named(&r->layer, member->name);
+  return peer && !peer->self ? peer : NULL;
+}
+
+/* Completes the header and sends a message; a NULL `to` multicasts it. Copies the body. */
+void raft_send(
+  struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
+{
+  struct neap_peer *peer = to ? route_to(r, to) : NULL;
+  if (raft_is_stopped(r) || (to && !peer) || r->held.count == MAX_HELD) return;
+  struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_NO_RELIABILITY);
+  if (body.len) neap_msg_init_body(m, body.at, body.len);
+  if (!to) m->marks |= NEAP_TO_SEEDS | NEAP_NO_LOOPBACK;
+  hdr.cluster = r->state.cluster;
+  hdr.storage = r->state.storage;
+  hdr.target = to ? to->storage : 0;
+  hdr.term = r->state.term;
+  *neap_raft_hdr_put(m, &r->layer) = hdr;
+  if (raft_is_state_durable(r))
+    neap_pass_down_msg(&r->layer, m);
+  else
+    neap_batch_push(&r->held, m);
+}
+
+/* ---- Receiving ---- */
+
+static bool is_valid(const struct neap_raft_hdr *hdr)
+{
+  uint64_t numbers = hdr->term | hdr->index | hdr->log_term | hdr->commit | hdr->round |
+                     hdr->offset | hdr->size | hdr->session | hdr->counter;
+  if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
+  if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
+  return hdr->type && hdr->type <= NEAP_RAFT_TIMEOUT_NOW && hdr->cluster && hdr->target;
+}
+
+/* Returns true if a message is meant for this member. A HELLO may come from one with no cluster. */
+static bool is_accepted(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->target && hdr->target != r->state.storage) return false;
+  if (!strcmp(from->name, r->state.name)) {
+    if (raft_may_warn(r, &r->member_warnings))
+      neap_warn(&r->layer, from, "another process also has the name '%s'", from->name);
+    return false;
+  }
+  if (!hdr->cluster || !r->state.cluster || hdr->cluster == r->state.cluster) return true;
+  if (raft_may_warn(r, &r->member_warnings))
+    neap_warn(&r->layer, from,
+      "ignoring %s, which belongs to cluster %016" PRIx64 " instead of %016" PRIx64
+      "; compare NEAP_VOTERS, and delete the storage that is not wanted",
+      from->name, hdr->cluster, r->state.cluster);
+  return false;
+}
+
+/* Handles a message of the current term. Returns false if it is malformed. */
+static bool dispatch(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  switch (hdr->type) {
+  case NEAP_RAFT_HELLO:
+    raft_election_on_gone(r, from);
+    return true;
+  case NEAP_RAFT_APPEND:
+  case NEAP_RAFT_SNAPSHOT:
+    return raft_follower_receive(r, from, hdr, body);
+  case NEAP_RAFT_ACK:
+  case NEAP_RAFT_REJECT:
+  case NEAP_RAFT_PROPOSE:
+  case NEAP_RAFT_READ:
+    return raft_leader_receive(r, from, hdr, body);
+  case NEAP_RAFT_RESEND:
+  case NEAP_RAFT_READ_OK:
+    raft_client_receive(r, hdr);
+    return true;
+  default:
+    raft_election_receive(r, from, hdr);
+    return true;
+  }
+}
+
+static void receive(struct raft *r, const struct neap_msg *m, const struct neap_raft_hdr *hdr)
+{
+  if (!is_valid(hdr) || !*m->from->name) {
+    r->metrics.malformed++;
+    return;
+  }
+  if (!is_accepted(r, m->from, hdr)) {
+    r->metrics.foreign++;
+    return;
+  }
+  if (!r->state.cluster) raft_founding_receive(r, m->from, hdr);
+  struct raft_member *from = r->state.cluster ? raft_member_heard(r, m->from, hdr->storage) : NULL;
+  if (!from) return;
+  if (hdr->term > r->state.term) raft_election_on_term(r, hdr->term);
+  if (hdr->term == r->state.term) {
+    r->metrics.malformed += !dispatch(r, from, hdr, (struct neap_slice){m->body, m->len});
+  } else if (hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT ||
+             hdr->type == NEAP_RAFT_PREVOTE || hdr->type == NEAP_RAFT_VOTE) {
+    /* This only tells the term. No leader acts on round 0. */
+    raft_send(r, from, (struct neap_raft_hdr){.type = NEAP_RAFT_REJECT}, (struct neap_slice){0});
+  }
+}
+
+static void raft_up(struct neap_layer *layer, struct neap_batch *batch)
+{
+  struct raft *r = (struct raft *)layer;
+  for (struct neap_msg *m; (m = neap_batch_pop(batch));) {
+    const struct neap_raft_hdr *hdr = neap_raft_hdr_get(m, layer);
+    if (!hdr && m->to) {
+      neap_pass_up_msg(layer, m);
+      continue;
+    }
+    if (!hdr) /* A multicast that has not come through the log must not look like an entry. */
+      r->metrics.foreign++;
+    else if (!m->from->self && !raft_is_stopped(r))
+      receive(r, m, hdr);
+    neap_msg_free(m);
+  }
+}
+
+static void raft_down(struct neap_layer *layer, struct neap_batch *batch)
+{
+  if (batch->first->to) {
+    neap_pass_down(layer, batch);
+    return;
+  }
+  for (struct neap_msg *m; (m = neap_batch_pop(batch)); neap_msg_free(m))
+    raft_client_propose((struct raft *)layer, m);
+}
+
+static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event *event, bool up)
+{
+  struct raft *r = (struct raft *)layer;
+  if (event->kind == NEAP_EVENT_PORT_REFUSED && r->leader &&
+      r->leader->peer == event->port_refused.peer)
+    raft_election_on_gone(r, r->leader);
+  if (event->kind == NEAP_EVENT_APPLIED) return NEAP_STOP;
+  if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_DISCONNECT) r->is_leaving = true;
+  return raft_client_on_event(r, event) || raft_snapshot_on_event(r, event) ? NEAP_STOP : NEAP_PASS;
+}
+
+/* ---- Acting ---- */
+
+/* Returns true if this follower has missed a heartbeat. */
+static bool is_leader_silent(const struct raft *r)
+{
+  return r->leader && r->leader != r->self &&
+         raft_now(r) - r->following.heard_at > r->heartbeat_interval + r->heartbeat_interval / 4;
+}
+
+static void send_hello(struct raft *r, struct raft_member *to)
+{
+  struct neap_raft_hdr hdr = {NEAP_RAFT_HELLO, .listed = raft_voters_hash(&r->listed)};
+  if (r->state.founders.count) hdr.accepted = raft_voters_hash(&r->state.founders);
+  raft_send(r, to, hdr, (struct neap_slice){0});
+}
+
+static void announce_leader(struct raft *r)
+{
+  const char *name = r->leader ? r->leader->name : "";
+  if (!strcmp(name, r->announced.name) && (!r->leader || r->announced.term == r->state.term))
+    return;
+  struct neap_event event = NEAP_EVENT(leader, .term = r->state.term);
+  char text[NEAP_EVENT_TEXT];
+  r->announced.term = r->state.term;
+  strcpy(r->announced.name, name);
+  strcpy(event.leader.name, name);
+  snprintf(
+    text, sizeof text, "%s leads term %" PRIu64, *name ? name : "no known member", r->state.term);
+  log_event(r, NEAP_LEVEL_INFO, "leader", text);
+  neap_event_up(&r->layer, &event);
+}
+
+static void update_metrics(struct raft *r)
+{
+  r->metrics.role = r->role;
+  if (r->role == RAFT_FOLLOWER && !r->self->is_voter)
+    r->metrics.role = r->state.cluster ? RAFT_LEARNER : RAFT_FOUNDING;
+  r->metrics.commit_index = r->commit + r->machine.jump;
+  r->metrics.applied_index = r->receipts->applied;
+  r->metrics.lag = neap_max(r->commit, r->following.commit) - r->applied;
+  if (r->role != RAFT_LEADER) r->metrics.follower_lag = 0;
+}
+
+static void raft_end_turn(struct neap_layer *layer)
+{
+  struct raft *r = (struct raft *)layer;
+  if (r->log.store->code) raft_stop(r, r->log.store->code, "its storage has failed");
+  if (r->is_stopped) return;
+  raft_founding_advance(r);
+  if (r->role == RAFT_LEADER) raft_leader_commit(r);
+  raft_election_advance(r);
+  announce_leader(r);
+  raft_machine_advance(r);
+  raft_snapshot_advance(r);
+  raft_client_send(r);
+  if (r->role == RAFT_LEADER)
+    raft_leader_replicate(r);
+  else if (r->leader)
+    raft_follower_ack(r);
+  if ((!r->leader || is_leader_silent(r)) &&
+      neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval))
+    send_hello(r, NULL);
+  if (raft_is_stopped(r)) return;
+  raft_client_finish(r);
+  raft_log_sync(r);
+  update_metrics(r);
+  if (r->is_leaving && r->role != RAFT_LEADER && raft_is_state_durable(r)) {
+    r->is_stopped = true; /* Its vote for a successor has left. */
+    neap_event_up(layer, &NEAP_EVENT(disconnected));
+  }
+}
+
+static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct raft *r = (struct raft *)layer;
+  neap_timer_start(layer, timer, r->heartbeat_interval);
+  raft_voters_tick(r);
+  raft_election_tick(r);
+  r->leading.broadcast_round = ++r->leading.round;
+  r->leading.recent_commit[1] = r->leading.recent_commit[0];
+  r->leading.recent_commit[0] = r->commit;
+  r->client.is_read_sent = false;
+  if (is_leader_silent(r)) send_hello(r, r->leader); /* Its host refuses this after a crash. */
+  neap_stack_ready(layer->stack);
+}
+
+static void on_store(struct neap_layer *layer, struct neap_store *store)
+{
+  struct raft *r = (struct raft *)layer;
+  raft_log_on_synced(r);
+  if (raft_is_state_durable(r) && !raft_is_stopped(r)) neap_pass_down(layer, &r->held);
+  neap_stack_ready(layer->stack);
+}
+
+/* ---- Lifecycle ---- */
+
+static void raft_close(struct neap_layer *layer)
+{
+  struct raft *r = (struct raft *)layer;
+  neap_batch_free(&r->held);
+  neap_receipts_close(r->receipts);
+  raft_client_close(r);
+  raft_machine_free(&r->machine);
+  raft_voters_close(r);
+  raft_log_close(r);
+}
+
+static int raft_open(struct neap_layer *layer, struct neap_error *err)
+{
+  struct raft *r = (struct raft *)layer;
+  if (layer->inserted) return neap_error(err, NEAP_REFUSED, "it cannot be added at run time");
+  r->metrics.leader = r->announced.name;
+  r->receipts = neap_receipts_new(layer, neap_self(layer), 0);
+  neap_link_init(&r->members);
+  raft_client_open(r);
+  int code = raft_log_open(r, on_store, err);
+  if (code) {
+    raft_close(layer);
+    return code;
+  }
+  r->self->heard_at = raft_now(r);
+  layer->stack->max_body = RAFT_MAX_PROPOSAL;
+  neap_require_names(layer);
+  raft_election_open(r);
+  neap_timer_init_background(layer, &r->tick_timer, on_tick);
+  neap_timer_start(layer, &r->tick_timer, r->heartbeat_interval);
+  raft_client_finish(r); /* Sets the limits of the gate. */
+  update_metrics(r);
+  return 0;
+}
+
+static void raft_check(const struct neap_layer *layer)
+{
+  const struct raft *r = (const struct raft *)layer;
+  const struct raft_log *log = &r->log;
+  if (raft_is_stopped(r)) return;
+  NEAP_ASSERT(r->state.base_index <= r->state.snapshot_index);
+  NEAP_ASSERT(r->state.snapshot_index <= r->machine.index && r->applied <= r->machine.index);
+  NEAP_ASSERT(r->machine.index <= r->commit && r->commit <= log->last);
+  NEAP_ASSERT(log->durable.index <= log->written && log->written <= log->last);
+  NEAP_ASSERT(log->tail.first + log->tail.count == log->last + 1);
+  NEAP_ASSERT(log->tail.first <= log->written + 1 && log->last_term <= r->state.term);
+  NEAP_ASSERT(r->voters_index <= log->last && r->following.match <= log->last);
+  NEAP_ASSERT(log->batch || (log->durable.index == log->last && raft_is_state_durable(r)));
+  NEAP_ASSERT(!r->held.count || !raft_is_state_durable(r));
+  NEAP_ASSERT((r->role == RAFT_LEADER) == (r->leader == r->self));
+  NEAP_ASSERT(r->role == RAFT_LEADER ? r->state.vote == r->state.storage : r->election_timer.armed);
+  NEAP_ASSERT(r->client.committed <= r->client.sent && r->tick_timer.armed);
+}
+
+const struct neap_class neap_raft = {
+  .name = "raft",
+  .doc = "Keeps a replicated log on disk, and delivers its entries once a majority has them.",
+  .requires = "unicast multicast discovery",
+  .conflicts = "view", /* A rejoin would deliver the log again. */
+  .provides = "consensus",
+  .breaks = "jgroups5",
+  .size = sizeof(struct raft),
+  .headers = raft_headers,
+  .attrs = raft_attrs,
+  .constraints = raft_constraints,
+  .ops = raft_ops,
+  .readonly = "status",
+  .open = raft_open,
+  .down = raft_down,
+  .up = raft_up,
+  .event = raft_event,
+  .end_turn = raft_end_turn,
+  .close = raft_close,
+  .check = raft_check,
+};

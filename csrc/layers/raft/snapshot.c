@@ -1,0 +1,309 @@
+/* Snapshots (5.1), which the application writes and installs through the events of state transfer.
+ *
+ * A snapshot goes into the store chunk by chunk, whether it comes from the application or from the
+ * leader. One batch then makes it the current one and cuts the log. The log keeps the entries since
+ * the previous snapshot, so that a follower that is slightly behind does not need this one.
+ *
+ * After a restart, or when the leader's snapshot has arrived, the layer takes its own state from it
+ * at once. The application gets its part when it has processed all earlier deliveries. Only one
+ * snapshot is being taken, received or installed at a time. */
+
+#include "layers/raft/raft.h"
+
+#include <stdlib.h>
+
+enum {
+  CHUNK_BYTES = 65536,
+  WINDOW_BYTES = 1 << 20, /* What may be on its way between the application and the disk. */
+};
+
+/* ---- Chunks ---- */
+
+/* Removes the chunks of the snapshots with an index in [from, to). */
+static void remove_snapshots(struct raft *r, uint64_t from, uint64_t to)
+{
+  struct raft_key low = raft_key(RAFT_KEY_SNAPSHOT, from, 0);
+  struct raft_key high = raft_key(RAFT_KEY_SNAPSHOT, to, 0);
+  neap_store_remove_range(r->log.store, raft_key_slice(&low), raft_key_slice(&high));
+  r->log.has_writes = true;
+}
+
+/* Returns the bytes from `offset` to the end of their chunk, which are none if that is missing. */
+static struct neap_slice find_bytes(struct raft *r, uint64_t index, uint64_t offset)
+{
+  struct raft_key low = raft_key(RAFT_KEY_SNAPSHOT, index, 0);
+  struct raft_key high = raft_key(RAFT_KEY_SNAPSHOT, index, offset + 1);
+  struct neap_store_entry chunk;
+  if (!neap_store_last(r->log.store, raft_key_slice(&low), raft_key_slice(&high), &chunk))
+    return (struct neap_slice){0};
+  uint64_t skip = offset - raft_key_number(chunk.key, RAFT_KEY_SNAPSHOT);
+  if (skip >= chunk.value.len) return (struct neap_slice){0};
+  return (struct neap_slice){chunk.value.at + skip, chunk.value.len - (uint32_t)skip};
+}
+
+/* Returns up to `max_bytes` of a snapshot, borrowed until the next use of the store. If there are
+ * none, stops the member. */
+struct neap_slice raft_snapshot_read(
+  struct raft *r, uint64_t index, uint64_t offset, uint32_t max_bytes)
+{
+  struct neap_slice bytes = find_bytes(r, index, offset);
+  if (!bytes.len) raft_stop(r, NEAP_SYSTEM, "the storage is corrupt: the snapshot is incomplete");
+  return (struct neap_slice){bytes.at, (uint32_t)neap_min(bytes.len, max_bytes)};
+}
+
+static bool copy_bytes(struct raft *r, uint64_t index, uint64_t offset, uint8_t *to, uint64_t len)
+{
+  for (uint64_t done = 0, count; done < len; done += count) {
+    struct neap_slice bytes = find_bytes(r, index, offset + done);
+    if (!(count = neap_min(bytes.len, len - done))) return false;
+    memcpy(to + done, bytes.at, count);
+  }
+  return true;
+}
+
+/* Replaces the layer's state by that in a snapshot. Returns false if that is malformed. */
+static bool load_machine(struct raft *r, uint64_t index, uint64_t size)
+{
+  uint8_t field[4];
+  if (!copy_bytes(r, index, 0, field, sizeof field)) return false;
+  struct neap_reader in = neap_reader_of(field, sizeof field);
+  uint64_t len = neap_read_u32(&in);
+  if (!len || sizeof field + len > size) return false;
+  struct raft_machine machine = {.index = index};
+  uint8_t *bytes = malloc(len);
+  NEAP_ASSERT(bytes);
+  bool is_valid = copy_bytes(r, index, sizeof field, bytes, len) &&
+                  raft_machine_decode(&machine, (struct neap_slice){bytes, (uint32_t)len});
+  free(bytes);
+  raft_machine_free(is_valid ? &r->machine : &machine);
+  if (!is_valid) return false;
+  r->machine = machine;
+  r->commit = index;
+  r->snapshot.needs_install = true;
+  r->snapshot.state_offset = sizeof field + len;
+  return true;
+}
+
+/* Restores the stored snapshot, if there is one. Returns false if it is malformed. */
+bool raft_snapshot_open(struct raft *r)
+{
+  uint64_t index = r->state.snapshot_index, size = 0;
+  if (!index) return true;
+  for (uint32_t len; (len = find_bytes(r, index, size).len);) size += len;
+  if (size != r->state.snapshot_size || !load_machine(r, index, size)) return false;
+  raft_voters_reload(r);
+  return true;
+}
+
+/* ---- The unfinished snapshot ---- */
+
+static void begin(struct raft *r, enum raft_snapshot_phase phase, uint64_t index, uint64_t term)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  NEAP_ASSERT(index > r->state.snapshot_index);
+  remove_snapshots(r, r->state.snapshot_index + 1, UINT64_MAX);
+  s->phase = phase;
+  s->index = index;
+  s->term = term;
+  s->bytes = r->log.syncing.snapshot_bytes = r->log.durable.snapshot_bytes = 0;
+}
+
+static void add_bytes(struct raft *r, struct neap_slice bytes)
+{
+  for (uint32_t done = 0, len; done < bytes.len; done += len) {
+    struct raft_key key = raft_key(RAFT_KEY_SNAPSHOT, r->snapshot.index, r->snapshot.bytes);
+    len = (uint32_t)neap_min(bytes.len - done, CHUNK_BYTES);
+    neap_store_put(r->log.store, raft_key_slice(&key), (struct neap_slice){bytes.at + done, len});
+    r->snapshot.bytes += len;
+    r->log.has_writes = true;
+  }
+}
+
+/* Makes it the current one. The caller cuts the log before the next sync. */
+static void finish(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  s->phase = RAFT_SNAPSHOT_IDLE;
+  r->state.snapshot_index = s->index;
+  r->state.snapshot_term = s->term;
+  r->state.snapshot_size = s->bytes;
+  remove_snapshots(r, 0, s->index);
+}
+
+/* ---- Receiving ---- */
+
+void raft_snapshot_stop_receiving(struct raft *r)
+{
+  if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
+}
+
+/* Stores the next chunk of the leader's snapshot, whose last entry the log lacks. Ignores any other
+ * chunk, and all of them while the application is busy with a snapshot. */
+bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  if (hdr->offset + body.len > hdr->size) return false;
+  if (s->phase == RAFT_SNAPSHOT_IDLE ||
+      (s->phase == RAFT_SNAPSHOT_RECEIVING && hdr->index > s->index))
+    begin(r, RAFT_SNAPSHOT_RECEIVING, hdr->index, hdr->log_term);
+  if (s->phase != RAFT_SNAPSHOT_RECEIVING || hdr->index != s->index || hdr->offset != s->bytes)
+    return true;
+  add_bytes(r, body);
+  if (s->bytes < hdr->size) return true;
+  if (!load_machine(r, s->index, s->bytes)) {
+    raft_snapshot_stop_receiving(r);
+    return false;
+  }
+  finish(r);
+  s->log_bytes = 0;
+  raft_log_reset(r, s->index, s->term);
+  r->following.match = s->index;
+  raft_voters_reload(r);
+  raft_client_on_sessions(r);
+  return true;
+}
+
+/* ---- Taking ---- */
+
+/* A snapshot that is larger than the log since the last one would cost more than it saves. */
+static bool is_due(const struct raft *r)
+{
+  return r->snapshot.phase == RAFT_SNAPSHOT_IDLE &&
+         r->snapshot.log_bytes >= neap_max(r->snapshot_bytes, r->state.snapshot_size);
+}
+
+/* Returns true if the application must not get further entries now. */
+bool raft_snapshot_blocks_delivery(const struct raft *r)
+{
+  return r->snapshot.needs_install || r->snapshot.phase == RAFT_SNAPSHOT_READING || is_due(r);
+}
+
+static bool is_taking(const struct raft_snapshot *s)
+{
+  return s->phase == RAFT_SNAPSHOT_READING || s->phase == RAFT_SNAPSHOT_WRITING;
+}
+
+static void begin_taking(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  begin(r, RAFT_SNAPSHOT_READING, r->machine.index, raft_log_term(r, r->machine.index));
+  struct neap_slice machine = raft_machine_encode(&r->machine);
+  add_bytes(r, machine);
+  free((void *)machine.at);
+  s->state_offset = s->bytes;
+  s->log_bytes = s->credit = 0;
+  neap_event_up(&r->layer, &NEAP_EVENT(state_request, .request_id = ++s->request_id,
+                             .peer = neap_peer_ref(neap_self(&r->layer))));
+}
+
+static void grant_credit(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  uint64_t durable = neap_max(r->log.durable.snapshot_bytes, s->state_offset) - s->state_offset;
+  if (s->credit == durable + WINDOW_BYTES) return;
+  s->credit = durable + WINDOW_BYTES;
+  neap_event_up(
+    &r->layer, &NEAP_EVENT(state_credit, .request_id = s->request_id, .max_bytes = s->credit));
+}
+
+static void finish_taking(struct raft *r)
+{
+  uint64_t previous_index = r->state.snapshot_index, previous_term = r->state.snapshot_term;
+  finish(r);
+  raft_log_compact(r, previous_index, previous_term);
+  r->metrics.snapshots_taken++;
+}
+
+static void on_taking_event(struct raft *r, const struct neap_event *event)
+{
+  const struct neap_msg *chunk =
+    event->kind == NEAP_EVENT_STATE_WRITE ? event->state_write.msg : NULL;
+  if (chunk) {
+    add_bytes(r, (struct neap_slice){chunk->body, chunk->len});
+  } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
+    finish_taking(r);
+  } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
+    r->snapshot.phase = RAFT_SNAPSHOT_WRITING;
+  } else if (event->kind == NEAP_EVENT_STATE_STOP) {
+    r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
+    if (raft_may_warn(r, &r->snapshot_warnings))
+      neap_warn(&r->layer, NULL, "cannot take a snapshot, so the log keeps growing: %s",
+        event->state_stop.reason);
+  }
+}
+
+/* ---- Installing ---- */
+
+static void begin_install(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  s->phase = RAFT_SNAPSHOT_INSTALLING;
+  s->install_offset = s->state_offset;
+  neap_event_up(&r->layer, &NEAP_EVENT(state_begin, .request_id = ++s->request_id,
+                             .peer = neap_peer_ref(neap_self(&r->layer))));
+}
+
+/* Passes up the chunks that the window allows, and state_end once all have been consumed. */
+static void on_consumed(struct raft *r, uint64_t consumed)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  uint64_t total = r->state.snapshot_size - s->state_offset;
+  if (consumed == total)
+    neap_event_up(&r->layer, &NEAP_EVENT(state_end, .request_id = s->request_id));
+  while (s->install_offset - s->state_offset < neap_min(total, consumed + WINDOW_BYTES)) {
+    struct neap_slice bytes =
+      raft_snapshot_read(r, r->state.snapshot_index, s->install_offset, CHUNK_BYTES);
+    if (!bytes.len) return;
+    s->install_offset += bytes.len;
+    neap_event_up(
+      &r->layer, &NEAP_EVENT(state_chunk, .request_id = s->request_id, .total_bytes = total,
+                   .msg = neap_msg_new_bytes(r->layer.stack, bytes.at, bytes.len)));
+  }
+}
+
+static void on_install_event(struct raft *r, const struct neap_event *event)
+{
+  if (event->kind == NEAP_EVENT_STATE_CONSUMED) {
+    on_consumed(r, event->state_consumed.bytes);
+  } else if (event->kind == NEAP_EVENT_STATE_CANCEL) {
+    raft_stop(r, NEAP_REFUSED, "the application has failed to install a snapshot");
+  } else if (event->kind == NEAP_EVENT_STATE_INSTALLED) {
+    r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
+    r->snapshot.needs_install = false;
+    neap_receipts_reset(r->receipts, r->machine.index + r->machine.jump);
+    r->metrics.snapshots_installed++;
+  }
+}
+
+/* Returns true if the event is one of the application's replies in a state transfer. */
+bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event)
+{
+  switch (event->kind) {
+  case NEAP_EVENT_STATE_READ_BEGIN:
+  case NEAP_EVENT_STATE_READ_END:
+  case NEAP_EVENT_STATE_WRITE:
+  case NEAP_EVENT_STATE_STOP:
+    if (is_taking(&r->snapshot)) on_taking_event(r, event);
+    return true;
+  case NEAP_EVENT_STATE_CONSUMED:
+  case NEAP_EVENT_STATE_CANCEL:
+  case NEAP_EVENT_STATE_INSTALLED:
+    if (r->snapshot.phase == RAFT_SNAPSHOT_INSTALLING) on_install_event(r, event);
+    return true;
+  default:
+    return false;
+  }
+}
+
+/* Starts to install or take a snapshot once the application has processed all deliveries. */
+void raft_snapshot_advance(struct raft *r)
+{
+  struct raft_snapshot *s = &r->snapshot;
+  if (s->phase == RAFT_SNAPSHOT_IDLE && !r->receipts->completion.outstanding) {
+    if (s->needs_install)
+      begin_install(r);
+    else if (is_due(r))
+      begin_taking(r);
+  }
+  if (is_taking(s)) grant_credit(r);
+}

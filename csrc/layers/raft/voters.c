@@ -1,0 +1,439 @@
+/* The members that raft knows, and which of them vote.
+ *
+ * Founding. The listed voters tell each other their storage ids in HELLO. One that knows all of them
+ * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
+ * all have accepted the same set, or another member has joined. A voter that has joined never
+ * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
+ * of the list has not. Any other member joins the cluster of the first leader that addresses it.
+ *
+ * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
+ * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
+ * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015). */
+
+#include "base/text.h"
+#include "layers/raft/raft.h"
+
+#include <inttypes.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+enum {
+  LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
+  NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
+};
+
+static bool parse_names(const char *text, struct raft_voters *voters)
+{
+  voters->count = 0;
+  for (size_t len; *(text += strspn(text, ", ")); text += len) {
+    char name[NEAP_NAME_MAX] = {0};
+    if ((len = strcspn(text, ", ")) >= sizeof name) return false;
+    if (!raft_voters_add(voters, memcpy(name, text, len), 0)) return false;
+  }
+  return true;
+}
+
+/* Validates the parameter `voters`. */
+const char *raft_voters_validate(const char *text)
+{
+  struct raft_voters voters;
+  return parse_names(text, &voters) ? NULL : "up to 9 different member names, such as ann,bob,cho";
+}
+
+static const char *format_names(const struct raft_voters *voters, char buffer[NAMES_TEXT])
+{
+  struct neap_text text = neap_text_of(buffer, NAMES_TEXT);
+  for (uint32_t i = 0; i < voters->count; i++)
+    neap_text_add(&text, "%s%s", i ? "," : "", voters->list[i].name);
+  return buffer;
+}
+
+/* ---- Members ---- */
+
+static struct raft_member *find_member(const struct raft *r, const char *name, uint64_t storage)
+{
+  raft_each_member (r, member)
+    if (member->storage == storage && !strcmp(member->name, name)) return member;
+  return NULL;
+}
+
+static struct raft_member *add_member(struct raft *r, const char *name, uint64_t storage)
+{
+  struct raft_member *member = calloc(1, sizeof *member);
+  NEAP_ASSERT(member);
+  strcpy(member->name, name);
+  member->storage = storage;
+  raft_leader_reset_progress(r, member);
+  neap_link_insert_before(&r->members, &member->link);
+  r->member_count++;
+  return member;
+}
+
+static void remove_member(struct raft *r, struct raft_member *member)
+{
+  neap_link_remove(&member->link);
+  neap_peer_unref(member->peer);
+  free(member);
+  r->member_count--;
+}
+
+/* Records that a message has arrived, and returns its sender, or NULL if the table is full. */
+struct raft_member *raft_member_heard(struct raft *r, struct neap_peer *peer, uint64_t storage)
+{
+  struct raft_member *member = find_member(r, peer->name, storage);
+  if (!member && r->member_count >= RAFT_MAX_MEMBERS) return NULL;
+  if (!member) member = add_member(r, peer->name, storage);
+  neap_peer_ref(peer);
+  neap_peer_unref(member->peer);
+  member->peer = peer;
+  member->heard_at = raft_now(r);
+  return member;
+}
+
+/* Returns true if this leader has recently had an ack from `member`, or is that member. */
+bool raft_member_is_responsive(const struct raft *r, const struct raft_member *member)
+{
+  const struct raft_progress *p = &member->progress;
+  return member == r->self || (p->acked_round && raft_now(r) - p->acked_at < r->election_timeout);
+}
+
+/* Returns the highest value that a majority of the voters has reached. */
+uint64_t raft_quorum(const struct raft *r, uint64_t (*value)(const struct raft_member *))
+{
+  uint64_t values[RAFT_MAX_VOTERS] = {0}; /* In descending order. */
+  uint32_t count = 0;
+  raft_each_member (r, member) {
+    if (!member->is_voter) continue;
+    uint32_t at = count++;
+    for (; at && values[at - 1] < value(member); at--) values[at] = values[at - 1];
+    values[at] = value(member);
+  }
+  NEAP_ASSERT(count == r->voters.count);
+  return values[count / 2];
+}
+
+void raft_voters_open(struct raft *r)
+{
+  parse_names(r->voters_text, &r->listed);
+  if (!r->listed.count) raft_voters_add(&r->listed, r->state.name, 0);
+  r->self = add_member(r, r->state.name, r->state.storage);
+}
+
+void raft_voters_close(struct raft *r)
+{
+  while (r->member_count) remove_member(r, (struct raft_member *)r->members.next);
+}
+
+/* ---- Configurations ---- */
+
+static void set_voters(struct raft *r, uint64_t index, const struct raft_voters *voters)
+{
+  r->voters = *voters;
+  r->voters_index = index;
+  r->was_voter = r->self->is_voter;
+  r->is_voters_checked = false;
+  raft_each_member (r, member) member->is_voter = false;
+  for (const struct raft_voter *v = voters->list; v < voters->list + voters->count; v++) {
+    struct raft_member *member = find_member(r, v->name, v->storage);
+    (member ? member : add_member(r, v->name, v->storage))->is_voter = true;
+  }
+}
+
+/* If the entry at `index` is a configuration, makes it the latest. */
+void raft_voters_adopt(struct raft *r, uint64_t index, const struct raft_entry *entry)
+{
+  if (entry->kind != RAFT_ENTRY_VOTERS) return;
+  struct raft_voters voters;
+  struct neap_reader in = neap_reader_of(entry->payload.at, entry->payload.len);
+  raft_read_voters(&in, &voters);
+  set_voters(r, index, &voters);
+}
+
+/* Finds the latest configuration again, after the log has lost entries. */
+void raft_voters_reload(struct raft *r)
+{
+  struct raft_entry entry;
+  set_voters(r, r->machine.index, &r->machine.voters);
+  for (uint64_t i = r->machine.index + 1; i <= r->log.last && raft_log_entry(r, i, &entry); i++)
+    raft_voters_adopt(r, i, &entry);
+}
+
+static void append_voters(struct raft *r, const struct raft_voters *voters)
+{
+  uint8_t bytes[RAFT_MAX_VOTERS_BYTES];
+  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
+  raft_write_voters(&out, voters);
+  raft_log_append(r, &(struct raft_entry){RAFT_ENTRY_VOTERS, r->state.term,
+                       .payload = {bytes, (uint32_t)(out.at - bytes)}});
+}
+
+static void warn_of_new_storage(struct raft *r)
+{
+  neap_warn(&r->layer, NULL,
+    "'%s' cannot vote, because the cluster does not know its storage: the data directory is new, "
+    "or two processes have this name; to replace the voter, remove it and add it again with "
+    "remove_voter and add_voter at the leader",
+    r->state.name);
+}
+
+/* Warns if the current voters are not what the operator seems to expect. */
+static void check_voters(struct raft *r)
+{
+  char actual[NAMES_TEXT], listed[NAMES_TEXT];
+  r->is_voters_checked = true;
+  if (!r->self->is_voter && raft_voters_find(&r->voters, r->state.name)) warn_of_new_storage(r);
+  if (strcmp(format_names(&r->voters, actual), format_names(&r->listed, listed)))
+    neap_warn(&r->layer, NULL,
+      "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; update it, because the listed "
+      "members would found a second cluster if they all lost their storage",
+      actual, listed);
+}
+
+static void warn_of_missing_founders(struct raft *r)
+{
+  struct raft_voters missing = {0};
+  char names[NAMES_TEXT];
+  for (uint32_t i = 0; i < r->listed.count; i++)
+    if (!r->founders[i].storage) raft_voters_add(&missing, r->listed.list[i].name, 0);
+  if (missing.count && !r->state.founders.count && raft_may_warn(r, &r->voter_warnings))
+    neap_warn(&r->layer, NULL,
+      "founding the cluster needs all listed voters with empty storage; waiting for %s",
+      format_names(&missing, names));
+}
+
+/* Forgets silent learners, and gives the warnings that are due. */
+void raft_voters_tick(struct raft *r)
+{
+  for (struct neap_link *at = r->members.next, *next; at != &r->members; at = next) {
+    struct raft_member *member = (struct raft_member *)at;
+    next = at->next;
+    if (!member->is_voter && member != r->self && member != r->leader &&
+        member != r->leading.successor &&
+        raft_now(r) - member->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
+      remove_member(r, member);
+  }
+  bool is_current = r->leader && r->commit >= neap_max(r->voters_index, r->following.commit);
+  if (is_current && r->commit && !r->is_voters_checked) check_voters(r);
+  if (!r->state.cluster && raft_voters_find(&r->listed, r->state.name) &&
+      raft_now(r) - r->self->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
+    warn_of_missing_founders(r);
+}
+
+/* ---- Founding ---- */
+
+static uint64_t accepted_set(const struct raft *r)
+{
+  return r->state.founders.count ? raft_voters_hash(&r->state.founders) : 0;
+}
+
+static void join_cluster(struct raft *r, uint64_t cluster)
+{
+  NEAP_ASSERT(!r->state.cluster && !r->log.last);
+  r->state.cluster = cluster;
+  r->state.term = 1;
+  raft_log_promise(r);
+  if (cluster != accepted_set(r)) return;
+  append_voters(r, &r->state.founders); /* All founders write the same first entry. */
+  raft_election_hurry(r);
+}
+
+static void on_founder_hello(
+  struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
+{
+  char names[NAMES_TEXT];
+  const struct raft_voter *listed = raft_voters_find(&r->listed, from->name);
+  if (!listed) return;
+  if (hdr->listed != raft_voters_hash(&r->listed)) {
+    r->metrics.foreign++;
+    if (raft_may_warn(r, &r->member_warnings))
+      neap_warn(&r->layer, from,
+        "cannot found the cluster: NEAP_VOTERS (raft.voters) is %s here, but differs at %s",
+        format_names(&r->listed, names), from->name);
+    return;
+  }
+  size_t i = (size_t)(listed - r->listed.list);
+  if (!r->founders[i].storage) r->hello_limit = (struct neap_rate_limit){0};
+  r->founders[i].storage = hdr->storage;
+  r->founders[i].accepted = hdr->accepted;
+  if (hdr->accepted && accepted_set(r) && hdr->accepted != accepted_set(r) &&
+      raft_may_warn(r, &r->member_warnings))
+    neap_warn(&r->layer, from,
+      "cannot found the cluster: a voter has lost its storage meanwhile, or two processes have one "
+      "name; no entry exists yet, so delete the storage of %s and start them again",
+      format_names(&r->listed, names));
+}
+
+/* Handles a message while this member belongs to no cluster. It may join one as a result. */
+void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
+{
+  bool is_from_leader = hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT;
+  if (!hdr->cluster) {
+    on_founder_hello(r, from, hdr);
+  } else if (hdr->cluster == accepted_set(r) || is_from_leader) {
+    join_cluster(r, hdr->cluster);
+  } else if (raft_voters_find(&r->listed, r->state.name) && raft_may_warn(r, &r->voter_warnings)) {
+    warn_of_new_storage(r);
+  }
+}
+
+/* Accepts the set of founders, and joins their cluster, as soon as that is possible. */
+void raft_founding_advance(struct raft *r)
+{
+  const struct raft_voter *self = raft_voters_find(&r->listed, r->state.name);
+  if (r->state.cluster || !self) return;
+  struct raft_voters founders = r->listed;
+  r->founders[self - r->listed.list].storage = r->state.storage;
+  for (uint32_t i = 0; i < founders.count; i++)
+    if (!(founders.list[i].storage = r->founders[i].storage)) return;
+  if (!accepted_set(r)) {
+    r->state.founders = founders;
+    raft_log_promise(r);
+    r->hello_limit = (struct neap_rate_limit){0};
+  }
+  uint64_t cluster = raft_voters_hash(&founders);
+  r->founders[self - r->listed.list].accepted = accepted_set(r);
+  for (uint32_t i = 0; i < founders.count; i++)
+    if (r->founders[i].accepted != cluster) return;
+  join_cluster(r, cluster);
+}
+
+/* ---- Operations ---- */
+
+__attribute__((format(printf, 2, 3))) static int refuse(
+  struct neap_result *result, const char *format, ...)
+{
+  va_list args;
+  va_start(args, format);
+  vsnprintf(result->error, sizeof result->error, format, args);
+  va_end(args);
+  return NEAP_REFUSED;
+}
+
+/* Returns 0 if this member may change the voters or the leader now. */
+static int check_can_change(struct raft *r, struct neap_result *result)
+{
+  if (!r->leader) return refuse(result, "only the leader can do this, and there is none");
+  if (r->role != RAFT_LEADER)
+    return refuse(result, "only the leader, %s, can do this", r->leader->name);
+  if (r->commit < r->leading.first_index)
+    return refuse(result, "the leader has not committed an entry yet; try again");
+  if (r->commit < r->voters_index || r->leading.successor || !r->self->is_voter)
+    return refuse(result, "another change is in progress; try again");
+  neap_stack_ready(r->layer.stack);
+  return 0;
+}
+
+int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  struct raft_member *learner = NULL;
+  struct raft_voters voters = r->voters;
+  if (check_can_change(r, result)) return NEAP_REFUSED;
+  if (raft_voters_find(&voters, name))
+    return refuse(result, "'%s' is a voter already; if its storage is new, remove it first", name);
+  raft_each_member (r, member) {
+    if (strcmp(member->name, name) || !raft_member_is_responsive(r, member)) continue;
+    if (learner) return refuse(result, "two processes have the name '%s'", name);
+    learner = member;
+  }
+  if (!learner) return refuse(result, "no learner called '%s' is responding; start it first", name);
+  if (learner->progress.match < r->leading.recent_commit[1])
+    return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
+      learner->progress.match, r->commit);
+  if (!raft_voters_add(&voters, name, learner->storage))
+    return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
+  append_voters(r, &voters);
+  return 0;
+}
+
+int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  struct raft_voters voters = {0};
+  uint32_t responsive = 0;
+  if (check_can_change(r, result)) return NEAP_REFUSED;
+  if (!raft_voters_find(&r->voters, name)) return refuse(result, "'%s' is not a voter", name);
+  raft_each_member (r, member) {
+    if (!member->is_voter || !strcmp(member->name, name)) continue;
+    raft_voters_add(&voters, member->name, member->storage);
+    responsive += raft_member_is_responsive(r, member);
+  }
+  if (responsive <= voters.count / 2)
+    return refuse(result, "without '%s', no majority of the voters would be responding", name);
+  append_voters(r, &voters);
+  return 0;
+}
+
+int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  if (check_can_change(r, result)) return NEAP_REFUSED;
+  if (!*name)
+    return raft_election_transfer(r, NULL) ? 0 : refuse(result, "no other voter is responding");
+  const struct raft_voter *voter = raft_voters_find(&r->voters, name);
+  if (!voter) return refuse(result, "'%s' is not a voter", name);
+  struct raft_member *successor = find_member(r, name, voter->storage);
+  if (successor == r->self || raft_election_transfer(r, successor)) return 0;
+  return refuse(result, "'%s' is not responding", name);
+}
+
+static void add_id(struct neap_result *result, const char *name, uint64_t id)
+{
+  char text[17];
+  snprintf(text, sizeof text, "%016" PRIx64, id);
+  if (id) neap_result_string(result, name, text);
+}
+
+static void add_members(struct raft *r, struct neap_result *result)
+{
+  raft_each_member (r, member) {
+    neap_result_record(result, NULL);
+    neap_result_string(result, "name", member->name);
+    add_id(result, "storage", member->storage);
+    neap_result_bool(result, "voter", member->is_voter);
+    if (member == r->self) neap_result_bool(result, "self", true);
+    if (member->peer) neap_result_duration(result, "silent_for", raft_now(r) - member->heard_at);
+    if (r->role == RAFT_LEADER)
+      neap_result_uint(result, "match", member->progress.match + r->machine.jump);
+    neap_result_end(result);
+  }
+}
+
+/* Lists the founders. Those without a storage id have not been heard. */
+static void add_founders(struct raft *r, struct neap_result *result)
+{
+  for (uint32_t i = 0; i < r->listed.count; i++) {
+    neap_result_record(result, NULL);
+    neap_result_string(result, "name", r->listed.list[i].name);
+    add_id(result, "storage", r->founders[i].storage);
+    neap_result_bool(result, "voter", true);
+    if (!strcmp(r->listed.list[i].name, r->state.name)) neap_result_bool(result, "self", true);
+    neap_result_end(result);
+  }
+}
+
+int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  const struct neap_attr *role = neap_attr_find(layer->class, "role");
+  struct neap_value value = neap_attr_get(layer, role);
+  const struct raft_segment *proposals = &r->client.proposals;
+  char text[NEAP_NAME_MAX];
+  neap_result_record(result, NULL);
+  neap_result_string(result, "role", neap_attr_text(role, &value, text, sizeof text));
+  neap_result_uint(result, "term", r->state.term);
+  if (r->leader) neap_result_string(result, "leader", r->leader->name);
+  add_id(result, "cluster", r->state.cluster);
+  add_id(result, "storage", r->state.storage);
+  neap_result_uint(result, "last_index", r->log.last + r->machine.jump);
+  neap_result_uint(result, "commit_index", r->commit + r->machine.jump);
+  neap_result_uint(result, "applied_index", r->receipts->applied);
+  neap_result_uint(result, "snapshot_index", r->state.snapshot_index);
+  neap_result_uint(
+    result, "proposals", proposals->first + proposals->count - 1 - r->client.committed);
+  neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
+  neap_result_list(result, "members");
+  (r->state.cluster ? add_members : add_founders)(r, result);
+  return 0;
+}
