@@ -84,7 +84,7 @@ struct neap_box {
   struct neap_msg *m; /* NULL once the handle is invalid. */
   /* If a Lua layer has retained the message beyond its handler, the 1-based index in that layer's
    * list of retained messages; otherwise <= 0. */
-  double index;
+  double place;
   /* For a message that a Lua layer took out of its input: counts such messages, and is negative if
    * it was travelling down. 0 for a message that the layer created. */
   double arrival;

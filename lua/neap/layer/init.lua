@@ -147,12 +147,12 @@ local function finish_call(instance, discarded)
   local current = instance.current
   -- `current` wraps the last message that batch:each() returned. If that message is still in the
   -- input batch, the C caller frees it, so only clear the wrapper.
-  if current.index == IN_BATCH then current.m, current.index = nil, 0 end
+  if current.place == IN_BATCH then current.m, current.place = nil, 0 end
   if instance.pending > 0 or instance.has_new_held then
     local boxes = instance.boxes
     for index = 1, instance.boxes_used do
       local box = boxes[index]
-      if box.index > 0 then
+      if box.place > 0 then
         -- The layer called self:hold to keep this message after the callback. The message's Lua
         -- wrapper is thus still in use, so put a new wrapper in the pool.
         boxes[index] = new_box()
@@ -287,7 +287,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   for index = instance.held_count, 1, -1 do
     local box = instance.held[index]
     free(box.m)
-    box.m, box.index = nil, 0
+    box.m, box.place = nil, 0
   end
   instance.held, instance.held_count = {}, 0
   instance.timers:cancel_all()

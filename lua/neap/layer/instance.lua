@@ -2,7 +2,7 @@
 --
 -- Lua code sees a message through a box, a small FFI struct that points to the struct neap_msg.
 -- The pointer is cleared when the layer gives up the message, so a later use raises an error
--- instead of touching freed memory. box.index says who owns the message:
+-- instead of touching freed memory. box.place says who owns the message:
 --
 --     IN_BATCH   the input batch; this is the message that batch:each() returned last
 --     IN_EVENT   the event that is being handled
@@ -135,10 +135,10 @@ end
 local function unhold(instance, box)
   local held, count = instance.held, instance.held_count
   local last = held[count]
-  held[box.index] = last
-  last.index = box.index
+  held[box.place] = last
+  last.place = box.place
   held[count], instance.held_count = nil, count - 1
-  box.index = 0
+  box.place = 0
 end
 
 -- Unlinks the message that batch:each() returned last from the input batch. The message keeps its
@@ -148,7 +148,7 @@ local function detach_current(instance, box)
   box.m, instance.detached = C.neap_bind_detach_current(instance.c), box
   instance.current = boxes[count] or new_box()
   instance.arrivals = instance.arrivals + 1
-  boxes[count], box.index, box.arrival = box, 0, instance.arrivals * instance.direction
+  boxes[count], box.place, box.arrival = box, 0, instance.arrivals * instance.direction
   instance.boxes_used, instance.pending = count, instance.pending + 1
 end
 
@@ -156,17 +156,17 @@ end
 -- of it (csrc/core/custody.h).
 local function unbatch(instance, box)
   unbox(instance, box)
-  if box.index == IN_BATCH then detach_current(instance, box) end
+  if box.place == IN_BATCH then detach_current(instance, box) end
   return box.m
 end
 
 -- Returns the C message, which the caller then owns, and invalidates its Lua wrapper, `box`.
 local function take_message(instance, box)
   local m = unbatch(instance, box)
-  if box.index == IN_EVENT then
+  if box.place == IN_EVENT then
     errors.raise "cannot pass on or free a message that belongs to an event; use self:clone(m)"
   end
-  if box.index > 0 then unhold(instance, box) else instance.pending = instance.pending - 1 end
+  if box.place > 0 then unhold(instance, box) else instance.pending = instance.pending - 1 end
   box.m = nil
   return m
 end
@@ -175,10 +175,10 @@ end
 -- it.
 local function current_message(instance)
   if not instance.in_batch then return nil end
-  if instance.current.index == IN_BATCH then detach_current(instance, instance.current) end
+  if instance.current.place == IN_BATCH then detach_current(instance, instance.current) end
   local box, c = instance.detached, instance.c
   local is_latest = box and box.arrival == instance.arrivals * instance.direction
-  return is_latest and box.m ~= nil and box.index == 0 and c.at == c.detached_before and box or nil
+  return is_latest and box.m ~= nil and box.place == 0 and c.at == c.detached_before and box or nil
 end
 
 -- Lets a message that the layer has created take the place of the current one, if they have the
@@ -198,9 +198,9 @@ function Layer:pass_up(box)
   local instance = instance_of(self)
   unbox(instance, box)
   local c = instance.c
-  if box.index == IN_BATCH then
+  if box.place == IN_BATCH then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
-    box.m, box.index = nil, 0
+    box.m, box.place = nil, 0
     c.up_run = c.up_run + 1
   else
     local m = take_message(instance, box)
@@ -230,9 +230,9 @@ function Layer:pass_down(box)
   local instance = instance_of(self)
   local c = instance.c
   if unbox(instance, box).from ~= c.layer.stack.self then check_foreign_sender(instance, box.m) end
-  if box.index == IN_BATCH then
+  if box.place == IN_BATCH then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
-    box.m, box.index = nil, 0
+    box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
   else
     local m = take_message(instance, box)
@@ -247,7 +247,7 @@ end
 ---@param m neap.Message
 function Layer:free(box)
   local instance = instance_of(self)
-  local in_batch = unbox(instance, box) and box.index == IN_BATCH
+  local in_batch = unbox(instance, box) and box.place == IN_BATCH
   local m = take_message(instance, box)
   if in_batch then push(instance.discarded, m) else free(m) end
 end
@@ -261,12 +261,12 @@ end
 function Layer:hold(box)
   local instance = instance_of(self)
   unbatch(instance, box)
-  if box.index == IN_EVENT then
+  if box.place == IN_EVENT then
     errors.raise "cannot hold a message that belongs to an event; use self:hold(self:clone(m))"
   end
-  if box.index > 0 then return box end
+  if box.place > 0 then return box end
   local count = instance.held_count + 1
-  instance.held[count], instance.held_count, box.index = box, count, count
+  instance.held[count], instance.held_count, box.place = box, count, count
   instance.pending, instance.has_new_held = instance.pending - 1, true
   return box
 end
@@ -288,7 +288,7 @@ end
 -- The iterator of batch:each(). Returns the next message without unlinking it from the batch.
 local function next_message(instance)
   local c, box = instance.c, instance.current
-  if box.index == IN_BATCH then
+  if box.place == IN_BATCH then
     detach_current(instance, box)
     box = instance.current
   end
@@ -299,7 +299,7 @@ local function next_message(instance)
     box = new_box()
     instance.current = box
   end
-  box.m, box.index, box.owner = m, IN_BATCH, instance.number
+  box.m, box.place, box.owner = m, IN_BATCH, instance.number
   return box
 end
 
@@ -456,7 +456,7 @@ end
 -- totals of its messages, and a send window must keep the original.
 local function edit_message(instance, box, operation)
   unbatch(instance, box)
-  if box.index == IN_EVENT then
+  if box.place == IN_EVENT then
     errors.raise("%s: cannot change a message that belongs to an event; use self:clone(m)",
       operation)
   end
@@ -622,7 +622,7 @@ function Layer:put(box, fields, name)
   local hdr = find_header(instance, name)
   local layer = instance.c.layer
   hdr.put(unbox(instance, box), layer.slots[hdr.index], layer.at[hdr.index], fields)
-  if box.index ~= IN_BATCH then return box end
+  if box.place ~= IN_BATCH then return box end
   -- The message is still in the input batch, so add the new header to the batch's set of headers.
   local batch = instance.c.input
   batch.hdr_mask = bit.bor(batch.hdr_mask, bit.lshift(1ULL, layer.slots[hdr.index]))

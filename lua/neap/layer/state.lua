@@ -91,7 +91,7 @@ end
 local function message_record(copier, box)
   local instance, texts = copier.instance, {}
   local layer = instance.c.layer
-  local is_held = instance.held[box.index] == box -- Otherwise it may belong to another stack.
+  local is_held = instance.held[box.place] == box -- Otherwise it may belong to another stack.
   copier.names = copier.names or member_names(instance)
   for _, hdr in ipairs(is_held and instance.header or {}) do
     if bit.band(bit.rshift(box.m.present, layer.slots[hdr.index]), 1ULL) ~= 0 then
