@@ -317,6 +317,13 @@ static int monotonic_clock(lua_State *L)
   return 1;
 }
 
+/* core.boot_clock() -> number: returns the host's CLOCK_BOOTTIME in nanoseconds. */
+static int boot_clock(lua_State *L)
+{
+  lua_pushnumber(L, (double)neap_real_boot_clock());
+  return 1;
+}
+
 /* core.wall_clock() -> number: returns the Unix time in seconds, with a fraction. */
 static int wall_clock(lua_State *L)
 {
@@ -422,6 +429,7 @@ const luaL_Reg neap_bind_world_functions[] = {
   {"sim", world_sim},
   {"real", world_real},
   {"monotonic_clock", monotonic_clock},
+  {"boot_clock", boot_clock},
   {"wall_clock", wall_clock},
   {"pid", pid},
   {"host", host},

@@ -32,12 +32,16 @@ enum { POLL_INTERVAL = 8 };
  * and timers. */
 enum { MAX_TURNS_PER_ITERATION = 16 };
 
-uint64_t neap_real_clock(void)
+static uint64_t read_clock(clockid_t clock)
 {
   struct timespec time;
-  clock_gettime(CLOCK_MONOTONIC, &time);
+  clock_gettime(clock, &time);
   return (uint64_t)time.tv_sec * NEAP_S(1) + (uint64_t)time.tv_nsec;
 }
+
+uint64_t neap_real_clock(void) { return read_clock(CLOCK_MONOTONIC); }
+
+uint64_t neap_real_boot_clock(void) { return read_clock(CLOCK_BOOTTIME); }
 
 /* ---- timerfd ---- */
 

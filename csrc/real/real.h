@@ -44,6 +44,9 @@ void neap_real_unwatch(struct neap_watch *watch);
 /* Returns CLOCK_MONOTONIC in nanoseconds. */
 uint64_t neap_real_clock(void);
 
+/* Returns CLOCK_BOOTTIME in nanoseconds, which also advances while the system is suspended. */
+uint64_t neap_real_boot_clock(void);
+
 /* Sets world->now to the current time. Call it before starting timers outside a step, because the
  * application may have been busy since the last one. Does nothing in a simulation. */
 void neap_real_update_time(struct neap_world *world);

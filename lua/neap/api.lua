@@ -66,6 +66,7 @@ end
 --- Yields until the current contents have been fetched from another member. If no member of the
 --- view has the map any more, the oldest joiner starts an empty one, with a warning.
 --- The stack must contain state_transfer, as the stacks "state", "vsync" and "total" do.
+--- Each side of a partition accepts writes. For a linearizable map, see neap.replicate.
 ---@api neap.map
 ---@param group string group name
 ---@param options neap.MapOptions
@@ -74,6 +75,21 @@ end
 ---@return string? detail
 function neap.map(group, options)
   return require "neap.blocks.map"(neap.join, group, options)
+end
+
+--- Joins a group with consensus, as a replica of its state: linearizable maps, locks, elections,
+--- and optionally a state machine of your own. These stay correct in partitions and survive the
+--- restart of all members. Returns without waiting for a majority.
+--- NEAP_VOTERS lists the names of the voters, and NEAP_DATA_DIR is this member's directory.
+---@api neap.replicate
+---@param group string|neap.Channel A group name. Or a channel that has delivered nothing yet, such
+---  as that of a scenario's `program`; the options of neap.join are then not allowed.
+---@param options? neap.ReplicateOptions
+---@return neap.Replica|nil replica
+---@return string? code an error code of neap.join
+---@return string? detail
+function neap.replicate(group, options)
+  return require "neap.blocks.replica"(neap.join, group, options)
 end
 
 --- Like `assert`, but includes the error detail in the message, as in "timeout: missing cho".

@@ -35,7 +35,7 @@ local function write(out, path, value, depth)
   if not text then fail("%s: cannot serialize a %s", path, type(value)) end
   out[#out + 1] = text
   out.bytes = out.bytes + #text
-  if out.bytes > MAX_BYTES then fail("%s: serialized size exceeds %d bytes", path, MAX_BYTES) end
+  if out.bytes > out.limit then fail("%s: serialized size exceeds %d bytes", path, out.limit) end
 end
 
 writers["nil"] = function() return "n" end
@@ -74,10 +74,11 @@ end
 --- Serializes a value. Table keys must be booleans, numbers or strings.
 ---@param value any
 ---@param path? string name of the value in error messages (default "value")
+---@param limit? number maximum size in bytes (default 1 MB)
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
-function serialize.write(value, path)
-  local out = { bytes = 0 }
+function serialize.write(value, path, limit)
+  local out = { bytes = 0, limit = limit or MAX_BYTES }
   local ok, err = pcall(write, out, path or "value", value, 0)
   if ok then return table.concat(out) end
   if type(err) ~= "table" then error(err, 0) end
@@ -144,7 +145,7 @@ reader("z", quantity_reader(quantity.size))
 
 reader("s", function(text, at)
   local digits, from = text:match("^(%d+):()", at)
-  local size = digits and #digits <= 8 and tonumber(digits)
+  local size = digits and #digits <= 10 and tonumber(digits)
   if not size or from + size - 1 > #text then return nil end
   return text:sub(from, from + size - 1), from + size
 end)

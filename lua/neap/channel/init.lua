@@ -194,6 +194,7 @@ function Channel.open(world, group, options)
     pending_flushes = {}, -- the waiters of channel:flush_group, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
+    on_leave = nil, on_close = nil, -- set by a building block; they must not yield
   }
   channel[PRIVATE].has_consensus = channel[PRIVATE].pointer.has_consensus
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
@@ -486,6 +487,7 @@ end
 
 local function leave(channel)
   local private = channel[PRIVATE]
+  if private.on_leave then private.on_leave() end
   private.is_leaving = true
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
   if private.closed then return true, private.unconfirmed end
@@ -809,6 +811,7 @@ function Channel:mark_closed()
   fail_pending(private, "closed")
   wake_all(private.joiners, nil, "closed", private.join_failure and private.join_failure.reason)
   wake_all(private.leavers, true, private.unconfirmed)
+  if private.on_close then private.on_close() end
   private.world:defer(function() Channel.destroy(self) end)
 end
 

@@ -18,6 +18,7 @@ local SECTIONS = {
   { title = "Channels", "channel", "handle" },
   { title = "Inspecting and reconfiguring a stack", "stack" },
   { title = "Replicated maps", "map" },
+  { title = "Consensus", "replica", "shared_map", "lock", "election" },
   { title = "Stack files", "stackfile" },
   { title = "Writing a layer", "layer", "self", "batch", "timer", "receipts", "byte_counter" },
   { title = "Stores", "store" },

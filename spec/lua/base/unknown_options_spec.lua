@@ -23,6 +23,8 @@ local function with(options)
   return options
 end
 
+local function replica() return assert(neap.replicate("r", { name = "dan" })) end
+
 -- These run in a coroutine of a simulation. None is a tail call, which would hide the caller.
 local CALLS = {
   ["channel:call"] = function() ann:call("ann", "echo", {}, with {}) end,
@@ -54,6 +56,19 @@ local CALLS = {
   ["map:leave"] = function() map:leave(with {}) end,
   ["map:put"] = function() map:put("key", "value", with {}) end,
   ["map:remove"] = function() map:remove("key", with {}) end,
+  ["neap.replicate"] = function() neap.replicate("r", with {}) end,
+  ["replica:submit"] = function() replica():submit("x", with {}) end,
+  ["replica:read"] = function() replica():read(nothing, with {}) end,
+  ["replica:lock"] = function() replica():lock("x", with {}) end,
+  ["replica:election"] = function() replica():election("x", with {}) end,
+  ["lock:acquire"] = function() replica():lock "x":acquire(with {}) end,
+  ["lock:release"] = function() replica():lock "x":release(with {}) end,
+  ["shared_map:cas"] = function() replica():map "x":cas("key", 1, 2, with {}) end,
+  ["shared_map:get"] = function() replica():map "x":get("key", with {}) end,
+  ["shared_map:keys"] = function() replica():map "x":keys(with {}) end,
+  ["shared_map:put"] = function() replica():map "x":put("key", 1, with {}) end,
+  ["shared_map:remove"] = function() replica():map "x":remove("key", with {}) end,
+  ["shared_map:size"] = function() replica():map "x":size(with {}) end,
   ["sim:capture"] = function() sim:capture(PATH, with {}) end,
   ["sim:cut"] = function() sim:cut(with { from = "ann", to = "cho" }) end,
   ["sim:delay"] = function() sim:delay(with { by = "1ms" }) end,

@@ -1,0 +1,183 @@
+-- A replica of the state that a group keeps in the log of its raft layer.
+--
+-- The state has three parts, each a deterministic state machine: the application's own, the maps
+-- (replica_map.lua) and the locks (replica_lock.lua). Every replica runs the last two from its
+-- first entry, so a member can begin to use a map or a lock at any time.
+
+local Locks = require "neap.blocks.replica_lock"
+local Log = require "neap.blocks.replica_log"
+local Maps = require "neap.blocks.replica_map"
+local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
+local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
+
+-- ---- The application's state machine ------------------------------------------------------------
+
+local NO_MACHINE = "other members have a state machine, but neap.replicate got no 'apply' here"
+
+local function user_machine(options)
+  local apply, snapshot, restore = options.apply, options.snapshot, options.restore
+  local machine = {}
+  function machine.apply(_, index, bytes)
+    if not apply then error(NO_MACHINE, 0) end
+    local a, b, c = apply(serialize.read(bytes), index)
+    if a == nil and b == nil then return true end
+    return a, b, c
+  end
+  function machine.snapshot()
+    if not snapshot then return false end
+    local bytes, problem = serialize.write(snapshot(), "snapshot", math.huge)
+    return bytes or error(problem, 0)
+  end
+  function machine.restore(_, bytes)
+    if not bytes then return end
+    if not restore then error(NO_MACHINE, 0) end
+    local state, after = serialize.read(bytes)
+    if not after then error("it is malformed", 0) end
+    restore(state)
+  end
+  return machine
+end
+
+-- ---- Public methods -----------------------------------------------------------------------------
+
+--- A member's copy of the state of a group with consensus, created by neap.replicate.
+---@class neap.Replica
+---@field channel neap.Channel The underlying channel.
+local Replica = {}
+Replica.__index = Replica
+
+--- Options of the functions that write to a neap.Replica.
+---@class neap.WriteOptions: NeapStrict
+---@field timeout? neap.DurationLike How long to wait (default: raft.timeout; 0 for no limit).
+
+--- Options of the functions that read from a neap.Replica.
+---@class neap.ReadOptions: NeapStrict
+---@field timeout? neap.DurationLike As in neap.WriteOptions.
+---@field stale? boolean Read the local copy without yielding. This needs no majority, but can miss
+---  any number of writes. After a restart, it can be older than an earlier read, or empty.
+
+--- Proposes a command, and yields until a majority has stored it and this member has applied it.
+--- The commands of one process are applied at most once, and in the order of the calls.
+---@api replica:submit
+---@param command any a boolean, number, string or table of these, up to 1 MB
+---@param options? neap.WriteOptions
+---@return any result the results of `apply`, at most three; true if it has returned nothing
+---@return string? code "unknown" if the command may have been applied, or may still be, as after a
+---  timeout. With "timeout" or "closed", it has not been proposed.
+---@return string? detail names the members that have not answered
+function Replica:submit(command, options)
+  local limit = Log.limit("submit", options)
+  if not self.has_machine then errors.raise "submit: neap.replicate got no option 'apply'" end
+  local bytes, problem = serialize.write(command, "command")
+  if not bytes then errors.raise("submit: %s", problem) end
+  return self.log:propose("submit", limit, { "user", bytes })
+end
+
+--- Yields until this member has applied every command that has completed at any member, and then
+--- calls a function that reads the state. This writes nothing to the log.
+---@api replica:read
+---@param f function must not change the state
+---@param options? neap.ReadOptions
+---@return any result the results of `f`, or nil after a failure
+---@return string? code "timeout", "closed", or "would block" if thousands of reads are waiting
+---@return string? detail names the members that have not answered
+function Replica:read(f, options)
+  argument.typed("read", "the first argument", f, "function")
+  local ok, code, detail = self.log:barrier("read", options)
+  if not ok then return nil, code, detail end
+  return f()
+end
+
+--- Returns the map with this name, which is empty at first. Does not yield.
+---@api replica:map
+---@param name string
+---@return neap.SharedMap map
+function Replica:map(name)
+  return self.log.machines.map:open(argument.typed("map", "the name", name, "string"))
+end
+
+--- Returns a new contender for the lock with this name. Does not yield, and does not acquire it.
+--- Contenders exclude each other, also within one process.
+---@api replica:lock
+---@param name string
+---@param options? neap.LockOptions
+---@return neap.Lock lock
+function Replica:lock(name, options)
+  return self.log.machines.lock:open(argument.typed("lock", "the name", name, "string"), options)
+end
+
+--- Makes this member a candidate in the election with this name, until it resigns or leaves. Does
+--- not yield. The leader is the holder of the lock with the same name, and need not be the leader
+--- of the raft layer.
+---@api replica:election
+---@param name string
+---@param options? neap.ElectionOptions
+---@return neap.Election election
+function Replica:election(name, options)
+  argument.typed("election", "the name", name, "string")
+  return self.log.machines.lock:elect(name, options)
+end
+
+--- Releases this member's locks, and leaves the group. So does channel:leave, and the end of
+--- neap.run. A voter remains a voter, and can return with its data directory.
+---@api replica:leave
+---@return any ... the results of channel:leave
+function Replica:leave() return self.channel:leave() end
+
+argument.check_self(Replica, "replica")
+
+function Replica.__tostring(replica) return "replica at " .. tostring(replica.channel) end
+
+-- ---- Construction -------------------------------------------------------------------------------
+
+--- Options of neap.replicate, in addition to those of neap.join. Give all three functions or none.
+--- The handlers "message", "batch", "state" and "state_request" are reserved. Set a "leader"
+--- handler only through the option `on`.
+---@class neap.ReplicateOptions: neap.JoinOptions
+---@field stack? string|table Must contain the raft layer (default "raft").
+---@field apply? fun(command: any, index: integer): any Changes the state, and returns the result of
+---  replica:submit. It runs at every member, and again after a restart, so it must depend only on
+---  the state and its arguments, have no other effects, and not yield. If it raises an error, the
+---  replica stops and closes its channel.
+---@field snapshot? fun(): any Returns the whole state, as a string or a table of plain values.
+---@field restore? fun(state: any) Replaces the whole state with a copy of a result of `snapshot`.
+
+local MACHINE_OPTIONS = { apply = "function", snapshot = "function", restore = "function" }
+local OPTIONS = { apply = "function", snapshot = "function", restore = "function", stack = "any",
+  name = "string", with = "any", on = "table" }
+
+local function open_channel(join, group, options)
+  for _, event in ipairs { "message", "batch", "state", "state_request" } do
+    if options.on and options.on[event] then
+      errors.raise("replicate: the '%s' handler is reserved", event)
+    end
+  end
+  return join(group,
+    { stack = options.stack or "raft", name = options.name, with = options.with, on = options.on })
+end
+
+--- Implements neap.replicate, which documents the other parameters and the results.
+---@param join function neap.join
+return function(join, group, options)
+  local is_channel = introspect.is_channel(group)
+  options = Options.check("replicate", options, is_channel and MACHINE_OPTIONS or OPTIONS)
+  if not options.apply ~= not options.snapshot or not options.apply ~= not options.restore then
+    errors.raise "replicate: the options 'apply', 'snapshot' and 'restore' must be given together"
+  end
+  local channel, code, detail = group, nil, nil
+  if not is_channel then channel, code, detail = open_channel(join, group, options) end
+  if not channel then return nil, code, detail end
+  if not channel:is_open() then return nil, "closed", "the channel is closed" end
+  if not keys.set(channel.stack:layers()).raft then
+    if not is_channel then channel:close() end
+    errors.raise "replicate: the stack must contain the raft layer; use stack = \"raft\""
+  end
+  local log = Log.new(channel)
+  log.machines = { user = user_machine(options), map = Maps.new(log), lock = Locks.new(log) }
+  log:attach()
+  return setmetatable({ channel = channel, log = log, has_machine = options.apply ~= nil }, Replica)
+end

@@ -1,0 +1,221 @@
+-- The log of a raft channel, as the state machines of a replica (replica.lua) use it.
+--
+-- An entry is PREFIX and `{ id, number, command }` in the format of string.buffer. By the first
+-- two, the proposer finds the caller that awaits the result. A command lists the name of a machine
+-- and up to five arguments for its `apply`. A snapshot lists the snapshots of the machines. All
+-- these tables are lists, whose encoding is the same in every process.
+--
+-- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
+-- because the error need not occur at all of them.
+
+local Options = require "neap.base.options"
+local PRIVATE = require "neap.runtime.private"
+local buffer = require "string.buffer"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local quantity = require "neap.base.quantity"
+
+local Log = {}
+Log.__index = Log
+
+local PREFIX = "\0R1"
+local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
+local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
+
+--- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
+function Log.new(channel)
+  local private = channel[PRIVATE]
+  if private.on_close or private.dispatcher.deliveries > 0 then
+    errors.raise "replicate: the channel already has a replica, or has delivered entries"
+  end
+  return setmetatable({
+    channel = channel, world = private.world, dispatcher = private.dispatcher,
+    process = private.world.owners[channel], -- in a simulation
+    id = channel.address:sub(-17), -- Random, so it differs from that of this member's past lives.
+    machines = {}, -- by name; each has the methods apply, snapshot and restore
+    request_count = 0,
+    results = {}, -- by request number: false while its caller waits, and then the list of results
+    is_leader = false, is_leaving = false,
+    failure = nil, -- why a machine has stopped the replica
+  }, Log)
+end
+
+-- ---- Time and coroutines ------------------------------------------------------------------------
+
+--- Returns the time in nanoseconds on a clock that also runs while the host is suspended.
+function Log:now() return self.process and self.process:now() or core.boot_clock() end
+
+--- Yields for `length` nanoseconds, if that is positive.
+function Log:sleep(length)
+  if length > 0 then self.world:wait(self.world:waiter(), math.ceil(length)) end
+end
+
+-- In a simulation, the caller may be the test, but the coroutine must stop with the member.
+local function as_member(self, method, ...)
+  local world, caller = self.world, self.world.process
+  world.process = self.process
+  method(world, ...)
+  world.process = caller
+end
+
+--- Calls f(...) in a coroutine of the member, after the caller has yielded.
+function Log:spawn(f, ...) as_member(self, self.world.spawn_cancellable, f, nil, ...) end
+
+--- Calls f(...) in a coroutine of the member, at once.
+function Log:start(f, ...) as_member(self, self.world.start, f, ...) end
+
+--- Calls a function of the application. Reports its error and returns false if it raises one.
+function Log:call(f, ...)
+  local ok, problem = errors.pcall(f, ...)
+  if not ok then self.dispatcher:report(problem) end
+  return ok
+end
+
+-- ---- Requests -----------------------------------------------------------------------------------
+
+--- Tests whether the replica has neither stopped nor begun to leave.
+function Log:is_running()
+  return not (self.is_leaving or self.failure) and self.channel:is_open()
+end
+
+--- Validates `{ timeout }`, and returns it in nanoseconds, or nil for the default.
+function Log.limit(operation, options)
+  local timeout = options ~= nil and Options.check(operation, options, WRITE_OPTIONS).timeout
+  return timeout and quantity.ns(timeout) or nil
+end
+
+--- Raises a usage error unless the caller may wait for later entries.
+function Log:check_can_wait(operation)
+  self.world:check_can_wait(operation)
+  if self.dispatcher:current() then
+    errors.raise("%s: cannot wait for the log in apply or watch; use neap.spawn", operation)
+  end
+end
+
+--- Says which members an operation is waiting for.
+function Log:describe_wait()
+  local layer, silent = self.channel.raft, {}
+  local status, patience = layer:status(), quantity.ns(layer.election_timeout)
+  if status.leader and status.role ~= "leader" then
+    return ("no answer from the leader %s"):format(status.leader)
+  end
+  for _, member in ipairs(status.members) do
+    local is_heard = member.self or member.silent_for and quantity.ns(member.silent_for) < patience
+    if member.voter and not is_heard then table.insert(silent, member.name) end
+  end
+  return (status.leader and "no majority" or "no leader")
+    .. (silent[1] and "; no answer from " .. table.concat(silent, ", ") or "")
+end
+
+local function explain(self, code, detail)
+  if code == "timeout" and self.channel:is_open() then return self:describe_wait() end
+  if code == "reset" then return "this member has fallen behind, and has missed the result" end
+  if code == "closed" then return self.failure or "the channel is closed" end
+  return type(detail) == "string" and detail or nil
+end
+
+local function encode(command) return PREFIX .. buffer.encode(command) end
+
+--- Proposes a command, and yields until this member has applied it.
+---@param operation string for error messages
+---@param limit? number timeout in nanoseconds
+---@param command table the name of a machine, and the arguments of its `apply`
+---@return any ... three results of `apply`, or as for replica:submit
+function Log:propose(operation, limit, command)
+  self:check_can_wait(operation)
+  if not self:is_running() then return nil, "closed", explain(self, "closed") end
+  local number = self.request_count + 1
+  self.request_count, self.results[number] = number, false
+  local ok, code, detail = self.channel:send(encode { self.id, number, command },
+    { rsvp = true, timeout = limit and quantity.duration(limit) })
+  local results = self.results[number]
+  self.results[number] = nil
+  if results then return results[1], results[2], results[3] end
+  local is_unknown = ok or type(detail) == "table" and detail.unknown
+  return nil, is_unknown and "unknown" or code, explain(self, code, detail)
+end
+
+--- Proposes a command without waiting. It is lost if the channel has no capacity.
+function Log:post(command) self.channel:send(encode { "", 0, command }, { block = false }) end
+
+--- Yields until this member has applied every entry that was committed before the call.
+---@return any ... true, or as for replica:read
+function Log:barrier(operation, options)
+  options = Options.check(operation, options, READ_OPTIONS)
+  local ok, code, detail = self:is_running(), "closed", nil
+  if ok and not options.stale then
+    self:check_can_wait(operation)
+    ok, code, detail = self.channel:read_barrier { timeout = options.timeout }
+  end
+  if ok and not self.failure then return true end
+  code = ok and "closed" or code
+  return nil, code, explain(self, code, detail)
+end
+
+-- ---- Entries and snapshots ----------------------------------------------------------------------
+
+local function apply(self, msg)
+  local body = msg.body
+  if body:sub(1, #PREFIX) ~= PREFIX then
+    return self.dispatcher:warn { peer = msg.from,
+      text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
+  end
+  local entry = buffer.decode(body:sub(#PREFIX + 1))
+  local command = entry[3]
+  local a, b, c = self.machines[command[1]]:apply(msg.index, command[2], command[3],
+    command[4], command[5], command[6])
+  if entry[1] == self.id and self.results[entry[2]] == false then
+    self.results[entry[2]] = { a, b, c }
+  end
+end
+
+local function snapshot(self)
+  local parts = {}
+  for index, name in ipairs(MACHINES) do parts[index] = self.machines[name]:snapshot() end
+  return buffer.encode(parts)
+end
+
+local function restore(self, bytes)
+  local parts = buffer.decode(bytes)
+  for index = #MACHINES, 1, -1 do -- Maps come last, because their watchers may read the others.
+    self.machines[MACHINES[index]]:restore(parts[index])
+  end
+end
+
+local function stop(self, what, problem)
+  self.failure = ("the replica has stopped, because it cannot %s: %s")
+    :format(what, problem:match "[^\n]*")
+  self.dispatcher:report(self.failure .. problem:match "^[^\n]*(.*)")
+  self.channel:close()
+end
+
+--- Sets the channel's handlers, which starts the delivery of entries.
+function Log:attach()
+  local channel, private, locks = self.channel, self.channel[PRIVATE], self.machines.lock
+  local on_leader = private.handlers.leader
+  channel:on("leader", function(term, leader)
+    self.is_leader = leader == channel.name
+    if self.is_leader then locks:restart_leases() end
+    if on_leader then on_leader(term, leader) end
+  end)
+  self.is_leader = channel.raft.role == "leader"
+  channel:on("state_request", function() return snapshot(self) end)
+  channel:on("state", function(bytes)
+    local ok, problem = errors.pcall(restore, self, bytes)
+    if not ok then stop(self, "restore a snapshot", problem) end
+  end)
+  channel:on("message", function(msg)
+    local ok, problem = xpcall(apply, errors.traceback, self, msg)
+    if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end
+  end)
+  function private.on_leave()
+    self.is_leaving = true
+    locks:close()
+  end
+  function private.on_close()
+    self.is_leader = false
+    self:spawn(locks.close, locks)
+  end
+end
+
+return Log

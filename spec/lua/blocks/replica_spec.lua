@@ -1,0 +1,335 @@
+-- neap.replicate: the state machine, maps, locks and elections, one fault at a time.
+
+local expect = require "support.expect"
+local group = require "support.group"
+local neap = require "neap"
+local replicas = require "support.replicas"
+
+local SMALL_LOG = { snapshot_bytes = "1kB" }
+
+local function case(title, options, f)
+  it(title, function()
+    group.each_seed(3, function(seed)
+      options.seed = seed
+      f(replicas.new(options))
+    end)
+  end)
+end
+
+-- Writes enough to make the members that can be reached cut their logs.
+local function fill_log(g, name)
+  g:call(function()
+    for n = 1, 50 do neap.assert(g[name]:map "filler":put("key", ("x"):rep(100) .. n)) end
+  end)
+end
+
+local function restart_all(g)
+  for _, name in ipairs(g.names) do g.sim:kill(name, { silent = true }) end
+  for _, name in ipairs(g.names) do g.sim:restart(name) end
+  g:run "10ms"
+end
+
+describe("a replicated state machine", function()
+  case("returns the results of apply to the member that has submitted", {}, function(g)
+    assert.equal(2, (g:call(function() return g.ann:submit(2) end)))
+    assert.same({ nil, "negative" }, { g:call(function() return g.bob:submit(-3) end) })
+    assert.equal(2, (g:call(function() return g.cho:read(function() return g.counts.cho end) end)))
+  end)
+
+  case("does not take a replayed result for that of a new command", {}, function(g)
+    g:call(function() return g.ann:submit(1) end)
+    restart_all(g)
+    assert.equal(11, (g:call(function() return g.ann:submit(10) end)))
+  end)
+
+  case("survives a power failure, from a snapshot", { raft = SMALL_LOG }, function(g)
+    g:call(function() return g.ann:submit(7) and g.ann:map "m":put("key", { 1, 2 }) end)
+    fill_log(g, "ann")
+    assert.is_true(g.bob.channel.raft.snapshots_taken > 0)
+    restart_all(g)
+    assert.equal(8, (g:call(function() return g.bob:submit(1) end)))
+    assert.same({ 1, 2 }, (g:call(function() return g.cho:map "m":get "key" end)))
+  end)
+
+  case("says that an outcome is unknown, and which voters are missing", {}, function(g)
+    replicas.isolate(g, "ann")
+    local _, code, detail = g:call(function() return g.ann:submit(1, { timeout = "4s" }) end)
+    assert.same({ "unknown", "no leader; no answer from bob, cho" }, { code, detail })
+    assert.equal("timeout", (select(2, g:call(function() return g.ann:read(error) end))))
+    g.sim:heal()
+    assert.equal(3, (g:call(function() return g.ann:submit(2) end)))
+  end)
+
+  local is_broken
+  local function fail_at_bob(name, amount)
+    if is_broken and name == "bob" and amount == 2 then error "out of paper" end
+  end
+  case("stops a replica whose apply raises", { before_apply = fail_at_bob }, function(g)
+    is_broken = true
+    local _, code, detail = g:call(function() return g.bob:submit(2) end)
+    assert.equal("unknown", code)
+    expect.has(detail, "out of paper")
+    assert.equal(5, (g:call(function() return g.ann:submit(3) end)))
+    assert.equal(1, #g.errors)
+    assert.matches("^bob: the replica has stopped, because it cannot apply entry %d", g.errors[1])
+    assert.same({ 0, false }, { g.counts.bob, g.bob.channel:is_open() })
+    assert.equal("closed", (select(2, g.bob:read(error, { stale = true }))))
+    is_broken = false
+    g.sim:restart "bob"
+    g:run_until(function() return g.counts.bob == 5 end)
+  end)
+
+  case("ignores a message that is not a command", {}, function(g)
+    g.ann.channel:send "hello"
+    assert.equal(1, (g:call(function() return g.ann:submit(1) end)))
+  end)
+
+  it("stops a member that lacks the state machine", function()
+    local g = replicas.new { names = { "ann" } }
+    g.sim:start("bob", function()
+      neap.replicate("group", { with = { raft = { voters = "ann" } } })
+    end)
+    g.sim:spawn(function() g.ann:submit(1) end)
+    expect.has(select(2, pcall(g.run, g, "5s")), "got no 'apply' here")
+  end)
+
+  it("rejects wrong arguments", function()
+    local g = replicas.new { names = { "ann" } }
+    for text, f in pairs {
+      ["must be given together"] = function() neap.replicate("g", { apply = print }) end,
+      ["must contain the raft layer"] = function() neap.replicate("g", { stack = "lan" }) end,
+      ["is reserved"] = function() neap.replicate("g", { on = { message = print } }) end,
+      ["already has a replica"] = function() neap.replicate(g.ann.channel) end,
+      ["command.f: cannot serialize"] = function() g.ann:submit { f = print } end,
+      ["key must be a string"] = function() g.ann:map "m":put(1, 1) end,
+      ["use remove"] = function() g.ann:map "m":put "key" end,
+      ["at least 100ms"] = function() g.ann:lock("l", { lease = "1ms" }) end,
+      ["already held"] = function()
+        local lock = g.ann:lock "l"
+        return lock:acquire(), lock:acquire()
+      end,
+    } do
+      expect.has(select(2, g:call(function() return pcall(f) end)), text)
+    end
+  end)
+end)
+
+describe("a linearizable map", function()
+  case("compares and sets, by content", {}, function(g)
+    g:call(function()
+      local ann, bob = g.ann:map "m", g.bob:map "m"
+      assert.is_true(ann:cas("key", nil, { a = 1, b = 2 }))
+      assert.same({ false, "mismatch", { a = 1, b = 2 } }, { bob:cas("key", nil, 1) })
+      bob:get "key".a = 5
+      assert.is_true(bob:cas("key", { b = 2, a = 1 }, false))
+      assert.is_false(ann:get "key")
+      assert.same({ { "key" }, 1, 0 }, { ann:keys(), ann:size(), g.ann:map "other":size() })
+      assert.is_true(ann:cas("key", false, nil))
+      assert.same({ false, "mismatch" }, { bob:cas("key", false, 1) })
+      assert.same({ 0 }, { bob:size(), bob:get "key" })
+    end)
+  end)
+
+  case("serves only stale reads without a majority", {}, function(g)
+    local old = replicas.leader(g)
+    local other = old == "ann" and "bob" or "ann"
+    g:call(function() return g[old]:map "m":put("key", "old") end)
+    g.sim:pause(old)
+    g:call(function() neap.assert(g[other]:map "m":put("key", "new")) end)
+    replicas.isolate(g, old)
+    g.sim:resume(old)
+    assert.equal("old", g[old]:map "m":get("key", { stale = true }))
+    assert.equal("timeout", (select(2, g:call(function() return g[old]:map "m":get "key" end))))
+  end)
+
+  case("reports present keys, changes, and the effect of a snapshot", { raft = SMALL_LOG },
+    function(g)
+      local map, seen = g.ann:map "m", {}
+      g:call(function() return map:put("a", 1), map:put("b", 1), g.cho:map "m":size() end)
+      g.cho:map "m":watch(function(...) table.insert(seen, ("%s=%s<%s"):format(...)) end)
+      g:call(function() return map:put("c", 1), map:put("c", 1), g.cho:map "m":size() end)
+      replicas.isolate(g, "cho")
+      g:call(function() return map:remove "a", map:put("b", 2), map:put("b", 3) end)
+      fill_log(g, "ann")
+      g:run "5s"
+      fill_log(g, "ann")
+      g.sim:heal()
+      g:call(function() return g.cho:map "m":size() end)
+      assert.equal("a=1<nil b=1<nil c=1<nil a=nil<1 b=3<1", table.concat(seen, " "))
+    end)
+
+  case("reports a watcher that waits for the log, and continues", {}, function(g)
+    local map = g.ann:map "m"
+    map:watch(function() map:put("other", 1) end)
+    assert.is_true((g:call(function() return map:put("key", 1) end)))
+    expect.has(g.errors[1], "use neap.spawn")
+    assert.equal(1, (g:call(function() return map:size() end)))
+  end)
+
+  it("keeps removed keys removed after a long partition", function()
+    local g = replicas.new { raft = { heartbeat_interval = "250ms", snapshot_bytes = "100kB" } }
+    local map = g.ann:map "m"
+    local function for_all_keys(f)
+      local left = 3000
+      for n = 1, left do
+        g.sim:spawn(function() left = neap.assert(f("key" .. n)) and left - 1 end)
+      end
+      g:run_until(function() return left == 0 end)
+    end
+    for_all_keys(function(key) return map:put(key, "valid") end)
+    assert.equal(3000, (g:call(function() return g.cho:map "m":size() end)))
+    replicas.isolate(g, "cho")
+    for_all_keys(function(key) return map:remove(key) end)
+    g:run "15min"
+    g.sim:heal()
+    for _, name in ipairs(g.names) do
+      assert.equal(0, (g:call(function() return g[name]:map "m":size() end)))
+    end
+  end)
+end)
+
+describe("a lock", function()
+  -- Makes a member contend for the lock. Returns the lock, and a table with the times of events.
+  local function contend(g, name, options)
+    local times = {}
+    local lock = g[name]:lock("l", { on_lost = function() times.lost = g.sim:now() end })
+    g.sim:spawn(function()
+      times.result = { lock:acquire(options) }
+      times.acquired = times.result[1] and g.sim:now()
+    end)
+    g:run "500ms"
+    return lock, times
+  end
+
+  case("is renewed, and passed on in the order of the requests", {}, function(g)
+    local first, times = contend(g, "cho")
+    local second, third = contend(g, "ann"), contend(g, "ann")
+    g:run "35s"
+    assert.same({ true, false, false }, { first:held(), second:held(), third:held() })
+    assert.same({ "cho", first.token }, { third:holder() })
+    g:call(function() return first:release() end)
+    assert.same({ false, true, false }, { first:held(), second:held(), third:held() })
+    assert.is_true(second.token > first.token and not times.lost)
+  end)
+
+  for _, role in ipairs { "leader", "follower" } do
+    case("is lost before it is granted again, if a " .. role .. " is cut off", {}, function(g)
+      local leader = replicas.leader(g)
+      local follower = leader == "ann" and "bob" or "ann"
+      local holder = role == "leader" and leader or follower
+      local other = role == "leader" and follower or leader
+      g.sim:drift(holder, 0.9)
+      g.sim:drift(other, 1.1)
+      local lock, old = contend(g, holder)
+      local _, new = contend(g, other)
+      local since = g.sim:now()
+      replicas.isolate(g, holder)
+      g:run_until(function()
+        assert.is_false(lock:held() and new.acquired ~= nil)
+        return new.acquired
+      end)
+      assert.is_true(old.lost < new.acquired and new.acquired < since + 14e9)
+      g.sim:heal()
+      g:run "5s"
+      assert.is_false(lock:held())
+    end)
+  end
+
+  case("is not held by a member that resumes after a long pause", {}, function(g)
+    local lock, old = contend(g, "ann")
+    local _, new = contend(g, "bob")
+    g.sim:pause "ann"
+    g:run_until(function() return new.acquired end)
+    assert.same({ false }, { lock:held(), old.lost })
+    g.sim:resume "ann"
+    g:run_until(function() return old.lost end, "1ms", 5)
+  end)
+
+  case("stays with its holder when the leader crashes", {}, function(g)
+    local leader = replicas.leader(g)
+    local lock, times = contend(g, leader == "ann" and "bob" or "ann")
+    g:run "1900ms":kill(leader):run "30s"
+    assert.same({ true }, { lock:held(), times.lost })
+  end)
+
+  case("ignores an expiry that a renewal has overtaken", {}, function(g)
+    local lock = contend(g, "ann")
+    g:run "3s"
+    g.bob.log:post { "lock", "drop", "l", lock.attempt.id, lock.token }
+    g:run "1s"
+    assert.is_true(lock:held())
+  end)
+
+  case("is released at once by a member that leaves", {}, function(g)
+    local lock, old = contend(g, "ann")
+    local _, new = contend(g, "bob")
+    local _, waiting = contend(g, "ann")
+    local since = g.sim:now()
+    g:call(function() return g.ann.channel:leave() end)
+    g:run_until(function() return new.acquired end)
+    assert.is_true(old.lost < new.acquired and new.acquired < since + 1e8 and not lock:held())
+    assert.equal("closed", waiting.result[2])
+  end)
+
+  case("is lost when the channel closes", {}, function(g)
+    local lock, times = contend(g, "ann")
+    g.ann.channel:close()
+    assert.is_false(lock:held())
+    g:run_until(function() return times.lost end, "1ms", 5)
+  end)
+
+  case("withdraws a request that times out, and names the holder", {}, function(g)
+    local lock = contend(g, "ann")
+    local _, times = contend(g, "bob", { timeout = "300ms" })
+    assert.same({ nil, "timeout", "ann holds 'l'" }, times.result)
+    g:call(function() return lock:release() end)
+    assert.is_nil(lock:holder())
+  end)
+
+  case("expires after a power failure, and has a higher token", { raft = SMALL_LOG }, function(g)
+    local before = contend(g, "ann")
+    fill_log(g, "bob")
+    restart_all(g)
+    local since = g.sim:now()
+    local after, times = contend(g, "ann")
+    g:run_until(function() return times.acquired end)
+    assert.is_true(after.token > before.token and times.acquired > since + 10e9)
+  end)
+end)
+
+describe("an election", function()
+  local function stand(replica, name, g)
+    g.elections, g.terms = g.elections or {}, g.terms or {}
+    g.elections[name] = replica:election("e", { lease = "4s", on_elected = function()
+      table.insert(g.terms, name)
+      if g.is_broken then error "cannot lead" end
+    end })
+  end
+
+  case("replaces a leader that is cut off or resigns", { program = stand }, function(g)
+    local function await_term(count)
+      local name = g:run_until(function() return g.terms[count] end)
+      assert.same({ true, name }, { g.elections[name]:is_leader(), (g.elections[name]:leader()) })
+      return name
+    end
+    local first = await_term(1)
+    replicas.isolate(g, first)
+    local second = await_term(2)
+    assert.is_false(g.elections[first]:is_leader())
+    g.sim:heal()
+    g:call(function() return g.elections[second]:resign() end)
+    local third = await_term(3)
+    g:call(function() return g.elections[third]:resign() end)
+    g:run "10s"
+    assert.equal(4, #g.terms)
+    assert.is_true(g.elections[first]:is_leader())
+  end)
+
+  case("withdraws a candidate whose on_elected raises", { program = stand }, function(g)
+    local first = g:run_until(function() return g.terms[1] end)
+    g.is_broken = true
+    g:call(function() return g.elections[first]:resign() end)
+    g:run "10s"
+    assert.same({ 3, 2 }, { #g.terms, #g.errors, (g.elections.ann:leader()) })
+  end)
+end)
