@@ -276,7 +276,12 @@ equivalence: built
 ## soak: run real processes under load and network faults (SECONDS=600, SEED, STACK=lan)
 soak: built-for-tests
 	@$(DEPS) network
+ifeq ($(STACK),raft)
+	@$(BUILD)/neap run spec/soak/kv.lua 3 $(or $(SECONDS),600) $(SEED)
+	@$(BUILD)/neap run spec/soak/kv.lua 5 $(or $(SECONDS),600) $(SEED)
+else
 	@$(BUILD)/neap run spec/soak/network.lua $(or $(STACK),lan) $(or $(SECONDS),600) $(SEED)
+endif
 ifeq ($(or $(STACK),lan),lan)
 	@$(BUILD)/neap run spec/soak/loopback.lua
 	@$(WITH_BUILD) NEAP_OUTAGE=30 luajit $$(command -v busted) --ignore-lua \

@@ -48,6 +48,23 @@ describe("examples", function()
     assert_matches(text, "below nakack: +bob received 1 2 3 4 5 6 7 8 9 ")
   end)
 
+  it("31 runs each job once, also across a restart #real", function()
+    local dir, seen, count = build.temp_dir(), {}, 0
+    for _ = 1, 2 do -- It is stopped when it has run a job.
+      local text = build.run(([[dir=%s; : >$dir/out
+        NEAP_DATA_DIR=$dir/data timeout 60 %s run examples/31-scheduler.lua >$dir/out 2>&1 &
+        until grep -q "runs report" $dir/out || ! kill -0 $!; do sleep 0.05; done
+        kill $!; wait; cat $dir/out]])
+        :format(dir, build.neap))
+      for run in text:gmatch "ann runs (%a+ %d+)" do
+        assert(not seen[run], run)
+        seen[run], count = true, count + 1
+      end
+    end
+    build.run("rm -r " .. dir)
+    assert.is_true(count >= 3)
+  end)
+
   it("22 delivers the question before the answer only with the causal layer", function()
     local text = example "22-causal/main.lua"
     assert_matches(text, "with causal: cho received question, answer\n  no violations")

@@ -9,9 +9,9 @@ local MAX_HEAD_BYTES, MAX_BODY_BYTES = 8192, 65536
 local TIMEOUT_MS = 10000 -- For a client to read the previous response and send a whole request.
 
 local REASONS = { [200] = "OK", [204] = "No Content", [400] = "Bad Request", [404] = "Not Found",
-  [405] = "Method Not Allowed", [411] = "Length Required", [413] = "Content Too Large",
-  [431] = "Request Header Fields Too Large", [500] = "Internal Server Error",
-  [503] = "Service Unavailable" }
+  [405] = "Method Not Allowed", [411] = "Length Required", [412] = "Precondition Failed",
+  [413] = "Content Too Large", [431] = "Request Header Fields Too Large",
+  [500] = "Internal Server Error", [503] = "Service Unavailable" }
 
 -- ---- Connections --------------------------------------------------------------------------------
 
@@ -62,6 +62,10 @@ local function parse_headers(head)
   return headers
 end
 
+local function unescape(text)
+  return (text:gsub("%%(%x%x)", function(hex) return string.char(tonumber(hex, 16)) end))
+end
+
 -- Returns the next request; or nil and a status if it is invalid; or nil if there is none.
 function Connection:read_request()
   local head_end
@@ -84,9 +88,12 @@ function Connection:read_request()
   end
   local body = self.buffer:sub(head_end + 1, head_end + length)
   self.buffer = self.buffer:sub(head_end + length + 1)
-  local path = target:match("^[^?]*")
-    :gsub("%%(%x%x)", function(hex) return string.char(tonumber(hex, 16)) end)
-  return { method = method, path = path, body = body,
+  local path, parameters = target:match "^([^?]*)%??(.*)"
+  local query = {}
+  for name, value in parameters:gsub("+", " "):gmatch "([^&=]+)=?([^&]*)" do
+    query[unescape(name)] = unescape(value)
+  end
+  return { method = method, path = unescape(path), query = query, body = body,
     keep_alive = minor == "1" and headers.connection ~= "close" }
 end
 
@@ -165,7 +172,8 @@ local http = {}
 --- Starts a server. Raises an error if it cannot listen.
 ---@param address string an IP address
 ---@param port integer
----@param handler function takes { method, path, body } and returns a status and a body; may yield
+---@param handler function takes { method, path, query, body }, may yield, and returns a status
+---  and a body
 function http.listen(address, port, handler)
   local server = setmetatable({ listener = uv.new_tcp(), handler = handler, connections = {},
     count = 0 }, Server)

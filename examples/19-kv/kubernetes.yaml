@@ -7,7 +7,7 @@ metadata:
   name: kv-peers
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # A pod becomes ready only after it has found another.
+  publishNotReadyAddresses: true # A pod becomes ready only after it has found a majority.
   selector: { app: kv }
   ports:
     - { name: group, port: 7800 }
@@ -22,7 +22,7 @@ spec:
   ports:
     - { name: http, port: 8080, targetPort: http }
 ---
-# The contents exist only in memory, so nodes must be drained one at a time.
+# The store needs a majority of its pods, so nodes must be drained one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -56,7 +56,7 @@ spec:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
-        fsGroup: 10001 # Makes the key file readable.
+        fsGroup: 10001 # Makes the key file readable, and the volume writable.
         seccompProfile: { type: RuntimeDefault }
       topologySpreadConstraints:
         - maxSkew: 1
@@ -75,7 +75,8 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: metadata.namespace }
             - { name: KV_PEERS, value: kv-peers } # The pod's first search domain completes it.
-            - { name: KV_MIN_REPLICAS, value: "2" } # A majority of the replicas.
+            - { name: NEAP_VOTERS, value: "kv-0,kv-1,kv-2" }
+            - { name: NEAP_DATA_DIR, value: /srv/kv }
             - { name: NEAP_KEY_FILE, value: /mnt/group.key }
             - { name: XDG_RUNTIME_DIR, value: /run } # For `neap repl --attach`.
           ports:
@@ -84,7 +85,7 @@ spec:
           readinessProbe:
             httpGet: { path: /ready, port: http }
             periodSeconds: 2
-          # A restart loses a replica, so this probe is patient, and does not depend on the group.
+          # A restart does not bring back a majority, so this probe does not depend on the group.
           livenessProbe:
             httpGet: { path: /health, port: http }
             periodSeconds: 10
@@ -103,6 +104,7 @@ spec:
           volumeMounts:
             - { name: key, mountPath: /mnt, readOnly: true }
             - { name: run, mountPath: /run }
+            - { name: data, mountPath: /srv }
       volumes:
         - name: key
           secret:
@@ -110,3 +112,11 @@ spec:
             defaultMode: 288 # 0440
         - name: run
           emptyDir: { medium: Memory }
+  # Each pod keeps its volume through restarts, and also when the StatefulSet is deleted.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 4Gi }

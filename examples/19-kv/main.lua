@@ -1,6 +1,6 @@
--- A replicated key-value store with an HTTP interface. See README.md for how to run it.
+-- A linearizable key-value store with an HTTP interface. See README.md for how to run it.
 --
---     GET, PUT, DELETE /keys/KEY    a write is answered when the replicas have applied it
+--     GET, PUT, DELETE /keys/KEY    a write is answered when a majority has it on disk
 --     GET /health, /ready           whether the process is running, and whether it serves keys
 --     GET /metrics                  in the Prometheus text format
 
@@ -8,59 +8,47 @@ local http = require "http"
 local neap = require "neap"
 local uv = require "luv"
 
-local function number_setting(name, default)
-  return assert(tonumber(os.getenv(name) or default), name .. " must be a number")
-end
-
 local NAME = os.getenv "KV_NAME" or uv.os_gethostname()
 local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
-local PORT = number_setting("KV_PORT", 8080)
-local MIN_REPLICAS = number_setting("KV_MIN_REPLICAS", 2) -- A majority of up to three nodes.
+local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
 local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
+local REQUEST = { timeout = "4s" } -- Outlasts an election.
+local PROBE = { timeout = "500ms" }
 
-local map -- nil until this node has joined the group and fetched the contents
+local map -- nil until this node has joined the group
+local is_leader = false
 local writes = { acknowledged = 0, failed = 0 }
 
--- A node that is alone may be cut off from the others, and would hold the only copy of a write.
-local function is_ready()
-  local view = map and map.channel:view()
-  return view ~= nil and #view.members >= MIN_REPLICAS
+local function read(key, query)
+  local value, code, detail = map:get(key, query.stale and { stale = true } or REQUEST)
+  if code then return 503, ("unavailable: %s\n"):format(detail or code) end
+  return value and 200 or 404, value
 end
 
--- Sets a key, or removes it if `value` is nil. Yields until each member of the view has applied
--- that or has dropped out. Returns true if enough have applied it, or else nil and the reason.
-local function replicate(key, value)
-  local options = { rsvp = "delivery", wait = false }
-  local handle, ok, code
-  if value then
-    handle, code = map:put(key, value, options)
+-- Sets a key, or removes it if `value` is nil.
+local function write(key, value, query)
+  local ok, code, detail
+  if query.expect or query.absent then
+    ok, code, detail = map:cas(key, query.expect, value, REQUEST)
+  elseif value then
+    ok, code, detail = map:put(key, value, REQUEST)
   else
-    handle, code = map:remove(key, options)
+    ok, code, detail = map:remove(key, REQUEST)
   end
-  if handle then ok, code = handle:wait() end
-  if not ok then return nil, code end
-  -- Count the acks. The view may by now have members that joined or merged, and lack the write.
-  local replicas = 0
-  for _ in pairs(handle.acked) do replicas = replicas + 1 end
-  if replicas < MIN_REPLICAS then return nil, "too few replicas" end
-  return true
-end
-
-local function write(key, value)
-  local ok, reason = replicate(key, value)
+  if code == "mismatch" then return 412, detail end
   if ok then
     writes.acknowledged = writes.acknowledged + 1
     return 204
   end
   writes.failed = writes.failed + 1
-  neap.log.warning("write not acknowledged", { key = key, reason = reason })
-  return 503, ("outcome unknown: %s\n"):format(reason)
+  return 503, ("%s: %s\n"):format(code == "unknown" and "outcome unknown" or "unavailable",
+    detail or code)
 end
 
 local METRICS = [[
-# HELP kv_ready Whether this node serves keys.
-# TYPE kv_ready gauge
-kv_ready %d
+# HELP kv_leader Whether this node is the leader.
+# TYPE kv_leader gauge
+kv_leader %d
 # HELP kv_keys Number of keys in the local replica.
 # TYPE kv_keys gauge
 kv_keys %d
@@ -71,21 +59,26 @@ kv_writes_total{result="failed"} %d
 ]]
 
 local function handle(request)
-  local method, path = request.method, request.path
+  local method, path, query = request.method, request.path, request.query
   if path == "/health" then return 200, "ok\n" end
   if path == "/metrics" then
-    return 200, METRICS:format(is_ready() and 1 or 0, map and map:size() or 0, writes.acknowledged,
-      writes.failed) .. neap.metrics.text()
+    return 200, METRICS:format(is_leader and 1 or 0,
+      map and map:size { stale = true } or 0, writes.acknowledged, writes.failed)
+      .. neap.metrics.text()
   end
   local key = path:match "^/keys/(.+)"
   if not key and path ~= "/ready" then return 404 end
-  if not is_ready() then return 503, "not ready\n" end
+  -- A read succeeds only if this node reaches a majority, and has caught up with it.
+  if not map or not key and not map:size(PROBE) then return 503, "not ready\n" end
   if not key then return 200, "ready\n" end
-  if method == "PUT" then return write(key, request.body) end
-  if method == "DELETE" then return write(key, nil) end
-  if method ~= "GET" then return 405 end
-  local value = map:get(key)
-  return value and 200 or 404, value
+  if method == "GET" then return read(key, query) end
+  if method ~= "PUT" and method ~= "DELETE" then return 405 end
+  for name in pairs(query) do -- A misspelled condition must not overwrite the key.
+    if name ~= (query.expect and "expect" or "absent") then
+      return 400, "the only parameter of a write is expect or absent\n"
+    end
+  end
+  return write(key, method == "PUT" and request.body or nil, query)
 end
 
 neap.run(function()
@@ -93,8 +86,16 @@ neap.run(function()
   neap.on_shutdown(function(reason)
     neap.log.info("draining requests", { reason = reason })
     server:drain()
-    if map then map:leave() end
   end)
-  map = neap.assert(neap.map("kv", { stack = STACK, name = NAME }))
-  neap.log.info("serving", { address = ADDRESS, port = PORT, keys = map:size() })
+  local replica = neap.assert(neap.replicate("kv", { stack = STACK, name = NAME, on = {
+    leader = function(_, name) is_leader = name == NAME end,
+    error = function(text) -- For example, the disk has failed. Let the supervisor restart the node.
+      neap.spawn(function()
+        neap.stop()
+        error(text, 0)
+      end)
+    end,
+  } }))
+  map = replica:map "keys"
+  neap.log.info("serving", { address = ADDRESS, port = PORT })
 end, { shutdown_timeout = "25s" })

@@ -2,10 +2,10 @@
 -- DNS name that lists the nodes, and NEAP_KEY_FILE has the keys.
 ---@diagnostic disable: undefined-global
 
-return extend("secure_tcp", {
-  "The secure_tcp stack, with discovery through DNS.",
+return extend("raft", {
+  "The raft stack over TCP, encrypted, with discovery through DNS.",
 
-  rsvp { timeout = "15s" }, -- A write waits long enough for a failed host to be excluded.
+  over_tcp { bind_port = 7800, port_range = 0 },
+  encrypted {},
   replace("tcpping", dns_ping { dns_query = env("KV_PEERS", "localhost"), port_range = 0 }),
-  tcp  { bind_port = 7800, port_range = 0 },
 })

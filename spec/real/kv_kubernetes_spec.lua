@@ -108,6 +108,9 @@ describe("the key-value store in imitated pods #real #serial", function()
       ("mount --bind -o ro %s/secret %s"):format(net.dir,
         named(container.volumeMounts, "key").mountPath),
       "mount -t tmpfs none " .. named(container.volumeMounts, "run").mountPath,
+      ("install -d -m 2770 -g %d %s.data; mount --bind %s.data %s"):format(
+        template.securityContext.fsGroup, path, path,
+        named(container.volumeMounts, set.volumeClaimTemplates[1].metadata.name).mountPath),
       "mount -o remount,bind,ro /",
       "exec " .. in_container(pod, table.concat(dkjson.decode(image:match "\nCMD ([^\n]*)"), " ")),
     }, "\n")))
@@ -120,17 +123,11 @@ describe("the key-value store in imitated pods #real #serial", function()
     assert.equal(0, pod.process:exit_status(), pod.process:output())
   end
 
-  local function await_group(size)
-    for _, pod in ipairs(pods) do
-      await_probe(pod, container.readinessProbe)
-      await(function()
-        return select(2, request(pod, "http", "/metrics"))
-          :match "\nneap_channel_view_members[^\n]* (%d+)\n" == tostring(size)
-      end, pod.name .. " lacks a member")
-    end
+  local function await_group()
+    for _, pod in ipairs(pods) do await_probe(pod, container.readinessProbe) end
   end
 
-  it("keeps its contents through a key rotation, and apart from another namespace", function()
+  it("keeps its contents through a key rotation and a restart, apart from others", function()
     local reason = netns.unavailable() or dnsmasq.unavailable()
     if reason then pending(reason) return end
     local hosts, old, new = { "node", "other" }, sealing.new_key(), sealing.new_key()
@@ -151,7 +148,7 @@ describe("the key-value store in imitated pods #real #serial", function()
       publish(pods)
       assert.equal("Parallel", set.podManagementPolicy)
       for _, pod in ipairs(pods) do start(pod) end
-      await_group(set.replicas)
+      await_group()
       await_probe(pods[1], container.livenessProbe)
       assert.equal(204, (request(pods[1], "http", "/keys/tea", "-X PUT -d 3")))
 
@@ -166,6 +163,10 @@ describe("the key-value store in imitated pods #real #serial", function()
           assert.same({ 200, "3" }, { request(pods[index], "http", "/keys/tea") })
         end
       end
+      for _, pod in ipairs(pods) do pod.process:kill() end
+      for _, pod in ipairs(pods) do start(pod) end
+      await_group()
+      assert.same({ 200, "3" }, { request(pods[2], "http", "/keys/tea") })
       expect.has(net:run("node", ("echo \"all 'encrypt.key_in_use'\" | nsenter -m -t %d %s")
         :format(pods[1].process.pid, in_container(pods[1], "/usr/local/bin/neap repl --attach"))),
         new.id)
@@ -179,7 +180,7 @@ describe("the key-value store in imitated pods #real #serial", function()
         "the other installation was not reported")
       await(function() return other.process:output():find "serving" end, "staging did not start")
       assert.equal(503, (request(other, "http", "/ready")))
-      await_group(set.replicas)
+      await_group()
     end)
   end)
 end)

@@ -65,18 +65,20 @@ describe("the example key-value store #real #serial", function()
     return tonumber(select(2, request(name, "/metrics")):match("\n" .. series .. "[^\n]* (%S+)\n"))
   end
 
-  local function start(name, environment)
-    nodes[name] = net:spawn(name, as_service(("NEAP_INTERFACE=eth0 KV_NAME=%s KV_ADDRESS=%s %s %s")
-      :format(name, net:address(name), environment or "", unit:match "\nExecStart=([^\n]*)")))
+  -- Plays the part of systemd, which creates the StateDirectory below %S.
+  local function start(name, voters)
+    local root = ("%s/%s"):format(net.dir, name)
+    net:run(name, ("install -d -o 65534 %s/%s"):format(root, unit:match "\nStateDirectory=(%S+)"))
+    nodes[name] = net:spawn(name,
+      as_service(("NEAP_INTERFACE=eth0 KV_NAME=%s KV_ADDRESS=%s NEAP_VOTERS=%s %s %s"):format(name,
+        net:address(name), voters or table.concat(NODES, ","),
+        unit:match "\nEnvironment=(NEAP_DATA_DIR=%S+)":gsub("%%S", root),
+        unit:match "\nExecStart=([^\n]*)")))
   end
 
   local function start_all()
-    start "kv1"
-    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
-    for index = 2, #NODES do
-      start(NODES[index])
-      await_status(NODES[index], "/ready", 200)
-    end
+    for _, name in ipairs(NODES) do start(name) end
+    for _, name in ipairs(NODES) do await_status(name, "/ready", 200) end
   end
 
   local function await_clean_exit(name)
@@ -94,8 +96,7 @@ describe("the example key-value store #real #serial", function()
       local target = count() + WRITES_PER_STEP
       await(function() return count() >= target end, "the writes did not continue")
     end
-    -- kv2 is an ordinary member. Then kv1 and kv3 are each the coordinator when they stop.
-    for _, name in ipairs { "kv2", "kv1", "kv3" } do
+    for _, name in ipairs(NODES) do -- At least one of them is the leader when it stops.
       await_writes()
       nodes[name]:terminate()
       await_clean_exit(name)
@@ -114,72 +115,55 @@ describe("the example key-value store #real #serial", function()
     assert(result.longest_pause < MAX_PAUSE and result.longest_write < MAX_PAUSE, load:output())
     for _, process in ipairs(net.processes) do
       local log = process:output()
-      assert.is_nil(log:find "action=excluded" or log:find "Z error ", log)
+      assert.is_nil(log:find "Z error ", log)
     end
   end)
 
-  it_on_hosts("waits for every replica, and answers a pending write before it exits", function()
+  it_on_hosts("answers a pending write before it exits", function()
     start_all()
+    nodes.kv2:pause()
     nodes.kv3:pause()
-    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
-    await_status("kv2", "/keys/tea", 200)
+    local put = net:spawn("client",
+      "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-v -X PUT -d 3"))
+    await(function() return put:output():find "\n> PUT" end, "the request was not sent")
+    await_status("kv1", "/health", 200) -- The node has now read the earlier request.
     nodes.kv1:terminate()
     await_status("kv1", "/health", 0)
-    assert.is_true(put:is_running() and nodes.kv1:is_running())
-    nodes.kv3:resume()
     await(function() return not put:is_running() end, "the write was not answered")
-    assert.equal("\n204", put:output())
-    assert.same({ 200, "3" }, { request("kv3", "/keys/tea") })
+    assert.matches("outcome unknown", put:output())
     await_clean_exit "kv1"
   end)
 
-  it_on_hosts("neither serves nor acknowledges while it is alone", function()
-    start "kv1"
-    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
-    assert.equal(200, (request("kv1", "/health")))
-    assert.same({ 503, "not ready\n" }, { request("kv1", "/ready") })
-    assert.same({ 503, "not ready\n" }, { request("kv1", "/keys/tea", "-X PUT -d 3") })
-    start "kv2"
-    await_status("kv2", "/ready", 200)
-    nodes.kv2:pause()
-    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
-    await_status("kv1", "/keys/tea", 200)
-    nodes.kv2:kill()
-    await(function() return not put:is_running() end, "the write was not answered")
-    assert.equal("outcome unknown: too few replicas\n\n503", put:output())
-    assert.equal(1, metric("kv1", 'kv_writes_total{result="failed"}'))
-  end)
-
-  it_on_hosts("does not acknowledge a write that ends with a merge instead of acks", function()
+  it_on_hosts("answers 503 within 5 s without a majority, and survives a power failure", function()
     start_all()
-    nodes.kv3:pause()
-    await(function() return metric("kv1", "neap_channel_view_members") == 2 end, "kv3 is a member")
-    -- kv3 finds the request when it resumes, and still has the old view.
-    local put = net:spawn("client",
-      "env LD_PRELOAD= " .. curl("kv3", "/keys/tea", "-v -X PUT -d 3"))
-    await(function() return put:output():find "\n> PUT" end, "the request was not sent")
-    nodes.kv3:resume()
-    await(function() return not put:is_running() end, "the write was not answered")
-    assert.matches("< HTTP/1.1 503 .*outcome unknown: too few replicas", put:output())
+    assert.equal(204, (request("kv1", "/keys/tea", "-X PUT -d 3")))
+    net:partition({ "kv1" }, { "kv2", "kv3" })
+    for _, options in ipairs { "-m 5", "-m 5 -X PUT -d 4" } do
+      local status, body = request("kv1", "/keys/milk", options)
+      assert.equal(503, status)
+      assert.matches("no answer from kv2, kv3", body)
+    end
+    assert.equal(503, (request("kv1", "/ready")))
+    assert.same({ 200, "3" }, { request("kv1", "/keys/tea?stale") })
+    assert.equal(1, metric("kv1", 'kv_writes_total{result="failed"}'))
+    await_status("kv2", "/ready", 200)
+    assert.equal(204, (request("kv2", "/keys/tea", "-X DELETE")))
+    assert.equal(204, (request("kv2", "/keys/coffee", "-X PUT -d 5")))
+    for _, name in ipairs(NODES) do nodes[name]:kill() end
+    net:heal()
+    start_all()
+    assert.equal(404, (request("kv1", "/keys/tea")))
+    assert.same({ 200, "5" }, { request("kv1", "/keys/coffee") })
   end)
 
-  it_on_hosts("does not count a node that joined after the write as a replica of it", function()
-    start "kv1"
-    await(function() return nodes.kv1:output():find "serving" end, "kv1 did not found the group")
-    start "kv2"
-    await_status("kv2", "/ready", 200)
-    nodes.kv2:pause()
-    local put = net:spawn("client", "env LD_PRELOAD= " .. curl("kv1", "/keys/tea", "-X PUT -d 3"))
-    await_status("kv1", "/keys/tea", 200)
-    start "kv3"
-    await(function() return metric("kv1", "neap_channel_view_members") == 3 end, "kv3 is missing")
-    nodes.kv2:kill()
-    await(function() return not put:is_running() end, "the write was not answered")
-    assert.equal("outcome unknown: too few replicas\n\n503", put:output())
+  it("gives a linearizable history under faults #once", function()
+    if netns.unavailable() then pending(netns.unavailable()) return end
+    local text, code = build.run(("timeout 300 %s run spec/soak/kv.lua 3 10"):format(build.neap))
+    assert(code == 0 and text:find "faults: linearizable", text)
   end)
 
   it_on_hosts("serves keys and metrics, refuses bad requests, and accepts a REPL", function()
-    start("kv1", "KV_MIN_REPLICAS=1")
+    start("kv1", "kv1")
     await_status("kv1", "/ready", 200)
     local function status(...) return (request("kv1", ...)) end
     local function body_of(size)
@@ -190,6 +174,12 @@ describe("the example key-value store #real #serial", function()
     assert.equal(1, metric("kv1", "kv_keys"))
     assert.equal(204, status("/keys/a%20b", "-X DELETE"))
     assert.equal(404, status "/keys/a%20b")
+    assert.equal(412, status("/keys/c?expect=", "-X PUT -d 1"))
+    assert.equal(204, status("/keys/c?absent", "-X PUT -d '1 &'"))
+    assert.same({ 412, "1 &" }, { request("kv1", "/keys/c?expect=2", "-X PUT -d 3") })
+    assert.equal(400, status("/keys/c?expcet=2", "-X PUT -d 3"))
+    assert.equal(204, status("/keys/c?expect=1+%26", "-X PUT -d 2"))
+    assert.equal(204, status("/keys/c?expect=2", "-X DELETE"))
     assert.equal(404, status "/other")
     assert.equal(405, status("/keys/a", "-X POST"))
     assert.equal(400, status("/keys/a", "-X PUT -H 'Content-Length: -1'"))
@@ -197,15 +187,15 @@ describe("the example key-value store #real #serial", function()
     assert.equal(413, status("/keys/a", "-H 'Expect: 100-continue' " .. body_of(65537)))
     assert.equal(431, status("/keys/" .. ("k"):rep(8192)))
     local repl = net:spawn("kv1",
-      as_service(([[sh -c 'echo "kv1:view()" | %s/bin/neap repl --attach']]):format(prefix)))
-    await(function() return repl:output():find "kv1|0" end, "the REPL did not show the view")
+      as_service(([[sh -c 'echo "kv1.raft.role" | %s/bin/neap repl --attach']]):format(prefix)))
+    await(function() return repl:output():find "leader" end, "the REPL did not show the role")
     local metrics = select(2, request("kv1", "/metrics"))
     assert.matches("\nneap_", metrics)
     prometheus.lint(metrics, pending)
   end)
 
   it_on_hosts("limits connections, closes idle ones, and survives clients that vanish", function()
-    start("kv1", "KV_MIN_REPLICAS=1")
+    start("kv1", "kv1")
     await_status("kv1", "/ready", 200)
     local clients = build.write("kv/clients.lua", [[
       local uv, closed = require "luv", { early = 0, late = 0 }
