@@ -368,7 +368,7 @@ $(BUILD)/neap-bench: $(BENCH_OBJ)
 	$(call brief,LD $@)$(LINK) -o $@ $^ $(LIBS)
 
 # These see only what an application sees: neap.h and libneap.
-BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member one_process raw_udp cipher)
+BENCH_MEMBERS = $(addprefix $(BUILD)/bench/,member voter one_process raw_udp cipher)
 $(BUILD)/bench/cipher: BENCH_LIBS = $(call pkg,--libs libsodium)
 $(BENCH_MEMBERS): $(BUILD)/bench/%: spec/bench/members/%.c $(wildcard spec/bench/members/harness.*) \
   $(BUILD)/lib/libneap.so

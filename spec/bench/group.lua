@@ -72,7 +72,8 @@ local function with_defaults(case) return setmetatable(case, { __index = DEFAULT
 local Group = {}
 Group.__index = Group
 
-local function new_group() return setmetatable({ dir = build.temp_dir(), runs = 0 }, Group) end
+--- Creates a group without processes.
+function group.new() return setmetatable({ dir = build.temp_dir(), runs = 0 }, Group) end
 
 -- Writes the stack file of a member and returns its path.
 function Group:write_stack(case, rank)
@@ -88,7 +89,7 @@ function Group:write_stack(case, rank)
     table.insert(edits, 'udp { interface = "eth0" }')
   end
   -- Found the group without the usual wait for other members.
-  if rank == 1 then table.insert(edits, 'gms { join_timeout = "50ms" }') end
+  if rank == 1 and case.base ~= "raft" then table.insert(edits, 'gms { join_timeout = "50ms" }') end
   local path = ("%s/stack%d.lua"):format(self.dir, rank)
   local file = assert(io.open(path, "w"))
   file:write(("return extend(%q, { %s })\n"):format(case.base or "lan", table.concat(edits, ", ")))
@@ -112,6 +113,7 @@ function Group:spawn(case, rank, program)
       :format(self.dir, self.net and self.net:address(host) or "127.0.0.1")
       or "stack=" .. self:write_stack(case, rank),
   }, " ")
+  os.remove(process.log)
   process.input = assert(io.popen(("exec >%s 2>&1; echo $$; exec setpriv --pdeathsig KILL %s")
     :format(process.log, command), "w"))
   repeat
@@ -172,13 +174,25 @@ function Group:start(case, program)
   for rank = 2, case.members do self:await(rank, "joined", 1) end
 end
 
+function Group:tell(rank, line)
+  self[rank].input:write(line, "\n")
+  self[rank].input:flush()
+end
+
+function Group:pause(rank) ffi.C.bench_kill(self[rank].pid, SIGSTOP) end
+function Group:peak_rss(rank) return 1024 * status_of(self[rank]):match "VmHWM:%s+(%d+)" end
+
+function Group:kill(rank)
+  local process = self[rank]
+  if io.type(process.input) ~= "file" then return end
+  -- A profiler needs the chance to write its output.
+  ffi.C.bench_kill(process.pid, process.is_wrapped and SIGTERM or SIGKILL)
+  process.input:close()
+end
+
 function Group:stop()
-  for _, process in ipairs(self) do
-    -- A profiler needs the chance to write its output.
-    ffi.C.bench_kill(process.pid, process.is_wrapped and SIGTERM or SIGKILL)
-  end
-  for _, process in ipairs(self) do process.input:close() end
-  build.run("rm -rf " .. self.dir)
+  for rank = 1, #self do self:kill(rank) end
+  build.run(("rm -rf %s %s"):format(self.dir, self.scratch or ""))
 end
 
 -- ---- Results ------------------------------------------------------------------------------------
@@ -195,7 +209,7 @@ function Group:collect(case)
   self.runs = self.runs + 1
   if case.paused then
     for rank = 1, case.senders do self:await(rank, "measuring", 1) end
-    ffi.C.bench_kill(self[case.paused].pid, SIGSTOP)
+    self:pause(case.paused)
   end
   -- Stay off the CPU for as long as the run is known to last.
   if not case.count then netns.sleep(case.senders == 0 and IDLE_SECONDS or case.seconds) end
@@ -207,32 +221,29 @@ function Group:collect(case)
       merge(name, value, ({ rate = math.min, cores = add, drops = add })[name] or math.max)
     end
   end
-  for _, process in ipairs(self) do
-    local status = status_of(process)
-    merge("rss", 1024 * status:match "VmRSS:%s+(%d+)", math.max)
-    merge("peak_rss", 1024 * status:match "VmHWM:%s+(%d+)", math.max)
+  for rank, process in ipairs(self) do
+    merge("rss", 1024 * status_of(process):match "VmRSS:%s+(%d+)", math.max)
+    merge("peak_rss", self:peak_rss(rank), math.max)
   end
   return result
 end
 
-local warm_groups = {} -- JGroups members by workload and configuration, idle between runs.
+--- Groups of JVMs by workload and configuration, which are idle between runs.
+group.kept = {}
 
 local function measure_jgroups(case)
   local key = ("%s %s %s"):format(case.workload, case.config, case.hosts)
-  local members = warm_groups[key]
+  local members = group.kept[key]
   if not members then
     local warmup = with_defaults { program = "jgroups", workload = case.workload, size = case.size,
       config = case.config, senders = case.senders, hosts = case.hosts, warmup = 0,
       seconds = jgroups.WARMUP_SECONDS }
-    members = new_group()
-    warm_groups[key] = members
+    members = group.new()
+    group.kept[key] = members
     members:start(warmup, jgroups.command(case.hosts and network_of(case):address "m1"))
     members:collect(warmup)
   end
-  for rank = 1, case.senders do
-    members[rank].input:write(format_options(case), "\n")
-    members[rank].input:flush()
-  end
+  for rank = 1, case.senders do members:tell(rank, format_options(case)) end
   return members:collect(case)
 end
 
@@ -243,7 +254,7 @@ end
 function group.measure(case)
   with_defaults(case)
   if case.program == "jgroups" then return measure_jgroups(case) end
-  local members = new_group()
+  local members = group.new()
   local ok, result = pcall(function()
     members:start(case, PROGRAMS[case.program])
     return members:collect(case)
@@ -262,9 +273,9 @@ end
 
 --- Stops the JVMs and removes the networks that group.measure has kept for later runs.
 function group.close()
-  for _, members in pairs(warm_groups) do members:stop() end
+  for _, members in pairs(group.kept) do members:stop() end
   for _, net in pairs(networks) do net:close() end
-  warm_groups, networks = {}, {}
+  group.kept, networks = {}, {}
 end
 
 return group

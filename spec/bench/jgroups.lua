@@ -4,28 +4,36 @@ local releases = require "support.jgroups"
 
 local jgroups = { WARMUP_SECONDS = tonumber(os.getenv "WARMUP") or 20 }
 
-local class_path, problem
+local RAFT = "org.jgroups:jgroups-raft:1.1.4.Final" -- It needs JGroups 5.4.
+
+local compiled = {} -- The class path and the problem, by class.
+
+local function unavailable(class, version, library)
+  if os.getenv "QUICK" then return "QUICK is set" end
+  compiled[class] = compiled[class]
+    or { releases.compile(version, ("spec/bench/members/%s.java"):format(class), library) }
+  return compiled[class][2] and compiled[class][2]:match "[^\n]*"
+end
 
 --- Returns the reason why JGroups cannot run, or nil. The first call may need the network.
-function jgroups.unavailable()
-  if os.getenv "QUICK" then return "QUICK is set" end
-  if not class_path and not problem then
-    class_path, problem = releases.compile(releases.VERSIONS[1], "spec/bench/members/Member.java")
-  end
-  return problem and problem:match "[^\n]*"
-end
+function jgroups.unavailable() return unavailable("Member", releases.VERSIONS[1]) end
+
+--- The same for jgroups-raft.
+function jgroups.raft_unavailable() return unavailable("Voter", releases.VERSIONS[2], RAFT) end
 
 local port = 45588
 
 --- Returns the command for the members of a new group. Each group gets its own multicast port, so
 --- that an idle group does not receive the traffic of another.
 ---@param first_host? string the address of the first member, if each has a host of its own
-function jgroups.command(first_host)
+---@param class? string
+function jgroups.command(first_host, class)
+  class = class or "Member"
   port = port + 1
   return ("java -cp '%s' -Djava.net.preferIPv4Stack=true -Djgroups.bind_addr=%s "
-    .. "'-Djgroups.tcpping.initial_hosts=%s[7800]' -Djgroups.udp.mcast_port=%d %s Member")
-    :format(class_path, first_host and "match-interface:eth0" or "127.0.0.1",
-      first_host or "127.0.0.1", port, os.getenv "JAVA_OPTS" or "")
+    .. "'-Djgroups.tcpping.initial_hosts=%s[7800]' -Djgroups.udp.mcast_port=%d %s %s")
+    :format(compiled[class][1], first_host and "match-interface:eth0" or "127.0.0.1",
+      first_host or "127.0.0.1", port, os.getenv "JAVA_OPTS" or "", class)
 end
 
 return jgroups

@@ -83,5 +83,6 @@ void harness_print_latencies(void)
   qsort(samples, count, sizeof *samples, by_value);
   if (count)
     printf(" samples=%zu p50=%g p99=%g", count, samples[count / 2], samples[count * 99 / 100]);
+  recorded = 0;
   printf("\n");
 }

@@ -24,7 +24,8 @@ double harness_cpu(void);
 
 /* Records a latency. Once a million have been recorded, each replaces the oldest. */
 void harness_record(double seconds);
-/* Prints " samples=N p50=SECONDS p99=SECONDS" if any latency was recorded, and ends the line. */
+/* Prints " samples=N p50=SECONDS p99=SECONDS" if any latency was recorded, and ends the line.
+ * Forgets the latencies. */
 void harness_print_latencies(void);
 
 #endif
