@@ -6,6 +6,7 @@
 #include "bind/bind.h"
 
 #include "layers/encrypt/keys.h"
+#include "layers/raft/recover.h"
 
 #include <dirent.h>
 #include <errno.h>
@@ -65,6 +66,15 @@ static int keygen(lua_State *L)
   }
   lua_pushstring(L, encrypt_id_text(id, text));
   return 1;
+}
+
+/* See neap_raft_recover(). */
+NEAP_EXPORT int neap_bind_raft_recover(struct neap_world *world, struct neap_store *store,
+  struct neap_raft_summary *summary, struct neap_error *err)
+{
+  uint64_t random;
+  world->class->entropy(world, (uint8_t *)&random, sizeof random);
+  return neap_raft_recover(store, random, summary, err);
 }
 
 const luaL_Reg neap_bind_fs_functions[] = {

@@ -71,7 +71,7 @@ struct database {
   uint8_t end[NEAP_STORE_KEY_MAX + 1]; /* Higher than any key. */
   bool has_failed;                     /* A write has failed, as `failure` describes. */
   struct neap_error failure;
-  char path[PATH_MAX + NEAP_STORE_NAME_MAX + sizeof "/.db-lock"];
+  char path[PATH_MAX + NEAP_STORE_NAME_MAX + sizeof "/.db"];
 };
 
 /* ---- Helpers ---- */
@@ -220,10 +220,17 @@ static int lock(
   int error = access(directory, F_OK) ? neap_real_make_directories(absolute) : 0;
   if (error || !realpath(directory, absolute))
     return neap_real_error(err, error ? error : errno, "cannot create the directory %s", directory);
-  int len = snprintf(db->path, sizeof db->path, "%s/%s.db-lock", absolute, name);
-  db->lock_fd = open(db->path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-  if (db->lock_fd < 0) return neap_real_error(err, errno, "%s", db->path);
-  db->path[len - (int)strlen("-lock")] = '\0';
+  char lock_path[sizeof db->path + sizeof "-lock"];
+  snprintf(db->path, sizeof db->path, "%s/%s.db", absolute, name);
+  snprintf(lock_path, sizeof lock_path, "%s-lock", db->path);
+  /* A voter that is restored from a backup would have forgotten its votes. */
+  if (!access(db->path, F_OK) && access(lock_path, F_OK) && errno == ENOENT)
+    return neap_error(err, NEAP_SYSTEM,
+      "%s has no lock file, so it is a backup or belongs to another program; restore a backup of "
+      "raft with `neap recover`, and any other by creating an empty %s.db-lock",
+      db->path, name);
+  db->lock_fd = open(lock_path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+  if (db->lock_fd < 0) return neap_real_error(err, errno, "%s", lock_path);
   if (flock(db->lock_fd, LOCK_EX | LOCK_NB)) {
     if (errno != EWOULDBLOCK) return neap_real_error(err, errno, "cannot lock %s", db->path);
     return neap_error(err, NEAP_REFUSED,

@@ -137,6 +137,12 @@ describe("the benchmark driver #once", function()
     assert.equal(2, rows[3].join_goal)
   end)
 
+  it("measures every row of raft", function()
+    local text, code = drive "raft"
+    assert.equal(0, code, text)
+    assert.matches("raft failover, leave +gap_ms .*restart_s", text)
+  end)
+
   it("fails if no row matches", function()
     local text, code = drive "rsvp Fortran"
     assert.equal(1, code)

@@ -62,6 +62,7 @@ probe() {
     lua_module lyaml lua-yaml
     need "the zlib library" zlib1g luajit -e "require('ffi').load 'libz.so.1'"
     program curl curl
+    program sqlite3 sqlite3
     program luarocks luarocks
     program lua5.1 lua5.1
     program man man-db

@@ -57,11 +57,12 @@ end
 -- Starts a background command and returns its output once it is as expected, or after the timeout.
 local function start_background(run, command)
   local line = command.line:gsub("&$", "")
-  local pid = shell(run, ("timeout %d %s >output 2>&1 & echo $!"):format(TIMEOUT, line))
+  local file = "output" .. #run.pids + 1
+  local pid = shell(run, ("timeout %d %s >%s 2>&1 & echo $!"):format(TIMEOUT, line, file))
   table.insert(run.pids, (assert(pid:match "^%d+", pid)))
   local deadline, output = os.time() + TIMEOUT
   repeat
-    output = shell(run, "sleep 0.1; cat output")
+    output = shell(run, "sleep 0.1; cat " .. file)
   until guide.matches(output, command.expected) or os.time() > deadline
   return output
 end

@@ -24,7 +24,8 @@ static const struct neap_attr raft_attrs[] = {
     .visibility = NEAP_COMMON, .validate_text = raft_voters_validate,
     .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
            "found the cluster once all of them run. Other members are learners. If empty, this "
-           "member is the only voter."},
+           "member is the only voter. Three voters survive the failure of one, and five that of "
+           "two. `neap help recover` covers replacing a voter, backup and recovery."},
   {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
     .visibility = NEAP_COMMON,
     .doc = "This member's data directory. If empty, the default directory of stores is used."},

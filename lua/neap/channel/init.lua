@@ -646,8 +646,9 @@ end
 function on_event.leader(channel, payload)
   local private = channel[PRIVATE]
   local handler, term, name = private.handlers.leader, tonumber(payload.term), payload.name
-  if not handler then return end
   name = name[0] ~= 0 and ffi.string(name) or nil
+  private.world:notify("on_leader", channel, term, name)
+  if not handler then return end
   private.world:start(function() private.dispatcher:call(handler, term, name) end)
 end
 

@@ -31,6 +31,8 @@ Every command accepts
 local ENVIRONMENT = {
   { "NEAP_CLUSTER_LABEL", "Separates installations of one program, by making each group NAME "
     .. "into NAME@LABEL." },
+  { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
+    .. "default is neap-data/NAME." },
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
   { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },
   { "NEAP_LAYERS", "Directories to search for layers, separated by colons." },
@@ -42,6 +44,7 @@ local ENVIRONMENT = {
     .. "for the REPL commands ladder, follow and report. 0 is the default." },
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
   { "NEAP_SEED", "The only seed with which scenarios run." },
+  { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },
   { "XDG_STATE_HOME", "Its subdirectory neap holds the history of the REPL." },
 }

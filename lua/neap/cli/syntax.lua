@@ -165,6 +165,19 @@ Creates the file with mode 0600 or appends to it, and prints the id of the new k
 are never changed. Give every member a copy, and name it in NEAP_KEY_FILE.]])
   :argument("file", "The key file.")
 
+local recover = add_command("recover", "Start a new raft cluster from one member's log.", [[
+Use it if a majority of the voters has lost its storage, or to restore a backup. The member must be
+stopped, and becomes the only voter. Confirmed entries can be lost.
+
+While a majority works, replace a voter instead: start it with an empty directory, and call
+raft:remove_voter and then raft:add_voter at the leader. To back up a running member, use:
+
+  sqlite3 DIRECTORY/raft.db "VACUUM INTO 'BACKUP/raft.db'"
+
+The guide is examples/guides/18-operating-raft.md.]])
+recover:argument("directory", "The member's data directory, or one with a backup called raft.db.")
+recover:flag("--force", "Recover. Otherwise it only describes the log, and the exit status is 1.")
+
 local decode = add_command("decode", "Print the packets in a capture file.",
   "The exit status is 1 if any packet cannot be decoded.")
 decode:argument("file", "A pcap or pcapng file.")

@@ -281,16 +281,18 @@ function addPointerHandlers(chart, svg, width, x, lines, height) {
 
 const BAR = run.members.length > 16 ? 16 : 26; // Height of a member's row, in pixels.
 
-// Returns, for each member, the periods that it spent in each view. `to` is null if ongoing.
+// Returns, for each member, the periods that it spent in each view, or in each role of a term.
+// `to` is null if ongoing.
 function viewSpans() {
   const spans = run.members.map(() => []);
   const index = new Map(run.members.map((member, i) => [run.lanes.indexOf(member.name), i]));
   for (const mark of marks) {
     const views = spans[index.get(mark.lane)];
-    if (!views || !["view", "kill", "end"].includes(mark.kind)) continue;
+    if (!views || !["view", "term", "kill", "end"].includes(mark.kind)) continue;
     if (views.length) views.at(-1).to ??= mark.time;
-    if (mark.kind === "view") {
-      views.push({ from: mark.time, to: null, id: mark.label, text: mark.text });
+    if (mark.kind === "view" || mark.kind === "term") {
+      const text = mark.kind === "term" ? describeMark(mark) : mark.text;
+      views.push({ from: mark.time, to: null, id: mark.label, text });
     }
   }
   return spans;
@@ -338,6 +340,11 @@ function drawViewSpan(svg, span, top, x, number) {
   const text = svgNode("text", { x: from + 6, y: top + BAR / 2 + 1, class: "bar-text" });
   text.textContent = label;
   svg.append(text);
+}
+
+function addViewsChart(note) {
+  addChart(hasTerms ? "Terms and roles" : "Views", hasTerms ? "the leader of each member" : note,
+    { wide: true, draw: drawViews, height: viewsHeight });
 }
 
 function viewsHeight() { return FRAME.top + FRAME.bottom + BAR * Math.max(1, run.members.length); }
@@ -388,6 +395,13 @@ function showCharts() {
   }
   addRateChart("Delivered", "messages per second, by receiver", "delivered");
   addRateChart("Sent", "messages per second, by sender", "sent");
+  if (!hasTerms) addRepairCharts();
+  for (const metric of run.samples.metrics) if (metric.custom) addCustomChart(metric);
+  addViewsChart("the view installed at each member");
+  drawCharts();
+}
+
+function addRepairCharts() {
   const scope = run.log_full || run.omitted ? " (packets in the diagram only)" : "";
   addChart("Latency", `from first transmission to delivery${scope}`,
     { unit: durationText, log: true, lines: latencyLines });
@@ -395,10 +409,6 @@ function showCharts() {
     { unit: (value) => `${Number(value.toPrecision(2))} %`, lines: windowUsageLines });
   addRateChart("Retransmissions", "messages per second, by sender", "retransmissions");
   addRateChart("Retransmission requests", "NAKs per second, by requester", "xmit_requests");
-  for (const metric of run.samples.metrics) if (metric.custom) addCustomChart(metric);
-  addChart("Views", "the view installed at each member", { wide: true, draw: drawViews,
-    height: viewsHeight });
-  drawCharts();
 }
 
 // Draws all charts with the same left margin, so that their time axes line up.

@@ -66,7 +66,7 @@ local MEMBER_METHODS = keys.set { "pause", "resume", "kill", "inject_view", "wip
 -- ---- Marks --------------------------------------------------------------------------------------
 
 --- Adds an event (a "mark") to the report's timeline at the current time.
----@param kind string "view", "warning", "end", "restart", "step", or the name of a Sim method
+---@param kind string "view", "term", "warning", "end", "restart", "step", or a Sim method's name
 ---@param member? string nil if the event concerns the whole network
 ---@param text? string full description
 ---@param label? string short description for the diagram
@@ -227,10 +227,17 @@ end
 
 --- Adds the installation of a view (neap.View) at a channel to the report's timeline.
 function Collector:on_view(channel, view)
+  if channel.raft then return self:on_leader(channel, channel.raft.term) end -- It has no views.
   local member = self.by_name[channel.name]
   local text = ("%s: %s"):format(view.id, table.concat(view.members, " "))
   self:mark("view", channel.name, text .. format.view_parts(view), view.id)
   if member then member.view = view.id end
+end
+
+--- Adds the term and the role of a member of a raft stack to the report's timeline.
+function Collector:on_leader(channel, term, leader)
+  local role = leader == channel.name and "leader" or leader and "follows " .. leader or "no leader"
+  self:mark("term", channel.name, ("%d: %s"):format(term, role), leader and tostring(term) or "")
 end
 
 --- Adds a channel's warning to the report's timeline.

@@ -147,6 +147,7 @@ const LEGEND = !simulated ? [
   ...run.failure ? [["step", "Step of the schedule"], ["state", "State changed"]] : [],
   ["cut", "Link cut or network partitioned"],
 ];
+if (hasTerms) LEGEND[0] = ["term", "Term or leader changed"];
 
 // Shows usage instructions and a legend of the event icons in the diagram.
 function showHelp() {

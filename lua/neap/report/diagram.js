@@ -152,12 +152,13 @@ function drawTimes() {
 function laneStates() {
   const lanes = run.lanes.map(() => [{ from: 0, state: run.collected ? "out" : "in" }]);
   const stateAfter = { view: "in", kill: "out", end: "out", pause: "paused", resume: "in",
-    restart: "in" };
+    restart: "in", term: "in" };
   for (const mark of marks) {
     const spans = lanes[mark.lane], state = stateAfter[mark.kind];
     if (!spans || !state) continue;
     const last = spans[spans.length - 1];
-    if (last.state === state || (mark.kind === "view" && last.state === "paused")) continue;
+    if (last.state === state) continue;
+    if (["view", "term"].includes(mark.kind) && last.state === "paused") continue;
     spans.push({ from: mark.time, state });
   }
   return lanes;
@@ -448,6 +449,7 @@ function markLabel(mark) {
     const id = mark.label;
     return laneGap() < 140 ? id.replace(/^.*\|/, "|") : `view ${id}`;
   }
+  if (mark.kind === "term") return describeMark(mark);
   if (mark.kind === "toggle") return mark.label;
   if (mark.kind === "dropped") return `dropped ${mark.label}`;
   if (mark.kind === "nak") return laneGap() < 140 ? mark.label : `missing ${mark.label}`;

@@ -21,7 +21,7 @@ kinds.doc = {
   request = "Request for missing messages (NAK) or for flow control credits",
   ack = "Ack, stability message, credit grant, congestion report, checkpoint or RSVP response",
   announcement = "Announcement of a sender's progress, which reveals tail loss and congestion",
-  control = "Discovery, membership, flush, order, mode change, group settings or state transfer",
+  control = "Discovery, membership, vote, flush, order, mode change, settings or state transfer",
   heartbeat = "Detection of failures, partitions and paths that drop large packets",
   other = "Encrypted or undecodable packet, or control message of an unknown layer",
 }
@@ -41,6 +41,9 @@ local HEADER_KINDS = {
   flush = { report = "control", ready = "control", request = "control", fetch = "request",
     forward = "retransmission", stable = "ack" },
   sequencer = { order = "control" },
+  raft = { append = "data", propose = "data", snapshot = "retransmission", ack = "ack",
+    read_ok = "ack", reject = "request", resend = "request", read = "request", hello = "heartbeat",
+    [true] = "control" },
   gms = { [true] = "control" },
   ping = { [true] = "control" },
   tcpping = { [true] = "control" },
@@ -73,7 +76,9 @@ function kinds.classify(message)
   local data_header, unlisted
   for _, header in ipairs(message.headers) do
     local kind = header_kind(header)
-    if kind == "data" then
+    if header.name == "raft" and kind == "data" and (message.body or "") == "" then
+      return "heartbeat", header
+    elseif kind == "data" then
       data_header = data_header or header
     elseif kind then
       return kind, header

@@ -232,6 +232,9 @@ const MARK_NAMES = { toggle: "mode change", setting: "parameter change", set: "n
   drop: "drop rule", kill: "killed", end: "closed", pause: "paused", resume: "resumed",
   nak: "is missing", restart: "restarted", step: "", state: "", violation: "" };
 
+// Members of a raft stack have terms instead of views.
+const hasTerms = marks.some((mark) => mark.kind === "term");
+
 const markName = (mark) => MARK_NAMES[mark.kind] ?? mark.kind;
 const describeMark = (mark) => [markName(mark), mark.text].filter(Boolean).join(" ");
 
@@ -244,12 +247,12 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   warning: "M8 2 14.5 13.5H1.5zM8 6v4", cut: "M8 1v5M8 10v5M3 8h10",
   partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8",
   state: "M8 5.5a2.5 2.5 0 1 0 .01 0", step: "M5 3l5 5-5 5", violation: "M10 1 4 9h8l-6 6",
-  restart: "M13 8a5 5 0 1 1-2-4M11 1v3H8" };
+  term: "M4 14V2h9l-2 3 2 3H4", restart: "M13 8a5 5 0 1 1-2-4M11 1v3H8" };
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });
   const colour = { kill: "bad", dropped: "bad", nak: "bad", end: "soft", warning: "warn",
-    violation: "bad", toggle: "two", view: "accent" }[kind];
+    violation: "bad", toggle: "two", view: "accent", term: "accent" }[kind];
   svg.append(svgNode("path", { d: GLYPHS[kind] || GLYPHS.note, fill: "none", "stroke-width": 1.8,
     stroke: `var(--${colour || "ink"})`, "stroke-linejoin": "round", "stroke-linecap": "round" }));
   return svg;

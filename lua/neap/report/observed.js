@@ -120,9 +120,8 @@ function showObservedCharts() {
     addChart("Latency", LATENCY_NOTE + (run.omitted ? " (packets in the diagram only)" : ""),
       { unit: durationText, log: true, lines: latencyLines });
   }
-  if (marks.some((mark) => mark.kind === "view")) {
-    addChart("Views", "the latest view sent to each member", { wide: true, draw: drawViews,
-      height: viewsHeight });
+  if (hasTerms || marks.some((mark) => mark.kind === "view")) {
+    addViewsChart("the latest view sent to each member");
   }
   drawCharts();
 }

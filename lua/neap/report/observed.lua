@@ -84,6 +84,19 @@ local function scan_view(self, index, message, header)
   end)
 end
 
+-- Marks the term and the role that a message of the raft layer reveals of its sender.
+local function scan_term(self, member, time, header)
+  local term, type_name = tostring(header.fields.term), header.type_name
+  if type_name == "append" then self.leaders[term] = member.name end
+  local role = type_name == "append" and "leader"
+    or type_name == "ack" and self.leaders[term] and "follows " .. self.leaders[term]
+    or (type_name == "prevote" or type_name == "vote") and "no leader"
+  if not role or member.role == term .. role then return end
+  member.role = term .. role
+  add_mark(self, "term", time, member.name, term .. ": " .. role,
+    role ~= "no leader" and term or "")
+end
+
 -- ---- Messages -----------------------------------------------------------------------------------
 
 local function scan_request(self, member, time, message, packet, header)
@@ -142,6 +155,7 @@ local function scan_packet(self, index)
     user_headers.add_unknown(self.unknown_headers, message)
     for _, each in ipairs(message.headers) do
       if each.name == "gms" then scan_view(self, index, message, each) end
+      if each.name == "raft" then scan_term(self, member, sent, each) end
       if not member.has_layer[each.name] and each.name ~= "tp" then
         member.has_layer[each.name], member.layers[#member.layers + 1] = true, each.name
       end
@@ -165,7 +179,8 @@ end
 
 local function scan(merged)
   local self = { merged = merged, members = {}, by_name = {}, views = {}, streams = {},
-    marks = {}, mark_counts = {}, marks_omitted = 0, times = {}, unknown_headers = {},
+    leaders = {}, marks = {}, mark_counts = {}, marks_omitted = 0, times = {},
+    unknown_headers = {},
     counts = { sent = #merged.packets, arrived = 0, unknown = 0, lost = { [NOT_RECEIVED] = 0 },
       encrypted = 0, malformed = 0, custom = {} } }
   for index, name in ipairs(merged.members) do

@@ -184,7 +184,9 @@ function showMembers() {
     const total = (metric) => run.collected ? countText(finalValue(metric, member.name)) : "";
     const delay = (fraction) => delays.length ? durationText(percentile(delays, fraction)) : "";
     const bytes = run.collected ? bytesText(finalValue("delivered_bytes", member.name)) : "";
-    const cells = [member.name, member.open ? `in view ${member.view}` : "closed", total("sent"),
+    const term = marks.findLast((mark) => mark.kind === "term" && mark.lane === lane);
+    const state = term ? describeMark(term) : `in view ${member.view}`;
+    const cells = [member.name, member.open ? state : "closed", total("sent"),
       total("delivered"), bytes, total("retransmissions"), total("xmit_requests"),
       delay(0.5), delay(0.99)];
     for (const [i, text] of cells.entries()) {

@@ -15,6 +15,7 @@ local join = require "neap.why.join"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
 local purge = require "neap.why.purge"
+local raft = require "neap.why.raft"
 local send = require "neap.why.send"
 local settings = require "neap.why.settings"
 local state = require "neap.why.state"
@@ -43,6 +44,7 @@ local function collect_stalls(answers, snapshot, channel)
   if snapshot:layer_error(channel) or not channel:view() then
     add(join.explain(snapshot, channel))
   end
+  answers[#answers + 1] = raft.explain(snapshot, channel)
   answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
   add(flush.requested(snapshot, channel))
   for _, request in ipairs(snapshot:pending_sends(channel)) do
@@ -184,7 +186,7 @@ function group.explain_member(snapshot, channel, survey)
     answer = lags or in_flight_answer(in_flight)
   end
   if not answer then
-    answer = Answer.ok("%s is not stuck", channel.name)
+    answer = Answer.ok("%s is not stuck", channel.name):include(raft.describe(snapshot, channel))
     if survey == Survey.NONE and Survey.remote_members(snapshot)[1] then
       answer:add "the loss of another process's last messages would show only at their sender"
     end
@@ -208,14 +210,17 @@ local function explain_quiet(snapshot, survey)
     end
     return answer
   end
+  local answer = Answer.ok "nothing is stuck"
   for _, channel in ipairs(snapshot.channels) do
+    local cluster = raft.describe(snapshot, channel)
+    answer:include(cluster)
     local has_sent = snapshot:number(channel, snapshot:transport(channel), "messages_sent") > 0
-    if has_sent and not snapshot:layer_name(channel, "nakack") then
+    if has_sent and not cluster and not snapshot:layer_name(channel, "nakack") then
       return Answer.ok("no stall is visible, but lost messages would not show: %s has no nakack "
         .. "layer", channel.name)
     end
   end
-  return Answer.ok "nothing is stuck"
+  return answer
 end
 
 --- Explains what is stuck at any member.
@@ -227,7 +232,8 @@ function group.explain_all(snapshot, survey)
   local answer = merge_stuck(answers, in_flight)
   for _, channel in ipairs(snapshot.channels) do
     add_faults(answer, snapshot, channel)
-    if not snapshot.sim and #member.view_members(channel) == 1 then
+    local is_alone = #member.view_members(channel) == 1 and not snapshot:layer_name(channel, "raft")
+    if not snapshot.sim and is_alone then
       lone[#lone + 1] = join.alone(snapshot, channel)
     end
   end

@@ -9,6 +9,7 @@ local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local merge = require "neap.why.merge"
+local raft = require "neap.why.raft"
 local text = require "neap.why.text"
 
 local join = {}
@@ -183,7 +184,8 @@ end
 ---@return neap.Answer answer
 function join.explain(snapshot, channel)
   if not snapshot:layer_name(channel, "gms") then
-    return Answer.ok("%s does not need to join: its stack has no gms layer", channel.name)
+    return raft.explain(snapshot, channel) or raft.describe(snapshot, channel)
+      or Answer.ok("%s does not need to join: its stack has no gms layer", channel.name)
   end
   local answer = Answer.ok("%s", summary(snapshot, channel))
   local failure = snapshot:join_failure(channel)

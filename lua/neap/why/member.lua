@@ -390,6 +390,7 @@ end
 
 local function check_view(findings, observer, channel)
   local expected, actual = observer:view(), channel:view()
+  if observer.raft then return end -- Each member is alone in its view.
   if not actual then
     add(findings, nil, "%s has no view yet", channel.name)
   elseif expected and expected.id ~= actual.id then

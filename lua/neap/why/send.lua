@@ -9,6 +9,7 @@ local flush = require "neap.why.flush"
 local keys = require "neap.base.keys"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
+local raft = require "neap.why.raft"
 local text = require "neap.why.text"
 
 local send = {}
@@ -91,6 +92,8 @@ function send.explain_handle(snapshot, handle)
       return send.explain(snapshot, channel, request)
     end
   end
+  local proposal = not handle.result and raft.explain(snapshot, channel)
+  if proposal then return proposal end
   if not handle.result then
     return send.explain(snapshot, channel,
       { missing = handle.missing, age = quantity.time(snapshot.world:now() - handle.started_at) })
@@ -191,7 +194,10 @@ local function explain_gate(snapshot, channel, to, name)
       end
     end
   end
-  if not to then answer:include(flush.held_multicasts(snapshot, channel)) end
+  if not to then
+    answer:include(flush.held_multicasts(snapshot, channel))
+    answer:include(raft.explain(snapshot, channel))
+  end
   local queued = snapshot:queued_sends(channel, to)
   if queued > 1 then answer:add("%d sends are queued", queued) end
   return answer

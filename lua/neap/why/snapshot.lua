@@ -225,6 +225,11 @@ end
 --- Returns the handle of the synchronous send with a request id, or nil.
 function Snapshot.send_handle(_, channel, id) return channel[PRIVATE].pending_sends[id] end
 
+--- Returns the number of calls of channel:read_barrier that have not returned.
+function Snapshot.pending_barriers(_, channel)
+  return #keys.sorted(channel[PRIVATE].pending_barriers)
+end
+
 --- Returns the number of sends that wait for capacity.
 ---@param to? string the address of the destination; nil for multicasts
 function Snapshot.queued_sends(_, channel, to)

@@ -51,7 +51,8 @@ static void on_message(struct neap_member *member, const struct neap_message *me
 static void on_state_writable(struct neap_member *member, void *unused)
 {
   const char *rest = (const char *)snapshot + written;
-  written += (size_t)check((int)neap_state_write(member, rest, sizeof snapshot - written), "write");
+  int64_t taken = neap_state_write(member, rest, sizeof snapshot - written, sizeof snapshot);
+  written += (size_t)check((int)taken, "write");
   if (written == sizeof snapshot) check(neap_state_end(member), "end");
 }
 

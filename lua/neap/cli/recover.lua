@@ -1,0 +1,64 @@
+-- neap recover: makes one member's raft storage, or a backup of it, the start of a new cluster.
+
+local C = require "neap.base.cdef"
+local ffi = require "ffi"
+local fs = require "neap.base.fs"
+local neap = require "neap"
+local printable_lines = require("neap.base.format").printable_lines
+
+local recover = {}
+
+local WARNING = [[
+Recovery makes $name the only voter of a new cluster. Confirmed entries that this log lacks are
+lost, and unconfirmed ones that it has are committed. Stop all members of the old cluster first,
+and choose the log with the highest term, or of those the longest.
+]]
+local NEXT_STEPS = [[
+$name is now the only voter of a new cluster, whose indexes are 2^32 higher. Confirmed entries may
+have been lost. Start $name. Then start the others with empty directories, and add each with
+raft:add_voter. Never start the old directories again.
+]]
+
+-- Returns the summary of the old log, or nil and a message.
+local function run(directory, force)
+  local store, _, detail = neap.open_store("raft", { directory = directory })
+  if not store then return nil, detail end
+  local summary, err = ffi.new "struct neap_raft_summary", ffi.new "struct neap_error"
+  if C.neap_bind_raft_recover(store.world.pointer, store.c, summary, err) < 0 then
+    detail = ("cannot use the log in %s: %s"):format(directory, ffi.string(err.text))
+  elseif force then
+    detail = select(3, store:sync())
+  end
+  store:close()
+  return not detail and summary, detail
+end
+
+--- Runs `neap recover`.
+---@param args { directory: string, force: boolean? }
+---@return integer status
+---@return string? message
+function recover.main(args)
+  local path = args.directory .. "/raft.db"
+  if fs.type(path) ~= "file" then return 1, path .. " does not exist" end
+  -- A store without its lock file is a backup. It must stay one until it has been recovered.
+  local lock = path .. "-lock"
+  local is_backup = not fs.type(lock)
+  if is_backup then
+    local file, problem = fs.open_private(lock, "a")
+    if not file then return 1, problem end
+    file:close()
+  end
+  local summary, problem
+  neap.run(function() summary, problem = run(args.directory, args.force) end)
+  if is_backup and not (summary and args.force) then os.remove(lock) end
+  if not summary then return 1, problem end
+  local name = ffi.string(summary.name)
+  io.write(printable_lines(("%s in group %s, cluster %s: last term %d, %d entries\n%s"):format(name,
+    ffi.string(summary.group), bit.tohex(summary.cluster), summary.last_term, summary.length,
+    (args.force and NEXT_STEPS or WARNING):gsub("%$(%a+)", { name = name }))))
+  io.stdout:flush()
+  if args.force then return 0 end
+  return 1, "nothing was changed; repeat with --force to recover"
+end
+
+return recover

@@ -1,0 +1,178 @@
+-- Explains what a member of a raft stack waits for: the founders, a leader, a majority of the
+-- voters, or its own application.
+--
+-- Only a leader hears from all members regularly. A follower can judge only its leader, and a
+-- member without a leader hears the others that have none.
+
+local Answer = require "neap.why.answer"
+local member = require "neap.why.member"
+local text = require "neap.why.text"
+
+local raft = {}
+
+-- A follower has lost touch with its leader after this many heartbeat intervals. A guess.
+local MISSED_HEARTBEATS = 4
+
+-- Returns the records of the voters that the member has not heard lately, and the number of voters.
+local function missing_voters(snapshot, channel, status)
+  local missing, count = {}, 0
+  local limit = snapshot:number(channel, "raft", "election_timeout")
+  for _, other in ipairs(status.members) do
+    local is_heard = other.silent_for and other.silent_for.ns < limit
+      or status.role == "founding" and other.storage
+    if other.voter then count = count + 1 end
+    if other.voter and not other.self and not is_heard then table.insert(missing, other) end
+  end
+  return missing, count
+end
+
+local function names_of(records)
+  local names = {}
+  for index, record in ipairs(records) do names[index] = record.name end
+  return text.names(names)
+end
+
+local function has_new_storage(status, voter)
+  for _, other in ipairs(status.members) do
+    if other.name == voter.name and not other.voter then return true end
+  end
+  return false
+end
+
+local function add_missing(answer, snapshot, channel, status, voter)
+  local name = voter.name
+  answer:blame(name)
+  if has_new_storage(status, voter) then
+    answer.cause = answer.cause or "restarted"
+    answer:add("%s runs with new storage, so it cannot vote", name)
+    if not status.leader then return end
+    local leader = text.variable(status.leader)
+    return answer:suggest("%s.raft:remove_voter %q", leader, name)
+      :suggest("%s.raft:add_voter %q -- once the removal is committed", leader, name)
+  end
+  if voter.silent_for then
+    answer:add("%s last heard from %s %s ago", channel.name, name, text.elapsed(voter.silent_for))
+  end
+  answer:add_findings(member.findings(snapshot, channel, name))
+end
+
+local function without_cluster(status, name, missing)
+  for _, other in ipairs(status.members) do
+    if other.self then
+      return Answer.problem("%s waits for %s to found the cluster", name,
+        missing[1] and names_of(missing) or "the listed voters")
+        :add "founding needs all listed voters, with the same NEAP_VOTERS and empty storage"
+    end
+  end
+  return Answer.problem("%s is not a listed voter, and no leader has contacted it", name)
+end
+
+local function without_leader(status, name, missing, count)
+  local majority = math.floor(count / 2) + 1
+  if count - #missing >= majority then
+    return Answer.ok("%s has no leader in term %d; an election is under way", name, status.term)
+  end
+  return Answer.problem("%s has no leader in term %d: it hears %d of %s and needs %d; missing: %s",
+    name, status.term, count - #missing, text.count(count, "voter"), majority, names_of(missing))
+    :add "if a majority of the voters is lost for good, see `neap help recover`"
+end
+
+-- Returns the problem with the voters or the leader, if any, and the members that are missing.
+local function explain_quorum(snapshot, channel, status)
+  local name, missing, count = channel.name, missing_voters(snapshot, channel, status)
+  if status.role == "founding" then return without_cluster(status, name, missing), missing end
+  if not status.leader then return without_leader(status, name, missing, count), missing end
+  if status.role == "leader" then
+    return missing[1] and Answer.problem("%s leads term %d with %d of %s%s; missing: %s", name,
+      status.term, count - #missing, text.count(count, "voter"),
+      #missing < count / 2 and "" or ", which is no majority", names_of(missing)), missing
+  end
+  local limit = MISSED_HEARTBEATS * snapshot:number(channel, "raft", "heartbeat_interval")
+  for _, other in ipairs(missing) do
+    if other.name == name then
+      return Answer.problem("%s is only a learner", name), { other }
+    end
+  end
+  for _, other in ipairs(status.members) do
+    local is_leader = other.name == status.leader and other.voter
+    if is_leader and other.silent_for and other.silent_for.ns > limit then
+      return Answer.problem("%s no longer hears its leader %s", name, other.name), { other }
+    end
+  end
+end
+
+-- Describes the proposals and barriers that wait, or returns nil if there are none.
+local function describe_waits(snapshot, channel, status)
+  local waits, barriers = {}, snapshot:pending_barriers(channel)
+  if status.proposals > 0 then waits[1] = text.count(status.proposals, "proposal") end
+  if barriers > 0 then table.insert(waits, text.count(barriers, "read barrier")) end
+  if not waits[1] then return nil end
+  local goal = not status.leader and "a leader"
+    or status.role == "leader" and "a majority of the voters"
+    or ("the leader, %s, and a majority of the voters"):format(status.leader)
+  if status.proposals == 0 and status.applied_index < status.commit_index then
+    goal = "its application"
+  end
+  return ("%s at %s: waiting for %s"):format(table.concat(waits, " and "), channel.name, goal)
+end
+
+local function add_progress(answer, snapshot, channel, status)
+  answer:add("%s has entries up to %d, committed up to %d and applied up to %d; a sync takes %s",
+    channel.name, status.last_index, status.commit_index, status.applied_index,
+    text.elapsed(snapshot:number(channel, "raft", "sync_time")))
+  for _, other in ipairs(status.members) do
+    if other.voter and other.match and other.match < status.last_index then
+      answer:add("%s has synced up to %d", other.name, other.match)
+    end
+  end
+end
+
+--- Explains what a member waits for. An answer that is not `stuck` stands for work in progress.
+---@return neap.Answer|nil answer nil if it waits for nothing, or its stack has no raft layer
+function raft.explain(snapshot, channel)
+  local status = snapshot:inspect(channel, "raft", "status")
+  if not status.role then return nil end
+  local answer, missing = explain_quorum(snapshot, channel, status)
+  local waits = describe_waits(snapshot, channel, status)
+  if answer then
+    if waits then answer:add("%s", waits) end
+    for _, voter in ipairs(missing) do add_missing(answer, snapshot, channel, status, voter) end
+  elseif waits then
+    answer = Answer.ok("%s", waits)
+  elseif status.applied_index < status.commit_index then
+    answer = Answer.ok("%s has committed entries that it has not applied", channel.name)
+  else
+    return nil
+  end
+  if status.cluster and (waits or not answer.stuck) then
+    add_progress(answer, snapshot, channel, status)
+  end
+  local foreign = snapshot:number(channel, "raft", "foreign")
+  if foreign > 0 and not status.leader then
+    answer:add("%s has dropped %s for another cluster, storage or NEAP_VOTERS; see its warnings",
+      channel.name, text.count(foreign, "message"))
+  end
+  local findings = member.local_findings(snapshot, channel)
+  if member.has_fault(findings) then answer:blame(channel.name).stuck = true end
+  return answer:add_findings(findings)
+end
+
+--- Describes a member that waits for nothing.
+---@return neap.Answer|nil answer nil if its stack has no raft layer
+function raft.describe(snapshot, channel)
+  local status = snapshot:inspect(channel, "raft", "status")
+  if not status.leader then return nil end
+  local voters = {}
+  for _, other in ipairs(status.members) do
+    if other.voter then table.insert(voters, other.name) end
+  end
+  table.sort(voters)
+  local answer = Answer.ok("%s leads term %d; the voters are %s", status.leader, status.term,
+    text.names(voters))
+  if not snapshot:member(status.leader, channel.group) then
+    answer:add("only %s knows whether all of them respond", status.leader)
+  end
+  return answer
+end
+
+return raft

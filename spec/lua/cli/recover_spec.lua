@@ -1,0 +1,76 @@
+-- neap recover. The guide on operating raft also recovers a cluster of three from a backup.
+
+local build = require "support.build"
+local expect = require "support.expect"
+local namespace = require "support.namespace"
+
+-- Appends an entry, and prints the state, the index and the cluster's id.
+local MEMBER = [[
+  local neap = require "neap"
+  local state = ""
+  neap.run(function()
+    local channel = neap.assert(neap.join("recover", { stack = "raft", name = "ann",
+      with = { raft = { snapshot_bytes = arg[2] } },
+      on = { message = function(msg) state = state .. msg.body end,
+        state_request = function() return state end, state = function(s) state = s end } }))
+    local _, index = neap.assert(channel:send(arg[1], { rsvp = true }))
+    print(("result %s %d %s"):format(state, index, channel.raft:status().cluster))
+    neap.sleep "50ms"
+    channel:leave()
+  end)]]
+
+describe("neap recover #real #once", function()
+  local directory
+  setup(namespace.enter)
+  teardown(namespace.leave)
+  before_each(function() directory = build.temp_dir() end)
+  after_each(function() build.run("rm -r " .. directory) end)
+
+  local function append(entry, snapshot_bytes)
+    local text = build.run(("NEAP_DATA_DIR=%s timeout 60 %s run %s %s %s"):format(directory,
+      build.neap, build.write("recover_member.lua", MEMBER), entry, snapshot_bytes or "16MB"))
+    local state, index, cluster = text:match "result (%S+) (%d+) (%x+)"
+    return state or text, tonumber(index), cluster
+  end
+
+  local function recover(flags, status)
+    local text, code = build.run(("%s recover %s %s"):format(build.neap, directory, flags))
+    assert.equal(status, code, text)
+    return text
+  end
+
+  for _, snapshot_bytes in ipairs { "16MB", "1B" } do
+    it("keeps the state and advances the index, with snapshots after " .. snapshot_bytes, function()
+      append("a", snapshot_bytes)
+      local _, before, old = append("b", snapshot_bytes)
+      expect.has(recover("", 1), "ann in group recover, cluster " .. old)
+      assert.equal(old, select(3, append("c", snapshot_bytes)))
+      for round, expected in ipairs { "abcd", "abcdd" } do
+        expect.has(recover("--force", 0), "may\nhave been lost")
+        local state, index, cluster = append("d", snapshot_bytes)
+        assert.equal(expected, state)
+        assert.is_true(index > before + round * 2 ^ 32)
+        assert.are_not.equal(old, cluster)
+      end
+    end)
+  end
+
+  it("is the only way to start from a backup", function()
+    append "a"
+    assert(os.remove(directory .. "/raft.db-lock"))
+    recover("", 1)
+    expect.has(append "b", "restore a backup of raft with `neap recover`")
+    recover("--force", 0)
+    assert.equal("ac", (append "c"))
+  end)
+
+  it("refuses a missing, corrupt or open store", function()
+    expect.has(recover("--force", 1), "raft.db does not exist")
+    append "a"
+    local text = build.run(("flock %s/raft.db-lock %s recover --force %s"):format(directory,
+      build.neap, directory))
+    expect.has(text, "is already open")
+    build.run(("truncate -s 5000 %s/raft.db"):format(directory))
+    expect.has(recover("--force", 1), "is corrupt")
+  end)
+end)

@@ -1,0 +1,119 @@
+-- What `why` says about members of the raft stack, and the terms and roles in its reports.
+
+local expect = require "support.expect"
+local neap = require "neap"
+local why = require "neap.why"
+
+local NAMES = { "ann", "bob", "cho" }
+
+local function join(sim, name, on)
+  return sim:join("g", { stack = "raft", name = name, with = { raft = { voters = "ann,bob,cho" } },
+    on = on or { message = function() end } })
+end
+
+local function new_sim(options)
+  local sim = neap.sim(options or {})
+  finally(function() sim:close() end)
+  return sim
+end
+
+-- Returns a simulation, its leader and the two followers.
+local function new_cluster(options)
+  local sim, members = new_sim(options), {}
+  for _, name in ipairs(NAMES) do table.insert(members, join(sim, name)) end
+  sim:run "3s"
+  while members[1].raft.role ~= "leader" do table.insert(members, table.remove(members, 1)) end
+  return sim, unpack(members)
+end
+
+describe("why, on the raft stack #once", function()
+  it("names the leader and the voters if nothing is stuck", function()
+    local _, leader, follower = new_cluster()
+    for _, answer in ipairs { why(follower), why(nil, follower) } do
+      assert.is_false(answer.stuck)
+      expect.has(tostring(answer), ("%s leads term %d; the voters are ann, bob and cho")
+        :format(leader.name, leader.raft.term))
+    end
+  end)
+
+  it("names the voters that founding waits for", function()
+    local sim = new_sim()
+    local ann, _, dan = join(sim, "ann"), join(sim, "bob"), join(sim, "dan")
+    sim:run "3s"
+    assert.equal("ann waits for cho to found the cluster", why(ann).summary)
+    assert.same({ "cho" }, why.not_joined(ann).responsible)
+    expect.has(why(dan).summary, "dan is not a listed voter")
+  end)
+
+  it("names a missing voter while the others commit", function()
+    local sim, leader, follower, other = new_cluster()
+    sim:pause(follower)
+    sim:run "2s"
+    expect.has(why(leader).summary, "with 2 of 3 voters; missing: " .. follower.name)
+    assert.equal("paused", why(leader).cause)
+    assert.is_false(why(other).stuck)
+  end)
+
+  it("says what proposals and barriers wait for without a majority", function()
+    local sim, leader, follower, other = new_cluster()
+    sim:partition({ follower.name }, { leader.name, other.name })
+    local handle = follower:send("x", { rsvp = true, wait = false })
+    sim:spawn(function() follower:read_barrier() end)
+    sim:run "500ms"
+    expect.has(why(handle).summary, "no longer hears its leader " .. leader.name)
+    sim:run "3s"
+    local answer = why(handle)
+    expect.has(answer.summary, "it hears 1 of 3 voters and needs 2; missing: ")
+    expect.has(tostring(answer),
+      ("1 proposal and 1 read barrier at %s: waiting for a leader"):format(follower.name))
+    assert.same({ "cut", 2 }, { answer.cause, #answer.responsible })
+    sim:heal()
+    sim:run "3s"
+    assert.is_false(why(nil, leader).stuck)
+  end)
+
+  it("does not call a proposal stuck that is on its way", function()
+    local _, leader = new_cluster()
+    assert.is_false(why(leader:send("x", { rsvp = true, wait = false })).stuck)
+  end)
+
+  it("blames an application that does not take its entries", function()
+    local sim, leader = new_cluster()
+    local dan = join(sim, "dan", {})
+    leader:send "x"
+    sim:run "1s"
+    assert.same({ "no handler", { "dan" } }, { why(dan).cause, why(dan).responsible })
+  end)
+
+  it("says how to replace a voter that has lost its storage", function()
+    local sim, leader, follower = new_cluster()
+    sim:wipe(follower)
+    local wiped = join(sim, follower.name)
+    sim:run "3s"
+    for _, answer in ipairs { why(leader), why(wiped) } do
+      expect.has(tostring(answer), wiped.name .. " runs with new storage")
+    end
+    for _, advice in ipairs(why(leader).try) do
+      assert(setfenv(assert(loadstring("return " .. advice)), { [leader.name] = leader })())
+      sim:run "1s"
+    end
+    assert.is_false(why(nil, leader).stuck)
+  end)
+end)
+
+describe("a report of the raft stack #once", function()
+  it("marks the terms and roles of each member", function()
+    local sim, leader, follower = new_cluster { report = true }
+    local first = leader.raft.term
+    sim:kill(leader)
+    sim:run "3s"
+    local marks = {}
+    for _, mark in ipairs(sim.world.collector:all_marks()) do
+      assert.are_not.equal("view", mark.kind)
+      marks[("%s %s %s"):format(mark.member, mark.kind, mark.text)] = true
+    end
+    assert.is_true(marks[("%s term %d: leader"):format(leader.name, first)])
+    assert.is_true(marks[("%s term %d: follows %s"):format(follower.name, first, leader.name)])
+    assert.is_true(marks[("%s term %d: leader"):format(follower.raft.leader, follower.raft.term)])
+  end)
+end)
