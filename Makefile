@@ -248,7 +248,7 @@ format:
 doc: built
 	@$(BUILD)/neap doc
 
-## sim: run randomized simulations (SEEDS=1..1000, STACKS=lan, flush, tcp or secure)
+## sim: run randomized simulations (SEEDS=1..1000, STACKS=lan, flush, tcp, secure or raft)
 sim: built
 	@$(DEPS) json
 	@$(BUILD)/neap run spec/swarm/main.lua $(or $(SEEDS),1..1000) $(JOBS) \

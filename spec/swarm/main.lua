@@ -5,6 +5,7 @@
 --
 -- The default scenarios (swarm.lua) use lan and state; those of flush.lua use vsync and total.
 -- transports.lua runs both kinds without IP multicast (tcp) or with encryption (secure).
+-- raft.lua has its own faults and checks.
 --
 -- For a range, it prints one line per failing seed, and then how often each fault and each kind of
 -- merge occurred. The seeds run in child processes, so that a failed assertion or an endless loop
@@ -32,6 +33,7 @@ local SWARMS = {
   lan = { plan = swarm.plan, seeds_per_process = 1 },
   flush = { plan = require("swarm.flush").plan, seeds_per_process = 50 },
   tcp = { plan = transports.tcp_plan, seeds_per_process = 1 },
+  raft = { module = require "swarm.raft", seeds_per_process = 25 },
   secure = { plan = transports.secure_plan, seeds_per_process = 1 },
 }
 
@@ -41,6 +43,7 @@ for _, word in ipairs(arg) do
   if name then options[name] = value else words[#words + 1] = word end
 end
 local chosen = SWARMS[options.stacks]
+swarm = chosen and chosen.module or swarm
 
 local function try(seed)
   local failure, plan, scenario = swarm.try(seed, options.verbose ~= nil, chosen.plan)

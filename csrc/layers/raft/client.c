@@ -8,7 +8,6 @@
 
 #include "layers/raft/raft.h"
 
-#include <inttypes.h>
 #include <stdlib.h>
 
 enum {
@@ -255,7 +254,6 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
   c->awaits_read = false;
   for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
     if (((struct request *)at)->awaited == c->read_id) ((struct request *)at)->index = hdr->index;
-  if (c->has_new_reads && r->role == RAFT_LEADER) raft_client_send(r);
 }
 
 /* ---- Outcomes ---- */

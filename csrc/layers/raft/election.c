@@ -207,7 +207,13 @@ static void tick_as_leader(struct raft *r)
   bool has_majority = raft_now(r) - raft_quorum(r, acked_at) < r->election_timeout;
   bool has_failed = r->leading.successor && raft_now(r) >= r->leading.transfer_until;
   if (has_failed) r->leading.successor = NULL;
-  if (!has_majority || (has_failed && must_resign(r))) set_role(r, RAFT_FOLLOWER, NULL);
+  /* The others commit without this member's disk, but only until its unsettled entries are full. */
+  bool is_disk_slow =
+    r->commit > r->log.durable.index && raft_now(r) - r->log.sync_began_at > r->election_timeout;
+  if (!has_majority || (has_failed && must_resign(r)))
+    set_role(r, RAFT_FOLLOWER, NULL);
+  else if (is_disk_slow && !r->leading.successor)
+    raft_election_transfer(r, NULL);
 }
 
 void raft_election_tick(struct raft *r)

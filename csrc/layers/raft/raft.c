@@ -352,8 +352,8 @@ static void raft_end_turn(struct neap_layer *layer)
   raft_client_finish(r);
   raft_log_sync(r);
   update_metrics(r);
-  if (r->is_leaving && r->role != RAFT_LEADER && raft_is_state_durable(r)) {
-    r->is_stopped = true; /* Its vote for a successor has left. */
+  if (r->is_leaving && r->role != RAFT_LEADER) {
+    r->is_stopped = true;
     neap_event_up(layer, &NEAP_EVENT(disconnected));
   }
 }

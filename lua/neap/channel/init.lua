@@ -331,10 +331,10 @@ end
 ---@param options? neap.SendOptions|integer the length in bytes, if `body` is a pointer
 ---@param options_after_len? neap.SendOptions the options, if `body` is a pointer
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.SendResult|integer|string|nil result Details of a synchronous send, or an error code:
----  "would block", "not joined", "not a member", "too big", "refused" or "closed". A synchronous
----  send can also fail with "timeout", "left" (the destination left), "split" (it is in another
----  partition) or "reset" (the connection to it was reset).
+---@return neap.SendResult|integer|string|nil result Details of a synchronous send, or an error
+---  code: "would block", "not joined", "not a member", "too big", "refused" or "closed". A
+---  synchronous send can also fail with "timeout", "left" (the destination left), "split" (it is in
+---  another partition) or "reset" (the connection to it was reset).
 ---@return neap.SendResult|string|nil detail
 ---@overload fun(self, data: ffi.cdata*, len: integer, options?: neap.SendOptions): any, any, any
 function methods:send(body, options, options_after_len)

@@ -1,0 +1,191 @@
+-- A simulated cluster on the raft stack, with check_raft and a small replicated application.
+--
+--     local c = raft.new { learners = { "dan" }, raft = { snapshot_bytes = "1kB" } }
+--     c:write("ann", "x=1"); c:converge(); c.states.bob.values.x   ->  "1"
+--
+-- An entry "KEY=VALUE..." sets a key. Every entry also changes `count` and `digest`, so replicas
+-- with equal digests have applied the same entries. A cluster has each channel under its name, and:
+--
+--     sim, names          the simulation and the members that have been started
+--     states              by member, the state of its current process
+--     warnings, errors    lines "NAME: TEXT"
+
+local checkers = require "neap.stack.checkers"
+local keys = require "neap.base.keys"
+local neap = require "neap"
+
+local raft = {}
+
+local Cluster = {}
+Cluster.__index = Cluster
+
+local stacks = {}
+
+local function stack_for(is_tcp, is_encrypted)
+  local key = tostring(is_tcp) .. tostring(is_encrypted)
+  stacks[key] = stacks[key] or checkers.add_to(neap.stack(function(s)
+    local edits = { "The raft stack over another transport." }
+    if is_tcp then table.insert(edits, s.over_tcp {}) end
+    if is_encrypted then table.insert(edits, s.encrypted {}) end
+    return s.extend("raft", edits)
+  end))
+  return stacks[key]
+end
+
+local function apply(state, msg)
+  local key, value = msg.body:match "^(%a+)=(%w+)"
+  if key then state.values[key] = value end
+  state.count, state.last = state.count + 1, msg.body
+  state.digest = (state.digest * 31 + msg.index + msg.len) % 1000000007
+end
+
+-- The padding makes a snapshot span several packets, and differ between members.
+local function encode(state, name, padding)
+  local words = { name:rep(padding), state.count, state.digest }
+  for _, key in ipairs(keys.sorted(state.values)) do
+    table.insert(words, key .. "=" .. state.values[key])
+  end
+  return table.concat(words, " ")
+end
+
+local function decode(state, text)
+  local padding, count, digest = text:match "^(%a*) (%d+) (%d+)"
+  assert(padding == padding:sub(1, 3):rep(#padding / 3), "the snapshot is a mixture of two")
+  state.count, state.digest, state.values = tonumber(count), tonumber(digest), {}
+  for key, value in text:gmatch "(%a+)=(%w+)" do state.values[key] = value end
+end
+
+--- Starts a member, whose name has three letters.
+---@param options? table `raft`: its own parameters; `on`: other handlers, or false to omit one;
+---  `program(channel, state)`: runs in its process after each start
+function Cluster:start(name, options)
+  options = options or {}
+  local parameters = keys.copy(self.parameters)
+  for key, value in pairs(options.raft or {}) do parameters[key] = value end
+  table.insert(self.names, name)
+  self.sim:start(name, function()
+    local state = { values = {}, count = 0, digest = 0 }
+    local on = {
+      message = function(msg) apply(state, msg) end,
+      state_request = function() return encode(state, name, self.padding) end,
+      state = function(text) decode(state, text) end,
+      warning = function(warning) table.insert(self.warnings, name .. ": " .. warning.text) end,
+      error = function(text) table.insert(self.errors, name .. ": " .. text) end,
+    }
+    for event, handler in pairs(options.on or {}) do on[event] = handler or nil end
+    local channel, _, detail =
+      neap.join("g", { stack = self.stack, with = { raft = parameters }, on = on })
+    if not channel then return table.insert(self.errors, name .. ": " .. tostring(detail)) end
+    self[name], self.states[name] = channel, state
+    if options.program then options.program(channel, state) end
+  end)
+  return self
+end
+
+--- Creates a cluster without members.
+---@param options? table `voters` (default ann, bob, cho), `raft` (parameters), `tcp`, `encrypted`,
+---  `padding` (of snapshots) and `seed`
+function raft.empty(options)
+  options = options or {}
+  local parameters, seed = keys.copy(options.raft or {}), options.seed or 1
+  parameters.voters = table.concat(options.voters or { "ann", "bob", "cho" }, ",")
+  return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0 },
+    stack = stack_for(options.tcp, options.encrypted), parameters = parameters,
+    padding = options.padding or 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
+end
+
+--- Creates a cluster of the voters and `options.learners`, and runs until it has a leader.
+function raft.new(options)
+  options = options or {}
+  local self = raft.empty(options)
+  for name in self.parameters.voters:gmatch "%a+" do self:start(name, options) end
+  for _, name in ipairs(options.learners or {}) do self:start(name, options) end
+  self:leader()
+  return self:run "300ms"
+end
+
+function Cluster:run(time)
+  self.sim:run(time)
+  return self
+end
+
+--- Runs in steps of `step` (default 1 ms) until `condition` returns a true value, and returns that.
+--- Raises an error that includes `what` after 30 s.
+function Cluster:run_until(what, condition, step)
+  local deadline = self.sim:now() + 30e9
+  while self.sim:now() < deadline do
+    local value = condition()
+    if value then return value end
+    self.sim:run(step or "1ms")
+  end
+  error("timed out waiting for " .. what, 2)
+end
+
+function Cluster:is_up(name) return self[name] ~= nil and self[name]:is_open() end
+
+--- Returns the running member that leads the highest term, if there is one.
+function Cluster:find_leader(names)
+  local best
+  for _, name in ipairs(names or self.names) do
+    local layer = self:is_up(name) and self[name].raft
+    if layer and layer.role == "leader" and (not best or layer.term > self[best].raft.term) then
+      best = name
+    end
+  end
+  return best
+end
+
+--- Runs until one of `names` (default: all) leads. Returns its name, followed by the others.
+function Cluster:leader(names)
+  local leader = self:run_until("a leader", function() return self:find_leader(names) end)
+  local all = { leader }
+  for _, name in ipairs(names or self.names) do all[#all + 1] = name ~= leader and name or nil end
+  return unpack(all)
+end
+
+--- Runs until `f`, called in a coroutine, returns. Returns its results.
+function Cluster:call(f)
+  local results
+  self.sim:spawn(function() results = { f() } end)
+  self:run_until("a call to return", function() return results end)
+  return unpack(results, 1, 3)
+end
+
+--- Sends synchronously, and returns the results.
+function Cluster:write(name, body, timeout)
+  return self:call(function() return self[name]:send(body, { rsvp = true, timeout = timeout }) end)
+end
+
+--- Runs until `names` (default: the running members) have applied all that is committed, and
+--- asserts that their states are equal. Returns the number of entries.
+function Cluster:converge(names)
+  local first
+  for _, name in ipairs(names or self.names) do
+    if self:is_up(name) then
+      local ok, code = self:call(function() return self[name]:read_barrier { timeout = "25s" } end)
+      assert(ok, ("the barrier at %s has failed: %s"):format(name, tostring(code)))
+      first = first or self.states[name]
+      assert(first.digest == self.states[name].digest, "the state differs at " .. name)
+    end
+  end
+  return first.count
+end
+
+--- Returns the names of the voters as a member knows them, separated by spaces.
+function Cluster:voters(name)
+  local voters = {}
+  for _, member in ipairs(self[name].raft:status().members) do
+    if member.voter then table.insert(voters, member.name) end
+  end
+  table.sort(voters)
+  return table.concat(voters, " ")
+end
+
+--- Closes the simulation. Asserts that there is no violation, and no error left in `errors`.
+function Cluster:close()
+  local problems = table.concat(self.sim:violations(), "\n") .. table.concat(self.errors, "\n")
+  self.sim:close()
+  assert(problems == "", problems)
+end
+
+return raft

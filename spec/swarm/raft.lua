@@ -1,0 +1,371 @@
+-- The swarm for the raft stack: `make sim STACKS=raft`.
+--
+-- Each seed draws a transport, a cluster, parameters and a few kinds of fault. Most faults wait for
+-- a change of a member's metric, such as its term, and then strike that member. Meanwhile clients
+-- at all members write, read and send bursts. A run fails unless:
+--
+--   - check_raft finds one log, with each proposal at most once and in order
+--   - the clients' history is linearizable
+--   - after the faults, and after a power failure of all members, all have the same state
+--   - a majority then commits, while the other members suffer faults
+
+local Rng = require "swarm.rng"
+local history = require "neap.history"
+local neap = require "neap"
+local raft = require "support.raft"
+
+local swarm = {}
+
+local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
+local TIMEOUT_MS = 100 -- The election timeout.
+local METRICS = { "term", "role", "role", "leader", "commit_index", "elections", "snapshots_taken",
+  "snapshots_installed", "rewinds" }
+local PARTITIONS = { "isolate", "split", "cut" }
+local OTHER_KINDS = { "restart", "restart", "crash", "blackout", "pause", "wipe", "drift", "delay",
+  "disk", "slow_disk", "leave", "voters", "voters", "transfer" }
+local TYPES = { "prevote", "vote", "vote_ok", "append", "ack", "snapshot", "propose", "read_ok" }
+
+local function ms(value) return ("%dus"):format(value * 1000) end
+
+--- Draws the settings of a seed.
+function swarm.plan(seed)
+  local rng = Rng.new(seed)
+  local plan = { seed = seed, rng = rng, has = {}, kinds = { rng:pick(PARTITIONS) }, stack = "raft",
+    tcp = rng:chance(0.2), encrypted = rng:chance(0.2), voters = rng:pick { 1, 2, 3, 3, 3, 3, 4, 5, 5 },
+    padding = rng:pick { 0, 3000 }, faults = rng:between(5, 30), gap = rng:pick { 5, 30, 150 } }
+  plan.count = math.min(#NAMES, plan.voters + rng:between(0, 2))
+  for _ = 1, rng:between(0, 4) do table.insert(plan.kinds, rng:pick(OTHER_KINDS)) end
+  plan.net = { loss = rng:pick { 0, 0, 0.02, 0.15 }, duplicate = rng:pick { 0, 0.1 },
+    reorder = rng:pick { 0, 0.1 }, jitter = rng:pick { "0ms", "3ms" },
+    sync_time = rng:pick { "200us", "2ms", "15ms" } }
+  plan.with = { heartbeat_interval = ms(TIMEOUT_MS / 5), election_timeout = ms(TIMEOUT_MS),
+    snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
+  return plan
+end
+
+function swarm.describe(plan)
+  return ("%d voters of %d members%s%s, loss %s: %s"):format(plan.voters, plan.count,
+    plan.tcp and ", tcp" or "", plan.encrypted and ", encrypted" or "", plan.net.loss,
+    table.concat(plan.kinds, " "))
+end
+
+local Run = {}
+Run.__index = Run
+
+function Run:note(event, detail)
+  self.coverage[event] = (self.coverage[event] or 0) + 1
+  if self.plan.verbose then print(self.sim:now() / 1e6, event, detail or "") end
+end
+
+function Run:shuffled(except)
+  local list = {}
+  for _, name in ipairs(self.c.names) do
+    if name ~= except then table.insert(list, self.rng:between(1, #list + 1), name) end
+  end
+  return list
+end
+
+-- ---- Clients ------------------------------------------------------------------------------------
+
+function Run:next_value()
+  self.values = self.values + 1
+  return tostring(self.values)
+end
+
+function Run:operate(channel, state)
+  local rng, key, client = self.rng, self.rng:pick { "x", "y" }, channel.name
+  local timeout = ms(TIMEOUT_MS * rng:between(1, 8))
+  if rng:chance(0.4) then
+    local operation = self.history:invoke { client = client, op = "read", key = key }
+    if not channel:read_barrier { timeout = timeout } then return operation:fail() end
+    return operation:ok(state.values[key])
+  end
+  for _ = 1, rng:pick { 0, 0, 1, 10 } do
+    channel:send(self:next_value() .. ("."):rep(rng:pick { 0, 0, 700, 3000 }))
+  end
+  local value = self:next_value()
+  local operation = self.history:invoke { client = client, op = "write", key = key, value = value }
+  local ok, code, detail = channel:send(key .. "=" .. value, { rsvp = true, timeout = timeout })
+  if not ok then self:note("write failed: " .. code) end
+  if ok then
+    operation:ok()
+  elseif not (type(detail) == "table" and detail.unknown) then
+    operation:fail()
+  end
+end
+
+function Run:serve(channel, state)
+  while not self.is_quiet and channel:is_open() do
+    self:operate(channel, state)
+    neap.sleep(ms(self.rng:real() * self.plan.gap * 2))
+  end
+end
+
+-- ---- Faults -------------------------------------------------------------------------------------
+
+local faults = {}
+
+function Run:later(f)
+  local delay = ms(TIMEOUT_MS * 10 ^ (self.rng:real() * 1.7 - 1))
+  self.sim:spawn(function()
+    neap.sleep(delay)
+    if not self.is_quiet then f() end
+  end)
+end
+
+function Run:restart(name) self.sim:restart(name, { silent = self.rng:chance(0.5) }) end
+
+function faults.isolate(self, name)
+  self.sim:heal()
+  if self.plan.count > 1 then self.sim:partition({ name }, self:shuffled(name)) end
+end
+
+function faults.split(self, name)
+  local sides = { { name }, {} }
+  for _, other in ipairs(self:shuffled(name)) do table.insert(self.rng:pick(sides), other) end
+  self.sim:heal()
+  if sides[2][1] then self.sim:partition(sides[1], sides[2]) end
+end
+
+-- Cuts links one way, which also gives bridges, rings and stars.
+function faults.cut(self, name)
+  self.sim:heal()
+  for _, from in ipairs(self.c.names) do
+    for _, to in ipairs(self:shuffled(from)) do
+      local is_near = from == name or to == name
+      if self.rng:chance(is_near and 0.6 or 0.15) then self.sim:cut { from = from, to = to } end
+    end
+  end
+end
+
+faults.restart = Run.restart
+
+function faults.crash(self, name)
+  self.sim:kill(name, { silent = self.rng:chance(0.5) })
+  self:later(function() self:restart(name) end)
+end
+
+function faults.blackout(self)
+  for _, name in ipairs(self.c.names) do self.sim:kill(name, { silent = true }) end
+  for _, name in ipairs(self.c.names) do self:restart(name) end
+end
+
+function faults.pause(self, name)
+  self.sim:pause(name)
+  self:later(function() self.sim:resume(name) end)
+end
+
+function faults.drift(self, name) self.sim:drift(name, self.rng:pick { 0.5, 0.95, 1.05, 2 }) end
+
+function faults.delay(self, name)
+  self.sim:delay { layer = "raft", type = self.rng:pick(TYPES), times = self.rng:between(1, 10),
+    [self.rng:pick { "from", "to" }] = name, by = ms(TIMEOUT_MS * self.rng:between(1, 5)) }
+end
+
+function faults.disk(self, name)
+  self.sim:fail_disk(name, self.rng:pick { "write", "sync" })
+  self:later(function() self:restart(name) end)
+end
+
+function faults.slow_disk(self, name)
+  self.sim:set { from = name, to = name, sync_time = self.rng:pick { "1ms", "40ms", "200ms" } }
+end
+
+function faults.leave(self, name)
+  if self.c:is_up(name) then self.c[name]:leave { wait = false } end
+  self:later(function() self:restart(name) end)
+end
+
+-- Tries an operation at each member that believes that it leads, even in an old term.
+function Run:administer(operation, name, min_voters)
+  for _, leader in ipairs(self.c.names) do
+    local layer = self.c:is_up(leader) and self.c[leader].raft
+    if layer and layer.role == "leader" and #self.c:voters(leader) >= 4 * (min_voters or 1) - 1
+      and layer[operation](layer, name) then
+      self:note(operation, name .. " at " .. leader)
+    end
+  end
+end
+
+function faults.transfer(self) self:administer("transfer", self.rng:pick(self.c.names)) end
+
+-- One wiped voter must be a minority, so a run with wipes keeps three voters.
+function faults.voters(self)
+  local name = self.rng:pick(self.c.names)
+  if name ~= self.wiped then self:administer("add_voter", name) end
+  self:administer("remove_voter", name, self.has_wipes and 4 or 2)
+end
+
+-- Replaces the wiped voter step by step, as an operator would. Returns true when that is done.
+function Run:replace_wiped()
+  local c, name, leader = self.c, self.wiped, self.c:find_leader()
+  if not (name and leader and c:is_up(name)) then return not name end
+  local status, storage = c[leader].raft:status(), c[name].raft:status().storage
+  local operation = "add_voter"
+  for _, member in ipairs(status.members) do
+    if member.voter and member.name == name then
+      operation = member.storage ~= storage and "remove_voter" or nil
+    end
+  end
+  if operation then
+    if c[leader].raft[operation](c[leader].raft, name) then self:note(operation, name) end
+  elseif not status.changing then
+    self.wiped = nil
+  end
+end
+
+function faults.wipe(self, name)
+  if self.wiped or not self.has_wipes then return end
+  self.wiped = name
+  self.sim:wipe(name)
+  self:restart(name)
+end
+
+-- Runs until a metric changes at some member, and returns that, or else a random member.
+function Run:await_trigger()
+  local metric, values = self.rng:pick(METRICS), {}
+  for _ = 1, self.rng:pick { 10, TIMEOUT_MS, 2 * TIMEOUT_MS } do
+    for _, name in ipairs(self.c.names) do
+      local value = self.c:is_up(name) and self.c[name].raft[metric]
+      if value and values[name] and value ~= values[name] then return name end
+      values[name] = value
+    end
+    self.sim:run "2ms"
+  end
+  return self.rng:chance(0.6) and self.c:find_leader() or self.rng:pick(self.c.names)
+end
+
+function Run:inject_faults()
+  for _ = 1, self.plan.faults do
+    local name, kind = self:await_trigger(), self.rng:pick(self.plan.kinds)
+    self:note(kind, name)
+    faults[kind](self, name)
+    self.sim:run(ms(self.rng:pick { 0.1, 10, TIMEOUT_MS } * self.rng:real() + 0.001))
+    if self.rng:chance(0.2) then self.sim:heal() end
+    self:replace_wiped()
+  end
+end
+
+-- ---- Checks -------------------------------------------------------------------------------------
+
+-- Proposals may still be on their way, so this first waits for those of each member.
+function Run:converge()
+  local c = self.c
+  for _, name in ipairs(c.names) do
+    c:run_until("the proposals of " .. name,
+      function() return c:is_up(name) and c[name].raft:status().proposals == 0 end, "10ms")
+  end
+  self:write_at_one_of(c.names)
+  c:converge()
+end
+
+function Run:write_at_one_of(names)
+  local is_done
+  for _, name in ipairs(names) do
+    self.sim:spawn(function()
+      repeat until is_done or self.c[name]:send(self:next_value(), { rsvp = true, timeout = 0 })
+      is_done = true
+    end)
+    if names == self.c.names then break end
+  end
+  self.c:run_until("a write at " .. table.concat(names, " "), function() return is_done end, "10ms")
+end
+
+function Run:recover()
+  local c, sim = self.c, self.sim
+  self.is_quiet = true
+  sim:heal()
+  for _, name in ipairs(c.names) do
+    sim:resume(name)
+    sim:set { from = name, to = name, sync_time = self.plan.net.sync_time }
+  end
+  sim:run(ms(15 * TIMEOUT_MS)) -- Leaves end, and failed disks stop their members.
+  for _, name in ipairs(c.names) do
+    if not c:is_up(name) or self.has_disk_faults then self:restart(name) end
+  end
+  sim:run "1ms"
+  c:run_until("the wiped voter to be replaced", function() return self:replace_wiped() end, "10ms")
+  self:converge()
+  local digest = c.states.ann.digest
+  faults.blackout(self)
+  sim:run "1ms"
+  c:converge()
+  assert(c.states.ann.digest == digest, "the state has changed in a power failure")
+end
+
+-- Leaves a bare majority connected. The other members keep random links.
+function Run:check_majority()
+  local c, majority = self.c, {}
+  local voters = c:voters((c:leader()))
+  for _, name in ipairs(self:shuffled()) do
+    if voters:find(name) and 2 * #majority <= (#voters + 1) / 4 then
+      table.insert(majority, name)
+    else
+      for _, other in ipairs(self:shuffled(name)) do
+        if self.rng:chance(0.5) then self.sim:cut { from = name, to = other } end
+        if self.rng:chance(0.5) then self.sim:cut { from = other, to = name } end
+      end
+      if self.rng:chance(0.3) then self.sim[self.rng:pick { "pause", "kill" }](self.sim, name) end
+    end
+  end
+  self.sim:run(ms(self.rng:between(1, 3 * TIMEOUT_MS)))
+  self:write_at_one_of(majority)
+end
+
+function Run:run()
+  local c, plan = self.c, self.plan
+  self.sim:set(plan.net)
+  for index = 1, plan.count do
+    c:start(NAMES[index], { program = function(channel, state) self:serve(channel, state) end })
+  end
+  for _ = 1, self.rng:between(0, 3) do -- Founding must survive these too.
+    self.sim:run(ms(self.rng:between(1, 20)))
+    self:restart(self.rng:pick(c.names))
+  end
+  c:run_until("all members to join the cluster", function()
+    for _, name in ipairs(c.names) do
+      if not c:is_up(name) or c[name].raft.commit_index == 0 then return false end
+    end
+    return true
+  end, "5ms")
+  self:inject_faults()
+  self:recover()
+  for _, name in ipairs(c.names) do
+    self.coverage["snapshots installed"] = c[name].raft.snapshots_installed
+    assert(c[name].raft.malformed == 0, name .. " has received malformed messages")
+  end
+  self:check_majority()
+  self.coverage.entries, self.coverage.terms = c.states.ann.count, c[c:leader()].raft.term
+  local ok, code, detail = self.history:check { model = "register" }
+  assert(ok, ("the history is not linearizable: %s: %s"):format(tostring(code), tostring(detail)))
+  for index = #c.errors, 1, -1 do
+    if self.has_disk_faults and c.errors[index]:find "its storage has failed" then
+      table.remove(c.errors, index)
+    end
+  end
+end
+
+--- Runs one seed.
+---@return string|nil failure
+---@return table plan
+---@return table run with `hash` and `coverage`
+function swarm.try(seed, verbose)
+  local plan = swarm.plan(seed)
+  plan.verbose = verbose
+  local c = raft.empty { seed = seed, voters = { unpack(NAMES, 1, plan.voters) }, raft = plan.with,
+    tcp = plan.tcp, encrypted = plan.encrypted, padding = plan.padding }
+  local kinds = " " .. table.concat(plan.kinds, " ")
+  local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
+    history = history.new(), values = 0, has_disk_faults = kinds:find " disk",
+    has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
+  local ok, failure = xpcall(run.run, debug.traceback, run)
+  for _, name in ipairs(verbose and c.names or {}) do
+    print(name, c:is_up(name) and c[name].raft:status() or "down")
+  end
+  if verbose then print(table.concat(c.warnings, "\n")) end
+  run.hash = c.sim:hash()
+  local is_clean, problems = pcall(c.close, c)
+  return not is_clean and problems or not ok and failure or nil, plan, run
+end
+
+return swarm
