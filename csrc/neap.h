@@ -576,7 +576,8 @@ NEAP_API uint64_t neap_done_index(const struct neap_member *member);
  * @param member    The member.
  * @param operation The layer and the operation, for example "raft.add_voter".
  * @param argument  Its argument, or NULL.
- * @return 0, the operation's error, such as `NEAP_E_REFUSED`, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
+ * @return 0, the operation's error, such as `NEAP_E_REFUSED`, `NEAP_E_CLOSED` or
+ *   `NEAP_E_INVALID`. */
 NEAP_API int neap_run_operation(
   struct neap_member *member, const char *operation, const char *argument);
 

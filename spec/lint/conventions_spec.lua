@@ -9,6 +9,7 @@ local ALL = source.files("csrc lua stacks spec examples", "%.[chlua]+$")
 
 -- Layers allocate from pools. These files may also call malloc, for the stated purpose.
 local MAY_ALLOCATE = {
+  ["check/check_raft.c"] = "checker state",
   ["check/check_rsvp.c"] = "checker state",
   ["check/check_stable.c"] = "checker state",
   ["check/pending.h"] = "each multicast that the application has not finished processing",
@@ -23,6 +24,10 @@ local MAY_ALLOCATE = {
   ["frag.c"] = "a buffer, when the layer is opened",
   ["nakack/digest.c"] = "each stream that is replayed after a state transfer",
   ["nakack/holds.c"] = "each hold",
+  ["raft/client.c"] = "each synchronous send and read barrier",
+  ["raft/machine.c"] = "each proposal that has several parts, and the sessions in a snapshot",
+  ["raft/snapshot.c"] = "the sessions in a snapshot",
+  ["raft/voters.c"] = "each member",
   ["rsvp/receiver.c"] = "each synchronous send that is not yet acked",
   ["rsvp/sender.c"] = "each synchronous send and its targets",
   ["sequencer.c"] = "the queues of each view",

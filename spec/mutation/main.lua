@@ -24,9 +24,10 @@ local all_mutants, by_id = mutator.load()
 
 -- Jobs run in parallel, so each has its own scratch directory and, if possible, its own ports.
 local function run_specs(build_dir, specs, keep_going)
-  return run(("NEAP_LIB=$(realpath %s)/lib NEAP_SCRATCH=spec-$SLOT %s timeout %d "
+  return run(("LUA_INIT=$(cat %s/init.lua 2>/dev/null) "
+    .. "NEAP_LIB=$(realpath %s)/lib NEAP_SCRATCH=spec-$SLOT %s timeout %d "
     .. "luajit $(command -v busted) --ignore-lua -o TAP %s spec/%s.lua"):format(build_dir,
-    namespace.command_prefix() or "", TIMEOUT_SECONDS,
+    build_dir, namespace.command_prefix() or "", TIMEOUT_SECONDS,
     keep_going and "" or "--no-keep-going", table.concat(specs, ".lua spec/")))
 end
 
@@ -164,7 +165,9 @@ local function check_mutants(prefix)
     if mutant.file:sub(1, #prefix) == prefix then
       checked = checked + 1
       local ok, err = mutator.write(mutant, path)
-      if ok then
+      if ok and mutator.is_lua(mutant) then
+        ok, err = loadfile(path)
+      elseif ok then
         local output, status = run(compile)
         ok, err = status == 0, output:match "error: [^\n]*" or output
       end

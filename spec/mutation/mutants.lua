@@ -2,8 +2,8 @@
 --
 --   id         unique number, used to select the mutant on the command line
 --   doc        description of the bug
---   from, to   C text and its replacement. `from` must occur exactly once in the file; whitespace
---              and comments are ignored.
+--   from, to   C or Lua text and its replacement. `from` must occur exactly once in the file;
+--              whitespace and C comments are ignored.
 --   specs      spec files (relative to spec/, without ".lua"), at least one of which must fail
 --   asserts    if true, the failure must be an assertion in the mutated file or layer
 --   output     text that the failing specs must print

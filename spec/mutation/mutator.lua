@@ -1,4 +1,4 @@
--- Applies the text substitutions of mutants.lua to copies of the C sources and builds the result.
+-- Applies the text substitutions of mutants.lua to copies of the sources and builds the result.
 -- All paths are relative to the repository root, which must be the working directory.
 
 local mutator = {}
@@ -94,6 +94,9 @@ function mutator.apply(mutant)
   return mutator.substitute(source, mutant.from, mutant.to)
 end
 
+--- Tests whether a mutant is in a Lua module. Comments in its `from` are not ignored.
+function mutator.is_lua(mutant) return mutant.file:find "%.lua$" ~= nil end
+
 --- Writes the mutated source file.
 ---@param mutant table
 ---@param path string destination
@@ -103,12 +106,13 @@ function mutator.write(mutant, path)
   local source, err = mutator.apply(mutant)
   if not source then return false, err end
   local file = assert(io.open(path, "w"))
-  file:write(('#line 1 "%s"\n'):format(mutant.file), source)
+  file:write(mutator.is_lua(mutant) and "" or ('#line 1 "%s"\n'):format(mutant.file), source)
   file:close()
   return true
 end
 
---- Compiles the mutated file and links it with the other objects of an existing build.
+--- Compiles the mutated file and links it with the other objects of an existing build. For a Lua
+--- module, it writes the file init.lua instead, for use as LUA_INIT.
 ---@param mutant table
 ---@param build_dir string
 ---@return string dir the mutant's build directory, which the caller removes
@@ -117,8 +121,17 @@ end
 function mutator.build(mutant, build_dir)
   local dir = ("%s/mutants/%d"):format(build_dir, mutant.id)
   mutator.run(("rm -rf %s && mkdir -p %s"):format(dir, dir))
-  local ok, err = mutator.write(mutant, dir .. "/mutant.c")
+  local ok, err = mutator.write(mutant, dir .. (mutator.is_lua(mutant) and "/lua" or "/mutant.c"))
   if not ok then return dir, false, err end
+  if mutator.is_lua(mutant) then
+    local file = assert(io.open(dir .. "/init.lua", "w"))
+    file:write(("package.preload[%q] = assert(loadfile %q)\n")
+      :format(mutant.file:match "^lua/(.*)%.lua":gsub("/", "."), dir .. "/lua"))
+    file:close()
+    local output, status =
+      mutator.run(("ln -s ../../lib %s && luajit %s/init.lua"):format(dir, dir))
+    return dir, status == 0, output
+  end
   local output, status = mutator.run(
     ("make --no-print-directory -s BUILD=%s MUTANT=%d WHERE=%s FROM=%s/mutant.c mutant")
       :format(build_dir, mutant.id, mutant.file:match "^csrc/(.*)", dir))

@@ -32,11 +32,11 @@ local function stack_for(is_tcp, is_encrypted)
   return stacks[key]
 end
 
-local function apply(state, msg)
-  local key, value = msg.body:match "^(%a+)=(%w+)"
+local function apply(state, body, index)
+  local key, value = body:match "^(%a+)=(%w+)"
   if key then state.values[key] = value end
-  state.count, state.last = state.count + 1, msg.body
-  state.digest = (state.digest * 31 + msg.index + msg.len) % 1000000007
+  state.count, state.last = state.count + 1, body
+  state.digest = (state.digest * 31 + index + #body) % 1000000007
 end
 
 -- The padding makes a snapshot span several packets, and differ between members.
@@ -49,15 +49,17 @@ local function encode(state, name, padding)
 end
 
 local function decode(state, text)
-  local padding, count, digest = text:match "^(%a*) (%d+) (%d+)"
+  local padding = text:sub(1, text:find(" ", 1, true) - 1)
+  local count, digest = text:match("^ (%d+) (%d+)", #padding + 1)
   assert(padding == padding:sub(1, 3):rep(#padding / 3), "the snapshot is a mixture of two")
   state.count, state.digest, state.values = tonumber(count), tonumber(digest), {}
-  for key, value in text:gmatch "(%a+)=(%w+)" do state.values[key] = value end
+  for key, value in text:sub(#padding + 1):gmatch "(%a+)=(%w+)" do state.values[key] = value end
 end
 
 --- Starts a member, whose name has three letters.
 ---@param options? table `raft`: its own parameters; `on`: other handlers, or false to omit one;
----  `program(channel, state)`: runs in its process after each start
+---  `program(channel, state)`: runs in its process after each start; `replicate`: run the
+---  application as the state machine of a neap.Replica, which is `state.replica`
 function Cluster:start(name, options)
   options = options or {}
   local parameters = keys.copy(self.parameters)
@@ -65,18 +67,25 @@ function Cluster:start(name, options)
   table.insert(self.names, name)
   self.sim:start(name, function()
     local state = { values = {}, count = 0, digest = 0 }
+    local machine = {
+      apply = function(body, index) apply(state, body, index) end,
+      snapshot = function() return encode(state, name, self.padding) end,
+      restore = function(text) decode(state, text) end,
+    }
     local on = {
-      message = function(msg) apply(state, msg) end,
-      state_request = function() return encode(state, name, self.padding) end,
-      state = function(text) decode(state, text) end,
       warning = function(warning) table.insert(self.warnings, name .. ": " .. warning.text) end,
       error = function(text) table.insert(self.errors, name .. ": " .. text) end,
     }
+    if not options.replicate then
+      on.state_request, on.state = machine.snapshot, machine.restore
+      function on.message(msg) apply(state, msg.body, msg.index) end
+    end
     for event, handler in pairs(options.on or {}) do on[event] = handler or nil end
     local channel, _, detail =
       neap.join("g", { stack = self.stack, with = { raft = parameters }, on = on })
     if not channel then return table.insert(self.errors, name .. ": " .. tostring(detail)) end
     self[name], self.states[name] = channel, state
+    if options.replicate then state.replica = neap.assert(neap.replicate(channel, machine)) end
     if options.program then options.program(channel, state) end
   end)
   return self
@@ -147,7 +156,7 @@ end
 function Cluster:call(f)
   local results
   self.sim:spawn(function() results = { f() } end)
-  self:run_until("a call to return", function() return results end)
+  self:run_until("a call to return", function() return results end, "2ms")
   return unpack(results, 1, 3)
 end
 

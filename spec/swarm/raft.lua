@@ -1,11 +1,12 @@
 -- The swarm for the raft stack: `make sim STACKS=raft`.
 --
 -- Each seed draws a transport, a cluster, parameters and a few kinds of fault. Most faults wait for
--- a change of a member's metric, such as its term, and then strike that member. Meanwhile clients
--- at all members write, read and send bursts. A run fails unless:
+-- a member to get a certain message or change a metric, and then strike it. Meanwhile clients
+-- at all members use a state machine, a map and a lock of neap.replicate. A run fails unless:
 --
 --   - check_raft finds one log, with each proposal at most once and in order
---   - the clients' history is linearizable
+--   - the history of the map is linearizable
+--   - no two members hold the lock at once, and its tokens increase
 --   - after the faults, and after a power failure of all members, all have the same state
 --   - a majority then commits, while the other members suffer faults
 
@@ -18,8 +19,11 @@ local swarm = {}
 
 local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
 local TIMEOUT_MS = 100 -- The election timeout.
-local METRICS = { "term", "role", "role", "leader", "commit_index", "elections", "snapshots_taken",
-  "snapshots_installed", "rewinds" }
+local LEASE_MS = 300
+local METRICS = { "term", "elections", "commit_index", "snapshots_taken", "snapshots_installed",
+  "rewinds", "follower_lag" }
+local RECEIVED = { "prevote", "vote", "vote", "vote_ok", "vote_ok", "append", "ack", "snapshot",
+  "propose", "read" }
 local PARTITIONS = { "isolate", "split", "cut" }
 local OTHER_KINDS = { "restart", "restart", "crash", "blackout", "pause", "wipe", "drift", "delay",
   "disk", "slow_disk", "leave", "voters", "voters", "transfer" }
@@ -31,13 +35,20 @@ local function ms(value) return ("%dus"):format(value * 1000) end
 function swarm.plan(seed)
   local rng = Rng.new(seed)
   local plan = { seed = seed, rng = rng, has = {}, kinds = { rng:pick(PARTITIONS) }, stack = "raft",
-    tcp = rng:chance(0.2), encrypted = rng:chance(0.2), voters = rng:pick { 1, 2, 3, 3, 3, 3, 4, 5, 5 },
-    padding = rng:pick { 0, 3000 }, faults = rng:between(5, 30), gap = rng:pick { 5, 30, 150 } }
+    tcp = rng:chance(0.2), encrypted = rng:chance(0.2), locking = rng:chance(0.4),
+    voters = rng:pick { 1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5 }, padding = rng:pick { 0, 1500 },
+    faults = rng:between(5, 30), gap = rng:pick { 10, 50, 200 } }
   plan.count = math.min(#NAMES, plan.voters + rng:between(0, 2))
   for _ = 1, rng:between(0, 4) do table.insert(plan.kinds, rng:pick(OTHER_KINDS)) end
+  plan.triggers = {}
+  for index = 1, rng:between(1, 4) do
+    plan.triggers[index] = rng:chance(0.5) and { metric = rng:pick(METRICS) }
+      or { type = rng:pick(RECEIVED) }
+  end
   plan.net = { loss = rng:pick { 0, 0, 0.02, 0.15 }, duplicate = rng:pick { 0, 0.1 },
     reorder = rng:pick { 0, 0.1 }, jitter = rng:pick { "0ms", "3ms" },
     sync_time = rng:pick { "200us", "2ms", "15ms" } }
+  if plan.tcp then plan.net.loss = math.min(plan.net.loss, 0.02) end
   plan.with = { heartbeat_interval = ms(TIMEOUT_MS / 5), election_timeout = ms(TIMEOUT_MS),
     snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
   return plan
@@ -60,7 +71,8 @@ end
 function Run:shuffled(except)
   local list = {}
   for _, name in ipairs(self.c.names) do
-    if name ~= except then table.insert(list, self.rng:between(1, #list + 1), name) end
+    local position = self.rng:between(1, #list + 1)
+    if name ~= except then table.insert(list, position, name) end
   end
   return list
 end
@@ -72,32 +84,57 @@ function Run:next_value()
   return tostring(self.values)
 end
 
-function Run:operate(channel, state)
-  local rng, key, client = self.rng, self.rng:pick { "x", "y" }, channel.name
-  local timeout = ms(TIMEOUT_MS * rng:between(1, 8))
-  if rng:chance(0.4) then
-    local operation = self.history:invoke { client = client, op = "read", key = key }
-    if not channel:read_barrier { timeout = timeout } then return operation:fail() end
-    return operation:ok(state.values[key])
+function Run:operate(replica)
+  local rng, map = self.rng, replica:map "map"
+  local options = { timeout = ms(TIMEOUT_MS * rng:between(1, 8)) }
+  local op, key = rng:pick { "read", "read", "write", "cas" }, rng:pick { "x", "y" }
+  for _ = 1, op == "write" and rng:pick { 0, 0, 1, 6 } or 0 do
+    neap.spawn(replica.submit, replica, self:next_value() .. ("."):rep(rng:pick { 0, 700, 3000 }))
   end
-  for _ = 1, rng:pick { 0, 0, 1, 10 } do
-    channel:send(self:next_value() .. ("."):rep(rng:pick { 0, 0, 700, 3000 }))
+  local value = op ~= "read" and self:next_value() or nil
+  local expect = op == "cas" and map:get(key, { stale = true }) or nil
+  local operation = self.history:invoke { client = replica.channel.name, op = op, key = key,
+    value = value, expect = expect }
+  local result, code
+  if op == "read" then
+    result, code = map:get(key, options)
+  elseif op == "cas" then
+    result, code = map:cas(key, expect, value, options)
+  else
+    code = select(2, map:put(key, value, options))
   end
-  local value = self:next_value()
-  local operation = self.history:invoke { client = client, op = "write", key = key, value = value }
-  local ok, code, detail = channel:send(key .. "=" .. value, { rsvp = true, timeout = timeout })
-  if not ok then self:note("write failed: " .. code) end
-  if ok then
-    operation:ok()
-  elseif not (type(detail) == "table" and detail.unknown) then
+  self:note(op .. " " .. (code or "ok"))
+  if not code or code == "mismatch" then
+    operation:ok(result)
+  elseif code ~= "unknown" then
     operation:fail()
   end
 end
 
-function Run:serve(channel, state)
-  while not self.is_quiet and channel:is_open() do
-    self:operate(channel, state)
-    neap.sleep(ms(self.rng:real() * self.plan.gap * 2))
+-- Only lock:acquire makes lock:held true, so each overlap begins with one.
+function Run:contend(replica)
+  local name, lock = replica.channel.name, replica:lock("lock", { lease = ms(LEASE_MS) })
+  self.locks[name] = lock
+  while not self.is_quiet and lock:acquire() do
+    for _, other in ipairs(self.c.names) do
+      if other ~= name and self.locks[other] and self.locks[other]:held() then
+        error(("both %s and %s hold the lock"):format(other, name))
+      end
+    end
+    assert(lock.token > self.token, "the fencing token has not increased")
+    self.token = lock.token
+    neap.sleep(ms(LEASE_MS * self.rng:pick { 0.05, 1, 3 }))
+    self:note(lock:held() and "lock released" or "lock lost", name)
+    lock:release()
+  end
+  lock:release()
+end
+
+function Run:serve(replica)
+  if self.plan.locking and not self.is_quiet then neap.spawn(self.contend, self, replica) end
+  while not self.is_quiet and replica.channel:is_open() do
+    self:operate(replica)
+    neap.sleep(ms(self.rng:real() * self.plan.gap * 2 + 0.001))
   end
 end
 
@@ -155,7 +192,10 @@ function faults.pause(self, name)
   self:later(function() self.sim:resume(name) end)
 end
 
-function faults.drift(self, name) self.sim:drift(name, self.rng:pick { 0.5, 0.95, 1.05, 2 }) end
+-- Only a lock depends on the rates of clocks.
+function faults.drift(self, name)
+  self.sim:drift(name, self.rng:pick(self.plan.locking and { 0.9, 1.1 } or { 0.5, 0.9, 1.1, 2 }))
+end
 
 function faults.delay(self, name)
   self.sim:delay { layer = "raft", type = self.rng:pick(TYPES), times = self.rng:between(1, 10),
@@ -221,18 +261,18 @@ function faults.wipe(self, name)
   self:restart(name)
 end
 
--- Runs until a metric changes at some member, and returns that, or else a random member.
+-- Runs until one of the plan's triggers occurs at some member. Returns that, or a random member.
 function Run:await_trigger()
-  local metric, values = self.rng:pick(METRICS), {}
-  for _ = 1, self.rng:pick { 10, TIMEOUT_MS, 2 * TIMEOUT_MS } do
-    for _, name in ipairs(self.c.names) do
-      local value = self.c:is_up(name) and self.c[name].raft[metric]
-      if value and values[name] and value ~= values[name] then return name end
-      values[name] = value
-    end
-    self.sim:run "2ms"
+  local sim, trigger = self.sim, self.rng:pick(self.plan.triggers)
+  if trigger.type then sim:stop_when { layer = "raft", direction = "up", type = trigger.type } end
+  for _, name in ipairs(trigger.metric and self.c.names or {}) do
+    if self.c:is_up(name) then sim:stop_when { counter = name .. ".raft." .. trigger.metric } end
   end
-  return self.rng:chance(0.6) and self.c:find_leader() or self.rng:pick(self.c.names)
+  local _, _, where = sim:run(ms(self.rng:pick { 0.2, 3, 3 } * TIMEOUT_MS))
+  sim:stop_clear()
+  sim:run(ms(0.001 + self.rng:pick { 0, 2, 20 } * self.rng:real()))
+  return where and where.member or self.rng:chance(0.6) and self.c:find_leader()
+    or self.rng:pick(self.c.names)
 end
 
 function Run:inject_faults()
@@ -263,7 +303,7 @@ function Run:write_at_one_of(names)
   local is_done
   for _, name in ipairs(names) do
     self.sim:spawn(function()
-      repeat until is_done or self.c[name]:send(self:next_value(), { rsvp = true, timeout = 0 })
+      repeat until is_done or self.c.states[name].replica:submit(self:next_value(), { timeout = 0 })
       is_done = true
     end)
     if names == self.c.names then break end
@@ -274,12 +314,16 @@ end
 function Run:recover()
   local c, sim = self.c, self.sim
   self.is_quiet = true
+  for _, name in ipairs(c.names) do
+    if c:is_up(name) and c[name].raft.snapshots_installed > 0 then self:note "installed" end
+  end
   sim:heal()
+  if self.plan.tcp then sim:set { loss = 0 } end -- A loss stalls it for many election timeouts.
   for _, name in ipairs(c.names) do
     sim:resume(name)
     sim:set { from = name, to = name, sync_time = self.plan.net.sync_time }
   end
-  sim:run(ms(15 * TIMEOUT_MS)) -- Leaves end, and failed disks stop their members.
+  if self.coverage.leave then sim:run "2500ms" end -- A leave may wait 1 s, on a slow clock.
   for _, name in ipairs(c.names) do
     if not c:is_up(name) or self.has_disk_faults then self:restart(name) end
   end
@@ -316,7 +360,8 @@ function Run:run()
   local c, plan = self.c, self.plan
   self.sim:set(plan.net)
   for index = 1, plan.count do
-    c:start(NAMES[index], { program = function(channel, state) self:serve(channel, state) end })
+    c:start(NAMES[index], { replicate = true,
+      program = function(_, state) self:serve(state.replica) end })
   end
   for _ = 1, self.rng:between(0, 3) do -- Founding must survive these too.
     self.sim:run(ms(self.rng:between(1, 20)))
@@ -331,13 +376,11 @@ function Run:run()
   self:inject_faults()
   self:recover()
   for _, name in ipairs(c.names) do
-    self.coverage["snapshots installed"] = c[name].raft.snapshots_installed
     assert(c[name].raft.malformed == 0, name .. " has received malformed messages")
   end
   self:check_majority()
   self.coverage.entries, self.coverage.terms = c.states.ann.count, c[c:leader()].raft.term
-  local ok, code, detail = self.history:check { model = "register" }
-  assert(ok, ("the history is not linearizable: %s: %s"):format(tostring(code), tostring(detail)))
+  assert(self.history:check { model = "register" })
   for index = #c.errors, 1, -1 do
     if self.has_disk_faults and c.errors[index]:find "its storage has failed" then
       table.remove(c.errors, index)
@@ -356,7 +399,8 @@ function swarm.try(seed, verbose)
     tcp = plan.tcp, encrypted = plan.encrypted, padding = plan.padding }
   local kinds = " " .. table.concat(plan.kinds, " ")
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
-    history = history.new(), values = 0, has_disk_faults = kinds:find " disk",
+    history = history.new(), values = 0, locks = {}, token = 0,
+    has_disk_faults = kinds:find " disk",
     has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
   local ok, failure = xpcall(run.run, debug.traceback, run)
   for _, name in ipairs(verbose and c.names or {}) do

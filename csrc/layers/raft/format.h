@@ -1,4 +1,4 @@
-/* What raft keeps in its store, and sends in the bodies of its messages. Nothing here needs a layer.
+/* What raft keeps in its store, and sends in the bodies of its messages. None of it needs a layer.
  *
  * The store "raft" has three kinds of record. Numbers in keys are big-endian and have 8 bytes.
  *
@@ -14,8 +14,8 @@
  *   snapshot   u32 length, the layer's state (machine.c) of that length, the application's state
  *
  * A backup, or the survivor of a lost majority, becomes a new cluster through one batch. It gives
- * the hard state a new `cluster`, the next term and no vote, and adds a row with a JUMP and a VOTERS
- * entry of that term. */
+ * the hard state a new `cluster`, the next term and no vote, and adds a row with a JUMP and a
+ * VOTERS entry of that term. */
 
 #ifndef NEAP_LAYERS_RAFT_FORMAT_H
 #define NEAP_LAYERS_RAFT_FORMAT_H

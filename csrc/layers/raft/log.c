@@ -183,7 +183,7 @@ void raft_log_reset(struct raft *r, uint64_t index, uint64_t term)
   limit_durable(log, 0);
 }
 
-/* Notes a change of r->state on which other members will rely. Messages wait until it is durable. */
+/* Notes a change of r->state on which other members rely. Messages wait until it is durable. */
 void raft_log_promise(struct raft *r)
 {
   r->log.state_version++;

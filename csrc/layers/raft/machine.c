@@ -1,8 +1,8 @@
 /* Applies committed entries: keeps the table of sessions, and passes proposals to the application.
  *
- * A proposal takes effect only if it has the next counter of its session, so it is delivered at most
- * once and in order, however often it is in the log (6.3). A new session expires the least recently
- * used one if there are too many. All of this depends only on the log, so all members agree.
+ * A proposal takes effect only if it has the next counter of its session, so it is delivered at
+ * most once and in order, however often it is in the log (6.3). A new session expires the least
+ * recently used one if there are too many. This depends only on the log, so all members agree.
  *
  * In a snapshot: u64 jump, voters, u16 count; for each session: u64 id, nonce, counter and used_at,
  * name, u32 length, parts. */
@@ -105,8 +105,8 @@ struct neap_slice raft_machine_encode(const struct raft_machine *machine)
   return (struct neap_slice){bytes, len};
 }
 
-/* Fills an empty machine from the bytes after the length field. Returns false if they are malformed.
- * The caller frees the machine in either case. */
+/* Fills an empty machine from the bytes after the length field. Returns false if they are
+ * malformed. The caller frees the machine in either case. */
 bool raft_machine_decode(struct raft_machine *machine, struct neap_slice bytes)
 {
   struct neap_reader in = neap_reader_of(bytes.at, bytes.len);

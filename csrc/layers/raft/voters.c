@@ -1,6 +1,6 @@
 /* The members that raft knows, and which of them vote.
  *
- * Founding. The listed voters tell each other their storage ids in HELLO. One that knows all of them
+ * Founding. The listed voters tell each other their storage ids in HELLO. One that knows them all
  * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
@@ -8,7 +8,8 @@
  *
  * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
  * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
- * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015). */
+ * competing change by an earlier leader (Ongaro, "bug in single-server membership changes", 2015).
+ */
 
 #include "base/text.h"
 #include "layers/raft/raft.h"
