@@ -15,8 +15,8 @@ and choose the log with the highest term, or of those the longest.
 ]]
 local NEXT_STEPS = [[
 $name is now the only voter of a new cluster, whose indexes are 2^32 higher. Confirmed entries may
-have been lost. Start $name. Then start the others with empty directories, and add each with
-raft:add_voter. Never start the old directories again.
+have been lost. Start $name. Then start the others with empty directories and with $name in
+NEAP_VOTERS, and add each with raft:add_voter. Never start the old directories again.
 ]]
 
 -- Returns the summary of the old log, or nil and a message.
