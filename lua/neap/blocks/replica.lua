@@ -135,8 +135,7 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 -- ---- Construction -------------------------------------------------------------------------------
 
 --- Options of neap.replicate, in addition to those of neap.join. Give all three functions or none.
---- The handlers "message", "batch", "state" and "state_request" are reserved. Set a "leader"
---- handler only through the option `on`.
+--- The handlers "message", "batch", "state" and "state_request" are reserved.
 ---@class neap.ReplicateOptions: neap.JoinOptions
 ---@field stack? string|table Must contain the raft layer (default "raft").
 ---@field apply? fun(command: any, index: integer): any Changes the state, and returns the result of
@@ -151,7 +150,7 @@ local OPTIONS = { apply = "function", snapshot = "function", restore = "function
   name = "string", with = "any", on = "table" }
 
 local function open_channel(join, group, options)
-  for _, event in ipairs { "message", "batch", "state", "state_request" } do
+  for _, event in ipairs(Log.RESERVED) do
     if options.on and options.on[event] then
       errors.raise("replicate: the '%s' handler is reserved", event)
     end

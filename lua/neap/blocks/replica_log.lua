@@ -13,10 +13,14 @@ local PRIVATE = require "neap.runtime.private"
 local buffer = require "string.buffer"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local Log = {}
 Log.__index = Log
+
+--- The events whose handlers the application must not set.
+Log.RESERVED = { "message", "batch", "state", "state_request" }
 
 local PREFIX = "\0R1"
 local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
@@ -192,12 +196,10 @@ end
 --- Sets the channel's handlers, which starts the delivery of entries.
 function Log:attach()
   local channel, private, locks = self.channel, self.channel[PRIVATE], self.machines.lock
-  local on_leader = private.handlers.leader
-  channel:on("leader", function(term, leader)
+  function private.on_leader(leader)
     self.is_leader = leader == channel.name
     if self.is_leader then locks:restart_leases() end
-    if on_leader then on_leader(term, leader) end
-  end)
+  end
   self.is_leader = channel.raft.role == "leader"
   channel:on("state_request", function() return snapshot(self) end)
   channel:on("state", function(bytes)
@@ -208,6 +210,7 @@ function Log:attach()
     local ok, problem = xpcall(apply, errors.traceback, self, msg)
     if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end
   end)
+  private.reserved = keys.set(Log.RESERVED)
   function private.on_leave()
     self.is_leaving = true
     locks:close()

@@ -194,7 +194,8 @@ function Channel.open(world, group, options)
     pending_flushes = {}, -- the waiters of channel:flush_group, by request id
     pending_changes = {}, -- group-wide parameter changes, by request id
     joiners = {}, leavers = {}, mode_waiters = {}, -- callers waiting in join, leave and stack:set
-    on_leave = nil, on_close = nil, -- set by a building block; they must not yield
+    on_leader = nil, on_leave = nil, on_close = nil, -- set by a building block; must not yield
+    reserved = nil, -- the set of events whose handlers belong to a building block
   }
   channel[PRIVATE].has_consensus = channel[PRIVATE].pointer.has_consensus
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
@@ -267,6 +268,9 @@ end
 function methods:on(event, handler)
   local private = private_of(self, "on")
   check_handler(event, handler)
+  if private.reserved and private.reserved[event] then
+    errors.raise("on: the '%s' handler is reserved by neap.replicate", event)
+  end
   if handler and (event == "message" or event == "batch") then
     local other = event == "message" and "batch" or "message"
     if private.handlers[other] then
@@ -648,6 +652,7 @@ function on_event.leader(channel, payload)
   local handler, term, name = private.handlers.leader, tonumber(payload.term), payload.name
   name = name[0] ~= 0 and ffi.string(name) or nil
   private.world:notify("on_leader", channel, term, name)
+  if private.on_leader then private.on_leader(name) end
   if not handler then return end
   private.world:start(function() private.dispatcher:call(handler, term, name) end)
 end

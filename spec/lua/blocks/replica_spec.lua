@@ -99,6 +99,7 @@ describe("a replicated state machine", function()
       ["must be given together"] = function() neap.replicate("g", { apply = print }) end,
       ["must contain the raft layer"] = function() neap.replicate("g", { stack = "lan" }) end,
       ["is reserved"] = function() neap.replicate("g", { on = { message = print } }) end,
+      ["reserved by neap.replicate"] = function() g.ann.channel:on("state", print) end,
       ["already has a replica"] = function() neap.replicate(g.ann.channel) end,
       ["command.f: cannot serialize"] = function() g.ann:submit { f = print } end,
       ["key must be a string"] = function() g.ann:map "m":put(1, 1) end,
@@ -250,6 +251,16 @@ describe("a lock", function()
     local lock, times = contend(g, leader == "ann" and "bob" or "ann")
     g:run "1900ms":kill(leader):run "30s"
     assert.same({ true }, { lock:held(), times.lost })
+  end)
+
+  local function watch_leader(replica) replica.channel:on("leader", function() end) end
+  case("expires if the application has a leader handler", { program = watch_leader }, function(g)
+    local leader = replicas.leader(g)
+    local holder = leader == "ann" and "bob" or "ann"
+    contend(g, holder)
+    local _, new = contend(g, leader)
+    g:kill(holder):run "12s"
+    assert.is_not_nil(new.acquired)
   end)
 
   case("ignores an expiry that a renewal has overtaken", {}, function(g)
