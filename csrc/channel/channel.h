@@ -14,10 +14,10 @@
  * interrupted continues before the next entry of the queue, so the order is not affected.
  *
  * Ordered delivery applies to the entries that arrive while the stack provides "total", "sync",
- * "causal", "consensus" or "ordered". Messages, views, block and unblock then keep their order: such an entry is
- * dequeued only when all deliverable messages have been taken and no callback is running. Until
- * then it waits in the `deferred` list, and so do all later ones. Other events pass them, because a
- * callback may be waiting for one:
+ * "causal", "consensus" or "ordered". Messages, views, block and unblock then keep their order:
+ * such an entry is dequeued only when all deliverable messages have been taken and no callback is
+ * running. Until then it waits in the `deferred` list, and so do all later ones. Other events pass
+ * them, because a callback may be waiting for one:
  *
  *     queue:        [rsvp_done] [ann: 2]
  *     deferred:     [bob: 1] [view] [ann: 1]      the callback for an earlier message has yielded
@@ -203,8 +203,8 @@ void neap_channel_refresh(struct neap_channel *channel);
 enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
 
 /* Starts to leave the group gracefully; a closed event follows. Closes the channel at once if it
- * has neither views nor consensus, or has not joined, except that a joiner with virtual synchrony first
- * tells the group. Further calls have no effect.
+ * has neither views nor consensus, or has not joined, except that a joiner with virtual synchrony
+ * first tells the group. Further calls have no effect.
  *
  * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
  * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
