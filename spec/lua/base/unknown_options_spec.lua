@@ -42,6 +42,7 @@ local CALLS = {
   ["channel:flush_sent"] = function() ann:flush_sent(with {}) end,
   ["channel:get_state"] = function() map.channel:get_state(with {}) end,
   ["channel:leave"] = function() ann:leave(with {}) end,
+  ["channel:read_barrier"] = function() ann:read_barrier(with {}) end,
   ["channel:send"] = function() ann:send("x", with {}) end,
   ["channel:send_batch"] = function() ann:send_batch({ "x" }, with {}) end,
   ["stack:apply"] = function() ann.stack:apply("lan", with {}) end,
