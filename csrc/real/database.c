@@ -339,8 +339,9 @@ int neap_database_open(
   if (!code) code = verify_file(db, err);
   if (!code) code = open_connection(db, &db->reader, err);
   if (!code) code = verify_entries(db, err);
-  /* The previous process may have left a commit whose sync failed or never finished. */
-  if (!code) code = query(db, "PRAGMA wal_checkpoint", NULL, err);
+  /* The previous process may have left a commit whose sync failed or never finished. The read
+   * opens the write-ahead log of a backup that had none; the checkpoint would fail without it. */
+  if (!code) code = query(db, "SELECT count FROM commits; PRAGMA wal_checkpoint", NULL, err);
   if (!code) code = neap_database_commit(db, err);
   if (code)
     free_database(db);

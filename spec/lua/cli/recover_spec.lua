@@ -57,8 +57,9 @@ describe("neap recover #real #once", function()
 
   it("is the only way to start from a backup", function()
     append "a"
-    assert(os.remove(directory .. "/raft.db-lock"))
-    recover("", 1)
+    assert.same({ "", 0 }, { build.run(("cd %s && sqlite3 raft.db \"VACUUM INTO 'backup'\" && "
+      .. "rm raft.db* && mv backup raft.db"):format(directory)) })
+    expect.has(recover("", 1), "nothing was changed")
     expect.has(append "b", "restore a backup of raft with `neap recover`")
     recover("--force", 0)
     assert.equal("ac", (append "c"))
