@@ -81,6 +81,8 @@ end
 --- and optionally a state machine of your own. These stay correct in partitions and survive the
 --- restart of all members. Returns without waiting for a majority.
 --- NEAP_VOTERS lists the names of the voters, and NEAP_DATA_DIR is this member's directory.
+--- The option `name` is required outside a simulation. For sizing, see `neap help raft.voters`; for
+--- replacing a voter, backup and recovery, `neap help recover`.
 ---@api neap.replicate
 ---@param group string|neap.Channel A group name. Or a channel that has delivered nothing yet, such
 ---  as that of a scenario's `program`; the options of neap.join are then not allowed.

@@ -113,6 +113,12 @@ describe("a replicated state machine", function()
       expect.has(select(2, g:call(function() return pcall(f) end)), text)
     end
   end)
+
+  it("needs a name outside a simulation, or each run would start anew #real #once", function()
+    neap.run(function()
+      expect.has(select(2, pcall(neap.replicate, "g")), "raft needs the option 'name'")
+    end)
+  end)
 end)
 
 describe("a linearizable map", function()
