@@ -145,7 +145,7 @@ void neap_sim_drift(struct neap_world *world, const char *name, double rate)
 {
   struct host *host = neap_sim_host(neap_sim_of(world), name);
   struct neap_timers *timers = &world->timers;
-  struct neap_clock old = host->clock.rate ? host->clock : (struct neap_clock){.rate = 1};
+  struct neap_clock old = host->clock.rate > 0 ? host->clock : (struct neap_clock){.rate = 1};
   neap_sim_hash_event(neap_sim_of(world), SIM_DRIFT, host, neap_sim_checksum(&rate, sizeof rate));
   host->clock = (struct neap_clock){world->now, neap_clock_read(&old, world->now), rate};
   for (struct neap_stack *stack = first_stack(world, name); stack; stack = next_stack(stack, name))
@@ -165,7 +165,7 @@ void neap_sim_drift(struct neap_world *world, const char *name, double rate)
 const struct neap_clock *neap_sim_clock(struct neap_world *world, const char *name)
 {
   const struct host *host = neap_sim_host_find(neap_sim_of(world), name);
-  return host && host->clock.rate ? &host->clock : NULL;
+  return host && host->clock.rate > 0 ? &host->clock : NULL;
 }
 
 static const struct neap_op *op_named(const struct neap_class *class, const char *name)

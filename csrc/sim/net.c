@@ -206,7 +206,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
   struct port *p = calloc(1, sizeof *p);
   NEAP_ASSERT(p);
   layer->stack->host = host;
-  if (host->clock.rate) layer->stack->clock = &host->clock;
+  if (host->clock.rate > 0) layer->stack->clock = &host->clock;
   host->member = layer->stack->self->addr;
   host->addr = addr;
   host->killed = host->powered_off = false;
