@@ -10,6 +10,7 @@
 package.path = "spec/?.lua;" .. package.path
 
 local build = require "support.build"
+local fs = require "neap.base.fs"
 local netns = require "support.netns"
 
 local COUNT, SECONDS = tonumber(arg[1]), tonumber(arg[2])
@@ -25,7 +26,7 @@ local function start(name)
   nodes[name] = net:spawn(name, ("env ASAN_OPTIONS=detect_leaks=0 NEAP_LOG=info NEAP_INTERFACE=eth0"
     .. " NEAP_VOTERS=%s NEAP_DATA_DIR=%s/%s KV_NAME=%s KV_ADDRESS=%s %s run %s")
     :format(table.concat(names, ","), net.dir, name, name, net:address(name), build.neap,
-      "examples/19-kv/main.lua"))
+      net.dir .. "/kv/main.lua"))
 end
 
 local function shuffled(list)
@@ -86,7 +87,15 @@ local function await_progress()
   net:await(PATIENCE, function() return succeeded() >= target end, "the operations did not resume")
 end
 
+-- Copies the example, with a log so short that the faults also meet snapshots.
+local function install()
+  net:run("client", ("cp -r examples/19-kv %s/kv"):format(net.dir))
+  assert(fs.write_file(net.dir .. "/kv/stack.lua", (build.read "examples/19-kv/stack.lua"
+    :gsub("\n}%)", '\n  raft { snapshot_bytes = "8kB" },%0'))))
+end
+
 local function run()
+  install()
   local addresses = {}
   for index, name in ipairs(names) do
     addresses[index] = net:address(name)

@@ -67,7 +67,7 @@ Replica.__index = Replica
 ---@param options? neap.WriteOptions
 ---@return any result the results of `apply`, at most three; true if it has returned nothing
 ---@return string? code "unknown" if the command may have been applied, or may still be, as after a
----  timeout. With "timeout" or "closed", it has not been proposed.
+---  timeout. With "timeout", "closed" or "too big", it has not been proposed.
 ---@return string? detail names the members that have not answered
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)

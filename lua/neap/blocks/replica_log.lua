@@ -40,6 +40,7 @@ function Log.new(channel)
     request_count = 0,
     results = {}, -- by request number: false while its caller waits, and then the list of results
     is_leader = false, is_leaving = false,
+    restorer = nil, -- the coroutine that is restoring a snapshot
     failure = nil, -- why a machine has stopped the replica
   }, Log)
 end
@@ -91,7 +92,7 @@ end
 --- Raises a usage error unless the caller may wait for later entries.
 function Log:check_can_wait(operation)
   self.world:check_can_wait(operation)
-  if self.dispatcher:current() then
+  if self.dispatcher:current() or self.restorer and self.restorer == coroutine.running() then
     errors.raise("%s: cannot wait for the log in apply or watch; use neap.spawn", operation)
   end
 end
@@ -139,8 +140,11 @@ function Log:propose(operation, limit, command)
   return nil, is_unknown and "unknown" or code, explain(self, code, detail)
 end
 
---- Proposes a command without waiting. It is lost if the channel has no capacity.
-function Log:post(command) self.channel:send(encode { "", 0, command }, { block = false }) end
+--- Proposes a command in the background, behind the sends that wait for capacity. It is lost if
+--- they make it wait for raft.timeout, which bounds the number of waiting commands.
+function Log:post(command)
+  self:start(self.channel.send, self.channel, encode { "", 0, command }, { rsvp = true })
+end
 
 --- Yields until this member has applied every entry that was committed before the call.
 ---@return any ... true, or as for replica:read
@@ -203,7 +207,9 @@ function Log:attach()
   self.is_leader = channel.raft.role == "leader"
   channel:on("state_request", function() return snapshot(self) end)
   channel:on("state", function(bytes)
+    self.restorer = coroutine.running()
     local ok, problem = errors.pcall(restore, self, bytes)
+    self.restorer = nil
     if not ok then stop(self, "restore a snapshot", problem) end
   end)
   channel:on("message", function(msg)

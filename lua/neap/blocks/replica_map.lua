@@ -44,14 +44,26 @@ function Maps:apply(_, name, key, value, expected)
   return true
 end
 
+-- Lists a map's name, keys and values. Sorting would take most of the time, during which the event
+-- loop is blocked, so only a simulation does it, to be reproducible.
+local function flatten(name, values, is_sorted)
+  local list, length = { name }, 1
+  local function add(key)
+    list[length + 1], list[length + 2], length = key, values[key], length + 2
+  end
+  if is_sorted then
+    for _, key in ipairs(keys.sorted(values)) do add(key) end
+  else
+    for key in keys.each(values) do add(key) end -- any order: restore builds a table
+  end
+  return list
+end
+
 --- Returns a list of `{ name, key, value, key, value, ... }`.
 function Maps:snapshot()
   local maps = {}
   for _, name in ipairs(keys.sorted(self.by_name)) do
-    local values, list = self.by_name[name].values, { name }
-    for index, key in ipairs(keys.sorted(values)) do
-      list[2 * index], list[2 * index + 1] = key, values[key]
-    end
+    local list = flatten(name, self.by_name[name].values, self.log.world.is_sim)
     if list[2] then maps[#maps + 1] = list end
   end
   return maps
@@ -81,7 +93,8 @@ end
 -- ---- Public methods -----------------------------------------------------------------------------
 
 --- A linearizable map, created by replica:map. Keys are strings. Values are booleans, numbers,
---- strings and tables of these, up to 1 MB.
+--- strings and tables of these. A key, its value and the expected value of a cas must not exceed
+--- 1 MB together.
 ---@class neap.SharedMap
 local Map = {}
 Map.__index = Map

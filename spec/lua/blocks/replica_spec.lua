@@ -173,6 +173,18 @@ describe("a linearizable map", function()
     assert.equal(1, (g:call(function() return map:size() end)))
   end)
 
+  it("reports a watcher that waits for the log while a snapshot is restored", function()
+    local g = replicas.new { raft = SMALL_LOG }
+    local map = g.cho:map "filler"
+    replicas.isolate(g, "cho")
+    fill_log(g, "ann")
+    map:watch(function() map:get "key" end)
+    g.sim:heal()
+    assert.equal(1, (g:call(function() return map:size() end)))
+    assert.equal(1, g.cho.channel.raft.snapshots_installed)
+    expect.has(g.errors[1], "use neap.spawn")
+  end)
+
   it("keeps removed keys removed after a long partition", function()
     local g = replicas.new { raft = { heartbeat_interval = "250ms", snapshot_bytes = "100kB" } }
     local map = g.ann:map "m"
@@ -267,6 +279,21 @@ describe("a lock", function()
     local _, new = contend(g, leader)
     g:kill(holder):run "12s"
     assert.is_not_nil(new.acquired)
+  end)
+
+  it("expires while writers keep the leader's channel full", function()
+    local g = replicas.new {}
+    local leader = replicas.leader(g)
+    local holder = leader == "ann" and "bob" or "ann"
+    local lock = g[holder]:lock("l", { lease = "300ms" })
+    g:call(function() return lock:acquire() end)
+    g.sim:set { latency = "50ms" }
+    replicas.isolate(g, holder)
+    local map, value = g[leader]:map "m", ("x"):rep(900000)
+    for _ = 1, 5 do
+      g.sim:spawn(function() while map:put("key", value, { timeout = 0 }) do end end)
+    end
+    g:run_until(function() return not g[leader]:lock "l":holder() end, "10ms", 600)
   end)
 
   case("ignores an expiry that a renewal has overtaken", {}, function(g)
