@@ -453,6 +453,21 @@ static void check_sealer(struct validator *validator, unsigned at)
   report_problem(validator, &text);
 }
 
+/* Reports a layer whose headers would be lost, because a replicated log stores only bodies. */
+static void check_headers(struct validator *validator, unsigned at)
+{
+  const struct neap_layer_config *layer = &validator->layers[at];
+  if (!layer->class->headers || !layer->class->headers->name) return;
+  if (!neap_guarantee_holds(validator->layers, validator->count, at + 1, "consensus")) return;
+  char buffer[PROBLEM_TEXT];
+  struct neap_text text = neap_text_of(buffer, sizeof buffer);
+  if (layer->where && *layer->where) neap_text_add(&text, "%s: ", layer->where);
+  neap_text_add(&text,
+    "%s has a header, but the log of raft stores only the bodies of messages; move it below raft",
+    layer->name);
+  report_problem(validator, &text);
+}
+
 /* Reports unknown names and syntax errors in `list`, a list of guarantees declared by the layer at
  * index `at`. `verb`, such as "requires", names the list in the error message. */
 static void check_names(
@@ -498,6 +513,7 @@ unsigned neap_guarantees_check(const struct neap_layer_config *layers, unsigned 
     check_requires_above(&validator, i);
     check_conflicts(&validator, i);
     check_sealer(&validator, i);
+    check_headers(&validator, i);
   }
   return validator.problems;
 }

@@ -6,7 +6,7 @@ local namespace = require "support.namespace"
 local source = require "lint.source"
 
 local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush",
-  "calls" }
+  "calls", "raft" }
 local HEADER = source.code "csrc/neap.h"
 local LIBNEAP = ("-L%s -lneap -Wl,-rpath,\"$PWD\"/%s"):format(build.lib, build.lib)
 if build.lib:find "^/" then LIBNEAP = ("-L%s -lneap -Wl,-rpath,%s"):format(build.lib, build.lib) end

@@ -18,6 +18,8 @@ local REJECTED = {
   secure_tcp = { over_tcp = HAS_TCP, encrypted = HAS_ENCRYPT },
 }
 
+local HAS_NO_VIEWS = { bare = true, teaching = true, raft = true }
+
 local COMBINATIONS = {
   { "over_tcp" }, { "encrypted" }, { "over_tcp", "encrypted" }, { "encrypted", "over_tcp" },
 }
@@ -40,11 +42,12 @@ local function contents(source)
   return layers
 end
 
-local function assert_delivers(stack, has_views)
+local function assert_delivers(stack, has_views, with)
   local sim, members, received = neap.sim { seed = 1 }, {}, {}
   for _, name in ipairs { "ann", "bob", "cho" } do
     local function on_message(msg) received[name] = msg.body end
-    members[name] = sim:join("group", { stack = stack, name = name, on = { message = on_message } })
+    members[name] = sim:join("group", { stack = stack, name = name, with = with,
+      on = { message = on_message } })
     sim:run "3s"
   end
   sim:run "30s" -- With `lossy`, the members may have to merge.
@@ -86,7 +89,8 @@ for _, path in ipairs(fs.find("stacks", "%.lua$")) do
             if edit == "over_tcp" then assert.equal("tcp", layers[#layers][1]) end
             if edit == "encrypted" then assert.equal("encrypt", layers[#layers - 1][1]) end
           end
-          assert_delivers(neap.stack(stack), base ~= "bare" and base ~= "teaching")
+          assert_delivers(neap.stack(stack), not HAS_NO_VIEWS[base],
+            base == "raft" and { raft = { voters = "ann,bob,cho" } } or nil)
         end)
       end
     end

@@ -13,6 +13,7 @@
 local checkers = require "neap.stack.checkers"
 local keys = require "neap.base.keys"
 local neap = require "neap"
+local seeds = require "support.seeds"
 
 local raft = {}
 
@@ -59,13 +60,15 @@ end
 --- Starts a member, whose name has three letters.
 ---@param options? table `raft`: its own parameters; `on`: other handlers, or false to omit one;
 ---  `program(channel, state)`: runs in its process after each start; `replicate`: run the
----  application as the state machine of a neap.Replica, which is `state.replica`
+---  application as the state machine of a neap.Replica, which is `state.replica`; `prepare()`: runs
+---  before each join
 function Cluster:start(name, options)
   options = options or {}
   local parameters = keys.copy(self.parameters)
   for key, value in pairs(options.raft or {}) do parameters[key] = value end
   table.insert(self.names, name)
   self.sim:start(name, function()
+    if options.prepare then options.prepare() end
     local state = { values = {}, count = 0, digest = 0 }
     local machine = {
       apply = function(body, index) apply(state, body, index) end,
@@ -82,7 +85,7 @@ function Cluster:start(name, options)
     end
     for event, handler in pairs(options.on or {}) do on[event] = handler or nil end
     local channel, _, detail =
-      neap.join("g", { stack = self.stack, with = { raft = parameters }, on = on })
+      neap.join(self.group, { stack = self.stack, with = { raft = parameters }, on = on })
     if not channel then return table.insert(self.errors, name .. ": " .. tostring(detail)) end
     self[name], self.states[name] = channel, state
     if options.replicate then state.replica = neap.assert(neap.replicate(channel, machine)) end
@@ -93,12 +96,13 @@ end
 
 --- Creates a cluster without members.
 ---@param options? table `voters` (default ann, bob, cho), `raft` (parameters), `tcp`, `encrypted`,
----  `padding` (of snapshots) and `seed`
+---  `padding` (of snapshots), `log` (as for neap.sim) and `seed`
 function raft.empty(options)
   options = options or {}
   local parameters, seed = keys.copy(options.raft or {}), options.seed or 1
   parameters.voters = table.concat(options.voters or { "ann", "bob", "cho" }, ",")
-  return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0 },
+  return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0, log = options.log },
+    group = "g",
     stack = stack_for(options.tcp, options.encrypted), parameters = parameters,
     padding = options.padding or 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
 end
@@ -111,6 +115,19 @@ function raft.new(options)
   for _, name in ipairs(options.learners or {}) do self:start(name, options) end
   self:leader()
   return self:run "300ms"
+end
+
+--- Returns a test that calls `f(cluster, leader, others...)` with a few seeds, and then closes the
+--- cluster. With `options.empty`, no member has been started.
+function raft.test(options, f)
+  return function()
+    seeds.each(3, function(seed)
+      options.seed = seed
+      local c = options.empty and raft.empty(options) or raft.new(options)
+      if options.empty then f(c) else f(c, c:leader()) end
+      c:close()
+    end)
+  end
 end
 
 function Cluster:run(time)
@@ -152,11 +169,60 @@ function Cluster:leader(names)
   return unpack(all)
 end
 
+--- Drops the raft messages of a type that match `rule` (see sim:drop). Returns the rule's id.
+function Cluster:drop(type, rule)
+  rule = keys.copy(rule or {})
+  rule.layer, rule.type = "raft", type
+  return (self.sim:drop(rule))
+end
+
+--- Ends all partitions, and makes a new one between `side` and the other members.
+function Cluster:split(side)
+  local is_inside, others = keys.set(side), {}
+  for _, name in ipairs(self.names) do others[#others + 1] = not is_inside[name] and name or nil end
+  self.sim:heal()
+  self.sim:partition(side, others)
+end
+
+--- Keeps all members except `candidate` from campaigning, until the next call. Nil frees them all.
+function Cluster:nominate(candidate)
+  for _, id in ipairs(self.nomination or {}) do self.sim:clear(id) end
+  self.nomination = {}
+  for _, name in ipairs(candidate and self.names or {}) do
+    local id = name ~= candidate and self:drop("prevote", { from = name })
+    if id then table.insert(self.nomination, id) end
+  end
+end
+
+--- Runs until `name` leads a higher term than any before, while no other member campaigns.
+function Cluster:elect(name)
+  self:nominate(name)
+  self:run_until(name .. " to lead", function() return self:find_leader() == name end, "500us")
+end
+
+function Cluster:set_sync_time(name, time)
+  self.sim:set { from = name, to = name, sync_time = time }
+end
+
+--- Starts `f` in a coroutine. Returns a table that will receive its results, and then `done`.
+function Cluster:spawn(f)
+  local results = {}
+  self.sim:spawn(function()
+    results[1], results[2], results[3] = f()
+    results.done = true
+  end)
+  return results
+end
+
+--- Returns true if a warning contains `text`.
+function Cluster:has_warned(text)
+  return table.concat(self.warnings, "\n"):find(text, 1, true) ~= nil
+end
+
 --- Runs until `f`, called in a coroutine, returns. Returns its results.
 function Cluster:call(f)
-  local results
-  self.sim:spawn(function() results = { f() } end)
-  self:run_until("a call to return", function() return results end, "2ms")
+  local results = self:spawn(f)
+  self:run_until("a call to return", function() return results.done end, "2ms")
   return unpack(results, 1, 3)
 end
 
@@ -190,9 +256,11 @@ function Cluster:voters(name)
   return table.concat(voters, " ")
 end
 
---- Closes the simulation. Asserts that there is no violation, and no error left in `errors`.
+--- Closes the simulation. Asserts that no error is left in `errors`, and unless `is_unchecked` has
+--- been set, that there is no violation.
 function Cluster:close()
-  local problems = table.concat(self.sim:violations(), "\n") .. table.concat(self.errors, "\n")
+  local problems = table.concat(self.is_unchecked and {} or self.sim:violations(), "\n")
+    .. table.concat(self.errors, "\n")
   self.sim:close()
   assert(problems == "", problems)
 end

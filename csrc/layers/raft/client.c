@@ -91,7 +91,7 @@ void raft_client_finish(struct raft *r)
 {
   struct raft_client *c = &r->client;
   finish_applied(r, &c->applying);
-  finish_applied(r, &c->reads);
+  if (!r->snapshot.needs_install) finish_applied(r, &c->reads); /* It may be half installed. */
   if (!first_of(&c->sends) && !first_of(&c->applying) && !first_of(&c->reads))
     neap_timer_stop(&c->deadline_timer);
   uint64_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
@@ -111,6 +111,10 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
 {
   struct raft_client *c = &r->client;
   uint32_t done = 0, max_len = raft_body_limit(r) - RAFT_ENTRY_OVERHEAD;
+  if (m->len > RAFT_MAX_PROPOSAL) { /* The channel refuses those of the application. */
+    raft_stop(r, NEAP_CONFIG, "a layer above it has sent a multicast of more than 1 MiB");
+    return;
+  }
   do {
     uint32_t len = (uint32_t)neap_min(m->len - done, max_len);
     raft_segment_append(&c->proposals,
@@ -262,7 +266,7 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
 void raft_client_on_committed(struct raft *r, uint64_t counter)
 {
   struct raft_client *c = &r->client;
-  c->committed = neap_min(counter, last_counter(c));
+  c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
   c->sent = neap_max(c->sent, c->committed);
   note_progress(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
@@ -283,6 +287,7 @@ static void reset_session(struct raft *r)
   struct raft_client *c = &r->client;
   c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
   c->session = c->committed = 0;
+  c->proposals.first = 1;
   raft_segment_keep_through(&c->proposals, 0);
   resend_after(c, 0);
   note_progress(r);

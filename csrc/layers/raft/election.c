@@ -54,6 +54,7 @@ void raft_election_on_leader(struct raft *r, struct raft_member *leader)
 {
   if (r->leader != leader) set_role(r, RAFT_FOLLOWER, leader);
   r->following.heard_at = raft_now(r);
+  r->following.has_paused = false;
   restart_timer(r);
 }
 
@@ -63,6 +64,18 @@ void raft_election_on_gone(struct raft *r, struct raft_member *member)
   if (member != r->leader || member == r->self) return;
   set_role(r, RAFT_FOLLOWER, NULL);
   raft_election_hurry(r);
+}
+
+/* Notes that this member has not run for a while, so that it does not blame the others for their
+ * silence. All members pause together if the application's snapshots block the event loop. */
+void raft_election_on_pause(struct raft *r, uint64_t length)
+{
+  if (length < r->election_timeout / 2) return;
+  raft_each_member (r, member)
+    member->progress.acked_at = neap_min(member->progress.acked_at + length, raft_now(r));
+  if (r->role == RAFT_LEADER || !r->leader || r->following.has_paused) return;
+  r->following.has_paused = true; /* Repeated pauses must not prevent an election. */
+  restart_timer(r);
 }
 
 /* ---- Campaigning ---- */
@@ -124,7 +137,7 @@ static bool hears_leader(const struct raft *r)
 
 static void grant(struct raft *r, struct raft_member *candidate, enum neap_raft_type type)
 {
-  raft_send(r, candidate, (struct neap_raft_hdr){.type = type}, (struct neap_slice){0});
+  raft_send(r, candidate, (struct neap_raft_hdr){.type = (uint8_t)type}, (struct neap_slice){0});
 }
 
 static void on_vote_request(

@@ -34,12 +34,12 @@ static void reject(struct raft *r, const struct neap_raft_hdr *hdr, uint64_t ind
   raft_send(r, r->leader, reply, (struct neap_slice){0});
 }
 
-static void on_append(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+static bool on_append(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
   if (!agrees_up_to(r, hdr->index, hdr->log_term)) {
     uint64_t agreed = neap_max(r->commit, r->following.match);
     reject(r, hdr, hdr->index > r->log.last ? r->log.last : agreed);
-    return;
+    return true;
   }
   struct neap_reader in = neap_reader_of(body.at, body.len);
   uint64_t index = hdr->index;
@@ -48,12 +48,14 @@ static void on_append(struct raft *r, const struct neap_raft_hdr *hdr, struct ne
     raft_read_entry(&in, &entry);
     if (agrees_up_to(r, ++index, entry.term)) continue;
     if (index <= r->log.last) raft_log_truncate(r, index - 1);
-    if (raft_is_stopped(r)) return;
+    if (raft_is_stopped(r)) return true;
     r->following.match = neap_min(r->following.match, r->log.last);
+    if (entry.term < r->log.last_term) return false; /* Such a log could not be opened again. */
     raft_log_append(r, &entry);
   }
   if (index > r->following.match) raft_snapshot_stop_receiving(r);
   r->following.match = neap_max(r->following.match, index);
+  return true;
 }
 
 static bool on_snapshot(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
@@ -78,10 +80,7 @@ bool raft_follower_receive(
   raft_election_on_leader(r, from);
   r->following.round = neap_max(r->following.round, hdr->round);
   r->following.commit = neap_max(r->following.commit, hdr->commit);
-  if (hdr->type == NEAP_RAFT_APPEND)
-    on_append(r, hdr, body);
-  else if (!on_snapshot(r, hdr, body))
-    return false;
+  if (!(hdr->type == NEAP_RAFT_APPEND ? on_append : on_snapshot)(r, hdr, body)) return false;
   if (raft_is_stopped(r)) return true;
   r->commit = neap_max(r->commit, neap_min(r->following.commit, r->following.match));
   return true;

@@ -118,7 +118,7 @@ bool raft_leader_receive(
   if (hdr->type == NEAP_RAFT_REJECT) on_reject(r, p, hdr);
   if (hdr->type == NEAP_RAFT_READ && hdr->read != p->read_id) {
     p->read_id = hdr->read;
-    p->read_round = r->leading.broadcast_round = ++r->leading.round;
+    p->read_round = r->leading.read_round = ++r->leading.round;
   }
   return true;
 }
@@ -217,7 +217,9 @@ static void replicate_to(struct raft *r, struct raft_member *to)
   while (may_send_more(r, to)) send(r, to, true);
   /* A member that is behind, or paused, learns the commit index soon enough from other messages. */
   bool awaits_commit = p->sent_commit < neap_min(r->commit, p->next - 1) && !needs_snapshot(r, p);
-  if (p->sent_round < r->leading.broadcast_round || awaits_commit) send(r, to, false);
+  bool awaits_round = p->sent_round < r->leading.broadcast_round ||
+                      (to->is_voter && p->sent_round < r->leading.read_round);
+  if (awaits_round || awaits_commit) send(r, to, false);
 }
 
 /* Sends each member what it lacks, as far as its window allows, and answers the confirmed reads. */

@@ -134,10 +134,19 @@ void raft_machine_free(struct raft_machine *machine)
 
 /* ---- Applying ---- */
 
-/* Returns the message for a proposal that the entry completes, or NULL. `previous` is the message
- * before it, or NULL. */
-static struct neap_msg *apply_proposal(
+/* Returns the peer (borrowed) that has proposed an entry, or this member if there is none. Returns
+ * NULL while the table of peers is full. `previous` is the last delivery, or NULL. */
+static struct neap_peer *find_proposer(
   struct raft *r, const struct raft_entry *entry, const struct neap_msg *previous)
+{
+  const struct raft_session *session = find_session(&r->machine, entry->session);
+  if (entry->kind != RAFT_ENTRY_DATA || !session) return neap_self(&r->layer);
+  if (previous && !strcmp(previous->from->name, session->name)) return previous->from;
+  return neap_peer_named(&r->layer, session->name);
+}
+
+/* Returns the message for a proposal that the entry completes, or NULL. */
+static struct neap_msg *apply_proposal(struct raft *r, const struct raft_entry *entry)
 {
   struct raft_session *session = find_session(&r->machine, entry->session);
   if (!session || entry->counter != session->counter + 1) return NULL;
@@ -152,23 +161,17 @@ static struct neap_msg *apply_proposal(
   free(session->parts);
   session->parts = NULL;
   session->parts_len = 0;
-  bool is_same_sender = previous && !strcmp(previous->from->name, session->name);
-  struct neap_peer *from =
-    is_same_sender ? previous->from : neap_peer_named(&r->layer, session->name);
-  if (from)
-    neap_msg_set_from(m, from);
-  else
-    raft_stop(r, NEAP_MEMORY, "cannot deliver an entry, because the table of peers is full");
   return m;
 }
 
 /* Applies the entry at machine.index, and adds its message, if it has one, to `batch`. */
-static void apply_entry(struct raft *r, const struct raft_entry *entry, struct neap_batch *batch)
+static void apply_entry(
+  struct raft *r, const struct raft_entry *entry, struct neap_peer *from, struct neap_batch *batch)
 {
   struct raft_machine *machine = &r->machine;
   struct neap_msg *m = NULL;
   if (entry->kind == RAFT_ENTRY_PART || entry->kind == RAFT_ENTRY_DATA) {
-    m = apply_proposal(r, entry, batch->last);
+    m = apply_proposal(r, entry);
   } else if (entry->kind == RAFT_ENTRY_OPEN) {
     open_session(machine, entry);
     raft_client_on_sessions(r);
@@ -180,6 +183,7 @@ static void apply_entry(struct raft *r, const struct raft_entry *entry, struct n
     neap_receipts_reset(r->receipts, machine->index + machine->jump - 1);
   }
   if (m) {
+    neap_msg_set_from(m, from);
     neap_receipt_attach(r->receipts, m, machine->index + machine->jump);
     neap_batch_push(batch, m);
   } else {
@@ -197,9 +201,11 @@ void raft_machine_advance(struct raft *r)
          machine->index + machine->jump - r->receipts->applied < MAX_UNAPPLIED &&
          batch.bytes < neap_rx_space(&r->layer) && raft_log_entry(r, machine->index + 1, &entry)) {
     if (entry.kind == RAFT_ENTRY_JUMP && r->receipts->completion.outstanding) break;
+    struct neap_peer *from = find_proposer(r, &entry, batch.last);
+    if (!from) break; /* Unused peers expire, and each tick tries again. */
     machine->index++;
     r->snapshot.log_bytes += RAFT_ENTRY_OVERHEAD + entry.payload.len;
-    apply_entry(r, &entry, &batch);
+    apply_entry(r, &entry, from, &batch);
   }
   if (raft_is_stopped(r)) neap_batch_free(&batch);
   neap_pass_up(&r->layer, &batch);

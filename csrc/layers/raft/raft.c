@@ -12,6 +12,8 @@ enum {
   HEADER_BYTES = 96 /* At most, on the wire. */
 };
 #define WARNING_INTERVAL NEAP_S(30)
+/* One message advances the term by at most this, so that a bad one cannot use up all terms. */
+#define MAX_TERM_STEP ((uint64_t)1 << 24)
 
 static const struct neap_header raft_headers[] = {
   NEAP_HEADER_DEF("raft", NEAP_EXT_RAFT, NEAP_EXT_RAFT, neap_raft_hdr, "the replicated log"),
@@ -237,7 +239,8 @@ static void receive(struct raft *r, const struct neap_msg *m, const struct neap_
   if (!r->state.cluster) raft_founding_receive(r, m->from, hdr);
   struct raft_member *from = r->state.cluster ? raft_member_heard(r, m->from, hdr->storage) : NULL;
   if (!from) return;
-  if (hdr->term > r->state.term) raft_election_on_term(r, hdr->term);
+  if (hdr->term > r->state.term)
+    raft_election_on_term(r, neap_min(hdr->term, r->state.term + MAX_TERM_STEP));
   if (hdr->term == r->state.term) {
     r->metrics.malformed += !dispatch(r, from, hdr, (struct neap_slice){m->body, m->len});
   } else if (hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT ||
@@ -361,6 +364,7 @@ static void raft_end_turn(struct neap_layer *layer)
 static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
+  raft_election_on_pause(r, raft_now(r) - neap_min(neap_timer_due(timer), raft_now(r)));
   neap_timer_start(layer, timer, r->heartbeat_interval);
   raft_voters_tick(r);
   raft_election_tick(r);

@@ -205,7 +205,8 @@ struct raft {
     uint64_t match;            /* The log agrees with the leader's up to here. */
     uint64_t round, rejected_round;
     struct neap_raft_hdr last_ack;
-  } following; /* Reset in each term. */
+    bool has_paused; /* This member has, since it last heard the leader. */
+  } following;       /* Reset in each term. */
   struct {
     uint64_t first_index; /* Of this term. */
     /* Followers echo the round of the messages that they get. It increases whenever the leader
@@ -213,6 +214,7 @@ struct raft {
     uint64_t round;
     uint64_t recent_commit[2];     /* The commit index at the last two ticks, the latest first. */
     uint64_t broadcast_round;      /* Each follower must be sent this round or a later one. */
+    uint64_t read_round;           /* The same for voters, whose answers confirm the reads. */
     struct raft_member *successor; /* The target of a transfer, or NULL. */
     uint64_t transfer_until;
     bool is_successor_told;
@@ -297,6 +299,7 @@ void raft_election_hurry(struct raft *r);
 void raft_election_on_term(struct raft *r, uint64_t term);
 void raft_election_on_leader(struct raft *r, struct raft_member *leader);
 void raft_election_on_gone(struct raft *r, struct raft_member *member);
+void raft_election_on_pause(struct raft *r, uint64_t length);
 void raft_election_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr);
 bool raft_election_transfer(struct raft *r, struct raft_member *successor);

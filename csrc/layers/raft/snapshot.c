@@ -13,7 +13,7 @@
 #include <stdlib.h>
 
 enum {
-  CHUNK_BYTES = 65536,
+  CHUNK_BYTES = 16384,    /* A leader reads a whole chunk for each packet that it sends. */
   WINDOW_BYTES = 1 << 20, /* What may be on its way between the application and the disk. */
 };
 

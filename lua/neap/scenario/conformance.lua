@@ -37,6 +37,7 @@ local POLL_NS, PATIENCE_NS = 20 * MS, 120000 * MS -- Recovery normally takes a f
 local SETTINGS = {
   nakack = { window_messages = 16 }, unicast = { window_messages = 16 },
   mfc = { max_credits = "20kB" }, ufc = { max_credits = "20kB" },
+  raft = { voters = "ann,bob,cho" },
   fd_all = { timeout = "5s" }, merge = { max_interval = "2s" }, rsvp = { timeout = "60s" },
 }
 
@@ -82,9 +83,11 @@ end
 local SEPARATED = keys.set { "closed", "left", "split", "reset", "not a member" }
 
 local function send(run, channel)
-  local random, view, options = run.random, channel:view(), {}
+  local random, options = run.random, {}
+  local view = not run.provides.consensus and channel:view()
+  local is_total = run.provides.total or run.provides.consensus
   if view and random:chance(0.3) then options.to = random:pick(view.members) end
-  options.oob = (options.to or not run.provides.total) and random:chance(0.1) or nil
+  options.oob = (options.to or not is_total) and random:chance(0.1) or nil
   options.rsvp = run.provides.rsvp and random:chance(0.1) and "delivery" or nil
   local message = run.history:new_message(channel, random:chance(0.1) and LARGE_BYTES or 0, options)
   local ok, result = channel:send(message.body, options)

@@ -53,6 +53,7 @@ end
 
 local function provides(self, message, property)
   return self.provides[(message.to and "ucast_" or "mcast_") .. property]
+    or not message.to and self.provides.consensus
 end
 
 -- ---- Sending ----
@@ -68,7 +69,8 @@ function History:new_message(channel, size, options)
     .. FILLER:rep(math.floor(size / #FILLER))
   local message = { number = number, body = body, from = channel.name, oob = options.oob,
     to = options.to and name_of(self, options.to),
-    members = name_set(self, view and view.members or {}),
+    members = name_set(self, self.provides.consensus and keys.sorted(self.channels)
+      or view and view.members or {}),
     may_drop = self.may_drop and self.may_drop(body) }
   self.messages[number] = message
   return message
@@ -93,8 +95,10 @@ end
 local function on_message(self, member, msg)
   local body = msg.body or ""
   local message = self.messages[tonumber(body:match "^#?(%d+) ")]
+  -- A replicated log has the names of the proposers, but not their addresses.
+  local address = self.provides.consensus and self.channels[msg.from].address or msg.from_address
   if not message or message.body ~= body or message.to ~= msg.to
-    or self.channels[message.from].address ~= msg.from_address then
+    or self.channels[message.from].address ~= address then
     fail("%s delivered a message of %d B from %s that was not sent like that: %q", member.name,
       #body, msg.from, body:sub(1, 20))
   end

@@ -464,7 +464,7 @@ end)
 
 describe("the shipped stacks", function()
   for _, name in ipairs { "lan", "state", "vsync", "total", "lossy", "teaching", "bare",
-    "tcp", "jgroups_udp", "jgroups_udp_new", "jgroups_tcp" } do
+    "tcp", "raft", "jgroups_udp", "jgroups_udp_new", "jgroups_tcp" } do
     it("are valid: " .. name, function()
       assert.same({}, (stacks.problems(name)))
     end)

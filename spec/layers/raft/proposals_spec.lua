@@ -1,0 +1,103 @@
+-- Proposals and their sessions, and read barriers.
+
+local raft = require "support.raft"
+
+local test = raft.test
+
+describe("a raft proposal", function()
+  for _, options in ipairs { {}, { tcp = true, encrypted = true } } do
+    it("arrives everywhere" .. (options.tcp and ", over encrypted TCP" or ""), test(options,
+      function(c, _, follower)
+        local large = "x=large" .. ("."):rep(2 ^ 20 - 7)
+        local _, first = assert(c:write(follower, ""))
+        local _, second = assert(c:write(follower, large))
+        assert.same({ 2, true }, { c:converge(), second > first })
+        for _, name in ipairs(c.names) do assert.is_true(c.states[name].last == large) end
+      end))
+  end
+
+  it("survives a power failure of all members", test({}, function(c, leader)
+    assert(c:write(leader, "x=1"))
+    for _, name in ipairs(c.names) do c.sim:restart(name, { silent = true }) end
+    assert.equal(1, c:run "1ms":converge())
+  end))
+
+  it("is delivered once and in order despite losses", test({}, function(c)
+    c.sim:set { loss = 0.2, duplicate = 0.2, reorder = 0.2 }
+    for n = 1, 100 do
+      for _, name in ipairs(c.names) do c[name]:send(name .. "=" .. n) end
+      c:run "5ms"
+    end
+    for _, name in ipairs(c.names) do assert(c:call(function() return c[name]:flush_sent() end)) end
+    assert.equal(300, c:converge())
+  end))
+
+  it("is delivered once if two leaders append it", test({}, function(c, old, new, proposer)
+    assert(c:write(proposer, "x=1"))
+    c.sim:cut { from = old, to = proposer }
+    c[proposer]:send "x=2"
+    local index = c:run "50ms"[old].raft.commit_index
+    assert.is_true(c[old].raft:transfer(new))
+    c:run "300ms"
+    assert.same({ 2, index + 2 }, { c:converge(), c[new].raft.commit_index })
+  end))
+
+  it("has an unknown outcome after a timeout, and may commit", test({}, function(c, _, proposer)
+    c:split { proposer }
+    local _, code, detail = c:write(proposer, "x=1", "1s")
+    assert.same({ "timeout", true }, { code, detail.unknown })
+    c.sim:heal()
+    assert.equal(1, c:run "2s":converge())
+  end))
+
+  it("has an unknown outcome if its session expires", test({ raft = { max_sessions = 1 } },
+    function(c, leader, proposer)
+      assert(c:write(proposer, "x=1"))
+      c:split { proposer }
+      local send = c:spawn(function() return c[proposer]:send("x=2", { rsvp = true }) end)
+      assert(c:write(leader, "x=3"))
+      c.sim:heal()
+      c:run "500ms"
+      assert.same({ "reset", true }, { send[2], send[3].unknown })
+      assert.is_true(c:has_warned "the session of this member has expired")
+      assert(c:write(proposer, "x=4"))
+      assert.equal(3, c:converge())
+    end))
+
+  it("blocks at the gate without a majority", test({}, function(c, leader)
+    c:split { leader }
+    local count = 0
+    while c[leader]:send(count .. ("."):rep(100000), { block = false }) do
+      count = count + 1
+      c:run "1ms"
+      assert(count < 30, "the proposals are not bounded")
+    end
+    c.sim:heal()
+    assert(c:call(function() return c[leader]:flush_sent() end))
+    assert.equal(count, c:converge())
+  end))
+
+  it("does not wait for a paused follower", test({}, function(c, leader, follower)
+    c.sim:pause(follower)
+    for n = 1, 100 do assert(c:write(leader, n .. ("."):rep(5000), "30ms")) end
+    assert.is_true(c[leader].raft.follower_lag >= 100)
+    c.sim:resume(follower)
+    assert.equal(100, c:converge())
+  end))
+end)
+
+describe("channel:read_barrier", function()
+  it("waits for what a learner lacks, and appends nothing", test({ learners = { "dan" } },
+    function(c, leader)
+      c.sim:delay { to = "dan", layer = "raft", type = "append", by = "200ms" }
+      local _, index = assert(c:write(leader, "x=1"))
+      assert.is_nil(c.states.dan.values.x)
+      assert.same({ true, index }, { c:call(function() return c.dan:read_barrier() end) })
+      assert.same({ "1", index }, { c.states.dan.values.x, c[leader].raft:status().last_index })
+    end))
+
+  it("outlasts a change of leader", test({}, function(c, leader, follower)
+    c.sim:kill(leader, { silent = true })
+    assert.is_true((c:call(function() return c[follower]:read_barrier() end)))
+  end))
+end)

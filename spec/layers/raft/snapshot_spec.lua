@@ -1,0 +1,106 @@
+-- Taking, sending and installing snapshots.
+
+local neap = require "neap"
+local raft = require "support.raft"
+
+local test = raft.test
+local SMALL_LOG = { snapshot_bytes = "1kB" }
+
+local function fill(c, name, count, size)
+  for n = 1, count do assert(c:write(name, "fill=" .. n .. ("."):rep(size or 300))) end
+end
+
+describe("a raft snapshot", function()
+  it("replaces the start of the log at a restart", test({ raft = SMALL_LOG }, function(c, leader, a)
+    for round = 1, 4 do
+      fill(c, leader, 5)
+      c:run "50ms".sim:restart(a)
+      assert.equal(5 * round, c:run "1ms":converge())
+      assert.equal(1, c[a].raft.snapshots_installed)
+      assert.is_true(c[a].check_raft.delivered < 5)
+    end
+  end))
+
+  it("includes the first parts of a proposal", test({ raft = SMALL_LOG }, function(c, leader, a)
+    fill(c, leader, 1, 17000)
+    c:run "50ms".sim:restart(a)
+    assert.same({ 1, 1 }, { c:run "1ms":converge(), c[a].check_raft.delivered })
+  end))
+
+  it("reaches a follower in chunks despite losses", test({ raft = SMALL_LOG, padding = 60000 },
+    function(c, leader, laggard)
+      c:split { laggard }
+      fill(c, leader, 12, 60000)
+      c.sim:heal()
+      c.sim:set { duplicate = 0.3, reorder = 0.3 }
+      c:drop("snapshot", { probability = 0.3 })
+      assert.same({ 12, 1 }, { c:converge(), c[laggard].raft.snapshots_installed })
+    end))
+
+  it("is begun again by a new leader", test({ raft = SMALL_LOG, padding = 60000 },
+    function(c, leader, laggard)
+      c:split { laggard }
+      fill(c, leader, 12, 60000)
+      c.sim:heal()
+      c.sim:set { from = leader, to = laggard, capacity = "200kB" }
+      c:run "500ms".sim:kill(leader)
+      assert.equal(0, c[laggard].raft.snapshots_installed)
+      assert.equal(12, c:converge())
+    end))
+
+  it("makes the outcome of a proposal that it overtakes unknown", test({ raft = SMALL_LOG },
+    function(c, leader, proposer)
+      assert(c:write(proposer, "x=1"))
+      c.sim:cut { from = leader, to = proposer }
+      local send = c:spawn(function() return c[proposer]:send("x=2", { rsvp = true }) end)
+      fill(c, leader, 20)
+      c.sim:heal()
+      assert.equal(22, c:converge())
+      assert.same({ "reset", true }, { send[2], send[3].unknown })
+    end))
+
+  it("belongs to one index if its handler yields", test({ empty = true, voters = { "ann" },
+    raft = SMALL_LOG }, function(c)
+    c:start("ann", { on = { state_request = function()
+      neap.sleep "50ms"
+      return (" %d %d"):format(c.states.ann.count, c.states.ann.digest)
+    end } })
+    c:leader()
+    for n = 1, 20 do c.ann:send(n .. ("."):rep(300)) end
+    c:run "1s".sim:restart "ann"
+    assert.same({ 20, 1 }, { c:run "1ms":converge(), c.ann.raft.snapshots_installed })
+  end))
+
+  it("ends no barrier while it is half installed", test({ raft = SMALL_LOG }, function(c, leader)
+    local is_installing
+    c:start("dan", { on = { state = function()
+      is_installing = true
+      neap.sleep "1s"
+      is_installing = false
+    end } })
+    assert(c:run "300ms":write("dan", "x=1"))
+    local rule = c:run "50ms":drop("append", { to = "dan" })
+    c.sim:delay { layer = "raft", type = "read_ok", by = "800ms" }
+    local read = c:spawn(function() return c.dan:read_barrier(), is_installing end)
+    c:run "10ms"
+    fill(c, leader, 20)
+    c.sim:clear(rule)
+    c:run "2s"
+    assert.same({ true, false, done = true }, read)
+  end))
+
+  it("is missed with a warning if there is no handler", test({ raft = SMALL_LOG,
+    on = { state_request = false } }, function(c, leader)
+    fill(c, leader, 10)
+    assert.equal(10, c:converge())
+    assert.is_true(c:has_warned "cannot take a snapshot, so the log keeps growing")
+  end))
+
+  it("stops a member that cannot install it", test({ raft = SMALL_LOG }, function(c, leader)
+    fill(c, leader, 20)
+    c:start("dan", { on = { state = function() error "cannot parse" end } }):run "1s"
+    assert.same({ false, 0 }, { c:is_up "dan", c.states.dan.count })
+    assert.matches("cannot parse", c.errors[1])
+    c.errors = {}
+  end))
+end)

@@ -1,0 +1,123 @@
+-- Founding a cluster, learners, and changing the voters.
+
+local raft = require "support.raft"
+
+local test = raft.test
+local EMPTY, WITH_DAN = { empty = true }, { learners = { "dan" } }
+
+local function change(c, leader, operation, name)
+  assert(c[leader].raft[operation](c[leader].raft, name))
+  c:run "200ms"
+  assert.is_false(c[leader].raft:status().changing)
+end
+
+local function refusal(c, leader, operation, name)
+  local _, code, detail = c[leader].raft[operation](c[leader].raft, name)
+  assert.equal("refused", code)
+  return detail
+end
+
+describe("founding a raft cluster", function()
+  it("needs no set-up for one voter", test({ empty = true, voters = {} }, function(c)
+    assert(c:start "ann":run "1ms":write("ann", "x=1", "100ms"))
+  end))
+
+  it("waits for all listed voters, and says so", test(EMPTY, function(c)
+    c:start "ann":start "bob":run "1ms".ann:send "x=1"
+    assert.equal("founding", c:run "11s".ann.raft.role)
+    assert.is_true(c:has_warned "waiting for cho")
+    assert.equal(1, c:start "cho":run "1s":converge())
+  end))
+
+  it("waits until all have accepted the same set", test(EMPTY, function(c)
+    local rule = c:drop("hello", { from = "ann", to = "cho" })
+    c:start "ann":start "bob":start "cho":run "3s"
+    for _, name in ipairs(c.names) do assert.equal("founding", c[name].raft.role) end
+    c.sim:clear(rule)
+    c:leader()
+  end))
+
+  it("is refused if the lists of voters differ", test(EMPTY, function(c)
+    c:start "ann":start "bob":start("cho", { raft = { voters = "ann,cho" } }):run "3s"
+    assert.is_nil(c:find_leader())
+    assert.is_true(c:has_warned "is ann,bob,cho here, but differs at cho")
+    assert.is_true(c.ann.raft.foreign > 0)
+  end))
+
+  it("is not repeated by a majority that has lost its disks", test({}, function(c, leader, a, b)
+    assert(c:write(leader, "x=1"))
+    for _, name in ipairs { a, b } do
+      c.sim:wipe(name)
+      c.sim:restart(name)
+    end
+    assert.equal("timeout", (select(2, c:run "1ms":write(a, "x=2", "5s"))))
+    assert.is_nil(c:find_leader())
+  end))
+end)
+
+describe("a raft learner", function()
+  it("gets the log and may propose, but does not count", test(WITH_DAN, function(c, leader)
+    assert(c:write("dan", "x=1"))
+    assert.same({ 1, "learner" }, { c:converge(), c.dan.raft.role })
+    c:split { leader, "dan" }
+    assert.equal("timeout", (select(2, c:write("dan", "x=2", "3s"))))
+  end))
+
+  it("is forgotten after a long silence", test(WITH_DAN, function(c, leader)
+    assert.equal(4, #c[leader].raft:status().members)
+    c.sim:kill "dan"
+    assert.equal(3, #c:run "11s"[leader].raft:status().members)
+  end))
+end)
+
+describe("the voters of raft", function()
+  it("grow from one, and outlive it", test({ voters = { "ann" }, learners = { "bob", "cho" } },
+    function(c)
+      change(c, "ann", "add_voter", "bob")
+      change(c, "ann", "add_voter", "cho")
+      assert.is_true(c:has_warned "the voters are ann,bob,cho, but NEAP_VOTERS")
+      c.sim:kill "ann"
+      c.sim:restart "bob"
+      assert(c:write("cho", "x=1"))
+    end))
+
+  it("may lose their leader, which becomes a learner", test({}, function(c, leader, a)
+    change(c, leader, "remove_voter", leader)
+    assert.equal("learner", c[leader].raft.role)
+    assert(c:write(a, "x=1", "100ms"))
+  end))
+
+  it("change one at a time", test(WITH_DAN, function(c, leader, a)
+    assert.is_true(c[leader].raft:add_voter "dan")
+    assert.matches("another change is in progress", refusal(c, leader, "remove_voter", a))
+  end))
+
+  it("admit only a learner that has caught up", test(WITH_DAN, function(c, leader)
+    c:set_sync_time("dan", "2s")
+    assert(c:write(leader, "x=1"))
+    assert.matches("'dan' has not caught up", refusal(c:run "200ms", leader, "add_voter", "dan"))
+    assert.matches("no learner called 'eve'", refusal(c, leader, "add_voter", "eve"))
+  end))
+
+  it("keep a majority that responds", test({}, function(c, leader, a, b)
+    c.sim:kill(a)
+    assert.matches("no majority", refusal(c:run "2s", leader, "remove_voter", b))
+    change(c, leader, "remove_voter", a)
+  end))
+
+  it("exclude one with a new disk until it is replaced", test({}, function(c, leader, wiped, other)
+    assert(c:write(leader, "x=1"))
+    c.sim:wipe(wiped)
+    c.sim:restart(wiped)
+    assert.same({ 1, "learner" }, { c:run "2s":converge(), c[wiped].raft.role })
+    assert.is_true(c:has_warned "remove it and add it again")
+    c.sim:pause(other)
+    assert.equal("timeout", (select(2, c:write(leader, "x=2", "300ms"))))
+    c.sim:resume(other)
+    assert.matches("remove it first", refusal(c:run "100ms", leader, "add_voter", wiped))
+    change(c, leader, "remove_voter", wiped)
+    change(c, leader, "add_voter", wiped)
+    c.sim:kill(leader)
+    assert(c:write(wiped, "x=3"))
+  end))
+end)
