@@ -37,7 +37,7 @@ function swarm.plan(seed)
   local plan = { seed = seed, rng = rng, has = {}, kinds = { rng:pick(PARTITIONS) }, stack = "raft",
     tcp = rng:chance(0.2), encrypted = rng:chance(0.2), locking = rng:chance(0.4),
     voters = rng:pick { 1, 2, 3, 3, 3, 3, 3, 3, 4, 4, 5, 5 }, padding = rng:pick { 0, 1500 },
-    faults = rng:between(5, 30), gap = rng:pick { 10, 50, 200 } }
+    faults = rng:between(4, 20), gap = rng:pick { 15, 80, 300 } }
   plan.count = math.min(#NAMES, plan.voters + rng:between(0, 2))
   for _ = 1, rng:between(0, 4) do table.insert(plan.kinds, rng:pick(OTHER_KINDS)) end
   plan.triggers = {}
@@ -48,6 +48,8 @@ function swarm.plan(seed)
   plan.net = { loss = rng:pick { 0, 0, 0.02, 0.15 }, duplicate = rng:pick { 0, 0.1 },
     reorder = rng:pick { 0, 0.1 }, jitter = rng:pick { "0ms", "3ms" },
     sync_time = rng:pick { "200us", "2ms", "15ms" } }
+  plan.net.mtu = rng:pick { "1472B", "1472B", "9000B" }
+  plan.churn = rng:chance(0.4)
   if plan.tcp then plan.net.loss = math.min(plan.net.loss, 0.02) end
   plan.with = { heartbeat_interval = ms(TIMEOUT_MS / 5), election_timeout = ms(TIMEOUT_MS),
     snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
@@ -55,9 +57,9 @@ function swarm.plan(seed)
 end
 
 function swarm.describe(plan)
-  return ("%d voters of %d members%s%s, loss %s: %s"):format(plan.voters, plan.count,
-    plan.tcp and ", tcp" or "", plan.encrypted and ", encrypted" or "", plan.net.loss,
-    table.concat(plan.kinds, " "))
+  return ("%d voters of %d members%s%s%s, loss %s: %s"):format(plan.voters, plan.count,
+    plan.tcp and ", tcp" or "", plan.encrypted and ", encrypted" or "",
+    plan.churn and ", churn" or "", plan.net.loss, table.concat(plan.kinds, " "))
 end
 
 local Run = {}
@@ -84,12 +86,16 @@ function Run:next_value()
   return tostring(self.values)
 end
 
+function Run:submit(replica)
+  replica:submit(self:next_value() .. ("."):rep(self.rng:pick { 0, 700, 3000 }))
+end
+
 function Run:operate(replica)
   local rng, map = self.rng, replica:map "map"
   local options = { timeout = ms(TIMEOUT_MS * rng:between(1, 8)) }
   local op, key = rng:pick { "read", "read", "write", "cas" }, rng:pick { "x", "y" }
   for _ = 1, op == "write" and rng:pick { 0, 0, 1, 6 } or 0 do
-    neap.spawn(replica.submit, replica, self:next_value() .. ("."):rep(rng:pick { 0, 700, 3000 }))
+    neap.spawn(self.submit, self, replica)
   end
   local value = op ~= "read" and self:next_value() or nil
   local expect = op == "cas" and map:get(key, { stale = true }) or nil
@@ -130,12 +136,17 @@ function Run:contend(replica)
   lock:release()
 end
 
-function Run:serve(replica)
-  if self.plan.locking and not self.is_quiet then neap.spawn(self.contend, self, replica) end
+function Run:use_map(replica)
   while not self.is_quiet and replica.channel:is_open() do
     self:operate(replica)
     neap.sleep(ms(self.rng:real() * self.plan.gap * 2 + 0.001))
   end
+end
+
+function Run:serve(replica)
+  if self.plan.locking and not self.is_quiet then neap.spawn(self.contend, self, replica) end
+  if self.rng:chance(0.3) then neap.spawn(self.use_map, self, replica) end
+  self:use_map(replica)
 end
 
 -- ---- Faults -------------------------------------------------------------------------------------
@@ -262,22 +273,39 @@ function faults.wipe(self, name)
 end
 
 -- Runs until one of the plan's triggers occurs at some member. Returns that, or a random member.
-function Run:await_trigger()
-  local sim, trigger = self.sim, self.rng:pick(self.plan.triggers)
+function Run:await_trigger(trigger)
+  local sim = self.sim
   if trigger.type then sim:stop_when { layer = "raft", direction = "up", type = trigger.type } end
   for _, name in ipairs(trigger.metric and self.c.names or {}) do
     if self.c:is_up(name) then sim:stop_when { counter = name .. ".raft." .. trigger.metric } end
   end
-  local _, _, where = sim:run(ms(self.rng:pick { 0.2, 3, 3 } * TIMEOUT_MS))
+  local _, _, where = sim:run(ms(self.rng:pick { 0.2, 3, 3, 3 } * TIMEOUT_MS))
   sim:stop_clear()
   sim:run(ms(0.001 + self.rng:pick { 0, 2, 20 } * self.rng:real()))
   return where and where.member or self.rng:chance(0.6) and self.c:find_leader()
     or self.rng:pick(self.c.names)
 end
 
+-- Cuts off a leader, perhaps with a follower, soon after its election. A series of these leaves the
+-- logs with suffixes of different terms, which the most subtle rules of Raft are about.
+function Run:depose()
+  local rng, leader = self.rng, self:await_trigger { type = "vote_ok" }
+  local side = { leader }
+  if self.plan.voters >= 4 and rng:chance(0.5) then side[2] = self:shuffled(leader)[1] end
+  self:note("depose", table.concat(side, " "))
+  self.c:split(side)
+  for _ = 1, self.c:is_up(leader) and rng:pick { 0, 1, 4 } or 0 do
+    self.sim:spawn(function() self:submit(self.c.states[leader].replica) end)
+  end
+end
+
 function Run:inject_faults()
   for _ = 1, self.plan.faults do
-    local name, kind = self:await_trigger(), self.rng:pick(self.plan.kinds)
+    for _ = 1, self.plan.churn and self.plan.count > 1 and self.rng:between(0, 3) or 0 do
+      self:depose()
+    end
+    local name = self:await_trigger(self.rng:pick(self.plan.triggers))
+    local kind = self.rng:pick(self.plan.kinds)
     self:note(kind, name)
     faults[kind](self, name)
     self.sim:run(ms(self.rng:pick { 0.1, 10, TIMEOUT_MS } * self.rng:real() + 0.001))

@@ -361,11 +361,17 @@ static void raft_end_turn(struct neap_layer *layer)
   }
 }
 
+static void start_tick(struct raft *r)
+{
+  r->tick_due = raft_now(r) + r->heartbeat_interval;
+  neap_timer_start(&r->layer, &r->tick_timer, r->heartbeat_interval);
+}
+
 static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
-  raft_election_on_pause(r, raft_now(r) - neap_min(neap_timer_due(timer), raft_now(r)));
-  neap_timer_start(layer, timer, r->heartbeat_interval);
+  if (raft_now(r) > r->tick_due) raft_election_on_pause(r, raft_now(r) - r->tick_due);
+  start_tick(r);
   raft_voters_tick(r);
   raft_election_tick(r);
   r->leading.broadcast_round = ++r->leading.round;
@@ -415,7 +421,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   neap_require_names(layer);
   raft_election_open(r);
   neap_timer_init_background(layer, &r->tick_timer, on_tick);
-  neap_timer_start(layer, &r->tick_timer, r->heartbeat_interval);
+  start_tick(r);
   raft_client_finish(r); /* Sets the limits of the gate. */
   update_metrics(r);
   return 0;

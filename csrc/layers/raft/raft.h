@@ -226,6 +226,7 @@ struct raft {
   } announced;            /* The last leader event. */
   struct neap_batch held; /* Owned; messages that wait for the hard state to become durable. */
   struct neap_timer tick_timer, election_timer;
+  uint64_t tick_due; /* A tick that is much later reveals a pause. */
   struct neap_rate_limit hello_limit, member_warnings, voter_warnings, snapshot_warnings;
   bool is_leaving, is_stopped;
 };

@@ -59,12 +59,18 @@ describe("a raft snapshot", function()
       assert.same({ "reset", true }, { send[2], send[3].unknown })
     end))
 
-  it("belongs to one index if its handler yields", test({ empty = true, voters = { "ann" },
+  it("belongs to one index if the handlers yield", test({ empty = true, voters = { "ann" },
     raft = SMALL_LOG }, function(c)
-    c:start("ann", { on = { state_request = function()
-      neap.sleep "50ms"
-      return (" %d %d"):format(c.states.ann.count, c.states.ann.digest)
-    end } })
+    c:start("ann", { on = {
+      message = function()
+        neap.sleep "5ms"
+        c.states.ann.count = c.states.ann.count + 1
+      end,
+      state_request = function()
+        neap.sleep "50ms"
+        return (" %d 0"):format(c.states.ann.count)
+      end,
+    } })
     c:leader()
     for n = 1, 20 do c.ann:send(n .. ("."):rep(300)) end
     c:run "1s".sim:restart "ann"
