@@ -2115,9 +2115,9 @@ return {
   },
   ["csrc/layers/raft/snapshot.c"] = {
     { id = 29031, specs = { "layers/raft/snapshot_spec" },
-      doc = "A snapshot begins before the application has processed all deliveries.",
-      from = "&& !r->receipts->completion.outstanding",
-      to = "" },
+      doc = "A snapshot is labelled with the commit index instead of the applied one.",
+      from = "READING, r->machine.index, raft_log_term(r, r->machine.index));",
+      to = "READING, r->commit, raft_log_term(r, r->commit));" },
     { id = 29032, specs = { "layers/raft/snapshot_spec" },
       doc = "A chunk of a snapshot is accepted at any offset.",
       from = "|| hdr->offset != s->bytes",
