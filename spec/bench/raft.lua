@@ -98,7 +98,9 @@ local function bare_sync(directory)
   return times[101]
 end
 
+-- The first 500 commits extend SQLite's write-ahead log, and so take longer to sync than all later.
 local function one_at_a_time(voters)
+  propose(voters, voters.leader, 1, 0, 600)
   local result = propose(voters, voters.leader, 1, SECONDS)
   result.sync = bare_sync(voters.scratch)
   return result
