@@ -190,7 +190,7 @@ describe("the example key-value store #real #serial", function()
       as_service(([[sh -c 'echo "kv1.raft.role" | %s/bin/neap repl --attach']]):format(prefix)))
     await(function() return repl:output():find "leader" end, "the REPL did not show the role")
     local metrics = select(2, request("kv1", "/metrics"))
-    assert.matches("\nneap_", metrics)
+    assert.matches('\nneap_raft_leader_info{[^\n]*value="kv1"} 1', metrics)
     prometheus.lint(metrics, pending)
   end)
 

@@ -56,7 +56,7 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_GAUGE, "role", AT(metrics.role), "", .type = NEAP_CHOICE,
     .choices = "follower precandidate candidate leader learner founding",
     .doc = "This member's role. It is `founding` until the member belongs to a cluster."},
-  {NEAP_GAUGE, "leader", AT(metrics.leader), "", .type = NEAP_TEXT,
+  {NEAP_GAUGE, "leader", AT(metrics.leader), "member", .type = NEAP_TEXT,
     .doc = "Name of the leader; empty if none is known."},
   {NEAP_GAUGE, "commit_index", AT(metrics.commit_index), "entries",
     .doc = "Index of the last entry that this member has and knows to be committed."},

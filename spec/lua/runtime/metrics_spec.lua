@@ -172,10 +172,10 @@ describe("neap.metrics.text", function()
   end)
 
   it("has a distinct, valid metric for every attribute of every built-in layer", function()
-    local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure" }
+    local CHECKED_STACKS = { check_fifo = "lan", check_sealed = "secure", check_raft = "raft" }
     local DISCOVERY = { tcpping = { initial_hosts = "localhost" }, mping = {},
       dns_ping = { dns_query = "members.test" }, file_ping = { location = "/members" } }
-    local PATHS = { key_file = true, location = true } -- These have no metric.
+    local PATHS = { key_file = true, location = true, directory = true } -- These have no metric.
     local expected, index = 0, 0
     while C.neap_bind_class(index) ~= nil do
       local class, at = C.neap_bind_class(index), 0
@@ -189,6 +189,7 @@ describe("neap.metrics.text", function()
       local name = ffi.string(class.name)
       index = index + 1
       local stack = name:find "^check_" and checkers.add_to(CHECKED_STACKS[name] or "total")
+        or name == "raft" and name
       join(name, stack or neap.stack(function(s)
         if name == "fifo" then return s.stack "t" { "Test.", s.fifo {}, s.udp {} } end
         if DISCOVERY[name] then
