@@ -9,6 +9,7 @@ local introspect = require "neap.runtime.introspect"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
+local stacks = require "neap.stack"
 
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 -- Number of 100 ms periods to wait until every view contains all members.
@@ -73,15 +74,17 @@ return function(options)
   local self = session.new { world = sim.world, sim = sim, colour = options.colour,
     print = options.print or function() end }
   self.run_due = function() run_and_check(self, 0) end
+  local nodes = {}
+  for name in (options.nodes or ""):gmatch "[^,%s]+" do table.insert(nodes, name) end
   self.join = function(name)
     local stack = options.stack or "lan"
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
-    return sim:join(options.group or "chat",
-      { stack = stack, name = name, on = handlers(self, name) })
+    return sim:join(options.group or "chat", { stack = stack, name = name,
+      with = stacks.with_voters(stack, nil, nodes), on = handlers(self, name) })
   end
   self.env.sim = sim
   commands.register(self)
-  for name in (options.nodes or ""):gmatch "[^,%s]+" do
+  for _, name in ipairs(nodes) do
     local channel, code, detail = self.join(name)
     if not channel then
       sim:close()

@@ -331,8 +331,8 @@ local function join_members(run)
   function run.join(name)
     local on, received = handlers(run, name)
     local stack = spec.stacks[name] or spec.stack
-    local channel, code, detail = run.sim:join("scenario", { stack = stack, with = with,
-      name = name, on = on })
+    local channel, code, detail = run.sim:join("scenario", { stack = stack,
+      with = stacks.with_voters(stack, with, case.members), name = name, on = on })
     if not channel then
       errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
     end

@@ -827,6 +827,25 @@ function stack.prepare(source, changes)
   return { description = description, spec = spec, anchors = anchors }
 end
 
+--- Makes the initial members of a simulated group the voters of its raft layer, if it has one and
+--- lists none. Each member would otherwise be a cluster of its own.
+---@param source any as for stack.prepare
+---@param changes? table the option `with` of neap.join; it is not modified
+---@param names string[]
+---@return table|nil changes
+function stack.with_voters(source, changes, names)
+  local description = stack.load(source, {}) -- The join reports any problem.
+  local _, layer = find_class(description and description.layers or {}, "raft")
+  if not layer or layer.class.factory then return changes end -- A Lua layer may have that name.
+  for _, setting in ipairs(layer.settings) do
+    if setting.name == "voters" and setting.value ~= "" then return changes end
+  end
+  changes = keys.copy(changes or {})
+  changes[layer.name] = keys.copy(changes[layer.name] or {})
+  changes[layer.name].voters = changes[layer.name].voters or table.concat(names, ",")
+  return changes
+end
+
 --- The warning for a stack of which stack.ignores_key_file is true.
 stack.KEY_FILE_IGNORED =
   "NEAP_KEY_FILE is set, but the stack has no encrypt layer, so its traffic is not encrypted"

@@ -94,9 +94,7 @@ describe("the building blocks on raft", function()
   it("stay correct under partitions, pauses, restarts, wiped disks and drift", function()
     scenario {
       "consensus", stack = "raft", seeds = 2 * seeds.count(10), program = program,
-      with = function(names)
-        return { raft = { voters = table.concat(names, ","), snapshot_bytes = "2kB" } }
-      end,
+      with = { raft = { snapshot_bytes = "2kB" } },
       search = { layers = { "raft" }, period = "1s",
         faults = "loss duplicate reorder isolate minority cut pause restart drop delay wipe drift",
       },

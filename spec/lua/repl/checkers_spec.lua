@@ -19,6 +19,10 @@ return extend("lan", { before("nakack", swallow {}) })]])
     assert.not_matches("violated", repl(stack .. " --no-checkers", input))
   end)
 
+  it("find one cluster on the stack raft, whose voters are the first members", function()
+    assert.matches("the voters are ann, bob and cho", repl("raft", 'run "3s"\nwhy()\n'))
+  end)
+
   it("print a violation that occurs while the group forms", function()
     local stack = build.write("early_stack.lua", [[
 local early = require("neap").layer "early" { doc = "Objects to views.",
