@@ -10,7 +10,7 @@ package.path = ("%s/?.lua;%s/?/init.lua;%s"):format(lua_dir, lua_dir, package.pa
 package.cpath = ("%s/?.so;%s"):format(os.getenv "NEAP_LIB" or lua_dir .. "/../build/lib",
   package.cpath)
 
-require("neap.base.luajit").raise_limits() -- Loading it protects the loops of argparse too.
+require "neap.base.luajit" -- Protects the loops of argparse too.
 if not pcall(require, "argparse") then
   io.stderr:write "neap: cannot load the Lua module argparse; install lua-argparse\n"
   os.exit(1)
