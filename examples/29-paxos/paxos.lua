@@ -6,11 +6,13 @@
 --
 -- The parameter `mistake` switches on a known way to get Paxos wrong:
 --
---   own_value          The proposer ignores the values that acceptors report (the paper's P2c).
---   any_value          It takes the first value that is reported, not that of the highest ballot.
---   broken_promise     An acceptor accepts a lower ballot than it has promised (P1a).
---   accept_not_stored  It forgets the accepted value in a crash (section 2.5, and Chandra et al.,
---                      "Paxos Made Live", 2007, section 5.1).
+--   own_value           The proposer ignores the values that acceptors report (the paper's P2c).
+--   any_value           It takes the first value that is reported, not that of the highest ballot.
+--   stale_promise       It counts promises for its earlier ballots (phase 2a).
+--   broken_promise      An acceptor accepts a lower ballot than it has promised (P1a).
+--   promise_not_stored  It forgets its promise in a crash (section 2.5).
+--   accept_not_stored   It forgets the accepted value in a crash (section 2.5, and Chandra et al.,
+--                       "Paxos Made Live", 2007, section 5.1).
 
 local neap = require "neap"
 
@@ -48,7 +50,7 @@ end
 
 local function promise(self, ballot)
   self.promised = ballot
-  self.store:put("promised", tostring(ballot))
+  if self.mistake ~= "promise_not_stored" then self.store:put("promised", tostring(ballot)) end
 end
 
 local on = {}
@@ -60,7 +62,8 @@ function on.prepare(self, from, h)
 end
 
 function on.promise(self, from, h)
-  if self.phase ~= "preparing" or h.ballot ~= self.ballot then return end
+  if self.phase ~= "preparing" then return end
+  if h.ballot ~= self.ballot and self.mistake ~= "stale_promise" then return end
   if h.accepted > self.highest_reported and self.mistake ~= "own_value" then
     self.highest_reported = self.mistake == "any_value" and math.huge or h.accepted
     self.proposal = h.value
@@ -102,7 +105,8 @@ return neap.layer "paxos" {
     neap.param { "members", default = "", doc = "All names, separated by spaces; under 100 B." },
     neap.param { "timeout", unit = "ns", default = "100ms", doc = "Longest time for a ballot." },
     neap.param { "mistake", default = "none", doc = "A deliberate bug.",
-      choices = "none own_value any_value broken_promise accept_not_stored" },
+      choices = "none own_value any_value stale_promise broken_promise promise_not_stored "
+        .. "accept_not_stored" },
     neap.gauge { "phase", choices = "idle preparing proposing decided", doc = "As a proposer." },
     neap.gauge { "ballot", doc = "The latest ballot of this proposer." },
     neap.gauge { "promised", doc = "This acceptor ignores lower ballots." },

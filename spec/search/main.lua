@@ -4,8 +4,7 @@
 --
 -- Each trial has its own seeds. ONLY is a pattern for "SUBJECT MISTAKE". Fails if the correct form
 -- of a protocol fails in RUNS runs, if a mistake takes more than its limit in over a tenth of the
--- trials, or if a shrunk failure has more than 15 faults. Raft's unstored vote is only reported: it
--- needs a restart between the requests of two candidates in one term.
+-- trials, or if a shrunk failure has more than 15 faults.
 
 package.path = "spec/?.lua;" .. package.path
 local runner = require "neap.scenario.runner"
@@ -58,8 +57,7 @@ local function measure(subject, mistake)
     table.insert(seeds, seed)
   end
   local faults = seeds[1] and count_shrunk_faults(subject.scenario(mistake), seeds[1]) or 0
-  local is_required = not (subject == subjects.raft and mistake == "vote_not_stored")
-  return (#seeds >= 0.9 * trials or not is_required) and faults <= MAX_FAULTS,
+  return #seeds >= 0.9 * trials and faults <= MAX_FAULTS,
     ("%d of %d within %d s; median %s runs, %s s; seed %s shrinks to %d faults"):format(#seeds,
       trials, limit, summary("%d", runs), summary("%.1f", seconds), seeds[1] or "-", faults)
 end

@@ -37,19 +37,22 @@ end
 
 describe("the fault search #once", function()
   for _, found in ipairs {
-    { "raft", "vote_counted_twice", 9, "is elected in term" },
-    { "raft", "stale_append_truncates", 8, "committed" },
-    { "raft", "compare_lengths", 4, "committed" },
-    { "raft", "figure_8", 170, "committed" },
-    { "chain", "sent_not_resent", 290, "all servers in the chain have all updates" },
-    { "chain", "forward_before_sync", 7, "was committed there" },
+    { "raft", "vote_counted_twice", 4, "is elected in term" },
+    { "raft", "stale_append_truncates", 5, "committed" },
+    { "raft", "compare_lengths", 13, "committed" },
+    { "raft", "figure_8", 500195, "committed" },
+    { "raft", "vote_not_stored", 500220, "is elected in term" },
+    { "chain", "sent_not_resent", 499, "all servers in the chain have all updates" },
+    { "chain", "forward_before_sync", 135, "was committed there" },
     { "paxos", "own_value", 1, "two values are chosen" },
-    { "paxos", "any_value", 5, "two values are chosen" },
-    { "paxos", "broken_promise", 5, "two values are chosen" },
-    { "paxos", "accept_not_stored", 184, "two values are chosen" },
+    { "paxos", "any_value", 15, "two values are chosen" },
+    { "paxos", "stale_promise", 500002, "two values are chosen" },
+    { "paxos", "broken_promise", 11, "two values are chosen" },
+    { "paxos", "promise_not_stored", 372, "two values are chosen" },
+    { "paxos", "accept_not_stored", 3, "two values are chosen" },
     { "commit", "abort_in_doubt", 3, "here, but was" },
-    { "commit", "decision_not_stored", 4, "all members commit the same transactions" },
-    { "commit", "vote_not_stored", 4, "all members commit the same transactions" },
+    { "commit", "decision_not_stored", 12, "here, but was" },
+    { "commit", "vote_not_stored", 2, "all members commit the same transactions" },
   } do
     local name, mistake, seed, text = unpack(found)
     it(("finds the mistake %s in %s"):format(mistake, name), function()
@@ -68,7 +71,7 @@ describe("the fault search #once", function()
 
   it("records steps that repeat the run exactly", function()
     local spec, plan = prepare(subjects.raft.scenario "none",
-      { faults = "loss jitter cut pause crash drop delay drift", max_faults = 8 })
+      { faults = "loss jitter cut pause restart crash drop delay drift", max_faults = 8 })
     for seed = 1, 6 do
       local _, case, hash = search.explore(spec, plan, seed)
       local _, run = runner.run_case(spec, case, {})
@@ -99,6 +102,11 @@ describe("the fault search #once", function()
     definition.with = { lua_raft = { max_entries = 4, election_timeout = "2s" } }
     _, plan = prepare(definition)
     assert.same({ 2e9, {} }, { plan.period, plan.vary })
+  end)
+
+  it("crashes members by default, unless a condition would see a stopped member", function()
+    assert.is_true(select(2, prepare(subjects.raft.scenario "none")).allowed.crash)
+    assert.is_nil(select(2, prepare(subjects.paxos.scenario "none")).allowed.crash)
   end)
 
   it("keeps to the user's limits", function()

@@ -54,7 +54,8 @@ subjects.chain = {
 }
 
 subjects.paxos = {
-  mistakes = { "own_value", "any_value", "broken_promise", "accept_not_stored" },
+  mistakes = { "own_value", "any_value", "stale_promise", "broken_promise", "promise_not_stored",
+    "accept_not_stored" },
   scenario = dofile "examples/29-paxos/test.lua",
 }
 

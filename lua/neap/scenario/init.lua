@@ -11,12 +11,12 @@
 --- A condition may return a second value, such as a text with the values involved, for the failure.
 ---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] Members that join before the schedule starts. The default is ann, bob
----  and cho; a search adds dee and eve in half of its runs.
+---  and cho; a search adds dee and eve in a quarter of its runs.
 ---@field stack? any as for neap.join (default "lan")
 ---@field stacks? table different stacks for individual members, by name
 ---@field with? table|function parameter overrides for all members, as for neap.join, or a function
 ---  that builds them from the list of the members' names
----@field seeds? integer|integer[] Number of seeds, or a list of them (default 20, or 1000 for a
+---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20, or 2000 for a
 ---  search). The environment variable NEAP_SEED selects a single seed.
 ---@field net? neap.NetworkOptions Network settings while the schedule runs. After the last step,
 ---  cuts, random faults, jitter and bandwidth limits end; fault rules and link overrides remain.
@@ -84,7 +84,7 @@ local workers = require "neap.scenario.workers"
 local scenario = { at = schedule.at }
 
 local DEFAULT_SHRINK_RUNS = 300
-local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 1000, 1000
+local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 2000, 1000
 local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
 local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.

@@ -4,8 +4,16 @@
 -- such as just after an election. So each fault waits for a "trigger", a change of a metric of the
 -- layers under test, and then hits the member at which it changed. Each run uses only a few kinds
 -- of fault and half of the triggers (Groce et al., "Swarm Testing", 2012), which makes a particular
--- sequence of them likely. Times are multiples of the `period`, and ranges are log-uniform. The
--- constants were chosen on the Raft layer in spec/search, and `make search` measures their effect.
+-- sequence of them likely. There are two forms of run:
+--
+--   chain   Faults follow each other at about one per period, mostly partitions. This builds up
+--           histories that diverge over several rounds of the protocol.
+--   burst   A short run of three members, in which any change may bring a fault. One member is
+--           restarted, mostly just after the packet that tells the others of the change, and the
+--           rest are held up. This finds races within a round, and state that is not durable.
+--
+-- Times are multiples of the `period`, and ranges are log-uniform. The constants were chosen on the
+-- subjects in spec/search, and `make search` measures their effect.
 --
 -- Invariant: a fault is an ordinary timed step, and watching a trigger changes nothing. A run with
 -- the recorded steps as its schedule is therefore identical, and can be shrunk.
@@ -15,8 +23,8 @@
 ---@field layers? string[] The layers under test (default: your own, or else the top layer). Changes
 ---  of their gauges and counters trigger faults, and fault rules match their header types.
 ---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
----  reorder jitter isolate minority cut pause restart drop delay". There are also "crash", "wipe"
----  and "drift".
+---  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless an `always`
+---  or `never` condition would see the stopped member. There are also "wipe" and "drift".
 ---@field max_faults? integer most faults in a run, apart from network settings (default 15)
 ---@field period? neap.DurationLike the time scale of the protocol (default: the longest duration
 ---  parameter of the layers, or "1s")
@@ -61,6 +69,7 @@ local DEFAULT_BUDGET = 200000 -- Several times what a busy run of five Raft memb
 local DEFAULT_PERIOD_NS = 1e9
 local FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
+local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
 local MAX_RULE_HITS = 10
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
@@ -73,7 +82,10 @@ local function duration_text(ns) return ("%dus"):format(math.ceil(ns / 1e3)) end
 -- Each function adds the steps of one fault at the member `name`. `others` is in random order.
 local faults = {}
 
-local function fault_duration(self) return log_uniform(self.random, 0.1, 10) * self.period end
+-- A fault in a burst must end before the protocol's timeouts start a new round.
+local function fault_duration(self)
+  return log_uniform(self.random, 0.1, self.mix.is_burst and 1 or 10) * self.period
+end
 
 function faults.isolate(self, name, others)
   table.sort(others)
@@ -112,6 +124,17 @@ function faults.crash(self, name)
   self:add({ "restart", name }, fault_duration(self))
 end
 
+-- The member sleeps through a restart of the others, and then acts on what they had told it.
+function faults.outlive(self, name, others)
+  local duration = fault_duration(self)
+  self:add { "pause", name }
+  for index = 1, math.min(#others, self.mix.max_faults - self.fault_count) do
+    self:add({ "restart", others[index], { silent = true } }, 0.9 * duration)
+    self.fault_count = self.fault_count + 1
+  end
+  self:add({ "resume", name }, duration)
+end
+
 -- Only a minority of the members ever lose their disks.
 function faults.wipe(self, name, others)
   if self.wiped[name] or #keys.sorted(self.wiped) + 1 <= #others / 2 then
@@ -138,6 +161,12 @@ function faults.delay(self, name)
   local rule = new_rule(self, name)
   rule.by = duration_text(fault_duration(self))
   self:add { "delay", rule }
+end
+
+-- Delays the member's next few messages to another one, whatever their kind.
+function faults.hold(self, name, others)
+  self:add { "delay", { from = name, to = others[1], times = self.random:between(1, 3),
+    by = duration_text(fault_duration(self)) } }
 end
 
 -- ---- Reading the declarations -------------------------------------------------------------------
@@ -211,6 +240,7 @@ local function read_faults(text)
     allowed[kind] = true
   end
   allowed.heal = allowed.isolate or allowed.minority or allowed.cut
+  allowed.outlive, allowed.hold = allowed.pause and allowed.restart, allowed.delay
   return allowed
 end
 
@@ -236,7 +266,8 @@ function search.plan(spec)
   for _, name in ipairs { "max_faults", "budget", "jobs" } do
     argument.integer("search", ("option '%s'"):format(name), options[name] or 1, 1, 2 ^ 31)
   end
-  local plan = { allowed = read_faults(options.faults or DEFAULT_FAULTS), period = 0, vary = {},
+  local default_faults = DEFAULT_FAULTS .. ((spec.always or spec.never) and "" or " crash")
+  local plan = { allowed = read_faults(options.faults or default_faults), period = 0, vary = {},
     triggers = {}, headers = {}, jobs = options.jobs, progress = options.progress ~= false,
     max_faults = options.max_faults or DEFAULT_MAX_FAULTS,
     budget = options.budget or DEFAULT_BUDGET }
@@ -244,6 +275,7 @@ function search.plan(spec)
   for _, layer in ipairs(layers_under_test(description, options.layers)) do
     read_layer(plan, spec, layer)
   end
+  plan.packet_sent = { layer = description.layers[#description.layers].name, name = "packets_sent" }
   plan.headers[1] = plan.headers[1] or {}
   plan.period = options.period and quantity.ns(options.period) or plan.period
   if plan.period == 0 then plan.period = DEFAULT_PERIOD_NS end
@@ -287,51 +319,82 @@ local function read_metric(channel, trigger)
   return attr and attribute.number(layer, attr)
 end
 
--- Waits for a trigger. Returns a failure or nil, and the member at which it has fired, if any.
-function Explorer:await(trigger)
-  local run, values, fired = self.run, {}, nil
-  local function has_fired()
-    for index, name in ipairs(run.case.members) do
-      local value, old = read_metric(run.channels[name], trigger), values[index]
-      if value and old and value ~= old and value == (trigger.becomes or value) then
-        fired = name
+-- Waits until one of the triggers fires at one of the members, for at most `periods`. Returns a
+-- failure or nil, and that member, if any.
+function Explorer:await(triggers, members, periods)
+  local run, watches, fired = self.run, {}, nil
+  -- The breakpoints make the engine return at each change, which is cheaper than at each step.
+  for _, trigger in ipairs(triggers) do
+    for _, name in ipairs(members) do
+      local id = core.stop_add(run.sim.handle, { "member", name, "layer", trigger.layer },
+        { kind = C.NEAP_BREAK_ON_COUNTER, counter = trigger.name, test = C.NEAP_BREAK_IF_CHANGED })
+      table.insert(watches, { trigger = trigger, name = name, id = id })
+    end
+  end
+  local failure = self:wait(periods * self.period, function()
+    for _, watch in ipairs(watches) do
+      local value, old = read_metric(run.channels[watch.name], watch.trigger), watch.value
+      if value and old and value ~= old and value == (watch.trigger.becomes or value) then
+        fired = watch.name
       end
-      values[index] = value
+      watch.value = value
     end
     return fired
-  end
-  -- The breakpoints make the engine return at each change, which is cheaper than at each step.
-  local handle, ids = run.sim.handle, {}
-  for _, name in ipairs(run.case.members) do
-    ids[#ids + 1] = core.stop_add(handle, { "member", name, "layer", trigger.layer },
-      { kind = C.NEAP_BREAK_ON_COUNTER, counter = trigger.name, test = C.NEAP_BREAK_IF_CHANGED })
-  end
-  local failure = self:wait(TRIGGER_PERIODS * self.period, has_fired)
-  for _, id in ipairs(ids) do core.stop_clear(handle, id) end
+  end)
+  for _, watch in ipairs(watches) do core.stop_clear(run.sim.handle, watch.id) end
   return failure, fired
 end
 
--- The schedule phase of a run. Returns a failure or nil.
-function Explorer:inject_faults()
+-- Applies a fault of the given kind, if any, to a member.
+function Explorer:strike(kind, name)
+  local others = {}
+  for _, other in ipairs(self.mix.members) do
+    local position = self.random:between(1, #others + 1)
+    if other ~= name then table.insert(others, position, other) end
+  end
+  self.fault_count = self.fault_count + 1
+  if kind then faults[kind](self, name, others) end
+end
+
+-- The schedule phase of a chain. Returns a failure or nil.
+function Explorer:inject_chain()
   local random, mix, period = self.random, self.mix, self.period
   while self.fault_count < mix.max_faults do
     local failure, name
-    if mix.triggers[1] then failure, name = self:await(random:pick(mix.triggers)) end
+    if mix.triggers[1] then
+      failure, name = self:await({ random:pick(mix.triggers) }, mix.members, TRIGGER_PERIODS)
+    end
     if not mix.triggers[1] or random:chance(mix.late_share) then
       failure = failure or self:wait(uniform(random) * period)
     end
     if failure then return failure end
-    name, self.fault_count = name or random:pick(mix.members), self.fault_count + 1
-    local others = {}
-    for _, other in ipairs(mix.members) do
-      local position = random:between(1, #others + 1)
-      if other ~= name then table.insert(others, position, other) end
-    end
-    if mix.kinds[1] then faults[random:pick(mix.kinds)](self, name, others) end
+    self:strike(mix.kinds[1] and random:pick(mix.kinds), name or random:pick(mix.members))
     failure = self:wait(uniform(random) * period)
     if failure then return failure end
   end
   return self:wait(period)
+end
+
+-- The schedule phase of a burst. Returns a failure or nil.
+function Explorer:inject_burst()
+  local random, mix, sim = self.random, self.mix, self.run.sim
+  local victim = self.plan.allowed.restart and random:pick(mix.members)
+  local failure = self:wait(mix.warm_up)
+  local deadline = sim:now() + BURST_PERIODS * self.period
+  while not failure and self.fault_count < mix.max_faults and sim:now() < deadline do
+    local name
+    failure, name = self:await(mix.triggers, mix.members, TRIGGER_PERIODS)
+    if not name then break end
+    if random:chance(0.5) then
+      if random:chance(name == victim and 0.75 or 0.5) then
+        failure = failure or self:await({ self.plan.packet_sent }, { name }, 0.1)
+      end
+      if failure then break end
+      self:strike(name == victim and "restart" or random:pick(mix.kinds), name)
+      failure = self:wait(2e3) -- Until the step has run: a restart's own changes trigger nothing.
+    end
+  end
+  return failure or self:wait(self.period)
 end
 
 -- Runs the simulation of `seed` with a mix, and draws the steps from `random`.
@@ -343,7 +406,7 @@ local function run_mix(spec, plan, seed, mix, random)
     Explorer)
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
-    local ok, failure = pcall(self.inject_faults, self)
+    local ok, failure = pcall(mix.is_burst and self.inject_burst or self.inject_chain, self)
     self:add({ "heal" }, math.max(0, run.start + self.last - run.sim:now()))
     if not ok then error(failure, 0) end
     return failure or runner.advance(run, run.start + self.last)
@@ -356,28 +419,40 @@ end
 
 -- ---- Mixes --------------------------------------------------------------------------------------
 
--- Returns the kinds of fault for one run: a partition, and often one of any kind. Restarts have an
--- extra chance, because nothing else tests what a layer stores.
-local function draw_kinds(random, allowed)
-  local all, partitions = {}, {}
+-- Returns the kinds of fault for one run: one of the `main` kinds, and often one of any kind.
+local function draw_kinds(random, allowed, main)
+  local all, preferred = {}, {}
   for _, kind in ipairs(keys.sorted(faults)) do
-    if allowed[kind] then table.insert(all, kind) end
-    if allowed[kind] and (kind == "isolate" or kind == "minority") then
-      table.insert(partitions, kind)
-    end
+    if allowed[kind] then table.insert(main[kind] and preferred or all, kind) end
   end
+  for _, kind in ipairs(preferred) do table.insert(all, kind) end
   if not all[1] then return all end
-  local kinds = { random:pick(partitions[1] and partitions or all) }
+  local kinds = { random:pick(preferred[1] and preferred or all) }
   if random:chance(0.5) then table.insert(kinds, random:pick(all)) end
-  if random:chance(0.25) and allowed.restart then table.insert(kinds, "restart") end
   return kinds
+end
+
+-- Turns the mix of a chain into that of a burst.
+local function draw_burst(mix, spec, plan, random)
+  mix.is_burst, mix.members, mix.triggers = true, spec.members or runner.DEFAULT_MEMBERS, {}
+  mix.kinds = draw_kinds(random, plan.allowed, { outlive = true, hold = true })
+  mix.max_faults = math.min(plan.max_faults, random:between(3, BURST_FAULTS))
+  mix.warm_up = random:chance(0.25) and log_uniform(random, 1, BURST_PERIODS) * plan.period or 0
+  for _, trigger in ipairs(plan.triggers) do
+    if not trigger.becomes then table.insert(mix.triggers, trigger) end
+  end
+  while #mix.triggers > math.max(1, BURST_BREAKPOINTS / #mix.members) do
+    table.remove(mix.triggers, random:between(1, #mix.triggers))
+  end
+  mix.triggers[1] = mix.triggers[1] or plan.packet_sent
 end
 
 -- Returns a "mix": what stays the same throughout a run.
 local function draw_mix(spec, plan, random)
   local mix = { net = keys.copy(spec.net or {}), varied = {}, triggers = {},
     members = spec.members or random:pick { runner.DEFAULT_MEMBERS, FIVE_MEMBERS },
-    kinds = draw_kinds(random, plan.allowed), max_faults = plan.max_faults,
+    kinds = draw_kinds(random, plan.allowed, { isolate = true, minority = true }),
+    max_faults = plan.max_faults,
     send_gap = log_uniform(random, 1 / 15, 1) * plan.period,
     race_share = random:pick { 0, 0.5 }, -- Sends that closely follow the previous one.
     late_share = random:pick { 0, 0.3 } } -- Faults that do not follow their trigger at once.
@@ -393,6 +468,7 @@ local function draw_mix(spec, plan, random)
   end
   -- Liveness is checked only at the end, by when further faults may have hidden a stall.
   if random:chance(0.25) then mix.max_faults = math.min(plan.max_faults, random:between(1, 3)) end
+  if mix.kinds[1] and random:chance(0.5) then draw_burst(mix, spec, plan, random) end
   return mix
 end
 
