@@ -88,6 +88,27 @@ local function add_to_group(groups, packet)
   table.insert(groups, last + 1, { packet })
 end
 
+-- Replaces the periodic packets that repeat the previous one of their sender to the same
+-- destination, and have the same fate, by a count in the field `repeats` of the first one's list.
+local function fold_repeats(groups)
+  local folded, latest = {}, {}
+  for _, group in ipairs(groups) do
+    local packet, fates = group[1], {}
+    for index, copy in ipairs(group) do
+      fates[index] = copy.lost or tostring(copy.duplicate or copy.modified)
+    end
+    local link = packet.from .. " " .. (packet.multicast and "" or packet.to)
+    group.signature = packet.background and packet.text .. table.concat(fates, " ")
+    local first = latest[link]
+    if first and group.signature and group.signature == first.signature then
+      first.repeats, first.last_sent = (first.repeats or 0) + 1, packet.sent
+    else
+      latest[link], folded[#folded + 1] = group, group
+    end
+  end
+  return folded
+end
+
 -- Selects the entries of the packet log that match `options`. Returns one list per sent packet,
 -- holding the log entries for all of its receivers.
 local function group_packets(log, options)
@@ -99,6 +120,7 @@ local function group_packets(log, options)
       and (not options.layer or packet.text:find(options.layer, 1, true))
     if matches then add_to_group(groups, packet) end
   end
+  if not options.background then groups = fold_repeats(groups) end
   if not options.lost then return groups end
   local lossy = {}
   for _, group in ipairs(groups) do
@@ -200,7 +222,8 @@ local function describe(packet)
       if prefix(message) ~= prefix(first) or message.seqno ~= first.seqno + count then break end
       count = count + 1
     end
-    entries[#entries + 1] = count == 1 and first.text or ("%s%d..%d (%d messages)"):format(
+    local text = first.text:gsub(", 0 B$", "") -- Most control messages have no body.
+    entries[#entries + 1] = count == 1 and text or ("%s%d..%d (%d messages)"):format(
       prefix(first), first.seqno, first.seqno + count - 1, count)
     index = index + count
   end
@@ -329,6 +352,8 @@ local function remarks(group, median, log)
   if #list > MAX_REMARKS then list = { list[1], list[2], ("%d more remarks"):format(#list - 2) } end
   local label = payload_label(group[1], log) or role(group[1])
   if label then table.insert(list, 1, label) end
+  list[#list + 1] = group.repeats
+    and ("%d more until %.1f"):format(group.repeats, group.last_sent / 1e6)
   return #list > 0 and "   [" .. table.concat(list, "; ") .. "]" or ""
 end
 
@@ -357,6 +382,7 @@ local function is_name(value) return type(value) == "string" end
 ---@field lost? boolean only packets that did not reach one of their receivers
 ---@field background? boolean include background traffic such as heartbeats, and checkpoints.
 ---  By default it is included only if it has a user's header, or if `layer` matches nothing else.
+---  Identical repetitions then share a line.
 
 --- Draws a packet log as a ladder diagram, with one lane per member and one line per packet.
 --- With more than 8 members, the least recently active ones share a lane.

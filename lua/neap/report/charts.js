@@ -175,7 +175,7 @@ function drawTimeAxis(svg, width, x, height) {
     start = gap.to;
   }
   for (const mark of marks) {
-    if (!["toggle", "kill", "pause", "cut", "partition", "heal"].includes(mark.kind)) continue;
+    if (!/^(toggle|kill|pause|cut|(re)?partition|heal)$/.test(mark.kind)) continue;
     const line = svgNode("path", { class: "event", d: `M${x(mark.time)} 4V${bottom}` });
     line.style.stroke = mark.kind === "kill" ? "var(--bad)" : "";
     svg.append(line);

@@ -76,6 +76,13 @@ function Collector:mark(kind, member, text, label)
     self.marks_omitted = self.marks_omitted + 1
     return
   end
+  -- A heal that a partition or another heal follows at once is no event of its own.
+  local last = self.last_mark
+  if last and last.kind == "heal" and last.time == self.world:now()
+    and (kind == "partition" or kind == "heal") then
+    last.kind, last.text = kind == "heal" and kind or "repartition", text:sub(1, MAX_TEXT_BYTES)
+    return
+  end
   self.last_mark = { time = self.world:now(), kind = kind, member = member,
     text = (text or ""):sub(1, MAX_TEXT_BYTES), label = label }
   table.insert(self.marks, self.last_mark)

@@ -130,15 +130,16 @@ function showStory() {
   const last = { time: failure.at, kind: "violation", members: [], text: failure.summary };
   for (const row of [...failure.rows, last]) {
     const line = body.insertRow();
-    line.className = ["state", "violation"].includes(row.kind) ? row.kind : "fault";
+    line.className = ["state", "violation", "step", "view"].includes(row.kind) ? row.kind : "fault";
     line.tabIndex = 0;
     line.insertCell().textContent = timeText(row.time);
     for (const name of row.members.length ? run.lanes : [null]) {
       const cell = line.insertCell();
-      if (name === null) cell.colSpan = run.lanes.length;
+      if (name === null) Object.assign(cell, { colSpan: run.lanes.length, className: "everyone" });
       else if (!row.members.includes(name)) continue;
+      const scope = name === null && line.className === "fault" ? " Network: " : " ";
       if (row.kind === "state") cell.textContent = row.text;
-      else cell.append(glyph(row.kind), " ", describeMark(row));
+      else cell.append(glyph(row.kind), scope, describeMark(row));
     }
     line.addEventListener("focus", () => goToTime(row.time));
   }

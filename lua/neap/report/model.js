@@ -248,6 +248,7 @@ const GLYPHS = { view: "M8 2 14 8 8 14 2 8z", toggle: "M2 5h9L8 2m3 3L8 8M14 11H
   partition: "M8 1v5M8 10v5M3 8h10", heal: "M2 8h12M8 2v12", note: "M4 8h8",
   state: "M8 5.5a2.5 2.5 0 1 0 .01 0", step: "M5 3l5 5-5 5", violation: "M10 1 4 9h8l-6 6",
   term: "M4 14V2h9l-2 3 2 3H4", restart: "M13 8a5 5 0 1 1-2-4M11 1v3H8" };
+GLYPHS.repartition = GLYPHS.partition;
 
 function glyph(kind) {
   const svg = svgNode("svg", { viewBox: "0 0 16 16", class: "glyph", "aria-hidden": "true" });

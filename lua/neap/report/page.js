@@ -121,7 +121,7 @@ function noteText() {
 // the first message.
 function initialTime() {
   if (failure) return failure.at;
-  const wanted = ["toggle", "kill", "pause", "cut", "partition", "nak"];
+  const wanted = ["toggle", "kill", "pause", "cut", "partition", "repartition", "nak"];
   const mark = marks.find((item) => wanted.includes(item.kind) && isDrawn(item.time));
   if (mark) return mark.time;
   const kindOf = (packet) => run.kinds[packet.kind].name;

@@ -5,7 +5,7 @@ local checkers = require "neap.stack.checkers"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
-local quantity = require "neap.base.quantity"
+local schedule = require "neap.sim.schedule"
 local search = require "neap.history.search"
 local verdict = require "neap.history.verdict"
 
@@ -45,8 +45,7 @@ local function build_rows(run, at, is_omitted)
       local mark = marks[index]
       local is_setup = mark.time <= (run.start or 0) and (mark.kind == "view" or mark.kind == "set")
         or mark.kind == "view" and not has_views
-      -- The runner's own reset of the network settings is long, and follows a "heal".
-      if mark.time <= at and not is_setup and mark ~= run.reset_mark then rows[#rows + 1] = mark end
+      if mark.time <= at and not is_setup then rows[#rows + 1] = mark end
     end
     next_mark = last + 1
   end
@@ -151,9 +150,8 @@ local function timeline_text(run, failure)
     table.insert(cells,
       { ms(row.time), format.names(row.members), format.printable(prefix .. row.text) })
   end
-  table.insert(cells, { ms(failure.at), "", "* " .. failure.summary })
-  local lines = { ("timeline in ms (the schedule starts at %s; * is a fault or other event):")
-    :format(quantity.short(quantity.time(run.start or 0))), format.columns(cells) }
+  table.insert(cells, { ms(failure.at), "", "* " .. explain.headline(failure) })
+  local lines = { "timeline in ms (* is a fault or other event):", format.columns(cells) }
   lines[3] = omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
     :format(table.concat(omitted, ", "))
   return table.concat(lines, "\n")
@@ -223,15 +221,41 @@ local function report_data(run, failure)
     changes[index] = { change.time, change.member, numbers[change.field], change.text }
   end
   local result = failure.verdict
-  return { summary = failure.summary, at = failure.at, detail = explain.detail(failure),
+  return { summary = explain.headline(failure), at = failure.at, detail = explain.detail(failure),
     rows = rows, earlier = earlier, omitted = omitted, fields = fields, changes = changes,
     operations = result and result.operations and operations_data(run, result) }
 end
 
---- Returns what a failure says beyond its summary, or nil.
+--- Returns the summary of a failure, with the reason if a checker has given one.
+---@param failure table
+---@return string
+function explain.headline(failure)
+  if failure.kind ~= "checker" then return failure.summary end
+  return "checker violation: " .. failure.detail:gsub(", at [%d.]+ s$", "")
+end
+
+--- Formats the steps of a run as Lua source. A step's time counts from the start of the schedule,
+--- so a comment gives its time in the timeline, which counts from the start of the simulation.
+---@param run table
+---@return string|nil text nil if there are no steps
+function explain.schedule(run)
+  local lines, width = {}, 0
+  for index, step in ipairs(run.case.steps) do
+    lines[index] = "  " .. schedule.line(step)
+    if #lines[index] < LINE_WIDTH - 20 then width = math.max(width, #lines[index]) end
+  end
+  for index, step in ipairs(run.start and run.case.steps or {}) do
+    lines[index] = ("%s%s -- timeline: %.1f"):format(lines[index], (" "):rep(width - #lines[index]),
+      (run.start + step.at) / 1e6)
+  end
+  return lines[1] and table.concat(lines, "\n")
+end
+
+--- Returns what a failure says beyond its headline, or nil.
 ---@param failure table
 ---@return string|nil
 function explain.detail(failure)
+  if failure.kind == "checker" then return nil end
   return failure.values or failure.detail ~= failure.subject and failure.detail
     and errors.trimmed(failure.detail) or nil
 end

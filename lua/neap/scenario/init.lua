@@ -138,7 +138,7 @@ local function explain_stall(run)
 end
 
 -- Reruns a case with a packet log, and writes its recording and report. Returns the table
--- { case, recording, replay, report }, the failure, and the lines that describe the end of the run.
+-- { case, recording, replay, report }, the failure, and the texts of the steps and of the run.
 local function rerun_and_save(spec, case, suffix)
   local base = fs.temp_file()
   local files = { case = case, recording = base .. ".run" }
@@ -157,20 +157,20 @@ local function rerun_and_save(spec, case, suffix)
   end
   run.sim:close()
   os.remove(base)
-  return files, failure, table.concat(lines, "\n")
+  return files, failure, explain.schedule(run), table.concat(lines, "\n")
 end
 
 -- Sets the fields of a failure that describe it. `reason` says why it was not shrunk.
 local function add_diagnostics(spec, failure, original_case, reason)
   local case = failure.case
-  local files, minimized, ending = rerun_and_save(spec, case, "")
+  local files, minimized, steps, ending = rerun_and_save(spec, case, "")
   minimized = minimized or failure
   failure.recording, failure.report = files.recording, files.report
   failure.original = files
   if case.is_reduced then failure.original = rerun_and_save(spec, original_case, "-original") end
   local lines = {
     ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
-      quantity.short(quantity.time(minimized.at)), minimized.summary),
+      quantity.short(quantity.time(minimized.at)), explain.headline(minimized)),
   }
   local function add(label, value) lines[#lines + 1] = value and label .. value end
   add("", explain.detail(minimized))
@@ -178,7 +178,7 @@ local function add_diagnostics(spec, failure, original_case, reason)
     reason and ("not shrunk, because %s:"):format(reason)
     or ("shrunk to %d of %d steps, in %d runs:"):format(#case.steps, case.original_steps,
       case.tries))
-  add("", schedule.text(case.steps, "  "))
+  add("", steps)
   add("  net = ", next(case.net) and Recorder.text(case.net))
   add("  parameters: ", next(case.varied or {}) and Recorder.text(case.varied))
   add("", ending)

@@ -378,8 +378,13 @@ local function await_liveness(run)
     if run.sim:hits(id) < (rule.match.times or math.huge) then run.sim:clear(id) end
   end
   run.sim:heal()
+  local collector = run.sim.world.collector
+  local heal = collector and collector.last_mark
   run.sim:set(NO_FAULTS)
-  if run.states then run.reset_mark = run.sim.world.collector.last_mark end
+  if heal and collector.last_mark ~= heal then -- One labelled event stands for both calls.
+    heal.text, collector.last_mark = "(the schedule is over, so network faults end)", heal
+    table.remove(collector.marks)
+  end
   return await(run, function() return check_conditions(run, "eventually") end)
     or await(run, function() return check_deliveries(run) end)
     or runner.advance(run, run.sim:now() + quantity.ns(run.spec.holds_for or "1s"))

@@ -163,7 +163,7 @@ end
 ---@param step table
 ---@return string line
 function schedule.line(step)
-  local time = step.at == 0 and "0ms" or tostring(quantity.time(step.at))
+  local time = ("%.6f"):format(step.at / 1e6):gsub("%.?0*$", "") .. "ms"
   if type(step[1]) == "function" then
     local info = debug.getinfo(step[1], "S")
     return ("at %q (...), -- the function at %s:%d"):format(time, info.short_src,

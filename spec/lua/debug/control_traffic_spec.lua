@@ -72,7 +72,7 @@ describe("control traffic", function()
       assert.matches(layer .. " %a+ seqno=[^\n]* 4 B   %[repair%]", text)
       assert.not_matches("checkpoint", text)
       text = ladder.text(lossy.sim:log(), lossy.names, { background = true })
-      assert.matches(layer .. " checkpoint repairs=1, 0 B", text)
+      assert.matches(layer .. " checkpoint repairs=1%f[%s%z]", text)
       local seen = {}
       for _, entry in ipairs(lossy.sim:log()) do
         for _, message in ipairs(dissect.packet(entry.bytes).messages) do

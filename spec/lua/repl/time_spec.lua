@@ -33,7 +33,7 @@ describe("the REPL", function()
     has(text, "o------->       |        nakack msg seqno=1..5 (5 messages)",
       "o-------|------->        nakack msg seqno=1..4 (4 messages)   "
         .. "[cho: a rule dropped nakack msg seqno=5]",
-      "o------->------->        nakack highest seqno=5, 0 B   [announcement]",
+      "o------->------->        nakack highest seqno=5   [announcement]",
       "<-------|-------o        nakack ack seqno=4",
       "<-------|-------o        nakack xmit_req, missing 5   [request]",
       "o-------|------->        nakack xmit_rsp seqno=5, 2 B   [repair]",
@@ -42,7 +42,7 @@ describe("the REPL", function()
       "done, missing none",
       "[cho: a rule dropped nakack msg seqno=12]",
       "<-------o       |        nakack ack seqno=12",
-      "nakack highest seqno=12, 0 B   [announcement]",
+      "nakack highest seqno=12   [announcement]",
       "<-------|-------o        nakack ack seqno=11",
       "[request]", "o-------|------->        nakack xmit_rsp seqno=12, 2 B   [repair]",
       "<-------|-------o        nakack ack seqno=12")

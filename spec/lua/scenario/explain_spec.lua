@@ -37,6 +37,20 @@ describe("a failed scenario #once", function()
     has(failure.text, "crown beat term=1") -- The ladder has the layer's periodic packets.
   end)
 
+  it("relates the schedule to the timeline, and folds repeated packets", function()
+    local at = scenario.at
+    local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
+      schedule = { at "0ms" { "op", "ann", "crown", "claim" },
+        at "1025us" { "repartition", { "ann" }, { "bob" } }, at "1s" { "heal" } } }
+    has(failure.text, 'at "1.025ms" { "repartition", { "ann" }, { "bob" } }, -- timeline: 101.0\n')
+    assert.matches('at "1000ms" { "heal" }, +%-%- timeline: 1100.0\n', failure.text)
+    local faults = {}
+    for line in timeline(failure):gmatch "%d+%.%d %* %l[^\n]*" do table.insert(faults, line) end
+    assert.same({ '101.0 * repartition { "ann" }, { "bob" }',
+      "1100.0 * heal (the schedule is over, so network faults end)" }, faults)
+    assert.matches("crown beat term=1   %[bob: link cut; 9%d more until 1%d+%.%d%]\n", failure.text)
+  end)
+
   it("shows what the option 'watch' selects, and names entries that do not exist", function()
     local failure = fail { watch = { "crown.role", "crown.rolle",
       size = function(channel) return #channel.crown.log[1] end } }

@@ -114,13 +114,13 @@ describe("a recording converted to a scenario", function()
     end
     local text = table.concat(lines, "\n")
     for _, line in ipairs {
-      'at "0ms" { "join", "bob" },', 'at "1s" { "join", "cho" },',
-      'at "2s" { "send", "ann", "1" },', 'at "2.09s" { "send", "bob", "slow" },',
-      'at "2.09s" { "cut", { from = "ann", to = "bob" } },',
-      'at "2.09s" { "set", "ann", { nakack = { retransmission = "ack" } } },',
-      '{ "send", "cho", "answer", { to = "ann" } },', 'at "2.19s" { "heal" },',
-      'at "2.19s" { "reset", { from = "ann", to = "bob" } },',
-      'at "2.19s" { "kill", "cho", { silent = true } },',
+      'at "0ms" { "join", "bob" },', 'at "1000ms" { "join", "cho" },',
+      'at "2000ms" { "send", "ann", "1" },', 'at "2090ms" { "send", "bob", "slow" },',
+      'at "2090ms" { "cut", { from = "ann", to = "bob" } },',
+      'at "2090ms" { "set", "ann", { nakack = { retransmission = "ack" } } },',
+      '{ "send", "cho", "answer", { to = "ann" } },', 'at "2190ms" { "heal" },',
+      'at "2190ms" { "reset", { from = "ann", to = "bob" } },',
+      'at "2190ms" { "kill", "cho", { silent = true } },',
     } do
       assert.truthy(text:find(line, 1, true), line .. "\n" .. text)
     end

@@ -172,7 +172,7 @@ describe("a scenario", function()
         { "send", "ann", "4" }, { "send", "ann", "5" } },
     }
     assert.equal("checker", failed.kind)
-    assert.truthy(failed.text:find "checker violation: ", failed.text)
+    assert.matches("^[^\n]*checker violation: [^\n]*after a gap", failed.text)
   end)
 
   it("fails when a step, condition or callback raises an error", function()
