@@ -106,7 +106,7 @@ function Collector:on_sim_call(method, args, result, code, ...)
     local member = method == "kill" and self.by_name[name]
     -- Keep on_close from adding a second timeline event for a killed member.
     if member and member.channel then member.killed = true end
-    self:mark(method, name, name and args.n == 1 and "" or format_arguments(args))
+    self:mark(method, name, name and args[2] == nil and "" or format_arguments(args))
   end
   return result, code, ...
 end
@@ -182,6 +182,7 @@ end
 --- Starts sampling a channel that has just been opened.
 function Collector:on_open(channel)
   local member = member_record(self, channel.name)
+  if member.killed then self:on_close(member.channel) end -- A restart precedes the close event.
   if member.stack and not member.channel then self:mark("restart", channel.name) end
   member.channel, member.sources = channel, find_sources(self, channel)
   local description, layers = introspect.description(channel), {}

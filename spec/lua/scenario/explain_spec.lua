@@ -37,6 +37,12 @@ describe("a failed scenario #once", function()
     has(failure.text, "crown beat term=1") -- The ladder has the layer's periodic packets.
   end)
 
+  it("tells of a restart that follows its kill at once", function()
+    local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
+      schedule = { scenario.at "5ms" { "restart", "bob" } } }
+    has(timeline(failure), " 105.0 bob * kill\n 105.0 bob * restart\n 105.0 * heal")
+  end)
+
   it("relates the schedule to the timeline, and folds repeated packets", function()
     local at = scenario.at
     local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
