@@ -103,6 +103,7 @@ describe("the key-value store in imitated pods #real #serial", function()
       .. "svc.cluster.local cluster.local\noptions ndots:5\n")
       :format(net:address "node", pod.namespace)))
     assert(fs.write_file(path .. ".sh", table.concat({
+      "export ASAN_OPTIONS=detect_leaks=0", -- These commands leak.
       ("ip addr flush dev eth0; ip addr add %s/24 dev eth0"):format(pod.address),
       ("chmod 644 %s.conf; mount --bind %s.conf /etc/resolv.conf"):format(path, path),
       ("mount --bind -o ro %s/secret %s"):format(net.dir,

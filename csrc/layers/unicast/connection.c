@@ -399,6 +399,7 @@ void neap_unicast_peer_gone(struct neap_layer *layer, struct neap_peer *peer, vo
   neap_pacer_clear(&p->pacer);
   free_send_window(u, p);
   neap_unicast_discard_recv(u, p);
+  neap_gaps_reset(&p->in.gaps); /* A checkpoint is recorded even without a receive window. */
   /* in.receipts tracks which messages the application has processed, and is normally freed with the
    * receive window. The local member has no receive window, so free its tracker here. */
   if (p->in.receipts) neap_receipts_close(p->in.receipts);
