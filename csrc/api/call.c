@@ -73,6 +73,8 @@ int neap_call(
     member->was_blocked = true;
     return neap_api_fail(code, "neap_call: would block: too many calls are pending");
   }
+  if (code == NEAP_REFUSED && member->channel->has_consensus)
+    return neap_api_fail(code, "neap_call: with consensus, there are no calls");
   if (code < 0) return neap_api_fail(code, "neap_call: %s", neap_strerror(code));
   call->is_for_c_api = true;
   struct neap_send send = {.body = body,

@@ -170,7 +170,7 @@ int neap_channel_call(
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
   if (args->len > channel->stack->max_body) return NEAP_TOO_BIG;
-  if (args->to_count > NEAP_MEMBERS_MAX) return NEAP_REFUSED;
+  if (args->to_count > NEAP_MEMBERS_MAX || channel->has_consensus) return NEAP_REFUSED;
   if (channel->calls.pending_count == MAX_PENDING) return NEAP_WOULD_BLOCK;
   const struct neap_view *view = channel->stack->view;
   struct neap_call *call = *started = malloc(sizeof *call);

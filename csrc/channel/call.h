@@ -112,7 +112,7 @@ struct neap_call_args {
  * borrowed until then.
  *
  * Returns 0, NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_WOULD_BLOCK if too many calls are
- * pending, or NEAP_REFUSED if `to` has more entries than a view can. */
+ * pending, or NEAP_REFUSED if `to` has more entries than a view can or the stack has consensus. */
 NEAP_EXPORT int neap_channel_call(
   struct neap_channel *channel, const struct neap_call_args *args, struct neap_call **call);
 

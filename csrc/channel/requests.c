@@ -46,8 +46,6 @@ static const char *total_order_refusal(const struct neap_send *send)
 static inline const char *refusal(const struct neap_channel *channel, const struct neap_send *send)
 {
   if (channel->is_total && !send->to && total_order_refusal(send)) return total_order_refusal(send);
-  if (send->correlator && !send->to && channel->has_consensus)
-    return "with consensus, a multicast cannot be a call";
   if (!send->rsvp) return NULL;
   if (send->to && channel->has_consensus)
     return "with consensus, only a multicast can be synchronous";

@@ -56,6 +56,8 @@ CASE(a_second_raft_member_needs_its_own_directory_and_name)
   EQUAL(outcome(&ann, send_text(&ann, "entry", NEAP_SEND_RSVP)), 0);
   CHECK(!join_raft(&bob, "bob", "a"));
   CONTAINS(neap_last_error(), "open");
+  CHECK(!join_raft(&bob, NULL, "c"));
+  CONTAINS(neap_last_error(), "needs the option 'name'");
 
   CHECK(join_raft(&twin, "ann", "b"));
   RUN_UNTIL(number(&ann, "raft.foreign") > 0 && ann.calls[ON_WARNING]);

@@ -1,8 +1,9 @@
 /* This member as a client of the log: its proposals and read barriers.
  *
  * A proposal becomes entries that fit in a packet, with consecutive counters. They are kept until
- * they have taken effect here, and sent again to each new leader and after a time without progress.
- * The gate bounds their size. A timeout only ends the application's wait.
+ * they have taken effect here, and sent again to each new leader, and to one that reports a gap.
+ * After a time without progress, only the last one is repeated, which reveals any gap and does not
+ * fill a slow link. The gate bounds their size. A timeout only ends the application's wait.
  *
  * One READ is outstanding at a time. It serves all barriers that began before it was first sent. */
 
@@ -14,8 +15,9 @@ enum {
   MAX_PROPOSED_BYTES = 2 << 20,
   MAX_PROPOSED_ENTRIES = 16384,
   MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
-  /* What a follower sends ahead of its deliveries. It fits in a default socket buffer of Linux. */
-  FORWARD_WINDOW = 128 << 10,
+  /* What a follower may send ahead of its deliveries. It fits in a Linux socket's default buffer. */
+  MAX_WINDOW = 128 << 10,
+  MIN_WINDOW = 16 << 10,
 };
 
 struct request {
@@ -166,14 +168,16 @@ static void resend_after(struct raft_client *c, uint64_t counter)
 
 static void note_progress(struct raft *r)
 {
-  r->client.retry_interval = 2 * r->heartbeat_interval;
+  r->client.retry_interval = r->heartbeat_interval;
+  r->client.needs_probe = false;
   neap_timer_stop(&r->client.retry_timer);
 }
 
 static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
-  resend_after(&r->client, 0);
+  r->client.is_open_sent = false;
+  r->client.needs_probe = true;
   r->client.retry_interval = neap_min(2 * r->client.retry_interval, r->election_timeout);
   neap_stack_ready(layer->stack);
 }
@@ -200,7 +204,7 @@ static bool may_propose(const struct raft *r)
   if (r->role == RAFT_LEADER) return raft_leader_has_space(r);
   uint32_t in_flight = raft_segment_bytes_after(&c->proposals, c->committed) -
                        raft_segment_bytes_after(&c->proposals, c->sent);
-  return r->leader && in_flight < FORWARD_WINDOW;
+  return r->leader && in_flight < c->window;
 }
 
 static void send_open(struct raft *r)
@@ -220,7 +224,11 @@ static void send_proposals(struct raft *r)
   struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session, .counter = c->committed};
   if (!c->retry_timer.armed) neap_timer_start(&r->layer, &c->retry_timer, c->retry_interval);
   if (!c->session && !c->is_open_sent && may_propose(r)) send_open(r);
-  for (uint32_t count; c->session && c->sent < last_counter(c) && may_propose(r); c->sent += count)
+  uint32_t count;
+  if (c->needs_probe && c->sent > c->committed && r->leader)
+    send_to_leader(r, hdr, raft_segment_read(&c->proposals, c->sent, 0, &count));
+  c->needs_probe = false;
+  for (; c->session && c->sent < last_counter(c) && may_propose(r); c->sent += count)
     send_to_leader(
       r, hdr, raft_segment_read(&c->proposals, c->sent + 1, raft_body_limit(r), &count));
 }
@@ -251,7 +259,10 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
 {
   struct raft_client *c = &r->client;
   if (hdr->type == NEAP_RAFT_RESEND) {
-    if (hdr->session == c->session && hdr->counter < c->sent) resend_after(c, hdr->counter);
+    if (hdr->session != c->session || hdr->counter >= c->sent) return;
+    resend_after(c, hdr->counter);
+    c->window = neap_max(c->window / 2, MIN_WINDOW);
+    note_progress(r);
     return;
   }
   if (!c->awaits_read || hdr->read != c->read_id || !hdr->index) return;
@@ -266,7 +277,10 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
 void raft_client_on_committed(struct raft *r, uint64_t counter)
 {
   struct raft_client *c = &r->client;
+  uint32_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
   c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
+  bytes -= raft_segment_bytes_after(&c->proposals, c->committed);
+  c->window = neap_min(c->window + bytes, MAX_WINDOW);
   c->sent = neap_max(c->sent, c->committed);
   note_progress(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
@@ -287,6 +301,7 @@ static void reset_session(struct raft *r)
   struct raft_client *c = &r->client;
   c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
   c->session = c->committed = 0;
+  c->window = MAX_WINDOW;
   c->proposals.first = 1;
   raft_segment_keep_through(&c->proposals, 0);
   resend_after(c, 0);

@@ -111,6 +111,7 @@ static void on_election_timeout(struct neap_layer *layer, struct neap_timer *tim
   neap_stack_ready(layer->stack);
   if (!raft_is_state_durable(r) && r->role == RAFT_CANDIDATE) return; /* Its requests still wait. */
   set_role(r, may_campaign(r) ? RAFT_PRECANDIDATE : RAFT_FOLLOWER, NULL);
+  r->campaign_began_at = raft_now(r);
   if (r->role == RAFT_PRECANDIDATE) request_votes(r);
 }
 
@@ -143,10 +144,12 @@ static void grant(struct raft *r, struct raft_member *candidate, enum neap_raft_
 static void on_vote_request(
   struct raft *r, struct raft_member *candidate, const struct neap_raft_hdr *hdr)
 {
-  if (r->role == RAFT_CANDIDATE) /* The vote may be split, so do not wait a whole timeout. */
+  /* The vote may be split, so do not wait a whole timeout. With slow answers, the shorter random
+   * delay would not separate the candidates, and they would meet again in each term. */
+  uint64_t answer_time = r->prevote_time + 4 * r->metrics.sync_time.smoothed;
+  if (r->role == RAFT_CANDIDATE && r->prevote_time < r->election_timeout / 8)
     neap_timer_reduce(&r->layer, &r->election_timer,
-      r->heartbeat_interval + 4 * r->metrics.sync_time.smoothed +
-        neap_layer_random(&r->layer, r->election_timeout / 4));
+      r->heartbeat_interval + answer_time + neap_layer_random(&r->layer, r->election_timeout / 4));
   if (r->state.vote && r->state.vote != candidate->storage) return;
   if (!is_up_to_date(r, hdr)) return;
   if (!r->state.vote) raft_log_promise(r);
@@ -245,7 +248,10 @@ static uint64_t has_granted(const struct raft_member *member)
 /* Counts the votes, and continues a transfer. */
 void raft_election_advance(struct raft *r)
 {
-  if (r->role == RAFT_PRECANDIDATE && raft_quorum(r, has_granted)) become_candidate(r);
+  if (r->role == RAFT_PRECANDIDATE && raft_quorum(r, has_granted)) {
+    r->prevote_time = raft_now(r) - r->campaign_began_at;
+    become_candidate(r);
+  }
   if (r->role == RAFT_CANDIDATE && raft_is_state_durable(r) && raft_quorum(r, has_granted)) {
     set_role(r, RAFT_LEADER, r->self);
     raft_leader_begin(r);

@@ -60,6 +60,8 @@ static bool on_propose(
     if (in.fault || entry.kind < RAFT_ENTRY_OPEN || entry.kind > RAFT_ENTRY_DATA) return false;
     entry.term = r->state.term;
     if (entry.kind != RAFT_ENTRY_OPEN) {
+      if (entry.counter <= p->last_proposed) p->resend_requested = 0; /* A further attempt. */
+      p->last_proposed = entry.counter;
       if (entry.counter > p->counter + 1) request_resend(r, from);
       if (entry.counter != p->counter + 1) continue;
       entry.session = p->session;

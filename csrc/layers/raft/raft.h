@@ -76,6 +76,7 @@ struct raft_progress {
   uint32_t oldest, in_flight_count, window;
   uint64_t snapshot_index, snapshot_sent, snapshot_acked; /* The latter two are in bytes. */
   uint64_t session, counter;    /* The member's last proposal in the log of this term. */
+  uint64_t last_proposed;       /* The counter that arrived last, even if it left a gap. */
   uint64_t resend_requested;    /* The counter in the last RESEND. */
   uint64_t read_id, read_round; /* Its pending read, or 0, and the round that confirms it. */
 };
@@ -152,7 +153,8 @@ struct raft_client {
    * and those up to `sent` have gone to the current leader. */
   struct raft_segment proposals;
   uint64_t committed, sent;
-  bool is_open_sent;
+  uint64_t window; /* Limits the bytes between those two. It is halved after a loss. */
+  bool is_open_sent, needs_probe;
   uint64_t retry_interval;
   struct neap_timer retry_timer, deadline_timer;
   /* Requests of the application, oldest first: sends that are uncommitted, those that are not
@@ -200,6 +202,7 @@ struct raft {
   } founders[RAFT_MAX_VOTERS];
 
   enum raft_role role;
+  uint64_t campaign_began_at, prevote_time; /* The latter is at least a round trip. */
   struct {
     uint64_t heard_at, commit; /* Of the leader. */
     uint64_t match;            /* The log agrees with the leader's up to here. */

@@ -132,6 +132,8 @@ function Rpc:start(args)
     correlator = args.correlator, len = args.len, timeout = args.timeout }), call)
   if code == 0 then return call[0] end
   local detail = code == C.NEAP_WOULD_BLOCK and "too many calls are pending"
+    or code == C.NEAP_REFUSED and private.has_consensus
+      and "with consensus, there are no calls; join a second group for them"
     or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
     or code == C.NEAP_TOO_BIG and private.sender:describe_too_big(args.len) or nil
   return nil, errors.code_name(code), detail

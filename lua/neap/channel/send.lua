@@ -58,6 +58,7 @@ local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolea
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
 local BATCH_OPTIONS = { to = "any", oob = "boolean", loopback = "boolean", reliable = "boolean",
   block = "boolean" }
+local NO_UNICASTS = "with consensus, members cannot be addressed; join a second group for that"
 local FLUSH_OPTIONS = { to = "any", timeout = "any" }
 local NONE = {}
 local MAX_LEN = 2 ^ 31 - 257 -- Of a Lua string.
@@ -156,6 +157,7 @@ function Sender:peer(to)
   local peer = private.by_address[to] or C.neap_channel_find_member(private.pointer, to)
   -- Prefer the stored pointer object: keeping a new one would cost an allocation.
   if peer ~= nil then return private.by_address[private.addresses[peer.slot]] or peer end
+  if private.has_consensus then return nil, "refused", NO_UNICASTS end
   return nil, "not a member", ("'%s' is not in view %s"):format(to, private.view.id)
 end
 

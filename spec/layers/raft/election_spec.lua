@@ -43,6 +43,16 @@ describe("a raft cluster", function()
     assert.same({ false, 0 }, { c:is_up(leader), c.sim:hits(rule) })
   end))
 
+  for _, latency in ipairs { "110ms", "300ms" } do
+    local options = { empty = true, voters = { "ann", "bob", "cho", "dan" } }
+    it("elects a leader at a latency of " .. latency, test(options, function(c)
+      c.sim:set { latency = latency }
+      for _, name in ipairs(options.voters) do c:start(name) end
+      local leader = c:run_until("a leader", function() return c:find_leader() end, "100ms")
+      assert.is_true(c[leader].raft.term <= 8)
+    end))
+  end
+
   it("keeps its term when a member returns", test({}, function(c, leader, follower)
     local term = c[leader].raft.term
     c:split { follower }

@@ -32,6 +32,22 @@ describe("a raft proposal", function()
     assert.equal(300, c:converge())
   end))
 
+  it("crosses a slow link only once", test({ empty = true }, function(c)
+    c.sim:set { mtu = "1472B", latency = "10ms", capacity = "125kB" }
+    for _, name in ipairs { "ann", "bob", "cho" } do c:start(name) end
+    local _, follower = c:leader()
+    assert(c:write(follower, ("."):rep(300000), "4s"))
+  end))
+
+  it("is sent again if it and a request to resend it are lost", test({}, function(c, _, follower)
+    assert(c:write(follower, "x=1"))
+    c:drop("propose", { times = 1 })
+    local rule = c:drop("resend", { times = 2 })
+    c[follower]:send "x=2"
+    assert(c:run "5ms":write(follower, "x=3", "1s"))
+    assert.same({ 2, 3 }, { c.sim:hits(rule), c:converge() })
+  end))
+
   it("is delivered once if two leaders append it", test({}, function(c, old, new, proposer)
     assert(c:write(proposer, "x=1"))
     c.sim:cut { from = old, to = proposer }
@@ -99,5 +115,17 @@ describe("channel:read_barrier", function()
   it("outlasts a change of leader", test({}, function(c, leader, follower)
     c.sim:kill(leader, { silent = true })
     assert.is_true((c:call(function() return c[follower]:read_barrier() end)))
+  end))
+end)
+
+describe("a channel with raft", function()
+  it("refuses calls and unicasts, and says why", test({}, function(c)
+    local function check(_, code, detail)
+      assert.equal("refused", code)
+      assert.matches("with consensus", detail)
+    end
+    check(c.ann:send("x", { to = "bob" }))
+    check(c:call(function() return c.ann:call("bob", "service") end))
+    check(c:call(function() return c.ann:call(nil, "service") end))
   end))
 end)
