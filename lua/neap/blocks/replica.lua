@@ -63,7 +63,7 @@ Replica.__index = Replica
 --- Proposes a command, and yields until a majority has stored it and this member has applied it.
 --- The commands of one process are applied at most once, and in the order of the calls.
 ---@api replica:submit
----@param command any a boolean, number, string or table of these, up to 1 MB
+---@param command any a boolean, number, string or table of these, up to 1 MiB
 ---@param options? neap.WriteOptions
 ---@return any result the results of `apply`, at most three; true if it has returned nothing
 ---@return string? code "unknown" if the command may have been applied, or may still be, as after a
@@ -72,7 +72,7 @@ Replica.__index = Replica
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
   if not self.has_machine then errors.raise "submit: neap.replicate got no option 'apply'" end
-  local bytes, problem = serialize.write(command, "command")
+  local bytes, problem = serialize.write(command, "command", math.huge) -- The send limits it.
   if not bytes then errors.raise("submit: %s", problem) end
   return self.log:propose("submit", limit, { "user", bytes })
 end

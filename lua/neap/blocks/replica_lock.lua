@@ -23,6 +23,7 @@ local TRUSTED = 0.8 -- Allows one clock to be 10% slow while another is 10% fast
 local RENEWALS = 4 -- With the default lease, a holder outlasts 5.5 s without a leader.
 local RETRIES = 20 -- Per lease, after a renewal has failed at once. A guess.
 local DEFAULT_LEASE, MIN_LEASE = "10s", 1e8
+local MAX_NAME = 65536 -- In bytes. Each renewal repeats the name, and must fit in an entry.
 
 -- ---- The state machine --------------------------------------------------------------------------
 
@@ -288,6 +289,7 @@ argument.check_self(Lock, "lock")
 local function new_lock(locks, operation, name, options)
   local lease = quantity.ns(options.lease or DEFAULT_LEASE)
   if lease < MIN_LEASE then errors.raise("%s: option 'lease' must be at least 100ms", operation) end
+  if #name > MAX_NAME then errors.raise("%s: the name exceeds %d bytes", operation, MAX_NAME) end
   return setmetatable({ locks = locks, name = name, lease = lease, on_lost = options.on_lost },
     Lock)
 end

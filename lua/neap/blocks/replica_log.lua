@@ -101,7 +101,9 @@ end
 function Log:describe_wait()
   local layer, silent = self.channel.raft, {}
   local status, patience = layer:status(), quantity.ns(layer.election_timeout)
-  if status.leader and status.role ~= "leader" then
+  if status.leader and status.applied_index < status.commit_index then
+    return "this member has committed entries that it has not applied; does apply or watch wait?"
+  elseif status.leader and status.role ~= "leader" then
     return ("no answer from the leader %s"):format(status.leader)
   end
   for _, member in ipairs(status.members) do

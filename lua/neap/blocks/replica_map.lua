@@ -94,14 +94,14 @@ end
 
 --- A linearizable map, created by replica:map. Keys are strings. Values are booleans, numbers,
 --- strings and tables of these. A key, its value and the expected value of a cas must not exceed
---- 1 MB together.
+--- 1 MiB together.
 ---@class neap.SharedMap
 local Map = {}
 Map.__index = Map
 
 local function encode(operation, name, value)
   if value == nil then return false end
-  local bytes, problem = serialize.write(value, name)
+  local bytes, problem = serialize.write(value, name, math.huge) -- The send limits it.
   return bytes or errors.raise("%s: %s", operation, problem)
 end
 

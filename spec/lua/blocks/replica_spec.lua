@@ -60,6 +60,20 @@ describe("a replicated state machine", function()
     assert.equal(3, (g:call(function() return g.ann:submit(2) end)))
   end)
 
+  case("refuses a write or a lock's name that no entry can hold", {}, function(g)
+    local text, map = ("x"):rep(2 ^ 20), g.ann:map "m"
+    assert.equal("too big", (select(2, g:call(function() return g.ann:submit(text) end))))
+    assert.equal("too big", (select(2, g:call(function() return map:put("key", text) end))))
+    assert.error_matches(function() g.ann:lock(text) end, "lock: the name exceeds")
+  end)
+
+  case("blames its own member for a watch function that waits", {}, function(g)
+    local map = g.ann:map "m"
+    map:watch(function() neap.sleep "2s" end)
+    local _, _, detail = g:call(function() return map:put("key", 1, { timeout = "1s" }) end)
+    assert.matches("entries that it has not applied", detail)
+  end)
+
   local is_broken
   local function fail_at_bob(name, amount)
     if is_broken and name == "bob" and amount == 2 then error "out of paper" end
