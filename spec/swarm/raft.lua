@@ -294,6 +294,7 @@ function Run:depose()
   if self.plan.voters >= 4 and rng:chance(0.5) then side[2] = self:shuffled(leader)[1] end
   self:note("depose", table.concat(side, " "))
   self.c:split(side)
+  if self.has_voter_changes and rng:chance(0.5) then faults.voters(self) end
   for _ = 1, self.c:is_up(leader) and rng:pick { 0, 1, 4 } or 0 do
     self.sim:spawn(function() self:submit(self.c.states[leader].replica) end)
   end
@@ -325,6 +326,9 @@ function Run:converge()
   end
   self:write_at_one_of(c.names)
   c:converge()
+  for _, name in ipairs(c.names) do
+    assert(c:voters(name) == c:voters "ann", "the voters differ at " .. name)
+  end
 end
 
 function Run:write_at_one_of(names)
@@ -429,6 +433,7 @@ function swarm.try(seed, verbose)
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
     history = history.new(), values = 0, locks = {}, token = 0,
     has_disk_faults = kinds:find " disk",
+    has_voter_changes = kinds:find "voters",
     has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
   local ok, failure = xpcall(run.run, debug.traceback, run)
   for _, name in ipairs(verbose and c.names or {}) do
