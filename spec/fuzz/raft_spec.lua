@@ -22,11 +22,11 @@ end
 -- These steps make the members send every type of message.
 local SCRIPT = {
   [30] = function(c) c:split { "dan" } end,
-  [50] = function(c) administer(c, "transfer") end,
   [60] = function(c) c.sim:heal() end,
   [65] = function(c) c:drop("propose", { times = 2 }) end,
-  [80] = function(c) administer(c, "add_voter", "dan") end,
-  [90] = function(c) c.sim:restart(c:find_leader() or "ann") end,
+  [74] = function(c) administer(c, "transfer") end,
+  [86] = function(c) administer(c, "add_voter", "dan") end,
+  [94] = function(c) c.sim:restart(c:find_leader() or "ann") end,
 }
 
 -- Calls forge(packet) for each packet in flight, and injects the packets that it returns.

@@ -15,7 +15,7 @@ enum {
   MAX_PROPOSED_BYTES = 2 << 20,
   MAX_PROPOSED_ENTRIES = 16384,
   MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
-  /* What a follower may send ahead of its deliveries. It fits in a Linux socket's default buffer. */
+  /* What a follower sends ahead of its deliveries. It fits in Linux's default socket buffer. */
   MAX_WINDOW = 128 << 10,
   MIN_WINDOW = 16 << 10,
 };
