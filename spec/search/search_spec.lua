@@ -104,6 +104,12 @@ describe("the fault search #once", function()
     assert.same({ 2e9, {} }, { plan.period, plan.vary })
   end)
 
+  it("has defaults that a correct program on raft passes", function()
+    local _, plan = prepare { "raft", stack = "raft" }
+    assert.equal(1e9, plan.period)
+    assert.is_nil(plan.vary["raft.max_sessions"])
+  end)
+
   it("crashes members by default, unless a condition would see a stopped member", function()
     assert.is_true(select(2, prepare(subjects.raft.scenario "none")).allowed.crash)
     assert.is_nil(select(2, prepare(subjects.paxos.scenario "none")).allowed.crash)

@@ -220,8 +220,8 @@ local function check_budget(run, stepping)
   end
   if steps + messages < run.case.budget then return nil end
   local failure = runner.new_failure("storm", "the run has used up its budget")
-  failure.values = ("%d messages in %d steps; if that is normal, raise search.budget")
-    :format(messages, steps)
+  failure.values = ("%d messages in %d steps; if that is normal, raise search.budget or shorten "
+    .. "search.period"):format(messages, steps)
   return failure
 end
 

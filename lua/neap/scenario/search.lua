@@ -27,7 +27,7 @@
 ---  or `never` condition would see the stopped member. There are also "wipe" and "drift".
 ---@field max_faults? integer most faults in a run, apart from network settings (default 15)
 ---@field period? neap.DurationLike the time scale of the protocol (default: the longest duration
----  parameter of the layers, or "1s")
+---  parameter of the layers other than raft.timeout, or "1s")
 ---@field vary? table Lists of values by "LAYER.PARAMETER", of which each run takes one. By default,
 ---  an integer parameter that the stack does not set is at its positive minimum in half the runs.
 ---@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
@@ -67,6 +67,8 @@ local ALL_FAULTS = DEFAULT_FAULTS .. " crash wipe drift"
 local DEFAULT_MAX_FAULTS = 15 -- More short runs find as much as fewer long ones, and shrink better.
 local DEFAULT_BUDGET = 200000 -- Several times what a busy run of five Raft members needs.
 local DEFAULT_PERIOD_NS = 1e9
+-- Only limits a caller's wait. At that scale, the heartbeats of a run would use up the budget.
+local NOT_A_PERIOD = { ["raft.timeout"] = true }
 local FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
@@ -202,6 +204,7 @@ local function read_parameter(plan, spec, layer, attr)
     end
   end
   local id, min = layer.name .. "." .. attr.name, tonumber(declared.min)
+  if NOT_A_PERIOD[id] then return end
   if attr.unit == "ns" then
     local ns = tonumber(value and value.number or declared.value)
     if ns < 2 ^ 53 then plan.period = math.max(plan.period, ns) end -- Otherwise it means "never".
@@ -214,7 +217,10 @@ local function read_layer(plan, spec, layer)
   local class = layer.class.class
   for _, attr in ipairs(reference.attributes(class)) do
     if attr.kind == "param" then
-      if attr.type == "number" then read_parameter(plan, spec, layer, attr) end
+      -- Users cannot be expected to tolerate other values of a hidden parameter.
+      if attr.type == "number" and attr.visibility ~= "hidden" then
+        read_parameter(plan, spec, layer, attr)
+      end
     elseif attr.type ~= "text" then
       table.insert(plan.triggers, { layer = layer.name, name = attr.name })
       for index = 1, attr.values and #attr.values or 0 do
