@@ -186,8 +186,9 @@ static void check_voters(struct raft *r)
   if (!r->self->is_voter && raft_voters_find(&r->voters, r->state.name)) warn_of_new_storage(r);
   if (strcmp(format_names(&r->voters, actual), format_names(&r->listed, listed)))
     neap_warn(&r->layer, NULL,
-      "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; update it, because the listed "
-      "members would found a second cluster if they all lost their storage",
+      "the voters are %s, but NEAP_VOTERS (raft.voters) lists %s; update it after the last "
+      "change of voters, because the listed members would found a second cluster if they all lost "
+      "their storage",
       actual, listed);
 }
 
