@@ -358,6 +358,17 @@ static void set_member(struct unicast *u, struct peer *p, bool is_member)
   neap_unicast_schedule_expiry(u, p);
 }
 
+/* Creates the missing state of a joining or leaving peer if the gate has admitted messages to it.
+ * They are from before it joined, or were still in the layers above when it left. */
+static void match_gate(struct unicast *u, struct neap_peer *peer)
+{
+  struct neap_gate_position admitted = neap_gate_admitted(&u->layer, peer);
+  if (!admitted.messages || neap_peer_state_find(&u->layer, peer)) return;
+  struct peer *p = neap_unicast_peer(u, peer);
+  p->out.charged = p->out.freed = p->is_member ? admitted : (struct neap_gate_position){0};
+  neap_unicast_update_gate(u, p);
+}
+
 void neap_unicast_on_view(struct unicast *u)
 {
   struct neap_view *view = u->layer.view;
@@ -365,13 +376,8 @@ void neap_unicast_on_view(struct unicast *u)
   neap_each_peer (&u->layer, p) {
     if (p->peer) set_member(u, p, neap_in_view(view, p->peer));
   }
-  for (uint32_t i = 0; i < view->joined_count; i++) {
-    struct neap_gate_position admitted = neap_gate_admitted(&u->layer, view->joined[i]);
-    if (!admitted.messages || neap_peer_state_find(&u->layer, view->joined[i])) continue;
-    p = neap_unicast_peer(u, view->joined[i]); /* It was a member before. */
-    p->out.charged = p->out.freed = admitted;
-    neap_unicast_update_gate(u, p);
-  }
+  for (uint32_t i = 0; i < view->joined_count; i++) match_gate(u, view->joined[i]);
+  for (uint32_t i = 0; i < view->left_count; i++) match_gate(u, view->left[i]);
   neap_unicast_limit_new_peers(u);
   /* A pending switch between ack and nak mode no longer needs acks from members that have left, so
    * it may now be complete. */

@@ -322,6 +322,19 @@ describe("a unicast connection", function()
     end)
   end)
 
+  it("keeps its window limit if its first messages are sent as the peer leaves the view", function()
+    local g = group.new { with = { unicast = { window_messages = 16 } } }
+    local function fill_window()
+      local count = 0
+      while g.bob:send("x", { to = "cho", block = false }) do count = count + 1 end
+      return count
+    end
+    assert.equal(16, fill_window())
+    g.sim:inject_view("bob", { "bob" })
+    g.sim:run "90s"
+    assert.equal(16, fill_window())
+  end)
+
   it("loses no messages when the receiver closes at random times", function()
     group.each_seed(20, function(seed)
       local g = pair { seed = seed, loss = 0.1, reorder = 0.1,
