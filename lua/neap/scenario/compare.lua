@@ -4,7 +4,8 @@
 -- result. Everything is validated before the first run. Only a few numbers of each run are kept.
 
 --- The definition of a comparison. Its first element is a title, which is required. It also takes
---- the options of neap.ScenarioOptions, except for `shrink`, `report` and `check_delivery`.
+--- the options of neap.ScenarioOptions, except for `shrink`, `report`, `check_delivery`, `search`
+--- and `watch`.
 ---
 --- An axis of the grid is a name and a list of values, as in `{ "net.loss", { 0, 0.1 } }`. The name
 --- is a setting: "LAYER.PARAMETER", "net.SETTING", "workload.OPTION", "stack" or "members". An axis
@@ -89,7 +90,9 @@ local function check_options(options)
   for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
   schema.members = "number|table"
   schema.with = "table"
-  schema.shrink, schema.report, schema.check_delivery, schema.search = nil, nil, nil, nil
+  for _, name in ipairs { "shrink", "report", "check_delivery", "search", "watch" } do
+    schema[name] = nil
+  end
   Options.check("compare", options, schema)
   for _, name in ipairs { "drain", "within", "holds_for" } do
     local _, problem = quantity.read(options[name] or 0, "ns")

@@ -64,6 +64,7 @@ local function lasting_faults(case)
       active["pause " .. step[2]] = action == "pause" and step.index or nil
     elseif action == "kill" or action == "wipe" or action == "restart" then
       active["kill " .. step[2]] = action ~= "restart" and step.index or nil
+      active["pause " .. step[2]] = nil
     elseif action == "interface" then
       -- Healing does not reset an interface, so a member's last such step remains in effect.
       active["interface " .. step[2]] = step.index

@@ -124,6 +124,15 @@ describe("shrinking a scenario", function()
     assert.same({ { buffer = "4KB" } }, buffers)
   end)
 
+  it("does not make a pause last by removing the restart that has ended it", function()
+    local failure = { signature = "stall", is_liveness = true }
+    local pause, restart = { "pause", "bob", index = 1 }, { "restart", "bob", index = 2 }
+    local still_fails = same_failure.new_predicate({ steps = { pause, restart } }, failure,
+      function() return failure end)
+    assert.is_true(still_fails { steps = { restart } })
+    assert.is_false(still_fails { steps = { pause } })
+  end)
+
   it("tells violations apart by their kind, but not by members or bodies", function()
     local function signature(detail)
       return same_failure.signature({ kind = "checker", detail = detail }, { "ann", "bob" })
