@@ -9,7 +9,8 @@
 ---@field text string the status and its explanation
 ---@field key? any the key that is not linearizable or undecided
 ---@field operations? table[] The few operations that cannot be ordered, by time of invocation. Each
----  has `client`, `invoked`, `completed` (nil if its result is unknown), `text` and `note`.
+---  has `client`, `invoked`, `completed` (nil if its result is unknown), `text`, `call` (the text
+---  without the result) and `note`.
 ---@field at? number the time at which the first impossible result was returned
 
 local Recorder = require "neap.runtime.recorder"
@@ -25,19 +26,20 @@ local function value_text(value)
   return format.printable(Recorder.text(Recorder.plain(value)), MAX_VALUE_BYTES)
 end
 
--- Returns a text such as "cas 1 to 2 -> true".
+-- Returns a text such as "cas 1 to 2 -> true", and the same without the result.
 local function operation_text(operation)
   local words = { format.printable(operation.op) }
   if operation.expect ~= nil or operation.op == "cas" then
     table.insert(words, value_text(operation.expect) .. " to")
   end
   if operation.value ~= nil or #words > 1 then table.insert(words, value_text(operation.value)) end
+  local call = table.concat(words, " ")
   if operation.status ~= "ok" then
     table.insert(words, "-> " .. operation.status)
   elseif operation.result ~= nil or #words == 1 then
     table.insert(words, "-> " .. value_text(operation.result))
   end
-  return table.concat(words, " ")
+  return table.concat(words, " "), call
 end
 
 --- Describes an operation as in a neap.Verdict, without a `note`. `index` and `end_index` give the
@@ -46,7 +48,8 @@ end
 ---@return table
 function verdict.describe(operation)
   local has_ended = operation.status ~= "unknown" or nil
-  return { client = format.printable(tostring(operation.client)), text = operation_text(operation),
+  local text, call = operation_text(operation)
+  return { client = format.printable(tostring(operation.client)), text = text, call = call,
     invoked = operation.invoked, completed = has_ended and operation.completed,
     index = operation.invoke_order, end_index = has_ended and operation.complete_order }
 end

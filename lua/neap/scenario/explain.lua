@@ -78,7 +78,7 @@ local function add_operations(rows, run, failure)
       if time <= failure.at then
         table.insert(rows, position, { time = time, kind = "step",
           member = run.channels[item.client] and item.client,
-          text = ("%s %s %s"):format(item.client, index == 1 and "starts" or "ends", item.text) })
+          text = item.client .. (index == 1 and " starts " .. item.call or " ends " .. item.text) })
       end
     end
   end

@@ -65,6 +65,15 @@ describe("a failed scenario #once", function()
     expect.fails("option 'watch' must contain", run_scenario, { watch = { print } })
   end)
 
+  it("shows the result of an operation at its end, not at its start", function()
+    local read
+    local failure = fail { never = {}, schedule = {
+      scenario.at "1ms" (function() read = scenario.invoke { client = "ann", op = "read" } end),
+      scenario.at "2ms" (function() if read then read:ok "a -> b" end end) }, shrink = 0 }
+    has(timeline(failure), " 101.0 ann * ann starts read\n")
+    has(timeline(failure), ' 102.0 ann * ann ends read -> "a -> b"\n')
+  end)
+
   it("names the scenario and the condition in its report", function()
     local page = fs.read_file(fail { report = build.write("explain.html", "") }.report)
     has(page, "<title>one leader</title>")
