@@ -38,7 +38,7 @@ local PAGES = {
   ["13-layers.md"] = { lua_blocks = 6, sessions = 2 },
   ["14-testing.md"] = { lua_blocks = 5, commands = 2 },
   ["15-tuning.md"] = { lua_blocks = 6, sessions = 8, real = true, check = check_effects },
-  ["16-protocols.md"] = { lua_blocks = 1, commands = 4 },
+  ["16-protocols.md"] = { lua_blocks = 2, commands = 4 },
   ["17-consensus.md"] = { lua_blocks = 4, commands = 5, real = true },
   ["18-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
   ["solutions.md"] = { sessions = 5 },
