@@ -132,10 +132,13 @@ static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *ev
   struct raft_client *c = &r->client;
   struct request *request =
     add_request(r, &c->sends, event->request_id, event->timeout, last_counter(c));
-  if (!last_counter(c))
+  if (c->has_lost_proposals)
+    finish_request(r, request, NEAP_RESET);
+  else if (!last_counter(c))
     finish_request(r, request, 0);
   else if (last_counter(c) == c->committed)
     raft_client_on_committed(r, c->committed);
+  c->has_lost_proposals = false;
 }
 
 /* Returns true if the event is a request for this file. */
@@ -321,9 +324,11 @@ void raft_client_on_sessions(struct raft *r)
     abandon_sends(r, session->counter); /* A snapshot does not tell their indexes. */
     raft_client_on_committed(r, session->counter);
   } else if (c->session) { /* A late copy of the OPEN entry may have opened another. */
-    if (c->committed < last_counter(c))
+    if (c->committed < last_counter(c)) {
+      c->has_lost_proposals = true;
       neap_warn(&r->layer, NULL,
         "the session of this member has expired, so its latest proposals may be lost");
+    }
     abandon_sends(r, UINT64_MAX);
     reset_session(r);
   }

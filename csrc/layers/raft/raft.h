@@ -161,8 +161,9 @@ struct raft_client {
    * applied yet, and read barriers. */
   struct neap_link sends, applying, reads;
   uint64_t finished_requests;
-  uint64_t next_timeout; /* From the rsvp_request event of the next synchronous send. */
-  uint64_t read_id;      /* Of the latest READ. */
+  uint64_t next_timeout;   /* From the rsvp_request event of the next synchronous send. */
+  uint64_t read_id;        /* Of the latest READ. */
+  bool has_lost_proposals; /* With an expired session, since the last flush_sent. */
   bool awaits_read, is_read_sent, has_new_reads;
 };
 

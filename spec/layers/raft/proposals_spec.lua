@@ -76,6 +76,9 @@ describe("a raft proposal", function()
       c:run "500ms"
       assert.same({ "reset", true }, { send[2], send[3].unknown })
       assert.is_true(c:has_warned "the session of this member has expired")
+      local function flush_sent() return c[proposer]:flush_sent() end
+      assert.equal("reset", select(2, c:call(flush_sent)))
+      assert(c:call(flush_sent))
       assert(c:write(proposer, "x=4"))
       assert.equal(3, c:converge())
     end))
