@@ -4,8 +4,8 @@
  *     m = neap_msg_new_internal(layer, neap_peer_named(layer, "bob"), NEAP_NO_RELIABILITY);
  *     if (!strcmp(m->from->name, "bob")) ...                            in `up`
  *
- * A member gets a new address at each restart. Its name stands for the address from which a packet
- * arrived last. A name without an address gets a placeholder, a peer that exists only locally. The
+ * A member gets a new address at each restart. Its name stands for its newest address, unless only
+ * an older one answers a lookup. A name without an address gets a placeholder, a local peer. The
  * transport holds the messages to a placeholder, and the discovery layer those from a sender
  * without a name, while discovery asks all members for their names. It also asks when a name is
  * used whose member has been silent, because that member may have restarted.

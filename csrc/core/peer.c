@@ -18,6 +18,7 @@ enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
 struct entry {
   struct neap_peer peer;
+  uint64_t rank;       /* Of the peers with one name, the highest is taken to be the newest. */
   uint64_t expires_at; /* Outside the view. Postponed by every neap_peer_intern(). */
   bool was_member;     /* The peer was in a view at the last collection. */
 };
@@ -30,6 +31,7 @@ struct neap_peers {
   uint32_t *index;        /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
   uint32_t index_size;    /* Number of buckets; a power of two. */
   uint64_t next_expiry;   /* No peer outside the view expires before this time. */
+  uint64_t last_rank;     /* The highest `rank` of an entry. */
   uint64_t jgroups_until; /* A JGroups member counts as present until this time. */
 };
 
@@ -89,6 +91,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   NEAP_ASSERT(entry);
   entry->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
   peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
+  entry->rank = ++peers->last_rank;
   entry->peer.addr = *addr;
   entry->peer.stack = stack;
   entry->peer.slot = slot;
@@ -102,16 +105,29 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   return &entry->peer;
 }
 
+/* Chooses between two peers with the same name. A packet from the older one proves nothing, because
+ * it may have been delayed. But the order can be wrong for the same reason, and is corrected when
+ * only the older one has been heard since the last lookup. */
+static struct entry *choose_incarnation(struct neap_stack *stack, struct entry *a, struct entry *b)
+{
+  struct entry *newer = a->rank > b->rank ? a : b, *older = newer == a ? b : a;
+  if (!newer->peer.heard_at) return older;
+  uint64_t looked_up_at = stack->names.next_lookup - NEAP_NAME_LOOKUP_INTERVAL;
+  if (newer->peer.heard_at >= looked_up_at || older->peer.heard_at <= looked_up_at) return newer;
+  older->rank = ++stack->peers->last_rank;
+  return older;
+}
+
 struct neap_peer *neap_peer_find_named(struct neap_stack *stack, const char *name)
 {
-  struct neap_peer *found = NULL;
+  struct entry *found = NULL;
   if (!strcmp(stack->self->name, name)) return stack->self;
   for (uint32_t s = 0; s < stack->peers->used && name[0]; s++) {
-    struct neap_peer *peer = stack->peers->slots[s] ? &stack->peers->slots[s]->peer : NULL;
-    if (!peer || peer->is_placeholder || strcmp(peer->name, name)) continue;
-    if (!found || peer->heard_at > found->heard_at) found = peer;
+    struct entry *entry = stack->peers->slots[s];
+    if (!entry || entry->peer.is_placeholder || strcmp(entry->peer.name, name)) continue;
+    found = found ? choose_incarnation(stack, found, entry) : entry;
   }
-  return found;
+  return found ? &found->peer : NULL;
 }
 
 void neap_peers_note_jgroups(struct neap_stack *stack)

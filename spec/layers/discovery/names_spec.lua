@@ -113,6 +113,37 @@ describe("addressing by name #once", function()
     assert.equal("ann:x ", heard.bob)
   end)
 
+  it("keeps a name at its new address when a packet from the old one arrives late", function()
+    local ann, bob = join("ann", stack_of()), join("bob", stack_of())
+    sim:run "1s"
+    sim:delay { from = "bob", to = "ann", times = 1, by = "100ms" }
+    bob.by_name:tell("ann", "late")
+    sim:run "1ms"
+    sim:restart "bob"
+    for n = 1, 3 do
+      sim:run "200ms"
+      ann.by_name:tell("bob", tostring(n))
+    end
+    sim:run "10ms"
+    assert.same({ ann = "bob:late ", bob = "ann:1 ann:2 ann:3 " }, heard)
+  end)
+
+  it("corrects a name whose old address became known after the new one", function()
+    local ann = join("ann", stack_of())
+    sim:run "1s"
+    local rule = sim:delay { from = "bob", to = "ann", by = "100ms" }
+    join("bob", stack_of())
+    sim:run "10ms"
+    sim:clear(rule)
+    sim:restart "bob"
+    for n = 1, 9 do
+      sim:run "200ms"
+      ann.by_name:tell("bob", tostring(n))
+    end
+    sim:run "10ms"
+    assert.matches("ann:3 ann:4 ann:5 ann:6 ann:7 ann:8 ann:9 $", heard.bob)
+  end)
+
   it("bounds the messages to a name that nobody has, and warns once", function()
     local ann = join("ann", stack_of())
     for _ = 1, 300 do ann.by_name:tell("bbo", "x") end
