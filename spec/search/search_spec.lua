@@ -145,6 +145,26 @@ describe("the fault search #once", function()
     has(failure.text, "steps; if that is normal, raise search.budget")
   end)
 
+  it("reports a storm that starts before the schedule", function()
+    local function shout(self) self:pass_down(self:new { body = "echo" }) end
+    local echo = neap.layer "echo_at_once" { doc = "Starts to echo when it opens.", each_up = shout,
+      open = function(self) self:after("1ms", shout) end }
+    local failure = try { "echo", shrink = 0, search = { budget = 3000, jobs = 1 },
+      stack = function(s) return s.stack "echo" { "Echoes.", echo {}, s.udp {} } end }
+    assert.equal("storm", failure.kind)
+  end)
+
+  it("passes only if some run has a result in its history", function()
+    local function search_with(program)
+      return select(2, pcall(try, { "idle", stack = "bare", seeds = 2, history = {},
+        program = program, search = { jobs = 2, max_faults = 1 } }))
+    end
+    local function read() return scenario.invoke { client = "ann", op = "read" } end
+    has(search_with(function() end), "no run has called scenario.invoke")
+    has(search_with(read), "no run has called operation:ok")
+    assert.is_nil(search_with(function() read():ok() end))
+  end)
+
   it("rejects invalid limits", function()
     for text, options in pairs { -- any order: the cases are independent
       ["unknown fault 'flood'; expected loss, "] = { faults = "pause flood" },

@@ -73,6 +73,7 @@ local function check_history(args)
   local recorded, _, problem = history.read(args.stacks)
   if not recorded then return 2, problem end
   if not recorded.operations[1] then return 2, "the history has no operations" end
+  if not recorded:has_results() then return 2, "the history has no operation that ends in 'ok'" end
   local ok, verdict = pcall(function()
     local model = args.model
     if model:find "%.lua$" then

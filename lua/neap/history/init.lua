@@ -174,6 +174,10 @@ local function link_event(event, open)
   event.invocation, open[id] = open[id], nil
   if not event.invocation then return ("'%s' has no open operation"):format(id) end
   if event.time < event.invocation.time then return "the operation ends before it starts" end
+  if event.type == "ok" and event.result == nil and event.value ~= nil
+    and event.invocation.value == nil then
+    return "the result must be in 'result', not in 'value'"
+  end
 end
 
 local function read_events(path, events)
@@ -251,6 +255,16 @@ function history.read_options(options)
   end
   return model, { seconds = tonumber(quantity.ns(options.timeout or "60s")) / 1e9,
     bytes = tonumber(quantity.bytes(options.memory or "1GB")) }
+end
+
+--- Tests whether any operation has a result. Otherwise, every model accepts the history.
+---@package
+---@return boolean
+function History:has_results()
+  for _, operation in ipairs(self.operations) do
+    if operation.status == "ok" then return true end
+  end
+  return false
 end
 
 --- Checks that each operation could have taken effect at one instant between its start and its end,

@@ -72,6 +72,10 @@ local function select_operations(model, order, completion)
       latest = index
     end
   end
+  if allows(state) then -- The search has found the opposite.
+    error(("the model is not deterministic: its result for '%s' in state %s has changed"):format(
+      stuck.op, value_text(state)), 0)
+  end
   local notes = {}
   local function note(index, text)
     if index then notes[order[index]] = text .. " " .. value_text(states[index]) end

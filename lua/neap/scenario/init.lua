@@ -39,7 +39,7 @@
 ---@field watch? table The state to show for a failure: entries "LAYER.FIELD", "LAYER" and
 ---  `NAME = function(channel)` (default: `received`, and the attributes and fields of your layers).
 ---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
----  (default: against a register for each key)
+---  (default: against a register for each key). It is an error if none succeeds in any run.
 ---@field direct? boolean as for neap.sim
 ---@field shrink? integer maximum number of reduced cases to try after a failure (default 300, or
 ---  1000 for a search)
@@ -70,6 +70,7 @@ local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
 local explain = require "neap.scenario.explain"
 local fs = require "neap.base.fs"
+local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
@@ -79,6 +80,7 @@ local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
 local search = require "neap.scenario.search"
 local shrink = require "neap.scenario.shrink"
+local suggest = require "neap.base.suggest"
 local workers = require "neap.scenario.workers"
 
 local scenario = { at = schedule.at }
@@ -89,6 +91,7 @@ local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
 local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.
 local LADDER_PACKETS = 40 -- Packets in the ladder diagram of a failure: about one screen.
+local NONDETERMINISM_HINT = "does the scenario keep state between runs, or use the real clock?"
 
 -- Returns the failure of a case, or nil if it passes.
 local function try_case(spec, case)
@@ -164,6 +167,7 @@ end
 local function add_diagnostics(spec, failure, original_case, reason)
   local case = failure.case
   local files, minimized, steps, ending = rerun_and_save(spec, case, "")
+  local is_repeatable = minimized and minimized.signature == failure.signature
   minimized = minimized or failure
   failure.recording, failure.report = files.recording, files.report
   failure.original = files
@@ -174,6 +178,8 @@ local function add_diagnostics(spec, failure, original_case, reason)
   }
   local function add(label, value) lines[#lines + 1] = value and label .. value end
   add("", explain.detail(minimized))
+  add("warning: the failure did not repeat, so what follows shows another run; ",
+    not is_repeatable and NONDETERMINISM_HINT or nil)
   add(("members %s; "):format(table.concat(case.members, " ")),
     reason and ("not shrunk, because %s:"):format(reason)
     or ("shrunk to %d of %d steps, in %d runs:"):format(#case.steps, case.original_steps,
@@ -228,7 +234,44 @@ local function simplify(spec, plan, failure, case, limit, show)
   return failure, case
 end
 
+-- Raises an error if the runs have passed only because their histories had no results to check.
+local function check_history_use(spec)
+  if spec.history_use == runner.INVOCATIONS then
+    errors.raise("%s: nothing was checked, because no run has called operation:ok", spec[1])
+  elseif spec.history_use == 0 and spec.history then
+    errors.raise("%s: nothing was checked, because no run has called scenario.invoke", spec[1])
+  end
+end
+
+-- Raises an error if `program` has an entry that would never run.
+local function check_programs(spec)
+  if type(spec.program) ~= "table" then return end
+  if type(spec.schedule) == "function" or spec.search and spec.search.workload then return end
+  local names = keys.copy(spec.members or spec.search and search.FIVE_MEMBERS
+    or runner.DEFAULT_MEMBERS)
+  for _, step in ipairs(schedule.read(spec.schedule or {})) do
+    if type(step[1]) == "function" then return end -- It may add any member.
+    if step[1] == "join" then table.insert(names, step[2]) end
+  end
+  local name = keys.unknown(spec.program, keys.set(names))
+  if name then
+    errors.raise("scenario: option 'program' has an entry for '%s', which is not a member%s",
+      tostring(name), suggest.choices(tostring(name), names))
+  end
+end
+
+local function run_schedule(spec)
+  for _, seed in ipairs(runner.seeds_of(spec.seeds)) do
+    local case = runner.new_case(spec, seed)
+    local failure = try_case(spec, case)
+    if failure then
+      return minimize(spec, case, failure, spec.shrink or DEFAULT_SHRINK_RUNS, show_nothing)
+    end
+  end
+end
+
 local function run_search(spec)
+  if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
   luajit.raise_limits()
   local plan, seeds = search.plan(spec), runner.seeds_of(spec.seeds or SEARCH_SEEDS)
   local function progress(label)
@@ -237,8 +280,11 @@ local function run_search(spec)
   local show, failure, case = progress "searching", nil, nil
   local index = workers.first_failure(#seeds, plan.jobs, function(index)
     failure, case = search.explore(spec, plan, seeds[index])
-    return failure
-  end, function(done) show(done, #seeds) end)
+    return failure, spec.history_use
+  end, function(done, history_use)
+    spec.history_use = math.max(spec.history_use, history_use)
+    show(done, #seeds)
+  end)
   show()
   if not index then return nil end
   local seed = seeds[index]
@@ -247,8 +293,8 @@ local function run_search(spec)
     failure, case = search.explore(spec, plan, seed)
   end
   if not failure then
-    errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; does the "
-      .. "scenario keep state between runs?", spec[1], seed)
+    errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; was the "
+      .. "worker killed, or %s", spec[1], seed, NONDETERMINISM_HINT)
   end
   local limit = spec.shrink or failure.kind == "storm" and STORM_SHRINK_RUNS or SEARCH_SHRINK_RUNS
   failure, case = simplify(spec, plan, failure, case, math.floor(limit / 2), progress "simplifying")
@@ -292,14 +338,10 @@ end
 function scenario.try(spec)
   spec = runner.prepare(spec)
   spec.search = spec.search or not spec.schedule and {} or nil
-  if spec.search then return run_search(spec) end
-  for _, seed in ipairs(runner.seeds_of(spec.seeds)) do
-    local case = runner.new_case(spec, seed)
-    local failure = try_case(spec, case)
-    if failure then
-      return minimize(spec, case, failure, spec.shrink or DEFAULT_SHRINK_RUNS, show_nothing)
-    end
-  end
+  check_programs(spec)
+  local failure = (spec.search and run_search or run_schedule)(spec)
+  if not failure then check_history_use(spec) end
+  return failure
 end
 
 --- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.

@@ -52,9 +52,11 @@ runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table",
   shrink = "number", report = "any", watch = "table", history = "table",
   program = "function|table", check_delivery = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
+--- Values of `history_use` in a prepared spec: the most that a checked history has contained.
+runner.INVOCATIONS, runner.RESULTS = 1, 2
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
-local JOIN_POLLS, JOIN_POLL_INTERVAL = 300, "100ms" -- Wait up to 30 s for the group to form.
+local JOIN_POLLS, JOIN_POLL_NS = 300, 100e6 -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
 local BUDGET_CHECK_STEPS = 32 -- A storm can double in a few steps.
 local NO_FAULTS =
@@ -65,7 +67,8 @@ local NO_FAULTS =
 
 -- At least one seed is required; otherwise the scenario would pass without running.
 local function check_seeds(seeds)
-  if type(seeds) == "table" and #seeds > 0 or seeds == nil then return end
+  local function is_seed(seed) return type(seed) == "number" end
+  if argument.is_list(seeds, is_seed) and #seeds > 0 or seeds == nil then return end
   if type(seeds) ~= "number" or not argument.is_integer(seeds, 1, 2 ^ 24) then
     errors.raise("scenario: option 'seeds' must be a positive count or a non-empty list, got %s",
       Recorder.text(seeds))
@@ -88,10 +91,13 @@ local function check_spec(spec)
       end
     end
   end
+  local is_listed = {}
   for _, name in ipairs(spec.members or {}) do
     if type(name) ~= "string" then
       errors.raise("scenario: option 'members' must contain only strings, got %s", type(name))
     end
+    if is_listed[name] then errors.raise("scenario: option 'members' has '%s' twice", name) end
+    is_listed[name] = true
   end
   for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
   check_seeds(spec.seeds)
@@ -133,7 +139,7 @@ function runner.prepare(spec)
     stacks.prepare(stack, runner.overrides(spec, spec.members))
     return stack
   end
-  copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}
+  copy.stack, copy.stacks, copy.history_use = prepare(spec.stack or "lan"), {}, 0
   for _, name in ipairs(keys.sorted(spec.stacks or {})) do
     copy.stacks[name] = prepare(spec.stacks[name])
   end
@@ -325,6 +331,7 @@ function runner.is_group_formed(run)
   return true
 end
 
+-- Returns a failure if the run uses up its budget before the group has formed, or nil.
 local function join_members(run)
   local case, spec = run.case, run.spec
   local with = runner.overrides(spec, case.members, case.varied)
@@ -348,7 +355,14 @@ local function join_members(run)
   for _, name in ipairs(case.members) do run.join(name) end
   for _ = 1, checkers.provides(spec.stack, "view") and JOIN_POLLS or 1 do
     if runner.is_group_formed(run) then break end
-    run.sim:run(JOIN_POLL_INTERVAL)
+    local stepping, failure = { steps = run.next_budget_check, items = 0 }, nil
+    function stepping.again()
+      failure = check_budget(run, stepping)
+      return not failure
+    end
+    run.sim.world:drive(run.sim:now() + JOIN_POLL_NS, false, nil, case.budget and stepping)
+    run.sim.world:raise_errors()
+    if failure then return failure end
   end
   run.sim:set(case.net)
 end
@@ -419,6 +433,8 @@ end
 -- Returns a failure unless the operations recorded with scenario.invoke are linearizable.
 local function check_history(run)
   local ok, text, verdict = run.history:check(run.spec.history)
+  run.spec.history_use = math.max(run.spec.history_use, run.history:has_results() and runner.RESULTS
+    or run.history.operations[1] and runner.INVOCATIONS or 0)
   if ok then return nil end
   local failure = runner.new_failure("history", verdict.status, text)
   failure.at, failure.verdict = verdict.at, verdict
@@ -459,7 +475,9 @@ function runner.run_case(spec, case, options)
   run.history.world, runner.history = run.sim.world, run.history
   local failure
   local ok, problem = errors.pcall(function()
-    join_members(run)
+    run.next_budget_check = BUDGET_CHECK_STEPS
+    failure = join_members(run)
+    if failure then return end
     local start, last = run.sim:now(), 0
     run.start, run.next_budget_check = start, core.sim_position(run.sim.handle) + 1
     for _, step in ipairs(case.steps) do
@@ -472,9 +490,15 @@ function runner.run_case(spec, case, options)
     if not failure or failure.is_liveness then failure = check_history(run) or failure end
   end)
   runner.history = nil
+  -- The interpreter turns Ctrl-C into an error in whatever code is running.
+  if (not ok and problem or failure and failure.detail or ""):find "^[^\n]*interrupted!" then
+    run.sim:close()
+    error("interrupted!", 0)
+  end
   failure = first_violation(run) or failure
   if not ok and not failure then
     failure = runner.new_failure("error", problem:match "^[^\n]*", problem)
+    failure.at = run.sim.world.first_error_time -- The run goes on after an error in a coroutine.
   end
   if failure then
     failure.at = failure.at or run.sim:now()

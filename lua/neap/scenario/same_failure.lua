@@ -24,7 +24,8 @@ local same_failure = {}
 function same_failure.mask(text)
   local lines = {}
   for line in text:gmatch "%.%a+:(%d+)" do lines[#lines + 1] = line end
-  return text:gsub("%x+%-%x+%-[%x-]+", "0"):gsub("%d+", "0") .. " " .. table.concat(lines, " ")
+  text = text:gsub("%x+%-%x+%-[%x-]+", "0"):gsub("0x%x+", "0"):gsub("%d+", "0")
+  return text .. " " .. table.concat(lines, " ")
 end
 
 --- Returns a text that is the same for failures that count as the same bug. In the report of a

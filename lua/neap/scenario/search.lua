@@ -69,7 +69,7 @@ local DEFAULT_BUDGET = 200000 -- Several times what a busy run of five Raft memb
 local DEFAULT_PERIOD_NS = 1e9
 -- Only limits a caller's wait. At that scale, the heartbeats of a run would use up the budget.
 local NOT_A_PERIOD = { ["raft.timeout"] = true }
-local FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
+search.FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
 local MAX_RULE_HITS = 10
@@ -456,7 +456,7 @@ end
 -- Returns a "mix": what stays the same throughout a run.
 local function draw_mix(spec, plan, random)
   local mix = { net = keys.copy(spec.net or {}), varied = {}, triggers = {},
-    members = spec.members or random:pick { runner.DEFAULT_MEMBERS, FIVE_MEMBERS },
+    members = spec.members or random:pick { runner.DEFAULT_MEMBERS, search.FIVE_MEMBERS },
     kinds = draw_kinds(random, plan.allowed, { isolate = true, minority = true }),
     max_faults = plan.max_faults,
     send_gap = log_uniform(random, 1 / 15, 1) * plan.period,

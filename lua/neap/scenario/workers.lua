@@ -2,7 +2,7 @@
 --
 -- With n workers, each runs every nth test and writes one byte to its pipe for each that passes.
 -- The parent reads the pipes in turn, so the result does not depend on n or on timing. A worker
--- ends at a failure or a crash, and by SIGPIPE if the parent has gone.
+-- ends at a failure or a crash, and is killed if the parent ends, even in a test that loops.
 
 local ffi = require "ffi"
 
@@ -15,12 +15,13 @@ ffi.cdef [[
   int neap_workers_kill(int pid, int signal) asm("kill");
   int neap_workers_waitpid(int pid, int *status, int options) asm("waitpid");
   int neap_workers_fflush(void *file) asm("fflush");
+  int neap_workers_prctl(int option, ...) asm("prctl");
   void neap_workers_exit(int status) asm("_exit");
   int neap_workers_affinity(int pid, size_t size, uint8_t *mask) asm("sched_getaffinity");
 ]]
 
 local libc = ffi.C
-local SIGKILL, EINTR, MASK_BYTES = 9, 4, 128
+local SIGKILL, EINTR, PR_SET_PDEATHSIG, MASK_BYTES = 9, 4, 1, 128
 
 local workers = {}
 
@@ -40,9 +41,12 @@ local function start(work, earlier)
   libc.neap_workers_fflush(nil) -- Otherwise the child could write buffered output again.
   local pid = libc.neap_workers_fork()
   if pid == 0 then
+    libc.neap_workers_prctl(PR_SET_PDEATHSIG, ffi.new("long", SIGKILL))
     libc.neap_workers_close(fds[0])
     for _, worker in ipairs(earlier) do libc.neap_workers_close(worker.fd) end
-    pcall(work, function() return libc.neap_workers_write(fds[1], "+", 1) == 1 end)
+    pcall(work, function(note)
+      return libc.neap_workers_write(fds[1], string.char(note), 1) == 1
+    end)
     libc.neap_workers_fflush(nil)
     libc.neap_workers_exit(0)
   end
@@ -51,18 +55,21 @@ local function start(work, earlier)
   libc.neap_workers_close(fds[0])
 end
 
-local function has_passed(worker)
+-- Returns what `fails` has returned for the worker's next test.
+local function read_result(worker)
+  local note = ffi.new "uint8_t[1]"
   local count
-  repeat count = libc.neap_workers_read(worker.fd, ffi.new "char[1]", 1)
+  repeat count = libc.neap_workers_read(worker.fd, note, 1)
   until count >= 0 or ffi.errno() ~= EINTR
-  return count == 1
+  return count ~= 1, note[0]
 end
 
 --- Finds the first test that fails, raises an error or crashes its worker.
 ---@param count integer
 ---@param jobs? integer number of processes (default: one per core); 1 uses this process
----@param fails fun(index: integer): any its side effects stay in the worker
----@param on_pass fun(index: integer) called in this process, in order
+---@param fails fun(index: integer): any, integer? Its side effects stay in the worker. The second
+---  result is a note from 0 to 255 for `on_pass`.
+---@param on_pass fun(index: integer, note: integer) called in this process, in order
 ---@return integer|nil index
 function workers.first_failure(count, jobs, fails, on_pass)
   jobs = math.min(jobs or count_cores(), count)
@@ -70,15 +77,18 @@ function workers.first_failure(count, jobs, fails, on_pass)
   for first = 1, jobs > 1 and jobs or 0 do
     started[first] = start(function(report_pass)
       for index = first, count, jobs do
-        if fails(index) or not report_pass() then return end
+        local has_failed, note = fails(index)
+        if has_failed or not report_pass(note or 0) then return end
       end
     end, started)
   end
   local ok, result = pcall(function()
     for index = 1, count do
       local worker = started[(index - 1) % math.max(jobs, 1) + 1]
-      if worker and not has_passed(worker) or not worker and fails(index) then return index end
-      on_pass(index)
+      local has_failed, note
+      if worker then has_failed, note = read_result(worker) else has_failed, note = fails(index) end
+      if has_failed then return index end
+      on_pass(index, note or 0)
     end
   end)
   for first = 1, jobs do

@@ -187,6 +187,28 @@ describe("history files #once", function()
   end)
 end)
 
+describe("a check that would mean nothing #once", function()
+  it("is refused by neap check", function()
+    for text, ending in pairs { -- any order: the cases are independent
+      ["no operation that ends in 'ok'"] = '"type":"fail"',
+      ["the result must be in 'result'"] = '"type":"ok","value":7',
+    } do
+      local path = build.write("meaningless.jsonl", '{"time":1,"type":"invoke","id":1,"op":"read"}'
+        .. ('\n{"time":2,"id":1,%s}\n'):format(ending))
+      has(build.run(("%s check --model register %s 2>&1"):format(build.neap, path)), text)
+    end
+  end)
+
+  it("raises an error for a model that changes its mind", function()
+    local recorded, calls = history.new(), 0
+    recorded:invoke { client = "ann", op = "read" }:ok(true)
+    has(select(2, pcall(recorded.check, recorded, { model = { apply = function()
+      calls = calls + 1
+      return nil, calls > 1
+    end } })), "the model is not deterministic")
+  end)
+end)
+
 describe("a scenario's history #once", function()
   it("fails the run if it is not linearizable, and the schedule is shrunk", function()
     local function acquire(client)

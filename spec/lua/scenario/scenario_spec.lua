@@ -213,6 +213,59 @@ describe("a scenario", function()
   end)
 end)
 
+describe("a scenario that goes wrong #once", function()
+  local function bare(spec)
+    spec[1], spec.stack, spec.seeds, spec.report = "wrong", "bare", spec.seeds or 1, false
+    return spec
+  end
+
+  it("rejects entries that no run could use", function()
+    for text, spec in pairs { -- any order: the cases are independent
+      ["'program' has an entry for 'anne'"] = { program = { anne = error } },
+      ["'members' has 'ann' twice"] = { members = { "ann", "ann" } },
+      ["a search needs a member"] = { members = {} },
+      ["'seeds' must be"] = { seeds = { "one" } },
+    } do
+      assert.error_matches(function() scenario.try(bare(spec)) end, text, 1, true)
+    end
+  end)
+
+  it("gives the time at which a program raised its error, and shrinks the case", function()
+    local failed = fails(bare { schedule = { at "1ms" { "heal" }, at "9s" { "heal" } },
+      program = { ann = function()
+        neap.sleep "1s"
+        error {}
+      end } })
+    os.remove(failed.original.recording)
+    assert.same({ 1e9, 0 }, { failed.at, #failed.case.steps })
+    assert.not_matches("did not repeat", failed.text)
+  end)
+
+  it("says so if the failure does not repeat", function()
+    local calls = 0
+    assert.matches("the failure did not repeat", fails(bare { never = function()
+      calls = calls + 1
+      return calls == 1
+    end }).text)
+  end)
+
+  it("ends at Ctrl-C, which is not a failure to shrink", function()
+    local script = build.write("interrupted.lua", [[
+      local ffi = require "ffi"
+      ffi.cdef "int raise(int signal);"
+      local is_sent
+      require("neap.scenario").try { "wrong", stack = "bare", schedule = {}, report = false,
+        always = function()
+          is_sent = is_sent or ffi.C.raise(2)
+          return true
+        end }
+      print "continued"]])
+    local output = build.run(("%s run %s 2>&1"):format(build.neap, script))
+    assert.matches("interrupted", output)
+    assert.not_matches("continued", output)
+  end)
+end)
+
 describe("a scenario without traffic", function()
   it("still evaluates always and never", function()
     local failed = scenario.try { "quiet", seeds = 1, schedule = {}, report = false,
