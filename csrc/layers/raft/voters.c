@@ -85,6 +85,10 @@ struct raft_member *raft_member_heard(struct raft *r, struct neap_peer *peer, ui
   struct raft_member *member = find_member(r, peer->name, storage);
   if (!member && r->member_count >= RAFT_MAX_MEMBERS) return NULL;
   if (!member) member = add_member(r, peer->name, storage);
+  /* A delayed packet from before the member's restart must not bring back its old address. */
+  if (member->peer && member->peer != peer &&
+      member->peer == neap_peer_find_named(r->layer.stack, peer->name))
+    return member;
   neap_peer_ref(peer);
   neap_peer_unref(member->peer);
   member->peer = peer;

@@ -22,6 +22,16 @@ describe("a raft proposal", function()
     assert.equal(1, c:run "1ms":converge())
   end))
 
+  it("reaches a restarted voter after a late packet from its old address", test({},
+    function(c, leader, follower)
+      c.sim:delay { from = follower, to = leader, layer = "raft", times = 1, by = "500ms" }
+      c[leader]:send "x=1"
+      c:run "20ms".sim:restart(follower)
+      c:run "495ms"
+      c[leader]:send "x=2"
+      assert.equal(2, c:run "50ms".states[follower].count)
+    end))
+
   it("is delivered once and in order despite losses", test({}, function(c)
     c.sim:set { loss = 0.2, duplicate = 0.2, reorder = 0.2 }
     for n = 1, 100 do
