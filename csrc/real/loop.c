@@ -39,9 +39,15 @@ static uint64_t read_clock(clockid_t clock)
   return (uint64_t)time.tv_sec * NEAP_S(1) + (uint64_t)time.tv_nsec;
 }
 
-uint64_t neap_real_clock(void) { return read_clock(CLOCK_MONOTONIC); }
+uint64_t neap_real_clock(void)
+{
+  return read_clock(CLOCK_MONOTONIC);
+}
 
-uint64_t neap_real_boot_clock(void) { return read_clock(CLOCK_BOOTTIME); }
+uint64_t neap_real_boot_clock(void)
+{
+  return read_clock(CLOCK_BOOTTIME);
+}
 
 /* ---- timerfd ---- */
 
