@@ -92,9 +92,9 @@ describe("the key-value store in imitated pods #real #serial", function()
   local function in_container(pod, command)
     local user = template.securityContext
     return ("setpriv --reuid %d --regid %d --groups %d --no-new-privs --pdeathsig KILL "
-      .. "env -C / -i PATH=/usr/bin LD_PRELOAD=\"$LD_PRELOAD\" ASAN_OPTIONS=detect_leaks=0 %s %s")
-      :format(user.runAsUser, user.runAsGroup, user.fsGroup, environment(pod),
-        (command:gsub("/usr/local", prefix)))
+      .. "env -C / -i PATH=/usr/bin LD_PRELOAD=%s ASAN_OPTIONS=detect_leaks=0 %s %s")
+      :format(user.runAsUser, user.runAsGroup, user.fsGroup, os.getenv "LD_PRELOAD" or "",
+        environment(pod), (command:gsub("/usr/local", prefix)))
   end
 
   local function start(pod)

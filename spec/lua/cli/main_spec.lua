@@ -251,8 +251,8 @@ describe("neap new layer", function()
     has(text, "already exists")
     assert.equal(1, code)
     has(run_in_new "../../neap new c-layer native", "next: make -f native.mk, neap run native_spec")
-    text = run_in_new("make -s -f native.mk CC='cc -Werror' && ../../neap check native_stack.lua"
-      .. " && timeout 60 ../../neap run native_spec.lua")
+    text = run_in_new("LD_PRELOAD= make -s -f native.mk CC='cc -Werror'"
+      .. " && ../../neap check native_stack.lua && timeout 60 ../../neap run native_spec.lua")
     has(text, "2 successes / 0 failures")
   end)
 end)
