@@ -333,6 +333,11 @@ end
 
 function Run:write_at_one_of(names)
   local is_done
+  -- Proposers that outnumber the sessions can evict each other for ever. The default table has more
+  -- sessions than a cluster can have members.
+  for _, name in ipairs(self.c.names) do
+    if self.c:is_up(name) then self.c[name].raft.max_sessions = 1024 end
+  end
   for _, name in ipairs(names) do
     self.sim:spawn(function()
       repeat until is_done or self.c.states[name].replica:submit(self:next_value(), { timeout = 0 })

@@ -50,7 +50,7 @@ static const struct neap_attr raft_attrs[] = {
     .doc = "A snapshot is taken when the log has grown by this much, and by the size of the last "
            "snapshot. The log keeps the entries since the last but one."},
   {NEAP_PARAM, "max_sessions", AT(max_sessions), "sessions", RAFT_MAX_SESSIONS, 1,
-    RAFT_MAX_SESSIONS, .visibility = NEAP_HIDDEN,
+    RAFT_MAX_SESSIONS, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Number of sessions that may exist after this member has opened its own."},
   {NEAP_GAUGE, "term", AT(state.term), "terms", .doc = "The current term."},
   {NEAP_GAUGE, "role", AT(metrics.role), "", .type = NEAP_CHOICE,
