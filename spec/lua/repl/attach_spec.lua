@@ -27,7 +27,7 @@ neap.run(function()
   end)
   bob:on("warning", print)
   neap.sleep "60s"
-end, { repl = os.getenv "NEAP_SAN" and "1s" or "300ms" })
+end, { repl = "1s" }) -- The first help or why loads its code within this limit.
 print "quit"
 ]]
 
@@ -63,7 +63,7 @@ describe("an attached REPL #real #serial", function()
   it("allows inspection but rejects changes without --write", function()
     local text, code = attach("bob", "members()\nbob.stable.interval\nbob.nakack:windows()\n"
       .. "view(bob).coordinator\nbob.stack:layers()[1]\nhelp(bob.nakack)\nwhy.blocked(bob)\n")
-    assert.equal(0, code)
+    assert.equal(0, code, text)
     has(text, "  bob   bob          bob      bob|0\n")
     has(text, "20s\nmember=bob low=")
     has(text, "Reliability mode for this")
