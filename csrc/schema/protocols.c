@@ -129,7 +129,8 @@ static const char *const flush[] = {"report", "ready", "request", "fetch", "forw
   "quiesced", "draining", "reported", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",
-  "snapshot", "ack", "reject", "propose", "resend", "read", "read_ok", "timeout_now", NULL};
+  "snapshot", "ack", "reject", "propose", "report", "read", "read_ok", "timeout_now", "probe",
+  NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
 const struct neap_type_name_table neap_type_name_tables[] = {

@@ -594,20 +594,22 @@ enum neap_raft_type {
   NEAP_RAFT_VOTE_OK,
   NEAP_RAFT_APPEND,   /* The body has the entries after `index`, or none in a heartbeat. */
   NEAP_RAFT_SNAPSHOT, /* The body is a chunk of the snapshot that ends with `index`. */
-  NEAP_RAFT_ACK,      /* The log is durable up to `index`, and a snapshot up to `offset`. */
+  NEAP_RAFT_ACK,      /* The log is durable up to `index`. */
   NEAP_RAFT_REJECT,   /* The leader must continue after `index` or `offset`. */
   NEAP_RAFT_PROPOSE,  /* The body has entries for the log. */
-  NEAP_RAFT_RESEND,   /* The leader lacks the proposals after `counter`. */
+  NEAP_RAFT_REPORT,   /* The body has a bit for each seqno from `base` on that has arrived. */
   NEAP_RAFT_READ,
   NEAP_RAFT_READ_OK,     /* The read may proceed when `index` has been applied. */
   NEAP_RAFT_TIMEOUT_NOW, /* The leader asks its successor to campaign. */
+  NEAP_RAFT_PROBE,       /* Asks for a REPORT. */
 };
 
 /* Consensus. layers/raft/format.h describes the bodies. The macros are sets of types. */
 #define NEAP_RAFT_FROM_LEADER (NEAP_IN(6) | NEAP_IN(7))
 #define NEAP_RAFT_REPLIES (NEAP_IN(8) | NEAP_IN(9))
 #define NEAP_RAFT_WITH_TERM (NEAP_IN(2) | NEAP_IN(4) | NEAP_RAFT_FROM_LEADER)
-#define NEAP_RAFT_PROPOSALS (NEAP_IN(10) | NEAP_IN(11))
+#define NEAP_RAFT_STREAMED (NEAP_RAFT_FROM_LEADER | NEAP_IN(10))
+#define NEAP_RAFT_STAMPED (NEAP_RAFT_STREAMED | NEAP_IN(11) | NEAP_IN(15))
 #define NEAP_RAFT_HDR(FIELD, WHEN)                                                                 \
   FIELD(u8, type, "message type (enum neap_raft_type)")                                            \
   FIELD(clong, term, "the sender's current term")                                                  \
@@ -616,12 +618,14 @@ enum neap_raft_type {
   WHEN(clong, log_term, type, NEAP_RAFT_WITH_TERM, "term of that entry")                           \
   WHEN(clong, commit, type, NEAP_RAFT_FROM_LEADER, "the leader's commit index")                    \
   WHEN(clong, round, type, NEAP_RAFT_FROM_LEADER | NEAP_RAFT_REPLIES, "set by the leader; echoed") \
-  WHEN(clong, snapshot, type, NEAP_RAFT_REPLIES, "index of the snapshot being received, or 0")     \
-  WHEN(clong, offset, type, NEAP_IN(7) | NEAP_RAFT_REPLIES, "position in the snapshot, in bytes")  \
+  WHEN(clong, snapshot, type, NEAP_IN(9), "index of the snapshot being received, or 0")            \
+  WHEN(clong, offset, type, NEAP_IN(7) | NEAP_IN(9), "position in the snapshot, in bytes")         \
   WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \
-  WHEN(clong, session, type, NEAP_RAFT_PROPOSALS, "the proposer's session, or 0 to open one")      \
-  WHEN(                                                                                            \
-    clong, counter, type, NEAP_RAFT_PROPOSALS, "the last proposal that the log is known to have")  \
+  WHEN(clong, session, type, NEAP_IN(10), "the proposer's session, or 0 to open one")              \
+  WHEN(clong, seqno, type, NEAP_RAFT_STREAMED, "position in the stream, or 0 in a heartbeat")      \
+  WHEN(clong, base, type, NEAP_RAFT_STAMPED, "lowest seqno that is not known to be delivered")     \
+  WHEN(clong, stamp, type, NEAP_RAFT_STAMPED, "time of sending; a report echoes the highest")      \
+  WHEN(clong, delay, type, NEAP_IN(11), "nanoseconds since that stamp arrived")                    \
   WHEN(clong, read, type, NEAP_IN(12) | NEAP_IN(13), "identifies the read")                        \
   WHEN(clong, listed, type, NEAP_IN(1), "hash of the names of the initial voters")                 \
   WHEN(clong, accepted, type, NEAP_IN(1), "the cluster that the sender has agreed to found, or 0") \

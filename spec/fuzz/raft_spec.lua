@@ -24,6 +24,7 @@ local SCRIPT = {
   [30] = function(c) c:split { "dan" } end,
   [60] = function(c) c.sim:heal() end,
   [65] = function(c) c:drop("propose", { times = 2 }) end,
+  [68] = function(c) c:drop("report", { times = 30 }) end,
   [74] = function(c) administer(c, "transfer") end,
   [86] = function(c) administer(c, "add_voter", "dan") end,
   [94] = function(c) c.sim:restart(c:find_leader() or "ann") end,
@@ -63,8 +64,8 @@ describe("a raft cluster under fuzzing", function()
     local mutator = new_mutator(1, 1)
     run(1, false, function(packet) mutator:mutate(packet.bytes) end):close()
     local seen = table.concat(keys.sorted(mutator.counts), " ") .. " "
-    for type in ([[hello prevote prevote_ok vote vote_ok append snapshot ack reject propose resend
-      read read_ok timeout_now]]):gmatch "%S+" do
+    for type in ([[hello prevote prevote_ok vote vote_ok append snapshot ack reject propose report
+      read read_ok timeout_now probe]]):gmatch "%S+" do
       assert(seen:find("raft:" .. type .. " ", 1, true), type)
     end
   end)

@@ -27,6 +27,7 @@ local MAY_ALLOCATE = {
   ["raft/client.c"] = "each synchronous send and read barrier",
   ["raft/machine.c"] = "each proposal that has several parts, and the sessions in a snapshot",
   ["raft/snapshot.c"] = "the sessions in a snapshot",
+  ["raft/stream.c"] = "each packet of entries that is on its way or waits, and the rings",
   ["raft/voters.c"] = "each member",
   ["rsvp/receiver.c"] = "each synchronous send that is not yet acked",
   ["rsvp/sender.c"] = "each synchronous send and its targets",

@@ -1,9 +1,8 @@
 /* This member as a client of the log: its proposals and read barriers.
  *
  * A proposal becomes entries that fit in a packet, with consecutive counters. They are kept until
- * they have taken effect here, and sent again to each new leader, and to one that reports a gap.
- * After a time without progress, only the last one is repeated, which reveals any gap and does not
- * fill a slow link. The gate bounds their size. A timeout only ends the application's wait.
+ * they have taken effect here, and sent again to each new leader. The stream to the leader repairs
+ * losses. The gate bounds their size. A timeout only ends the application's wait.
  *
  * One READ is outstanding at a time. It serves all barriers that began before it was first sent. */
 
@@ -15,9 +14,6 @@ enum {
   MAX_PROPOSED_BYTES = 2 << 20,
   MAX_PROPOSED_ENTRIES = 16384,
   MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
-  /* What a follower sends ahead of its deliveries. It fits in Linux's default socket buffer. */
-  MAX_WINDOW = 128 << 10,
-  MIN_WINDOW = 16 << 10,
 };
 
 struct request {
@@ -163,34 +159,11 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
 
 /* ---- Sending ---- */
 
-static void resend_after(struct raft_client *c, uint64_t counter)
-{
-  c->sent = neap_max(c->committed, counter);
-  c->is_open_sent = false;
-}
-
-static void note_progress(struct raft *r)
-{
-  r->client.retry_interval = r->heartbeat_interval;
-  r->client.needs_probe = false;
-  neap_timer_stop(&r->client.retry_timer);
-}
-
-static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct raft *r = (struct raft *)layer;
-  r->client.is_open_sent = false;
-  r->client.needs_probe = true;
-  r->client.retry_interval = neap_min(2 * r->client.retry_interval, r->election_timeout);
-  neap_stack_ready(layer->stack);
-}
-
 /* Arranges to repeat all requests, because r->leader has changed. */
 void raft_client_on_leader(struct raft *r)
 {
-  resend_after(&r->client, 0);
-  r->client.is_read_sent = false;
-  note_progress(r);
+  r->client.sent = r->client.committed;
+  r->client.is_open_sent = r->client.is_read_sent = false;
 }
 
 static void send_to_leader(struct raft *r, struct neap_raft_hdr hdr, struct neap_slice body)
@@ -198,16 +171,13 @@ static void send_to_leader(struct raft *r, struct neap_raft_hdr hdr, struct neap
   if (r->role == RAFT_LEADER)
     raft_leader_receive(r, r->self, &hdr, body);
   else
-    raft_send(r, r->leader, hdr, body);
+    (body.len ? raft_stream_send : raft_send)(r, r->leader, hdr, body);
 }
 
 static bool may_propose(const struct raft *r)
 {
-  const struct raft_client *c = &r->client;
   if (r->role == RAFT_LEADER) return raft_leader_has_space(r);
-  uint32_t in_flight = raft_segment_bytes_after(&c->proposals, c->committed) -
-                       raft_segment_bytes_after(&c->proposals, c->sent);
-  return r->leader && in_flight < c->window;
+  return r->leader && raft_stream_has_space(r->leader);
 }
 
 static void send_open(struct raft *r)
@@ -224,13 +194,9 @@ static void send_open(struct raft *r)
 static void send_proposals(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session, .counter = c->committed};
-  if (!c->retry_timer.armed) neap_timer_start(&r->layer, &c->retry_timer, c->retry_interval);
+  struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session};
   if (!c->session && !c->is_open_sent && may_propose(r)) send_open(r);
   uint32_t count;
-  if (c->needs_probe && c->sent > c->committed && r->leader)
-    send_to_leader(r, hdr, raft_segment_read(&c->proposals, c->sent, 0, &count));
-  c->needs_probe = false;
   for (; c->session && c->sent < last_counter(c) && may_propose(r); c->sent += count)
     send_to_leader(
       r, hdr, raft_segment_read(&c->proposals, c->sent + 1, raft_body_limit(r), &count));
@@ -257,17 +223,10 @@ void raft_client_send(struct raft *r)
     r, (struct neap_raft_hdr){NEAP_RAFT_READ, .read = c->read_id}, (struct neap_slice){0});
 }
 
-/* Handles a RESEND or READ_OK. */
+/* Handles a READ_OK. */
 void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
 {
   struct raft_client *c = &r->client;
-  if (hdr->type == NEAP_RAFT_RESEND) {
-    if (hdr->session != c->session || hdr->counter >= c->sent) return;
-    resend_after(c, hdr->counter);
-    c->window = neap_max(c->window / 2, MIN_WINDOW);
-    note_progress(r);
-    return;
-  }
   if (!c->awaits_read || hdr->read != c->read_id || !hdr->index) return;
   c->awaits_read = false;
   for (struct neap_link *at = c->reads.next; at != &c->reads; at = at->next)
@@ -280,12 +239,8 @@ void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr)
 void raft_client_on_committed(struct raft *r, uint64_t counter)
 {
   struct raft_client *c = &r->client;
-  uint32_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
   c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
-  bytes -= raft_segment_bytes_after(&c->proposals, c->committed);
-  c->window = neap_min(c->window + bytes, MAX_WINDOW);
   c->sent = neap_max(c->sent, c->committed);
-  note_progress(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
     q->index = r->machine.index;
     neap_link_remove(&q->link);
@@ -303,12 +258,10 @@ static void reset_session(struct raft *r)
 {
   struct raft_client *c = &r->client;
   c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
-  c->session = c->committed = 0;
-  c->window = MAX_WINDOW;
+  c->session = c->committed = c->sent = 0;
+  c->is_open_sent = false;
   c->proposals.first = 1;
   raft_segment_keep_through(&c->proposals, 0);
-  resend_after(c, 0);
-  note_progress(r);
 }
 
 /* Looks for this member's session, after an OPEN entry or a snapshot has changed the table. */
@@ -318,7 +271,6 @@ void raft_client_on_sessions(struct raft *r)
   const struct raft_session *session = raft_machine_find_nonce(&r->machine, c->nonce);
   if (session && !c->session) {
     c->session = session->id;
-    note_progress(r);
   } else if (session && session->id == c->session) {
     if (session->counter <= c->committed) return;
     abandon_sends(r, session->counter); /* A snapshot does not tell their indexes. */
@@ -337,7 +289,6 @@ void raft_client_on_sessions(struct raft *r)
 void raft_client_open(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  neap_timer_init(&r->layer, &c->retry_timer, on_retry_timer);
   neap_timer_init(&r->layer, &c->deadline_timer, on_deadline);
   neap_link_init(&c->sends);
   neap_link_init(&c->applying);

@@ -34,6 +34,7 @@ static void set_role(struct raft *r, enum raft_role role, struct raft_member *le
     restart_timer(r);
   if (leader == r->leader) return;
   r->leader = leader;
+  raft_each_member (r, member) raft_stream_cancel(member);
   raft_snapshot_stop_receiving(r); /* Two members may encode the same state differently. */
   raft_client_on_leader(r);
 }
@@ -46,6 +47,7 @@ void raft_election_on_term(struct raft *r, uint64_t term)
   r->state.vote = 0;
   raft_log_promise(r);
   memset(&r->following, 0, sizeof r->following);
+  raft_each_member (r, member) raft_stream_discard(r, member);
   set_role(r, RAFT_FOLLOWER, NULL);
 }
 

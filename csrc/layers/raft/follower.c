@@ -71,6 +71,17 @@ static bool on_snapshot(struct raft *r, const struct neap_raft_hdr *hdr, struct 
   return true;
 }
 
+/* Returns true if the disk keeps up, and the application is not in the way of a SNAPSHOT. */
+bool raft_follower_has_space(const struct raft *r, const struct neap_raft_hdr *hdr)
+{
+  const struct raft_log *log = &r->log;
+  if (hdr->type != NEAP_RAFT_SNAPSHOT)
+    return raft_segment_bytes_after(&log->tail, log->durable.index) < RAFT_MAX_UNSETTLED;
+  return (r->snapshot.phase == RAFT_SNAPSHOT_IDLE ||
+           r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) &&
+         r->snapshot.bytes - log->durable.snapshot_bytes < RAFT_MAX_UNSETTLED;
+}
+
 /* Handles an APPEND or SNAPSHOT of the current term. */
 bool raft_follower_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
@@ -92,11 +103,7 @@ void raft_follower_ack(struct raft *r)
   struct neap_raft_hdr *last = &r->following.last_ack;
   struct neap_raft_hdr ack = {NEAP_RAFT_ACK, .round = r->following.round,
     .index = neap_min(r->following.match, r->log.durable.index)};
-  if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) {
-    ack.snapshot = r->snapshot.index;
-    ack.offset = r->log.durable.snapshot_bytes;
-  }
-  if (ack.round == last->round && ack.index == last->index && ack.offset == last->offset) return;
+  if (ack.round == last->round && ack.index == last->index) return;
   *last = ack;
   raft_send(r, r->leader, ack, (struct neap_slice){0});
 }

@@ -1,19 +1,20 @@
 /* The leader: replication (3.5), commitment (3.6) and the confirmation of reads (6.4).
  *
- * The leader sends entries without waiting for acks or for its own sync (10.2). A follower rejects
- * a message that leaves a gap, and the leader goes back to what the follower has. A heartbeat is
- * the next message without its body, so it reveals a loss at the end. A follower whose next entry
- * has been compacted gets the snapshot in the same way. */
+ * The leader sends entries without waiting for acks or for its own sync (10.2), through a stream
+ * that repairs losses. A follower rejects a message that does not continue its log, and the leader
+ * goes back to what the follower has. A follower whose next entry has been compacted gets the
+ * snapshot in the same way.
+ *
+ * Heartbeats bypass the stream. While that is idle, a heartbeat is the next message without its
+ * body, so a follower that lacks something rejects it. */
 
 #include "layers/raft/raft.h"
-
-enum { MIN_WINDOW = 2, INITIAL_WINDOW = 8 };
 
 /* Assumes that `member` has the whole log, until it says otherwise. */
 void raft_leader_reset_progress(struct raft *r, struct raft_member *member)
 {
-  member->progress = (struct raft_progress){
-    .next = r->log.last + 1, .acked_at = raft_now(r), .rewound_in = 1, .window = INITIAL_WINDOW};
+  member->progress =
+    (struct raft_progress){.next = r->log.last + 1, .acked_at = raft_now(r), .rewound_in = 1};
 }
 
 void raft_leader_begin(struct raft *r)
@@ -34,39 +35,17 @@ bool raft_leader_has_space(const struct raft *r)
          raft_segment_bytes_after(&r->log.tail, settled) < RAFT_MAX_UNSETTLED;
 }
 
-static void request_resend(struct raft *r, struct raft_member *from)
+/* machine.c decides which of the entries take effect. */
+static bool on_propose(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
-  struct raft_progress *p = &from->progress;
-  if (p->resend_requested == p->counter + 1) return;
-  p->resend_requested = p->counter + 1;
-  raft_send(r, from,
-    (struct neap_raft_hdr){NEAP_RAFT_RESEND, .session = p->session, .counter = p->counter},
-    (struct neap_slice){0});
-}
-
-/* Leaving out duplicates and gaps here only saves space. machine.c decides what takes effect. */
-static bool on_propose(
-  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
-{
-  struct raft_progress *p = &from->progress;
   struct neap_reader in = neap_reader_of(body.at, body.len);
-  if (!raft_leader_has_space(r)) return true;
-  if (p->session != hdr->session) p->counter = p->resend_requested = 0;
-  p->session = hdr->session;
-  p->counter = neap_max(p->counter, hdr->counter);
+  if (!raft_leader_has_space(r)) return false; /* Streams and client.c wait for space. */
   while (neap_reader_remaining(&in)) {
     struct raft_entry entry;
     raft_read_entry(&in, &entry);
     if (in.fault || entry.kind < RAFT_ENTRY_OPEN || entry.kind > RAFT_ENTRY_DATA) return false;
     entry.term = r->state.term;
-    if (entry.kind != RAFT_ENTRY_OPEN) {
-      if (entry.counter <= p->last_proposed) p->resend_requested = 0; /* A further attempt. */
-      p->last_proposed = entry.counter;
-      if (entry.counter > p->counter + 1) request_resend(r, from);
-      if (entry.counter != p->counter + 1) continue;
-      entry.session = p->session;
-      p->counter++;
-    }
+    if (entry.kind != RAFT_ENTRY_OPEN) entry.session = hdr->session;
     raft_log_append(r, &entry);
   }
   return true;
@@ -86,26 +65,17 @@ static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_ra
   p->acked_round = neap_max(p->acked_round, hdr->round);
   p->match = neap_max(p->match, hdr->index);
   p->next = neap_max(p->next, p->match + 1);
-  for (; p->in_flight_count && p->in_flight[p->oldest] <= p->match; p->in_flight_count--) {
-    p->oldest = (p->oldest + 1) % RAFT_MAX_WINDOW;
-    p->window += p->window < RAFT_MAX_WINDOW;
-  }
-  if (hdr->snapshot == p->snapshot_index && hdr->offset > p->snapshot_acked) {
-    p->snapshot_acked = hdr->offset;
-    p->snapshot_sent = neap_max(p->snapshot_sent, hdr->offset);
-    p->window += p->window < RAFT_MAX_WINDOW;
-  }
   return true;
 }
 
-static void on_reject(struct raft *r, struct raft_progress *p, const struct neap_raft_hdr *hdr)
+static void on_reject(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr)
 {
+  struct raft_progress *p = &from->progress;
   if (hdr->round < p->rewound_in) return;
   p->rewound_in = ++r->leading.round;
   p->next = neap_max(p->match, neap_min(hdr->index, p->next - 1)) + 1;
-  p->snapshot_sent = p->snapshot_acked = hdr->snapshot == p->snapshot_index ? hdr->offset : 0;
-  p->in_flight_count = 0;
-  p->window = (uint32_t)neap_max(p->window / 2, MIN_WINDOW);
+  p->snapshot_sent = hdr->snapshot == p->snapshot_index ? hdr->offset : 0;
+  raft_stream_cancel(from);
   r->metrics.rewinds++;
 }
 
@@ -115,9 +85,9 @@ bool raft_leader_receive(
 {
   struct raft_progress *p = &from->progress;
   if (r->role != RAFT_LEADER) return true;
-  if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, from, hdr, body);
+  if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, hdr, body);
   if (hdr->type == NEAP_RAFT_ACK) return on_ack(r, p, hdr);
-  if (hdr->type == NEAP_RAFT_REJECT) on_reject(r, p, hdr);
+  if (hdr->type == NEAP_RAFT_REJECT) on_reject(r, from, hdr);
   if (hdr->type == NEAP_RAFT_READ && hdr->read != p->read_id) {
     p->read_id = hdr->read;
     p->read_round = r->leading.read_round = ++r->leading.round;
@@ -169,9 +139,14 @@ static void confirm_reads(struct raft *r)
 static void send_round(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
 {
-  hdr.round = to->progress.sent_round = r->leading.round;
+  hdr.round = r->leading.round;
   hdr.commit = to->progress.sent_commit = r->commit;
-  raft_send(r, to, hdr, body);
+  if (body.len) {
+    raft_stream_send(r, to, hdr, body);
+  } else {
+    to->progress.sent_round = hdr.round;
+    raft_send(r, to, hdr, body);
+  }
 }
 
 static void send_append(struct raft *r, struct raft_member *to, bool has_body)
@@ -184,7 +159,6 @@ static void send_append(struct raft *r, struct raft_member *to, bool has_body)
     uint32_t count;
     body = raft_log_read(r, p->next, raft_body_limit(r), &count);
     p->next += count;
-    p->in_flight[(p->oldest + p->in_flight_count++) % RAFT_MAX_WINDOW] = p->next - 1;
   }
   send_round(r, to, hdr, body);
 }
@@ -203,10 +177,9 @@ static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
 static bool may_send_more(const struct raft *r, const struct raft_member *to)
 {
   const struct raft_progress *p = &to->progress;
-  if (raft_is_stopped(r)) return false;
-  if (!needs_snapshot(r, p)) return p->next <= r->log.last && p->in_flight_count < p->window;
-  return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size &&
-         p->snapshot_sent - p->snapshot_acked < (uint64_t)p->window * raft_body_limit(r);
+  if (raft_is_stopped(r) || !raft_stream_has_space(to)) return false;
+  if (!needs_snapshot(r, p)) return p->next <= r->log.last;
+  return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size;
 }
 
 static void replicate_to(struct raft *r, struct raft_member *to)
@@ -214,14 +187,18 @@ static void replicate_to(struct raft *r, struct raft_member *to)
   struct raft_progress *p = &to->progress;
   void (*send)(struct raft *, struct raft_member *, bool) =
     needs_snapshot(r, p) ? send_snapshot : send_append;
-  if (p->snapshot_index != r->state.snapshot_index) p->snapshot_sent = p->snapshot_acked = 0;
+  if (p->snapshot_index != r->state.snapshot_index) p->snapshot_sent = 0;
   p->snapshot_index = r->state.snapshot_index;
   while (may_send_more(r, to)) send(r, to, true);
   /* A member that is behind, or paused, learns the commit index soon enough from other messages. */
   bool awaits_commit = p->sent_commit < neap_min(r->commit, p->next - 1) && !needs_snapshot(r, p);
   bool awaits_round = p->sent_round < r->leading.broadcast_round ||
                       (to->is_voter && p->sent_round < r->leading.read_round);
-  if (awaits_round || awaits_commit) send(r, to, false);
+  if (!awaits_round && !awaits_commit) return;
+  if (raft_stream_is_idle(to))
+    send(r, to, false);
+  else /* It may overtake the stream, so it continues after index 0, where all logs agree. */
+    send_round(r, to, (struct neap_raft_hdr){.type = NEAP_RAFT_APPEND}, (struct neap_slice){0});
 }
 
 /* Sends each member what it lacks, as far as its window allows, and answers the confirmed reads. */

@@ -7,9 +7,9 @@
 #include <stdio.h>
 
 enum {
-  HELLO_TICKS = 4,  /* Heartbeat intervals between multicasts of HELLO. */
-  MAX_HELD = 256,   /* Further messages are dropped while the hard state is not durable. */
-  HEADER_BYTES = 96 /* At most, on the wire. */
+  HELLO_TICKS = 4,   /* Heartbeat intervals between multicasts of HELLO. */
+  MAX_HELD = 256,    /* Further messages are dropped while the hard state is not durable. */
+  HEADER_BYTES = 120 /* At most, on the wire. */
 };
 #define WARNING_INTERVAL NEAP_S(30)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
@@ -71,7 +71,11 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_COUNTER, "elections", AT(metrics.elections), "times",
     .doc = "Number of terms in which this member was a candidate."},
   {NEAP_COUNTER, "rewinds", AT(metrics.rewinds), "times",
-    .doc = "Number of times this leader went back to send a follower what it lacked."},
+    .doc = "Number of times this leader went back, because a follower's log was shorter than "
+           "assumed, or differed."},
+  {NEAP_COUNTER, "retransmissions", AT(metrics.retransmissions), "messages",
+    .doc = "Number of messages with entries, proposals or a part of a snapshot that were taken for "
+           "lost and sent again."},
   {NEAP_COUNTER, "snapshots_taken", AT(metrics.snapshots_taken), "snapshots",
     .doc = "Number of snapshots that the application has written."},
   {NEAP_COUNTER, "snapshots_installed", AT(metrics.snapshots_installed), "snapshots",
@@ -160,6 +164,7 @@ void raft_send(
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_NO_RELIABILITY);
   if (body.len) neap_msg_init_body(m, body.at, body.len);
   if (!to) m->marks |= NEAP_TO_SEEDS | NEAP_NO_LOOPBACK;
+  if (to) to->receiver.is_report_due = true; /* It can share the packet. */
   hdr.cluster = r->state.cluster;
   hdr.storage = r->state.storage;
   hdr.target = to ? to->storage : 0;
@@ -176,10 +181,11 @@ void raft_send(
 static bool is_valid(const struct neap_raft_hdr *hdr)
 {
   uint64_t numbers = hdr->term | hdr->index | hdr->log_term | hdr->commit | hdr->round |
-                     hdr->offset | hdr->size | hdr->session | hdr->counter;
+                     hdr->offset | hdr->size | hdr->session | hdr->seqno | hdr->base | hdr->stamp |
+                     hdr->delay;
   if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
   if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
-  return hdr->type && hdr->type <= NEAP_RAFT_TIMEOUT_NOW && hdr->cluster && hdr->target;
+  return hdr->type && hdr->type <= NEAP_RAFT_PROBE && hdr->cluster && hdr->target;
 }
 
 /* Returns true if a message is meant for this member. A HELLO may come from one with no cluster. */
@@ -200,8 +206,8 @@ static bool is_accepted(struct raft *r, struct neap_peer *from, const struct nea
   return false;
 }
 
-/* Handles a message of the current term. Returns false if it is malformed. */
-static bool dispatch(
+/* Handles a message of the current term, which may have come through a stream. */
+bool raft_dispatch(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
   switch (hdr->type) {
@@ -216,7 +222,6 @@ static bool dispatch(
   case NEAP_RAFT_PROPOSE:
   case NEAP_RAFT_READ:
     return raft_leader_receive(r, from, hdr, body);
-  case NEAP_RAFT_RESEND:
   case NEAP_RAFT_READ_OK:
     raft_client_receive(r, hdr);
     return true;
@@ -242,7 +247,9 @@ static void receive(struct raft *r, const struct neap_msg *m, const struct neap_
   if (hdr->term > r->state.term)
     raft_election_on_term(r, neap_min(hdr->term, r->state.term + MAX_TERM_STEP));
   if (hdr->term == r->state.term) {
-    r->metrics.malformed += !dispatch(r, from, hdr, (struct neap_slice){m->body, m->len});
+    struct neap_slice body = {m->body, m->len};
+    bool is_stream = hdr->seqno || hdr->type == NEAP_RAFT_PROBE || hdr->type == NEAP_RAFT_REPORT;
+    r->metrics.malformed += !(is_stream ? raft_stream_receive : raft_dispatch)(r, from, hdr, body);
   } else if (hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT ||
              hdr->type == NEAP_RAFT_PREVOTE || hdr->type == NEAP_RAFT_VOTE) {
     /* This only tells the term. No leader acts on round 0. */
@@ -339,6 +346,8 @@ static void raft_end_turn(struct neap_layer *layer)
   if (r->is_stopped) return;
   raft_founding_advance(r);
   if (r->role == RAFT_LEADER) raft_leader_commit(r);
+  raft_stream_advance(r);
+  if (raft_is_stopped(r)) return;
   raft_election_advance(r);
   announce_leader(r);
   raft_machine_advance(r);
@@ -351,6 +360,7 @@ static void raft_end_turn(struct neap_layer *layer)
   if ((!r->leader || is_leader_silent(r)) &&
       neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval))
     send_hello(r, NULL);
+  raft_stream_end_turn(r);
   if (raft_is_stopped(r)) return;
   raft_client_finish(r);
   raft_log_sync(r);
@@ -379,6 +389,11 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->leading.recent_commit[0] = r->commit;
   r->client.is_read_sent = false;
   if (is_leader_silent(r)) send_hello(r, r->leader); /* Its host refuses this after a crash. */
+  neap_stack_ready(layer->stack);
+}
+
+static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
   neap_stack_ready(layer->stack);
 }
 
@@ -421,6 +436,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   neap_require_names(layer);
   raft_election_open(r);
   neap_timer_init_background(layer, &r->tick_timer, on_tick);
+  neap_timer_init_background(layer, &r->probe_timer, on_probe_timer);
   start_tick(r);
   raft_client_finish(r); /* Sets the limits of the gate. */
   update_metrics(r);
@@ -444,6 +460,8 @@ static void raft_check(const struct neap_layer *layer)
   NEAP_ASSERT((r->role == RAFT_LEADER) == (r->leader == r->self));
   NEAP_ASSERT(r->role == RAFT_LEADER ? r->state.vote == r->state.storage : r->election_timer.armed);
   NEAP_ASSERT(r->client.committed <= r->client.sent && r->tick_timer.armed);
+  raft_each_member (r, member)
+    NEAP_ASSERT(raft_stream_is_idle(member) || r->role == RAFT_LEADER || member == r->leader);
 }
 
 const struct neap_class neap_raft = {

@@ -7,6 +7,7 @@
  *   election.c   terms, votes and the transfer of leadership
  *   leader.c     replication, commitment and the confirmation of reads
  *   follower.c   accepting entries
+ *   stream.c     order, retransmission and flow control for entries, snapshots and proposals
  *   machine.c    applying committed entries: sessions, and delivery to the application
  *   snapshot.c   taking, receiving and installing snapshots
  *   client.c     this member's proposals and read barriers
@@ -19,7 +20,7 @@
  *
  * A member is a name together with the random id of its storage, so one that has lost its disk is a
  * different member. The layer uses no views and no reliable layer. A member that lacks a leader
- * multicasts HELLO, and all other messages are unreliable unicasts.
+ * multicasts HELLO, and all other messages are unicasts.
  *
  * Handlers mostly record what they learn. At the end of each turn, raft.c lets every part act on
  * it, so that entries, acks and syncs are batched.
@@ -39,17 +40,15 @@
 #include "core/layer.h"
 #include "core/store.h"
 #include "layers/raft/format.h"
+#include "layers/raft/stream.h"
 #include "schema/protocols.h"
 
 enum {
   RAFT_MAX_MEMBERS = 256,      /* Further learners are ignored. */
   RAFT_MAX_PROPOSAL = 1 << 20, /* In bytes. */
   RAFT_MAX_SESSIONS = 1024,
-  /* Bytes in a leader's log that are uncommitted, or not durable there. */
+  /* Bytes in a member's log that are not durable there, or at a leader, not committed. */
   RAFT_MAX_UNSETTLED = 4 << 20,
-  /* Unacked messages to one follower. At the Ethernet MTU and with syncs of 2 ms, they carry about
-   * 40 MB/s. */
-  RAFT_MAX_WINDOW = 64,
 };
 
 /* The last two are only values of the metric. Such a member has the role RAFT_FOLLOWER. */
@@ -69,15 +68,8 @@ struct raft_progress {
   uint64_t next, match; /* The next entry to send, and the last that is durable there. */
   uint64_t sent_round, sent_commit;
   uint64_t acked_round, acked_at;
-  uint64_t rewound_in; /* Rejections of earlier rounds have been dealt with. */
-  /* A ring with the last index of each unacked APPEND. `window` limits their number, and is halved
-   * after a loss. */
-  uint64_t in_flight[RAFT_MAX_WINDOW];
-  uint32_t oldest, in_flight_count, window;
-  uint64_t snapshot_index, snapshot_sent, snapshot_acked; /* The latter two are in bytes. */
-  uint64_t session, counter;    /* The member's last proposal in the log of this term. */
-  uint64_t last_proposed;       /* The counter that arrived last, even if it left a gap. */
-  uint64_t resend_requested;    /* The counter in the last RESEND. */
+  uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
+  uint64_t snapshot_index, snapshot_sent; /* The latter is in bytes. */
   uint64_t read_id, read_round; /* Its pending read, or 0, and the round that confirms it. */
 };
 
@@ -90,6 +82,8 @@ struct raft_member {
   bool is_voter;    /* In the latest configuration of the log. */
   bool has_granted; /* It has granted the current PREVOTE or VOTE. */
   struct raft_progress progress;
+  struct raft_sender sender;
+  struct raft_receiver receiver;
 };
 
 /* The positions that a sync makes durable. */
@@ -153,10 +147,8 @@ struct raft_client {
    * and those up to `sent` have gone to the current leader. */
   struct raft_segment proposals;
   uint64_t committed, sent;
-  uint64_t window; /* Limits the bytes between those two. It is halved after a loss. */
-  bool is_open_sent, needs_probe;
-  uint64_t retry_interval;
-  struct neap_timer retry_timer, deadline_timer;
+  bool is_open_sent;
+  struct neap_timer deadline_timer;
   /* Requests of the application, oldest first: sends that are uncommitted, those that are not
    * applied yet, and read barriers. */
   struct neap_link sends, applying, reads;
@@ -177,7 +169,8 @@ struct raft {
     uint64_t role, commit_index, applied_index, lag, follower_lag;
     char *leader; /* Points to `announced.name`. */
     struct neap_histogram sync_time;
-    uint64_t elections, rewinds, snapshots_taken, snapshots_installed, malformed, foreign;
+    uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
+    uint64_t malformed, foreign;
   } metrics;
 
   struct raft_state state;
@@ -229,7 +222,8 @@ struct raft {
     char name[NEAP_NAME_MAX];
   } announced;            /* The last leader event. */
   struct neap_batch held; /* Owned; messages that wait for the hard state to become durable. */
-  struct neap_timer tick_timer, election_timer;
+  uint64_t waiting_bytes; /* Of the messages that wait in the members' receivers. */
+  struct neap_timer tick_timer, election_timer, probe_timer;
   uint64_t tick_due; /* A tick that is much later reveals a pause. */
   struct neap_rate_limit hello_limit, member_warnings, voter_warnings, snapshot_warnings;
   bool is_leaving, is_stopped;
@@ -255,12 +249,20 @@ static inline bool raft_is_state_durable(const struct raft *r)
   return r->log.durable.state_version == r->log.state_version;
 }
 
+/* Returns true if all messages of the stream to a member have been delivered or cancelled. */
+static inline bool raft_stream_is_idle(const struct raft_member *to)
+{
+  return to->sender.base == to->sender.next;
+}
+
 /* The functions are documented at their definitions. Message handlers borrow their arguments, and
  * those that return a bool return false for a malformed message. */
 
 /* raft.c */
 void raft_send(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body);
+bool raft_dispatch(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr,
+  struct neap_slice body);
 uint32_t raft_body_limit(const struct raft *r);
 void raft_stop(struct raft *r, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
@@ -323,7 +325,20 @@ void raft_leader_replicate(struct raft *r);
 /* follower.c */
 bool raft_follower_receive(struct raft *r, struct raft_member *from,
   const struct neap_raft_hdr *hdr, struct neap_slice body);
+bool raft_follower_has_space(const struct raft *r, const struct neap_raft_hdr *hdr);
 void raft_follower_ack(struct raft *r);
+
+/* stream.c */
+bool raft_stream_has_space(const struct raft_member *to);
+void raft_stream_send(
+  struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body);
+void raft_stream_cancel(struct raft_member *to);
+void raft_stream_discard(struct raft *r, struct raft_member *from);
+bool raft_stream_receive(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr,
+  struct neap_slice body);
+void raft_stream_advance(struct raft *r);
+void raft_stream_end_turn(struct raft *r);
+void raft_stream_close(struct raft *r, struct raft_member *member);
 
 /* machine.c */
 const struct raft_session *raft_machine_find_nonce(

@@ -159,6 +159,7 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
   raft_log_reset(r, s->index, s->term);
   r->following.match = s->index;
   raft_voters_reload(r);
+  r->client.is_open_sent = false; /* The snapshot may include both the opening and the expiry. */
   raft_client_on_sessions(r);
   return true;
 }

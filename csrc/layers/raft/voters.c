@@ -75,6 +75,7 @@ static void remove_member(struct raft *r, struct raft_member *member)
 {
   neap_link_remove(&member->link);
   neap_peer_unref(member->peer);
+  raft_stream_close(r, member);
   free(member);
   r->member_count--;
 }

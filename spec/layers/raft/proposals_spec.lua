@@ -49,10 +49,10 @@ describe("a raft proposal", function()
     assert(c:write(follower, ("."):rep(300000), "4s"))
   end))
 
-  it("is sent again if it and a request to resend it are lost", test({}, function(c, _, follower)
+  it("is sent again if it and the reports of its loss are lost", test({}, function(c, _, follower)
     assert(c:write(follower, "x=1"))
     c:drop("propose", { times = 1 })
-    local rule = c:drop("resend", { times = 2 })
+    local rule = c:drop("report", { to = follower, times = 2 })
     c[follower]:send "x=2"
     assert(c:run "5ms":write(follower, "x=3", "1s"))
     assert.same({ 2, 3 }, { c.sim:hits(rule), c:converge() })

@@ -206,7 +206,8 @@ describe("a lock on raft", function()
   end
 
   it("is not held longer for a late answer", contended(function(g, holder, first, second)
-    g.sim:delay { to = holder, layer = "raft", type = "append", by = "3500ms" }
+    g[holder].channel.raft.election_timeout = "5s"
+    g:run "100ms".sim:delay { to = holder, layer = "raft", type = "append", by = "3500ms" }
     g:run "12s"
     assert.is_true(first:held())
     g.sim:drop { from = holder, layer = "raft", type = "propose" }

@@ -10,6 +10,9 @@ local function fill(c, name, count, size)
   for n = 1, count do assert(c:write(name, "fill=" .. n .. ("."):rep(size or 300))) end
 end
 
+-- The leader keeps what it has sent for retransmission, whether or not it is still in its log.
+local function fill_streams(c, name) fill(c, name, 20, 5000) end
+
 describe("a raft snapshot", function()
   it("replaces the start of the log at a restart", test({ raft = SMALL_LOG }, function(c, leader, a)
     for round = 1, 4 do
@@ -52,10 +55,11 @@ describe("a raft snapshot", function()
     function(c, leader, proposer)
       assert(c:write(proposer, "x=1"))
       c.sim:cut { from = leader, to = proposer }
+      fill_streams(c, leader)
       local send = c:spawn(function() return c[proposer]:send("x=2", { rsvp = true }) end)
       fill(c, leader, 20)
       c.sim:heal()
-      assert.equal(22, c:converge())
+      assert.equal(42, c:converge())
       assert.same({ "reset", true }, { send[2], send[3].unknown })
     end))
 
@@ -86,11 +90,14 @@ describe("a raft snapshot", function()
     end } })
     assert(c:run "300ms":write("dan", "x=1"))
     local rule = c:run "50ms":drop("append", { to = "dan" })
+    local reports = c:drop("report", { from = "dan" })
     c.sim:delay { layer = "raft", type = "read_ok", by = "800ms" }
     local read = c:spawn(function() return c.dan:read_barrier(), is_installing end)
     c:run "10ms"
+    fill_streams(c, leader)
     fill(c, leader, 20)
     c.sim:clear(rule)
+    c.sim:clear(reports)
     c:run "2s"
     assert.same({ true, false, done = true }, read)
   end))

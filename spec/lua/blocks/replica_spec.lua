@@ -23,6 +23,13 @@ local function fill_log(g, name)
   end)
 end
 
+-- The leader keeps what it has sent for retransmission, whether or not it is still in its log.
+local function fill_streams(g)
+  g:call(function()
+    for _ = 1, 400 do neap.assert(g.ann:map "other":put("key", ("x"):rep(100))) end
+  end)
+end
+
 local function restart_all(g)
   for _, name in ipairs(g.names) do g.sim:kill(name, { silent = true }) end
   for _, name in ipairs(g.names) do g.sim:restart(name) end
@@ -170,6 +177,7 @@ describe("a linearizable map", function()
       g.cho:map "m":watch(function(...) table.insert(seen, ("%s=%s<%s"):format(...)) end)
       g:call(function() return map:put("c", 1), map:put("c", 1), g.cho:map "m":size() end)
       replicas.isolate(g, "cho")
+      fill_streams(g)
       g:call(function() return map:remove "a", map:put("b", 2), map:put("b", 3) end)
       fill_log(g, "ann")
       g:run "5s"
@@ -191,6 +199,7 @@ describe("a linearizable map", function()
     local g = replicas.new { raft = SMALL_LOG }
     local map = g.cho:map "filler"
     replicas.isolate(g, "cho")
+    fill_streams(g)
     fill_log(g, "ann")
     map:watch(function() map:get "key" end)
     g.sim:heal()

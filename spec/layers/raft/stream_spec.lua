@@ -1,0 +1,95 @@
+-- Entries, proposals and snapshots on lossy, long and slow links.
+
+local raft = require "support.raft"
+
+local test = raft.test
+local BYTES, PACKET = 300000, 1300
+local PATIENT = { election_timeout = "3s" }
+
+local function send_bulk(c, name, bytes)
+  local target = c.states[name].count + bytes / 10000
+  c:spawn(function()
+    for n = 1, bytes / 10000 do assert(c[name]:send(n .. ("."):rep(10000))) end
+  end)
+  return target
+end
+
+-- Each prepares a transfer of BYTES to or from the follower, and returns a test for its end.
+local TRANSFERS = {
+  entries = function(c, leader, follower)
+    local count = send_bulk(c, leader, BYTES)
+    return function() return c.states[follower].count == count end
+  end,
+  proposals = function(c, leader, follower)
+    local count = send_bulk(c, follower, BYTES)
+    return function() return c.states[leader].count == count end
+  end,
+  snapshot = function(c, leader)
+    c[leader].raft.snapshot_bytes = "1B"
+    local count = send_bulk(c, leader, 2 * BYTES)
+    c:run_until("a long log", function() return c.states[leader].count == count end, "10ms")
+    c:run "50ms":start "dan":run "100us"
+    return function() return c.dan.raft.snapshots_installed > 0 end
+  end,
+}
+
+-- Round trip in ms, capacity in bytes per second, loss, and the probability of reordering.
+local LINKS = {
+  { 0.2, 12e6, 0, 0 }, { 0.2, 12e6, 0.3, 0 }, { 0.2, 125e3, 0.1, 0.3 }, { 30, 1e6, 0.02, 0 },
+  { 30, 12e6, 0, 0.3 }, { 30, 125e3, 0.3, 0 }, { 300, 12e6, 0.2, 0 }, { 300, 125e3, 0, 0 },
+  { 600, 1e6, 0.3, 0.1 }, { 600, 12e6, 0, 0 },
+}
+
+describe("a raft stream", function()
+  for _, link in ipairs(LINKS) do
+    local rtt, capacity, loss, reorder = unpack(link)
+    local name = "uses a link of %g ms and %d B/s, with loss %g and reordering %g"
+    it("#once " .. name:format(unpack(link)), function()
+      for seed, kind in ipairs { "entries", "proposals", "snapshot" } do
+        local c = raft.empty { seed = seed, raft = PATIENT,
+          padding = kind == "snapshot" and BYTES / 3 or 0 }
+        c.sim:set { mtu = "1472B", latency = rtt * 500 .. "us" }
+        local leader, follower = c:start "ann":start "bob":start "cho":leader()
+        assert(c:write(follower, "x=1"))
+        local is_done = TRANSFERS[kind](c:run "10ms", leader, follower)
+        c.sim:set { capacity = capacity .. "B", loss = loss, reorder = reorder }
+        local start = c.sim:now()
+        c:run_until("the " .. kind, is_done, "10ms")
+        -- Half of the link's rate, and round trips for joining, slow start and the last repairs.
+        local limit = 2 * BYTES / (capacity * (1 - loss)) + (12 + 50 * loss) * (rtt + 10) / 1000
+        local seconds = (c.sim:now() - start) / 1e9
+        assert(seconds < limit, ("%s: %g s instead of %g s"):format(kind, seconds, limit))
+        local repeats = c[kind == "proposals" and follower or leader].raft.retransmissions
+        local sent = (kind == "entries" and 2 or 1) * BYTES / PACKET
+        assert(repeats < sent * (2.5 * loss + 0.25), kind .. ": too many repeats: " .. repeats)
+        c:close()
+      end
+    end)
+  end
+
+  it("continues a snapshot at a follower that restarts", test({ empty = true, padding = BYTES / 3 },
+    function(c)
+      local leader = c:start "ann":start "bob":start "cho":leader()
+      local is_done = TRANSFERS.snapshot(c, leader)
+      c.sim:set { capacity = "1MB" }
+      c:run "150ms".sim:restart "dan"
+      c:run "1ms":run_until("the snapshot", is_done)
+      assert.same({ 60, 0 }, { c:converge(), c.dan.raft.malformed })
+    end))
+
+  it("holds proposals back while the leader has no space", test({}, function(c, leader, a, b)
+    c:set_sync_time(leader, "300ms")
+    for _, name in ipairs { leader, a, b } do send_bulk(c, name, 3e6) end
+    c:run_until("all entries", function() return c.states[a].count == 900 end, "10ms")
+    assert.same({ leader, 0 }, { c:find_leader(), c[leader].raft.malformed })
+    assert.is_true(c[leader].raft:status().last_index < 910)
+  end))
+
+  it("holds entries back while a follower's disk is slow", test({}, function(c, leader, follower)
+    c:set_sync_time(follower, "3s")
+    send_bulk(c, leader, 8e6)
+    assert.equal(800, c:run "2s".states[leader].count)
+    assert.is_true(c[follower].raft:status().last_index < 450)
+    assert.equal(800, c:converge())
+  end))
+end)
