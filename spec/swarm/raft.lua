@@ -9,8 +9,12 @@
 --   - no two members hold the lock at once, and its tokens increase
 --   - after the faults, and after a power failure of all members, all have the same state
 --   - a majority then commits, while the other members suffer faults
+--   - a member stops when its disk fails, and refuses the storage of another group
+--   - after the offline recovery of any member, it commits, with indexes beyond all earlier ones
 
+local C = require "neap.base.cdef"
 local Rng = require "swarm.rng"
+local ffi = require "ffi"
 local history = require "neap.history"
 local neap = require "neap"
 local raft = require "support.raft"
@@ -21,13 +25,14 @@ local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
 local TIMEOUT_MS = 100 -- The election timeout.
 local LEASE_MS = 300
 local METRICS = { "term", "elections", "commit_index", "snapshots_taken", "snapshots_installed",
-  "rewinds", "follower_lag" }
+  "rewinds", "retransmissions", "follower_lag" }
 local RECEIVED = { "prevote", "vote", "vote", "vote_ok", "vote_ok", "append", "ack", "snapshot",
   "propose", "read" }
 local PARTITIONS = { "isolate", "split", "cut" }
 local OTHER_KINDS = { "restart", "restart", "crash", "blackout", "pause", "wipe", "drift", "delay",
-  "disk", "slow_disk", "leave", "voters", "voters", "transfer" }
-local TYPES = { "prevote", "vote", "vote_ok", "append", "ack", "snapshot", "propose", "read_ok" }
+  "disk", "slow_disk", "leave", "voters", "voters", "transfer", "wrong_group" }
+local TYPES = { "prevote", "vote", "vote_ok", "append", "ack", "snapshot", "propose", "read_ok",
+  "report" }
 
 local function ms(value) return ("%dus"):format(value * 1000) end
 
@@ -144,6 +149,7 @@ function Run:use_map(replica)
 end
 
 function Run:serve(replica)
+  assert(replica.channel.group == "g", "a member has accepted the storage of another group")
   if self.plan.locking and not self.is_quiet then neap.spawn(self.contend, self, replica) end
   if self.rng:chance(0.3) then neap.spawn(self.use_map, self, replica) end
   self:use_map(replica)
@@ -215,6 +221,16 @@ end
 
 function faults.disk(self, name)
   self.sim:fail_disk(name, self.rng:pick { "write", "sync" })
+  self.failing[name] = self.c[name]
+  self:later(function()
+    if not self.c:is_up(name) or self.rng:chance(0.5) then self:restart(name) end
+  end)
+end
+
+function faults.wrong_group(self, name)
+  if not self.c:is_up(name) or self.c[name].raft.commit_index == 0 then return end
+  self.misplaced = name
+  self:restart(name)
   self:later(function() self:restart(name) end)
 end
 
@@ -294,7 +310,7 @@ function Run:depose()
   if self.plan.voters >= 4 and rng:chance(0.5) then side[2] = self:shuffled(leader)[1] end
   self:note("depose", table.concat(side, " "))
   self.c:split(side)
-  if self.has_voter_changes and rng:chance(0.5) then faults.voters(self) end
+  for _ = 1, self.has_voter_changes and rng:pick { 0, 0, 1, 4 } or 0 do faults.voters(self) end
   for _ = 1, self.c:is_up(leader) and rng:pick { 0, 1, 4 } or 0 do
     self.sim:spawn(function() self:submit(self.c.states[leader].replica) end)
   end
@@ -348,6 +364,20 @@ function Run:write_at_one_of(names)
   self.c:run_until("a write at " .. table.concat(names, " "), function() return is_done end, "10ms")
 end
 
+-- Makes the members whose disks fail write something. Returns true when all of them have stopped.
+function Run:stop_failing()
+  local is_done = true
+  for _, name in ipairs(self.c.names) do
+    if not self.c:is_up(name) then
+      self:restart(name)
+    elseif self.failing[name] == self.c[name] then
+      is_done = false
+      self.sim:spawn(function() self:submit(self.c.states[name].replica) end)
+    end
+  end
+  return is_done
+end
+
 function Run:recover()
   local c, sim = self.c, self.sim
   self.is_quiet = true
@@ -361,6 +391,10 @@ function Run:recover()
     sim:set { from = name, to = name, sync_time = self.plan.net.sync_time }
   end
   if self.coverage.leave then sim:run "2500ms" end -- A leave may wait 1 s, on a slow clock.
+  if self.has_disk_faults then
+    c:run_until("failing disks to stop their members", function() return self:stop_failing() end,
+      "100ms")
+  end
   for _, name in ipairs(c.names) do
     if not c:is_up(name) or self.has_disk_faults then self:restart(name) end
   end
@@ -393,11 +427,37 @@ function Run:check_majority()
   self:write_at_one_of(majority)
 end
 
+-- Loses all members but one, which becomes a new cluster. check_raft knows only the old one.
+function Run:check_offline_recovery()
+  local c, name = self.c, self.rng:pick(self.c.names)
+  assert(#self.sim:violations() == 0, table.concat(self.sim:violations(), "\n"))
+  c.is_unchecked, self.survivor = true, name
+  for _, other in ipairs(c.names) do self.sim:kill(other, { silent = true }) end
+  self:restart(name)
+  c:run_until("the recovered member", function() return c:is_up(name) end)
+  self:write_at_one_of { name }
+  assert(c[name].raft.applied_index > 2 ^ 32, "the indexes have not advanced in a recovery")
+end
+
+-- Runs in a member's process before it joins.
+function Run:prepare(name)
+  if self.survivor then
+    local store = assert(neap.open_store "raft")
+    assert(C.neap_bind_raft_recover(store.world.pointer, store.c,
+      ffi.new "struct neap_raft_summary", ffi.new "struct neap_error") == 0, "recovery has failed")
+    assert(store:sync())
+    store:close()
+  end
+  self.c.group = self.misplaced == name and "other" or "g"
+  if self.misplaced == name then self.misplaced = nil end
+end
+
 function Run:run()
   local c, plan = self.c, self.plan
   self.sim:set(plan.net)
   for index = 1, plan.count do
-    c:start(NAMES[index], { replicate = true,
+    if plan.locking then faults.drift(self, NAMES[index]) end
+    c:start(NAMES[index], { replicate = true, prepare = function() self:prepare(NAMES[index]) end,
       program = function(_, state) self:serve(state.replica) end })
   end
   for _ = 1, self.rng:between(0, 3) do -- Founding must survive these too.
@@ -418,8 +478,14 @@ function Run:run()
   self:check_majority()
   self.coverage.entries, self.coverage.terms = c.states.ann.count, c[c:leader()].raft.term
   assert(self.history:check { model = "register" })
+  if self.rng:chance(0.2) then self:check_offline_recovery() end
+end
+
+function Run:remove_expected_errors()
+  local c = self.c
   for index = #c.errors, 1, -1 do
-    if self.has_disk_faults and c.errors[index]:find "its storage has failed" then
+    if self.has_disk_faults and c.errors[index]:find "its storage has failed"
+      or self.coverage.wrong_group and c.errors[index]:find "not to '%a+' in 'other'" then
       table.remove(c.errors, index)
     end
   end
@@ -436,7 +502,7 @@ function swarm.try(seed, verbose)
     tcp = plan.tcp, encrypted = plan.encrypted, padding = plan.padding }
   local kinds = " " .. table.concat(plan.kinds, " ")
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
-    history = history.new(), values = 0, locks = {}, token = 0,
+    history = history.new(), values = 0, locks = {}, failing = {}, token = 0,
     has_disk_faults = kinds:find " disk",
     has_voter_changes = kinds:find "voters",
     has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
@@ -445,6 +511,7 @@ function swarm.try(seed, verbose)
     print(name, c:is_up(name) and c[name].raft:status() or "down")
   end
   if verbose then print(table.concat(c.warnings, "\n")) end
+  run:remove_expected_errors()
   run.hash = c.sim:hash()
   local is_clean, problems = pcall(c.close, c)
   return not is_clean and problems or not ok and failure or nil, plan, run
