@@ -173,7 +173,7 @@ NEAP_EXPORT void neap_wire_fill(
   struct neap_wire *wire, int type, int flags, int marks, const char *body, int len)
 {
   struct neap_msg *m = wire->msg;
-  memset(m, 0, wire->registry.size);
+  memset(m, 0, sizeof *m);
   m->type = (uint8_t)type;
   m->flags = (uint16_t)flags;
   m->marks = (uint16_t)marks;

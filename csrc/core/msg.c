@@ -1,20 +1,18 @@
 /* Allocation of message descriptors (struct neap_msg) and slabs (reference-counted body buffers).
  *
- * Descriptors are pooled per stack, because their size depends on the stack's headers. Slabs are
- * pooled per world (event loop or simulation). Several small bodies share one slab. */
+ * Both are pooled per world (event loop or simulation); see core/msg_pool.h for the descriptors.
+ * Several small bodies share one slab. */
 
 #include "core/msg.h"
 
-#include "base/array.h"
 #include "core/custody.h"
-#include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/msg_pool.h"
 
 #include <stdlib.h>
 
-/* Limits on the free lists, so that memory is released after a burst. The values are estimates that
- * keep each pool at several megabytes. */
-enum { MSG_POOL_MAX = 16384, JOINER_POOL_MAX = 16, SLAB_POOL_MAX = 128 };
+/* Limits the free list, so that memory is released after a burst. */
+enum { SLAB_POOL_MAX = 128 };
 
 /* ---- Slabs ---- */
 
@@ -59,37 +57,11 @@ void neap_slab_free(struct neap_world *world, struct neap_slab *slab)
 
 /* ---- Descriptors ---- */
 
-static __attribute__((noinline)) struct neap_msg *alloc_from_heap(const struct neap_stack *stack)
-{
-  void *m;
-  int error = posix_memalign(&m, NEAP_CACHE_LINE, stack->registry.size);
-  NEAP_ASSERT(!error);
-  return m;
-}
-
-/* Returns an uninitialized message struct, from the pool if possible. */
+/* Returns an uninitialized message struct. */
 static inline struct neap_msg *alloc_descriptor(struct neap_stack *stack)
 {
   stack->pools.msgs_in_use++;
-  if (!stack->pools.msgs_pooled) return alloc_from_heap(stack);
-  uint32_t index = --stack->pools.msgs_pooled;
-  if (index >= NEAP_PREFETCH_DISTANCE)
-    neap_msg_prefetch(stack->pools.msgs[index - NEAP_PREFETCH_DISTANCE]);
-  return stack->pools.msgs[index];
-}
-
-/* Releases a descriptor for which the pool has no space. Grows the pool if that is allowed. */
-static __attribute__((noinline)) void grow_pool_or_free(
-  struct neap_stack *stack, struct neap_msg *m)
-{
-  /* A joiner gets a discovery response from every member, a burst that does not recur. */
-  bool is_joining = !stack->view && !stack->closed && neap_stack_provides(stack, "view");
-  if (stack->closed || stack->pools.msgs_pooled >= (is_joining ? JOINER_POOL_MAX : MSG_POOL_MAX)) {
-    free(m);
-    return;
-  }
-  NEAP_ARRAY_RESERVE(stack->pools.msgs, stack->pools.msgs_capacity, stack->pools.msgs_pooled + 1);
-  stack->pools.msgs[stack->pools.msgs_pooled++] = m;
+  return neap_msg_pool_take(stack->pools.msgs);
 }
 
 /* Returns an empty message whose `from` the caller must set. Assigning the fields one by one is
@@ -174,10 +146,7 @@ static inline void free_descriptor(struct neap_msg *m)
   if (m->to) unref_peer(stack, m->to);
   NEAP_ASSERT(stack->pools.msgs_in_use);
   stack->pools.msgs_in_use--;
-  if (stack->pools.msgs_pooled < stack->pools.msgs_capacity)
-    stack->pools.msgs[stack->pools.msgs_pooled++] = m;
-  else
-    grow_pool_or_free(stack, m);
+  neap_msg_pool_put(stack->pools.msgs, m);
 }
 
 /* Frees a message that has an origin or a custody record. The depth of the recursion is bounded by

@@ -7,6 +7,7 @@
 #include "schema/items.h"
 #include "schema/protocols.h"
 #include "base/assert.h"
+#include "base/minmax.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -15,13 +16,15 @@ enum { INDEX_SIZE = 256 };
 
 _Static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg),
   "header slots must start at the end of struct neap_msg");
+_Static_assert(
+  NEAP_SLOT_PREFIX + NEAP_HEADER_MAX <= NEAP_MSG_PART_USABLE, "a slot must fit a part");
 _Static_assert(NEAP_SLOTS_MAX <= 64, "each slot needs a bit in neap_msg.present");
 _Static_assert(NEAP_SLOTS_MAX << 8 <= UINT16_MAX, "slot and variant must fit in an index entry");
 
 void neap_registry_init(struct neap_registry *registry)
 {
   *registry = (struct neap_registry){
-    .size = NEAP_MSG_HOT_BYTES + NEAP_HDR_RESERVE, .hot_size = sizeof(struct neap_msg)};
+    .size = NEAP_MSG_PART_BYTES, .hot_size = sizeof(struct neap_msg), .end = NEAP_MSG_HOT_BYTES};
 }
 
 static unsigned hash(uint16_t protocol, uint16_t class)
@@ -140,6 +143,14 @@ static uint8_t find_counter(const struct neap_slot *slot)
   return index;
 }
 
+/* Returns the first offset after the slots at which one part has room for `bytes`. */
+static uint32_t find_room(const struct neap_registry *registry, uint32_t bytes)
+{
+  uint32_t used = registry->end % NEAP_MSG_PLANE_BYTES;
+  if (used + neap_max(bytes, NEAP_SLOT_MIN_ROOM) <= NEAP_MSG_PART_USABLE) return registry->end;
+  return registry->end - used + NEAP_MSG_PLANE_BYTES;
+}
+
 /* Sets slot->at. Nearly every message has headers with a seqno or a counter, so these go next to
  * the fixed fields, in the part that neap_msg_prefetch() loads. */
 static void place_slot(struct neap_registry *registry, struct neap_slot *slot)
@@ -149,8 +160,10 @@ static void place_slot(struct neap_registry *registry, struct neap_slot *slot)
     slot->at = registry->hot_size + NEAP_SLOT_PREFIX;
     registry->hot_size += bytes;
   } else {
-    slot->at = registry->size - NEAP_HDR_RESERVE + registry->reserve_used + NEAP_SLOT_PREFIX;
-    registry->size += bytes;
+    slot->at = find_room(registry, bytes) + NEAP_SLOT_PREFIX;
+    registry->end = slot->at - NEAP_SLOT_PREFIX + bytes;
+    uint32_t reserve = find_room(registry, NEAP_HDR_RESERVE);
+    registry->size = reserve - reserve % NEAP_MSG_PLANE_BYTES + NEAP_MSG_PART_BYTES;
   }
 }
 
@@ -247,9 +260,8 @@ int neap_registry_extend(struct neap_registry *registry, const struct neap_heade
 
   struct neap_registry grown = *registry;
   if (neap_registry_add(&grown, defs, 0, slots, reason, size) < 0) return -1;
-  grown.reserve_used += grown.size - registry->size;
   grown.size = registry->size;
-  if (grown.reserve_used > NEAP_HDR_RESERVE - NEAP_HDR_SLACK)
+  if (grown.end > grown.size)
     return refuse(reason, size, defs,
       "does not fit into the space that messages have for the layers added at run time");
   grown.unowned_mask |= neap_registry_mask(&grown, defs);

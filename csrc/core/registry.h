@@ -27,11 +27,20 @@ enum {
   /* Number of bytes reserved before each header struct in a message. Some protocols, such as
    * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. The rest is padding. */
   NEAP_SLOT_PREFIX = 8,
-  /* Spare bytes in each message struct, for the headers of layers added at run time. */
+  /* At least this many bytes stay free for the headers of layers that are added at run time. */
   NEAP_HDR_RESERVE = 256,
-  /* The end of the reserve that no header may use, because the decoder's fast path writes up to
-   * this many bytes past a header. */
-  NEAP_HDR_SLACK = 64,
+  /* The decoder's fast path writes this many bytes from the start of a slot, even a smaller one. */
+  NEAP_SLOT_MIN_ROOM = 64,
+};
+
+/* A descriptor consists of parts that are a plane apart; see core/msg_pool.h. */
+enum {
+  /* Enough for the largest header. An odd number of cache lines spreads over all cache sets. */
+  NEAP_MSG_PART_BYTES = 9 * NEAP_CACHE_LINE,
+  /* The bytes of a part that slots may use. The pool keeps a pointer in the rest. */
+  NEAP_MSG_PART_USABLE = NEAP_MSG_PART_BYTES - sizeof(void *),
+  NEAP_MSG_CHUNK_COUNT = 64, /* Descriptors per chunk, which makes a plane nine pages long. */
+  NEAP_MSG_PLANE_BYTES = NEAP_MSG_CHUNK_COUNT * NEAP_MSG_PART_BYTES,
 };
 
 /* The first slots of a stack hold the headers of calls (channel/call.h), which belong to the
@@ -57,10 +66,10 @@ struct neap_slot {
 
 struct neap_registry {
   uint32_t count;
-  /* Bytes to allocate for a struct neap_msg, including all header slots and NEAP_HDR_RESERVE. */
+  /* The bytes from the start of a descriptor to the end of its last part (core/msg_pool.h). */
   uint32_t size;
-  uint32_t hot_size;     /* Bytes in use of the first NEAP_MSG_HOT_BYTES. */
-  uint32_t reserve_used; /* Bytes in use of NEAP_HDR_RESERVE. */
+  uint32_t hot_size; /* Bytes in use of the first NEAP_MSG_HOT_BYTES. */
+  uint32_t end;      /* The offset at which the other slots end. */
   struct neap_slot slots[NEAP_SLOTS_MAX];
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];

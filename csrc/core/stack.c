@@ -6,6 +6,7 @@
 
 #include "core/stack.h"
 
+#include "core/msg_pool.h"
 #include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
@@ -120,6 +121,7 @@ static void create_layers(struct neap_stack *stack, const struct neap_stack_spec
     NEAP_ASSERT(added >= 0); /* neap_stack_check() has verified the headers. */
     neap_layer_bind_headers(layer);
   }
+  stack->pools.msgs = neap_msg_pool_find(&stack->world->msg_pools, stack->registry.size);
   neap_stack_arrange(stack, layers, spec->count);
 }
 
@@ -235,10 +237,6 @@ void neap_stack_close(struct neap_stack *stack)
   if (stack->pools.body_slab) neap_slab_free(stack->world, stack->pools.body_slab);
   stack->pools.body_slab = NULL;
   stack->closed = true;
-  while (stack->pools.msgs_pooled) free(stack->pools.msgs[--stack->pools.msgs_pooled]);
-  free(stack->pools.msgs);
-  stack->pools.msgs = NULL;
-  stack->pools.msgs_capacity = 0;
   struct neap_stack_owner *owner = stack->owner;
   stack->owner = NULL;
   if (owner) owner->ops->closed(owner, stack);

@@ -171,10 +171,9 @@ struct neap_compat {
 /* A stack's supply of the objects that it allocates for each message or event. */
 struct neap_pools {
   struct neap_slab *body_slab; /* Owned; the buffer that new message bodies are copied into. */
-  struct neap_msg **msgs;      /* Unused message descriptors, most recently freed last. */
+  struct neap_msg_pool *msgs;  /* Borrowed from the world. */
   struct neap_item *items;     /* Free list of mailbox items. */
   struct neap_event *events;   /* Free list of events. */
-  uint32_t msgs_pooled, msgs_capacity; /* Length and capacity of `msgs`. */
   /* The number of objects of each type that are in use, to detect leaks. */
   uint32_t msgs_in_use, items_in_use, events_in_use, completions_in_use;
 };

@@ -3,6 +3,7 @@
 
 #include "core/world.h"
 
+#include "core/msg_pool.h"
 #include "core/layer.h"
 
 #include <inttypes.h>
@@ -45,6 +46,7 @@ void neap_world_deinit(struct neap_world *world)
     world->slabs = slab->next;
     free(slab);
   }
+  neap_msg_pool_free_all(world->msg_pools);
   free(world->timers.heap);
   neap_set_crash_hook(NULL, NULL);
 }

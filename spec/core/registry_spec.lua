@@ -54,6 +54,10 @@ describe("header registry", function()
     unit "registry"
   end)
 
+  it("keeps the slots of pooled descriptors apart, and frees them after a burst", function()
+    unit "msg_pool"
+  end)
+
   it("encodes the headers of upper layers first, regardless of insertion order", function()
     local wire = stack "rsvp frag nakack tp"
     C.neap_wire_begin(wire)
