@@ -140,6 +140,12 @@ bool neap_view_all_neap(const struct neap_view *view)
   return true;
 }
 
+uint32_t neap_view_stride(const struct neap_view *view)
+{
+  enum { FULL_RATE_MEMBERS = 2 * NEAP_COHORT_SIZE };
+  return neap_view_all_neap(view) ? (view->count + FULL_RATE_MEMBERS - 1) / FULL_RATE_MEMBERS : 1;
+}
+
 const char *neap_view_text(const struct neap_view *view, char *text, size_t size)
 {
   char name[NEAP_ADDR_TEXT];

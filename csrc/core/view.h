@@ -111,6 +111,14 @@ static inline bool neap_view_same_id(const struct neap_view *a, const struct nea
 /* Returns true if every member runs Neap, so that multicasts may carry Neap's extension headers. */
 NEAP_EXPORT bool neap_view_all_neap(const struct neap_view *view);
 
+/* The oldest members of a view, which multicast at the full rate; see neap_view_stride(). */
+enum { NEAP_COHORT_SIZE = 16 };
+
+/* Returns n if the members outside the cohort multicast only every n-th of their periodic messages.
+ * A member then receives about as many of those in any large group. The result is 1 for a small
+ * view, and for one with a JGroups member, which expects all of them. */
+uint32_t neap_view_stride(const struct neap_view *view);
+
 /* Formats the coordinator and the view number, as in "ann|3". Returns `text`. */
 NEAP_EXPORT const char *neap_view_text(const struct neap_view *view, char *text, size_t size);
 

@@ -17,6 +17,13 @@
  *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
  *     the membership layer can notify the sender of its exclusion.
  *
+ * Large groups. If all members heard all others, the work of each would grow with the group. Outside
+ * the cohort of the oldest members, a member therefore multicasts only one heartbeat per "stride"
+ * of intervals (see neap_view_stride()), and sends the others to the coordinator alone. The other
+ * members rely on the coordinator: while they hear it, they do not suspect such a member. A member
+ * that misses the coordinator's heartbeat multicasts all of its own and expects the same of the
+ * others, so a new coordinator finds all failed members as early as in a small group.
+ *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
  *
@@ -26,8 +33,8 @@
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
  *                 counts as both.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
- *                 the COHORT_SIZE oldest members, and raises a silent_links event at each.
- *   VOUCH         Answers a report with those of its members whose multicasts the sender receives.
+ *                 the cohort of the oldest members, and raises a silent_links event at each.
+ *   VOUCH         Answers a report with those of its members whose heartbeats the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
  *
@@ -36,7 +43,8 @@
  *
  * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
  * is between one and two timeouts after it broke. A link that fails only for unicasts, and carries
- * none, takes up to (members + 8) / 6 timeouts. The membership layer then removes one end.
+ * none, takes up to (members + 8) / 6 timeouts. One that fails only for multicasts takes up to a
+ * stride longer. The membership layer then removes one end.
  *
  * False exclusions. About 100 probes in a row must fail before a member is suspected and verified,
  * and 136 before a link is bad. At 30% loss in each direction a probe fails with probability 0.51,
@@ -74,9 +82,6 @@ enum {
   /* Unused links whose unicasts a member tests per half timeout. In a larger group, each is tested
    * less often, so that a member's idle traffic does not grow with the group. */
   MAX_TESTED_LINKS = 3,
-  /* A report goes to this many members, the oldest that seem alive. They include the coordinator,
-   * and are enough to vouch for a member. As many send their heartbeats at the same time. */
-  COHORT_SIZE = 16,
   REPORTS_PER_TIMEOUT = 8,
 };
 
@@ -98,8 +103,10 @@ struct fd_peer {
   bool warned;
 
   /* The link with a Neap member. */
-  uint64_t joined_at;      /* When the peer entered this member's view. */
-  uint64_t joined_in;      /* The number of that view. */
+  uint32_t stride;         /* Intervals between its multicasts; 0 counts as 1. */
+  uint64_t joined_at;      /* When the peer entered the view, or began to owe more heartbeats. */
+  uint64_t joined_in;      /* The number of the view that it entered. */
+  uint64_t last_heartbeat; /* Time of its last heartbeat to this member alone, or 0. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
   bool is_used;            /* An upper layer has sent it a unicast since then. */
@@ -131,6 +138,10 @@ struct fd_all {
    * paused, and the other members' timeouts restart. */
   uint64_t tick_due;
   uint64_t multicast_at; /* When an upper layer last sent a multicast, or 0. */
+  uint64_t heartbeat_at; /* When this member last multicast a heartbeat, or 0. */
+  uint32_t stride;       /* Intervals between this member's multicasts. */
+  /* Borrowed. NULL if this member or a JGroups member is the coordinator. */
+  struct fd_peer *coordinator;
   uint64_t history_count;
   /* Ring buffer of recent suspicions and their withdrawals. The next entry is stored at index
    * history_count % HISTORY_SIZE. */
@@ -160,7 +171,7 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_GAUGE, "suspects", AT(suspects), "members",
     .doc = "Number of members currently suspected of having failed."},
   {NEAP_COUNTER, "heartbeats_sent", AT(heartbeats_sent), "messages",
-    .doc = "Number of periodic heartbeats multicast by this member."},
+    .doc = "Number of periodic heartbeats sent by this member."},
   {NEAP_COUNTER, "heartbeats_received", AT(heartbeats_received), "messages",
     .doc = "Number of heartbeats received."},
   {NEAP_COUNTER, "heartbeats_suppressed", AT(heartbeats_suppressed), "messages",
@@ -258,9 +269,14 @@ static void raise_unsuspect_event(struct fd_all *f, struct neap_peer *peer, cons
   neap_event_up(&f->layer, &event);
 }
 
-static void send_heartbeat(struct fd_all *f)
+/* Multicasts a heartbeat if `to` is NULL. */
+static void send_heartbeat(struct fd_all *f, struct neap_peer *to)
 {
-  struct neap_msg *m = neap_msg_new_internal(&f->layer, NULL, 0);
+  struct neap_msg *m = neap_msg_new_internal(&f->layer, to, 0);
+  if (to)
+    m->marks |= NEAP_EXPEDITED;
+  else
+    f->heartbeat_at = neap_now(&f->layer);
   neap_heartbeat_hdr_put(m, &f->layer);
   neap_pass_down_msg(&f->layer, m);
 }
@@ -269,6 +285,42 @@ static void send_heartbeat(struct fd_all *f)
 static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p)
 {
   return neap_now(&f->layer) - neap_max(p->last_heard, p->alive_at);
+}
+
+/* Returns the time from which the peer's silence counts towards a suspicion. */
+static uint64_t silent_since(const struct fd_all *f, const struct fd_peer *p)
+{
+  if (p->stride <= 1 || !f->coordinator) return p->last_heard;
+  return neap_max(p->last_heard, f->coordinator->last_heard);
+}
+
+/* True if another member has just reported that most of the view is silent. */
+static bool is_majority_reported_silent(const struct fd_all *f)
+{
+  return f->silent_majority_at && neap_now(&f->layer) - f->silent_majority_at < f->timeout / 2;
+}
+
+/* Returns the time from which the peer's next multicast is overdue. */
+static uint64_t multicast_deadline(const struct fd_all *f, const struct fd_peer *p)
+{
+  uint64_t interval = effective_interval(f), since = neap_max(p->last_multicast, p->joined_at);
+  uint64_t max_gap = neap_max(interval + interval / 2, f->timeout / 4);
+  /* The reporter of a silent majority waits for another member to test those links too. */
+  if (p->stride <= 1 || p->suspected || is_majority_reported_silent(f)) return since + max_gap;
+  uint64_t excused_until =
+    f->coordinator ? multicast_deadline(f, f->coordinator) : p->last_heartbeat;
+  return neap_min(since + (p->stride - 1) * interval, neap_max(since, excused_until)) + max_gap;
+}
+
+/* Returns the coordinator if only it needs this member's next heartbeat, and otherwise NULL. */
+static struct neap_peer *heartbeat_destination(const struct fd_all *f)
+{
+  uint64_t now = neap_now(&f->layer), interval = effective_interval(f);
+  uint64_t last = neap_max(f->multicast_at, f->heartbeat_at);
+  if (f->stride <= 1 || !f->coordinator) return NULL;
+  if (!last || now - last > (f->stride - 1) * interval + interval / 4)
+    return NULL;
+  return now < multicast_deadline(f, f->coordinator) ? f->coordinator->peer : NULL;
 }
 
 static void schedule_tick(struct fd_all *f, uint64_t delay)
@@ -293,14 +345,14 @@ static uint64_t effective_timeout(const struct fd_all *f)
   uint64_t now = neap_now(&f->layer), shortest = UINT64_MAX;
   uint32_t silent = 0;
   neap_each_peer (&f->layer, p) {
-    if (!p->peer || !neap_in_view(view, p->peer) || now - p->last_heard < f->timeout / 2) continue;
+    uint64_t silence = now - silent_since(f, p);
+    if (silence < f->timeout / 2 || !p->peer || !neap_in_view(view, p->peer)) continue;
     silent++;
-    if (now - p->last_heard < shortest) shortest = now - p->last_heard;
+    shortest = neap_min(shortest, silence);
   }
   if (2 * silent <= view->count) return f->timeout;
   bool has_contact = silent + 1 < view->count;
-  bool is_confirmed = f->silent_majority_at && now - f->silent_majority_at < f->timeout / 2;
-  uint64_t limit = has_contact && !is_confirmed ? 2 * f->timeout : f->timeout;
+  uint64_t limit = has_contact && !is_majority_reported_silent(f) ? 2 * f->timeout : f->timeout;
   return shortest < limit ? limit + f->timeout / 2 : limit;
 }
 
@@ -324,7 +376,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
     f->heartbeats_suppressed++;
   } else {
     f->heartbeats_sent++;
-    send_heartbeat(f);
+    send_heartbeat(f, heartbeat_destination(f));
   }
   neap_each_peer (layer, p) {
     if (p->suspected) warn_if_not_removed(f, p);
@@ -332,7 +384,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
     if (paused) p->last_heard = now;
     if (neap_peer_is_jgroups(p->peer) && now - p->last_heard >= f->timeout / 2)
       check_connection(f, p);
-    if (time_since_alive(f, p) >= limit) suspect(f, p);
+    if (now - neap_max(silent_since(f, p), p->alive_at) >= limit) suspect(f, p);
   }
   schedule_tick(f, effective_interval(f));
 }
@@ -345,14 +397,6 @@ static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer 
 {
   if (!peer || neap_peer_is_jgroups(peer) || !neap_in_view(f->layer.view, peer)) return NULL;
   return neap_peer_state_find(&f->layer, peer);
-}
-
-/* Returns the time from which the peer's next multicast is overdue. */
-static uint64_t multicast_deadline(const struct fd_all *f, const struct fd_peer *p)
-{
-  uint64_t interval = effective_interval(f);
-  return neap_max(p->last_multicast, p->joined_at) +
-         neap_max(interval + interval / 2, f->timeout / 4);
 }
 
 /* Returns the time from which the peer's unicasts need a test. */
@@ -481,7 +525,8 @@ static void report_silent_links(struct fd_all *f)
   struct neap_link_hdr hdr = {
     .type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout, .view = view->number};
   list_silent_links(f, list, false);
-  for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < COHORT_SIZE; i++) {
+  /* The oldest members that seem alive include the coordinator, and are enough to vouch. */
+  for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < NEAP_COHORT_SIZE; i++) {
     const struct fd_peer *p = link_with(f, view->members[i]);
     if (!p || !seems_alive(f, p)) continue;
     send_link_message(f, p->peer, hdr, list);
@@ -527,7 +572,7 @@ static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap
   send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_REPLY}, NULL);
   if (!hdr->wants_heartbeat || now < f->heartbeat_allowed_at) return;
   f->heartbeat_allowed_at = now + f->timeout / FAST_PROBES_PER_TIMEOUT / 2;
-  send_heartbeat(f);
+  send_heartbeat(f, NULL);
 }
 
 /* True if `report` was sent before `peer` joined or merged. Its links have been tested since. */
@@ -555,7 +600,8 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     struct neap_member_info link = {.peer = peer, .silent_for = i < hdr->bad ? hdr->timeout : 0};
     const struct fd_peer *p = link_with(f, peer);
     neap_member_list_add(silent, link);
-    if (p && p->last_multicast && neap_now(&f->layer) - p->last_multicast <= hdr->timeout / 2)
+    uint64_t heard_at = p ? neap_max(p->last_multicast, p->last_heartbeat) : 0;
+    if (heard_at && neap_now(&f->layer) - heard_at <= hdr->timeout / 2)
       neap_member_list_add(heard, link);
   }
   if (2 * silent->count > f->layer.view->count) f->silent_majority_at = neap_now(&f->layer);
@@ -566,7 +612,7 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
                              .timeout = hdr->timeout));
 }
 
-/* A VOUCH can rest on a multicast that is half a timeout old. It is backdated by that much, so that
+/* A VOUCH can rest on a heartbeat that is half a timeout old. It is backdated by that much, so that
  * a crash is not detected later. */
 static void on_vouch(struct fd_all *f, const struct neap_link_hdr *hdr)
 {
@@ -608,6 +654,8 @@ static int op_last_heard(struct neap_layer *layer, const char *argument, struct 
     neap_result_address(result, "member_address", p->peer);
     neap_result_duration(result, "age", neap_now(layer) - p->last_heard);
     neap_result_bool(result, "suspected", p->suspected);
+    if (p->stride > 1 && f->coordinator)
+      neap_result_duration(result, "interval", p->stride * effective_interval(f));
     if (is_silent(p)) neap_result_string(result, "missing", missing_traffic(f, p));
     neap_result_end(result);
   }
@@ -633,7 +681,8 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 static const struct neap_op fd_all_ops[] = {
   {"last_heard",
     "Lists the monitored members: member, age (time since its last packet), suspected and, "
-    "if probes of its link fail, missing (the traffic that does not arrive).",
+    "if probes of its link fail, missing (the traffic that does not arrive). In a large group, "
+    "interval is the time between the heartbeats of a member that the coordinator monitors.",
     op_last_heard},
   {"history",
     "Lists recent suspicions, oldest first: member, time and action (suspected or unsuspected).",
@@ -656,8 +705,8 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Raises an unsuspect event for a non-member that multicasts or probes, so that gms can tell it
- * that it has been excluded. */
+/* Raises an unsuspect event for a non-member that multicasts, probes or sends a heartbeat, so that
+ * gms can tell it that it has been excluded. */
 static void on_non_member(struct fd_all *f, struct neap_peer *peer)
 {
   uint64_t now = neap_now(&f->layer);
@@ -675,14 +724,16 @@ static void on_traffic(struct fd_all *f, const struct neap_msg *m)
 {
   struct neap_peer *peer = m->from;
   if (peer->self) return;
+  bool is_direct_heartbeat = m->to && neap_heartbeat_hdr_get(m, &f->layer);
   if (!neap_in_view(f->layer.view, peer)) {
-    if (!m->to) on_non_member(f, peer);
+    if (!m->to || is_direct_heartbeat) on_non_member(f, peer);
     return;
   }
   struct fd_peer *p = neap_peer_state(&f->layer, peer);
   p->peer = peer;
   p->last_heard = neap_now(&f->layer);
   if (!m->to) p->last_multicast = p->last_heard;
+  if (is_direct_heartbeat) p->last_heartbeat = p->last_heard;
   if (m->to || f->layer.stack->transport.over_streams) record_unicast(f, p);
   if (!p->suspected) return;
   withdraw_suspicion(f, p);
@@ -723,8 +774,8 @@ static void start_timers(struct fd_all *f)
 {
   /* The heartbeats of a large group are spread over the interval, or they would overflow queues. */
   const struct neap_view *view = f->layer.view;
-  uint64_t cohorts = (view->count + COHORT_SIZE - 1) / COHORT_SIZE;
-  uint64_t cohort = (uint64_t)(neap_rank(view, neap_self(&f->layer)) / COHORT_SIZE);
+  uint64_t cohorts = (view->count + NEAP_COHORT_SIZE - 1) / NEAP_COHORT_SIZE;
+  uint64_t cohort = (uint64_t)(neap_rank(view, neap_self(&f->layer)) / NEAP_COHORT_SIZE);
   schedule_tick(f, effective_interval(f) - effective_interval(f) / cohorts * cohort);
   f->heartbeat_allowed_at = f->report_allowed_at = 0;
   struct fd_peer *p;
@@ -749,6 +800,26 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
     (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now, .joined_in = view->number};
 }
 
+/* Derives from the view how often each member multicasts a heartbeat. */
+static void update_strides(struct fd_all *f, const struct neap_view *view)
+{
+  struct fd_peer *coordinator = link_with(f, view->members[0]);
+  uint32_t view_stride = neap_view_stride(view);
+  for (uint32_t i = 0; i < view->count; i++) {
+    struct fd_peer *p = link_with(f, view->members[i]);
+    uint32_t stride = i < NEAP_COHORT_SIZE ? 1 : view_stride;
+    if (view->members[i]->self) f->stride = stride;
+    if (!p) continue;
+    /* The peer needs time to follow a shorter stride or another coordinator. */
+    if (p->stride > 1 && (stride < p->stride || coordinator != f->coordinator)) {
+      p->last_heard = silent_since(f, p);
+      if (!p->unanswered_probes) p->joined_at = neap_now(&f->layer);
+    }
+    p->stride = stride;
+  }
+  f->coordinator = coordinator;
+}
+
 static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct fd_all *f = (struct fd_all *)layer;
@@ -756,6 +827,7 @@ static int fd_all_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &f->link_timer, on_link_timer);
   const struct neap_view *view = layer->view; /* Set if the layer is inserted at run time. */
   for (uint32_t i = 0; view && i < view->count; i++) monitor(f, view, view->members[i]);
+  if (view) update_strides(f, view);
   if (view && view->count > 1) start_timers(f);
   return 0;
 }
@@ -770,6 +842,7 @@ static void on_view(struct fd_all *f, const struct neap_view *view)
   }
   for (uint32_t i = 0; i < view->joined_count; i++) monitor(f, view, view->joined[i]);
   for (uint32_t i = 0; i < view->reunited_count; i++) monitor(f, view, view->reunited[i]);
+  update_strides(f, view);
   if (view->count < 2)
     stop_timers(f);
   else if (!f->tick.armed)
@@ -805,6 +878,7 @@ static void fd_all_peer_gone(struct neap_layer *layer, struct neap_peer *peer, v
   struct fd_all *f = (struct fd_all *)layer;
   const struct fd_peer *p = state;
   f->suspects -= p->suspected;
+  if (p == f->coordinator) f->coordinator = NULL;
 }
 
 static void fd_all_check(const struct neap_layer *layer)

@@ -17,6 +17,8 @@
  *
  *   - While a member sees other view ids, it sends INFO once per min_interval. A coordinator also
  *     starts at that interval when it has founded a group or lost members.
+ *   - In a large view, members outside the cohort skip most periodic INFOs; see neap_view_stride().
+ *     One INFO from another subgroup is enough to make all members send theirs.
  *   - A member acks an INFO with another view id by unicast. If two members have each other's acks,
  *     multicasts and unicasts pass in both directions. Subgroups merge only if that holds for all
  *     links between them; otherwise failure detection would split them again.
@@ -190,17 +192,31 @@ static void schedule_early_info(struct merge *mg)
 {
   uint64_t now = neap_now(&mg->layer), max_jitter = mg->min_interval / JITTER_DIVISOR;
   uint64_t earliest = neap_max(now, mg->info_allowed_at);
+  mg->is_info_early = true;
   if (neap_timer_due(&mg->info_timer) <= earliest + max_jitter) return;
   neap_timer_start(
     &mg->layer, &mg->info_timer, earliest - now + neap_layer_random(&mg->layer, max_jitter));
 }
 
+static bool can_skip_info(const struct merge *mg)
+{
+  const struct neap_view *view = mg->layer.view;
+  return !mg->is_info_early && neap_rank(view, neap_self(&mg->layer)) >= NEAP_COHORT_SIZE &&
+         mg->skipped_infos + 1 < neap_view_stride(view);
+}
+
 static void on_info_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct merge *mg = (struct merge *)layer;
-  send_info(mg, NULL);
-  mg->infos_sent++;
-  mg->info_allowed_at = neap_now(layer) + mg->min_interval;
+  if (can_skip_info(mg)) {
+    mg->skipped_infos++;
+  } else {
+    send_info(mg, NULL);
+    mg->infos_sent++;
+    mg->skipped_infos = 0;
+    mg->is_info_early = false;
+    mg->info_allowed_at = neap_now(layer) + mg->min_interval;
+  }
   schedule_info(mg);
   mg->info_interval = neap_min(2 * mg->info_interval, mg->max_interval);
   expire_peers(mg);
@@ -531,8 +547,10 @@ static enum neap_verdict merge_event(struct neap_layer *layer, struct neap_event
   struct merge *mg = (struct merge *)layer;
   /* The encrypt layer of a member that is new to this one may just have dropped the last INFO. */
   if (event->kind == NEAP_EVENT_REPEAT_REQUEST && mg->info_timer.armed &&
-      neap_now(layer) < mg->info_allowed_at)
+      neap_now(layer) < mg->info_allowed_at) {
+    mg->is_info_early = true;
     neap_timer_reduce(layer, &mg->info_timer, mg->min_interval / JITTER_DIVISOR);
+  }
   if (up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_VIEW) on_view(mg, event->view.view);
   if (event->kind == NEAP_EVENT_DISCONNECT) deactivate(layer);

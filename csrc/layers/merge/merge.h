@@ -49,6 +49,8 @@ struct merge {
   uint64_t info_interval; /* Upper limit of the time from one INFO to the next. */
   uint64_t view_installed_at;
   uint64_t info_allowed_at; /* Earliest time for the next INFO. */
+  bool is_info_early;       /* The next INFO has been brought forward, and is not skipped. */
+  uint32_t skipped_infos;   /* Since the last INFO. */
   struct neap_timer info_timer;
 
   uint32_t known_members; /* Members with a known view id, as of this member's latest INFO. */

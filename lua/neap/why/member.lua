@@ -151,6 +151,10 @@ end
 ---@return string|nil text nil if the observer does not monitor that member
 function member.last_heard(snapshot, observer, name)
   local heard = snapshot:last_heard(observer, name)
+  if heard and heard.interval and not heard.suspected then
+    return ("last heard %s ago (its heartbeat comes every %s; the coordinator monitors it)")
+      :format(text.elapsed(heard.age), heard.interval)
+  end
   return heard and ("last heard %s ago%s (fd_all.timeout is %s)"):format(text.elapsed(heard.age),
     heard.suspected and ", suspected" or "", snapshot:read(observer, "fd_all", "timeout"))
 end
