@@ -98,11 +98,12 @@ static int gate(lua_State *L)
   const char *address = luaL_optstring(L, 3, NULL);
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_stack *stack = neap_bind_check_channel(bind)->stack;
-  const struct neap_peer *peer = NULL;
+  struct neap_peer *peer = NULL;
   struct neap_addr addr;
   neap_bind_leave(bind);
   if (stack && address && neap_addr_parse(address, &addr)) peer = neap_peer_find(stack, &addr);
   if (!stack || (address && !peer)) return 0;
+  if (peer && neap_in_view(stack->view, peer)) neap_gate_space(stack, peer); /* Opens its class. */
   uint32_t position = peer ? peer->slot + 1 : 0;
   const struct neap_gate_class *class =
     position < stack->gate.capacity ? stack->gate.classes[position] : NULL;

@@ -97,8 +97,9 @@ static void reopen(struct neap_layer *layer, struct neap_timer *timer)
 /* A member that returns must not keep the reason for its earlier departure. */
 static void clear_departures(const struct neap_view *view)
 {
-  for (uint32_t i = 0; i < view->joined_count; i++) *view->joined[i]->departure = 0;
-  for (uint32_t i = 0; i < view->reunited_count; i++) *view->reunited[i]->departure = 0;
+  for (uint32_t i = 0; i < view->joined_count; i++) neap_peer_set_departure(view->joined[i], NULL);
+  for (uint32_t i = 0; i < view->reunited_count; i++)
+    neap_peer_set_departure(view->reunited[i], NULL);
 }
 
 static void install_view(struct neap_channel *channel, struct neap_event *event)

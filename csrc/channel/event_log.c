@@ -53,7 +53,7 @@ static void describe_departure(
   char name[NEAP_ADDR_TEXT];
   const struct neap_peer *coordinator = view->members[0];
   neap_text_add(text, "%s%s left ", text->len ? "; " : "", neap_peer_text(peer, name));
-  if (*peer->departure)
+  if (peer->departure)
     neap_text_add(text, "(%s)", peer->departure);
   else if (view->merged || coordinator->self)
     neap_text_add(text, "(reason unknown at this member)");

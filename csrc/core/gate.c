@@ -12,23 +12,30 @@
 #include <stdlib.h>
 
 static __attribute__((noinline)) struct neap_gate_class *class_create(
-  struct neap_stack *stack, uint32_t at)
+  struct neap_stack *stack, struct neap_peer *peer, uint32_t at)
 {
   NEAP_ARRAY_RESERVE(stack->gate.classes, stack->gate.capacity, at + 1);
-  if (!stack->gate.classes[at]) {
-    stack->gate.classes[at] = calloc(1, sizeof **stack->gate.classes);
-    NEAP_ASSERT(stack->gate.classes[at]);
-    stack->gate.classes[at]->limit = (struct neap_gate_position){UINT64_MAX, UINT64_MAX};
+  struct neap_gate_class *class = stack->gate.classes[at] = calloc(1, sizeof *class);
+  NEAP_ASSERT(class);
+  class->limit = (struct neap_gate_position){UINT64_MAX, UINT64_MAX};
+  for (uint32_t i = 0; peer && !stack->closed && i < stack->count; i++) {
+    struct neap_layer *layer = stack->layers[i];
+    if (layer->open && layer->class->gate_opened) layer->class->gate_opened(layer, peer);
   }
-  return stack->gate.classes[at];
+  return class;
 }
 
-static inline struct neap_gate_class *class_of(
-  struct neap_stack *stack, const struct neap_peer *peer)
+bool neap_gate_is_open(const struct neap_layer *layer, const struct neap_peer *peer)
+{
+  const struct neap_gate *gate = &layer->stack->gate;
+  return peer->slot + 1 < gate->capacity && gate->classes[peer->slot + 1];
+}
+
+static inline struct neap_gate_class *class_of(struct neap_stack *stack, struct neap_peer *peer)
 {
   uint32_t at = peer ? peer->slot + 1 : 0;
   if (at < stack->gate.capacity && stack->gate.classes[at]) return stack->gate.classes[at];
-  return class_create(stack, at);
+  return class_create(stack, peer, at);
 }
 
 /* Returns the layer's index in stack->gate.owners, the list of layers that limit sends, assigning
@@ -125,7 +132,7 @@ void neap_gate_set_ample_space(struct neap_layer *layer, uint64_t bytes)
 
 void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer)
 {
-  if (!layer->gate_owner) return;
+  if (!layer->gate_owner || (peer && !neap_gate_is_open(layer, peer))) return;
   struct neap_gate_class *class = class_of(layer->stack, peer);
   class->owned[layer->gate_owner - 1] = false;
   update_limit(class);

@@ -129,6 +129,11 @@ struct neap_class {
    * buffered output. If flushing queues more work, the callback runs again after that work. */
   void (*end_turn)(struct neap_layer *layer);
 
+  /* Called when the gate (core/gate.h) opens the traffic class of `peer`, before it admits a first
+   * unicast. Most pairs of members in a large group never exchange one, so a layer may wait until
+   * then to set its limit; see neap_gate_is_open(). Must not send anything. */
+  void (*gate_opened)(struct neap_layer *layer, struct neap_peer *peer);
+
   /* Checks a run-time parameter change against rules that the tables above cannot
    * express. Has no side effects. Returns 0, or a negative error code with text in `reason`. */
   int (*validate)(const struct neap_layer *layer, const struct neap_attr *attr,

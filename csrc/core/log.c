@@ -25,8 +25,9 @@ void neap_layer_log(const struct neap_layer *layer, const struct neap_record *re
 
 void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, const char *reason)
 {
-  char name[NEAP_ADDR_TEXT];
-  snprintf(peer->departure, sizeof peer->departure, "suspected by %s: %s", layer->name, reason);
+  char name[NEAP_ADDR_TEXT], departure[NEAP_EVENT_TEXT];
+  snprintf(departure, sizeof departure, "suspected by %s: %s", layer->name, reason);
+  neap_peer_set_departure(peer, departure);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_WARNING, "suspect", reason,
                           .fields = {{"peer", neap_peer_text(peer, name)}}});
 }
@@ -34,8 +35,8 @@ void neap_log_suspicion(const struct neap_layer *layer, struct neap_peer *peer, 
 void neap_log_retraction(const struct neap_layer *layer, struct neap_peer *peer, const char *reason)
 {
   char name[NEAP_ADDR_TEXT];
-  if (!*peer->departure) return;
-  *peer->departure = 0;
+  if (!peer->departure) return;
+  neap_peer_set_departure(peer, NULL);
   neap_layer_log(layer, &(struct neap_record){NEAP_LEVEL_INFO, "unsuspect", reason,
                           .fields = {{"peer", neap_peer_text(peer, name)}}});
 }

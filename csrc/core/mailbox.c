@@ -16,6 +16,9 @@
 /* Batches are merged up to this many messages. Larger batches do not improve throughput. */
 enum { BATCH_MAX = 64 };
 
+/* Events that are in use or pooled, beyond which they are freed. A joiner has one per member. */
+enum { EVENT_POOL_MAX = 16 };
+
 /* ---- Mailboxes ---- */
 
 /* Appends an empty item to a mailbox. The caller stores a batch or an event in it. */
@@ -45,10 +48,11 @@ void neap_item_free(struct neap_stack *stack, struct neap_item *item)
 {
   NEAP_ASSERT(stack->pools.items_in_use);
   stack->pools.items_in_use--;
-  if (item->is_event) {
+  if (item->is_event && stack->pools.events_in_use-- > EVENT_POOL_MAX) {
+    free(item->event);
+  } else if (item->is_event) {
     item->event->next = stack->pools.events;
     stack->pools.events = item->event;
-    stack->pools.events_in_use--;
   }
   item->next = stack->pools.items;
   stack->pools.items = item;

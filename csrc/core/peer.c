@@ -178,6 +178,12 @@ void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len)
   peer->name[len] = 0;
 }
 
+void neap_peer_set_departure(struct neap_peer *peer, const char *reason)
+{
+  free(peer->departure);
+  peer->departure = reason && *reason ? strdup(reason) : NULL;
+}
+
 /* ---- Per-peer layer state ---- */
 
 void *neap_peer_state_create(struct neap_layer *layer, struct neap_peer *peer)
@@ -268,6 +274,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
     stack->gate.classes[gate] = NULL;
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
+  free(entry->peer.departure);
   free(entry);
   index_build(peers, peers->index_size);
 }
@@ -327,7 +334,10 @@ void neap_peers_remove_layer(struct neap_layer *layer)
 void neap_peers_free(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;
-  for (uint32_t s = 0; s < peers->used; s++) free(peers->slots[s]);
+  for (uint32_t s = 0; s < peers->used; s++) {
+    if (peers->slots[s]) free(peers->slots[s]->peer.departure);
+    free(peers->slots[s]);
+  }
   free(peers->index);
   free(peers);
   stack->peers = NULL;

@@ -49,8 +49,8 @@ struct neap_peer {
   uint8_t generation;
   bool self;           /* True for the local member. */
   bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
-  /* For the log: why the peer is expected to leave the view. Empty if no reason is known. */
-  char departure[160];
+  /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
+  char *departure;
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
   uint64_t arrival;
@@ -148,6 +148,9 @@ NEAP_EXPORT const char *neap_peer_text(const struct neap_peer *peer, char *text)
 
 /* Returns true if `name` is the name of `peer`, or its address as text. */
 bool neap_peer_has_name(const struct neap_peer *peer, const char *name);
+
+/* Sets peer->departure to a copy of `reason`, which may be NULL. */
+void neap_peer_set_departure(struct neap_peer *peer, const char *reason);
 
 /* Sets the logical name. A name that is too long is truncated at a UTF-8 character boundary. */
 void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len);

@@ -226,7 +226,7 @@ static void raise_suspect_event(struct fd_all *f, struct fd_peer *p)
   char time[32];
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "silent for %s",
     neap_quantity_text(silent - silent % NEAP_MS(1), "ns", time, sizeof time));
-  if (!*p->peer->departure) neap_log_suspicion(&f->layer, p->peer, event.suspect.reason);
+  if (!p->peer->departure) neap_log_suspicion(&f->layer, p->peer, event.suspect.reason);
   neap_event_up(&f->layer, &event);
 }
 
@@ -318,8 +318,7 @@ static struct neap_peer *heartbeat_destination(const struct fd_all *f)
   uint64_t now = neap_now(&f->layer), interval = effective_interval(f);
   uint64_t last = neap_max(f->multicast_at, f->heartbeat_at);
   if (f->stride <= 1 || !f->coordinator) return NULL;
-  if (!last || now - last > (f->stride - 1) * interval + interval / 4)
-    return NULL;
+  if (!last || now - last > (f->stride - 1) * interval + interval / 4) return NULL;
   return now < multicast_deadline(f, f->coordinator) ? f->coordinator->peer : NULL;
 }
 

@@ -69,7 +69,7 @@ const struct neap_constraint neap_flow_constraints[] = {
 
 static struct flow_stream *stream_of(struct neap_flow *f, struct flow_peer *c)
 {
-  return f->multicast ? &f->mcast : &c->stream;
+  return f->multicast ? &f->mcast : c->stream;
 }
 
 /* Returns the unspent credits in bytes, where `limit` is the total granted so far. The result is
@@ -127,7 +127,7 @@ static void update_gate(struct neap_flow *f, struct flow_peer *c)
   if (f->multicast)
     update_mcast_gate(f);
   else if (c->is_member)
-    set_gate_limit(f, &c->stream, c->limit);
+    set_gate_limit(f, c->stream, c->limit);
 }
 
 /* Sends a REPLENISH or REQUEST message for `bytes` credits. */
@@ -324,16 +324,6 @@ static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
     neap_peer_text(c->peer, name), f->multicast ? "MFC" : "UFC");
 }
 
-static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
-{
-  struct flow_peer *c = neap_peer_state(&f->layer, peer);
-  if (c->peer) return c;
-  c->peer = peer;
-  neap_timer_init_background(&f->layer, &c->probe_timer, on_probe_timer);
-  if (!f->multicast) init_stream(f, &c->stream, peer);
-  return c;
-}
-
 /* Records whether peer `c` is in the view (`member`). A peer that joins starts with full credits in
  * both directions. A peer that leaves no longer limits this member's sends.
  *
@@ -355,11 +345,28 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
     if (c->applied && (!reunited || c->replenished > c->applied->bytes))
       c->replenished = c->applied->bytes;
   } else if (!f->multicast) {
-    stop_timers(&c->stream);
-    c->stream.gate_limit = UINT64_MAX;
+    stop_timers(c->stream);
+    c->stream->gate_limit = UINT64_MAX;
     neap_gate_clear_limit(&f->layer, c->peer);
   }
   if (!f->multicast) update_gate(f, c);
+}
+
+static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
+{
+  struct flow_peer *c = neap_peer_state(&f->layer, peer);
+  if (c->peer) return c;
+  c->peer = peer;
+  neap_timer_init_background(&f->layer, &c->probe_timer, on_probe_timer);
+  if (f->multicast) return c;
+  init_stream(f, c->stream, peer);
+  if (!peer->self && neap_in_view(f->layer.view, peer)) set_member(f, c, true);
+  return c;
+}
+
+void neap_flow_gate_opened(struct neap_layer *layer, struct neap_peer *peer)
+{
+  if (!peer->self && neap_in_view(layer->view, peer)) peer_state((struct neap_flow *)layer, peer);
 }
 
 /* A JGroups receiver keeps the credits that it owes until the sender's have fallen to the low water
@@ -376,8 +383,11 @@ static void on_view(struct neap_flow *f)
   const struct neap_view *v = f->layer.view;
   struct flow_peer *c;
   update_ample_space(f);
-  for (uint32_t i = 0; i < v->count; i++)
-    if (!v->members[i]->self) peer_state(f, v->members[i]);
+  for (uint32_t i = 0; i < v->count; i++) {
+    struct neap_peer *peer = v->members[i];
+    bool is_used = f->multicast || neap_peer_is_jgroups(peer) || neap_gate_is_open(&f->layer, peer);
+    if (is_used && !peer->self) peer_state(f, peer);
+  }
   neap_each_peer (&f->layer, c) set_member(f, c, neap_in_view(v, c->peer));
   if (f->multicast) update_mcast_gate(f);
 }
@@ -422,8 +432,8 @@ static void spend_ucast(struct neap_flow *f, const struct neap_batch *batch)
     if (m->to->self) continue;
     struct flow_peer *c = peer_state(f, m->to);
     uint64_t cost = costs_credits(m) ? m->len : 0;
-    c->stream.charged += m->charge;
-    c->stream.spent += cost;
+    c->stream->charged += m->charge;
+    c->stream->spent += cost;
     if (cost != m->charge) update_gate(f, c);
   }
 }
@@ -532,7 +542,7 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
       on_send_blocked(f, &f->mcast, f->limit);
     } else if (!event->send_blocked.peer->self) {
       struct flow_peer *c = peer_state(f, event->send_blocked.peer);
-      if (c->is_member) on_send_blocked(f, &c->stream, c->limit);
+      if (c->is_member) on_send_blocked(f, c->stream, c->limit);
     }
   } else if (event->kind == NEAP_EVENT_BYTES_CONSUMED) {
     struct flow_peer *c = peer_state(f, event->bytes_consumed.peer);
@@ -573,7 +583,7 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c = state;
   if (!c->peer) return;
-  stop_timers(&c->stream);
+  if (!f->multicast) stop_timers(c->stream);
   neap_timer_stop(&c->probe_timer);
   f->unapplied_bytes -= c->arrived - c->last_applied;
   if (c->applied) neap_byte_counter_close(c->applied);
@@ -586,7 +596,7 @@ void neap_flow_check(const struct neap_layer *layer)
   uint64_t unapplied = 0;
   bool limit_found = !f->multicast;
   neap_each_peer (layer, c) {
-    const struct flow_stream *s = f->multicast ? &f->mcast : &c->stream;
+    const struct flow_stream *s = f->multicast ? &f->mcast : c->stream;
     unapplied += c->arrived - c->last_applied;
     if (c->applied) NEAP_ASSERT(c->last_applied <= c->applied->bytes);
     if (c->applied) NEAP_ASSERT(c->replenished <= c->applied->bytes + c->max_backlog);
@@ -606,6 +616,8 @@ static int op_credits(struct neap_layer *layer, const char *argument, struct nea
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++)
+    neap_flow_gate_opened(layer, layer->view->members[i]); /* Also list the unused credits. */
   neap_result_list(result, NULL);
   neap_each_peer (layer, c) {
     neap_result_record(result, NULL);

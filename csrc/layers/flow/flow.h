@@ -75,7 +75,6 @@ struct flow_peer {
   /* Requests a credit from a JGroups member until it shows that it has this protocol. */
   struct neap_timer probe_timer;
   uint8_t probes_sent;
-  struct flow_stream stream; /* Unicasts to the peer; ufc only. */
 
   /* Receiving from the peer. */
   /* Counts the bytes from this peer that the application has finished processing. Owned; NULL until
@@ -96,6 +95,8 @@ struct flow_peer {
    * than this member. This is the size of the last such request, or 0. Credits are returned as soon
    * as half of this amount is owed, so that the peer does not run out. */
   uint64_t small_request;
+
+  struct flow_stream stream[]; /* Unicasts to the peer. One element in ufc, and none in mfc. */
 };
 
 struct neap_flow {
@@ -139,6 +140,8 @@ enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *e
 /* Handles a parameter change. Adds the change in max_credits to the credits for sending to each
  * member, and sends any replenishments that are due under the new values. */
 void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
+/* Gives a member its unicast credits. ufc keeps no state for a Neap member until then. */
+void neap_flow_gate_opened(struct neap_layer *layer, struct neap_peer *peer);
 /* Stops the credit request timers for `peer` and releases the counter of its processed bytes. The
  * stack calls this just before it frees `state`, the layer's struct flow_peer. */
 void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void *state);

@@ -16,7 +16,7 @@ const struct neap_class neap_ufc = {
   .requires = "ucast_reliable view",
   .provides = "flow",
   .size = sizeof(struct neap_flow),
-  .peer_size = sizeof(struct flow_peer),
+  .peer_size = sizeof(struct flow_peer) + sizeof(struct flow_stream),
   .peer_gone = neap_flow_peer_gone,
   .headers = ufc_headers,
   .attrs = neap_flow_attrs,
@@ -28,6 +28,7 @@ const struct neap_class neap_ufc = {
   .up = neap_flow_up,
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_DOWN_MCAST,
   .event = neap_flow_event,
+  .gate_opened = neap_flow_gate_opened,
   .changed = neap_flow_changed,
   .check = neap_flow_check,
 };

@@ -2,6 +2,7 @@
  * all pending joins, leaves and suspicions:
  *
  *   1. Wait for the next run of the stack, so that requests that arrive together share one view.
+ *      In a large group, joiners also wait until the last view has reached a minimum age.
  *   2. If the application has a membership policy, ask it for the member order.
  *   3. If there are joiners, fetch the local digest and stop purging above it (a hold; see below).
  *   4. Notify the departing members, install and multicast the view, and send JOIN_RSP to joiners.
@@ -45,6 +46,10 @@ enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
 /* The wait for view acks is divided into this many steps, after each of which the view can be sent
  * ahead of a backlog. By default a step outlasts the backlog of a fast link. */
 enum { ACK_STEPS = 8 };
+
+/* A view costs each member time in proportion to its size. Views that only admit joiners are
+ * therefore this far apart for each 32 members beyond the first 32. The value is a guess. */
+#define JOIN_SPACING NEAP_MS(20)
 
 static neap_timer_fn on_change_timer;
 
@@ -796,7 +801,16 @@ static void on_change_timer(struct neap_layer *layer, struct neap_timer *timer)
   /* A new view cancels a merge in progress, so only departures justify one. */
   if (g->merge.role && !any_departing(g)) return;
   struct gms_hold *hold = neap_list_empty(&g->coordinator.joiners) ? NULL : find_hold(g, 0);
-  if (!hold && !any_departing(g) && !g->coordinator.must_renumber && !g->policy.is_due) return;
+  if (!any_departing(g) && !g->coordinator.must_renumber && !g->policy.is_due) {
+    if (!hold) return;
+    uint64_t spacing =
+      neap_min((neap_view_stride(gms_view(g)) - 1) * JOIN_SPACING, g->params.join_timeout / 4);
+    uint64_t age = neap_now(layer) - g->coordinator.view_sent_at;
+    if (age < spacing) {
+      neap_timer_start(layer, timer, spacing - age);
+      return;
+    }
+  }
   if (consult_policy(g, hold != NULL)) return;
   if (!hold) {
     /* Create the view without admitting anyone. Either no joiner is waiting, or multicasts are

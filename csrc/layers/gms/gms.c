@@ -327,7 +327,7 @@ static void suspect(struct gms *g, struct neap_peer *peer, const char *reason)
   if (!gms_view(g) || peer->self || !neap_in_view(gms_view(g), peer)) return;
   struct gms_peer *p = gms_peer_state(g, peer);
   if (!p->suspected) gms_log_decision(g, peer, "suspected", reason);
-  if (!*peer->departure) neap_log_suspicion(&g->layer, peer, reason);
+  if (!peer->departure) neap_log_suspicion(&g->layer, peer, reason);
   p->suspected = true;
   gms_on_departure(g);
 }

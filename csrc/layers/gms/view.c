@@ -540,8 +540,8 @@ static void explain_departures(const struct gms *g, const struct neap_view *view
   for (uint32_t i = 0; i < view->left_count; i++) {
     struct neap_peer *peer = view->left[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (gms_is_departing(p) && (p->leaving || !*peer->departure))
-      snprintf(peer->departure, sizeof peer->departure, "%s", gms_departure_reason(p));
+    if (gms_is_departing(p) && (p->leaving || !peer->departure))
+      neap_peer_set_departure(peer, gms_departure_reason(p));
   }
 }
 

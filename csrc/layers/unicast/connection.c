@@ -362,6 +362,7 @@ static void set_member(struct unicast *u, struct peer *p, bool is_member)
  * They are from before it joined, or were still in the layers above when it left. */
 static void match_gate(struct unicast *u, struct neap_peer *peer)
 {
+  if (!neap_gate_is_open(&u->layer, peer)) return;
   struct neap_gate_position admitted = neap_gate_admitted(&u->layer, peer);
   if (!admitted.messages || neap_peer_state_find(&u->layer, peer)) return;
   struct peer *p = neap_unicast_peer(u, peer);

@@ -52,14 +52,21 @@ void neap_unicast_update_limits(struct unicast *u, struct peer *p)
     is_paced && !u->params.window_bytes);
 }
 
+void neap_unicast_limit_new_peer(struct neap_layer *layer, struct neap_peer *peer)
+{
+  const struct unicast *u = (const struct unicast *)layer;
+  if (!neap_in_view(layer->view, peer) || neap_peer_state_find(layer, peer)) return;
+  uint64_t bytes = u->params.window_bytes;
+  if (!bytes) bytes = neap_min(neap_window_auto(layer), NEAP_MAX_LAN_WINDOW);
+  neap_gate_set_limit(layer, peer, bytes, u->params.window_messages);
+}
+
 void neap_unicast_limit_new_peers(struct unicast *u)
 {
   const struct neap_view *view = u->layer.view;
-  uint64_t bytes = u->params.window_bytes;
-  if (!bytes) bytes = neap_min(neap_window_auto(&u->layer), NEAP_MAX_LAN_WINDOW);
   for (uint32_t i = 0; view && i < view->count; i++)
-    if (!neap_peer_state_find(&u->layer, view->members[i]))
-      neap_gate_set_limit(&u->layer, view->members[i], bytes, u->params.window_messages);
+    if (neap_gate_is_open(&u->layer, view->members[i]))
+      neap_unicast_limit_new_peer(&u->layer, view->members[i]);
 }
 
 void neap_unicast_refund_charge(struct unicast *u, struct neap_msg *m)

@@ -994,6 +994,7 @@ const struct neap_class neap_unicast = {
   .provides = "ucast_reliable ucast_fifo",
   .size = sizeof(struct unicast),
   .peer_size = sizeof(struct peer),
+  .gate_opened = neap_unicast_limit_new_peer,
   .peer_gone = neap_unicast_peer_gone,
   .headers = unicast_headers,
   .attrs = unicast_attrs,

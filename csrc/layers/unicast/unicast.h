@@ -444,8 +444,10 @@ void neap_unicast_send_now(struct peer *p, struct neap_msg *m);
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p);
 /* Applies the parameters and the peer's membership to its pacer and to the send gate. */
 void neap_unicast_update_limits(struct unicast *u, struct peer *p);
-/* Sets the gate limits of the members that have no state yet. The state is created on first use,
+/* Sets the gate limit of a member that has no state yet. The state is created on first use,
  * because most pairs of members in a large group never exchange a unicast. */
+void neap_unicast_limit_new_peer(struct neap_layer *layer, struct neap_peer *peer);
+/* Does the same for all members whose traffic class is open. */
 void neap_unicast_limit_new_peers(struct unicast *u);
 /* Returns a new control message to `p` with only an extension header. The caller owns it. */
 struct neap_msg *neap_unicast_new_ext(struct peer *p, struct neap_uni_ext_hdr ext);
