@@ -16,6 +16,11 @@
 
 enum { PEERS_MAX = NEAP_MEMBERS_MAX + NEAP_NONMEMBERS_MAX, INDEX_MIN = 64 };
 
+/* The other bits of a bucket are its tag: those of the address's hash. A lookup thus reads no other
+ * peer, which in a large group would miss the CPU cache. */
+enum { SLOT_MASK = 0xfff };
+_Static_assert((int)PEERS_MAX < SLOT_MASK, "a bucket must hold any slot number plus 1");
+
 struct entry {
   struct neap_peer peer;
   uint64_t rank;       /* Of the peers with one name, the highest is taken to be the newest. */
@@ -28,7 +33,7 @@ struct neap_peers {
   struct entry *slots[PEERS_MAX];
   uint32_t used;          /* Highest slot ever used, plus 1. */
   uint32_t count;         /* Number of peers in the table. */
-  uint32_t *index;        /* Each bucket holds a slot number plus 1, or 0 if it is empty. */
+  uint32_t *index;        /* Each bucket holds a slot number plus 1 and a tag, or 0. */
   uint32_t index_size;    /* Number of buckets; a power of two. */
   uint64_t next_expiry;   /* No peer outside the view expires before this time. */
   uint64_t last_rank;     /* The highest `rank` of an entry. */
@@ -42,14 +47,24 @@ static uint32_t hash(const struct neap_addr *addr)
   return (uint32_t)(h >> 32);
 }
 
+static uint32_t bucket_for(const struct neap_peer *peer)
+{
+  return (hash(&peer->addr) & ~(uint32_t)SLOT_MASK) | (peer->slot + 1);
+}
+
+static struct entry *entry_in(const struct neap_peers *peers, uint32_t bucket)
+{
+  return peers->slots[(bucket & SLOT_MASK) - 1];
+}
+
 /* Returns the bucket that holds `addr`, or the empty bucket in which it would be inserted. */
 static uint32_t *find_bucket(struct neap_peers *peers, const struct neap_addr *addr)
 {
-  uint32_t bucket = hash(addr) & (peers->index_size - 1);
-  while (peers->index[bucket] &&
-         !neap_addr_equal(&peers->slots[peers->index[bucket] - 1]->peer.addr, addr))
-    bucket = (bucket + 1) & (peers->index_size - 1);
-  return &peers->index[bucket];
+  uint32_t h = hash(addr), at = h & (peers->index_size - 1);
+  for (uint32_t bucket; (bucket = peers->index[at]); at = (at + 1) & (peers->index_size - 1))
+    if ((bucket ^ h) <= SLOT_MASK && neap_addr_equal(&entry_in(peers, bucket)->peer.addr, addr))
+      break;
+  return &peers->index[at];
 }
 
 static void index_build(struct neap_peers *peers, uint32_t size)
@@ -59,13 +74,14 @@ static void index_build(struct neap_peers *peers, uint32_t size)
   NEAP_ASSERT(peers->index);
   peers->index_size = size;
   for (uint32_t s = 0; s < peers->used; s++)
-    if (peers->slots[s]) *find_bucket(peers, &peers->slots[s]->peer.addr) = s + 1;
+    if (peers->slots[s])
+      *find_bucket(peers, &peers->slots[s]->peer.addr) = bucket_for(&peers->slots[s]->peer);
 }
 
 struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_addr *addr)
 {
   uint32_t found = *find_bucket(stack->peers, addr);
-  return found ? &stack->peers->slots[found - 1]->peer : NULL;
+  return found ? &entry_in(stack->peers, found)->peer : NULL;
 }
 
 void neap_peers_collect_if_expired(struct neap_stack *stack)
@@ -78,8 +94,8 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   struct neap_peers *peers = stack->peers;
   uint32_t *bucket = find_bucket(peers, addr);
   if (*bucket) {
-    peers->slots[*bucket - 1]->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
-    return &peers->slots[*bucket - 1]->peer;
+    entry_in(peers, *bucket)->expires_at = stack->world->now + NONMEMBER_TIMEOUT;
+    return &entry_in(peers, *bucket)->peer;
   }
   if (addr->kind != NEAP_ADDR_UUID) return NULL;
   /* Start freeing expired peers well before the table is full. */
@@ -101,7 +117,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   if (++peers->count * 2 > peers->index_size)
     index_build(peers, peers->index_size * 2);
   else
-    *bucket = slot + 1;
+    *bucket = bucket_for(&entry->peer);
   return &entry->peer;
 }
 

@@ -17,12 +17,12 @@
  *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
  *     the membership layer can notify the sender of its exclusion.
  *
- * Large groups. If all members heard all others, the work of each would grow with the group. Outside
- * the cohort of the oldest members, a member therefore multicasts only one heartbeat per "stride"
- * of intervals (see neap_view_stride()), and sends the others to the coordinator alone. The other
- * members rely on the coordinator: while they hear it, they do not suspect such a member. A member
- * that misses the coordinator's heartbeat multicasts all of its own and expects the same of the
- * others, so a new coordinator finds all failed members as early as in a small group.
+ * Large groups. If all members heard all others, the work of each would grow with the group.
+ * Outside the cohort of the oldest members, a member therefore multicasts only one heartbeat per
+ * "stride" of intervals (see neap_view_stride()), and sends the others to the coordinator alone.
+ * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
+ * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
+ * of the others, so a new coordinator finds all failed members as early as in a small group.
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:

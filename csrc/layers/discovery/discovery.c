@@ -202,6 +202,8 @@ static struct discovery_peer *cache_record(
 static void mark_found(
   struct discovery *d, struct discovery_peer *entry, const struct neap_ping_record *record)
 {
+  d->round.lower_joiners += d->round.number == 1 && !entry->round && !record->bits &&
+                            neap_addr_compare(&entry->peer->addr, &neap_self(&d->layer)->addr) < 0;
   entry->flags = (uint8_t)record->bits & PING_JOINED;
   if (record->bits & PING_COORDINATOR) entry->flags = PING_JOINED | PING_COORDINATOR;
   entry->round = d->round.number;
@@ -213,6 +215,14 @@ static void mark_found(
 bool discovery_is_found(const struct discovery *d, const struct discovery_peer *entry)
 {
   return d->round.running && entry->peer && entry->round == d->round.number;
+}
+
+/* Returns true if this member is one of many joiners, and enough of them have lower addresses that
+ * the others need not hear of it. Without IP multicast, those may not reach the same members. */
+static bool is_in_crowd(const struct discovery *d)
+{
+  return d->round.lower_joiners >= NEAP_COHORT_SIZE && !d->layer.view &&
+         !discovery_needs_referrals(d);
 }
 
 static uint32_t count_found(const struct discovery *d)
@@ -292,7 +302,7 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   discovery_refresh(d);
-  send_request(d, (struct neap_slice){0});
+  if (d->round.number > 1 || !is_in_crowd(d)) send_request(d, (struct neap_slice){0});
   start_round_timer(d, neap_min(d->round.deadline - now, d->round.interval));
 }
 
@@ -420,11 +430,12 @@ static bool is_self_wanted(const struct discovery *d, struct neap_slice wanted)
 }
 
 /* Returns true if this member need not answer a discovery request. That applies only to a joiner
- * that is running discovery itself, in two cases: it has already found a coordinator, or its own
- * next request will announce it anyway. This avoids n * n responses when n members start
+ * that is in a crowd, or is running discovery itself and either has already found a coordinator or
+ * will announce itself with its next request. This avoids n * n responses when n members start
  * together. */
 static bool can_skip_response(const struct discovery *d)
 {
+  if (is_in_crowd(d)) return true;
   bool will_request_again = neap_now(&d->layer) + d->round.interval < d->round.deadline;
   return d->round.running && !d->layer.view && (will_request_again || d->round.found_coordinator);
 }

@@ -14,6 +14,10 @@
  * exists: a packet, a new TCP connection or a step of the encryption handshake. Otherwise a joiner
  * on a long or congested path would found a separate group.
  *
+ * When many members start together, each would receive all requests and responses of all others.
+ * Only the lowest address founds the group, so a joiner that has heard a cohort of joiners with
+ * lower addresses neither repeats the request of its first round nor answers other Neap joiners.
+ *
  * A resolve_peer event starts a lookup: a request that lists specific members, and that only they
  * answer. The response raises peer_resolved. Lookups are not retried here.
  *
@@ -146,6 +150,7 @@ struct discovery {
     /* When the timer should fire. If it fires much later, this process was paused, and the
      * discovery timeout restarts. */
     uint64_t timer_due;
+    uint32_t lower_joiners; /* Joiners with a lower address that the first round has found. */
     bool running;
     bool found_coordinator;
     struct neap_peer *named_coordinator; /* Owned, or NULL. The last that a responder has named. */

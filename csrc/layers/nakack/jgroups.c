@@ -7,6 +7,8 @@
 
 #include "layers/nakack/nakack.h"
 
+#include <stdlib.h>
+
 /* ---- Sending ---- */
 
 /* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
@@ -85,12 +87,14 @@ void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
  * skipped after this time without progress, which is the default merge timeout of JGroups. */
 #define JGROUPS_REPAIR_TIMEOUT NEAP_S(5)
 
-/* Returns the last seqno of the first gap known when merge_timer started, or else win.hd. */
+static neap_timer_fn on_merge_timer, on_late_start_timer;
+
+/* Returns the last seqno of the first gap known when the timer started, or else win.hd. */
 static uint64_t end_of_first_gap(const struct stream *s)
 {
   uint64_t last = s->win.hd;
-  for (; last < s->merge_known && !neap_window_get(&s->win, last + 1); last++)
-    if (last >= s->win.high) return s->merge_known;
+  for (; last < s->merge_repair->known && !neap_window_get(&s->win, last + 1); last++)
+    if (last >= s->win.high) return s->merge_repair->known;
   return last;
 }
 
@@ -99,16 +103,22 @@ static void start_merge_timer(struct nakack *n, struct stream *s)
 {
   if (neap_peer_is_neap(s->peer) || (s->win.hd >= s->merge_seqno && s->merge_purge == PURGE_NONE))
     return;
-  s->merge_progress = s->win.hd;
-  s->merge_known = s->gaps.highest_known;
-  neap_timer_start(&n->layer, &s->merge_timer, JGROUPS_REPAIR_TIMEOUT);
+  if (!s->merge_repair) {
+    s->merge_repair = calloc(1, sizeof *s->merge_repair);
+    NEAP_ASSERT(s->merge_repair);
+    s->merge_repair->stream = s;
+    neap_timer_init_background(&n->layer, &s->merge_repair->timer, on_merge_timer);
+  }
+  s->merge_repair->progress = s->win.hd;
+  s->merge_repair->known = s->gaps.highest_known;
+  neap_timer_start(&n->layer, &s->merge_repair->timer, JGROUPS_REPAIR_TIMEOUT);
 }
 
-void nakack_on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_merge_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, merge_timer);
-  bool has_advanced = s->win.hd != s->merge_progress;
+  struct stream *s = NEAP_CONTAINER_OF(timer, struct merge_repair, timer)->stream;
+  bool has_advanced = s->win.hd != s->merge_repair->progress;
   /* Progress in the first period proves nothing: the sender may not have installed the view. */
   if (s->merge_purge == PURGE_IN_PROGRESS)
     s->merge_purge = PURGE_POSSIBLE;
@@ -169,16 +179,16 @@ static void probe_sender(struct nakack *n, struct stream *s)
   uint64_t last = s->gaps.highest_known;
   request_missing(n, s, &s->win, last - neap_min(last, n->params.window_messages), last - 1);
   request_missing(n, s, &(struct neap_window){0}, last, last);
-  s->late_start.highest_probed = last;
+  s->late_start->highest_probed = last;
 }
 
 static void start_late_start_timer(struct nakack *n, struct stream *s)
 {
-  s->late_start.progress = s->win.hd;
-  s->late_start.requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
-  s->late_start.highest_probed = 0;
-  s->late_start.lowest_arrived = UINT64_MAX;
-  neap_timer_start(&n->layer, &s->late_start.timer, LATE_START_PERIOD);
+  s->late_start->progress = s->win.hd;
+  s->late_start->requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
+  s->late_start->highest_probed = 0;
+  s->late_start->lowest_arrived = UINT64_MAX;
+  neap_timer_start(&n->layer, &s->late_start->timer, LATE_START_PERIOD);
 }
 
 /* Lets all streams skip purged multicasts if the join `digest` comes from a NAKACK4 coordinator. */
@@ -190,7 +200,13 @@ void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest)
   for (uint32_t i = 0; i < digest->count; i++) {
     struct stream *s = neap_peer_state_find(&n->layer, digest->entries[i].peer);
     if (s == n->own) continue;
-    s->late_start.joined_at = neap_now(&n->layer);
+    if (!s->late_start) {
+      s->late_start = calloc(1, sizeof *s->late_start);
+      NEAP_ASSERT(s->late_start);
+      s->late_start->stream = s;
+      neap_timer_init_background(&n->layer, &s->late_start->timer, on_late_start_timer);
+    }
+    s->late_start->joined_at = neap_now(&n->layer);
     start_late_start_timer(n, s);
   }
 }
@@ -219,11 +235,11 @@ void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low)
   if (last > s->win.hd) nakack_skip_with_warning(n, s, last, "it learned of this member's join");
 }
 
-void nakack_on_late_start_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_late_start_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  struct stream *s = NEAP_CONTAINER_OF(timer, struct stream, late_start.timer);
-  const struct late_start *late = &s->late_start;
+  const struct late_start *late = NEAP_CONTAINER_OF(timer, struct late_start, timer);
+  struct stream *s = late->stream;
   uint64_t now = neap_now(layer);
   bool has_advanced = s->win.hd != late->progress;
   if (has_advanced && s->win.hd >= late->requested && now - late->joined_at >= VIEW_SPREAD_TIME)

@@ -306,8 +306,6 @@ void nakack_stream_open(struct nakack *n, struct stream *s, struct neap_peer *pe
   s->hold_limit = nakack_hold_limit(n, s);
   neap_gaps_init(&s->gaps, &n->repair, &s->win, peer);
   neap_timer_init(&n->layer, &s->ack.timer, nakack_on_ack_timer);
-  neap_timer_init_background(&n->layer, &s->merge_timer, nakack_on_merge_timer);
-  neap_timer_init_background(&n->layer, &s->late_start.timer, nakack_on_late_start_timer);
 }
 
 /* Frees the stream's messages, stops its timers and zeroes it. Does nothing if it is not open. */
@@ -319,8 +317,10 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   n->metrics.buffered -= s->win.waiting;
   neap_gaps_reset(&s->gaps);
   neap_timer_stop(&s->ack.timer);
-  neap_timer_stop(&s->merge_timer);
-  neap_timer_stop(&s->late_start.timer);
+  if (s->merge_repair) neap_timer_stop(&s->merge_repair->timer);
+  if (s->late_start) neap_timer_stop(&s->late_start->timer);
+  free(s->merge_repair);
+  free(s->late_start);
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
    * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */

@@ -116,12 +116,21 @@ struct receiver_loss {
 /* A stream whose sender may have purged multicasts before it learned that this member had joined;
  * see jgroups.c. */
 struct late_start {
+  struct stream *stream;   /* Borrowed. */
   struct neap_timer timer; /* Runs for as long as that is possible. */
   uint64_t joined_at;
   uint64_t progress;       /* win.hd when the timer was started. */
   uint64_t requested;      /* The highest seqno that had been requested by then. */
   uint64_t highest_probed; /* The last seqno that a probe requested then, or 0. */
   uint64_t lowest_arrived; /* The lowest seqno after win.hd that has arrived since. */
+};
+
+/* The wait for a JGroups sender's messages from before a merge; see jgroups.c. */
+struct merge_repair {
+  struct stream *stream;   /* Borrowed. */
+  struct neap_timer timer; /* Skips those messages. */
+  uint64_t progress;       /* win.hd when the timer was started. */
+  uint64_t known;          /* gaps.highest_known at that time. */
 };
 
 /* A stream is the sequence of multicasts from one member, with the state needed to deliver them
@@ -162,12 +171,10 @@ struct stream {
 
   /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
   uint64_t merge_seqno;
-  struct neap_timer merge_timer; /* Skips those messages if the sender runs JGroups. */
-  uint64_t merge_progress;       /* win.hd when merge_timer was started. */
-  uint64_t merge_known;          /* gaps.highest_known at that time. */
+  struct merge_repair *merge_repair; /* Owned, or NULL. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
   enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
-  struct late_start late_start;
+  struct late_start *late_start; /* Owned, or NULL. */
 
   struct ack_state ack;
   struct remote_receiver remote;
@@ -457,7 +464,6 @@ neap_timer_fn nakack_on_purge_timer;
 
 void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest);
 void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low);
-neap_timer_fn nakack_on_late_start_timer;
 void nakack_probe_jgroups_joiner(struct nakack *n, struct stream *s);
 void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer);
 
@@ -466,7 +472,6 @@ void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct 
 /* Called after a merge digest. If a JGroups sender owes messages from before the merge, starts a
  * timer, whose callback skips those that it fails to resend. */
 void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reunited);
-neap_timer_fn nakack_on_merge_timer;
 
 /* ---- laggard.c ---- */
 

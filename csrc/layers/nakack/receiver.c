@@ -151,7 +151,7 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   if (s->replay && neap_gaps_exist(&s->replay->gaps) && mark_unrecoverable(s->replay, low))
     nakack_report_replay(n, NEAP_REPLAY_FAILED);
   if (!excluded) nakack_skip_purged(n, s, low);
-  if (s->late_start.timer.armed) {
+  if (s->late_start && s->late_start->timer.armed) {
     /* A sender that lacks the view of this member's join is still purging, so ask it again. */
     if (!excluded) nakack_start_late(n, s, low);
     return;
@@ -441,8 +441,8 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
     is_xmit |= m->flags & NEAP_REPAIR ||
                (!n->all_neap && !neap_seqno_after(hdr->seqno, s->gaps.highest_requested));
     m->flags &= (uint16_t)~NEAP_REPAIR;
-    if (hdr->seqno < s->late_start.lowest_arrived && hdr->seqno > s->win.hd)
-      s->late_start.lowest_arrived = hdr->seqno;
+    if (s->late_start && hdr->seqno < s->late_start->lowest_arrived && hdr->seqno > s->win.hd)
+      s->late_start->lowest_arrived = hdr->seqno;
     on_data(n, s, m, is_xmit, out);
   }
 }

@@ -52,6 +52,8 @@ enum {
 /* Longer than a healthy member goes without a multicast at the default heartbeat interval, and
  * short enough that the warning comes before fd_all excludes one end of the link. */
 #define MULTICAST_SILENCE NEAP_S(8)
+/* Added to it for each heartbeat that the members of a large group do not multicast. */
+#define SILENCE_PER_HEARTBEAT NEAP_S(2)
 /* Minimum time between two checks of, or warnings about, an advertised address. A guess. */
 #define ADDRESS_CHECK_INTERVAL NEAP_S(60)
 
@@ -340,7 +342,7 @@ void neap_transport_path_received(
     if (neap_peer_is_neap(p->peer) && neap_in_view(t->layer.view, p->peer))
       start_check(t, p, (struct neap_path_check){.awaiting_multicast = true});
   }
-  path->multicast_due = now + MULTICAST_SILENCE;
+  path->multicast_due = now + MULTICAST_SILENCE + t->heartbeats_skipped * SILENCE_PER_HEARTBEAT;
 }
 
 /* ---- Lifecycle ---- */
@@ -348,6 +350,7 @@ void neap_transport_path_received(
 /* Removes the packet size limits of the members that have left. */
 void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view)
 {
+  t->heartbeats_skipped = neap_view_stride(view) - 1;
   for (uint32_t i = 0; i < view->left_count; i++) {
     struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->left[i]);
     if (p) p->path.limit = 0;
