@@ -24,6 +24,8 @@ enum {
   /* This many steps, batches and events without an advance of virtual time indicate a livelock. A
    * guess: they take several seconds, and a burst of a million messages needs far fewer. */
   MAX_WORK_AT_ONCE = 10000000,
+  /* Added for each pair of hosts: a new view can send an event per member through every stack. */
+  MAX_WORK_PER_PAIR = 100,
   /* Number of trace entries kept for printing after a failed assertion. Costs about 1% CPU. */
   TRACE_CAPACITY = 1024,
 };
@@ -112,6 +114,12 @@ static int finish_step(struct sim *sim, const struct neap_sim_run *options)
 static uint64_t work_done(const struct sim *sim)
 {
   return sim->world.steps + sim->world.items;
+}
+
+static bool is_livelocked(const struct sim *sim)
+{
+  uint64_t pairs = (uint64_t)sim->host_count * sim->host_count;
+  return work_done(sim) - sim->work_at_advance > MAX_WORK_AT_ONCE + MAX_WORK_PER_PAIR * pairs;
 }
 
 static void set_clock(struct sim *sim, uint64_t time)
@@ -209,7 +217,7 @@ int neap_sim_run(struct neap_world *world, const struct neap_sim_run *options)
       outcome = NEAP_STEP_STOP;
       break;
     }
-    if (work_done(sim) - sim->work_at_advance > MAX_WORK_AT_ONCE) {
+    if (is_livelocked(sim)) {
       sim->work_at_advance = work_done(sim);
       outcome = NEAP_STEP_LIVELOCK;
       break;
