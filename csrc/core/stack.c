@@ -6,10 +6,10 @@
 
 #include "core/stack.h"
 
-#include "core/msg_pool.h"
 #include "core/custody.h"
 #include "core/guarantee.h"
 #include "core/layer.h"
+#include "core/msg_pool.h"
 
 #include <stdio.h>
 #include <stdlib.h>

@@ -3,8 +3,8 @@
 
 #include "core/world.h"
 
-#include "core/msg_pool.h"
 #include "core/layer.h"
+#include "core/msg_pool.h"
 
 #include <inttypes.h>
 #include <stdio.h>
