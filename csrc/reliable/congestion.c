@@ -181,7 +181,8 @@ static void observe_loss(struct update u)
     c->base_rtt + neap_min(u.round->jitter, c->base_rtt / 16) + HOST_DELAY / 3 + u.round->lateness;
   bool is_safe = (!c->capacity || c->previous_window < c->capacity) &&
                  u.round->rtt <= neap_min(empty_rtt, long_queue_rtt(u));
-  loss.lost = fmin(loss.lost, (p + MAX_UNTESTED_RISE) * loss.sent);
+  /* A small round can lie within one burst. Cutting that off would underestimate bursty loss. */
+  loss.lost = fmin(loss.lost, (p + MAX_UNTESTED_RISE) * loss.sent + p * BURST_PACKETS * u.packet);
   if (!is_safe) loss = c->sample;
   if (is_safe || excess_loss(c) <= 0) learn_loss(c, loss, loss_memory(u) - loss.sent);
 }
@@ -311,6 +312,9 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (limits->mode == NEAP_CONGESTION_OFF) return;
   c->base_rtt = c->base_rtt ? neap_min(c->base_rtt, steady_rtt(u)) : round->rtt;
   if (!c->min_rtt || c->base_rtt < c->min_rtt) c->min_rtt = c->base_rtt;
+  /* A probe with no data before it is answered at once, even if data takes much longer. */
+  if (round->lateness > 2 * c->min_rtt)
+    c->base_rtt = neap_max(c->base_rtt, neap_min(round->lateness, steady_rtt(u)));
   /* The application or another path may have allowed less than the window. */
   c->previous_window = neap_max(neap_min(c->previous_window, round->flight), 1);
   c->sample = sum(c->sample, round->loss);

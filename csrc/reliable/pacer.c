@@ -91,6 +91,19 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
   return PACKETS_PER_REPORT * counted_packet_size(p) * p->path_count;
 }
 
+/* Returns a flight with so many probes that it rarely ends without a report from each receiver. The
+ * limits are guesses. A flight of many windows would prolong an overflow. */
+static uint64_t probed_flight(const struct neap_pacer *p, const struct neap_path *path)
+{
+  double loss = neap_congestion_random_loss(&path->congestion);
+  uint64_t step = preferred_probe_step(p);
+  if (loss <= 0.01) return step;
+  double unanswered = loss * (2 - loss), stalls = 0.1 / p->path_count;
+  uint64_t probes = (uint64_t)(log(stalls) / log(unanswered)) + 1;
+  uint64_t flight = neap_min(probes * step, 16 * path->congestion.window);
+  return neap_max(flight, p->path_count > 1 ? 3 * step : step);
+}
+
 /* Returns the bytes that may be in flight on `path`. If that is more than its congestion window,
  * only the pacing rate enforces the latter. A smaller amount would need so many probes that, in a
  * large group, the reports would outweigh the data. */
@@ -98,11 +111,7 @@ static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *pa
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
-  /* Of many reports, one is often lost. The next probe must then leave before the window closes. */
-  uint64_t steps =
-    p->path_count > 1 && neap_congestion_random_loss(&path->congestion) > 0.01 ? 3 : 1;
-  if (path->recent_rtt > BURST_TIME)
-    min_flight = neap_max(min_flight, steps * preferred_probe_step(p));
+  if (path->recent_rtt > BURST_TIME) min_flight = neap_max(min_flight, probed_flight(p, path));
   return neap_min(neap_max(path->congestion.window, min_flight), p->max_window);
 }
 
@@ -362,8 +371,10 @@ static uint64_t estimate_flight(
 static bool may_grow(const struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
+  /* The flight is measured at probes, so it can lack up to one step of a full window. */
+  uint64_t unmeasured = neap_max(window_of(p, path) / 4, p->probe_step);
   return path->congestion.window < quiet ||
-         (path->round.was_limited && path->round.flight >= window_of(p, path) * 3 / 4);
+         (path->round.was_limited && path->round.flight + unmeasured >= window_of(p, path));
 }
 
 /* Gives the controller the measurements of the round that `report` ends, and starts the next. */
