@@ -112,14 +112,21 @@ local function describe_all(matches, width)
 end
 
 --- Returns the help text of the functions and types called `name`. Without an exact match, the part
---- before "." or ":" is ignored, so "send" and "ann:send" both find "channel:send".
+--- before "." or ":" is ignored, so "send" and "ann:send" both find "channel:send". Failing that,
+--- a name such as "msg.body" finds the types that have this field.
 ---@param name string
 ---@param width integer maximum line length
 ---@return string? text
 function api.describe(name, width)
   local short = name:match("[%w_]*$"):lower()
+  local function has_field(entry)
+    for _, field in ipairs(entry.fields) do
+      if field.name == short then return true end
+    end
+  end
   return name:find "[.:]" and describe_all(function(entry) return entry.name == name end, width)
     or describe_all(function(entry) return short_name(entry):lower() == short end, width)
+    or name:find "%." and describe_all(has_field, width) or nil
 end
 
 --- Describes the functions and types whose documentation contains a word, such as an option name.

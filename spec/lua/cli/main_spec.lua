@@ -69,6 +69,7 @@ describe("neap help", function()
     assert.matches("^neap%.map%(group, .*\n  Parameters:\n.*\n  Returns:\n", (neap "help neap.map"))
     assert.matches("channel:send%(.-\n      loopback %(boolean%): ", (neap "help loopback"))
     assert.equal((neap "help channel:send"), (neap "help ann:send"))
+    assert.matches("^neap.Message\n", (neap "help msg.data"))
   end)
 
   it("shows every meaning of a name", function()
