@@ -127,6 +127,22 @@ describe("a raft member", function()
       assert(c:run "1ms":write(follower, "x=1"))
     end))
 
+  it("#once bounds the entries that bypass the stream and wait for its disk", raft.test(
+    { log = 20 }, function(c, _, follower)
+      local layer, size = c[follower].raft, 16000
+      local first = layer:status().last_index
+      local entry = "\1\1" .. string.char(layer.term) .. "\0\0\2\128\62" .. ("."):rep(size)
+      c:set_sync_time(follower, "10s")
+      for _ = 1, 100 do
+        forge_append(c, follower, function(header, message)
+          header.index, header.log_term = layer:status().last_index, layer.term
+          message.type, message.body = "bytes", entry:rep(3)
+        end)
+      end
+      assert.near(4 * 2 ^ 20, (layer:status().last_index - first) * size, 3 * size)
+      assert.is_true(layer.malformed > 0)
+    end))
+
   it("#once survives a flood of strangers", raft.test({}, function(c, leader, follower)
     assert(c:start "dan":run "300ms":write("dan", "x=1"))
     c.sim:kill "dan"

@@ -88,6 +88,7 @@ bool raft_follower_receive(
 {
   if (r->role == RAFT_LEADER || hdr->log_term > hdr->term) return false;
   if (hdr->type == NEAP_RAFT_APPEND && !has_valid_entries(hdr, body)) return false;
+  if (body.len && !raft_follower_has_space(r, hdr)) return false; /* A stream waits for space. */
   raft_election_on_leader(r, from);
   r->following.round = neap_max(r->following.round, hdr->round);
   r->following.commit = neap_max(r->following.commit, hdr->commit);
