@@ -170,8 +170,10 @@ static void send_to_leader(struct raft *r, struct neap_raft_hdr hdr, struct neap
 {
   if (r->role == RAFT_LEADER)
     raft_leader_receive(r, r->self, &hdr, body);
+  else if (body.len)
+    raft_stream_send(r, r->leader, hdr, body);
   else
-    (body.len ? raft_stream_send : raft_send)(r, r->leader, hdr, body);
+    raft_send(r, r->leader, hdr, body);
 }
 
 static bool may_propose(const struct raft *r)

@@ -7,7 +7,7 @@
 
 #include <stdlib.h>
 
-enum { FORMAT_VERSION = 1 };
+enum { FORMAT_VERSION = 1, MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 80 };
 
 static uint32_t key_length(enum raft_key_kind kind)
 {
@@ -154,15 +154,21 @@ void raft_read_state(struct neap_reader *in, struct raft_state *state)
     neap_fault(in, NEAP_FAULT_VALUE);
 }
 
-void raft_write_state(struct neap_writer *out, const struct raft_state *state)
+void raft_put_state(struct neap_store *store, const struct raft_state *state)
 {
-  neap_write_u8(out, FORMAT_VERSION);
-  raft_write_name(out, state->group);
-  raft_write_name(out, state->name);
-  raft_write_voters(out, &state->founders);
+  uint8_t bytes[MAX_STATE_BYTES];
+  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
+  neap_write_u8(&out, FORMAT_VERSION);
+  raft_write_name(&out, state->group);
+  raft_write_name(&out, state->name);
+  raft_write_voters(&out, &state->founders);
   uint64_t numbers[] = {state->storage, state->cluster, state->term, state->vote, state->base_index,
     state->base_term, state->snapshot_index, state->snapshot_term, state->snapshot_size};
-  for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(out, numbers[i]);
+  for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(&out, numbers[i]);
+  NEAP_ASSERT(!out.full);
+  struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
+  neap_store_put(
+    store, raft_key_slice(&key), (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
 }
 
 /* ---- Segments ---- */

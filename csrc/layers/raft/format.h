@@ -22,6 +22,7 @@
 
 #include "base/bytes.h"
 #include "core/peer.h"
+#include "core/store.h"
 
 #define RAFT_STORE_NAME "raft"
 
@@ -33,7 +34,6 @@ enum {
   RAFT_MAX_PAYLOAD = 16384, /* Of an entry. A larger proposal takes several. */
   RAFT_ENTRY_OVERHEAD = 33, /* At most, apart from the payload. */
   RAFT_MAX_VOTERS_BYTES = 1 + RAFT_MAX_VOTERS * (NEAP_NAME_MAX + 8),
-  RAFT_MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 80,
 };
 
 enum raft_key_kind { RAFT_KEY_STATE = 'h', RAFT_KEY_LOG = 'l', RAFT_KEY_SNAPSHOT = 's' };
@@ -98,7 +98,9 @@ void raft_write_entry(struct neap_writer *out, const struct raft_entry *entry);
 void raft_read_voters(struct neap_reader *in, struct raft_voters *voters);
 void raft_write_voters(struct neap_writer *out, const struct raft_voters *voters);
 void raft_read_state(struct neap_reader *in, struct raft_state *state);
-void raft_write_state(struct neap_writer *out, const struct raft_state *state);
+
+/* Writes the hard state to the store, without a sync. */
+void raft_put_state(struct neap_store *store, const struct raft_state *state);
 
 /* Returns the voter with this name (borrowed), or NULL. */
 const struct raft_voter *raft_voters_find(const struct raft_voters *voters, const char *name);

@@ -136,7 +136,9 @@ static void confirm_reads(struct raft *r)
 
 /* ---- Sending ---- */
 
-static void send_round(
+/* Adds the round and the commit index to an APPEND or SNAPSHOT, and sends it. One without a body is
+ * a heartbeat. */
+static void send_to_follower(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
 {
   hdr.round = r->leading.round;
@@ -160,7 +162,7 @@ static void send_append(struct raft *r, struct raft_member *to, bool has_body)
     body = raft_log_read(r, p->next, raft_body_limit(r), &count);
     p->next += count;
   }
-  send_round(r, to, hdr, body);
+  send_to_follower(r, to, hdr, body);
 }
 
 static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
@@ -171,7 +173,7 @@ static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
   struct neap_slice body = {0};
   if (has_body) body = raft_snapshot_read(r, hdr.index, hdr.offset, raft_body_limit(r));
   p->snapshot_sent += body.len;
-  send_round(r, to, hdr, body);
+  send_to_follower(r, to, hdr, body);
 }
 
 static bool may_send_more(const struct raft *r, const struct raft_member *to)
@@ -198,7 +200,8 @@ static void replicate_to(struct raft *r, struct raft_member *to)
   if (raft_stream_is_idle(to))
     send(r, to, false);
   else /* It may overtake the stream, so it continues after index 0, where all logs agree. */
-    send_round(r, to, (struct neap_raft_hdr){.type = NEAP_RAFT_APPEND}, (struct neap_slice){0});
+    send_to_follower(
+      r, to, (struct neap_raft_hdr){.type = NEAP_RAFT_APPEND}, (struct neap_slice){0});
 }
 
 /* Sends each member what it lacks, as far as its window allows, and answers the confirmed reads. */

@@ -197,13 +197,7 @@ void raft_log_sync(struct raft *r)
   if (log->batch || raft_is_stopped(r)) return;
   write_tail(log);
   if (log->is_state_changed) {
-    uint8_t bytes[RAFT_MAX_STATE_BYTES];
-    struct neap_writer out = {bytes, bytes + sizeof bytes, false};
-    struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
-    raft_write_state(&out, &r->state);
-    NEAP_ASSERT(!out.full);
-    neap_store_put(
-      log->store, raft_key_slice(&key), (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
+    raft_put_state(log->store, &r->state);
   } else if (!log->has_writes) {
     return;
   }

@@ -69,10 +69,6 @@ int neap_raft_recover(struct neap_store *store, uint64_t random, struct neap_raf
   state.term++;
   state.vote = 0;
   write_entries(store, &state, summary->length + 1);
-  uint8_t bytes[RAFT_MAX_STATE_BYTES];
-  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
-  struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
-  raft_write_state(&out, &state);
-  neap_store_put(store, raft_key_slice(&key), written(bytes, &out));
+  raft_put_state(store, &state);
   return 0;
 }

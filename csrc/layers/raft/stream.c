@@ -16,7 +16,9 @@
  *
  * Invariants:
  *   - All messages in the streams belong to the current term.
- *   - This member sends them only to its leader, or as the leader. */
+ *   - This member sends them only to its leader, or as the leader.
+ *   - The seqnos at a sender are in [base, base + SLOTS), and those that wait at a receiver are in
+ *     [next, next + SLOTS). */
 
 #include "layers/raft/raft.h"
 
@@ -48,6 +50,7 @@ static uint64_t size_of(const struct raft_copy *copy)
   return copy->len + OVERHEAD;
 }
 
+/* Stores a copy in the slot of its seqno, which then owns it. Allocates `*slots` on first use. */
 static struct raft_copy *add_copy(
   struct raft_copy ***slots, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
@@ -176,6 +179,7 @@ static void sample_rtt(struct raft *r, struct raft_sender *s, const struct neap_
   s->rtt_sum += rtt;
 }
 
+/* Adjusts the congestion window and the reorder window, and starts the next round trip. */
 static void end_trip(struct raft *r, struct raft_sender *s)
 {
   struct neap_congestion_limits limits = {NEAP_CONGESTION_AUTO, packet_size(r), MAX_BYTES};
@@ -196,8 +200,8 @@ static void end_trip(struct raft *r, struct raft_sender *s)
 }
 
 /* Updates a message with what a report says about it. */
-static void judge(struct raft_sender *s, struct raft_copy *copy, const struct neap_raft_hdr *report,
-  bool has_arrived)
+static void apply_report(struct raft_sender *s, struct raft_copy *copy,
+  const struct neap_raft_hdr *report, bool has_arrived)
 {
   uint64_t stamp = copy->hdr.stamp;
   if (has_arrived && copy->state != ARRIVED) {
@@ -223,7 +227,7 @@ static void on_report(
     return; /* It has been overtaken, or is about cancelled messages or an earlier process. */
   for (uint64_t seqno = s->base; seqno < s->next; seqno++) {
     uint64_t bit = seqno - hdr->base;
-    judge(s, s->slots[seqno % SLOTS], hdr,
+    apply_report(s, s->slots[seqno % SLOTS], hdr,
       seqno < hdr->base || (bit / 8 < bitmap.len && bitmap.at[bit / 8] >> bit % 8 & 1));
   }
   release_before(s, hdr->base);
@@ -275,7 +279,8 @@ bool raft_stream_receive(
     on_report(r, &from->sender, hdr, body);
     return true;
   }
-  if (hdr->base > in->next || hdr->base + SLOTS < in->next) {
+  bool is_out_of_step = hdr->base > in->next || hdr->base + SLOTS < in->next;
+  if (is_out_of_step) {
     raft_stream_discard(r, from);
     in->next = hdr->base;
   }
