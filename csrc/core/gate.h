@@ -94,7 +94,7 @@ NEAP_EXPORT void neap_gate_set_limit(
 
 /* Returns true if the traffic class of `peer` exists. The first use of the class opens it, and
  * calls the layers' `gate_opened`. */
-bool neap_gate_is_open(const struct neap_layer *layer, const struct neap_peer *peer);
+NEAP_EXPORT bool neap_gate_is_open(const struct neap_layer *layer, const struct neap_peer *peer);
 
 /* Removes this layer's limit on sends to `peer` (NULL for multicasts). */
 NEAP_EXPORT void neap_gate_clear_limit(struct neap_layer *layer, struct neap_peer *peer);

@@ -16,7 +16,8 @@
 /* Batches are merged up to this many messages. Larger batches do not improve throughput. */
 enum { BATCH_MAX = 64 };
 
-/* Events that are in use or pooled, beyond which they are freed. A joiner has one per member. */
+/* An event is freed instead of pooled while more than this many are in use. A joiner has one for
+ * each member, a burst that does not recur. */
 enum { EVENT_POOL_MAX = 16 };
 
 /* ---- Mailboxes ---- */

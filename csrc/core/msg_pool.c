@@ -16,6 +16,7 @@ struct chunk {
   uint32_t unused; /* Descriptors that free_unused_chunks() has counted; otherwise 0. */
 };
 
+/* Returns where a descriptor keeps the pointer to its chunk: at the end of its first part. */
 static struct chunk **chunk_of(struct neap_msg *m)
 {
   return (void *)((uint8_t *)m + NEAP_MSG_PART_USABLE);
@@ -47,6 +48,8 @@ void neap_msg_pool_add_chunk(struct neap_msg_pool *pool)
   }
 }
 
+/* The first pass counts the unused descriptors of each chunk. If those are all, the second pass
+ * counts them again, to free the chunk only when it has no more descriptors to visit. */
 static void free_unused_chunks(struct neap_msg_pool *pool)
 {
   uint32_t kept = 0;
@@ -56,7 +59,7 @@ static void free_unused_chunks(struct neap_msg_pool *pool)
     if (chunk->unused < NEAP_MSG_CHUNK_COUNT) {
       chunk->unused = 0;
       pool->unused[kept++] = pool->unused[i];
-    } else if (++chunk->unused == 2 * NEAP_MSG_CHUNK_COUNT) { /* This was its last descriptor. */
+    } else if (++chunk->unused == 2 * NEAP_MSG_CHUNK_COUNT) {
       free(chunk);
       pool->chunks--;
     }

@@ -16,6 +16,9 @@ enum {
   LONG_WORDS = 4,
 };
 
+_Static_assert(8 * NEAP_PATTERN_BLOCK <= NEAP_SLOT_MIN_ROOM,
+  "copying a header must not write past its part of the descriptor");
+
 /* The parameter `has_counter` of these functions tells whether the pattern has a counter. The batch
  * loops pass a constant, so that other patterns do not pay for it. */
 #define ALWAYS_INLINE inline __attribute__((always_inline))
