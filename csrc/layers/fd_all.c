@@ -22,7 +22,8 @@
  * "stride" of intervals (see neap_view_stride()), and sends the others to the coordinator alone.
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
- * of the others, so a new coordinator finds all failed members as early as in a small group.
+ * of the others, so a new coordinator finds all failed members as early as in a small group. If the
+ * coordinator leaves instead, its successor continues the timeouts; see inherit_timeout().
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
@@ -107,6 +108,7 @@ struct fd_peer {
   uint64_t joined_at;      /* When the peer entered the view, or began to owe more heartbeats. */
   uint64_t joined_in;      /* The number of the view that it entered. */
   uint64_t last_heartbeat; /* Time of its last heartbeat to this member alone, or 0. */
+  uint64_t missed_since;   /* Start of a silence that the coordinator has reported, or 0. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
   bool is_used;            /* An upper layer has sent it a unicast since then. */
@@ -584,6 +586,7 @@ static bool predates_member(
 
 static void on_report(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
+  uint64_t now = neap_now(&f->layer);
   struct neap_addr addr;
   struct neap_addrs it = neap_addrs_of(hdr->members);
   if (it.left > NEAP_MEMBERS_MAX || hdr->bad > it.left || !hdr->timeout) {
@@ -597,13 +600,14 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     struct neap_peer *peer = neap_peer_find(f->layer.stack, &addr);
     if (!peer || peer == from || predates_member(f, hdr, peer)) continue;
     struct neap_member_info link = {.peer = peer, .silent_for = i < hdr->bad ? hdr->timeout : 0};
-    const struct fd_peer *p = link_with(f, peer);
+    struct fd_peer *p = link_with(f, peer);
     neap_member_list_add(silent, link);
+    if (p && from == f->layer.view->members[0] && p->missed_since < p->last_heard)
+      p->missed_since = now - neap_min(now, hdr->timeout / 2);
     uint64_t heard_at = p ? neap_max(p->last_multicast, p->last_heartbeat) : 0;
-    if (heard_at && neap_now(&f->layer) - heard_at <= hdr->timeout / 2)
-      neap_member_list_add(heard, link);
+    if (heard_at && now - heard_at <= hdr->timeout / 2) neap_member_list_add(heard, link);
   }
-  if (2 * silent->count > f->layer.view->count) f->silent_majority_at = neap_now(&f->layer);
+  if (2 * silent->count > f->layer.view->count) f->silent_majority_at = now;
   if (heard->count)
     send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_VOUCH}, heard);
   neap_member_list_unref(heard);
@@ -799,6 +803,19 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
     (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now, .joined_in = view->number};
 }
 
+/* Continues the timeout of a peer that the previous coordinator has monitored. That coordinator
+ * reports a silence only after half a timeout, so its successor assumes that one has begun. A live
+ * peer ends it by acking the view. The rest of the timeout still covers a pause of 5 s in 8. */
+static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool is_successor)
+{
+  uint64_t now = neap_now(&f->layer), since = silent_since(f, p);
+  if (p->missed_since >= p->last_heard)
+    since = neap_min(since, p->missed_since);
+  else if (is_successor)
+    since = neap_min(since, now - neap_min(now, f->timeout / 8 * 3));
+  p->last_heard = neap_max(p->last_heard, since);
+}
+
 /* Derives from the view how often each member multicasts a heartbeat. */
 static void update_strides(struct fd_all *f, const struct neap_view *view)
 {
@@ -811,7 +828,7 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
     if (!p) continue;
     /* The peer needs time to follow a shorter stride or another coordinator. */
     if (p->stride > 1 && (stride < p->stride || coordinator != f->coordinator)) {
-      p->last_heard = silent_since(f, p);
+      inherit_timeout(f, p, view->members[0]->self);
       if (!p->unanswered_probes) p->joined_at = neap_now(&f->layer);
     }
     p->stride = stride;

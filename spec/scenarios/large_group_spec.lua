@@ -51,6 +51,26 @@ describe("a large group #once", function()
     end)
   end
 
+  -- The coordinator reports the silence to its successor after about 4 s.
+  for _, seconds in ipairs { 3, 7 } do
+    it(("excludes a member within 12 s if the coordinator leaves after %d s"):format(seconds),
+      function()
+        local g, names = start_together()
+        g:run("3s"):kill(table.remove(names)):run(seconds .. "s"):leave(table.remove(names, 1))
+        g:wait(names, (12 - seconds) * 1e9)
+        g:close()
+      end)
+  end
+
+  it("keeps a member that pauses for 5 s while the coordinator leaves", function()
+    local g, names = start_together()
+    g:run("3s").sim:pause(names[SIZE])
+    g:leave(table.remove(names, 1)):run("5s").sim:resume(names[SIZE - 1])
+    local view = g:view(names[1])
+    assert.equal(view, g:run("3s"):agree(names):view(names[1]))
+    g:close()
+  end)
+
   it("finds a failed link between two young members within the documented time", function()
     local g, names = start_together()
     g.sim:cut { from = names[40], to = table.remove(names) }
