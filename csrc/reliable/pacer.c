@@ -32,9 +32,13 @@
 #define BACKLOG_TIME NEAP_MS(100)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
+/* The share of the flights that may end without a report, because of random loss. A guess. */
+#define STALLED_FLIGHTS 0.1
 
 enum {
   SILENT_TIMEOUTS = 4,
+  /* A longer flight, for the sake of more probes, would prolong an overflow too much. */
+  MAX_WINDOWS_IN_FLIGHT = 16,
   /* On a lossy path, a receiver must also miss this many probes in a row to count as silent. At
    * 50 % loss in both directions, the probability of that is 1 in 1,000. */
   SILENT_PROBES = 24,
@@ -91,16 +95,15 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
   return PACKETS_PER_REPORT * counted_packet_size(p) * p->path_count;
 }
 
-/* Returns a flight with so many probes that it rarely ends without a report from each receiver. The
- * limits are guesses. A flight of many windows would prolong an overflow. */
+/* Returns a flight with so many probes that it rarely ends without a report from each receiver. */
 static uint64_t probed_flight(const struct neap_pacer *p, const struct neap_path *path)
 {
   double loss = neap_congestion_random_loss(&path->congestion);
   uint64_t step = preferred_probe_step(p);
   if (loss <= 0.01) return step;
-  double unanswered = loss * (2 - loss), stalls = 0.1 / p->path_count;
+  double unanswered = loss * (2 - loss), stalls = STALLED_FLIGHTS / p->path_count;
   uint64_t probes = (uint64_t)(log(stalls) / log(unanswered)) + 1;
-  uint64_t flight = neap_min(probes * step, 16 * path->congestion.window);
+  uint64_t flight = neap_min(probes * step, MAX_WINDOWS_IN_FLIGHT * path->congestion.window);
   return neap_max(flight, p->path_count > 1 ? 3 * step : step);
 }
 
