@@ -106,15 +106,23 @@ static void become_candidate(struct raft *r)
   request_votes(r);
 }
 
+static void become_precandidate(struct raft *r)
+{
+  set_role(r, RAFT_PRECANDIDATE, NULL);
+  r->campaign_began_at = raft_now(r);
+  request_votes(r);
+}
+
 static void on_election_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
   restart_timer(r);
   neap_stack_ready(layer->stack);
   if (!raft_is_state_durable(r) && r->role == RAFT_CANDIDATE) return; /* Its requests still wait. */
-  set_role(r, may_campaign(r) ? RAFT_PRECANDIDATE : RAFT_FOLLOWER, NULL);
-  r->campaign_began_at = raft_now(r);
-  if (r->role == RAFT_PRECANDIDATE) request_votes(r);
+  if (may_campaign(r))
+    become_precandidate(r);
+  else
+    set_role(r, RAFT_FOLLOWER, NULL);
 }
 
 void raft_election_open(struct raft *r)
@@ -143,6 +151,20 @@ static void grant(struct raft *r, struct raft_member *candidate, enum neap_raft_
   raft_send(r, candidate, (struct neap_raft_hdr){.type = (uint8_t)type}, (struct neap_slice){0});
 }
 
+static void on_prevote_request(
+  struct raft *r, struct raft_member *candidate, const struct neap_raft_hdr *hdr)
+{
+  if (hears_leader(r)) return;
+  if (is_up_to_date(r, hdr)) {
+    grant(r, candidate, NEAP_RAFT_PREVOTE_OK);
+  } else if (r->role == RAFT_FOLLOWER && !may_campaign(r) && !r->is_leaving) {
+    /* This learner is a voter only in the candidate's older log. The candidate may need its vote,
+     * and may itself block all other voters. Only this member can then win and repair that log. */
+    restart_timer(r);
+    become_precandidate(r);
+  }
+}
+
 static void on_vote_request(
   struct raft *r, struct raft_member *candidate, const struct neap_raft_hdr *hdr)
 {
@@ -166,8 +188,7 @@ static void on_vote_request(
 void raft_election_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr)
 {
-  if (hdr->type == NEAP_RAFT_PREVOTE && !hears_leader(r) && is_up_to_date(r, hdr))
-    grant(r, from, NEAP_RAFT_PREVOTE_OK);
+  if (hdr->type == NEAP_RAFT_PREVOTE) on_prevote_request(r, from, hdr);
   if (hdr->type == NEAP_RAFT_VOTE) on_vote_request(r, from, hdr);
   if (hdr->type == NEAP_RAFT_PREVOTE_OK && r->role == RAFT_PRECANDIDATE) from->has_granted = true;
   if (hdr->type == NEAP_RAFT_VOTE_OK && r->role == RAFT_CANDIDATE) from->has_granted = true;
@@ -197,10 +218,11 @@ bool raft_election_transfer(struct raft *r, struct raft_member *successor)
   return best;
 }
 
-/* Returns true if this leader is leaving, or its own removal has been committed. */
+/* Returns true if this leader is leaving, or is no voter and has committed what only it could. */
 static bool must_resign(const struct raft *r)
 {
-  return r->is_leaving || (!r->self->is_voter && r->commit >= r->voters_index);
+  uint64_t last_needed = neap_max(r->voters_index, r->leading.first_index);
+  return r->is_leaving || (!r->self->is_voter && r->commit >= last_needed);
 }
 
 static void advance_transfer(struct raft *r)

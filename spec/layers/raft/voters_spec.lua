@@ -11,6 +11,8 @@ local function change(c, leader, operation, name)
   assert.is_false(c[leader].raft:status().changing)
 end
 
+local function last_index(c, name) return c[name].raft:status().last_index end
+
 local function refusal(c, leader, operation, name)
   local _, code, detail = c[leader].raft[operation](c[leader].raft, name)
   assert.equal("refused", code)
@@ -56,6 +58,23 @@ describe("founding a raft cluster", function()
 end)
 
 describe("a raft learner", function()
+  it("campaigns if a voter with an older log needs its vote", test(WITH_DAN, function(c, old, a, b)
+    assert(c:write(old, "x=1"))
+    c:run "100ms":split { old }
+    assert(c[old].raft:add_voter "dan") -- No other member gets this entry.
+    c:drop("append", { from = a, to = b })
+    c:nominate(a)
+    c:run_until("dan to get an entry of the next term", function()
+      return c[a].raft.role == "leader" and last_index(c, "dan") == last_index(c, a)
+    end, "500us")
+    c.sim:kill(a)
+    c:nominate(nil)
+    c.sim:heal()
+    assert(c:write(b, "x=2", "10s"))
+    c:run "3s":converge { old, b, "dan" }
+    assert.not_equal("dan", c:leader { old, b, "dan" })
+  end))
+
   it("gets the log and may propose, but does not count", test(WITH_DAN, function(c, leader)
     assert(c:write("dan", "x=1"))
     assert.same({ 1, "learner" }, { c:converge(), c.dan.raft.role })
