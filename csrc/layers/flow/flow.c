@@ -169,6 +169,8 @@ static void replenish(struct neap_flow *f, struct flow_peer *c)
   threshold = neap_min(threshold, f->credits / (is_early ? CREDIT_PARTS : 2));
   if (c->small_request && threshold > c->small_request / 2) threshold = c->small_request / 2;
   if (owed <= 0 || owed < (int64_t)threshold) return;
+  /* Credits would reopen the connection to a dead member. A live one can request them. */
+  if (f->layer.view && !neap_in_view(f->layer.view, c->peer)) return;
   c->replenished += (uint64_t)owed;
   send_credit_msg(f, c, NEAP_FC_REPLENISH, (uint64_t)owed);
 }

@@ -1,6 +1,7 @@
 -- Tests unicast flow control. The cases shared with mfc are in spec/support/credits.lua.
 
 local credits = require "support.credits"
+local group = require "support.group"
 
 describe("ufc", function()
   for _, case in ipairs(credits.cases "ufc") do it(case.title, case.run) end
@@ -14,5 +15,14 @@ describe("ufc", function()
     end)
     g.sim:run "1s"
     assert.equal(100, #g.bodies.cho)
+  end)
+
+  it("returns no credits for a message that arrives after its sender has died", function()
+    local g = group.new { with = { ufc = { max_credits = "10kB" } } }
+    g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "data", by = "30s" }
+    g:call(function() assert(g.bob:send(("x"):rep(8000), { to = "ann" })) end)
+    g:run "100ms":kill "bob":run "60s"
+    assert.equal(0, g.ann.stack.ufc.credit_responses_sent)
+    assert.equal(0, g.ann.stack.unicast.unacked)
   end)
 end)
