@@ -134,6 +134,11 @@ static struct neap_evidence *add_evidence(struct neap_gaps *g)
       (g->added > g->matured && now - last->at <= reorder_window(g) / (NEAP_EVIDENCE_MAX / 2)))
     return last;
   struct neap_evidence *e = evidence_at(g, g->added++);
+  /* The next entry inherits the age of a gap that still awaits its first NAK. That NAK would
+   * otherwise be postponed for as long as new gaps appear. */
+  if (g->added > NEAP_EVIDENCE_MAX && neap_seqno_after(e->seqno, g->highest_requested) &&
+      neap_seqno_after(e->seqno, g->window->hd))
+    evidence_at(g, g->added)->matured_at = e->matured_at;
   *e = (struct neap_evidence){.at = now, .seqno = last->seqno, .repairs = last->repairs};
   return e;
 }

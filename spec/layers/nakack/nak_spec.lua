@@ -173,6 +173,21 @@ describe("nakack gap repair", function()
     assert(requests >= 1 and requests <= 3, requests)
   end)
 
+  it("sends a delayed multicast NAK although new gaps keep appearing", function()
+    local g = new { latency = "40ms", with = { nakack = { use_mcast_xmit_req = true } } }
+    g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", times = 1 }
+    g:send("ann", 1, 2) -- This repair measures the RTT, on which the delay depends.
+    g.sim:settle()
+    g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", probability = 0.5 }
+    local repaired = increase(g, "bob", "repaired", function()
+      for i = 3, 800 do
+        g:send("ann", i, i)
+        g.sim:run "1ms"
+      end
+    end)
+    assert.is_true(repaired > 0)
+  end)
+
   it("delays NAKs further after spurious retransmissions", function()
     local g = new()
     g.sim:delay { from = "ann", to = "bob", layer = "nakack", type = "msg", probability = 0.2,
