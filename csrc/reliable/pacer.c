@@ -34,11 +34,11 @@
 #define SILENT_TIME NEAP_MS(250)
 /* The share of the flights that may end without a report, because of random loss. A guess. */
 #define STALLED_FLIGHTS 0.1
+/* A flight that lasts longer, for the sake of more probes, would prolong an overflow too much. */
+#define MAX_FLIGHT_TIME NEAP_MS(400)
 
 enum {
   SILENT_TIMEOUTS = 4,
-  /* A longer flight, for the sake of more probes, would prolong an overflow too much. */
-  MAX_WINDOWS_IN_FLIGHT = 16,
   /* On a lossy path, a receiver must also miss this many probes in a row to count as silent. At
    * 50 % loss in both directions, the probability of that is 1 in 1,000. */
   SILENT_PROBES = 24,
@@ -103,7 +103,8 @@ static uint64_t probed_flight(const struct neap_pacer *p, const struct neap_path
   if (loss <= 0.01) return step;
   double unanswered = loss * (2 - loss), stalls = STALLED_FLIGHTS / p->path_count;
   uint64_t probes = (uint64_t)(log(stalls) / log(unanswered)) + 1;
-  uint64_t flight = neap_min(probes * step, MAX_WINDOWS_IN_FLIGHT * path->congestion.window);
+  uint64_t windows = MAX_FLIGHT_TIME / neap_max(path->rtt.smoothed, SHORT_RTT);
+  uint64_t flight = neap_min(probes * step, windows * path->congestion.window);
   return neap_max(flight, p->path_count > 1 ? 3 * step : step);
 }
 
