@@ -51,12 +51,16 @@ describe("a raft voter", function()
 
   it("ignores the appends of an earlier term", test({}, function(c, old, a, b)
     assert(c:write(old, "x=1"))
+    c:run "500ms" -- In an idle stream, the next message waits for no earlier one.
     c.sim:delay { from = old, layer = "raft", type = "append", by = "4s" }
     c[old]:send "x=stale"
     c:run "10ms".sim:kill(old)
     c:leader { a, b }
     assert(c:write(a, "x=2"))
-    c:run "5s"
+    for _ = 1, 2500 do
+      c:run "2ms"
+      assert.equal(c[a].raft:status().leader, c[b].raft:status().leader)
+    end
     assert.same({ 2, "2" }, { c:converge(), c.states[b].values.x })
   end))
 end)

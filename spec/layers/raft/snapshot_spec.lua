@@ -40,6 +40,23 @@ describe("a raft snapshot", function()
       assert.same({ 12, 1 }, { c:converge(), c[laggard].raft.snapshots_installed })
     end))
 
+  it("is begun again for a follower that restarts", test({ raft = SMALL_LOG, padding = 60000 },
+    function(c, leader, laggard)
+      c:split { laggard }
+      fill_streams(c, leader)
+      fill(c, leader, 12, 60000)
+      local rule = c:drop "snapshot"
+      c.sim:heal()
+      c:run "500ms" -- The transfer is about to begin.
+      c.sim:set { from = leader, to = laggard, capacity = "100kB", queue = "1MB" }
+      c.sim:clear(rule)
+      assert.equal(0, c:run "1200ms"[laggard].raft.snapshots_installed)
+      rule = c:drop "reject"
+      c.sim:restart(laggard)
+      c:run "3s".sim:clear(rule) -- The leader has gone on with later chunks.
+      assert.same({ 32, 0 }, { c:converge(), c[laggard].raft.malformed })
+    end))
+
   it("is begun again by a new leader", test({ raft = SMALL_LOG, padding = 60000 },
     function(c, leader, laggard)
       c:split { laggard }
