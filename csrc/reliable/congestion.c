@@ -9,335 +9,307 @@
 #include <math.h>
 
 enum {
-  INITIAL_PACKETS = 10,       /* The initial window of RFC 9002. */
-  MIN_WINDOW_DIVISOR = 4,     /* The smallest window is a packet divided by this number. */
-  LOSS_MEMORY_PACKETS = 1024, /* Random loss is averaged over this many, or over eight rounds. */
-  BURST_PACKETS = 32,         /* Without a queue, this many losses can be one burst. */
-  LOSSY_ROUNDS = 16,          /* A path counts as lossy for this many rounds after a loss. */
+  INITIAL_PACKETS = 10,      /* The initial window of RFC 9002. */
+  MIN_WINDOW_DIVISOR = 4,    /* The smallest window is a packet divided by this number. */
+  LOSS_MEMORY_PACKETS = 512, /* Loss is averaged over this many, or over eight windows. */
   /* Delay reduces a window only if this many of its packets are queued (compare TCP Vegas). */
   QUEUED_PACKETS = 8,
-  /* A test waits this many rounds for a queue to shrink, which gives its other senders time. For a
-   * long queue it waits twice as long, and keeps halving the window. */
-  WAIT_ROUNDS = 4,
-  MIN_TEST_PACKETS = 16, /* A test measures the loss of at least this many. */
+  DRAIN_PACKETS = 5, /* This many random losses cause the first drain. */
+  DRAIN_ROUNDS = 5,  /* Its length, in which the queue of other senders is empty at least once. */
+  /* A test measures the loss of this many packets, unless that takes more round trips than this. */
+  TEST_PACKETS = 16,
+  MAX_TEST_ROUNDS = 4,
+  MAX_REDUCTIONS = 3, /* After the first of a test, while a queue remains. */
 };
 
-#define LOSS_THRESHOLD 0.02    /* Tolerated above the random loss; BBRLossThresh. */
-#define MAX_RANDOM_LOSS 0.65   /* More is an outage, or a path that has become much slower. */
-#define MAX_UNTESTED_RISE 0.15 /* Outside a test, a round counts with at most this much more. */
-#define BETA 0.75              /* A reduction leaves this fraction of the capacity. */
-
-/* Delay up to this much is attributed to the hosts instead of a queue. */
-#define HOST_DELAY NEAP_MS(3)
-/* A delay this much above one and a half times min_rtt is rarely jitter. */
-#define LONG_QUEUE_DELAY NEAP_MS(10)
+#define BETA 0.85        /* The plateau is this fraction of the capacity. */
+#define FURTHER_BETA 0.6 /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4       /* Of the distance from the plateau, per round trip. */
+#define MIN_LOSS 0.0005  /* A path with less loss is not tested because of a short queue. */
+#define HEAVY_LOSS 0.1   /* This much excess loss at a queue is reduced to the smallest window. */
+#define OUTAGE_LOSS 0.95 /* More says nothing about the capacity. */
+#define DRAIN_LOSS 0.05  /* Less random loss is trusted without a drain. */
+#define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
 /* Even without loss, a queue is drained at this delay, which is below the membership timeouts. */
-#define MAX_QUEUE_DELAY NEAP_MS(400)
+#define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
 
-/* The controller at the end of a round. */
+/* The controller while it processes a sample. */
 struct update {
   struct neap_congestion *c;
-  const struct neap_congestion_round *round;
+  struct neap_estimate *e;
+  const struct neap_path_sample *sample;
   double packet; /* The packet size, up to NEAP_MAX_COUNTED_PACKET. */
 };
 
 void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size)
 {
-  uint64_t window = INITIAL_PACKETS * packet_size;
-  *c = (struct neap_congestion){
-    .window = window, .previous_window = window, .lossless_rounds = LOSSY_ROUNDS};
+  *c = (struct neap_congestion){.window = INITIAL_PACKETS * packet_size};
 }
 
-/* ---- Delay ---- */
-
-/* Returns the highest RTT that is no sign of a queue, on a path with this RTT. */
-static uint64_t with_margin(uint64_t rtt)
+/* Returns the window under which the data of the latest samples was sent. The application or
+ * another path may have allowed less than the window. Otherwise only the growth of one round trip
+ * lies between the two, which is up to 0.6 of the window in slow start and 0.3 later. */
+static double used_window(struct update u)
 {
-  return rtt + rtt / 8 + HOST_DELAY;
+  double window = (double)u.c->window;
+  double used = fmin(neap_estimate_rate(u.e) * neap_estimate_round_trip(u.e), window);
+  return u.sample->was_limited ? fmax(used, window * (u.c->plateau ? 0.7 : 0.4)) : used;
 }
 
-/* Returns the higher mean RTT of the last two rounds, which a few lucky probes do not lower. */
-static uint64_t steady_rtt(struct update u)
+static void reduce(struct update u, double window)
 {
-  return neap_max(u.round->mean_rtt, u.c->previous.mean_rtt);
+  u.c->window = neap_min(u.c->window, (uint64_t)window);
+  u.c->reduced_at = u.sample->now;
+  u.c->test.base_rtt = u.e->base_rtt;
+  neap_estimate_clear_suspect(u.e);
 }
 
-/* Returns true if the RTT is above that of the empty path by more than its variation explains. */
-static bool has_queue(struct update u)
+/* Returns the round trips for which data has been sent under the reduced window and reported. */
+static double rounds_since_reduction(struct update u)
 {
-  uint64_t variation = u.round->lateness + neap_min(u.round->jitter, LONG_QUEUE_DELAY);
-  return u.round->rtt > with_margin(u.c->min_rtt) + variation;
+  return ((double)u.sample->sent_at - (double)u.c->reduced_at) / neap_estimate_round_trip(u.e);
 }
 
-/* Returns the RTT above which a delay is accepted only after a long test. Otherwise many senders
- * would each take the queue and the loss that the others cause for the path's own. */
-static uint64_t long_queue_rtt(struct update u)
+static void resume_growth(struct update u)
 {
-  return u.c->min_rtt + u.c->min_rtt / 2 + LONG_QUEUE_DELAY + u.round->lateness;
-}
-
-/* Returns true if the RTT has been high enough throughout two rounds to start a test. */
-static bool is_delayed(struct update u)
-{
-  const struct neap_congestion *c = u.c;
-  uint64_t rtt = neap_min(u.round->rtt, c->previous.rtt);
-  if (rtt > c->base_rtt + MAX_QUEUE_DELAY) return true;
-  if (rtt <= with_margin(c->base_rtt) || !neap_congestion_is_lossy(c)) return false;
-  double queued = (double)c->previous_window * (double)(rtt - c->base_rtt) / (double)rtt;
-  return queued > QUEUED_PACKETS * u.packet;
-}
-
-/* Returns the part of `window` that was not queued at this mean RTT, but at least a quarter. Unless
- * the delay is long, a few packets may stay queued. */
-static double unqueued_part(struct update u, double window, uint64_t rtt)
-{
-  double part = window * fmax((double)with_margin(u.c->base_rtt) / (double)rtt, 0.25);
-  if (rtt <= u.c->base_rtt + MAX_QUEUE_DELAY) part = fmax(part, QUEUED_PACKETS * u.packet);
-  return fmin(part, window);
-}
-
-/* ---- Loss ---- */
-
-static double fraction(struct neap_loss loss)
-{
-  return loss.sent > 0 ? loss.lost / loss.sent : 0;
-}
-
-static struct neap_loss sum(struct neap_loss a, struct neap_loss b)
-{
-  return (struct neap_loss){a.sent + b.sent, a.lost + b.lost};
-}
-
-double neap_congestion_random_loss(const struct neap_congestion *c)
-{
-  return fmin(fraction(c->random), MAX_RANDOM_LOSS);
-}
-
-bool neap_congestion_is_lossy(const struct neap_congestion *c)
-{
-  return c->lossless_rounds < LOSSY_ROUNDS;
-}
-
-/* Returns the bytes by which the sample's loss exceeds the tolerated rate. The sample restarts when
- * this is not positive, which makes it the cumulative sum of Page (1954). */
-static double excess_loss(const struct neap_congestion *c)
-{
-  double p = neap_congestion_random_loss(c);
-  return c->sample.lost - (p + p * (1 - p) / 4 + LOSS_THRESHOLD) * c->sample.sent;
-}
-
-/* Returns the excess that chance can explain. It is smaller if there is a queue that could have
- * overflowed, and larger on a path that is known to lose packets at random. */
-static double chance_loss(struct update u)
-{
-  double half = fmax((double)neap_max(u.c->previous_window, u.c->delivered), u.packet) / 2;
-  double burst = BURST_PACKETS * u.packet;
-  double p = neap_congestion_random_loss(u.c);
-  if (has_queue(u)) return fmax(fmin(half, burst), 2 * p * burst);
-  return p < LOSS_THRESHOLD ? burst : fmax(half, burst);
-}
-
-/* Counts `loss` as random loss, and lets earlier rounds fade to at most `memory` bytes. */
-static void learn_loss(struct neap_congestion *c, struct neap_loss loss, double memory)
-{
-  double keep = fmin(fmax(memory, 0) / fmax(c->random.sent, 1), 1);
-  c->random = sum((struct neap_loss){keep * c->random.sent, keep * c->random.lost}, loss);
-}
-
-static double loss_memory(struct update u)
-{
-  return fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)u.c->window);
-}
-
-/* ---- Growing ---- */
-
-/* Returns true if growth should be slow because of the delay. A queue lengthens with the window, so
- * a delay that does not becomes the new base_rtt. */
-static bool is_slowed(struct update u)
-{
-  struct neap_congestion *c = u.c;
-  uint64_t rtt = u.round->mean_rtt;
-  uint64_t growth = neap_max(c->slowed_window / 2, (uint64_t)(QUEUED_PACKETS * u.packet));
-  bool is_raised = rtt > with_margin(c->base_rtt);
-  if (is_raised && c->slowed_window) {
-    if (c->previous_window <= c->slowed_window + growth) return true;
-    is_raised = rtt >= c->slowed_rtt + c->slowed_rtt / 8 || excess_loss(c) > 0;
-    if (!is_raised && !neap_congestion_is_lossy(c) && rtt > long_queue_rtt(u)) c->min_rtt = rtt;
-    if (!is_raised) c->base_rtt = neap_min(rtt, long_queue_rtt(u));
-  }
-  c->slowed_window = is_raised ? c->previous_window : 0;
-  c->slowed_rtt = rtt;
-  return is_raised;
-}
-
-/* Learns the random loss from a round that cannot have overflowed a queue, or else from a sample
- * that has turned out to have no excess. */
-static void observe_loss(struct update u)
-{
-  struct neap_congestion *c = u.c;
-  struct neap_loss loss = u.round->loss;
-  double p = neap_congestion_random_loss(c);
-  uint64_t empty_rtt =
-    c->base_rtt + neap_min(u.round->jitter, c->base_rtt / 16) + HOST_DELAY / 3 + u.round->lateness;
-  bool is_safe = (!c->capacity || c->previous_window < c->capacity) &&
-                 u.round->rtt <= neap_min(empty_rtt, long_queue_rtt(u));
-  /* A small round can lie within one burst. Cutting that off would underestimate bursty loss. */
-  loss.lost = fmin(loss.lost, (p + MAX_UNTESTED_RISE) * loss.sent + p * BURST_PACKETS * u.packet);
-  if (!is_safe) loss = c->sample;
-  if (is_safe || excess_loss(c) <= 0) learn_loss(c, loss, loss_memory(u) - loss.sent);
-}
-
-static void update_growing(struct update u)
-{
-  struct neap_congestion *c = u.c;
-  observe_loss(u);
-  if (excess_loss(c) <= 0) c->sample = (struct neap_loss){0};
-  double sent = fmin(u.round->loss.sent, (double)c->previous_window);
-  c->delivered =
-    neap_max(c->delivered - c->delivered / 8, (uint64_t)(sent * (1 - fraction(u.round->loss))));
-  if (!u.round->may_grow) return;
-  /* A step of the square root favours small windows, so that senders converge to equal shares. */
-  uint64_t step = (uint64_t)(sqrt((double)c->window * u.packet) / 2);
-  uint64_t beyond = c->window - neap_min(c->window, c->capacity);
-  if (!is_slowed(u) && excess_loss(c) < chance_loss(u) / 4)
-    step = c->capacity ? step + beyond / 2 : c->window;
-  c->window += neap_min(step, c->window);
+  u.c->state = NEAP_CONGESTION_GROWING;
+  u.c->delayed_since = 0;
+  neap_estimate_clear_suspect(u.e);
 }
 
 /* ---- Testing ---- */
 
-/* Starts a test if the sample's loss or the delay suggests congestion, and returns true if so. The
- * window falls below what has arrived, which cannot overflow a queue whatever the random loss. */
-static bool start_test(struct update u)
+static void start_test(struct update u, bool by_loss)
 {
   struct neap_congestion *c = u.c;
-  bool by_loss = excess_loss(c) > chance_loss(u), by_delay = is_delayed(u);
-  if (!by_loss && !by_delay) return false;
-  double used = (double)c->previous_window, loss = fraction(c->sample);
-  if (u.round->loss.sent >= used / 2) loss = fmax(loss, fraction(u.round->loss));
-  double arrived = by_loss ? used * fmax(1 - loss, 0.125) : used;
+  neap_estimate_mark_congested(u.e, !c->plateau);
+  double used = used_window(u), random_loss = neap_estimate_random_loss(u.e);
+  double delay = neap_estimate_is_delayed(u.e) ? neap_estimate_queue_delay(u.e) : 0;
+  /* The lower limits keep an outage or a much longer route from closing the window. */
+  double arrived = fmax(1 - neap_loss_fraction(u.e->recent), 0.125);
+  double unqueued =
+    fmax(1 - delay / neap_estimate_round_trip(u.e), delay > MAX_QUEUE_DELAY ? 0.25 : 0);
+  double capacity = by_loss ? used : used * unqueued;
+  if (neap_estimate_suspicion(u.e, u.packet) > SUSPICIOUS)
+    capacity *= fmin(fmax(arrived / (1 - random_loss), 0.25), 1);
+  /* A burst of random loss, or a reduction for another path, does not lower the capacity. */
+  if (by_loss && !neap_estimate_is_queued(u.e))
+    capacity = fmax(capacity, fmin((double)c->max_delivered, (double)c->window));
+  c->max_delivered = 0;
   c->test = (struct neap_congestion_test){.by_loss = by_loss,
-    .by_delay = by_delay,
     .window = c->window,
-    .used = c->previous_window,
-    .delivered = neap_max((uint64_t)arrived, c->delivered),
-    .rtt = u.round->mean_rtt};
-  if (by_delay) arrived = unqueued_part(u, arrived, u.round->mean_rtt);
-  c->window = neap_min(c->window, (uint64_t)(BETA * arrived));
-  c->delivered = c->slowed_window = 0;
-  c->is_testing = true;
+    .plateau = c->plateau,
+    .delivered = (uint64_t)(used * arrived * unqueued),
+    .rtt = u.e->rtt,
+    .max_loss = by_loss ? (random_loss + neap_loss_fraction(u.e->suspect)) / 2 : 1,
+    .max_rtt = delay > 0 ? u.e->rtt - delay / 2 : INFINITY};
+  /* The first reduction is often caused by other senders, and must not make this one starve. */
+  double min = fmin(NEAP_MIN_FLIGHT_PACKETS * u.packet, FURTHER_BETA * (double)c->window);
+  c->plateau = (uint64_t)fmax(BETA * capacity, min) + 1;
+  if (neap_loss_fraction(u.sample->loss) > OUTAGE_LOSS) c->plateau = c->window;
+  c->state = NEAP_CONGESTION_TESTING;
   c->is_congested = by_loss;
-  return true;
+  reduce(u, fmax(BETA * (by_loss ? (double)c->test.delivered : capacity), min));
 }
 
-/* Returns true if the delay has fallen as that of a queue would. The sender's own queue shrinks
- * with its window, and a third of that shows a shared one. */
-static bool has_delay_fallen(struct update u)
-{
-  double reduction = 1 - (double)u.c->window / (double)u.c->test.used;
-  return (double)steady_rtt(u) < (double)u.c->test.rtt * (1 - reduction / 3);
-}
-
-/* Attributes the remaining loss and delay to the path itself, and sets the window. */
-static void end_test(struct update u)
+/* Reduces the window again, but not below `min`. Returns false if it is there already. */
+static bool continue_test(struct update u, double min)
 {
   struct neap_congestion *c = u.c;
-  const struct neap_congestion_test *test = &c->test;
-  double surprise = fabs(c->sample.lost - neap_congestion_random_loss(c) * c->sample.sent);
-  bool has_changed = surprise > chance_loss(u) / 2; /* Earlier rounds then count no more. */
-  learn_loss(c, c->sample, has_changed ? c->sample.sent : loss_memory(u) - c->sample.sent);
-  c->sample = (struct neap_loss){0};
-
-  double used = (double)test->used, capacity = used;
-  if (test->by_loss)
-    capacity = fmin(used, (double)test->delivered / (1 - neap_congestion_random_loss(c)));
-  if (test->by_delay && has_delay_fallen(u))
-    capacity = unqueued_part(u, capacity, test->rtt);
-  else if (test->by_delay)
-    c->base_rtt = neap_max(c->base_rtt, neap_min(u.round->mean_rtt, c->previous.mean_rtt));
-  c->is_testing = false;
-  c->is_congested &= capacity < used;
-  if (capacity < used) {
-    c->capacity = neap_max((uint64_t)capacity, 1);
-    c->window = (uint64_t)(BETA * capacity);
-  } else {
-    c->window = test->window;
-    c->delivered = test->delivered;
-  }
+  if ((double)c->window <= min) return false;
+  c->test.reductions++;
+  c->plateau = neap_min(c->plateau, c->window);
+  reduce(u, fmax(fmin(FURTHER_BETA * (double)c->window, BETA * (double)c->test.delivered), min));
+  return true;
 }
 
 static void update_testing(struct update u)
 {
   struct neap_congestion *c = u.c;
-  uint32_t rounds = ++c->test.rounds;
-  bool is_long = steady_rtt(u) > long_queue_rtt(u);
-  bool is_draining = is_long || (has_queue(u) && !has_delay_fallen(u) && rounds < WAIT_ROUNDS);
-  /* The data of the first round was sent before the reduction. */
-  if (rounds == 1 || is_draining) {
-    c->sample = (struct neap_loss){0};
-    if (is_long && rounds >= 2 * WAIT_ROUNDS) { /* The route has become longer. */
-      c->min_rtt = c->base_rtt = steady_rtt(u);
-      end_test(u);
-    } else if (u.round->mean_rtt > long_queue_rtt(u) && rounds % 2 == 0) {
-      c->window /= 2;
-    }
+  struct neap_estimate *e = u.e;
+  double rounds = rounds_since_reduction(u), loss = neap_loss_fraction(e->suspect);
+  bool delay_persists = e->rtt > c->test.max_rtt, loss_persists = loss > c->test.max_loss;
+  /* Most of a round trip shows that the symptom is gone. If not, other senders need time too. */
+  if (rounds < (delay_persists || loss_persists ? 2 : 0.75)) return;
+  if (c->test.by_loss && e->suspect.sent < TEST_PACKETS * u.packet && rounds < MAX_TEST_ROUNDS)
+    return;
+
+  bool persists = c->test.by_loss ? loss_persists : delay_persists;
+  bool may_be_full = neap_estimate_is_queued(e) || loss > NEAP_MAX_RANDOM_LOSS;
+  if (may_be_full && loss > neap_estimate_random_loss(e) + HEAVY_LOSS) {
+    if (neap_estimate_is_outdated(e, u.sample->now) ||
+        !continue_test(u, u.packet / MIN_WINDOW_DIVISOR))
+      resume_growth(u);
     return;
   }
-  /* steady_rtt() needs two rounds at the reduced window. */
-  double min_sent = c->test.by_loss ? fmax(chance_loss(u), MIN_TEST_PACKETS * u.packet) : 0;
-  if (rounds == 2 || c->sample.sent < min_sent) return;
-  if (fraction(c->sample) <= MAX_RANDOM_LOSS || !start_test(u)) end_test(u);
+  /* An RTT well below base_rtt shows that this included a queue, of which more may be left. */
+  bool was_queued = e->rtt + e->deviation / 2 < 0.9 * c->test.base_rtt;
+  if (was_queued) neap_estimate_mark_drained(e, c->test.rtt);
+  if ((persists || was_queued) &&
+      c->test.reductions < (may_be_full || was_queued ? MAX_REDUCTIONS : 1) &&
+      continue_test(u, NEAP_MIN_FLIGHT_PACKETS * u.packet))
+    return;
+
+  bool is_overflow = may_be_full && c->test.by_loss;
+  if (delay_persists && !is_overflow) neap_estimate_accept_delay(e, c->test.rtt);
+  if (persists && !is_overflow) {
+    if (loss_persists) neap_estimate_accept_loss(e);
+    c->window = c->test.window;
+    c->plateau = c->test.plateau;
+    c->is_congested = false;
+  }
+  resume_growth(u);
+}
+
+/* ---- Draining ---- */
+
+static bool needs_drain(struct update u)
+{
+  if (neap_estimate_is_outdated(u.e, u.sample->now))
+    return neap_loss_fraction(u.e->total) >= MIN_LOSS;
+  return !u.c->was_drained && u.e->random.lost > DRAIN_PACKETS * u.packet &&
+         neap_loss_fraction(u.e->random) > DRAIN_LOSS;
+}
+
+static void start_drain(struct update u)
+{
+  double delivered = used_window(u) * (1 - neap_loss_fraction(u.e->total));
+  u.c->test.window = (uint64_t)fmax(delivered, u.packet);
+  u.c->test.rtt = u.e->rtt;
+  u.c->state = NEAP_CONGESTION_DRAINING;
+  u.c->was_drained = u.c->is_congested = true;
+  reduce(u, u.packet);
+}
+
+static void update_draining(struct update u)
+{
+  if (rounds_since_reduction(u) < DRAIN_ROUNDS) return;
+  neap_estimate_mark_drained(u.e, u.c->test.rtt);
+  u.c->window = u.c->test.window;
+  u.c->is_congested = false;
+  if (neap_estimate_is_outdated(u.e, u.sample->now)) { /* The route has become longer. */
+    neap_estimate_reset_rtt(u.e);
+    if (!neap_estimate_is_queued(u.e)) u.c->plateau = 0;
+  }
+  resume_growth(u);
+}
+
+/* ---- Growing ---- */
+
+/* Returns true if the queue is long enough for a test. The limit is lower for a larger window, so
+ * that the largest sender yields first (flow scaling in Swift). */
+static bool is_queue_too_long(struct update u)
+{
+  double delay = neap_estimate_queue_delay(u.e);
+  if (delay > MAX_QUEUE_DELAY) return true;
+  if (neap_loss_fraction(u.e->total) < MIN_LOSS || !neap_estimate_is_delayed(u.e)) return false;
+  return delay * neap_estimate_rate(u.e) > QUEUED_PACKETS * u.packet &&
+         delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5);
+}
+
+static void grow(struct update u, double suspicion)
+{
+  double window = (double)u.c->window, plateau = (double)u.c->plateau, step = plateau - window;
+  if (window > plateau) {
+    step = u.c->plateau ? GROWTH * (window - plateau) : window;
+    /* Fast growth at a queue would only overflow it (compare HyStart++, RFC 9406). */
+    if (neap_estimate_is_delayed(u.e)) step = fmin(step, window / (u.c->plateau ? 50 : 8));
+  }
+  if (suspicion > SUSPICIOUS) step = 0;
+  /* A step of the square root favours small windows, so that senders converge to equal shares. */
+  step += GROWTH * sqrt(window * u.packet);
+  double rounds = (double)u.sample->bytes * (1 - neap_loss_fraction(u.sample->loss)) / window;
+  u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));
+}
+
+static void update_growing(struct update u)
+{
+  struct neap_congestion *c = u.c;
+  if (!neap_estimate_has_excess_loss(u.e)) neap_estimate_clear_suspect(u.e);
+  double suspicion = neap_estimate_suspicion(u.e, u.packet);
+  /* The value halves in about five round trips. */
+  c->max_delivered -= neap_min(u.sample->bytes, c->max_delivered) / 8;
+  c->max_delivered =
+    neap_max(c->max_delivered, (uint64_t)(used_window(u) * (1 - neap_loss_fraction(u.e->recent))));
+  if (!is_queue_too_long(u))
+    c->delayed_since = 0;
+  else if (!c->delayed_since)
+    c->delayed_since = u.sample->now;
+
+  /* The reports that a single stall has delayed all arrive at once. */
+  bool stays_delayed =
+    c->delayed_since && (u.sample->sent_at >= c->delayed_since ||
+                          (double)(u.sample->now - c->delayed_since) > MAX_QUEUE_DELAY);
+  bool may_test = !neap_estimate_is_outdated(u.e, u.sample->now) || !needs_drain(u);
+  if (may_test && stays_delayed)
+    start_test(u, false);
+  else if (may_test && suspicion > 1)
+    start_test(u, true);
+  else if (needs_drain(u))
+    start_drain(u);
+  else if (u.sample->may_grow && !c->delayed_since)
+    grow(u, suspicion);
 }
 
 static void update_aimd(struct update u)
 {
   struct neap_congestion *c = u.c;
-  c->random = c->sample = (struct neap_loss){0};
-  c->is_testing = false;
-  if (!c->lossless_rounds) {
-    /* One overflow spans two rounds, and halves the window once. */
-    c->capacity = c->window = neap_min(c->window, c->previous_window / 2);
+  double window = (double)c->window;
+  /* A queue drops whole packets, so a much smaller loss is no sign of an overflow. */
+  if (u.sample->loss.lost >= u.packet / 2) {
+    reduce(u, window / 2);
+    c->plateau = c->window;
     c->is_congested = true;
-  } else if (u.round->may_grow) {
-    uint64_t step = neap_min((uint64_t)u.packet, c->window / NEAP_MIN_FLIGHT_PACKETS);
-    c->window += c->capacity || is_slowed(u) ? step : c->window;
+  } else if (u.sample->may_grow) {
+    bool is_slow_start = !c->plateau && !neap_estimate_is_delayed(u.e);
+    double step = is_slow_start ? window : fmin(u.packet, window / NEAP_MIN_FLIGHT_PACKETS);
+    c->window += (uint64_t)ceil(step * fmin((double)u.sample->bytes / window, 1));
   }
 }
 
-void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
-  const struct neap_congestion_round *round)
+/* Returns true if the sender seems to leave some of the capacity unused. */
+static bool leaves_capacity(struct update u)
 {
-  struct update u = {c, round, (double)neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET)};
-  uint64_t window = c->window;
-  if (limits->mode == NEAP_CONGESTION_OFF) return;
-  c->base_rtt = c->base_rtt ? neap_min(c->base_rtt, steady_rtt(u)) : round->rtt;
-  if (!c->min_rtt || c->base_rtt < c->min_rtt) c->min_rtt = c->base_rtt;
-  /* A probe with no data before it is answered at once, even if data takes much longer. */
-  if (round->lateness > 2 * c->min_rtt)
-    c->base_rtt = neap_max(c->base_rtt, neap_min(round->lateness, steady_rtt(u)));
-  /* The application or another path may have allowed less than the window. */
-  c->previous_window = neap_max(neap_min(c->previous_window, round->flight), 1);
-  c->sample = sum(c->sample, round->loss);
-  /* A queue drops whole packets, so a much smaller loss is no sign of an overflow. */
-  if (round->loss.lost >= u.packet / 2)
-    c->lossless_rounds = 0;
-  else if (neap_congestion_is_lossy(c))
-    c->lossless_rounds++;
+  if (u.c->state != NEAP_CONGESTION_GROWING) return true;
+  if (u.c->plateau) return u.c->window <= u.c->plateau + u.c->plateau / 16;
+  return !neap_estimate_is_queued(u.e) && !neap_estimate_is_delayed(u.e);
+}
 
-  if (limits->mode == NEAP_CONGESTION_AIMD)
+static void adjust_window(struct update u, enum neap_congestion_mode mode, double previous_rtt)
+{
+  struct neap_congestion *c = u.c;
+  if (mode == NEAP_CONGESTION_AIMD) {
     update_aimd(u);
-  else if (c->is_testing)
-    update_testing(u);
-  else if (!start_test(u))
+    return;
+  }
+  neap_estimate_add_loss(u.e, u.sample->loss, previous_rtt,
+    fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)c->window), leaves_capacity(u));
+  if (c->state == NEAP_CONGESTION_GROWING)
     update_growing(u);
+  else if (c->state == NEAP_CONGESTION_TESTING)
+    update_testing(u);
+  else
+    update_draining(u);
+}
 
-  /* Only a long queue justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller
-   * window doubles each round. */
-  uint64_t packet = (uint64_t)u.packet;
-  uint64_t min_window = round->rtt > long_queue_rtt(u)
+void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
+  const struct neap_path_sample *sample)
+{
+  uint64_t window = c->window, packet = neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET);
+  struct update u = {c, &c->estimate, sample, (double)packet};
+  double previous_rtt = u.e->rtt;
+  /* Data that was sent before a reduction says nothing about its effect. */
+  bool is_stale = c->sampled_at < c->reduced_at;
+  if (limits->mode == NEAP_CONGESTION_OFF) return;
+  neap_estimate_add_timing(u.e, sample, (double)window, u.packet, is_stale);
+  if (!sample->bytes) return;
+  if (!is_stale) adjust_window(u, limits->mode, previous_rtt);
+  c->sampled_at = neap_max(c->sampled_at, sample->sent_at);
+
+  /* Only a queue or a test justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller
+   * window doubles with each sample. */
+  uint64_t min_window = neap_estimate_is_queued(u.e) || c->state != NEAP_CONGESTION_GROWING
                           ? packet / MIN_WINDOW_DIVISOR
                           : neap_min(2 * window, NEAP_MIN_FLIGHT_PACKETS * packet);
   c->window = neap_min(neap_max(c->window, min_window), limits->max_window);
-  c->previous_window = window;
-  c->previous = *round;
 }

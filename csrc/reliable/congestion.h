@@ -1,27 +1,30 @@
 /* The congestion controller, which decides how many bytes may be in flight to one receiver. It does
- * no I/O: reliable/pacer.h measures each round trip and enforces the window.
+ * no I/O: reliable/pacer.h supplies a sample for each report, and enforces the window.
  *
- * The window starts at ten packets and doubles each round until the first congestion. In mode
- * `aimd`, any loss then halves it, and it grows by one packet per round (RFC 9002).
+ * The window starts at ten packets and doubles each round trip until the first congestion. In mode
+ * `aimd`, a lost packet then halves it, and it grows by one packet per round trip (RFC 9002).
  *
- * That wastes most of a path with random loss. Delay cannot tell such loss from an overflow,
- * because jitter raises it as a queue does. Mode `auto` therefore tests the path. Congestion ends
- * when the sender slows down, while random loss and jitter stay:
+ * That wastes most of a path with random loss. Mode `auto` reacts only to loss that is unlikely to
+ * be random (reliable/estimate.h), and on a path with any loss, also to a queue. It then tests the
+ * path. Congestion ends when the sender slows down, while random loss and jitter stay:
  *
- *               more loss than usual, or loss and a raised RTT
- *     growing  ------------------------------------------------>  testing
- *        ^                                                           |  sends less than has arrived
- *        +-----------------------------------------------------------+  and measures loss and RTT
+ *              first losses, or a lasting queue           excess loss, or a queue
+ *     DRAINING <------------------------------ GROWING ------------------------------> TESTING
+ *        |                                      ^   ^                                   |   ^
+ *        +--------------------------------------+   +-----------------------------------+   |
+ *                    five round trips                  the symptom is gone, or is the   |   |
+ *                                                      path's own                       +---+
+ *                                                                                  reduce further
  *
- * What remains during the test becomes the path's random loss and base RTT. If they explain the
- * suspicious rounds, the window is restored (compare RFC 9438, section 4.9). Otherwise
+ * A test reduces the window to less than the path has delivered, without the part that was queued,
+ * as in TCP Westwood. If the symptom stays, it is attributed to the path and the window is restored
+ * (compare RFC 9438, section 4.9). Otherwise the window returns quickly to a plateau just below the
+ * capacity, and then grows the faster the further it gets beyond that (RFC 9438, section 4.2).
  *
- *     capacity = bytes delivered per round / (1 - random loss) * base RTT / RTT
- *
- * as in TCP Westwood, and the window restarts below that. It grows slowly up to the capacity, and
- * then the faster the further it gets beyond it (RFC 9438, section 4.5). As in BBR
- * (draft-ietf-ccwg-bbr), up to 2 % of loss is tolerated, and the base values are measured by
- * draining the path.
+ * A sender that starts behind a full queue takes that for the empty path, and its overflow for
+ * random loss. Before it trusts such loss, it therefore drains the path once, as BBR does in
+ * ProbeRTT (draft-ietf-ccwg-bbr). So does a sender that has seen loss and a queue for a long time,
+ * together with the others that have. If the RTT stays high, the route has become longer.
  *
  * A busy host looks like a queue, so without loss a delay only slows the growth. A delay of
  * hundreds of milliseconds starts a test too, before it disturbs the membership protocols.
@@ -31,37 +34,22 @@
  *
  * Sizes are in bytes and times in nanoseconds.
  *
- * Invariant: after each round the window is within the limits. */
+ * Invariant: unless the mode is `off`, a sample with data leaves the window within the limits. */
 
 #ifndef NEAP_RELIABLE_CONGESTION_H
 #define NEAP_RELIABLE_CONGESTION_H
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "reliable/estimate.h"
 
 /* Values of the `congestion` parameter, in the order of NEAP_CONGESTION_CHOICES. */
 enum neap_congestion_mode { NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AIMD, NEAP_CONGESTION_OFF };
 #define NEAP_CONGESTION_CHOICES "auto aimd off"
 
-/* This many packets may always be in flight, which leaves room for two probes. */
+/* The user of a controller lets this many packets be in flight whatever the window, which leaves
+ * room for two probes. */
 enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
 /* A larger packet counts as several. A few of the largest would fill a whole queue. */
 enum { NEAP_MAX_COUNTED_PACKET = 8192 };
-
-/* Bytes sent, and how many of them were lost. */
-struct neap_loss {
-  double sent, lost;
-};
-
-/* The measurements of one round trip. */
-struct neap_congestion_round {
-  struct neap_loss loss;
-  uint64_t flight;        /* An upper bound on the bytes that were in flight. */
-  uint64_t rtt, mean_rtt; /* The lowest sample of the round, and the mean; not 0. */
-  uint64_t jitter;        /* The mean deviation of the samples. */
-  uint64_t lateness;      /* How much later than a probe the receiver has seen data arrive. */
-  bool may_grow;          /* The sender has use for a larger window. */
-};
 
 struct neap_congestion_limits {
   enum neap_congestion_mode mode;
@@ -70,45 +58,32 @@ struct neap_congestion_limits {
 
 struct neap_congestion {
   uint64_t window;
-  /* The window of the previous round. The data that a round reports on was sent under it. */
-  uint64_t previous_window;
-  struct neap_congestion_round previous; /* The measurements of the previous round. */
-  bool is_congested;                     /* The latest loss was probably an overflow. */
+  uint64_t plateau; /* The window at which growth is slowest; 0 before the first congestion. */
+  uint64_t max_delivered; /* In a recent round trip. */
+  struct neap_estimate estimate;
+  enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING, NEAP_CONGESTION_DRAINING } state;
+  bool is_congested;      /* The latest loss was probably an overflow. */
+  bool was_drained;       /* The path has been seen without this sender's load. */
+  uint64_t reduced_at;    /* When the window was last reduced. */
+  uint64_t sampled_at;    /* `sent_at` of the previous sample. */
+  uint64_t delayed_since; /* Since when the queue has been too long, or 0. */
 
-  /* What is known about the path. */
-  uint64_t capacity;        /* The largest window without congestion; 0 if unknown (slow start). */
-  uint64_t delivered;       /* The most that a recent round has delivered. */
-  uint64_t base_rtt;        /* The mean RTT without a queue; 0 if unknown. */
-  uint64_t min_rtt;         /* The lowest base_rtt of this route. */
-  struct neap_loss random;  /* Recent rounds without congestion, with older ones fading out. */
-  struct neap_loss sample;  /* The latest rounds, about which nothing is decided yet. */
-  uint32_t lossless_rounds; /* Since the last loss; counted only while the path is lossy. */
-  /* The window and the mean RTT when delay last began to slow the growth, or 0. */
-  uint64_t slowed_window, slowed_rtt;
-
-  /* The test in progress, and the measurements that caused it. */
-  bool is_testing;
+  /* The test or the drain in progress. */
   struct neap_congestion_test {
-    uint32_t rounds;
-    bool by_loss, by_delay;
-    uint64_t window;    /* The value to restore. */
-    uint64_t used;      /* The window under which the suspicious data was sent. */
-    uint64_t delivered; /* The most that this or a recent round delivered. */
-    uint64_t rtt;       /* The mean RTT. */
+    bool by_loss;             /* Otherwise the delay has caused it. */
+    uint32_t reductions;      /* After the first. */
+    uint64_t window, plateau; /* The values to restore. */
+    uint64_t delivered;       /* The part of the window that was neither lost nor queued. */
+    double rtt, base_rtt;     /* At the start, and at the latest reduction. */
+    double max_loss, max_rtt; /* Above these, the symptom is still there. */
   } test;
 };
 
 /* Initializes the controller for a path about which nothing is known. */
 void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size);
 
-/* Returns the fraction of the data that is lost without congestion. */
-double neap_congestion_random_loss(const struct neap_congestion *c);
-
-/* Returns true if the path has lost data in recent rounds. */
-bool neap_congestion_is_lossy(const struct neap_congestion *c);
-
-/* Adjusts the window at the end of a round. */
+/* Adjusts the window to a sample. */
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
-  const struct neap_congestion_round *round);
+  const struct neap_path_sample *sample);
 
 #endif

@@ -15,6 +15,7 @@
 #define SHORT_RTT NEAP_MS(10) /* Above a typical scheduler time slice. */
 /* Bounds the effect of a rate that was derived from a stalled receiver. */
 #define MAX_PACKET_TIME NEAP_S(1)
+#define MAX_RTT NEAP_S(60) /* A report may be forged. */
 /* Probe timeouts. The initial one exceeds a round trip on any LAN. The maximum limits the backoff,
  * and thus the time to resume after an outage. Each path adds to the timeout, because receivers
  * delay their reports by different amounts. */
@@ -32,10 +33,11 @@
 #define BACKLOG_TIME NEAP_MS(100)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
-/* The share of the flights that may end without a report, because of random loss. A guess. */
-#define STALLED_FLIGHTS 0.1
-/* A flight that lasts longer, for the sake of more probes, would prolong an overflow too much. */
-#define MAX_FLIGHT_TIME NEAP_MS(400)
+/* Coasting for longer would prolong an overflow or an outage too much. */
+#define MAX_COAST_TIME NEAP_MS(400)
+#define DRAIN_GAIN 0.7       /* Of the delivery rate, while a queue shrinks. */
+#define COAST_GAIN 1.25      /* Of the measured rate, which a stall may have lowered. */
+#define MIN_COAST_LOSS 0.005 /* With less random loss, reports are rarely missing. */
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -55,6 +57,10 @@ enum {
   /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
   PACED_PROBES_PER_WINDOW = 8,
+  /* Coasting lasts for this many probes, or if MAX_COAST_TIME is too short, for half as many. */
+  COAST_PROBES = 24,
+  /* The probes to a whole group that fit into the smallest flight, and into the coasting. */
+  GROUP_PROBES = 3,
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
@@ -95,19 +101,6 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
   return PACKETS_PER_REPORT * counted_packet_size(p) * p->path_count;
 }
 
-/* Returns a flight with so many probes that it rarely ends without a report from each receiver. */
-static uint64_t probed_flight(const struct neap_pacer *p, const struct neap_path *path)
-{
-  double loss = neap_congestion_random_loss(&path->congestion);
-  uint64_t step = preferred_probe_step(p);
-  if (loss <= 0.01) return step;
-  double unanswered = loss * (2 - loss), stalls = STALLED_FLIGHTS / p->path_count;
-  uint64_t probes = (uint64_t)(log(stalls) / log(unanswered)) + 1;
-  uint64_t windows = MAX_FLIGHT_TIME / neap_max(path->rtt.smoothed, SHORT_RTT);
-  uint64_t flight = neap_min(probes * step, windows * path->congestion.window);
-  return neap_max(flight, p->path_count > 1 ? 3 * step : step);
-}
-
 /* Returns the bytes that may be in flight on `path`. If that is more than its congestion window,
  * only the pacing rate enforces the latter. A smaller amount would need so many probes that, in a
  * large group, the reports would outweigh the data. */
@@ -115,14 +108,16 @@ static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *pa
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
-  if (path->recent_rtt > BURST_TIME) min_flight = neap_max(min_flight, probed_flight(p, path));
+  uint64_t probes = p->path_count > 1 ? GROUP_PROBES : 1;
+  if (path->recent_rtt > BURST_TIME)
+    min_flight = neap_max(min_flight, probes * preferred_probe_step(p));
   return neap_min(neap_max(path->congestion.window, min_flight), p->max_window);
 }
 
 /* True if the path has much random loss, or has loss that is not explained yet. */
 static bool may_lose_probes(const struct neap_congestion *c)
 {
-  return !c->capacity ? neap_congestion_is_lossy(c) : neap_congestion_random_loss(c) > 0.1;
+  return neap_estimate_random_loss(&c->estimate) > (c->plateau ? 0.1 : 0);
 }
 
 /* True if the receiver has left probes unanswered for so long that it may be dead. */
@@ -134,6 +129,41 @@ static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
          waited > SILENT_TIME + SILENT_TIMEOUTS * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
 }
 
+/* Returns the round trip without a queue, or 0 if it is unknown. */
+static uint64_t base_rtt(const struct neap_path *path)
+{
+  return (uint64_t)(path->congestion.estimate.base_rtt + path->congestion.estimate.lateness);
+}
+
+/* Returns the bytes per nanosecond at which the congestion window of `path` would let data flow. */
+static double window_rate(const struct neap_path *path, uint64_t packet)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  double window = (double)path->congestion.window;
+  /* After a reduction, the measured RTT includes a queue that is already shrinking. */
+  double delivered = neap_estimate_rate(e) * (1 - neap_loss_fraction(e->recent));
+  if (path->congestion.window < NEAP_MIN_FLIGHT_PACKETS * packet) delivered = 0;
+  return fmax(window / fmax(neap_estimate_round_trip(e), 1),
+    fmin(window / (double)neap_max(base_rtt(path), 1), DRAIN_GAIN * delivered));
+}
+
+/* Restricts coasting to what `path` allows beyond its `window`. */
+static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, uint64_t window)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  uint64_t bytes = 0, step = preferred_probe_step(p);
+  if (p->mode != NEAP_CONGESTION_OFF && neap_estimate_random_loss(e) > MIN_COAST_LOSS) {
+    double rate = fmin(COAST_GAIN * neap_estimate_rate(e),
+      (double)path->congestion.window / neap_estimate_round_trip(e));
+    p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, 1 / rate);
+    bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
+      COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
+    bytes = neap_max(bytes, COAST_PROBES / 2 * PACKETS_PER_REPORT * counted_packet_size(p));
+    bytes = neap_min(neap_max(bytes, GROUP_PROBES * step), p->max_window - window);
+  }
+  p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
+}
+
 /* Restricts the pacer to what `path` allows. */
 static void follow_path(struct neap_pacer *p, const struct neap_path *path)
 {
@@ -142,27 +172,27 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
     p->edge = path->cleared + window;
     p->slowest = path;
   }
+  limit_coasting(p, path, window);
   p->window = neap_min(p->window, window);
   p->rtt = neap_max(p->rtt, path->recent_rtt);
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
   p->rate_window = neap_min(p->rate_window, window);
   if (p->mode == NEAP_CONGESTION_OFF) return;
   p->rate_window = neap_min(p->rate_window, path->congestion.window);
-  p->is_testing |= path->congestion.is_testing;
   /* Reports are assumed to be lost as often as data. */
-  double delivered = 1 - neap_congestion_random_loss(&path->congestion);
+  double delivered = 1 - neap_estimate_random_loss(&path->congestion.estimate);
   p->answer_rate = fmin(p->answer_rate, delivered * delivered);
   /* On a short path, an RTT far above the base comes from a queue that can absorb bursts. */
-  uint64_t rtt =
-    neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * path->congestion.base_rtt));
-  if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * path->congestion.base_rtt);
-  if (path->congestion.window < window) { /* Only the rate can enforce so small a window. */
-    window = path->congestion.window;
-    rtt = path->recent_rtt;
-  }
-  if (rtt <= BURST_TIME) return;
+  uint64_t rtt = neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * base_rtt(path)));
+  if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * base_rtt(path));
   double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
-  if (ns_per_byte > p->ns_per_byte) p->ns_per_byte = ns_per_byte;
+  if (path->congestion.window < window) /* Only the rate can enforce so small a window. */
+    ns_per_byte = 1 / window_rate(path, counted_packet_size(p));
+  else if (rtt <= BURST_TIME)
+    return;
+  if (ns_per_byte <= p->ns_per_byte) return;
+  p->ns_per_byte = ns_per_byte;
+  p->pacing_path = path;
 }
 
 /* Returns the most bytes that may be in flight. Paced data is spread over the round trip, so a
@@ -172,23 +202,27 @@ static uint64_t find_max_window(const struct neap_pacer *p)
   if (!p->is_auto || p->layer->stack->transport.over_streams) return p->limit;
   uint64_t rtt = SHORT_RTT;
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, path->congestion.base_rtt);
+    if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, base_rtt(path));
   double window = (double)neap_min(p->limit, NEAP_MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
   return (uint64_t)fmin(window, NEAP_AUTO_WINDOW_BYTES);
+}
+
+static inline double current_ns_per_byte(const struct neap_pacer *p)
+{
+  return p->sent < p->edge ? p->ns_per_byte : p->coast_ns_per_byte;
 }
 
 /* Recomputes the fields that are derived from the paths. */
 static void follow_paths(struct neap_pacer *p)
 {
-  double old_ns_per_byte = p->ns_per_byte;
-  p->slowest = NULL;
-  p->edge = UINT64_MAX;
+  double old_ns_per_byte = current_ns_per_byte(p);
+  p->slowest = p->pacing_path = NULL;
+  p->edge = p->coast_edge = UINT64_MAX;
   p->cleared = p->sent;
   p->window = p->rate_window = p->max_window = find_max_window(p);
-  p->is_testing = false;
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
-  p->ns_per_byte = 0;
+  p->ns_per_byte = p->coast_ns_per_byte = 0;
   p->answer_rate = 1;
   for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
@@ -196,20 +230,20 @@ static void follow_paths(struct neap_pacer *p)
   }
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
-  if (p->ns_per_byte < old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */
+  p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
+  if (current_ns_per_byte(p) <
+      old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */
     uint64_t now = neap_now(p->layer);
-    p->busy_until =
-      now + (uint64_t)((double)excess(p->busy_until, now) * p->ns_per_byte / old_ns_per_byte);
+    p->busy_until = now + (uint64_t)((double)excess(p->busy_until, now) * current_ns_per_byte(p) /
+                                     old_ns_per_byte);
   }
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
   p->max_probe_step = neap_min(p->window / 2, p->max_window / 4) + 1;
   uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
-  uint64_t min_step = preferred_probe_step(p);
-  if (p->is_testing) /* A test needs a report in every round. */
-    min_step =
-      neap_min(min_step, neap_max(p->rate_window, PACKETS_PER_REPORT * counted_packet_size(p)));
-  p->probe_step = neap_min(neap_max(step, min_step), p->max_probe_step);
+  p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
+  p->path_probe_step = neap_max(step, PACKETS_PER_REPORT * counted_packet_size(p));
+  if (!p->pacing_path || 2 * p->path_probe_step > p->probe_step) p->path_probe_step = UINT64_MAX;
 }
 
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
@@ -228,6 +262,7 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   *link = path->next;
   *path = (struct neap_path){0};
   p->path_count--;
+  p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
 }
 
 /* ---- Probes ---- */
@@ -281,10 +316,12 @@ static uint64_t probe_timeout(const struct neap_pacer *p)
   return neap_min(neap_max(timeout, min), max);
 }
 
-static void send_probe(struct neap_pacer *p)
+/* Sends a probe to the receiver `to`, or to all if that is NULL. */
+static void transmit_probe(struct neap_pacer *p, struct neap_peer *to)
 {
   uint64_t now = neap_now(p->layer);
   struct neap_msg *m = p->ops->new_probe(p);
+  if (to) neap_msg_set_to(m, to);
   neap_probe_write(&(struct neap_probe){.time = now,
                      .sent = p->sent,
                      .common = p->common,
@@ -293,14 +330,20 @@ static void send_probe(struct neap_pacer *p)
                      .is_retry = p->stalled_since != 0},
     m);
   neap_pass_down_msg(p->layer, m);
+  if (p->was_limited) p->limited_at = now;
+  p->path_probed = p->sent;
+}
+
+static void send_probe(struct neap_pacer *p)
+{
+  uint64_t now = neap_now(p->layer);
+  transmit_probe(p, NULL);
   for (struct neap_path *path = p->paths; path; path = path->next) {
     if (!path->awaited_since) {
       path->awaited_since = now;
       path->unanswered = 0;
     }
     path->unanswered++;
-    path->round.flight = neap_max(path->round.flight, p->sent - path->cleared);
-    path->round.was_limited |= p->was_limited;
   }
   p->probed = p->sent;
   p->was_limited = neap_pacer_has_backlog(p);
@@ -351,59 +394,65 @@ static void expire_quiet_data(struct neap_pacer *p)
   follow_paths(p);
 }
 
-/* Returns how many of `sent` bytes the receiver has not counted in the round that `report` ends. */
+/* Returns how many of `sent` bytes the receiver has not counted since its previous report. */
 static uint64_t count_lost(struct neap_path *path, const struct neap_probe *report, uint64_t sent)
 {
   /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
-  if (!path->round.start || report->received < path->round.received) return 0;
-  uint64_t received = report->received - path->round.received + path->surplus;
+  if (!path->round_start || report->received < path->counted) return 0;
+  uint64_t received = report->received - path->counted + path->surplus;
   path->surplus = neap_min(excess(received, sent), path->congestion.window);
   return excess(sent, received);
 }
 
-/* Returns an upper bound on the bytes in flight while the round's `sent` bytes were sent. */
-static uint64_t estimate_flight(
-  const struct neap_pacer *p, const struct neap_path *path, uint64_t sent, uint64_t rtt)
+/* Gives the controller what `report` says. */
+static void update_congestion(
+  struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
 {
-  if (path->round.was_limited)
-    return neap_max(path->previous_flight, neap_min(sent, path->round.flight));
-  /* A sender with little to send probes rarely, so its rounds are longer than the RTT. */
-  double rtts = fmax((double)(neap_now(p->layer) - path->round.start) / (double)rtt, 1);
-  return (uint64_t)(2 * (double)sent / rtts);
-}
-
-static bool may_grow(const struct neap_pacer *p, const struct neap_path *path)
-{
-  uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
-  /* The flight is measured at probes, so it can lack up to one step of a full window. */
-  uint64_t unmeasured = neap_max(window_of(p, path) / 4, p->probe_step);
-  return path->congestion.window < quiet ||
-         (path->round.was_limited && path->round.flight + unmeasured >= window_of(p, path));
-}
-
-/* Gives the controller the measurements of the round that `report` ends, and starts the next. */
-static void end_round(struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report)
-{
+  if (report->sent > path->cleared) {
+    /* The receiver's own retransmissions are assumed to be spread evenly over the flight. */
+    double share = (double)(report->sent - path->cleared) / (double)(p->sent - path->cleared);
+    path->direct_cleared += (uint64_t)(share * (double)(path->direct - path->direct_cleared));
+  }
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->common + path->direct_cleared;
-  uint64_t sent = excess(expected, path->round.expected);
-  if (path->round.samples) path->recent_rtt = path->round.rtt; /* Else all were retries. */
-  uint64_t mean_rtt =
-    path->round.samples ? path->round.rtt_sum / path->round.samples : path->recent_rtt;
-  struct neap_congestion_limits limits = {p->mode, packet_size(p), p->max_window};
-  struct neap_congestion_round round = {
+  uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
+  uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
+  uint64_t window = path->congestion.window;
+  uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
+  bool was_limited = p->limited_at >= report->time && p->sent - path->cleared >= window / 2;
+  struct neap_path_sample sample = {
+    .now = neap_now(p->layer),
+    .sent_at = neap_now(p->layer) - rtt,
+    .bytes = report->sent - path->cleared,
     .loss = {(double)sent, (double)count_lost(path, report, sent)},
-    .flight = estimate_flight(p, path, sent, mean_rtt),
-    .rtt = path->recent_rtt,
-    .mean_rtt = mean_rtt,
-    .jitter = path->rtt.deviation,
-    .lateness = neap_min(report->lateness, MAX_SLOW_TIMEOUT),
-    .may_grow = may_grow(p, path),
+    .rtt = neap_min(rtt - lateness, MAX_RTT),
+    /* A retry has no data to wait for. */
+    .lateness = report->is_retry ? (uint64_t)path->congestion.estimate.lateness : lateness,
+    .was_limited = was_limited,
+    .may_grow = was_limited || window < quiet,
   };
-  neap_congestion_update(&path->congestion, &limits, &round);
-  path->previous_flight = path->round.flight;
-  path->round = (struct neap_path_round){
-    .start = neap_now(p->layer), .expected = expected, .received = report->received};
+  neap_congestion_update(&path->congestion,
+    &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);
+  if (path->congestion.state == NEAP_CONGESTION_DRAINING) /* One drain serves the group. */
+    for (struct neap_path *other = p->paths; other; other = other->next)
+      other->congestion.was_drained = true;
+  path->expected = neap_max(path->expected, expected);
+  path->counted = report->received;
+}
+
+/* Updates the RTTs from which the timeouts and the pacing rate derive. */
+static void sample_rtt(
+  struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
+{
+  neap_rtt_sample(&path->rtt, rtt);
+  path->recent_rtt =
+    neap_min(path->recent_rtt, report->is_retry ? neap_max(rtt, base_rtt(path)) : rtt);
+  if (report->is_retry && path->round_start) return;
+  if (!path->round_rtt || rtt < path->round_rtt) path->round_rtt = rtt;
+  if (report->time < path->round_start) return;
+  path->recent_rtt = path->round_rtt;
+  path->round_rtt = 0;
+  path->round_start = neap_now(p->layer);
 }
 
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
@@ -421,20 +470,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   path->received = report.received;
 
   uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
-  neap_rtt_sample(&path->rtt, rtt);
-  path->recent_rtt =
-    neap_min(path->recent_rtt, report.is_retry ? neap_max(rtt, path->congestion.base_rtt) : rtt);
-  if (!report.is_retry || !path->round.start) {
-    if (!path->round.rtt || rtt < path->round.rtt) path->round.rtt = rtt;
-    path->round.rtt_sum += rtt;
-    path->round.samples++;
-  }
-  if (report.sent > path->cleared) {
-    /* The receiver's own retransmissions are assumed to be spread evenly over the flight. */
-    double share = (double)(report.sent - path->cleared) / (double)(p->sent - path->cleared);
-    path->direct_cleared += (uint64_t)(share * (double)(path->direct - path->direct_cleared));
-    if (report.time >= path->round.start) end_round(p, path, &report);
-  }
+  if (report.sent > path->cleared || !path->round_start) update_congestion(p, path, &report, rtt);
+  sample_rtt(p, path, &report, rtt);
   path->cleared = report.sent;
   uint64_t edge = p->edge;
   follow_paths(p);
@@ -447,24 +484,27 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
 
 static uint64_t burst_time(const struct neap_pacer *p)
 {
-  double time = p->ns_per_byte * (double)(BURST_PACKETS * packet_size(p));
+  uint64_t packets = p->sent < p->edge ? BURST_PACKETS : 1;
+  double time = current_ns_per_byte(p) * (double)(packets * packet_size(p));
   return neap_max(BURST_TIME, neap_min((uint64_t)time, neap_min(p->rtt, MAX_PACKET_TIME)));
 }
 
 /* Returns the bytes that the window and the rate allow now. The last message may exceed them. */
 static inline uint64_t budget(const struct neap_pacer *p)
 {
-  uint64_t space = excess(p->edge, p->sent);
-  if (!(p->ns_per_byte > 0)) return space;
+  uint64_t space = excess(p->sent < p->edge ? p->edge : p->coast_edge, p->sent);
+  if (!(current_ns_per_byte(p) > 0)) return space;
   uint64_t time = excess(burst_time(p), excess(p->busy_until, neap_now(p->layer)));
-  return neap_min(space, (uint64_t)((double)time / p->ns_per_byte));
+  /* However low the rate, it must not stop the messages whose reports can correct it. */
+  return neap_min(space, (uint64_t)ceil((double)time / current_ns_per_byte(p)));
 }
 
 static inline void count_sent(struct neap_pacer *p, uint64_t size)
 {
+  double ns_per_byte = current_ns_per_byte(p);
   p->sent += size;
-  if (!(p->ns_per_byte > 0)) return;
-  uint64_t time = neap_min((uint64_t)((double)size * p->ns_per_byte), MAX_PACKET_TIME);
+  if (!(ns_per_byte > 0)) return;
+  uint64_t time = neap_min((uint64_t)((double)size * ns_per_byte), MAX_PACKET_TIME);
   p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
 }
 
@@ -529,7 +569,10 @@ static bool is_control(const struct neap_msg *m)
 void neap_pacer_run(struct neap_pacer *p)
 {
   for (;;) {
-    if (is_probe_due(p)) send_probe(p);
+    if (is_probe_due(p))
+      send_probe(p);
+    else if (p->was_limited && p->sent - p->path_probed >= p->path_probe_step)
+      transmit_probe(p, p->pacing_path->peer);
     uint64_t size = budget(p);
     if (size && p->repairs.first)
       send_repair(p);
@@ -539,7 +582,7 @@ void neap_pacer_run(struct neap_pacer *p)
       break;
   }
   p->was_limited |= neap_pacer_has_backlog(p);
-  if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->edge)
+  if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->coast_edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
   else
@@ -654,7 +697,10 @@ void neap_pacer_init(
 void neap_pacer_configure(
   struct neap_pacer *p, enum neap_congestion_mode mode, uint64_t limit, bool is_auto)
 {
-  p->mode = p->layer->stack->transport.over_streams ? NEAP_CONGESTION_OFF : mode;
+  if (p->layer->stack->transport.over_streams) mode = NEAP_CONGESTION_OFF;
+  for (struct neap_path *path = p->paths; path && mode != p->mode; path = path->next)
+    neap_congestion_init(&path->congestion, packet_size(p));
+  p->mode = mode;
   p->limit = limit;
   p->is_auto = is_auto;
   follow_paths(p);
@@ -680,7 +726,7 @@ double neap_pacer_usage(const struct neap_pacer *p, const struct neap_path *path
 void neap_pacer_describe(
   const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result)
 {
-  if (!path->peer || (!path->round.start && !needs_report(p))) return;
+  if (!path->peer || (!path->round_start && !needs_report(p))) return;
   neap_result_record(result, "congestion");
   neap_result_uint(result, "window", window_of(p, path));
   neap_result_uint(result, "in_flight", p->sent - path->cleared);

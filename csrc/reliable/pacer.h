@@ -16,15 +16,19 @@
  *
  * Progress is measured in "positions", which are values of the byte counter `sent`:
  *
- *     --- arrived or lost ---|=== in flight ===|--- may be sent ---|--- must wait ---
- *                         cleared             sent          edge = cleared + window
+ *     --- arrived or lost ---|=== in flight ===|--- may be sent ---|--- coasting ---|--- must wait
+ *                         cleared             sent          edge = cleared + window   coast_edge
+ *
+ * On a lossy path, several reports in a row are often missing, which would close the window. The
+ * pacer then coasts: it continues for a while at the rate that the last reports have shown.
  *
  * A "repair" is a retransmitted message.
  *
  * Each path has its own controller, so independent losses at many receivers do not add up. The
  * pacer follows the slowest path (compare pgmcc, Rizzo 2000). It stops waiting for a receiver that
  * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
- * Such a receiver still blocks the application once max_window bytes are unreported.
+ * Such a receiver still blocks the application once max_window bytes are unreported. A large group
+ * is probed rarely, so the path that sets the rate gets further probes of its own.
  *
  * JGroups members do not answer probes, so a pacer that sends to them has no paths. It then holds
  * back only the messages that would not fit their receive windows.
@@ -56,8 +60,8 @@ struct neap_probe {
   uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
   uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
-  uint64_t is_retry; /* 1 after a probe timeout, when the probe does not travel with data. */
-  uint64_t lateness; /* In a report: the receiver's learned reordering window. */
+  uint64_t is_retry; /* 1 after a probe timeout, when the probe may not travel with data. */
+  uint64_t lateness; /* In a report: how long the probe has waited for late data. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
 };
 
@@ -77,16 +81,10 @@ struct neap_path {
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */
   uint64_t surplus;
+  /* At the last sample: total bytes addressed to this receiver, and those that it had counted. */
+  uint64_t expected, counted;
   /* A round ends with the first report on a probe that was sent after its start. */
-  struct neap_path_round {
-    uint64_t start;              /* 0 before the first report. */
-    uint64_t expected, received; /* Byte totals at the start; see end_round(). */
-    uint64_t rtt;                /* The lowest sample. */
-    uint64_t rtt_sum, samples;
-    uint64_t flight;  /* The most bytes in flight when a probe was sent. */
-    bool was_limited; /* Messages had to wait. */
-  } round;
-  uint64_t previous_flight; /* `flight` of the previous round, whose data this round reports on. */
+  uint64_t round_start, round_rtt; /* 0 before the first report; the round's lowest sample. */
 };
 
 struct neap_pacer;
@@ -119,6 +117,8 @@ struct neap_pacer {
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, common;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
+  uint64_t path_probed;             /* The same, including the probes to a single path. */
+  uint64_t limited_at;              /* Time of the last probe before which a message had to wait. */
   uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
   uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
   uint64_t quiet_since;             /* Time of the last probe, repair or expiry of quiet data. */
@@ -131,14 +131,17 @@ struct neap_pacer {
   uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
+  uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
-  bool is_testing;                 /* The controller of a path is testing it for congestion. */
   uint64_t rtt, timeout;           /* The highest of any path. */
   uint64_t probe_step;             /* Bytes between probes while messages have to wait. */
   uint64_t max_probe_step;         /* The same while they do not. */
   double answer_rate;              /* The fraction of probes that the lossiest path answers. */
-  double ns_per_byte;              /* The inverse of the pacing rate, or 0 for no pacing. */
+  const struct neap_path *pacing_path; /* The path that determines the pacing rate, or NULL. */
+  uint64_t path_probe_step;            /* Bytes between probes to that path alone, or UINT64_MAX. */
+  double coast_ns_per_byte;            /* Like ns_per_byte, between `edge` and `coast_edge`. */
+  double ns_per_byte;                  /* The inverse of the pacing rate, or 0 for no pacing. */
 
   struct neap_timer probe_timer, pacing_timer;
 };

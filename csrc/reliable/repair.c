@@ -80,7 +80,7 @@ static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t
 {
   if (!e->probe.time) return;
   e->probe.time += held;
-  e->probe.lateness = g->reorder_window;
+  e->probe.lateness = now_of(g) - e->probe_at - held;
   e->probe.received = g->received_size;
   g->repair->ops->send_report(g, &e->probe);
   e->probe.time = 0;
@@ -376,7 +376,9 @@ static void request_due(struct neap_gaps *g)
   uint64_t lost = count_missing(g, g->highest_requested + 1, &due, REORDER_PERSISTENCE);
   if (lost) {
     g->losses_in_order += lost;
-    if (g->losses_in_order > REORDER_PERSISTENCE) g->reorder_window /= 2;
+    /* One burst of loss does not show that data has stopped being late. */
+    bool has_stopped = now_of(g) - g->reordered_at > 2 * g->reorder_window;
+    if (g->losses_in_order > REORDER_PERSISTENCE && has_stopped) g->reorder_window /= 2;
   } else if (!is_retry) {
     g->highest_requested = highest_due(g); /* The new gaps have been filled. */
     return;
@@ -527,8 +529,8 @@ void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uin
   learn_repairs(g, probe->repairs);
   neap_gaps_learn(g, seqno, false);
   mature(g, reorder_window(g));
-  bool awaits_seqno =
-    neap_seqno_after(seqno, g->window->high) && neap_seqno_after(seqno, g->highest_lost);
+  bool awaits_seqno = seqno != g->probed_seqno && neap_seqno_after(seqno, g->window->high) &&
+                      neap_seqno_after(seqno, g->highest_lost);
   g->probed_seqno = seqno;
   if (follows_new_data && !awaits_seqno) sample_probe_lead(g, 0);
   bool waits = g->timer.armed && !uses_ticks(g) &&

@@ -123,7 +123,9 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end)
 
     it("paces the fragments of one large message, until it is switched off", function()
-      form(SLOW, { with = { stable = { interval = "200ms" } } })
+      -- A repair by multicast can duplicate one by unicast, which is not the subject here.
+      form(SLOW,
+        { with = { stable = { interval = "200ms" }, nakack = { use_mcast_xmit = false } } })
       assert(members.ann:send(("x"):rep(3e6), { to = to }))
       sim:run "1500ms"
       at_most(2.1e6, bytes_sent())
@@ -191,6 +193,32 @@ for _, layer in ipairs { "nakack", "unicast" } do
       flood("ann", to)
       sim:run "30s"
       at_least(0.7, (goodput(10)))
+    end)
+
+    for _, case in ipairs { { 10, 50, 0.05 }, { 20, 30, 0.05 }, { 10, 50, 0.2 } } do
+      local before, after, loss = unpack(case)
+      it(("fills a route that goes from %d to %d ms and loss %g"):format(unpack(case)), function()
+        form { mbits = 5, rtt_ms = before, queue = "64kB" }
+        flood("ann", to)
+        sim:run "3s"
+        sim:set { latency = after / 2 .. "ms", loss = loss }
+        sim:run(loss > 0.15 and "25s" or "10s")
+        at_least(0.7 * (1 - loss), (goodput(10)))
+      end)
+    end
+
+    it("recovers from a pause of its receiver, whatever the state of its controller", function()
+      for ms = 10, 250, 40 do
+        if ms > 10 then sim:close() end
+        form { mbits = 10, rtt_ms = 10, queue = "32kB", loss = 0.15 }
+        flood("ann", to)
+        sim:run(ms .. "ms")
+        sim:pause "cho"
+        sim:run "4s"
+        sim:resume "cho"
+        sim:run "3s"
+        at_least(0.3, (goodput(2)))
+      end
     end)
 
     it("follows a tenfold drop in capacity", function()
@@ -374,6 +402,28 @@ describe("congestion control", function()
     at_least(0.5, (total(received) - bytes) / 15 / rate)
     at_most(75, members.ann.udp.path_checks - checks)
   end)
+
+  -- Senders that take each other's overflow for random loss retransmit each message three times.
+  for _, case in ipairs {
+    { senders = 4, apart = 0, seconds = 60, mbits = 0.256, rtt_ms = 50, queue = "16kB" },
+    { senders = 8, apart = 500, seconds = 10, mbits = 20, rtt_ms = 100, queue = "64kB" },
+  } do
+    it(("wastes little of %g Mbit/s that %d senders share"):format(case.mbits, case.senders),
+      function()
+        local names = { "cho", "ann", "bob" }
+        for i = 3, case.senders do names[i + 1] = "m" .. i end
+        form(case, { names = names })
+        sim:set { bottleneck = 1 }
+        for i = 2, #names do
+          flood(names[i], "cho")
+          sim:run(case.apart .. "ms")
+        end
+        sim:run(case.seconds .. "s")
+        local xmits = 0
+        for _, channel in pairs(members) do xmits = xmits + channel.unicast.xmit_rsps_sent end
+        at_most(1, xmits * 1000 / total(received))
+      end)
+  end
 
   it("does not request the multicasts that wait at their senders during a merge", function()
     local names = form_on_one_link(6)

@@ -107,13 +107,15 @@ return {
   },
   ["csrc/reliable/congestion.c"] = {
     { id = 1751, doc = "The window fills a deep queue", specs = { "layers/congestion_spec" },
-      from = "if (rtt > c->base_rtt + MAX_QUEUE_DELAY) return true;",
+      from = "if (delay > MAX_QUEUE_DELAY) return true;",
       to = "" },
     { id = 1752, doc = "Overflows are repaired by unicast", specs = { "layers/congestion_spec" },
       from = "c->is_congested = by_loss;",
       to = "" },
+  },
+  ["csrc/reliable/estimate.c"] = {
     { id = 1701, doc = "Random loss counts as congestion", specs = { "core/congestion_spec" },
-      from = "return fmin(fraction(c->random), MAX_RANDOM_LOSS);",
+      from = "return fmin(loss, NEAP_MAX_RANDOM_LOSS);",
       to = "return 0;" },
   },
   ["csrc/reliable/pacer.c"] = {

@@ -15,6 +15,7 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local CREDITS = 4e6 -- `max_credits` of mfc and ufc in the shipped stacks.
+local TCP_FLIGHT = 2.4e6 -- 30 % of `send_queue` of tcp.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
@@ -22,22 +23,24 @@ local function mbits(rate) return ("%.3g Mbit/s"):format(rate / 125000) end
 
 local function ratio_of(a, b) return b > 0 and a / b or math.huge end
 
--- Returns the limit that keeps a sender below `rate`, if there is one. Credits return only for
--- what has been delivered in order, so they wait for the unluckiest packet of a flight.
-local function rate_limit(point, rate, loss)
-  local round_trip = points.round_trip(point)
-  if CREDITS / round_trip < rate then
-    return "credits allow " .. mbits(CREDITS / round_trip)
-  end
-  local reno = loss > 0 and 1.22 * PACKET / round_trip / math.sqrt(loss) -- Mathis et al. 1997
-  if point.transport == "tcp" and reno and reno < rate then
-    return "TCP Reno would reach " .. mbits(reno)
-  end
-  local packets = CREDITS / PACKET * (point.bad == "all" and points.receivers(point) or 1)
-  local rounds = loss > 0 and 0.5 + math.log(packets) / -math.log(loss) or 1
-  if CREDITS / round_trip / rounds < rate then
-    return ("credits allow about %s with %.1f transmissions of a flight's unluckiest packet")
-      :format(mbits(CREDITS / round_trip / rounds), rounds)
+-- Returns the rate that a buffer allows if it holds each byte for `seconds`, and for another round
+-- trip per retransmission. Delivery is in order, so all wait for the unluckiest packet.
+local function buffer_rate(point, bytes, seconds)
+  local loss = point.loss / 100
+  local packets = bytes / PACKET * (point.bad == "all" and points.receivers(point) or 1)
+  local repairs = loss > 0 and math.max(0, math.log(packets) / -math.log(loss) - 0.5) or 0
+  return bytes / (seconds + repairs * points.round_trip(point))
+end
+
+-- Returns the buffer that keeps a sender below `rate`, if there is one.
+local function rate_limit(point, rate)
+  local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
+  local buffers = { { "max_credits", CREDITS, round_trip },
+    is_tcp and { "send_queue", TCP_FLIGHT, round_trip } or nil,
+    is_tcp and { "the kernel's window", points.tcp_window(point), points.one_way(point) } or nil }
+  for _, buffer in ipairs(buffers) do
+    local limit = buffer_rate(point, buffer[2], buffer[3])
+    if limit < rate then return ("%s allows about %s"):format(buffer[1], mbits(limit)) end
   end
 end
 
@@ -87,7 +90,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    rate_limit(point, bound, point.loss / 100)
+    rate_limit(point, bound)
 end
 
 local function check_fairness(trials, point)
@@ -97,7 +100,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    rate_limit(point, bound, point.loss / 100)
+    rate_limit(point, bound)
 end
 
 local function check_parity(trials, point)

@@ -12,6 +12,12 @@ describe("loss recovery #once", function()
       "ucast,size=9900,mbit=512,rtt=99.4,loss=38.5,burst=6,reorder=1.53,late=0.22" },
     { "keeps sending while most reports of several receivers are lost", "R3.goodput", limit = 6,
       "mcast,ack,members=5,size=1950000,mbit=19.6,rtt=0.208,jitter=18.5,loss=42.2,reorder=0.206" },
+    { "does not wait for reports that are lost in bursts", "R3.goodput", limit = 1.2,
+      "ucast,one,size=20600,mbit=3.9,rtt=0.9,jitter=9.08,loss=22.5,burst=7,late=2.7" },
+    { "does not take late data for loss or for a queue", "R3.goodput", limit = 1.2,
+      "mcast,one,members=6,size=682000,mbit=65.6,rtt=2.05,loss=2.89,burst=6,late=64.2" },
+    { "is not held down by the false alarms of many lossy receivers", "R3.unlimited", limit = 1.5,
+      "mcast,members=19,size=685000,rtt=77.9,loss=19.4,burst=5,late=40.2" },
   } do
     it(case[1], function()
       local check = case[2]

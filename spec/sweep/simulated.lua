@@ -13,7 +13,6 @@ Simulated.__index = Simulated
 
 local LAN_LATENCY, ETHERNET_MTU = "100us", "1472B"
 local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
-local MAX_TCP_WINDOW = 4 * 2 ^ 20 -- The default maximum of tcp_wmem in Linux.
 local LOG_SIZE = 500000
 local DATA_TYPES = { nakack = { "msg", "xmit_rsp" }, unicast = { "data" } }
 
@@ -64,13 +63,10 @@ end
 local function add_path(bed)
   local point = bed.point
   set_bad_links(bed, { jitter = duration(point.jitter / 1000), loss_burst = point.burst })
-  bed.sim:set { tcp_window = size(MAX_TCP_WINDOW) }
+  bed.sim:set { tcp_window = size(points.tcp_window(points.with(point, { mbit = 0 }))) }
   if point.mbit > 0 then
-    -- Like a kernel's, the window is just enough to fill the path and the queue.
-    local capacity, queue = points.capacity(point), points.queue(point)
-    local window = capacity * (point.rtt / 2 + point.jitter) / 1000 + queue
-    set_bad_links(bed, { capacity = size(capacity), queue = size(queue),
-      tcp_window = size(math.min(MAX_TCP_WINDOW, window)) })
+    set_bad_links(bed, { capacity = size(points.capacity(point)), queue = size(points.queue(point)),
+      tcp_window = size(points.tcp_window(point)) })
     each_bad_link(bed, function(from, to, index)
       bed.sim:set { from = from, to = to, bottleneck = index }
     end)

@@ -292,6 +292,7 @@ function Trials:stream(point)
   point = points.with(point, { loss = 0, burst = 0, outage = 0 })
   self.streamed = self.streamed or run(self, "stream", point, { observes = observes }, function(bed)
     bed:set_faults(0, point.reorder)
+    bed:run(point.members ^ 2 / 1000) -- The coordinator announces its last view for this long.
     warm_up(bed, point.size, rate)
     if observes then bed:observe() end
     local samples = { sample(bed) }

@@ -32,34 +32,46 @@ struct flow {
   struct neap_congestion c;
   enum neap_congestion_mode mode;
   uint64_t pipe, queue, rtt_ms, loss_percent;
+  uint64_t now, flight; /* The data of the next reports was sent under the window `flight`. */
   uint64_t delivered, overflowed;
-  bool is_idle;
+  bool is_idle, is_stalled; /* The reports of a stalled receiver arrive at once. */
 };
 
 static struct flow new_flow(uint64_t pipe_packets, uint64_t queue_packets)
 {
-  struct flow f = {
-    .pipe = pipe_packets * PACKET, .queue = queue_packets * PACKET, .rtt_ms = BASE_MS};
+  struct flow f = {.pipe = pipe_packets * PACKET,
+    .queue = queue_packets * PACKET,
+    .rtt_ms = BASE_MS,
+    .now = NEAP_S(100)};
   neap_congestion_init(&f.c, PACKET);
+  f.flight = f.c.window;
   return f;
 }
 
-/* Runs some rounds, whose totals replace `delivered` and `overflowed`. Returns the new window. */
+/* Runs some round trips, whose totals replace `delivered` and `overflowed`. Returns the new
+ * window. */
 static uint64_t run(struct flow *f, unsigned rounds)
 {
+  enum { REPORTS = 4 }; /* Per round trip. */
   f->delivered = f->overflowed = 0;
   while (rounds--) {
-    uint64_t sent = f->c.previous_window, passed = neap_min(sent, f->pipe + f->queue);
+    uint64_t sent = f->flight, passed = neap_min(sent, f->pipe + f->queue);
     uint64_t rtt = NEAP_MS(f->rtt_ms) * neap_max(passed, f->pipe) / f->pipe;
     uint64_t lost = sent - passed * (100 - f->loss_percent) / 100;
     f->delivered += sent - lost;
     f->overflowed += sent - passed;
-    neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
-      &(struct neap_congestion_round){.loss = {(double)sent, (double)lost},
-        .flight = UINT64_MAX,
-        .rtt = rtt,
-        .mean_rtt = rtt,
-        .may_grow = !f->is_idle});
+    for (int i = 0; i < REPORTS; i++) {
+      f->now += f->is_stalled ? (i ? 0 : rtt) : rtt / REPORTS;
+      neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
+        &(struct neap_path_sample){.now = f->now,
+          .sent_at = f->now - rtt,
+          .bytes = sent / REPORTS,
+          .loss = {(double)sent / REPORTS, (double)lost / REPORTS},
+          .rtt = rtt,
+          .was_limited = !f->is_idle,
+          .may_grow = !f->is_idle});
+    }
+    f->flight = f->c.window;
   }
   return f->c.window;
 }
@@ -70,21 +82,21 @@ void test_congestion(void)
   f.is_idle = true;
   NEAP_ASSERT(run(&f, 1) == 10 * PACKET);
   f.is_idle = false;
-  NEAP_ASSERT(run(&f, 2) == 40 * PACKET);
+  NEAP_ASSERT(run(&f, 2) >= 40 * PACKET && f.c.window < 50 * PACKET);
   NEAP_ASSERT(run(&f, 5) == MAX_WINDOW);
 
   run(&f, 2);
   f.loss_percent = 100; /* An outage leaves no lasting reduction. */
-  NEAP_ASSERT(run(&f, 1) <= MAX_WINDOW / 8);
+  NEAP_ASSERT(run(&f, 1) <= MAX_WINDOW / 2);
   f.loss_percent = 0;
   NEAP_ASSERT(run(&f, 3) > MAX_WINDOW * 3 / 4);
 
   for (uint64_t loss = 0; loss <= 50; loss += 10) {
-    f = new_flow(2000, 0); /* Random loss and jitter do not hold the window down. */
+    f = new_flow(2000, 0); /* Random loss and a longer route do not hold the window down. */
     run(&f, 1);
     f.loss_percent = loss;
     f.rtt_ms = 5 * BASE_MS;
-    NEAP_ASSERT(run(&f, 50) == MAX_WINDOW);
+    NEAP_ASSERT(run(&f, loss > 10 ? 80 : 50) == MAX_WINDOW); /* Heavy loss must last 10 s. */
 
     /* A bottleneck does. Without a queue, only the loss shows it, which takes more overflows. */
     for (uint64_t queue = loss <= 20 ? 0 : 50; queue <= 100; queue += 50) {
@@ -99,11 +111,11 @@ void test_congestion(void)
     }
   }
 
-  f = new_flow(100, 0); /* In mode aimd, one overflow spans two rounds and halves once. */
+  f = new_flow(100, 0); /* In mode aimd, an overflow halves the window once. */
   f.mode = NEAP_CONGESTION_AIMD;
-  f.c.window = f.c.previous_window = 110 * PACKET;
-  NEAP_ASSERT(run(&f, 2) == 55 * PACKET);
-  NEAP_ASSERT(run(&f, 1) == 56 * PACKET);
+  f.c.window = f.flight = 110 * PACKET;
+  NEAP_ASSERT(run(&f, 1) == 55 * PACKET);
+  NEAP_ASSERT(run(&f, 2) / PACKET == 56);
 
   f = new_flow(10, 10000); /* A deep queue is drained before it overflows. */
   run(&f, 20);
@@ -112,7 +124,9 @@ void test_congestion(void)
   f = new_flow(2000, 0); /* One stall is not taken for a deep queue. */
   run(&f, 10);
   f.rtt_ms = 5000;
+  f.is_stalled = true;
   NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
+  f.is_stalled = false;
   f.rtt_ms = 600; /* A longer route is, but not for ever. */
-  NEAP_ASSERT(run(&f, 20) == MAX_WINDOW);
+  NEAP_ASSERT(run(&f, 30) == MAX_WINDOW);
 }

@@ -178,7 +178,7 @@ static void update_points(struct stream *s, bool stands_out)
 static void update_loss(struct stream *s)
 {
   struct receiver_loss *loss = &s->loss;
-  uint64_t sent = s->path.round.expected, received = s->path.round.received;
+  uint64_t sent = s->path.expected, received = s->path.counted;
   /* The totals have an unknown origin at first, and again after the path has restarted. */
   if (loss->total_sent && sent > loss->total_sent && received >= loss->total_received) {
     loss->sent = LOSS_DECAY * loss->sent + (double)(sent - loss->total_sent);

@@ -103,17 +103,20 @@ static void transmit(struct raft *r, struct raft_member *to, struct raft_copy *c
   struct raft_sender *s = &to->sender;
   NEAP_ASSERT(copy->hdr.term == r->state.term);
   set_state(s, copy, IN_FLIGHT);
-  s->trip.flight = neap_max(s->trip.flight, s->flight);
-  s->trip.may_grow |= s->flight >= s->congestion.window;
   send_stamped(r, to, &copy->hdr, (struct neap_slice){copy->body, copy->len});
+}
+
+static bool is_window_open(const struct raft_sender *s)
+{
+  return s->flight < neap_max(s->congestion.window, s->min_flight);
 }
 
 /* Returns true if raft_stream_send() may be called. */
 bool raft_stream_has_space(const struct raft_member *to)
 {
   const struct raft_sender *s = &to->sender;
-  return raft_stream_is_idle(to) || (s->flight < s->congestion.window && !s->lost_count &&
-                                      s->next - s->base < SLOTS && s->bytes < MAX_BYTES);
+  return raft_stream_is_idle(to) ||
+         (is_window_open(s) && !s->lost_count && s->next - s->base < SLOTS && s->bytes < MAX_BYTES);
 }
 
 /* Sends a message, and repeats it until it has been delivered or is cancelled. Copies the body. */
@@ -125,6 +128,8 @@ void raft_stream_send(
   if (!s->next) {
     s->base = s->next = 1 + neap_layer_random(&r->layer, FIRST_SEQNO_LIMIT);
     neap_congestion_init(&s->congestion, packet_size(r));
+    s->congestion.was_drained = true; /* Without pacing, min_flight would defeat a drain. */
+    s->min_flight = NEAP_MIN_FLIGHT_PACKETS * packet_size(r);
   }
   hdr.term = r->state.term;
   hdr.seqno = s->next++;
@@ -143,7 +148,7 @@ void raft_stream_cancel(struct raft_member *to)
 static void retransmit(struct raft *r, struct raft_member *to)
 {
   struct raft_sender *s = &to->sender;
-  for (uint64_t seqno = s->base; s->lost_count && s->flight < s->congestion.window; seqno++) {
+  for (uint64_t seqno = s->base; s->lost_count && is_window_open(s); seqno++) {
     struct raft_copy *copy = s->slots[seqno % SLOTS];
     if (copy->state != LOST) continue;
     transmit(r, to, copy);
@@ -170,32 +175,36 @@ static void probe(struct raft *r, struct raft_member *to)
 
 /* ---- Reports at the sender ---- */
 
-static void sample_rtt(struct raft *r, struct raft_sender *s, const struct neap_raft_hdr *report)
-{
-  uint64_t total = raft_now(r) - neap_min(report->stamp, raft_now(r));
-  uint64_t rtt = neap_max(total - neap_min(report->delay, total), 1);
-  neap_rtt_sample(&s->rtt, total);
-  s->trip.rtt = s->rtt_count++ ? neap_min(s->trip.rtt, rtt) : rtt;
-  s->rtt_sum += rtt;
-}
-
-/* Adjusts the congestion window and the reorder window, and starts the next round trip. */
-static void end_trip(struct raft *r, struct raft_sender *s)
+/* Gives the congestion controller what `report` has revealed about a flight of this size. */
+static void update_congestion(
+  struct raft *r, struct raft_sender *s, const struct neap_raft_hdr *report, uint64_t flight)
 {
   struct neap_congestion_limits limits = {NEAP_CONGESTION_AUTO, packet_size(r), MAX_BYTES};
-  s->trip.mean_rtt = s->rtt_sum / s->rtt_count;
-  s->trip.jitter = s->rtt.deviation;
-  s->trip.lateness = s->reorder_window;
-  neap_congestion_update(&s->congestion, &limits, &s->trip);
+  uint64_t total = raft_now(r) - neap_min(report->stamp, raft_now(r));
+  uint64_t delay = neap_min(report->delay, total);
+  bool was_limited = flight >= s->congestion.window / 2;
+  neap_rtt_sample(&s->rtt, total);
+  neap_congestion_update(&s->congestion, &limits,
+    &(struct neap_path_sample){.now = raft_now(r),
+      .sent_at = report->stamp,
+      .bytes = (uint64_t)s->loss.sent,
+      .loss = s->loss,
+      .rtt = neap_max(total - delay, 1),
+      .lateness = delay,
+      .was_limited = was_limited,
+      .may_grow = was_limited});
+  s->loss = (struct neap_loss){0};
+}
+
+/* Adjusts the reorder window, and starts the next round trip. */
+static void end_trip(struct raft_sender *s)
+{
   /* RFC 8985, section 6.2, also keeps an enlarged window for 16 rounds. */
   if (s->has_reordered)
     s->reorder_window = neap_min(2 * s->reorder_window + s->rtt.smoothed / 4, 2 * s->rtt.smoothed);
   else
     s->reorder_window -= s->reorder_window / 16;
-  s->trip = (struct neap_congestion_round){
-    .flight = s->flight, .may_grow = s->flight >= s->congestion.window};
   s->trip_began_at = s->stamp;
-  s->rtt_sum = s->rtt_count = 0;
   s->has_reordered = false;
 }
 
@@ -207,15 +216,15 @@ static void apply_report(struct raft_sender *s, struct raft_copy *copy,
   if (has_arrived && copy->state != ARRIVED) {
     /* It was taken for lost, but no retransmission can have arrived. */
     s->has_reordered |= copy->state == LOST || stamp > report->stamp;
-    if (copy->state == IN_FLIGHT) s->trip.loss.sent += (double)size_of(copy);
+    if (copy->state == IN_FLIGHT) s->loss.sent += (double)size_of(copy);
     s->probes = 0;
     set_state(s, copy, ARRIVED);
   } else if (!has_arrived && copy->state == ARRIVED && report->stamp > s->echo) {
     set_state(s, copy, LOST); /* The receiver has discarded it. */
   } else if (!has_arrived && copy->state == IN_FLIGHT && stamp < report->stamp &&
              stamp + s->reorder_window <= report->stamp + report->delay) {
-    s->trip.loss.sent += (double)size_of(copy);
-    s->trip.loss.lost += (double)size_of(copy);
+    s->loss.sent += (double)size_of(copy);
+    s->loss.lost += (double)size_of(copy);
     set_state(s, copy, LOST);
   }
 }
@@ -225,6 +234,7 @@ static void on_report(
 {
   if (hdr->base < s->base || hdr->base > s->next || hdr->stamp < s->echo || hdr->stamp > s->stamp)
     return; /* It has been overtaken, or is about cancelled messages or an earlier process. */
+  uint64_t flight = s->flight;
   for (uint64_t seqno = s->base; seqno < s->next; seqno++) {
     uint64_t bit = seqno - hdr->base;
     apply_report(s, s->slots[seqno % SLOTS], hdr,
@@ -233,8 +243,8 @@ static void on_report(
   release_before(s, hdr->base);
   if (hdr->stamp == s->echo) return;
   s->echo = hdr->stamp;
-  sample_rtt(r, s, hdr);
-  if (s->echo > s->trip_began_at && s->trip.loss.sent > 0) end_trip(r, s);
+  if (s->echo > s->trip_began_at && s->loss.sent > 0) end_trip(s);
+  update_congestion(r, s, hdr, flight);
 }
 
 /* ---- Receiving ---- */

@@ -10,15 +10,16 @@ struct raft_sender {
   struct raft_copy **slots; /* Owned; by seqno. NULL until the first message. */
   uint64_t base, next;      /* The seqnos in [base, next) are not known to be delivered. */
   uint64_t bytes, flight;   /* Of those messages, and of those that are on their way. */
+  uint64_t min_flight;      /* Allowed whatever the congestion window. */
   uint32_t lost_count;      /* Messages that wait for their retransmission. */
   uint32_t probes;          /* Since a message last arrived. */
   uint64_t stamp, echo;     /* Of the latest transmission, and the latest known to have arrived. */
   uint64_t reorder_window;  /* How long a message may be overtaken without counting as lost. */
   struct neap_rtt rtt;      /* Includes the time for which the receiver holds its report. */
   struct neap_congestion congestion;
-  /* A round trip ends with the first report on a transmission after `trip_began_at`. */
-  struct neap_congestion_round trip;
-  uint64_t trip_began_at, rtt_sum, rtt_count;
+  struct neap_loss loss; /* What the congestion controller has not been told yet. */
+  /* A round trip ends with the first report on a transmission after this time. */
+  uint64_t trip_began_at;
   bool has_reordered; /* In this round trip. */
 };
 

@@ -1,0 +1,212 @@
+/* Estimates of a path's delay, rate and loss; see estimate.h. Constants without a source were
+ * chosen with the sweep of loss recovery. */
+
+#include "reliable/estimate.h"
+
+#include "core/timer.h"
+
+#include <math.h>
+
+enum {
+  DEVIATION_SAMPLES = 8,   /* The deviation is averaged over this many samples. */
+  RATE_MEMORY_PACKETS = 8, /* The rate is averaged over this many, or over half a round trip. */
+  BURST_PACKETS = 8,       /* Random losses are assumed to come in bursts of this mean length. */
+  LIFETIME_ROUNDS = 16,
+  /* The noise in a cumulative sum stops growing at about this length, because of its drift. */
+  MAX_SUSPECT_PACKETS = 256,
+};
+
+/* Delay up to this much is attributed to the hosts instead of a queue. */
+#define HOST_DELAY ((double)NEAP_MS(3))
+/* Two RTTs that differ by less are not told apart. */
+#define RESOLUTION ((double)NEAP_US(200))
+/* A larger difference between two samples is not taken for jitter. */
+#define MAX_DEVIATION ((double)NEAP_MS(10))
+/* An RTT that stays raised for LIFETIME_ROUNDS round trips, within these limits, may be a longer
+ * route. The upper limit is BBR's MinRTTFilterLen. */
+#define MIN_LIFETIME ((double)NEAP_S(2))
+#define MAX_LIFETIME ((double)NEAP_S(10))
+#define CONGESTED_LOSS 0.15     /* With more, a queue is the likelier cause. */
+#define STANDARD_DEVIATIONS 2.5 /* Of the loss, which chance is taken to explain. */
+
+/* Adds `loss` to `sum`, of which the fraction `keep` remains. */
+static void accumulate(struct neap_loss *sum, struct neap_loss loss, double keep)
+{
+  *sum = (struct neap_loss){keep * sum->sent + loss.sent, keep * sum->lost + loss.lost};
+}
+
+/* Returns the fraction of `old` that fits into `memory` beside `added`. */
+static double fitting_part(double old, double added, double memory)
+{
+  return fmin(fmax(memory - added, 0) / fmax(old, 1), 1);
+}
+
+/* ---- Delay and rate ---- */
+
+static double rtt_envelope(const struct neap_estimate *e)
+{
+  return e->rtt + 2 * e->deviation;
+}
+
+static bool exceeds_jitter(const struct neap_estimate *e, double rtt)
+{
+  return rtt > e->min_rtt + e->min_rtt / 32 + 4 * e->deviation + RESOLUTION;
+}
+
+static bool may_overflow(const struct neap_estimate *e, double rtt)
+{
+  return rtt > e->safe_rtt && exceeds_jitter(e, rtt);
+}
+
+bool neap_estimate_is_queued(const struct neap_estimate *e)
+{
+  return exceeds_jitter(e, e->rtt);
+}
+
+bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now)
+{
+  double lifetime = fmin(fmax(LIFETIME_ROUNDS * e->rtt, MIN_LIFETIME), MAX_LIFETIME);
+  if (neap_loss_fraction(e->total) > CONGESTED_LOSS) lifetime = MAX_LIFETIME;
+  return (double)(now - e->unqueued_at) > lifetime && neap_estimate_is_queued(e);
+}
+
+double neap_estimate_queue_delay(const struct neap_estimate *e)
+{
+  /* After a single stall, the mean stays high for longer than the samples. */
+  return e->latest_rtt > e->base_rtt ? fmax(e->rtt - e->deviation / 2 - e->base_rtt, 0) : 0;
+}
+
+bool neap_estimate_is_delayed(const struct neap_estimate *e)
+{
+  return neap_estimate_queue_delay(e) > HOST_DELAY + e->base_rtt / 16;
+}
+
+void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
+{
+  if (is_first) e->random = e->before_suspect;
+  double queue = neap_estimate_is_queued(e) ? e->rtt - e->min_rtt : neap_estimate_queue_delay(e);
+  e->safe_rtt = e->rtt - queue / 2;
+}
+
+void neap_estimate_reset_rtt(struct neap_estimate *e)
+{
+  e->min_rtt = e->base_rtt = e->queued_min_rtt;
+  e->unqueued_at = e->updated_at;
+  e->safe_rtt = 0;
+}
+
+void neap_estimate_mark_drained(struct neap_estimate *e, double previous_rtt)
+{
+  if (previous_rtt - e->rtt < 6 * e->deviation) return; /* Jitter too falls with the load. */
+  /* The fall itself has raised the deviation, so the envelope is too high. */
+  e->base_rtt = fmin(e->base_rtt, e->rtt + e->deviation / 2);
+  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
+}
+
+void neap_estimate_accept_delay(struct neap_estimate *e, double max)
+{
+  e->base_rtt = fmax(e->base_rtt, fmin(rtt_envelope(e), max));
+}
+
+static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double gain)
+{
+  double rtt = (double)sample->rtt;
+  if (e->samples < DEVIATION_SAMPLES) e->samples++;
+  bool is_first = e->samples == 1;
+  /* The first sample may be a lucky one, so much jitter is assumed. */
+  double difference = is_first ? 2 * rtt : fabs(rtt - e->latest_rtt);
+  e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
+  e->latest_rtt = rtt;
+  e->rtt += (rtt - e->rtt) * (is_first ? 1 : gain);
+  e->lateness += ((double)sample->lateness - e->lateness) * gain;
+  if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
+  e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
+  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
+  if (!neap_estimate_is_queued(e)) e->unqueued_at = sample->now;
+  /* The mean takes some samples to follow a change of the route. */
+  bool has_settled = (double)(sample->now - e->unqueued_at) > MIN_LIFETIME / 2;
+  e->queued_min_rtt = has_settled ? fmin(e->queued_min_rtt, rtt_envelope(e)) : rtt_envelope(e);
+}
+
+void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sample *sample,
+  double window, double packet, bool is_stale)
+{
+  double bytes = (double)sample->bytes;
+  add_rtt(e, sample, is_stale ? 1 : fmin(fmax(bytes / window, 0.25), 1));
+  if (!sample->bytes) return;
+  double round_trip = neap_estimate_round_trip(e);
+  /* A sender that has used less than a quarter of its window was idle for a part of the time. */
+  double time =
+    fmin((double)(sample->now - e->updated_at), 4 * round_trip * fmax(bytes / window, 1));
+  double keep = fmax(fitting_part(e->recent_time, time, round_trip / 2),
+    fitting_part(e->recent.sent, bytes, RATE_MEMORY_PACKETS * packet));
+  accumulate(&e->recent, (struct neap_loss){bytes, bytes * neap_loss_fraction(sample->loss)}, keep);
+  e->recent_time = keep * e->recent_time + time;
+  e->updated_at = sample->now;
+}
+
+/* ---- Loss ---- */
+
+double neap_estimate_random_loss(const struct neap_estimate *e)
+{
+  double loss = fmin(neap_loss_fraction(e->random), neap_loss_fraction(e->total));
+  return fmin(loss, NEAP_MAX_RANDOM_LOSS);
+}
+
+void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
+  double memory, bool is_below_capacity)
+{
+  accumulate(&e->suspect, loss, 1);
+  accumulate(&e->total, loss, fitting_part(e->total.sent, loss.sent, memory));
+  if (may_overflow(e, e->random_rtt)) { /* What was taken for the empty path has proved a queue. */
+    e->random = e->before_suspect = (struct neap_loss){0};
+    e->random_rtt = 0;
+  }
+  double rtt = fmax(e->rtt, previous_rtt); /* The loss may precede a drop of the RTT. */
+  if (!is_below_capacity || may_overflow(e, rtt)) return;
+  accumulate(&e->random, loss, fitting_part(e->random.sent, loss.sent, memory));
+  if (loss.lost > 0) e->random_rtt += (rtt - e->random_rtt) * loss.lost / e->random.lost;
+}
+
+void neap_estimate_accept_loss(struct neap_estimate *e)
+{
+  e->random = e->total = e->suspect;
+  e->random_rtt = e->rtt;
+}
+
+/* Returns the bytes by which `suspect` exceeds the tolerated loss, given the random loss `p`. */
+static double excess_loss(const struct neap_estimate *e, double p)
+{
+  /* A tolerance at a full queue would shield large senders, and leave the reductions to others. */
+  double threshold = NEAP_LOSS_THRESHOLD / (may_overflow(e, e->rtt) ? 10 : 1);
+  return e->suspect.lost - (p + p * (1 - p) / 4 + threshold) * e->suspect.sent;
+}
+
+double neap_estimate_suspicion(const struct neap_estimate *e, double packet)
+{
+  double burst = BURST_PACKETS * packet, sent = fmin(e->suspect.sent, MAX_SUSPECT_PACKETS * packet);
+  double p = neap_estimate_random_loss(e), margin = packet / 2;
+  if (!may_overflow(e, e->rtt)) {
+    /* The suspect loss is then part of `random`, and is compared with what preceded it. Half a
+     * burst stands for what a short history does not show. */
+    struct neap_loss known = {e->before_suspect.sent + burst, e->before_suspect.lost + burst / 2};
+    p = fmin(neap_loss_fraction(known), NEAP_MAX_RANDOM_LOSS);
+    sent *= 1 + fmin(sent / known.sent, 1);
+    /* A fast sender meets rare long bursts more often. A path without loss has shown none. */
+    margin = 2 * burst + fmin(8 * p, 1) * e->recent.sent / 2;
+  }
+  /* In Gilbert's model, bursts multiply the variance by up to twice their length. */
+  return excess_loss(e, p) /
+         (margin + STANDARD_DEVIATIONS * sqrt(1.5 * burst * p * (1 - p) * sent));
+}
+
+bool neap_estimate_has_excess_loss(const struct neap_estimate *e)
+{
+  return excess_loss(e, neap_estimate_random_loss(e)) > 0;
+}
+
+void neap_estimate_clear_suspect(struct neap_estimate *e)
+{
+  e->suspect = (struct neap_loss){0};
+  e->before_suspect = e->random;
+}

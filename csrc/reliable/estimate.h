@@ -1,0 +1,132 @@
+/* What a sender knows about the path to one receiver: its delay, its rate and its loss. The
+ * congestion controller (reliable/congestion.h) decides with these estimates.
+ *
+ * Jitter and a queue both raise the round-trip time (RTT). Jitter also makes successive samples
+ * differ, whereas a queue changes slowly. The RTT of the empty path is therefore the lowest value
+ * of the mean plus twice the deviation, which hardly depends on the load.
+ *
+ * A queue overflows only when it is full. Loss therefore counts as random only while the RTT is
+ * near that of the empty path, or well below the last RTT at which there was congestion (compare
+ * TCP Veno, Fu and Liew 2003). Loss above the random rate accumulates in a cumulative sum (Page
+ * 1954), until it is either made up for or too large to be chance.
+ *
+ * Sizes are in bytes and times in nanoseconds. A zeroed struct has no sample. */
+
+#ifndef NEAP_RELIABLE_ESTIMATE_H
+#define NEAP_RELIABLE_ESTIMATE_H
+
+#include <stdbool.h>
+#include <stdint.h>
+
+/* More loss than this is never random: it is an outage, or a path that has become much slower. */
+#define NEAP_MAX_RANDOM_LOSS 0.6
+/* The loss that is tolerated above the random loss unless a queue is seen; BBRLossThresh. */
+#define NEAP_LOSS_THRESHOLD 0.02
+
+/* Bytes sent, and how many of them were lost. */
+struct neap_loss {
+  double sent, lost;
+};
+
+/* What a report says about the data that was sent since the data of the previous report. */
+struct neap_path_sample {
+  uint64_t now, sent_at; /* When the report arrived, and when the last of the data was sent. */
+  uint64_t bytes;        /* That have left the window. */
+  struct neap_loss loss; /* Among those that were addressed to this receiver. */
+  uint64_t rtt;          /* Without `lateness`; not 0. */
+  uint64_t lateness;     /* How long the report has waited for data that its probe had overtaken. */
+  bool was_limited;      /* The window has held the sender back. */
+  bool may_grow;         /* That, or the window is too small for a burst. */
+};
+
+struct neap_estimate {
+  uint64_t updated_at;
+  uint32_t samples; /* Counted only as far as it matters for `deviation`. */
+
+  double latest_rtt, rtt, lateness; /* The latest sample, and the means of about one round trip. */
+  double deviation;                 /* The mean difference between successive samples. */
+  double min_rtt;                   /* Of the empty path. */
+  double base_rtt;      /* The same, or higher if that delay does not depend on this sender. */
+  double safe_rtt;      /* The queue is not full up to this RTT; 0 if unknown. */
+  uint64_t unqueued_at; /* When the RTT was last explained by min_rtt and jitter. */
+
+  double queued_min_rtt; /* What min_rtt would be if it covered only the time since then. */
+
+  struct neap_loss recent; /* The bytes that have left the window in `recent_time`. */
+  double recent_time;
+
+  struct neap_loss total, random; /* All loss and the random loss, with older samples fading out. */
+  double random_rtt;              /* The mean RTT at the losses in `random`. */
+  struct neap_loss suspect;       /* The samples since the loss was last no more than random. */
+  struct neap_loss before_suspect; /* `random` at that time. */
+};
+
+/* Returns the fraction of the bytes that was lost, or 0 if none were sent. */
+static inline double neap_loss_fraction(struct neap_loss loss)
+{
+  return loss.sent > 0 ? loss.lost / loss.sent : 0;
+}
+
+/* Returns the time from sending data to receiving the report on it, or 0 without a sample. */
+static inline double neap_estimate_round_trip(const struct neap_estimate *e)
+{
+  return e->rtt + e->lateness;
+}
+
+/* Returns the bytes per nanosecond that have recently left the window, or 0 without a sample. */
+static inline double neap_estimate_rate(const struct neap_estimate *e)
+{
+  return e->recent_time > 0 ? e->recent.sent / e->recent_time : 0;
+}
+
+/* Updates the delay and the rate. With `is_stale`, the sample replaces the mean RTT. */
+void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sample *sample,
+  double window, double packet, bool is_stale);
+
+/* Updates the loss, which is averaged over `memory` bytes. `previous_rtt` is the mean RTT before
+ * this sample. A policer drops packets without any queue, so the loss counts as random only if the
+ * sender `is_below_capacity`. */
+void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
+  double memory, bool is_below_capacity);
+
+/* Returns the part of the RTT that is above base_rtt. */
+double neap_estimate_queue_delay(const struct neap_estimate *e);
+
+/* Returns true if that part is more than the hosts themselves may cause. */
+bool neap_estimate_is_delayed(const struct neap_estimate *e);
+
+/* Returns true if the RTT is further above min_rtt than jitter explains. */
+bool neap_estimate_is_queued(const struct neap_estimate *e);
+
+/* Returns true if that has been so for so long that min_rtt may be out of date. */
+bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now);
+
+/* Returns the fraction of the data that is lost without congestion. */
+double neap_estimate_random_loss(const struct neap_estimate *e);
+
+/* Returns the excess loss in `suspect` as a multiple of what chance can explain. */
+double neap_estimate_suspicion(const struct neap_estimate *e, double packet);
+
+/* Returns true if `suspect` has more loss than is tolerated. */
+bool neap_estimate_has_excess_loss(const struct neap_estimate *e);
+
+/* Empties `suspect`. */
+void neap_estimate_clear_suspect(struct neap_estimate *e);
+
+/* Records that there is congestion at the current RTT. Before the first, the sender did not know
+ * the capacity, so the suspect loss was wrongly counted as random. */
+void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first);
+
+/* Records that the sender has slowed down, in order to empty any queue in `previous_rtt`. */
+void neap_estimate_mark_drained(struct neap_estimate *e, double previous_rtt);
+
+/* Replaces min_rtt, which is outdated, because the route seems to have changed. */
+void neap_estimate_reset_rtt(struct neap_estimate *e);
+
+/* Raises base_rtt to the current RTT, but at most to `max`. */
+void neap_estimate_accept_delay(struct neap_estimate *e, double max);
+
+/* Makes the loss in `suspect` the random loss. */
+void neap_estimate_accept_loss(struct neap_estimate *e);
+
+#endif
