@@ -25,7 +25,6 @@ enum {
 #define BETA 0.85        /* The plateau is this fraction of the capacity. */
 #define FURTHER_BETA 0.6 /* Each further reduction in a test leaves this fraction. */
 #define GROWTH 0.4       /* Of the distance from the plateau, per round trip. */
-#define MIN_LOSS 0.0005  /* A path with less loss is not tested because of a short queue. */
 #define HEAVY_LOSS 0.1   /* This much excess loss at a queue is reduced to the smallest window. */
 #define OUTAGE_LOSS 0.95 /* More says nothing about the capacity. */
 #define DRAIN_LOSS 0.05  /* Less random loss is trusted without a drain. */
@@ -90,7 +89,7 @@ static void start_test(struct update u, bool by_loss)
   double unqueued =
     fmax(1 - delay / neap_estimate_round_trip(u.e), delay > MAX_QUEUE_DELAY ? 0.25 : 0);
   double capacity = by_loss ? used : used * unqueued;
-  if (neap_estimate_suspicion(u.e, u.packet) > SUSPICIOUS)
+  if (neap_estimate_suspicion(u.e) > SUSPICIOUS)
     capacity *= fmin(fmax(arrived / (1 - random_loss), 0.25), 1);
   /* A burst of random loss, or a reduction for another path, does not lower the capacity. */
   if (by_loss && !neap_estimate_is_queued(u.e))
@@ -151,7 +150,10 @@ static void update_testing(struct update u)
     return;
 
   bool is_overflow = may_be_full && c->test.by_loss;
-  if (delay_persists && !is_overflow) neap_estimate_accept_delay(e, c->test.rtt);
+  if (delay_persists && !is_overflow)
+    neap_estimate_accept_delay(e, c->test.rtt);
+  else if (c->test.reductions && !c->test.by_loss) /* The rest is not caused by this sender. */
+    neap_estimate_accept_delay(e, e->latest_rtt);
   if (persists && !is_overflow) {
     if (loss_persists) neap_estimate_accept_loss(e);
     c->window = c->test.window;
@@ -165,8 +167,7 @@ static void update_testing(struct update u)
 
 static bool needs_drain(struct update u)
 {
-  if (neap_estimate_is_outdated(u.e, u.sample->now))
-    return neap_loss_fraction(u.e->total) >= MIN_LOSS;
+  if (neap_estimate_is_outdated(u.e, u.sample->now)) return neap_estimate_is_lossy(u.e);
   return !u.c->was_drained && u.e->random.lost > DRAIN_PACKETS * u.packet &&
          neap_loss_fraction(u.e->random) > DRAIN_LOSS;
 }
@@ -202,7 +203,9 @@ static bool is_queue_too_long(struct update u)
 {
   double delay = neap_estimate_queue_delay(u.e);
   if (delay > MAX_QUEUE_DELAY) return true;
-  if (neap_loss_fraction(u.e->total) < MIN_LOSS || !neap_estimate_is_delayed(u.e)) return false;
+  if (!neap_estimate_is_lossy(u.e)) return false;
+  /* Under heavy jitter, base_rtt is a lucky minimum, and a test would succeed by chance. */
+  if (!neap_estimate_is_delayed(u.e) || !neap_estimate_is_queued(u.e)) return false;
   return delay * neap_estimate_rate(u.e) > QUEUED_PACKETS * u.packet &&
          delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5);
 }
@@ -226,7 +229,7 @@ static void update_growing(struct update u)
 {
   struct neap_congestion *c = u.c;
   if (!neap_estimate_has_excess_loss(u.e)) neap_estimate_clear_suspect(u.e);
-  double suspicion = neap_estimate_suspicion(u.e, u.packet);
+  double suspicion = neap_estimate_suspicion(u.e);
   /* The value halves in about five round trips. */
   c->max_delivered -= neap_min(u.sample->bytes, c->max_delivered) / 8;
   c->max_delivered =

@@ -11,6 +11,12 @@ enum {
   DEVIATION_SAMPLES = 8,   /* The deviation is averaged over this many samples. */
   RATE_MEMORY_PACKETS = 8, /* The rate is averaged over this many, or over half a round trip. */
   BURST_PACKETS = 8,       /* Random losses are assumed to come in bursts of this mean length. */
+  /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
+   * no sample would correct what a few packets have suggested. */
+  PRIOR_PACKETS = 24,
+  /* A path counts as lossy for this many round trips after a loss. With a limit in bytes, the
+   * largest sender would forget first, and fill the queue while the others yield to its delay. */
+  LOSSY_ROUNDS = 128,
   LIFETIME_ROUNDS = 16,
   /* The noise in a cumulative sum stops growing at about this length, because of its drift. */
   MAX_SUSPECT_PACKETS = 256,
@@ -85,7 +91,10 @@ void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
 {
   if (is_first) e->random = e->before_suspect;
   double queue = neap_estimate_is_queued(e) ? e->rtt - e->min_rtt : neap_estimate_queue_delay(e);
-  e->safe_rtt = e->rtt - queue / 2;
+  /* The queue has held more before, so this may be random loss, which must not lower the bound so
+   * far that all further loss counts as congestion. */
+  double rtt = e->rtt - queue / 2;
+  e->safe_rtt = fmax(rtt, e->safe_rtt + (rtt - e->safe_rtt) / 4);
 }
 
 void neap_estimate_reset_rtt(struct neap_estimate *e)
@@ -112,7 +121,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
 {
   double rtt = (double)sample->rtt;
   if (e->samples < DEVIATION_SAMPLES) e->samples++;
-  bool is_first = e->samples == 1;
+  bool is_first = e->samples == 1, was_queued = neap_estimate_is_queued(e);
   /* The first sample may be a lucky one, so much jitter is assumed. */
   double difference = is_first ? 2 * rtt : fabs(rtt - e->latest_rtt);
   e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
@@ -122,7 +131,8 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
   e->min_rtt = fmin(e->min_rtt, e->base_rtt);
-  if (!neap_estimate_is_queued(e)) e->unqueued_at = sample->now;
+  /* The time before the first raised sample may be long, but no queue was seen in it. */
+  if (!was_queued || !neap_estimate_is_queued(e)) e->unqueued_at = sample->now;
   /* The mean takes some samples to follow a change of the route. */
   bool has_settled = (double)(sample->now - e->unqueued_at) > MIN_LIFETIME / 2;
   e->queued_min_rtt = has_settled ? fmin(e->queued_min_rtt, rtt_envelope(e)) : rtt_envelope(e);
@@ -132,6 +142,7 @@ void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sa
   double window, double packet, bool is_stale)
 {
   double bytes = (double)sample->bytes;
+  e->packet = packet;
   add_rtt(e, sample, is_stale ? 1 : fmin(fmax(bytes / window, 0.25), 1));
   if (!sample->bytes) return;
   double round_trip = neap_estimate_round_trip(e);
@@ -147,15 +158,23 @@ void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sa
 
 /* ---- Loss ---- */
 
+bool neap_estimate_is_lossy(const struct neap_estimate *e)
+{
+  return e->lost_at &&
+         (double)(e->updated_at - e->lost_at) < LOSSY_ROUNDS * neap_estimate_round_trip(e);
+}
+
 double neap_estimate_random_loss(const struct neap_estimate *e)
 {
-  double loss = fmin(neap_loss_fraction(e->random), neap_loss_fraction(e->total));
+  struct neap_loss random = {e->random.sent + PRIOR_PACKETS * e->packet, e->random.lost};
+  double loss = fmin(neap_loss_fraction(random), neap_loss_fraction(e->total));
   return fmin(loss, NEAP_MAX_RANDOM_LOSS);
 }
 
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
   double memory, bool is_below_capacity)
 {
+  if (loss.lost >= e->packet / 2) e->lost_at = e->updated_at;
   accumulate(&e->suspect, loss, 1);
   accumulate(&e->total, loss, fitting_part(e->total.sent, loss.sent, memory));
   if (may_overflow(e, e->random_rtt)) { /* What was taken for the empty path has proved a queue. */
@@ -182,10 +201,11 @@ static double excess_loss(const struct neap_estimate *e, double p)
   return e->suspect.lost - (p + p * (1 - p) / 4 + threshold) * e->suspect.sent;
 }
 
-double neap_estimate_suspicion(const struct neap_estimate *e, double packet)
+double neap_estimate_suspicion(const struct neap_estimate *e)
 {
-  double burst = BURST_PACKETS * packet, sent = fmin(e->suspect.sent, MAX_SUSPECT_PACKETS * packet);
-  double p = neap_estimate_random_loss(e), margin = packet / 2;
+  double burst = BURST_PACKETS * e->packet, margin = e->packet / 2;
+  double sent = fmin(e->suspect.sent, MAX_SUSPECT_PACKETS * e->packet);
+  double p = neap_estimate_random_loss(e);
   if (!may_overflow(e, e->rtt)) {
     /* The suspect loss is then part of `random`, and is compared with what preceded it. Half a
      * burst stands for what a short history does not show. */

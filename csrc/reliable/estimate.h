@@ -41,6 +41,7 @@ struct neap_path_sample {
 
 struct neap_estimate {
   uint64_t updated_at;
+  double packet;    /* The packet size at that time. */
   uint32_t samples; /* Counted only as far as it matters for `deviation`. */
 
   double latest_rtt, rtt, lateness; /* The latest sample, and the means of about one round trip. */
@@ -48,7 +49,7 @@ struct neap_estimate {
   double min_rtt;                   /* Of the empty path. */
   double base_rtt;      /* The same, or higher if that delay does not depend on this sender. */
   double safe_rtt;      /* The queue is not full up to this RTT; 0 if unknown. */
-  uint64_t unqueued_at; /* When the RTT was last explained by min_rtt and jitter. */
+  uint64_t unqueued_at; /* Until when the RTT was explained by min_rtt and jitter. */
 
   double queued_min_rtt; /* What min_rtt would be if it covered only the time since then. */
 
@@ -56,6 +57,7 @@ struct neap_estimate {
   double recent_time;
 
   struct neap_loss total, random; /* All loss and the random loss, with older samples fading out. */
+  uint64_t lost_at;               /* When a packet was last reported lost, or 0. */
   double random_rtt;              /* The mean RTT at the losses in `random`. */
   struct neap_loss suspect;       /* The samples since the loss was last no more than random. */
   struct neap_loss before_suspect; /* `random` at that time. */
@@ -101,11 +103,14 @@ bool neap_estimate_is_queued(const struct neap_estimate *e);
 /* Returns true if that has been so for so long that min_rtt may be out of date. */
 bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now);
 
+/* Returns true if a packet has been lost recently, for whatever reason. */
+bool neap_estimate_is_lossy(const struct neap_estimate *e);
+
 /* Returns the fraction of the data that is lost without congestion. */
 double neap_estimate_random_loss(const struct neap_estimate *e);
 
 /* Returns the excess loss in `suspect` as a multiple of what chance can explain. */
-double neap_estimate_suspicion(const struct neap_estimate *e, double packet);
+double neap_estimate_suspicion(const struct neap_estimate *e);
 
 /* Returns true if `suspect` has more loss than is tolerated. */
 bool neap_estimate_has_excess_loss(const struct neap_estimate *e);

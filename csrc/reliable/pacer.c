@@ -153,8 +153,8 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
   const struct neap_estimate *e = &path->congestion.estimate;
   uint64_t bytes = 0, step = preferred_probe_step(p);
   if (p->mode != NEAP_CONGESTION_OFF && neap_estimate_random_loss(e) > MIN_COAST_LOSS) {
-    double rate = fmin(COAST_GAIN * neap_estimate_rate(e),
-      (double)path->congestion.window / neap_estimate_round_trip(e));
+    double rate = fmin(
+      COAST_GAIN * p->measured_rate, (double)path->congestion.window / neap_estimate_round_trip(e));
     p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, 1 / rate);
     bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
@@ -207,6 +207,16 @@ static uint64_t find_max_window(const struct neap_pacer *p)
   return (uint64_t)fmin(window, NEAP_AUTO_WINDOW_BYTES);
 }
 
+/* Returns the highest rate at which a path has seen data leave the window. All measure the same
+ * stream, but a path whose reports are missing remembers the slowdown that it has caused itself. */
+static double find_measured_rate(const struct neap_pacer *p)
+{
+  double rate = 0;
+  for (const struct neap_path *path = p->paths; path; path = path->next)
+    rate = fmax(rate, neap_estimate_rate(&path->congestion.estimate));
+  return rate;
+}
+
 static inline double current_ns_per_byte(const struct neap_pacer *p)
 {
   return p->sent < p->edge ? p->ns_per_byte : p->coast_ns_per_byte;
@@ -224,6 +234,7 @@ static void follow_paths(struct neap_pacer *p)
   p->timeout = MIN_TIMEOUT;
   p->ns_per_byte = p->coast_ns_per_byte = 0;
   p->answer_rate = 1;
+  p->measured_rate = find_measured_rate(p);
   for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
     if (!is_silent(p, path)) follow_path(p, path);

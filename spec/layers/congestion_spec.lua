@@ -2,13 +2,14 @@
 
 local group = require "support.group"
 local neap = require "neap"
+local seeds = require "support.seeds"
 local why = require "neap.why"
 
 local LINKS = {
   { mbits = 10, rtt_ms = 50, queue = "64kB" },
   { mbits = 10, rtt_ms = 50, queue = "16kB" },
-  { mbits = 100, rtt_ms = 10, queue = "128kB" },
-  { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01 },
+  { mbits = 100, rtt_ms = 10, queue = "128kB", seeds = 6 },
+  { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01, seeds = 6 },
 }
 local SLOW = { mbits = 10, rtt_ms = 10, queue = "32kB" }
 
@@ -18,7 +19,8 @@ local sim, members, received, rate
 local function form(link, options)
   options = options or {}
   local names = options.names or { "ann", "bob", "cho" }
-  sim = neap.sim { latency = link.rtt_ms / 2 .. "ms", mtu = "1472B", checking = link == SLOW }
+  sim = neap.sim { latency = link.rtt_ms / 2 .. "ms", mtu = "1472B", checking = link == SLOW,
+    seed = options.seed }
   members, received, rate = {}, { ann = 0, bob = 0 }, link.mbits * 125000
   for index, name in ipairs(names) do
     members[name] = sim:join("g", { stack = options.stack or "lan", name = name,
@@ -32,7 +34,7 @@ local function form(link, options)
   sim:set { capacity = rate .. "B", queue = link.queue, loss = link.loss }
   for _, to in ipairs(names) do
     sim:set { from = "ann", to = to, bottleneck = 1 }
-    sim:set { from = "bob", to = to, bottleneck = 1 }
+    if members.bob then sim:set { from = "bob", to = to, bottleneck = 1 } end
   end
 end
 
@@ -80,12 +82,15 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end
 
       it("shares " .. name .. " with a sender that starts later", function()
-        form(link)
-        flood("ann", to)
-        sim:run(20 * link.rtt_ms .. "ms")
-        flood("bob", to)
-        sim:run(100 * link.rtt_ms .. "ms")
-        at_least(0.25, math.min(goodput(link.rtt_ms / 5)))
+        for seed = 1, seeds.count(link.seeds or 1) do
+          if seed > 1 then sim:close() end
+          form(link, { seed = seed })
+          flood("ann", to)
+          sim:run(20 * link.rtt_ms .. "ms")
+          flood("bob", to)
+          sim:run(100 * link.rtt_ms .. "ms")
+          at_least(0.25, math.min(goodput(link.rtt_ms / 5)))
+        end
       end)
     end
 
@@ -198,7 +203,8 @@ for _, layer in ipairs { "nakack", "unicast" } do
     for _, case in ipairs { { 10, 50, 0.05 }, { 20, 30, 0.05 }, { 10, 50, 0.2 } } do
       local before, after, loss = unpack(case)
       it(("fills a route that goes from %d to %d ms and loss %g"):format(unpack(case)), function()
-        form { mbits = 5, rtt_ms = before, queue = "64kB" }
+        -- The bound is for one receiver. The repairs for a second one would share the link.
+        form({ mbits = 5, rtt_ms = before, queue = "64kB" }, { names = { "ann", "cho" } })
         flood("ann", to)
         sim:run "3s"
         sim:set { latency = after / 2 .. "ms", loss = loss }

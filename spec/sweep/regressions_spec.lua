@@ -18,6 +18,13 @@ describe("loss recovery #once", function()
       "mcast,one,members=6,size=682000,mbit=65.6,rtt=2.05,loss=2.89,burst=6,late=64.2" },
     { "is not held down by the false alarms of many lossy receivers", "R3.unlimited", limit = 1.5,
       "mcast,members=19,size=685000,rtt=77.9,loss=19.4,burst=5,late=40.2" },
+    { "does not take heavy jitter for a queue again and again", "R3.unlimited", limit = 1,
+      "ucast,ack,one,size=13400,rtt=1.08,jitter=16.8,loss=5.78,burst=2" },
+    { "does not trust the loss of three packets behind a lasting queue", "R3.fairness", limit = 1.2,
+      "ucast,size=376000,mbit=4.65,rtt=0.229,loss=0.355,burst=3,reorder=1.21,late=0.64" },
+    { "does not drain for one late report of a rarely probed member", "R3.goodput", limit = 5,
+      "mcast,ack,members=21,size=13400000,mbit=5.19,rtt=400,loss=14.3,reorder=5.08,late=83.9,"
+        .. "seed=4" },
   } do
     it(case[1], function()
       local check = case[2]

@@ -104,7 +104,9 @@ describe("the sweep's checks #once", function()
 
   it("measure the link's rate, in whole messages and in fragments", function()
     assert.near(0.7 / 0.93, ratio("R3.goodput", "mbit=1,rtt=2"), 0.04)
-    assert.near(0.7 / 0.93, ratio("R3.goodput", "ucast,ack,size=16000000,mbit=1,rtt=2"), 0.04)
+    local never_idle = { unicast = { congestion = "aimd" } } -- `auto` lets the queue run empty.
+    assert.near(0.7 / 0.93,
+      ratio("R3.goodput", "ucast,ack,size=16000000,mbit=1,rtt=2", never_idle), 0.04)
   end)
 
   it("do not apply where a property excludes the point", function()
