@@ -150,9 +150,10 @@ static void update_testing(struct update u)
     return;
 
   bool is_overflow = may_be_full && c->test.by_loss;
+  /* Delay that remains after several reductions is attributed to the route or to other senders. */
   if (delay_persists && !is_overflow)
     neap_estimate_accept_delay(e, c->test.rtt);
-  else if (c->test.reductions && !c->test.by_loss) /* The rest is not caused by this sender. */
+  else if (c->test.reductions && !c->test.by_loss && !was_queued)
     neap_estimate_accept_delay(e, e->latest_rtt);
   if (persists && !is_overflow) {
     if (loss_persists) neap_estimate_accept_loss(e);
@@ -210,6 +211,14 @@ static bool is_queue_too_long(struct update u)
          delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5);
 }
 
+/* Returns true if far more is being lost than any path loses at random. Senders that all start
+ * behind a full queue would otherwise learn that loss faster than it makes them suspicious. */
+static bool is_overloaded(struct update u)
+{
+  return u.e->total.sent > TEST_PACKETS * u.packet && neap_estimate_has_excess_loss(u.e) &&
+         neap_loss_fraction(u.e->total) > NEAP_MAX_RANDOM_LOSS + HEAVY_LOSS;
+}
+
 static void grow(struct update u, double suspicion)
 {
   double window = (double)u.c->window, plateau = (double)u.c->plateau, step = plateau - window;
@@ -246,7 +255,7 @@ static void update_growing(struct update u)
   bool may_test = !neap_estimate_is_outdated(u.e, u.sample->now) || !needs_drain(u);
   if (may_test && stays_delayed)
     start_test(u, false);
-  else if (may_test && suspicion > 1)
+  else if (may_test && (suspicion > 1 || is_overloaded(u)))
     start_test(u, true);
   else if (needs_drain(u))
     start_drain(u);

@@ -5,7 +5,7 @@
  * `aimd`, a lost packet then halves it, and it grows by one packet per round trip (RFC 9002).
  *
  * That wastes most of a path with random loss. Mode `auto` reacts only to loss that is unlikely to
- * be random (reliable/estimate.h), and on a path with any loss, also to a queue. It then tests the
+ * be random (reliable/estimate.h), and after any recent loss, also to a queue. It then tests the
  * path. Congestion ends when the sender slows down, while random loss and jitter stay:
  *
  *              first losses, or a lasting queue           excess loss, or a queue
@@ -26,8 +26,8 @@
  * ProbeRTT (draft-ietf-ccwg-bbr). So does a sender that has seen loss and a queue for a long time,
  * together with the others that have. If the RTT stays high, the route has become longer.
  *
- * A busy host looks like a queue, so without loss a delay only slows the growth. A delay of
- * hundreds of milliseconds starts a test too, before it disturbs the membership protocols.
+ * A busy host looks like a queue, so without recent loss a delay only slows the growth. A delay
+ * of hundreds of milliseconds starts a test too, before it disturbs the membership protocols.
  *
  * Many senders can overflow a queue with a few packets each. The window can then fall below
  * NEAP_MIN_FLIGHT_PACKETS, where it only sets the pacing rate (as in Swift, Kumar et al. 2020).

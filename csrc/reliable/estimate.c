@@ -32,6 +32,7 @@ enum {
  * route. The upper limit is BBR's MinRTTFilterLen. */
 #define MIN_LIFETIME ((double)NEAP_S(2))
 #define MAX_LIFETIME ((double)NEAP_S(10))
+#define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define CONGESTED_LOSS 0.15     /* With more, a queue is the likelier cause. */
 #define STANDARD_DEVIATIONS 2.5 /* Of the loss, which chance is taken to explain. */
 
@@ -91,10 +92,16 @@ void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
 {
   if (is_first) e->random = e->before_suspect;
   double queue = neap_estimate_is_queued(e) ? e->rtt - e->min_rtt : neap_estimate_queue_delay(e);
-  /* The queue has held more before, so this may be random loss, which must not lower the bound so
-   * far that all further loss counts as congestion. */
+  /* safe_rtt rises at once but falls slowly, because loss at a lower RTT may be random. */
   double rtt = e->rtt - queue / 2;
-  e->safe_rtt = fmax(rtt, e->safe_rtt + (rtt - e->safe_rtt) / 4);
+  e->safe_rtt = fmax(rtt, e->safe_rtt + (rtt - e->safe_rtt) * SAFE_RTT_GAIN);
+}
+
+/* Lowers min_rtt to base_rtt. If the route has become shorter, so has the RTT at a full queue. */
+static void update_min_rtt(struct neap_estimate *e)
+{
+  e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
+  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
 }
 
 void neap_estimate_reset_rtt(struct neap_estimate *e)
@@ -109,7 +116,7 @@ void neap_estimate_mark_drained(struct neap_estimate *e, double previous_rtt)
   if (previous_rtt - e->rtt < 6 * e->deviation) return; /* Jitter too falls with the load. */
   /* The fall itself has raised the deviation, so the envelope is too high. */
   e->base_rtt = fmin(e->base_rtt, e->rtt + e->deviation / 2);
-  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
+  update_min_rtt(e);
 }
 
 void neap_estimate_accept_delay(struct neap_estimate *e, double max)
@@ -130,7 +137,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   e->lateness += ((double)sample->lateness - e->lateness) * gain;
   if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
-  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
+  update_min_rtt(e);
   /* The time before the first raised sample may be long, but no queue was seen in it. */
   if (!was_queued || !neap_estimate_is_queued(e)) e->unqueued_at = sample->now;
   /* The mean takes some samples to follow a change of the route. */
@@ -174,7 +181,7 @@ double neap_estimate_random_loss(const struct neap_estimate *e)
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
   double memory, bool is_below_capacity)
 {
-  if (loss.lost >= e->packet / 2) e->lost_at = e->updated_at;
+  if (loss.lost > 0) e->lost_at = e->updated_at;
   accumulate(&e->suspect, loss, 1);
   accumulate(&e->total, loss, fitting_part(e->total.sent, loss.sent, memory));
   if (may_overflow(e, e->random_rtt)) { /* What was taken for the empty path has proved a queue. */

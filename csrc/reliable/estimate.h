@@ -6,7 +6,7 @@
  * of the mean plus twice the deviation, which hardly depends on the load.
  *
  * A queue overflows only when it is full. Loss therefore counts as random only while the RTT is
- * near that of the empty path, or well below the last RTT at which there was congestion (compare
+ * near that of the empty path, or well below the RTTs of recent congestion (compare
  * TCP Veno, Fu and Liew 2003). Loss above the random rate accumulates in a cumulative sum (Page
  * 1954), until it is either made up for or too large to be chance.
  *
@@ -41,7 +41,7 @@ struct neap_path_sample {
 
 struct neap_estimate {
   uint64_t updated_at;
-  double packet;    /* The packet size at that time. */
+  double packet;    /* The counted packet size of the latest sample. */
   uint32_t samples; /* Counted only as far as it matters for `deviation`. */
 
   double latest_rtt, rtt, lateness; /* The latest sample, and the means of about one round trip. */
@@ -103,10 +103,11 @@ bool neap_estimate_is_queued(const struct neap_estimate *e);
 /* Returns true if that has been so for so long that min_rtt may be out of date. */
 bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now);
 
-/* Returns true if a packet has been lost recently, for whatever reason. */
+/* Returns true if neap_estimate_add_loss() has seen any loss in the last 128 round trips. */
 bool neap_estimate_is_lossy(const struct neap_estimate *e);
 
-/* Returns the fraction of the data that is lost without congestion. */
+/* Returns the fraction of the data that is lost without congestion. It errs on the low side while
+ * few packets have been sampled. */
 double neap_estimate_random_loss(const struct neap_estimate *e);
 
 /* Returns the excess loss in `suspect` as a multiple of what chance can explain. */

@@ -153,8 +153,8 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
   const struct neap_estimate *e = &path->congestion.estimate;
   uint64_t bytes = 0, step = preferred_probe_step(p);
   if (p->mode != NEAP_CONGESTION_OFF && neap_estimate_random_loss(e) > MIN_COAST_LOSS) {
-    double rate = fmin(
-      COAST_GAIN * p->measured_rate, (double)path->congestion.window / neap_estimate_round_trip(e));
+    double rate = fmin(COAST_GAIN * fmax(p->measured_rate, neap_estimate_rate(e)),
+      (double)path->congestion.window / neap_estimate_round_trip(e));
     p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, 1 / rate);
     bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
@@ -213,7 +213,7 @@ static double find_measured_rate(const struct neap_pacer *p)
 {
   double rate = 0;
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    rate = fmax(rate, neap_estimate_rate(&path->congestion.estimate));
+    if (!is_silent(p, path)) rate = fmax(rate, neap_estimate_rate(&path->congestion.estimate));
   return rate;
 }
 

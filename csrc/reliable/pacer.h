@@ -20,7 +20,7 @@
  *                         cleared             sent          edge = cleared + window   coast_edge
  *
  * On a lossy path, several reports in a row are often missing, which would close the window. The
- * pacer then coasts: it continues for a while at the rate that the last reports have shown.
+ * pacer then coasts: it continues for a while at the highest rate that recent reports have shown.
  *
  * A "repair" is a retransmitted message.
  *

@@ -82,7 +82,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end
 
       it("shares " .. name .. " with a sender that starts later", function()
-        for seed = 1, seeds.count(link.seeds or 1) do
+        seeds.each(link.seeds or 1, function(seed)
           if seed > 1 then sim:close() end
           form(link, { seed = seed })
           flood("ann", to)
@@ -90,7 +90,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
           flood("bob", to)
           sim:run(100 * link.rtt_ms .. "ms")
           at_least(0.25, math.min(goodput(link.rtt_ms / 5)))
-        end
+        end)
       end)
     end
 
@@ -407,6 +407,14 @@ describe("congestion control", function()
     sim:run "15s"
     at_least(0.5, (total(received) - bytes) / 15 / rate)
     at_most(75, members.ann.udp.path_checks - checks)
+  end)
+
+  it("does not collapse when 24 senders all start behind a full queue #once", function()
+    for _, name in ipairs(form_on_one_link(24)) do flood(name) end
+    sim:run "5s"
+    local bytes = total(received)
+    sim:run "10s"
+    at_least(0.45, (total(received) - bytes) / 10 / rate)
   end)
 
   -- Senders that take each other's overflow for random loss retransmit each message three times.
