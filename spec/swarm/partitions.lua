@@ -81,22 +81,34 @@ end
 
 --- Checks the views that members have settled on while `links` are cut. They must be disjoint and
 --- fully connected, and no two of them may be fully connected to each other.
+--- Members are identified by address, because a view lacks the names that were unknown when it was
+--- delivered; see gms.name_timeout.
 ---@param views table the view of each live member, by name
+---@param name_of table the name of each live member, by address
 ---@return string|nil problem
-function partitions.check_views(links, views)
-  local names = keys.sorted(views)
+function partitions.check_views(links, views, name_of)
+  local names, members_of = keys.sorted(views), {}
   for _, name in ipairs(names) do
-    local view, members = views[name], keys.set(views[name].members)
-    for _, other in ipairs(view.members) do
+    local view = views[name]
+    members_of[name] = {}
+    for rank, address in ipairs(view.addresses) do
+      local other, shown = name_of[address], view.members[rank]
       if not views[other] or views[other].id ~= view.id then
-        return ("%s is in view %s at %s, but does not have that view"):format(other, view.id, name)
+        return ("%s is in view %s at %s, but does not have that view"):format(shown, view.id, name)
       end
+      if shown ~= other and shown ~= address then
+        return ("%s is called %s in view %s at %s"):format(other, shown, view.id, name)
+      end
+      members_of[name][other] = true
     end
+  end
+  for _, name in ipairs(names) do
+    local view, members = views[name], members_of[name]
     if not fully_connected(links, members, {}) then
       return ("view %s contains a link that is cut"):format(view.id)
     end
     for _, other in ipairs(names) do
-      if not members[other] and fully_connected(links, members, keys.set(views[other].members)) then
+      if not members[other] and fully_connected(links, members, members_of[other]) then
         return ("views %s and %s are connected but did not merge"):format(view.id, views[other].id)
       end
     end

@@ -403,15 +403,18 @@ end
 
 -- Keeps a partition until the views must have settled and all backoffs have ended, and heals it.
 local function check_lasting_partition(scenario)
-  local links, views = scenario:partition(), {}
+  local links, views, name_of = scenario:partition(), {}, {}
   scenario:count "partitions, lasting"
   -- The parts that remain after the exclusions may need more than one merge.
   scenario:run(SETTLE_SECONDS + MERGE_SECONDS + transmission_seconds(scenario))
   local settled = scenario.sim:now()
   scenario:run(MERGE_BACKOFF + MERGE_SECONDS)
-  for _, name in ipairs(scenario:alive()) do views[name] = scenario.channels[name]:view() end
+  for _, name in ipairs(scenario:alive()) do
+    local channel = scenario.channels[name]
+    views[name], name_of[channel.address] = channel:view(), name
+  end
   local problem = scenario.last_view_time > settled and "the views keep changing"
-    or partitions.check_views(links, views)
+    or partitions.check_views(links, views, name_of)
   if problem then scenario.oracle:fail("partition: %s; %s", problem, partitions.describe(links)) end
   scenario:heal()
 end

@@ -204,15 +204,25 @@ describe("the oracle", function()
 end)
 
 describe("the check of views in a lasting partition", function()
-  -- Takes the members of the views of a, b and c, while the link from a to b is cut.
-  local function check(...)
+  -- Takes the members of the views of a, b and c. Their addresses are a1, b1 and c1.
+  local function new_views(...)
     local views = {}
     for index, name in ipairs { "a", "b", "c" } do
       local members = select(index, ...)
-      views[name] = { id = table.concat(members), members = members }
+      local view = { id = table.concat(members), members = members, addresses = {} }
+      for rank, member in ipairs(members) do view.addresses[rank] = member .. "1" end
+      views[name] = view
     end
-    return partitions.check_views({ { from = "a", to = "b" } }, views)
+    return views
   end
+
+  -- Checks the views while the link from a to b is cut.
+  local function check_views(views)
+    return partitions.check_views({ { from = "a", to = "b" } }, views,
+      { a1 = "a", b1 = "b", c1 = "c" })
+  end
+
+  local function check(...) return check_views(new_views(...)) end
 
   it("accepts only disjoint, fully connected views that cannot merge", function()
     local all = { "a", "b", "c" }
@@ -220,6 +230,20 @@ describe("the check of views in a lasting partition", function()
     assert.matches("does not have that view", check({ "a", "c" }, { "b", "c" }, { "a", "c" }))
     assert.matches("a link that is cut", check(all, all, all))
     assert.matches("did not merge", check({ "a" }, { "b" }, { "c" }))
+  end)
+
+  it("accepts a member's address in place of its name, but no other name", function()
+    local views = new_views({ "a", "c" }, { "b" }, { "a", "c" })
+    views.c.members[1] = "a1"
+    assert.is_nil(check_views(views))
+    views.c.members[1] = "b"
+    assert.matches("a is called b", check_views(views))
+  end)
+
+  it("does not take a previous incarnation for the live member", function()
+    local views = new_views({ "a", "c" }, { "b" }, { "a", "c" })
+    views.c.addresses[1] = "a0"
+    assert.matches("does not have that view", check_views(views))
   end)
 end)
 
