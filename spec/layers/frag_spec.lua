@@ -176,6 +176,36 @@ describe("frag", function()
     assert_drained(g, { "bob", "cho" })
   end)
 
+  -- Without a receive window there is no connection that could expire.
+  for _, delay in ipairs { "0s", "90s" } do
+    it("discards a partial unicast on drop_receiver " .. delay .. " after a crash", function()
+      local g = group.new { with = { frag = { frag_size = "1KB" },
+        unicast = { conn_close_timeout = "120s" } } }
+      g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
+      g.ann:send(body_of(6000, 1), { to = "bob" })
+      g.sim:run "20ms"
+      g.sim:kill "ann"
+      g.sim:run(delay)
+      assert.equal(1, g.bob.frag.partials)
+      g.bob.unicast:drop_receiver "ann"
+      g.sim:run "300s"
+      assert_drained(g, { "bob", "cho" })
+    end)
+  end
+
+  it("delivers a partial unicast after drop_receiver if its sender continues", function()
+    local g = group.new { with = { frag = { frag_size = "1KB" } } }
+    local rule = g.sim:drop { from = "ann", to = "bob", layer = "frag", index = 3 }
+    g.ann:send(body_of(6000, 1), { to = "bob" })
+    g.sim:run "20ms"
+    assert.equal(1, g.bob.frag.partials)
+    g.bob.unicast:drop_receiver "ann"
+    g.sim:clear(rule)
+    g.sim:run "10s"
+    assert.same({ body_of(6000, 1) }, g.bodies.bob)
+    assert_drained(g)
+  end)
+
   it("discards a departed member's unreliable fragments although connections are kept", function()
     local g = group.new { with = { frag = { frag_size = "1KB" },
       unicast = { conn_close_timeout = 0 } } }

@@ -555,7 +555,12 @@ static int op_drop_receiver(
   if (code) return code;
   neap_warn(layer, p->peer,
     "drop_receiver discarded the receive state for a peer; its messages may be delivered twice");
+  /* The layers above may hold messages that wait for later ones. If the sender never returns, no
+   * new connection and no expiry would tell them to free those. */
+  bool has_unprocessed = p->in.open && p->in.receipts->completion.outstanding;
   neap_unicast_discard_recv((struct unicast *)layer, p);
+  if (has_unprocessed)
+    neap_event_up(layer, &NEAP_EVENT(connection_changed, .peer = neap_peer_ref(p->peer)));
   return 0;
 }
 
