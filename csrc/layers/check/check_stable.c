@@ -52,6 +52,7 @@ struct check_stable {
    * nakack's gauge of the same name reveals a new purge. */
   uint64_t highest_purged;
   uint64_t purged_before_merge; /* Highest seqno purged when members were last reunited. */
+  uint64_t total_buffered;      /* state_transfer's counter of that name, as of the last check. */
   struct neap_checker checker;
 };
 
@@ -133,23 +134,27 @@ static void check_holds(struct check_stable *c, const struct neap_layer *holder,
   }
 }
 
-/* Returns true if a state transfer above `layer` holds multicasts. */
-static bool is_buffering(const struct neap_layer *layer)
+static uint64_t read_metric(const struct neap_layer *layer, const char *name)
 {
+  return neap_attr_get(layer, neap_attr_find(layer->class, name)).number;
+}
+
+/* Exempts the multicasts passed up so far if a state transfer above `layer` holds multicasts, or
+ * has held any since the last call. The gauges alone would miss those that it buffers and releases
+ * within one turn. */
+static void exempt_buffered(struct neap_layer *layer)
+{
+  struct check_stable *c = (struct check_stable *)layer;
+  struct peer *p;
   for (uint32_t i = 0; i < layer->position; i++) {
     const struct neap_layer *above = layer->stack->layers[i];
     if (strcmp(above->class->name, "state_transfer") != 0) continue;
-    return neap_attr_get(above, neap_attr_find(above->class, "buffered")).number ||
-           neap_attr_get(above, neap_attr_find(above->class, "deferred")).number;
+    uint64_t total = read_metric(above, "total_buffered");
+    bool has_buffered = total > c->total_buffered;
+    c->total_buffered = total;
+    if (!has_buffered && !read_metric(above, "buffered") && !read_metric(above, "deferred")) return;
+    neap_each_peer (layer, p) p->highest_exempt = p->highest;
   }
-  return false;
-}
-
-static void exempt_buffered(const struct neap_layer *layer)
-{
-  struct peer *p;
-  if (!is_buffering(layer)) return;
-  neap_each_peer (layer, p) p->highest_exempt = p->highest;
 }
 
 /* If this member has purged its send window, checks that no member had asked to retain the purged

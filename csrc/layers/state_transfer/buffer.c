@@ -30,6 +30,7 @@ void state_on_buffered(struct state_transfer *s, struct neap_msg *m)
   neap_msg_compact(m); /* Its packet may share a slab with chunks of state. */
   neap_msg_watch(&s->layer, m, STATE_BUFFERED_TAG, 0);
   s->unprocessed++;
+  s->metrics.total_buffered++;
   if (!s->backpressure && is_full(s)) {
     s->backpressure = true;
     s->metrics.backpressure_events++;

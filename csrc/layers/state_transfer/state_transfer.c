@@ -171,6 +171,8 @@ static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_COUNTER, "replayed", AT(shared.metrics.replayed), "messages",
     .doc = "Number of multicasts delivered to the application with the `replayed` flag set, "
            "because the received state may already include them."},
+  {NEAP_COUNTER, "total_buffered", AT(shared.metrics.total_buffered), "messages",
+    .doc = "Number of times a multicast was buffered or deferred because of a transfer."},
   {NEAP_COUNTER, "backpressure_events", AT(shared.metrics.backpressure_events), "times",
     .doc = "Number of times the multicasts buffered during a transfer exceeded "
            "`max_buffered_bytes`, so that backpressure was applied to the senders."},

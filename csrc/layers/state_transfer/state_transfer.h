@@ -60,7 +60,7 @@ struct state_metrics {
   bool fetching, providing;
   uint64_t requests_sent, states_received, states_sent, bytes_received, bytes_sent, restarts,
     aborts, refused, hold_timeouts;
-  uint64_t skipped, replayed, stale, malformed, backpressure_events;
+  uint64_t skipped, replayed, stale, malformed, total_buffered, backpressure_events;
 };
 
 /* The state of delivery on a stack with virtual synchrony; see pause.c. */

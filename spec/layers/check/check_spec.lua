@@ -243,6 +243,32 @@ describe("checker layers", function()
       run_with_hold(stack_with("forgets", "unicast"), "ack"))
   end)
 
+  it("exempt a multicast that a state transfer buffers and releases in one turn", function()
+    local g = group.new {
+      stack = "spec/fixtures/checked_state.lua", with = { stable = { interval = "100ms" } },
+      message = function(_, name) if name == "cho" then neap.sleep "20s" end end,
+    }
+    g.bob:on("state_request", function() neap.sleep "60s" end)
+    g.cho:on("state", function() end)
+    g.sim:spawn(function() g.cho:get_state { from = "bob" } end)
+    g.sim:run "100ms"
+    -- The view that aborts the transfer waits behind the multicast, so cho gets both at once.
+    local gap = g.sim:drop { from = "ann", to = "cho" }
+    local purged = g.ann.nakack.highest_purged
+    g.ann:send "slow"
+    g.sim:run "10ms"
+    g.sim:kill "bob"
+    g.sim:run "3s"
+    assert.is_true(g.cho.state_transfer.fetching)
+    g.sim:drop { from = "ann", to = "cho", layer = "unicast" } -- The second copy of the view.
+    g.sim:clear(gap)
+    g.sim:run "5s"
+    assert.equal(1, g.cho.state_transfer.aborts)
+    assert.equal(1, g.cho.stack.check_stable.unapplied)
+    assert(g.ann.nakack.highest_purged > purged)
+    assert.same({}, g.sim:violations())
+  end)
+
   it("detect different member lists for one view id", function()
     local g = group.new { stack = CHECKED }
     g.sim:inject_view("bob", { "bob" })
