@@ -237,8 +237,11 @@ static enum neap_verdict check_fifo_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
-  if (event->kind != NEAP_EVENT_VIEW) return NEAP_PASS;
-  const struct neap_view *view = event->view.view;
+  /* Below gms, a merge begins with its digest. The multicasts that the digest releases can come up
+   * before the view has come down, although gms has already installed it. */
+  bool is_digest = event->kind == NEAP_EVENT_MERGE_DIGEST;
+  if (!is_digest && event->kind != NEAP_EVENT_VIEW) return NEAP_PASS;
+  const struct neap_view *view = is_digest ? event->merge_digest.view : event->view.view;
   c->has_merged |= view->merged;
   for (uint32_t i = 0; i < view->reunited_count; i++) {
     struct peer *p = peer_state(layer, view->reunited[i]);

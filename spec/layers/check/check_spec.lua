@@ -69,6 +69,15 @@ end
 stored_filter "hides"
 stored_filter("hides_order", true)
 
+-- A correct layer. Its extra event moves a merge digest and the view into different sweeps.
+neap.layer "interleaves" {
+  doc = "Sends an event ahead of each merge digest.",
+  attrs = {},
+  event = function(self, event)
+    if event.kind == "merge_digest" then self:event_down "request_acks" end
+  end,
+}
+
 -- Writes a variant of checked.lua with a faulty layer above `before`. Returns its path.
 local function stack_with(layer_name, before)
   return build.write(layer_name .. ".lua",
@@ -117,6 +126,33 @@ describe("checker layers", function()
         assert(g[name].stack.check_view.views > 0)
       end
       assert(g.ann.stack.check_rsvp.targets_checked > 0)
+    end)
+  end)
+
+  it("accept a gap that a merge digest skips before the merge view reaches them", function()
+    local stack = stack_with("interleaves", "check_fifo")
+    group.each_seed(20, function(seed)
+      local sim, channels, seen = neap.sim { seed = seed, latency = "1ms" }, {}, {}
+      for _, name in ipairs { "ann", "bob" } do
+        channels[name] = sim:join("g", { stack = stack, name = name, on = name == "ann" and {
+          message = function(msg) seen[#seen + 1] = msg.body end,
+          view = function(view) if view.merged then seen[#seen + 1] = "merge view" end end,
+        } or nil })
+        sim:run "2s"
+      end
+      channels.bob:send "first"
+      sim:run "1s"
+      sim:drop { from = "bob", to = "ann", layer = "nakack", body = "skipped" }
+      sim:delay { layer = "gms", type = "merge_rsp", by = "100ms" }
+      sim:inject_view("bob", { "bob" })
+      channels.bob:send "skipped"
+      -- ann has not excluded bob, so she buffers the multicast that follows his digest entry.
+      assert(sim:run_until(function() return channels.bob.stack.nakack.holds > 0 end, "1min"))
+      channels.bob:send "buffered"
+      sim:run "5s"
+      assert.same({ "first", "merge view", "buffered" }, seen)
+      assert.same({}, sim:violations())
+      sim:close()
     end)
   end)
 
