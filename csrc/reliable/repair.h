@@ -47,6 +47,7 @@
 #define NEAP_RELIABLE_REPAIR_H
 
 #include "base/histogram.h"
+#include "base/minmax.h"
 #include "reliable/pacer.h"
 #include "reliable/window.h"
 
@@ -107,6 +108,17 @@ static inline bool neap_repair_has_space(struct neap_repair *repair, uint64_t by
   if (turn != repair->turn) repair->turn_bytes = 0;
   repair->turn = turn;
   return neap_rx_space(repair->layer) > repair->turn_bytes + bytes;
+}
+
+/* Returns the most bytes to buffer behind a gap in the stream from `sender`, for a send window of
+ * `window_bytes`. The send gate lets one message of any size exceed that window. If its fragments
+ * were dropped, their repeated repairs would delay or displace the one that fills the gap.
+ * Non-members can be many, and get no such allowance. */
+static inline uint64_t neap_repair_max_buffered(
+  const struct neap_repair *repair, const struct neap_peer *sender, uint64_t window_bytes)
+{
+  if (!neap_in_view(repair->layer->view, sender)) return 2 * window_bytes;
+  return 2 * window_bytes + neap_min(repair->layer->stack->max_body, (uint64_t)UINT32_MAX);
 }
 
 /* Resumes the suspended streams if the application's queue has space. Call this when the

@@ -269,7 +269,8 @@ static const struct neap_attr nakack_attrs[] = {
            "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
     .doc = "Number of multicasts dropped because they were ahead of the next expected message by "
-           "more than twice the window size. They are requested again later."},
+           "more than twice `window_messages`, or twice `window_bytes` plus a member's largest "
+           "possible message. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages dropped before the first view because too many were queued."},
   {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",

@@ -264,7 +264,7 @@ void nakack_deliver_after_skip(struct nakack *n, struct stream *s)
   notify_backlog(n, s);
 }
 
-/* Returns true if a message is too far ahead to accept: more than two send windows beyond a gap, or
+/* Returns true if a message is too far ahead to accept: more than may be buffered behind a gap, or
  * so far ahead of the application that s->receipts cannot track it. */
 static bool is_out_of_window(
   const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
@@ -272,7 +272,7 @@ static bool is_out_of_window(
   if (!neap_receipts_can_track(s->receipts, seqno)) return true;
   if (seqno == s->win.hd + 1) return false;
   return seqno - s->win.hd > 2 * n->params.window_messages ||
-         s->win.bytes + len > 2 * n->sender.max_bytes;
+         s->win.bytes + len > neap_repair_max_buffered(&n->repair, s->peer, n->sender.max_bytes);
 }
 
 /* Delivers the multicast `m` by appending it to `out`, or buffers it until earlier messages arrive.
@@ -300,6 +300,10 @@ static void on_data(
     neap_gaps_on_duplicate(&s->gaps, seqno, m->len, is_xmit);
     neap_msg_free(m);
   } else if (is_out_of_window(n, s, seqno, m->len)) {
+    /* A message can have more fragments than the window has seqnos, and the repair that fills the
+     * gap can wait behind them. The sender's own window ends this, unless it has purged the gap. */
+    if (m->len && !is_xmit && !s->unrecoverable && neap_receipts_can_track(s->receipts, seqno))
+      s->peer->mcast_progress.received_at = neap_now(&n->layer);
     n->metrics.dropped_out_of_window++;
     nakack_learn_seqno(s, seqno, false);
     neap_msg_free(m);
@@ -531,7 +535,9 @@ static bool try_fast_path(
            deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
   uint64_t last = seqno + batch->count - 1, bytes = s->win.bytes + batch->bytes;
-  if (last - w->hd > 2 * n->params.window_messages || bytes > 2 * n->sender.max_bytes) return false;
+  if (last - w->hd > 2 * n->params.window_messages ||
+      bytes > neap_repair_max_buffered(&n->repair, s->peer, n->sender.max_bytes))
+    return false;
   return neap_repair_has_space(&n->repair, bytes) && buffer_run(n, s, filter, batch, seqno);
 }
 

@@ -73,15 +73,16 @@ void neap_unicast_deliver_ready(
 }
 
 /* Returns true if the caller must drop `m` because it is too far ahead. That is the case if
- * buffering it would exceed twice the window size, or if too many earlier messages are still
+ * buffering it would exceed the limits behind a gap, or if too many earlier messages are still
  * unprocessed. Counts the drop. */
 static bool reject_out_of_window(
   struct unicast *u, const struct peer *p, const struct neap_msg *m, uint64_t seqno)
 {
   const struct recv_conn *in = &p->in;
   uint64_t max_seqno = in->window.hd + 2 * u->params.window_messages;
-  bool fits = seqno == in->window.hd + 1 || (!neap_seqno_after(seqno, max_seqno) &&
-                                              in->window.bytes + m->len <= 2 * max_bytes(u, p));
+  uint64_t max_buffered = neap_repair_max_buffered(&u->repair, p->peer, max_bytes(u, p));
+  bool fits = seqno == in->window.hd + 1 ||
+              (!neap_seqno_after(seqno, max_seqno) && in->window.bytes + m->len <= max_buffered);
   if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
   u->metrics.dropped_out_of_window++;
   return true;

@@ -55,6 +55,22 @@ describe("a flush behind a transfer", function()
     assert_no_exclusion(THREE)
   end)
 
+  for _, window in ipairs { { window_bytes = "20kB" }, { window_messages = 8 } } do
+    it(("waits for a multicast that exceeds %s and has a gap"):format((next(window))), function()
+      form(THREE, TOTAL_OVER_TCP,
+        { flush = WITH.flush, nakack = window, frag = { frag_size = "8kB" } })
+      g.sim:set { from = "ann", to = "cho", capacity = SLOW.capacity }
+      local lost = g.sim:drop {
+        from = "ann", to = "cho", layer = "nakack", seqno = g.ann.nakack.current_seqno + 2 }
+      assert(g.ann:send(LARGE:rep(3)))
+      g:run("200ms"):join("dan"):run "6s"
+      g.sim:clear(lost)
+      g:wait_idle(FOUR)
+      assert.equal(1, #g.bodies.cho)
+      assert_no_exclusion(FOUR)
+    end)
+  end
+
   it("does not wait for a backlog of unicasts over TCP", function()
     form(THREE, TOTAL_OVER_TCP, {})
     g.sim:set { capacity = SLOW.capacity }
