@@ -554,6 +554,10 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     /* Other unicasts on the new connection would otherwise pass for the lost answer's progress. */
     if (event->kind == NEAP_EVENT_CONNECTION_RESET || event->kind == NEAP_EVENT_CONNECTION_CHANGED)
       flush_repeat_fetch(f);
+    /* The layers above would confirm the message's arrival, and wait for it for ever. */
+    if (event->kind == NEAP_EVENT_STORED && event->stored.msg->to &&
+        flush_layers_will_drop(f, event->stored.msg))
+      return NEAP_STOP;
     if (up && neap_queue_defer(&f->deferred, event)) return NEAP_STOP;
     return flush_layers_event(f, event, up);
   }

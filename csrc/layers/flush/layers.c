@@ -279,12 +279,25 @@ void flush_layers_install(struct flush *f)
 
 /* ---- Versions of messages ---- */
 
+static uint32_t version_of_msg(const struct flush *f, const struct neap_msg *m)
+{
+  const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
+  return hdr ? hdr->version : 0;
+}
+
+/* Returns true if the unicast `m`, which a layer below has stored, is going to be dropped here. */
+bool flush_layers_will_drop(const struct flush *f, const struct neap_msg *m)
+{
+  uint32_t version = version_of_msg(f, m);
+  return f->installed && version != f->version &&
+         !(f->pending && version == version_of(&f->pending->layout));
+}
+
 /* Appends a unicast or an unreliable multicast to `out`, or drops it if other layers sent it. Takes
  * ownership of `m`. */
 void flush_layers_pass_up(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
-  const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
-  if ((hdr ? hdr->version : 0) == f->version) {
+  if (version_of_msg(f, m) == f->version) {
     neap_batch_push(out, m);
     return;
   }

@@ -295,6 +295,37 @@ describe("a group-wide change of layers", function()
     common_layers(g)
   end)
 
+  for _, ack_on in ipairs { "reception", "completion", "delivery" } do
+    it("keeps no rsvp record of a dropped unicast that asks for an ack on " .. ack_on, function()
+      for _, oob in ipairs { false, true } do
+        local g = new_group {}
+        local function await_members(count)
+          for _ = 1, 600 do
+            if #g.bob:view().members == count then return end
+            g.sim:run "100ms"
+          end
+          error(("bob has no view of %d members"):format(count))
+        end
+        local rule = g.sim:drop { from = "cho", to = "bob", body = "old" }
+        local handle = g.cho:send("old",
+          { to = "bob", rsvp = ack_on, oob = oob, wait = false, timeout = "300s" })
+        g.sim:partition({ "ann", "bob" }, { "cho" })
+        await_members(2)
+        assert(change(g, "ann", "insert", wrap { key = 1 }, ABOVE_FLUSH))
+        g.sim:heal()
+        await_members(3)
+        g.sim:clear(rule)
+        g.sim:run "30s"
+        assert.equal("", g:received "bob")
+        assert.is_true(g.bob.stack.flush.dropped_other_layers > 0)
+        assert.equal(0, g.bob.stack.rsvp.pending_acks)
+        assert.is_not_true(g:call(function() return handle:wait() end))
+        common_layers(g)
+        g.sim:close()
+      end
+    end)
+  end
+
   it("completes synchronous sends that span it", group.seeds(function()
     local g, done = new_group { loss = 0.05 }, 0
     for _, to in ipairs { false, "ann" } do
