@@ -262,6 +262,15 @@ void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
   gms_clear_exclusion(g);
 }
 
+/* Returns true if `from`, whose `view` omits this member, is due to replace the coordinator but has
+ * missed this member's join. It may have created that view, or have joined another group. */
+static bool has_missed_join(
+  const struct gms *g, const struct neap_peer *from, const struct neap_view *view)
+{
+  return !g->last_merge.number && from == gms_acting_coordinator(g) &&
+         from != gms_view(g)->members[0] && !neap_addr_equal(&view->creator, &gms_view(g)->creator);
+}
+
 /* Called when the member `from` has sent a view that omits this member. Unless that view is
  * outdated, marks its members for removal from the local view. A leaver completes its leave.
  *
@@ -269,11 +278,8 @@ void gms_on_exclusion_timer(struct neap_layer *layer, struct neap_timer *timer)
  * merge. Otherwise the application would briefly act as the coordinator of a group of one. */
 void gms_on_view_without_self(struct gms *g, struct neap_peer *from, struct neap_view *view)
 {
-  /* Views from before this member joined or merged naturally lack it. A view with such a low number
-   * counts only if it comes from a successor of the coordinator, which has missed the join. */
-  bool missed_join = !g->last_merge.number && created_by(view, from) &&
-                     from == gms_acting_coordinator(g) && from != gms_view(g)->members[0];
-  if (view->number <= g->first_view_number && !missed_join) return;
+  /* Views from before this member joined or merged naturally lack it. */
+  if (view->number <= g->first_view_number && !has_missed_join(g, from, view)) return;
   if (g->state == GMS_LEAVING) {
     gms_finish_leave(g);
     return;
@@ -357,7 +363,8 @@ static void on_older_view(struct gms *g, struct neap_msg *m, struct neap_view *v
   g->metrics.stale++;
   /* The sender also created the current view, so its older view is no sign of a conflict. */
   if (created_by(current, m->from)) return;
-  if (created_by(view, m->from) && !neap_in_view(view, gms_self(g)))
+  if (!neap_in_view(view, gms_self(g)) &&
+      (created_by(view, m->from) || has_missed_join(g, m->from, view)))
     gms_on_view_without_self(g, m->from, view);
   if (g->state == GMS_LEFT || gms_peer_state(g, m->from)->diverged) return;
   if (neap_in_view(g->exclusion.view, m->from)) return;

@@ -262,6 +262,26 @@ describe("gms, competing coordinators", function()
     g:close()
   end)
 
+  for _, stack in ipairs { "lan", "tcp" } do
+    it(("converge when the successor has joined another group (%s)"):format(stack), function()
+      -- The answers to dee's requests for a view come often enough to prevent a suspicion.
+      local fd_all = { timeout = "30s" }
+      local g = group.empty { stack = stack, with = { fd_all = fd_all } }:form { "ann" }
+      g.sim:drop { layer = "merge" }
+      -- ann admits bob and cho, but they get no response, and cho founds a group.
+      g.sim:drop { layer = "gms", from = "ann", to = "bob" }
+      g.sim:drop { layer = "gms", from = "ann", to = "cho" }
+      g:join("bob"):run "200ms"
+      g:join("cho", { with = { fd_all = fd_all, gms = { max_join_attempts = 2 } } }):run "200ms"
+      g:join "dee":run_until(function() return g.dee:view() end)
+      g:kill "ann":wait({ "cho", "bob" }, 30e9)
+      assert.equal("ann|2 {ann bob cho dee}", g:view "dee")
+      assert.equal("cho|1 {cho bob}", g:view "bob")
+      g:wait({ "dee" }, 60e9)
+      g:close()
+    end)
+  end
+
   it("split during a one-way partition and reunite after it heals", function()
     group.each_seed(10, function(seed)
       local g = group.empty { seed = seed, jitter = "1ms" }:form { "ann", "bob", "cho", "dee" }
