@@ -41,6 +41,17 @@ local function reload(scenario, name)
   if not ok then scenario.oracle:fail("keys: reload at %s: %s (%s)", name, code, detail) end
 end
 
+-- Returns true if no slow link still holds packets that were sealed with an earlier key. Yields.
+local function has_drained(scenario)
+  for _, name in ipairs(scenario.plan.has.slow_links and scenario:alive() or {}) do
+    if scenario.paused[name] or not scenario:is_alive(name)
+      or not scenario.channels[name]:flush_sent() then
+      return false
+    end
+  end
+  return true
+end
+
 -- Takes the next step of a rotation: add a key, load it at each member, use it, remove the old key,
 -- and unload it at each member. Other faults happen between and during the steps.
 local function rotate(scenario, name)
@@ -61,7 +72,7 @@ local function rotate(scenario, name)
     local view = scenario.channels[name]:view()
     if view and scenario:set(name, { encrypt = { key_id = id_of(newest) } }, { all = true }) then
       scenario:on_fault("keys changed", ("%s to %s"):format(name, id_of(newest)))
-      scenario.key_view = view.id
+      if has_drained(scenario) then scenario.key_view = view.id end
     end
   else
     scenario:on_fault("keys removed", id_of(oldest))
