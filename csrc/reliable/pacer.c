@@ -487,6 +487,11 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   uint64_t edge = p->edge;
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
+  /* Only the answer to a path's own probe is ahead of `probed`. */
+  const struct neap_estimate *e = &path->congestion.estimate;
+  if (report.sent > p->probed && neap_pacer_has_backlog(p) && !neap_estimate_is_queued(e) &&
+      !neap_estimate_is_delayed(e))
+    send_probe(p);
   neap_pacer_run(p);
   return true;
 }

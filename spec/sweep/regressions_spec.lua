@@ -25,6 +25,8 @@ describe("loss recovery #once", function()
     { "does not drain for one late report of a rarely probed member", "R3.goodput", limit = 5,
       "mcast,ack,members=21,size=13400000,mbit=5.19,rtt=400,loss=14.3,reorder=5.08,late=83.9,"
         .. "seed=4" },
+    { "recovers all paths of a large group at once after an outage", "R1", limit = 2,
+      "mcast,members=40,size=5520,rtt=500,outage=3.08,rate=294" },
   } do
     it(case[1], function()
       local check = case[2]
