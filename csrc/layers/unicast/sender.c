@@ -29,6 +29,9 @@
 #define INITIAL_REPLY_TIMEOUT NEAP_MS(4)
 /* The smallest margin between the expected arrival of an ack and the announcement. A guess. */
 #define MIN_ACK_MARGIN NEAP_US(100)
+/* The bytes per xmit_interval that a silent non-member is sent in the long run. No pacer limits
+ * them, and they share the link with the traffic of members. By default, 6 % of 1 Mbit/s. */
+enum { NON_MEMBER_TAIL_BYTES = 4000 };
 
 /* ---- Limiting the application's sends ---- */
 
@@ -387,6 +390,14 @@ static uint64_t reply_timeout(const struct peer *p)
   return p->rtt.smoothed + neap_max(4 * p->rtt.deviation, MIN_ACK_MARGIN);
 }
 
+/* Returns the size of the larger of the messages that resend_tail() may send. */
+static uint64_t tail_size(const struct send_conn *out)
+{
+  const struct neap_msg *first = neap_window_get(&out->window, out->window.low + 1);
+  const struct neap_msg *last = neap_window_get(&out->window, out->window.high);
+  return first && last ? neap_max(first->len, last->len) : 0;
+}
+
 /* Returns the tail timeout. If the peer acks unasked, the timeout before backoff also covers the
  * round trip and the peer's ack delay, which is assumed to equal ours (RFC 9002, section 6.2.1). It
  * is capped at xmit_interval, because a slow application inflates the RTT.
@@ -397,6 +408,7 @@ static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
 {
   uint64_t max = u->repair.xmit_interval, timeout = neap_max(u->params.tail_delay, p->out.backoff);
   if (neap_peer_is_jgroups(p->peer)) return max + max / 4;
+  if (!p->is_member) max *= 1 + tail_size(&p->out) / NON_MEMBER_TAIL_BYTES;
   if (!takes_announcements(p) || p->out.syncing ||
       (is_acked_unasked(&p->out) && !announces_early(u, p)))
     timeout = neap_max(timeout, u->params.ack_delay + reply_timeout(p));

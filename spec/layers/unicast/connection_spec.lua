@@ -96,6 +96,23 @@ describe("a unicast connection", function()
     assert.is_true(g.bob.unicast.xmit_reqs_sent > naks)
   end)
 
+  it("backs off further with a large last message to a non-member", function()
+    local function count_tail_xmits(size)
+      local g = group.synchronous({ "ann", "bob", "cho" }, { mtu = "65507B",
+        with = { flush = { timeout = "100s" } } })
+      -- Until the flush ends, ann's application can still send to bob.
+      g:drop_flush("report", "cho")
+      g:kill("bob"):run_until(function() return g:gms("ann"):status().size == 2 end)
+      assert(g.ann:send(("x"):rep(size), { to = "bob" }))
+      g.sim:run "10s"
+      local before = g.ann.unicast.tail_xmits
+      g.sim:run "40s"
+      return g.ann.unicast.tail_xmits - before
+    end
+    assert.near(80, count_tail_xmits(1000), 1)
+    assert.near(6, count_tail_xmits(56000), 1) -- 80 would take most of 1 Mbit/s.
+  end)
+
   it("accepts a delayed ack that arrives before the request for the first seqno", function()
     local g = pair()
     g.sim:delay { from = "bob", to = "ann", layer = "unicast", type = "ack", by = "20ms",
