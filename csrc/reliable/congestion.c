@@ -26,7 +26,7 @@ enum {
 #define FURTHER_BETA 0.6 /* Each further reduction in a test leaves this fraction. */
 #define GROWTH 0.4       /* Of the distance from the plateau, per round trip. */
 #define HEAVY_LOSS 0.1   /* This much excess loss at a queue is reduced to the smallest window. */
-#define OUTAGE_LOSS 0.95 /* More says nothing about the capacity. */
+#define OUTAGE_LOSS 0.75 /* More, during a silence, says nothing about the capacity. */
 #define DRAIN_LOSS 0.05  /* Less random loss is trusted without a drain. */
 #define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
 /* Even without loss, a queue is drained at this delay, which is below the membership timeouts. */
@@ -105,7 +105,6 @@ static void start_test(struct update u, bool by_loss)
   /* The first reduction is often caused by other senders, and must not make this one starve. */
   double min = fmin(NEAP_MIN_FLIGHT_PACKETS * u.packet, FURTHER_BETA * (double)c->window);
   c->plateau = (uint64_t)fmax(BETA * capacity, min) + 1;
-  if (neap_loss_fraction(u.sample->loss) > OUTAGE_LOSS) c->plateau = c->window;
   c->state = NEAP_CONGESTION_TESTING;
   c->is_congested = by_loss;
   reduce(u, fmax(BETA * (by_loss ? (double)c->test.delivered : capacity), min));
@@ -294,6 +293,7 @@ static void adjust_window(struct update u, enum neap_congestion_mode mode, doubl
     update_aimd(u);
     return;
   }
+  if (u.sample->follows_silence && neap_loss_fraction(u.sample->loss) > OUTAGE_LOSS) return;
   neap_estimate_add_loss(u.e, u.sample->loss, previous_rtt,
     fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)c->window), leaves_capacity(u));
   if (c->state == NEAP_CONGESTION_GROWING)

@@ -35,6 +35,7 @@ struct neap_path_sample {
   struct neap_loss loss; /* Among those that were addressed to this receiver. */
   uint64_t rtt;          /* Without `lateness`; not 0. */
   uint64_t lateness;     /* How long the report has waited for data that its probe had overtaken. */
+  bool follows_silence;  /* Probes had been unanswered for several timeouts. */
   bool was_limited;      /* The window has held the sender back. */
   bool may_grow;         /* That, or the window is too small for a burst. */
 };

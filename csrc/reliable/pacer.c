@@ -41,6 +41,7 @@
 
 enum {
   SILENT_TIMEOUTS = 4,
+  OUTAGE_TIMEOUTS = 2, /* A shorter silence is not taken for an outage. */
   /* On a lossy path, a receiver must also miss this many probes in a row to count as silent. At
    * 50 % loss in both directions, the probability of that is 1 in 1,000. */
   SILENT_PROBES = 24,
@@ -120,13 +121,27 @@ static bool may_lose_probes(const struct neap_congestion *c)
   return neap_estimate_random_loss(&c->estimate) > (c->plateau ? 0.1 : 0);
 }
 
+/* True if the path shows no queue and little loss, so that it has room for more reports. */
+static bool is_uncongested(const struct neap_path *path)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  return !neap_estimate_is_queued(e) && !neap_estimate_is_delayed(e) &&
+         neap_loss_fraction(e->recent) < 0.05;
+}
+
+/* True if probes have been unanswered for SILENT_TIME plus this many probe `timeouts`. */
+static bool is_overdue(const struct neap_pacer *p, const struct neap_path *path, unsigned timeouts)
+{
+  uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
+  return waited > SILENT_TIME &&
+         waited > SILENT_TIME + timeouts * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
+}
+
 /* True if the receiver has left probes unanswered for so long that it may be dead. */
 static bool is_silent(const struct neap_pacer *p, const struct neap_path *path)
 {
-  uint64_t waited = path->awaited_since ? neap_now(p->layer) - path->awaited_since : 0;
   if (path->unanswered < SILENT_PROBES && may_lose_probes(&path->congestion)) return false;
-  return waited > SILENT_TIME &&
-         waited > SILENT_TIME + SILENT_TIMEOUTS * neap_rtt_timeout(&path->rtt, MAX_TIMEOUT);
+  return is_overdue(p, path, SILENT_TIMEOUTS);
 }
 
 /* Returns the round trip without a queue, or 0 if it is unknown. */
@@ -439,6 +454,7 @@ static void update_congestion(
     .rtt = neap_min(rtt - lateness, MAX_RTT),
     /* A retry has no data to wait for. */
     .lateness = report->is_retry ? (uint64_t)path->congestion.estimate.lateness : lateness,
+    .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
   };
@@ -472,8 +488,10 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (!neap_probe_read(&report, m) || report.sent > p->sent || report.common > p->common)
     return false;
   if (!path->peer) return true;
-  path->awaited_since = 0;
-  if (report.sent < path->cleared) return true;
+  if (report.sent < path->cleared) {
+    path->awaited_since = 0;
+    return true;
+  }
   struct neap_progress *progress =
     p->ops->is_multicast ? &path->peer->mcast_progress : &path->peer->ucast_progress;
   if (report.received > path->received && neap_pacer_has_backlog(p))
@@ -484,14 +502,12 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (report.sent > path->cleared || !path->round_start) update_congestion(p, path, &report, rtt);
   sample_rtt(p, path, &report, rtt);
   path->cleared = report.sent;
+  path->awaited_since = 0;
   uint64_t edge = p->edge;
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
   /* Only the answer to a path's own probe is ahead of `probed`. */
-  const struct neap_estimate *e = &path->congestion.estimate;
-  if (report.sent > p->probed && neap_pacer_has_backlog(p) && !neap_estimate_is_queued(e) &&
-      !neap_estimate_is_delayed(e))
-    send_probe(p);
+  if (report.sent > p->probed && neap_pacer_has_backlog(p) && is_uncongested(path)) send_probe(p);
   neap_pacer_run(p);
   return true;
 }

@@ -29,8 +29,8 @@
  * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
  * Such a receiver still blocks the application once max_window bytes are unreported. A large group
  * is probed rarely, so the path that sets the rate gets further probes of its own. If these find no
- * queue, the group is probed once per round trip. An outage reduces the windows of all paths, and
- * they would otherwise recover one after another.
+ * congestion, the group is probed once per round trip. Windows that have all been reduced would
+ * otherwise recover one after another.
  *
  * JGroups members do not answer probes, so a pacer that sends to them has no paths. It then holds
  * back only the messages that would not fit their receive windows.

@@ -68,6 +68,7 @@ static uint64_t run(struct flow *f, unsigned rounds)
           .bytes = sent / REPORTS,
           .loss = {(double)sent / REPORTS, (double)lost / REPORTS},
           .rtt = rtt,
+          .follows_silence = f->loss_percent == 100,
           .was_limited = !f->is_idle,
           .may_grow = !f->is_idle});
     }
@@ -86,10 +87,10 @@ void test_congestion(void)
   NEAP_ASSERT(run(&f, 5) == MAX_WINDOW);
 
   run(&f, 2);
-  f.loss_percent = 100; /* An outage leaves no lasting reduction. */
-  NEAP_ASSERT(run(&f, 1) <= MAX_WINDOW / 2);
+  f.loss_percent = 100; /* An outage causes no reduction. */
+  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
   f.loss_percent = 0;
-  NEAP_ASSERT(run(&f, 3) > MAX_WINDOW * 3 / 4);
+  NEAP_ASSERT(run(&f, 3) == MAX_WINDOW);
 
   for (uint64_t loss = 0; loss <= 50; loss += 10) {
     f = new_flow(2000, 0); /* Random loss and a longer route do not hold the window down. */
