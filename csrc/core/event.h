@@ -173,7 +173,12 @@ enum neap_event_kind {
 };
 
 /* Values of replay.action and replay_status.phase, which events.def describes. */
-enum neap_replay_action { NEAP_REPLAY_START, NEAP_REPLAY_COMMIT, NEAP_REPLAY_ABORT };
+enum neap_replay_action {
+  NEAP_REPLAY_START,
+  NEAP_REPLAY_COMMIT,
+  NEAP_REPLAY_ABORT,
+  NEAP_REPLAY_EXTEND,
+};
 enum neap_replay_phase {
   NEAP_REPLAY_BEGUN,
   NEAP_REPLAY_ADVANCED,

@@ -412,13 +412,23 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase)
   neap_event_up(&n->layer, &NEAP_EVENT(replay_status, .replay_id = n->replay_id, .phase = phase));
 }
 
+/* Returns the number of multicasts for which an extended replay still waits. */
+static uint64_t count_awaited(struct nakack *n)
+{
+  struct stream *s;
+  uint64_t count = 0;
+  neap_each_peer (&n->layer, s)
+    if (s->is_open && s->awaited_seqno > s->win.hd) count += s->awaited_seqno - s->win.hd;
+  return count;
+}
+
 /* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
  * again. If none is missing any more, this function reports NEAP_REPLAY_CAUGHT_UP, which allows
  * the transfer to complete. It does so only once per transfer. */
 void nakack_notify_if_caught_up(struct nakack *n)
 {
   struct stream *s;
-  if (!n->awaiting_state || n->replay_caught_up) return;
+  if (!n->awaiting_state || n->replay_caught_up || count_awaited(n)) return;
   neap_each_peer (&n->layer, s)
     if (s->is_open && s->replay && neap_gaps_exist(&s->replay->gaps)) return;
   n->replay_caught_up = true;
@@ -429,7 +439,9 @@ void nakack_notify_if_caught_up(struct nakack *n)
  * come. */
 void nakack_on_transfer_progress(struct nakack *n)
 {
-  if (n->replay_advanced) nakack_report_replay(n, NEAP_REPLAY_ADVANCED);
+  uint64_t awaited = n->awaited ? count_awaited(n) : 0;
+  if (n->replay_advanced || awaited < n->awaited) nakack_report_replay(n, NEAP_REPLAY_ADVANCED);
+  n->awaited = awaited;
   n->replay_advanced = false;
   nakack_notify_if_caught_up(n);
 }
@@ -449,12 +461,26 @@ static void begin_state_transfer(struct nakack *n, uint32_t id, const struct nea
   nakack_notify_if_caught_up(n);
 }
 
+static void extend_replay(struct nakack *n, const struct neap_digest *digest)
+{
+  if (!n->awaiting_state) return;
+  for (uint32_t i = 0; i < digest->count; i++) {
+    struct stream *s = neap_peer_state_find(&n->layer, digest->entries[i].peer);
+    if (s && s != n->own) s->awaited_seqno = digest->entries[i].delivered;
+  }
+  n->awaited = count_awaited(n);
+  n->replay_caught_up = false;
+  nakack_notify_if_caught_up(n);
+}
+
 static void end_state_transfer(struct nakack *n, bool aborted)
 {
   struct stream *s;
   if (!n->awaiting_state) return;
   n->awaiting_state = false;
+  n->awaited = 0;
   neap_each_peer (&n->layer, s) {
+    s->awaited_seqno = 0;
     if (!s->is_open) continue;
     nakack_end_replay(n, s, aborted);
     s->unrecoverable = false;
@@ -464,10 +490,12 @@ static void end_state_transfer(struct nakack *n, bool aborted)
   nakack_report_replay(n, NEAP_REPLAY_ENDED);
 }
 
-/* Starts, commits or aborts the replay for a state transfer to this member. */
+/* Starts, extends, commits or aborts the replay for a state transfer to this member. */
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
 {
-  if (event->action != NEAP_REPLAY_START)
+  if (event->action == NEAP_REPLAY_EXTEND && event->digest)
+    extend_replay(n, event->digest);
+  else if (event->action != NEAP_REPLAY_START)
     end_state_transfer(n, event->action != NEAP_REPLAY_COMMIT);
   else if (event->digest)
     begin_state_transfer(n, event->replay_id, event->digest);

@@ -168,6 +168,8 @@ struct stream {
   struct neap_receipts *replay_receipts;
   /* Last seqno that must be delivered a second time because a transferred state lacks it. */
   uint64_t replay_last;
+  /* An extended replay has not caught up until this seqno has been passed up. Otherwise 0. */
+  uint64_t awaited_seqno;
 
   /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
   uint64_t merge_seqno;
@@ -322,6 +324,7 @@ struct nakack {
    * that the event is not repeated. */
   bool replay_caught_up;
   bool replay_advanced; /* A replay_status event is due at the end of the current batch. */
+  uint64_t awaited;     /* Multicasts that an extended replay lacked after the last batch. */
   uint32_t replay_id;   /* From the replay event that started the transfer. */
 
   struct nakack_sender sender;

@@ -251,7 +251,7 @@ static void reset_fetch(struct requester *r)
   r->provider_is_behind = false;
   if (r->step == FETCH_FLUSHING) state_annotate(r->shared, NULL, 0);
   r->step = FETCH_IDLE;
-  r->begin_sent = r->app_ready = r->rewound = r->caught_up = r->end_received = false;
+  r->begin_sent = r->app_ready = r->rewound = r->caught_up = r->extended = r->end_received = false;
   r->barrier_id = r->bytes_delivered = r->bytes_consumed = 0;
   neap_timer_stop(&r->progress_timer);
   neap_batch_free(&r->early_chunks);
@@ -732,6 +732,15 @@ static void install_if_complete(struct requester *r)
 {
   if (r->step != FETCH_READING || !r->end_received || !r->app_ready) return;
   if (!r->caught_up) return;
+  if (r->rewound && !r->extended && neap_stack_provides(r->layer->stack, "sync")) {
+    r->extended = true;
+    r->caught_up = false;
+    record_progress(r);
+    neap_event_down(
+      r->layer, &NEAP_EVENT(replay, .replay_id = r->number, .action = NEAP_REPLAY_EXTEND,
+                  .digest = neap_digest_ref(r->end_digest)));
+    return;
+  }
   if (neap_peer_is_jgroups(r->provider))
     r->end_digest = state_jgroups_end_digest(r->start_digest, &r->buffer);
   r->step = FETCH_INSTALLING;
@@ -783,6 +792,7 @@ static void on_replay_advanced(struct requester *r)
 {
   uint64_t now = neap_now(r->layer);
   record_progress(r);
+  if (r->extended) return; /* The provider has released it. */
   if (now - r->renewed_at < state_keepalive_interval(r->shared->params.hold_timeout)) return;
   r->renewed_at = now;
   notify_provider(r, NEAP_STATE_RENEW);
@@ -793,7 +803,7 @@ static void on_replay_caught_up(struct requester *r)
 {
   r->caught_up = true;
   release_own_hold(r);
-  notify_provider(r, NEAP_STATE_STORED);
+  if (!r->extended) notify_provider(r, NEAP_STATE_STORED);
   install_if_complete(r);
 }
 

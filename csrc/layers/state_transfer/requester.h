@@ -42,6 +42,8 @@ struct requester {
   /* True once nakack has refetched the earlier multicasts that the provider's state lacks. The
    * state is not installed until then. */
   bool caught_up;
+  /* True once nakack has been asked to catch up with end_digest too. */
+  bool extended;
   /* True once the provider's END message, which follows the last chunk of state, has arrived. */
   bool end_received;
   /* The `mode` parameter in effect for the current attempt. The provider's reply decides between

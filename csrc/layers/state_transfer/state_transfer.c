@@ -34,7 +34,9 @@
  *
  * The other modes cannot describe the multicasts that a flush holds back or forwards. With virtual
  * synchrony, such a transfer therefore lies within one view: a flush restarts it, and the provider
- * first lets its application process the earlier views.
+ * first lets its application process the earlier views. The requester installs the state only when
+ * it has itself received the multicasts up to E. If their sender and the provider then crash, it
+ * can forward them, so that the other members deliver what its state includes.
  *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the

@@ -269,6 +269,34 @@ describe("a state transfer behind other data", function()
     end)
   end
 
+  for _, mode in ipairs { "applied", "barrier" } do
+    -- Makes the state of ann include a multicast that takes 12 s to reach the others.
+    local function fetch_ahead_of_network()
+      local g = new("vsync", mode)
+      g.ann:on("state_request", function()
+        g.ann:send(("x"):rep(1500000))
+        repeat neap.sleep "1ms" until g.bodies.ann[1]
+        return state_group.STATE
+      end)
+      return g, state_group.get(g, "cho")
+    end
+
+    it("waits for the multicasts in a virtually synchronous state, in mode " .. mode, function()
+      local g, result = fetch_ahead_of_network()
+      g:run "8s"
+      assert.is_nil(g.received_state)
+      expect_one_request(g, result)
+    end)
+
+    it("installs no state with a multicast that a crash has lost, in mode " .. mode, function()
+      local g, result = fetch_ahead_of_network()
+      g:run "5s":kill "ann"
+      g:wait_idle { "bob", "cho" }
+      state_group.assert_transferred(g, result)
+      assert.same({ "bob", {} }, { result.code.from, g.bodies.bob })
+    end)
+  end
+
   for _, name in ipairs { "ann", "cho" } do
     it("waits for a flush that holds back the unicasts to " .. name, function()
       local g = new("vsync", "flush")
