@@ -439,6 +439,10 @@ function State:fail_pending(code, detail)
     session.stopped = true
     if session.waiter then session.waiter.wake(true) end
   end
+  -- The coroutine that serves the queue may never get to these failures.
+  for _, item in ipairs(self.queue) do
+    if item.kind == "state_failed" then steps.state_failed(self, item.fetch, item) end
+  end
   if fetch then
     fetch.cancelled = true
     if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = code }) end

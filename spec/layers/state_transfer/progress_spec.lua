@@ -213,6 +213,18 @@ describe("a state transfer over a slow link", function()
   end)
 end)
 
+describe("a failed state transfer", function()
+  it("ends get_state when the member is killed before its handlers have learned of it", function()
+    local g = state_group.new {}
+    g.cho:on("state", { chunk = function() neap.sleep "1h" end })
+    local result = state_group.get(g, "cho", { from = "ann" })
+    g:run "100ms":kill "ann":wait({ "bob", "cho" }, 20e9)
+    assert.equal("get_state has not returned", result.code)
+    g:kill "cho":run "1ms"
+    assert.equal("left", result.code)
+  end)
+end)
+
 describe("a state transfer behind other data", function()
   local function new(stack, mode)
     local g = state_group.new { stack = stack, mtu = "1472B", with = {
