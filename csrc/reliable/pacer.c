@@ -445,7 +445,9 @@ static void update_congestion(
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
   uint64_t window = path->congestion.window;
   uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
-  bool was_limited = p->limited_at >= report->time && p->sent - path->cleared >= window / 2;
+  /* A receiver that holds a probe adds that time, which can then be later than any probe. */
+  bool was_limited =
+    (p->limited_at >= report->time || p->sent >= p->edge) && p->sent - path->cleared >= window / 2;
   struct neap_path_sample sample = {
     .now = neap_now(p->layer),
     .sent_at = neap_now(p->layer) - rtt,
