@@ -426,7 +426,8 @@ static void arm_tail_timer(struct unicast *u, struct send_conn *out, uint64_t de
 {
   struct neap_world *world = neap_world_of(&u->layer);
   bool was_background = world->background;
-  if (!out->syncing) enter_background_if_acked(u, out->last_foreground, out->window.low);
+  /* Background traffic, such as a merge, can also restart the timer for other messages. */
+  if (!out->syncing) world->background = !neap_seqno_after(out->last_foreground, out->window.low);
   arm_timer(&u->layer, &out->tail_timer, delay);
   world->background = was_background;
 }

@@ -96,6 +96,19 @@ describe("a unicast connection", function()
     assert.is_true(g.bob.unicast.xmit_reqs_sent > naks)
   end)
 
+  it("keeps a simulation from settling until a merge has let it deliver its messages", function()
+    local g = group.new { names = { "ann", "bob" } }
+    g.sim:partition({ "ann" }, { "bob" })
+    assert(g.ann:send("late", { to = "bob" }))
+    g:wait({ "ann" }, 60e9)
+    g:wait({ "bob" }, 60e9)
+    g.sim:drop { layer = "unicast", body = "late", times = 20 }
+    g.sim:heal()
+    g:wait({ "ann", "bob" }, 60e9)
+    g.sim:settle()
+    assert.equal("late", g:received "bob")
+  end)
+
   it("backs off further with a large last message to a non-member", function()
     local function count_tail_xmits(size)
       local g = group.synchronous({ "ann", "bob", "cho" }, { mtu = "65507B",
