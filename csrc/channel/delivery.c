@@ -6,6 +6,7 @@
 #include "channel/delivery.h"
 
 #include "base/array.h"
+#include "base/minmax.h"
 #include "channel/private.h"
 #include "channel/event_log.h"
 
@@ -334,8 +335,8 @@ static inline struct neap_msg *unlink_message(
   inbox->count--;
   inbox->bytes -= m->len + MSG_OVERHEAD;
   channel->rx_bytes -= m->len + MSG_OVERHEAD;
-  if (!m->to && neap_msg_is_reliable(m) && m->seqno > inbox->highest_taken)
-    inbox->highest_taken = m->seqno;
+  if (!m->to && neap_msg_is_reliable(m))
+    inbox->highest_taken = neap_max(inbox->highest_taken, neap_msg_last_seqno(m));
   update_space(channel);
   return m;
 }

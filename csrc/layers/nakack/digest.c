@@ -11,7 +11,8 @@
  * A state transfer uses REPLAY, which unlike OVERWRITE_DIGEST leaves the streams where they are. A
  * higher layer queues messages until it commits or aborts the replay, and omits those that the
  * state covers. Messages already delivered that the state does not cover are replayed (delivered
- * again). The replay has caught up when all of them have arrived.
+ * again). The replay has caught up when all of them have arrived. With virtual synchrony, it is
+ * then extended to the multicasts that the state includes, and catches up a second time.
  *
  * The state provider's hold (holds.c) protects the messages to be replayed. It ends with the
  * transfer, so the transfer must not complete before the replay has caught up.
@@ -424,7 +425,7 @@ static uint64_t count_awaited(struct nakack *n)
 
 /* During a state transfer, delivered multicasts that the new state lacks are fetched and passed up
  * again. If none is missing any more, this function reports NEAP_REPLAY_CAUGHT_UP, which allows
- * the transfer to complete. It does so only once per transfer. */
+ * the transfer to complete. It does so once after the start, and once after an extension. */
 void nakack_notify_if_caught_up(struct nakack *n)
 {
   struct stream *s;
@@ -493,10 +494,10 @@ static void end_state_transfer(struct nakack *n, bool aborted)
 /* Starts, extends, commits or aborts the replay for a state transfer to this member. */
 void nakack_on_replay(struct nakack *n, const struct neap_replay_event *event)
 {
-  if (event->action == NEAP_REPLAY_EXTEND && event->digest)
-    extend_replay(n, event->digest);
-  else if (event->action != NEAP_REPLAY_START)
-    end_state_transfer(n, event->action != NEAP_REPLAY_COMMIT);
-  else if (event->digest)
+  if (event->action == NEAP_REPLAY_COMMIT || event->action == NEAP_REPLAY_ABORT)
+    end_state_transfer(n, event->action == NEAP_REPLAY_ABORT);
+  else if (event->action == NEAP_REPLAY_START && event->digest)
     begin_state_transfer(n, event->replay_id, event->digest);
+  else if (event->action == NEAP_REPLAY_EXTEND && event->digest)
+    extend_replay(n, event->digest);
 }

@@ -458,7 +458,10 @@ static void on_provider_stalled(struct requester *r)
 {
   char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
   const char *provider = neap_peer_text(r->provider, name);
-  if (r->step != FETCH_REQUESTED)
+  if (r->extended)
+    snprintf(reason, sizeof reason, "multicasts that the state of %.36s includes have not arrived",
+      provider);
+  else if (r->step != FETCH_REQUESTED)
     snprintf(reason, sizeof reason, "the state transfer from %.36s has stalled", provider);
   else if (r->provider_is_behind)
     snprintf(reason, sizeof reason, "%.36s still lacks multicasts that this member has", provider);
@@ -727,7 +730,8 @@ static void deliver_response(struct requester *r)
 
 /* Tells the application to install the fetched state. Does nothing until three conditions hold: all
  * chunks have arrived, nakack has refetched the multicasts that the state lacks, and the
- * application has processed the messages delivered before the transfer. */
+ * application has processed the messages delivered before the transfer. With virtual synchrony, the
+ * multicasts that the state includes must then arrive too, in case the provider crashes. */
 static void install_if_complete(struct requester *r)
 {
   if (r->step != FETCH_READING || !r->end_received || !r->app_ready) return;
@@ -792,7 +796,7 @@ static void on_replay_advanced(struct requester *r)
 {
   uint64_t now = neap_now(r->layer);
   record_progress(r);
-  if (r->extended) return; /* The provider has released it. */
+  if (r->extended) return; /* The provider has released its hold. */
   if (now - r->renewed_at < state_keepalive_interval(r->shared->params.hold_timeout)) return;
   r->renewed_at = now;
   notify_provider(r, NEAP_STATE_RENEW);

@@ -307,6 +307,28 @@ describe("a state transfer behind other data", function()
       state_group.assert_transferred(g, result)
       assert.same({ "bob", {} }, { result.code.from, g.bodies.bob })
     end)
+
+    it("does the same if that multicast's callback is still running, in mode " .. mode, function()
+      local g, result = fetch_ahead_of_network()
+      g.ann:on("message", function()
+        g.bodies.ann[1] = true
+        neap.sleep "1s"
+      end)
+      g:run "5s":kill "ann"
+      g:wait_idle { "bob", "cho" }
+      g:run "10s"
+      assert.same({ "bob", {} }, { result.code.from, g.bodies.bob })
+    end)
+
+    it("does not blame the provider for another member's multicast, in mode " .. mode, function()
+      local g = state_group.new { stack = "vsync",
+        with = { state_transfer = { mode = mode, stall_timeout = "3s" } } }
+      g.sim:drop { layer = "nakack", from = "bob", to = "cho", body = "lost" }
+      g.bob:send "lost"
+      local result = state_group.get(g:run "10ms", "cho", { from = "ann" })
+      g:run "6s"
+      assert.matches("multicasts that the state of ann includes have not arrived", result.detail)
+    end)
   end
 
   for _, name in ipairs { "ann", "cho" } do
