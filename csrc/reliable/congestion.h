@@ -26,8 +26,8 @@
  * ProbeRTT (draft-ietf-ccwg-bbr). So does a sender that has seen loss and a queue for a long time,
  * together with the others that have. If the RTT stays high, the route has become longer.
  *
- * If reports have stopped for a while and most data is missing, the path has had an outage. That
- * loss is ignored. An overloaded path also loses data between its silences.
+ * If reports have stopped for a while and most data is missing, the path has had an outage. Such
+ * a sample starts no test. An overloaded path also loses data between its silences, which does.
  *
  * A busy host looks like a queue, so without recent loss a delay only slows the growth. A delay
  * of hundreds of milliseconds starts a test too, before it disturbs the membership protocols.

@@ -32,8 +32,11 @@ enum {
  * route. The upper limit is BBR's MinRTTFilterLen. */
 #define MIN_LIFETIME ((double)NEAP_S(2))
 #define MAX_LIFETIME ((double)NEAP_S(10))
+/* The loss that is tolerated above the random loss unless a queue is seen; BBRLossThresh. */
+#define LOSS_THRESHOLD 0.02
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define CONGESTED_LOSS 0.15     /* With more, a queue is the likelier cause. */
+#define MAX_EXCUSED_LOSS 0.1    /* Above the random loss, after MAX_SUSPECT_PACKETS. */
 #define STANDARD_DEVIATIONS 2.5 /* Of the loss, which chance is taken to explain. */
 
 /* Adds `loss` to `sum`, of which the fraction `keep` remains. */
@@ -204,7 +207,7 @@ void neap_estimate_accept_loss(struct neap_estimate *e)
 static double excess_loss(const struct neap_estimate *e, double p)
 {
   /* A tolerance at a full queue would shield large senders, and leave the reductions to others. */
-  double threshold = NEAP_LOSS_THRESHOLD / (may_overflow(e, e->rtt) ? 10 : 1);
+  double threshold = LOSS_THRESHOLD / (may_overflow(e, e->rtt) ? 10 : 1);
   return e->suspect.lost - (p + p * (1 - p) / 4 + threshold) * e->suspect.sent;
 }
 
@@ -217,7 +220,10 @@ double neap_estimate_suspicion(const struct neap_estimate *e)
     /* The suspect loss is then part of `random`, and is compared with what preceded it. Half a
      * burst stands for what a short history does not show. */
     struct neap_loss known = {e->before_suspect.sent + burst, e->before_suspect.lost + burst / 2};
-    p = fmin(neap_loss_fraction(known), NEAP_MAX_RANDOM_LOSS);
+    /* A sender near the capacity adds nothing to `random`, so an empty history would excuse heavy
+     * loss for ever. Doubting it at once would make a sender that starts late starve. */
+    double max = e->suspect.sent > sent ? p + MAX_EXCUSED_LOSS : 1;
+    p = fmin(fmin(neap_loss_fraction(known), max), NEAP_MAX_RANDOM_LOSS);
     sent *= 1 + fmin(sent / known.sent, 1);
     /* A fast sender meets rare long bursts more often. A path without loss has shown none. */
     margin = 2 * burst + fmin(8 * p, 1) * e->recent.sent / 2;

@@ -20,8 +20,6 @@
 
 /* More loss than this is never random: it is an outage, or a path that has become much slower. */
 #define NEAP_MAX_RANDOM_LOSS 0.6
-/* The loss that is tolerated above the random loss unless a queue is seen; BBRLossThresh. */
-#define NEAP_LOSS_THRESHOLD 0.02
 
 /* Bytes sent, and how many of them were lost. */
 struct neap_loss {

@@ -29,6 +29,8 @@ describe("loss recovery #once", function()
       "mcast,members=40,size=5520,rtt=500,outage=3.08,rate=294" },
     { "grows the window although a large group delays its reports", "R3.unlimited", limit = 1,
       "mcast,ack,members=20,size=481,rtt=0.264" },
+    { "does not tolerate heavy loss after forgetting the random loss", "R2.lossless", limit = 1,
+      "ucast,ack,one,members=8,size=2650,mbit=63.1,rtt=6.1,jitter=2.97,late=22.4" },
     { "does not take an outage for congestion", "R1", limit = 1,
       "mcast,ack,members=7,size=287151,rtt=542,outage=4.5,rate=294,mbit=18,loss=1.24,late=3.93" },
   } do

@@ -400,7 +400,8 @@ static uint64_t tail_size(const struct send_conn *out)
 
 /* Returns the tail timeout. If the peer acks unasked, the timeout before backoff also covers the
  * round trip and the peer's ack delay, which is assumed to equal ours (RFC 9002, section 6.2.1). It
- * is capped at xmit_interval, because a slow application inflates the RTT.
+ * is capped at xmit_interval, because a slow application inflates the RTT. For a non-member, which
+ * gets copies instead of announcements, the cap grows with their size.
  *
  * A JGroups member acks sparse messages only once per xmit_interval, which is assumed to equal
  * ours. The margin of a quarter is a guess. */
