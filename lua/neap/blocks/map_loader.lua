@@ -17,6 +17,9 @@
 -- the oldest joiner requests its state. It counts as "none" only if it has no handler for that.
 -- After any other refusal the request is repeated, with backoff: with virtual synchrony, a member
 -- that is fetching a state cannot answer those that have joined since.
+--
+-- If a coordinator fails before the other members have learned of a join, the joiner is split off
+-- from them. They are alive and may be holders, so it waits for a merge before it starts a map.
 
 local State = require "neap.channel.state"
 
@@ -28,6 +31,7 @@ local MIN_DELAY, MAX_DELAY = 50e6, 1e9
 local MAX_REFUSALS = 14 -- About ten seconds' worth.
 -- Limits (ns) of the time until the state of a silent member is requested. Both are guesses.
 local MIN_SILENCE, MAX_SILENCE = 1.5e9, 30e9
+local MERGE_TIME = 15e9 -- The longest wait (ns) for that merge, which usually takes three seconds.
 local WARNING_TIME = 60e9 -- Time (ns) after which a joiner names the member that it waits for.
 -- The errors of channel:get_state after which another attempt may succeed.
 local IS_TEMPORARY = { refused = true, left = true, reset = true, ["no answer"] = true,
@@ -148,7 +152,16 @@ local function poll(self, view)
   end
 end
 
--- Continues after the first state request has failed. Has the results of Loader:load.
+-- Tests whether members that this one has joined may be continuing without it.
+local function awaits_merge(self)
+  local channel = self.channel
+  if not channel:is_open() or not (channel.merge and channel.gms) then return false end
+  if channel.gms.conflicts == 0 then return false end
+  self.merge_deadline = self.merge_deadline or self.world:now() + MERGE_TIME
+  return self.world:now() < self.merge_deadline
+end
+
+-- Continues if the first state request has failed or is of no use. Has the results of Loader:load.
 local function search(self, progress)
   local delay, refusals, warn_at = MIN_DELAY, 0, self.world:now() + WARNING_TIME
   self.silent_since = self.world:now()
@@ -170,10 +183,10 @@ local function search(self, progress)
         statuses[from], refusals = nil, refusals + (code == "refused" and 1 or 0)
         if refusals == MAX_REFUSALS then return nil, code, detail end
       end
-    elseif not awaited then
+    elseif not awaited and not awaits_merge(self) then
       self.warn "map: no member has the map any more; starting with an empty one"
       return true
-    elseif self.world:now() >= warn_at then
+    elseif awaited and self.world:now() >= warn_at then
       warn_at = math.huge
       self.warn(("map: still waiting for %s to find out whether any member has the map"):format(
         self.names[awaited]), self.names[awaited])
@@ -189,8 +202,10 @@ end
 ---@return string? code an error code of channel:get_state
 ---@return string? detail
 function Loader:load(progress)
-  local ok, code, detail = fetch(self, progress)
-  if IS_TEMPORARY[code] then ok, code, detail = search(self, progress) end
+  local ok, code, detail
+  local is_split_off = awaits_merge(self) -- A state request would succeed if this member is alone.
+  if not is_split_off then ok, code, detail = fetch(self, progress) end
+  if is_split_off or IS_TEMPORARY[code] then ok, code, detail = search(self, progress) end
   self.is_holder = ok == true
   return ok, code, detail
 end
