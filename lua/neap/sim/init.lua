@@ -70,19 +70,19 @@ end
 ---  stays the same. With 0, the default, losses are independent.
 ---@field duplicate? number probability that a packet arrives twice
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
----@field capacity? number|neap.SizeLike bandwidth of each link in bytes per second (default 0:
+---@field capacity? neap.SizeLike bandwidth of each link in bytes per second (default 0:
 ---  unlimited)
----@field queue? number|neap.SizeLike queue size in bytes of a link with limited capacity
+---@field queue? neap.SizeLike queue size in bytes of a link with limited capacity
 ---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
----@field mtu? number|neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
+---@field mtu? neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
 ---  Ethernet. Members see the value for all links when they join, but not the value for one link.
----@field black_hole? number|neap.SizeLike silently drop larger datagrams and IP fragments (default
+---@field black_hole? neap.SizeLike silently drop larger datagrams and IP fragments (default
 ---  0: off)
----@field multicast_black_hole? number|neap.SizeLike like `black_hole`, but for multicasts only
----@field buffer? number|neap.SizeLike default socket receive buffer size, for members that join
+---@field multicast_black_hole? neap.SizeLike like `black_hole`, but for multicasts only
+---@field buffer? neap.SizeLike default socket receive buffer size, for members that join
 ---  later
----@field tcp_window? number|neap.SizeLike Bytes that a TCP connection may have in flight or unread.
+---@field tcp_window? neap.SizeLike Bytes that a TCP connection may have in flight or unread.
 ---  It then shares the link's queue, and repairs a random loss in one round trip. With 0, the
 ---  default, it sends one segment of up to 64 KiB at a time, and every loss costs a timeout.
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
@@ -118,6 +118,9 @@ function Sim:set(settings)
     if name ~= "from" and name ~= "to" then
       if not (" " .. names):find(" " .. tostring(name) .. " ", 1, true) then
         errors.raise("sim: unknown setting '%s'%s", tostring(name), suggest.nearest(name, names))
+      end
+      if name == "capacity" and tostring(settings[name]):find "[kKMG]b" then
+        errors.raise('sim: capacity is in bytes per second; for 2 Mbit/s, write "250kB"')
       end
       local ok, problem = core.sim_set(self.handle, name, check_scalar(name, settings[name]),
         settings.from, settings.to)

@@ -148,6 +148,7 @@ describe("a simulation", function()
   it("rejects invalid options and settings", function()
     fails("sim: unknown setting 'lost' (did you mean 'loss'?)", neap.sim, { lost = 1 })
     fails("loss", neap.sim, { loss = 2 })
+    fails("capacity is in bytes per second", neap.sim, { capacity = "2Mb" })
     fails("option 'seed' must be a non-negative integer", neap.sim, { seed = "x" })
     for _, log in ipairs { -1, 1.5, 1e300, 0 / 0, "10", true } do
       fails("option 'log' must be an integer from 0 to", neap.sim, { log = log })
