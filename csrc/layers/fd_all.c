@@ -13,7 +13,7 @@
  *
  *   - The timeout is extended while most members are silent; see effective_timeout().
  *   - A tick that is late by a whole interval means that this process was paused and could not
- *     receive. The timeouts of all unsuspected members restart.
+ *     receive. The time since the previous tick then does not count towards any timeout.
  *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
  *     the membership layer can notify the sender of its exclusion.
  *
@@ -97,7 +97,7 @@ NEAP_HEADER_ACCESSORS(neap_link_hdr, 1);
 
 struct fd_peer {
   struct neap_peer *peer; /* Borrowed. */
-  uint64_t last_heard;    /* Time of the peer's last message, or when its timeout was restarted. */
+  uint64_t last_heard;    /* Time of the peer's last message, or later after a local pause. */
   bool suspected;
   /* This member has already warned that the peer is suspected but remains in the view. The warning
    * is raised once per suspicion. */
@@ -137,7 +137,7 @@ struct fd_all {
   uint64_t probes_sent, bad_links, malformed;
 
   /* When the heartbeat timer should fire. If it fires a whole interval later, this process was
-   * paused, and the other members' timeouts restart. */
+   * paused, and the other members' timeouts are extended. */
   uint64_t tick_due;
   uint64_t multicast_at; /* When an upper layer last sent a multicast, or 0. */
   uint64_t heartbeat_at; /* When this member last multicast a heartbeat, or 0. */
@@ -185,7 +185,7 @@ static const struct neap_attr fd_all_attrs[] = {
     .doc = "Number of suspicions that were withdrawn."},
   {NEAP_COUNTER, "local_pauses", AT(local_pauses), "pauses",
     .doc = "Number of times this process was found to have been paused for at least one "
-           "heartbeat interval. Each time, the timeouts of all members restart, to avoid false "
+           "heartbeat interval. Each time, all timeouts are extended by the pause, to avoid false "
            "suspicions."},
   {NEAP_COUNTER, "non_members_seen", AT(non_members_seen), "times",
     .doc = "Number of times a non-member was seen multicasting, counted once per sender and "
@@ -370,10 +370,11 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   struct fd_all *f = (struct fd_all *)layer;
   struct fd_peer *p;
   uint64_t now = neap_now(layer), limit = effective_timeout(f);
-  bool paused = now - f->tick_due >= effective_interval(f);
+  uint64_t delay = now - f->tick_due, interval = effective_interval(f);
+  bool paused = delay >= interval;
   f->local_pauses += paused;
   /* An older multicast would leave a gap in which the other members start to probe. */
-  if (f->multicast_at && now - f->multicast_at <= effective_interval(f) / 4) {
+  if (f->multicast_at && now - f->multicast_at <= interval / 4) {
     f->heartbeats_suppressed++;
   } else {
     f->heartbeats_sent++;
@@ -382,12 +383,12 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, p) {
     if (p->suspected) warn_if_not_removed(f, p);
     if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
-    if (paused) p->last_heard = now;
+    if (paused) p->last_heard = neap_min(p->last_heard + interval + delay, now);
     if (neap_peer_is_jgroups(p->peer) && now - p->last_heard >= f->timeout / 2)
       check_connection(f, p);
     if (now - neap_max(silent_since(f, p), p->alive_at) >= limit) suspect(f, p);
   }
-  schedule_tick(f, effective_interval(f));
+  schedule_tick(f, interval);
 }
 
 /* ---- Links ---- */

@@ -38,6 +38,7 @@
 #define DRAIN_GAIN 0.7       /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25      /* Of the measured rate, which a stall may have lowered. */
 #define MIN_COAST_LOSS 0.005 /* With less random loss, reports are rarely missing. */
+#define MAX_PROBED_LOSS 0.05 /* More may be an overflow, which reports would worsen. A guess. */
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -126,7 +127,7 @@ static bool is_uncongested(const struct neap_path *path)
 {
   const struct neap_estimate *e = &path->congestion.estimate;
   return !neap_estimate_is_queued(e) && !neap_estimate_is_delayed(e) &&
-         neap_loss_fraction(e->recent) < 0.05;
+         neap_loss_fraction(e->recent) < MAX_PROBED_LOSS;
 }
 
 /* True if probes have been unanswered for SILENT_TIME plus this many probe `timeouts`. */
@@ -445,7 +446,8 @@ static void update_congestion(
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
   uint64_t window = path->congestion.window;
   uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
-  /* A receiver that holds a probe adds that time, which can then be later than any probe. */
+  /* A receiver that holds a probe adds that time, so that the report can seem to be later than
+   * `limited_at`. A window that is closed now therefore counts as well. */
   bool was_limited =
     (p->limited_at >= report->time || p->sent >= p->edge) && p->sent - path->cleared >= window / 2;
   struct neap_path_sample sample = {
@@ -474,6 +476,7 @@ static void sample_rtt(
   struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
 {
   neap_rtt_sample(&path->rtt, rtt);
+  path->peer->rtt = neap_min(path->rtt.smoothed, MAX_SLOW_TIMEOUT);
   path->recent_rtt =
     neap_min(path->recent_rtt, report->is_retry ? neap_max(rtt, base_rtt(path)) : rtt);
   if (report->is_retry && path->round_start) return;
@@ -496,7 +499,9 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   }
   struct neap_progress *progress =
     p->ops->is_multicast ? &path->peer->mcast_progress : &path->peer->ucast_progress;
-  if (report.received > path->received && neap_pacer_has_backlog(p))
+  /* The wait for a receiver that may be dead is bounded, and no fault of those that answer. */
+  bool awaits_other = p->slowest && p->slowest != path && is_overdue(p, p->slowest, 0);
+  if ((report.received > path->received || awaits_other) && neap_pacer_has_backlog(p))
     progress->sent_at = neap_now(p->layer);
   path->received = report.received;
 
@@ -757,17 +762,24 @@ double neap_pacer_usage(const struct neap_pacer *p, const struct neap_path *path
   return (double)(p->sent - path->cleared) / (double)window_of(p, path);
 }
 
+const struct neap_path *neap_pacer_limiting_path(const struct neap_pacer *p)
+{
+  if (!neap_pacer_has_backlog(p)) return NULL;
+  return p->sent < p->edge && p->pacing_path ? p->pacing_path : p->slowest;
+}
+
 void neap_pacer_describe(
   const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result)
 {
   if (!path->peer || (!path->round_start && !needs_report(p))) return;
   neap_result_record(result, "congestion");
-  neap_result_uint(result, "window", window_of(p, path));
+  neap_result_uint(
+    result, "window", p->mode == NEAP_CONGESTION_OFF ? p->max_window : path->congestion.window);
   neap_result_uint(result, "in_flight", p->sent - path->cleared);
   if (path->rtt.smoothed) neap_result_duration(result, "rtt", path->rtt.smoothed);
   if (is_silent(p, path))
     neap_result_duration(result, "silent_for", neap_now(p->layer) - path->awaited_since);
-  if (path == p->slowest && neap_pacer_has_backlog(p))
+  if (path == neap_pacer_limiting_path(p))
     neap_result_uint(result, "waiting", p->queue.count + p->repairs.count);
   neap_result_end(result);
 }

@@ -228,6 +228,9 @@ static inline bool neap_pacer_is_gate_stale(const struct neap_pacer *p, uint64_t
 /* Returns the fraction of the window of `path` that is in flight. It can exceed 1. */
 double neap_pacer_usage(const struct neap_pacer *p, const struct neap_path *path);
 
+/* Returns the path whose window or rate makes messages wait, or NULL if there is none. */
+const struct neap_path *neap_pacer_limiting_path(const struct neap_pacer *p);
+
 /* Adds the record `congestion` to the result of an operation, if `path` is in use. */
 void neap_pacer_describe(
   const struct neap_pacer *p, const struct neap_path *path, struct neap_result *result);

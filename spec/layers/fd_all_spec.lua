@@ -81,7 +81,20 @@ describe("fd_all", function()
     g:close()
   end)
 
-  it("restarts all timeouts after the local process was paused", function()
+  it("delays a suspicion by little more than a pause of the local process", function()
+    for _, seconds in ipairs { 2.5, 5, 12 } do
+      local g = group.empty { with = { fd_all = { timeout = "8s" } } }:form { "ann", "bob" }
+      local since = g:kill("bob").sim:now()
+      g:run("6s").sim:pause "ann"
+      g:run(seconds .. "s").sim:resume "ann"
+      repeat g:run "10ms" until fd(g, "ann").suspected == 1
+      local unpaused = (g.sim:now() - since) / 1e9 - seconds
+      assert(unpaused >= 7 and unpaused <= 10, unpaused)
+      g:close()
+    end
+  end)
+
+  it("suspects no member for the time in which the local process was paused", function()
     group.each_seed(10, function(seed)
       local g = group.empty { seed = seed }:form { "ann", "bob", "cho" }
       for _, name in ipairs { "ann", "bob", "cho" } do g.sim:pause(name) end

@@ -509,7 +509,10 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 }
 
 static const struct neap_op gms_ops[] = {
-  {"suspect", "Suspects the named member, as if failure detection had reported it.", op_suspect},
+  {"suspect",
+    "Suspects the member whose name is the argument, as if failure detection had reported it. Only "
+    "the coordinator acts on it.",
+    op_suspect},
   {"inject_view",
     "Installs a view at this member only, for tests. Takes space-separated member addresses.",
     op_inject_view},

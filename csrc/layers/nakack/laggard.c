@@ -5,7 +5,8 @@
  * receivers once per SAMPLE_INTERVAL, by two measures:
  *
  *     path      the part of its congestion window that is in flight (loss, or a slow link), or
- *               else the multicasts that have not reached it.
+ *               else the multicasts that have not reached it. If it limits the pacer, its round
+ *               trip and its loss count too.
  *     backlog   the multicasts that it has received but not applied (a gap, or a slow application)
  *
  * A receiver stands out if it is far worse than the median of the others. Equally slow receivers
@@ -54,6 +55,11 @@ static double path_usage(const struct nakack *n, const struct stream *s)
 static double in_flight(const struct nakack *n, const struct stream *s)
 {
   return s == n->own ? 0 : (double)(n->pacer.sent - s->path.cleared);
+}
+
+static double round_trip(const struct nakack *n, const struct stream *s)
+{
+  return (double)s->path.rtt.smoothed;
 }
 
 static double recent_loss(const struct nakack *n, const struct stream *s)
@@ -107,6 +113,12 @@ static struct stream *find_worst_path(const struct nakack *n)
   /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
   if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
              s == find_outlier(n, recent_loss, 0, BACKLOG_FACTOR)))
+    return s;
+  /* In a large group, only the pacing rate enforces a small window, and little is in flight. */
+  const struct neap_path *limit = neap_pacer_limiting_path(&n->pacer);
+  s = limit ? neap_peer_state_find(&n->layer, limit->peer) : NULL;
+  if (s && (s == find_outlier(n, round_trip, 0, BACKLOG_FACTOR) ||
+             s == find_outlier(n, recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
     return s;
   /* A distant receiver is not to blame while much more data waits at another. */
   double max_backlog = 0;

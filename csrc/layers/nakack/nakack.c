@@ -103,7 +103,8 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
            "detect a lost last message. While sends are at most 10ms apart, the delay is at least "
            "twice the mean time between them. It never exceeds `xmit_interval`. The announcement "
-           "is repeated with exponential backoff."},
+           "is repeated with exponential backoff. While the other members send more than 200 "
+           "announcements per second, the first ones are skipped for up to 5ms per member."},
   {NEAP_PARAM, "resend_last_seqno", AT(params.resend_last_seqno), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "

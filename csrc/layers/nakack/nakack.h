@@ -252,6 +252,7 @@ struct nakack_announce {
   uint64_t last_request_time;  /* When an announcement last requested acks. */
   uint64_t first_request_time; /* When one first did so since the last multicast, or 0. */
   uint64_t requested_seqno;    /* A layer above waits for the acks up to this seqno. */
+  uint64_t drained_at;         /* When the announcements of other members stop counting. */
   uint64_t mean_send_gap;      /* Smoothed time between sends; 0 at the start of a burst. */
   /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
    * acked. Used to report for how long a slow receiver has stalled. */
@@ -400,6 +401,7 @@ bool nakack_solicits_acks(const struct nakack *n);
 bool nakack_may_request_acks(const struct nakack *n);
 bool nakack_announcement_needed(const struct nakack *n);
 void nakack_announce(struct nakack *n);
+void nakack_count_announcement(struct nakack *n);
 void nakack_request_acks(struct nakack *n);
 void nakack_request_stability(struct nakack *n);
 void nakack_announce_to_joiners(struct nakack *n);

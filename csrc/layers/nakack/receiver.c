@@ -382,6 +382,7 @@ static void on_announcement(
 {
   struct neap_probe probe;
   n->metrics.announcements_received++;
+  if (!m->len) nakack_count_announcement(n);
   neap_repair_resume(&n->repair);
   if (!m->len || !neap_peer_is_neap(s->peer))
     nakack_learn_seqno(s, seqno, true);

@@ -138,6 +138,10 @@ static bool near_send_limit(const struct nakack *n)
  * announcements therefore request none; see nakack_may_request_acks(). A steady stream in nak mode
  * causes no acks at all.
  *
+ * A periodic sender goes idle after each multicast. Many of them would send several times as many
+ * announcements as multicasts, outside congestion control. The group therefore shares an allowance
+ * (compare RFC 3550, section 6.2), beyond which the next multicast usually has to reveal a loss.
+ *
  * With resend_last_seqno_max_times, a sender that needs no acks solicits none, and announces that
  * many times, once per xmit_interval.
  *
@@ -155,6 +159,8 @@ static bool near_send_limit(const struct nakack *n)
 /* The group as a whole sends about one ack per this time in answer to requests that can wait. At
  * 100 bytes each, that is under a tenth of a 10 Mbit/s link. */
 #define GROUP_ACK_INTERVAL NEAP_MS(1)
+/* The same for the announcements that can wait, which take about a tenth of 1 Mbit/s. */
+#define GROUP_ANNOUNCE_INTERVAL NEAP_MS(5)
 enum {
   /* Maximum number of times that the announcement interval is doubled; prevents an integer
    * overflow. */
@@ -164,6 +170,8 @@ enum {
   MAX_INTERVAL_FACTOR = 16,
   /* This many acks cost no more than the further announcements that they make unnecessary. */
   SMALL_GROUP_RECEIVERS = 4,
+  /* The group may send this many announcements at once; enough for a few senders that go idle. */
+  GROUP_ANNOUNCE_BURST = 32,
   OVERDUE_ACK_DELAYS = 4, /* An ack is requested after this many times ack_delay. A guess. */
 };
 
@@ -236,13 +244,13 @@ static bool should_announce(const struct nakack *n)
 /* Returns how long the sender waits after its last multicast before it announces its highest seqno.
  *
  * In a burst it waits longer than the usual time between sends, because the next multicast would
- * reveal a loss anyway. If sends are close to blocking, it waits only briefly: a lost ack may be
- * the reason why nothing more is sent. */
+ * reveal a loss anyway. If sends are close to blocking, it otherwise waits only briefly: a lost ack
+ * may be the reason why nothing more is sent. */
 static uint64_t first_announce_delay(const struct nakack *n)
 {
-  uint64_t delay = neap_min(
-    neap_max(n->params.announce_delay, 2 * n->announce.mean_send_gap), n->repair.xmit_interval);
-  return near_send_limit(n) ? neap_min(delay, URGENT_INTERVAL) : delay;
+  uint64_t min = n->params.announce_delay;
+  if (near_send_limit(n)) min = neap_min(min, URGENT_INTERVAL);
+  return neap_min(neap_max(min, 2 * n->announce.mean_send_gap), n->repair.xmit_interval);
 }
 
 /* Returns the delay until this sender next announces its highest seqno. While it awaits acks, the
@@ -313,6 +321,23 @@ void nakack_request_acks(struct nakack *n)
   nakack_update_announce_timer(n);
 }
 
+/* Counts another member's announcement against the group's allowance, which is a leaky bucket. */
+void nakack_count_announcement(struct nakack *n)
+{
+  uint64_t now = neap_now(&n->layer), *drained_at = &n->announce.drained_at;
+  *drained_at = neap_min(neap_max(*drained_at, now) + GROUP_ANNOUNCE_INTERVAL,
+    now + 2 * GROUP_ANNOUNCE_BURST * GROUP_ANNOUNCE_INTERVAL);
+}
+
+/* Returns true if this member, which has been `idle` for this long, should skip an announcement
+ * because the others have used up the allowance. It waits for at most one turn of each. */
+static bool yields_announcement(const struct nakack *n, uint64_t idle)
+{
+  uint64_t limit = neap_now(&n->layer) + GROUP_ANNOUNCE_BURST * GROUP_ANNOUNCE_INTERVAL;
+  return n->announce.drained_at > limit && announces_until_received(n) && !are_acks_urgent(n) &&
+         idle < neap_min(n->layer.view->count * GROUP_ANNOUNCE_INTERVAL, n->repair.xmit_interval);
+}
+
 /* Timer callback that announces the highest sent seqno. */
 void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
@@ -326,9 +351,10 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   }
   if (!should_announce(n)) return;
   /* While messages wait, the pacer's probes serve as announcements. */
-  if (!n->pacer.queue.first || !n->pacer.paths) nakack_announce(n);
+  bool is_probing = n->pacer.queue.first && n->pacer.paths, yields = yields_announcement(n, idle);
+  if (!is_probing && !yields) nakack_announce(n);
   n->announce.count++;
-  uint64_t rtt = neap_min(n->pacer.rtt, n->repair.xmit_interval);
+  uint64_t rtt = yields ? 0 : neap_min(n->pacer.rtt, n->repair.xmit_interval);
   if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
 }
 

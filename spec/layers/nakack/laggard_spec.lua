@@ -106,6 +106,23 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  for _, loss in ipairs { 0, 0.15 } do
+    it(("is named in a large group if its link is very slow and loses %g"):format(loss), function()
+      local names = {}
+      for index = 1, 24 do names[index] = "m" .. string.char(96 + index) end
+      local g = new_group("lan", "nak", names)
+      for setting, value in pairs { capacity = "12kB", queue = "4kB", loss = loss } do
+        g.sim:set { from = "mb", to = "mx", [setting] = value }
+      end
+      flood(g, "mb"):run "15s"
+      for _ = 1, 10 do
+        assert.equal("mx", g:run("330ms").mb.nakack.held_back_by)
+        assert.same({ "mx" }, why.blocked(g.mb).responsible)
+      end
+      g:close()
+    end)
+  end
+
   it("can be the sender's own application", function()
     local g = new_group("lan", "nak")
     g.bob.nakack.window_bytes = "1MB"

@@ -62,3 +62,39 @@ describe("channel:leave", function()
       end)
   end
 end)
+
+describe("channel:leave, right after sending,", function()
+  for _, path in ipairs { { "300ms", 0 }, { "150ms", 0.05 }, { "50ms", 0.2 } } do
+    for _, to in ipairs { false, "bob" } do
+      it(("waits for the last flight of a %s at %s and a loss of %g"):format(
+        to and "unicast" or "multicast", unpack(path)), function()
+        group.each_seed(4, function(seed)
+          local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob" }, mtu = "1472B",
+            capacity = "1.25MB", queue = "64kB", loss = path[2] }
+          local result
+          g.sim:set { latency = path[1] }
+          g.sim:spawn(function()
+            assert(g.ann:send(("x"):rep(2e6), { to = to or nil }))
+            result = { g.ann:leave() }
+          end)
+          g:run_until(function() return result end, "1s", 120)
+          assert.same({ { true }, 1 }, { result, #g.bodies.bob })
+        end)
+      end)
+    end
+  end
+
+  for _, stack in ipairs { "lan", "vsync" } do
+    it("serves the other members if a host has just died, on " .. stack, function()
+      group.each_seed(4, function(seed)
+        local g = group.new { seed = seed, stack = stack, mtu = "1472B", capacity = "12.5MB" }
+        g:run(seed * 170 .. "ms").sim:kill("cho", { silent = true })
+        g.sim:spawn(function()
+          for _ = 1, 300 do assert(g.ann:send(("x"):rep(1000))) end
+          g.ann:leave()
+        end)
+        assert.equal(300, #g:run("30s").bodies.bob)
+      end)
+    end)
+  end
+end)
