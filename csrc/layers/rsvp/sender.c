@@ -36,6 +36,7 @@
  * ack mode. Lost acks are rare then, so the intervals are long; the values are guesses. */
 #define MIN_BEACON_BACKOFF NEAP_S(2)
 #define MAX_BEACON_BACKOFF NEAP_S(60)
+#define MAX_POLL_BACKOFF NEAP_MS(100) /* A guess. */
 
 /* No progress shows while the last flight of a stream is repaired and confirmed. At 20 % loss, the
  * unluckiest of a thousand packets needs about five round trips for that. */
@@ -380,11 +381,13 @@ static void start_beacon_request(struct rsvp *r, struct request *req)
   if (has_targets) send_first_beacon(r, req);
 }
 
-/* Sets req->poll_at, halfway through the timeout, and returns the time until then. */
+/* Sets req->poll_at, halfway through the timeout, and returns the time until then. A short timeout
+ * can be extended by several round trips, so the polls also back off. */
 static uint64_t schedule_poll(struct rsvp *r, struct request *req)
 {
-  uint64_t delay = req->timeout / 2 + 1;
-  req->poll_at = neap_now(&r->layer) + delay;
+  uint64_t now = neap_now(&r->layer), age = neap_min(now - req->started_at, MAX_POLL_BACKOFF);
+  uint64_t delay = neap_max(req->timeout / 2, age) + 1;
+  req->poll_at = now + delay;
   return delay;
 }
 

@@ -98,3 +98,17 @@ describe("channel:leave, right after sending,", function()
     end)
   end
 end)
+
+describe("channel:flush_sent with a timeout far below the round trip", function()
+  it("does not flood the members with requests for acks", function()
+    local g = group.new { stack = "lan", latency = "50ms", mtu = "1472B", checking = false }
+    g.ann:send(("x"):rep(300000))
+    g:run "250ms":kill "cho"
+    local before, code = g.ann.nakack.announcements_sent, nil
+    g.sim:spawn(function() code = select(2, g.ann:flush_sent { timeout = "20us" }) end)
+    g:run "3s"
+    assert.equal("timeout", code)
+    assert(g.ann.nakack.announcements_sent - before < 200, g.ann.nakack.announcements_sent - before)
+    g:close()
+  end)
+end)
