@@ -360,14 +360,18 @@ void neap_unicast_on_applied(struct unicast *u, struct peer *p)
   struct recv_conn *in = &p->in;
   bool urgent = in->ack_at_seqno && !neap_seqno_after(in->ack_at_seqno, in->receipts->applied);
   if (in->receipts->applied != in->highest_acked) {
-    bool was_background = enter_background_if_acked(u, in->last_foreground, in->highest_acked);
+    /* The ack would otherwise inherit the class of the whole turn. A foreground ack that arrives
+     * together with a periodic message would then cause another foreground ack, and so on. */
+    struct neap_world *world = neap_world_of(&u->layer);
+    bool was_background = world->background;
+    if (!neap_seqno_after(in->last_foreground, in->highest_acked)) world->background = true;
     if (urgent || reached_ack_threshold(u, p))
       send_ack(u, p);
     else if (in->mode == NEAP_UNI_ACK_MODE)
       arm_timer(&u->layer, &in->ack_timer, u->params.ack_delay);
     else
       arm_timer(&u->layer, &in->ack_timer, u->params.stable_interval);
-    neap_world_of(&u->layer)->background = was_background;
+    world->background = was_background;
   }
   neap_repair_resume(&u->repair);
   if (in->closing) neap_unicast_close_recv(u, p);

@@ -311,20 +311,6 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
   neap_timer_reduce(layer, timer, delay);
 }
 
-/* Makes the timers and messages that follow count as background work if all foreground messages of
- * a connection are acked. Returns the previous value of world->background, to be restored.
- *
- * They would otherwise inherit the class of the whole turn. A foreground ack that arrives together
- * with a periodic message would then cause another foreground ack, and so on for ever. */
-static inline bool enter_background_if_acked(
-  struct unicast *u, uint64_t last_foreground, uint64_t acked)
-{
-  struct neap_world *world = neap_world_of(&u->layer);
-  bool previous = world->background;
-  if (!neap_seqno_after(last_foreground, acked)) world->background = true;
-  return previous;
-}
-
 /* Returns the limit on the unacked payload bytes in either direction. Without a pacer, only this
  * limit protects the receiver's socket buffer, which is assumed to equal ours. */
 static inline uint64_t max_bytes(const struct unicast *u, const struct peer *p)
