@@ -48,6 +48,21 @@ public class InteropMember implements Receiver {
     @Override public void up(MessageBatch batch) { up_prot.up(batch); }
   }
 
+  /**
+   * Passes multicasts up singly while a state is being fetched. A closed BARRIER lets batches of
+   * the provider through, and setState would then erase multicasts that count as delivered.
+   */
+  static class BatchSplitter extends Protocol {
+    volatile boolean enabled;
+
+    @Override public void up(MessageBatch batch) {
+      if (!enabled || batch.dest() != null) up_prot.up(batch);
+      else for (Message msg : batch) up_prot.up(msg);
+    }
+  }
+
+  final BatchSplitter splitter = new BatchSplitter();
+
   /** Delays the messages of the protocol above it. */
   static class Delay extends Protocol {
     final int millis;
@@ -280,6 +295,8 @@ public class InteropMember implements Receiver {
     }
     if (args.containsKey("fork"))
       fork = new ForkChannel(channel, "side", "one", true, Position.ABOVE, FRAG2.class);
+    Protocol barrier = stack.findProtocol("BARRIER");
+    if (barrier != null) stack.insertProtocolInStack(splitter, barrier, Position.BELOW);
     Protocol verifier = stack.findProtocol("VERIFY_SUSPECT2");
     if (verifier != null) {
       stack.insertProtocolInStack(new SuspicionTap("suspect"), verifier, Position.BELOW);
@@ -339,7 +356,12 @@ public class InteropMember implements Receiver {
       case "provide_state": return provided = args;
       case "get_state":
         fetched = table("empty", true);
-        channel.getState(member(args.get("from")), number(args, "timeout_ms", 0));
+        splitter.enabled = true;
+        try {
+          channel.getState(member(args.get("from")), number(args, "timeout_ms", 0));
+        } finally {
+          splitter.enabled = false;
+        }
         return fetched;
       case "get": return attribute(args.get("layer"), args.get("name"));
       case "leave":
