@@ -17,7 +17,7 @@
 #include <string.h>
 
 /* Default limit on the received bytes that wait for the application. It exceeds one sender's
- * default send window. Above the limit, new messages are dropped. */
+ * default send window on a LAN. Above the limit, new messages are dropped. */
 #define RX_LIMIT ((uint64_t)16 << 20)
 
 /* Limit on the flushed views that wait for the application; they take about 10 MB. */

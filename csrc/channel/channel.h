@@ -150,8 +150,7 @@ struct neap_channel {
   /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
    * later. */
   uint64_t rx_limit;
-  uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
-  uint64_t rx_dropped;  /* Unreliable messages dropped because the receive queues were full. */
+  uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */

@@ -9,13 +9,10 @@
 #include "base/minmax.h"
 #include "channel/private.h"
 #include "channel/event_log.h"
+#include "core/layer.h"
 
 #include <stdlib.h>
 #include <string.h>
-
-/* Bytes charged per message in addition to its payload, so that rx_limit also bounds the number of
- * empty messages. This is roughly the size of a message descriptor. */
-enum { MSG_OVERHEAD = 256 };
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
@@ -236,8 +233,10 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
 /* The stack must be open, which it is while an inbox has messages. */
 static inline void update_space(struct neap_channel *channel)
 {
-  channel->stack->rx_space =
-    channel->rx_capacity > channel->rx_bytes ? channel->rx_capacity - channel->rx_bytes : 0;
+  struct neap_stack *stack = channel->stack;
+  if (!channel->rx_bytes) stack->rx_reserve = 0;
+  uint64_t capacity = stack->rx_capacity + stack->rx_reserve;
+  stack->rx_space = capacity - neap_min(channel->rx_bytes, capacity);
 }
 
 void neap_delivery_update_space(struct neap_channel *channel)
@@ -246,7 +245,7 @@ void neap_delivery_update_space(struct neap_channel *channel)
   /* The messages of a flush follow their senders' multicasts. Unless every sender's window fits
    * into the queue, a slow application would hold up each view change for the whole group. */
   const struct neap_view *view = channel->stack->view;
-  channel->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
+  channel->stack->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
   update_space(channel);
 }
 
@@ -317,8 +316,8 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       inbox->first = m;
     inbox->last = m;
     inbox->count++;
-    inbox->bytes += m->len + MSG_OVERHEAD;
-    channel->rx_bytes += m->len + MSG_OVERHEAD;
+    inbox->bytes += m->len + NEAP_RX_MESSAGE_OVERHEAD;
+    channel->rx_bytes += m->len + NEAP_RX_MESSAGE_OVERHEAD;
     count++;
   }
   add_messages(channel, inbox, count);
@@ -333,8 +332,8 @@ static inline struct neap_msg *unlink_message(
   if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
-  inbox->bytes -= m->len + MSG_OVERHEAD;
-  channel->rx_bytes -= m->len + MSG_OVERHEAD;
+  inbox->bytes -= m->len + NEAP_RX_MESSAGE_OVERHEAD;
+  channel->rx_bytes -= m->len + NEAP_RX_MESSAGE_OVERHEAD;
   if (!m->to && neap_msg_is_reliable(m))
     inbox->highest_taken = neap_max(inbox->highest_taken, neap_msg_last_seqno(m));
   update_space(channel);

@@ -276,6 +276,15 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
+/* Bytes that each message takes in those queues besides its payload, so that they also bound the
+ * number of empty messages. This is roughly the size of a message descriptor. */
+enum { NEAP_RX_MESSAGE_OVERHEAD = 256 };
+
+/* Enlarges the queues, until they are next empty, by `count` messages of `bytes` in total, which a
+ * layer holds back and will pass up all at once. Such a burst does not mean that the application is
+ * slow. Only the largest request counts. Returns false if the queues are half full already. */
+bool neap_rx_reserve(struct neap_layer *layer, uint64_t bytes, uint64_t count);
+
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
  * has at most one such call, which a new one replaces. The call is canceled if the layer
  * closes. */

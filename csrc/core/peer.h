@@ -59,7 +59,8 @@ struct neap_peer {
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition. */
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
-  uint64_t rtt; /* The smoothed round trip that a pacer has last measured, in ns, or 0. */
+  /* The round trip that a pacer has last measured, in ns, or 0: smoothed, and without queues. */
+  uint64_t rtt, base_rtt;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;

@@ -58,7 +58,7 @@ enum { MESSAGE_MAX = 64 << 20 };
 
 /* Limits on the partial messages of one member, as a defence against forged fragments. A Neap
  * member cannot reach the size with any settings: nakack and unicast each admit at most half a
- * window and one message (96 and 80 MiB), and a replay adds one message. The number exceeds both
+ * window and one message (96 MiB), and a replay adds one message. The number exceeds both
  * default windows. */
 enum { MEMBER_BYTES_MAX = 4 * MESSAGE_MAX, MEMBER_PARTIALS_MAX = 32768 };
 

@@ -2,8 +2,6 @@
 
 #include "reliable/pacer.h"
 
-#include "base/minmax.h"
-
 #include <math.h>
 
 /* A burst lasts this long at the pacing rate, or has BURST_PACKETS if that is more. Shorter bursts
@@ -220,7 +218,7 @@ static uint64_t find_max_window(const struct neap_pacer *p)
   for (const struct neap_path *path = p->paths; path; path = path->next)
     if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, base_rtt(path));
   double window = (double)neap_min(p->limit, NEAP_MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
-  return (uint64_t)fmin(window, NEAP_AUTO_WINDOW_BYTES);
+  return (uint64_t)fmin(window, NEAP_MAX_AUTO_WINDOW_BYTES);
 }
 
 /* Returns the highest rate at which a path has seen data leave the window. All measure the same
@@ -477,6 +475,7 @@ static void sample_rtt(
 {
   neap_rtt_sample(&path->rtt, rtt);
   path->peer->rtt = neap_min(path->rtt.smoothed, MAX_SLOW_TIMEOUT);
+  path->peer->base_rtt = base_rtt(path);
   path->recent_rtt =
     neap_min(path->recent_rtt, report->is_retry ? neap_max(rtt, base_rtt(path)) : rtt);
   if (report->is_retry && path->round_start) return;

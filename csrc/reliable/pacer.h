@@ -41,6 +41,7 @@
 #ifndef NEAP_RELIABLE_PACER_H
 #define NEAP_RELIABLE_PACER_H
 
+#include "base/minmax.h"
 #include "core/layer.h"
 #include "reliable/congestion.h"
 #include "reliable/rtt.h"
@@ -53,6 +54,8 @@ enum {
    * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
    * each, and its 4 MB of credits. */
   NEAP_AUTO_WINDOW_BYTES = 12000000,
+  /* What that size can grow to: 1 Gbit/s for half a second. */
+  NEAP_MAX_AUTO_WINDOW_BYTES = 64000000,
 };
 
 /* The body of a probe or report: these fields in order, each as a clong (base/bytes.h). */
@@ -161,6 +164,14 @@ static inline uint64_t neap_pacer_size(uint64_t bytes, uint64_t count)
 static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
 {
   return p->queue.first || p->repairs.first;
+}
+
+/* Returns the size of a send window that is configured as `auto`. A message stays in it until it
+ * has been repaired and acknowledged, so it is proportional to the bytes that may be in flight. */
+static inline uint64_t neap_pacer_auto_window(const struct neap_pacer *p)
+{
+  uint64_t bytes = p->max_window * (NEAP_AUTO_WINDOW_BYTES / NEAP_MAX_LAN_WINDOW);
+  return neap_min(neap_max(bytes, NEAP_AUTO_WINDOW_BYTES), NEAP_MAX_AUTO_WINDOW_BYTES);
 }
 
 /* Initializes a zeroed pacer. Call neap_pacer_configure() next. */

@@ -29,7 +29,7 @@ enum {
   /* A late message is isolated if the previous one is more than this many seqnos away. Such
    * messages cause needless repairs for under 1 % of the stream. */
   ISOLATED_SEQNOS = 100,
-  MAX_NAK_PACKETS = 16, /* Sent at a time; they cover a default send window. */
+  MAX_NAK_PACKETS = 32, /* Sent at a time; they cover the largest default send window. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
   MAX_JGROUPS_OUTSTANDING = 2048,
@@ -414,6 +414,23 @@ void neap_gaps_request(struct neap_gaps *g)
 
 /* ---- Backpressure ---- */
 
+struct neap_gate_position neap_repair_receive_window(const struct neap_repair *r,
+  const struct neap_peer *sender, struct neap_gate_position send_window, bool is_auto)
+{
+  const struct neap_stack *stack = r->layer->stack;
+  struct neap_gate_position window = {2 * send_window.bytes, 2 * send_window.messages};
+  if (!neap_in_view(r->layer->view, sender)) return window; /* Non-members can be many. */
+  bool is_neap = neap_peer_is_neap(sender);
+  if (is_neap && is_auto) window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
+  /* The send gate lets one message of any size exceed the window. If its fragments were dropped,
+   * their repeated repairs would delay or displace the one that fills the gap. */
+  window.bytes += neap_min(stack->max_body, (uint64_t)UINT32_MAX);
+  /* The gate counts a fragmented message once. */
+  if (is_neap && stack->transport.packet_body && stack->max_body > stack->transport.packet_body)
+    window.messages += neap_min(window.bytes / stack->transport.packet_body, NEAP_FRAG_COUNT_MAX);
+  return window;
+}
+
 static void start_backpressure_timer(struct neap_repair *r)
 {
   neap_timer_reduce(r->layer, &r->backpressure_timer, r->xmit_interval + GRANULARITY);
@@ -423,7 +440,9 @@ bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
 {
   struct neap_repair *r = g->repair;
   /* What is buffered behind a gap is passed up all at once, so it must fit too. */
-  if (neap_repair_has_space(r, seqno == g->window->hd + 1 ? 0 : g->window->bytes)) return false;
+  const struct neap_window *w = g->window;
+  bool has_room = neap_rx_reserve(r->layer, w->bytes, w->waiting) || seqno == w->hd + 1;
+  if (neap_repair_has_space(r, has_room ? 0 : w->bytes)) return false;
   r->dropped_backpressure++;
   g->max_outstanding = neap_min(g->max_outstanding, MIN_OUTSTANDING);
   /* At the sender, repairs that will be dropped delay the one that fills the gap. */

@@ -110,16 +110,11 @@ static inline bool neap_repair_has_space(struct neap_repair *repair, uint64_t by
   return neap_rx_space(repair->layer) > repair->turn_bytes + bytes;
 }
 
-/* Returns the most bytes to buffer behind a gap in the stream from `sender`, for a send window of
- * `window_bytes`. The send gate lets one message of any size exceed that window. If its fragments
- * were dropped, their repeated repairs would delay or displace the one that fills the gap.
- * Non-members can be many, and get no such allowance. */
-static inline uint64_t neap_repair_max_buffered(
-  const struct neap_repair *repair, const struct neap_peer *sender, uint64_t window_bytes)
-{
-  if (!neap_in_view(repair->layer->view, sender)) return 2 * window_bytes;
-  return 2 * window_bytes + neap_min(repair->layer->stack->max_body, (uint64_t)UINT32_MAX);
-}
+/* Returns the most bytes to buffer behind a gap in the stream from `sender`, and how far ahead of
+ * the gap their seqnos may be. The sender is assumed to have this member's `send_window`, which
+ * grows on a long path if it `is_auto`. */
+struct neap_gate_position neap_repair_receive_window(const struct neap_repair *repair,
+  const struct neap_peer *sender, struct neap_gate_position send_window, bool is_auto);
 
 /* Resumes the suspended streams if the application's queue has space. Call this when the
  * application has processed messages; a timer notices the space that other layers free. */

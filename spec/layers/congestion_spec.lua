@@ -95,7 +95,8 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end
 
     it("fills a path that holds more than half of the credits", function()
-      form { mbits = 220, rtt_ms = 100, queue = "2MB" }
+      form({ mbits = 220, rtt_ms = 100, queue = "2MB" },
+        { with = { [to and "ufc" or "mfc"] = { max_credits = "4MB" } } })
       flood("ann", to)
       sim:run "2s"
       at_least(0.8, (goodput(1)))

@@ -66,8 +66,8 @@ end)
 
 describe("the largest send window", function()
   local MIB = 2 ^ 20
-  for _, case in ipairs { { "unicast", "ufc", 32, "bob" }, { "nakack", "mfc", 64 } } do
-    local layer, flow, size, to = unpack(case)
+  for _, case in ipairs { { "unicast", "ufc", "bob" }, { "nakack", "mfc" } } do
+    local size, layer, flow, to = 64, unpack(case)
     it("has a seqno for each of the smallest fragments #once: " .. layer, function()
       local g = group.new { names = { "ann", "bob" }, with = { [flow] = { max_credits = "1GB" },
         frag = { frag_size = "256B" },

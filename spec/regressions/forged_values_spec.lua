@@ -238,7 +238,7 @@ describe("a member that receives forged packets", function()
     start(false)
     local get_view = header(12, 55, { type = 16 })
     inject(encode(OUTSIDER, { get_view, unicast_data(1, true) }))
-    flood(OUTSIDER, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 18)
+    flood(OUTSIDER, { get_view, unicast_data(SEQNO) }, 2, 2 ^ 19)
     assert.equal(1, ann.unicast.resets)
   end)
 

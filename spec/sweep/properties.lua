@@ -14,7 +14,7 @@ local properties = {}
 properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
-local CREDITS = 4e6 -- `max_credits` of mfc and ufc in the shipped stacks.
+local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 16384 -- The largest default send window.
 local TCP_FLIGHT = 2.4e6 -- 30 % of `send_queue` of tcp.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
@@ -35,7 +35,8 @@ end
 -- Returns the buffer that keeps a sender below `rate`, if there is one.
 local function rate_limit(point, rate)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
-  local buffers = { { "max_credits", CREDITS, round_trip },
+  local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
+    { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
     is_tcp and { "send_queue", TCP_FLIGHT, round_trip } or nil,
     is_tcp and { "the kernel's window", points.tcp_window(point), points.one_way(point) } or nil }
   for _, buffer in ipairs(buffers) do

@@ -121,7 +121,7 @@ end
 -- ---- Saturation ---------------------------------------------------------------------------------
 
 local WARM_UP_RATE = 20
-local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 4e6, 16384 -- The default credits and window.
+local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Half of the largest default window.
 
 -- Returns the limits of a saturation trial. It ends at the first that it reaches.
 local function saturation_limits(point)

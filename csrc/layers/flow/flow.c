@@ -2,7 +2,10 @@
 
 #include "base/minmax.h"
 #include "layers/flow/flow.h"
+#include "reliable/pacer.h"
 #include "wire/compat.h"
+
+#include <math.h>
 
 NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 
@@ -19,14 +22,24 @@ enum { MAX_PROBES = 3 };
  * unused cannot be in flight, which limits the rate on a long path. */
 enum { CREDIT_PARTS = 8 };
 
+/* The credits with max_credits = "auto", as in JGroups' udp.xml. */
+enum { AUTO_CREDITS = 4000000 };
+/* These and the overdraft cover this many round trips: one for the data in flight, one so that the
+ * rate can double, and one because the rate is measured a round trip late. */
+enum { AUTO_ROUNDS = 3 };
+/* The part of the overdraft that remains after a round trip without credits. A guess: repairs can
+ * hold credits up for several round trips without the application being slow. */
+#define OVERDRAFT_DECAY 0.95
+
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
-  {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 4000000, 1000, 1u << 30, .live = NEAP_NOW,
-    .visibility = NEAP_COMMON,
+  {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
+    .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
            "does not affect messages in flight. Use the same value at all members. A sender with "
            "a much lower value runs out of credits before its receivers replenish them; the first "
-           "time, it blocks for `max_block_time`."},
+           "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
+           "members, it grows to what the receivers process in three round trips, up to 64MB."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
@@ -94,7 +107,7 @@ static uint64_t low_water_mark(const struct neap_flow *f)
  * limit. */
 static void set_gate_limit(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
-  int64_t left = credits_left(s, limit);
+  int64_t left = credits_left(s, limit + s->overdraft);
   uint64_t gate_limit = s->charged + (uint64_t)left;
   if (left < 0 && s->charged < (uint64_t)-left) gate_limit = 0;
   if (gate_limit == s->gate_limit) return;
@@ -163,7 +176,8 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 static void replenish(struct neap_flow *f, struct flow_peer *c)
 {
   uint64_t threshold = f->credits - low_water_mark(f);
-  uint64_t backlog = neap_min(c->backlog, f->credits);
+  bool is_auto = !f->max_credits && neap_peer_is_neap(c->peer);
+  uint64_t backlog = is_auto ? c->backlog : neap_min(c->backlog, f->credits);
   int64_t owed = (int64_t)(c->applied->bytes + backlog - c->replenished);
   bool is_early = c->backlog || neap_peer_is_neap(c->peer);
   threshold = neap_min(threshold, f->credits / (is_early ? CREDIT_PARTS : 2));
@@ -209,7 +223,32 @@ static bool is_low_on_credits(
   const struct neap_flow *f, const struct flow_stream *s, uint64_t limit)
 {
   uint64_t low = low_water_mark(f), half = f->credits / 2;
-  return credits_left(s, limit) < (int64_t)neap_max(low, half);
+  return credits_left(s, limit + s->overdraft) < (int64_t)neap_max(low, half);
+}
+
+/* Returns the longest round trip to the receivers of `s`, or 0 if they must not be overdrawn. */
+static uint64_t round_trip(const struct neap_flow *f, const struct flow_stream *s)
+{
+  const struct neap_view *view = f->layer.view;
+  if (f->max_credits || !view) return 0;
+  if (s->peer) return s->peer->base_rtt;
+  uint64_t rtt = 0;
+  for (uint32_t i = 0; i < view->count; i++) rtt = neap_max(rtt, view->members[i]->base_rtt);
+  return neap_view_all_neap(view) ? rtt : 0;
+}
+
+/* Once per round trip, adapts the overdraft to the rate at which `limit` has grown. */
+static void update_overdraft(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
+{
+  if (s->round_limit == limit) return;
+  uint64_t now = neap_now(&f->layer), rtt = round_trip(f, s);
+  double rounds = rtt ? (double)(now - s->round_start) / (double)rtt : INFINITY;
+  if (rounds <= 1) return;
+  double per_round = (double)(int64_t)(limit - s->round_limit) / rounds;
+  double wanted = fmin(AUTO_ROUNDS * per_round, NEAP_MAX_AUTO_WINDOW_BYTES) - (double)f->credits;
+  s->overdraft = (uint64_t)fmax(wanted, (double)s->overdraft * pow(OVERDRAFT_DECAY, rounds));
+  s->round_start = now;
+  s->round_limit = limit;
 }
 
 /* Adds `bytes` credits, unless an expedited copy of the message has already done so. */
@@ -228,6 +267,7 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
   }
   uint64_t missing = (uint64_t)((int64_t)f->credits - credits_left(s, c->limit));
   c->limit += bytes < missing ? bytes : missing;
+  update_overdraft(f, s, f->multicast ? f->limit : c->limit);
   update_gate(f, c);
   /* Credits have arrived. If a send is still blocked, wait a full max_block_time before requesting
    * more. */
@@ -299,6 +339,8 @@ static void init_stream(struct neap_flow *f, struct flow_stream *s, struct neap_
   s->peer = peer;
   s->charged = neap_gate_admitted(&f->layer, peer).bytes;
   s->gate_limit = UINT64_MAX;
+  s->round_start = neap_now(&f->layer);
+  s->round_limit = f->credits;
   neap_timer_init(&f->layer, &s->request_timer, on_request_timer);
   neap_timer_init_background(&f->layer, &s->retry_timer, on_retry_timer);
 }
@@ -399,7 +441,7 @@ static void on_view(struct neap_flow *f)
 int neap_flow_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  f->credits = f->max_credits;
+  f->credits = f->max_credits ? f->max_credits : AUTO_CREDITS;
   if (f->multicast) init_stream(f, &f->mcast, NULL);
   return 0;
 }
@@ -564,11 +606,14 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
-  uint64_t delta = f->max_credits - f->credits; /* Wraps around for a decrease. */
-  f->credits = f->max_credits;
+  uint64_t credits = f->max_credits ? f->max_credits : AUTO_CREDITS;
+  uint64_t delta = credits - f->credits; /* Wraps around for a decrease. */
+  f->credits = credits;
+  f->mcast.overdraft = 0;
   update_ample_space(f);
   neap_each_peer (layer, c) {
     if (c->is_member) c->limit += delta;
+    stream_of(f, c)->overdraft = 0;
     if (c->is_member && c->sent_request && (int64_t)delta > 0) {
       c->sent_request = false;
       /* A request for 0 credits tells the peer to return to its normal replenishment threshold. */
@@ -625,7 +670,9 @@ static int op_credits(struct neap_layer *layer, const char *argument, struct nea
     neap_result_record(result, NULL);
     neap_result_peer(result, "member", c->peer);
     neap_result_address(result, "member_address", c->peer);
-    if (c->is_member) neap_result_int(result, "remaining", credits_left(stream_of(f, c), c->limit));
+    const struct flow_stream *s = stream_of(f, c);
+    if (c->is_member)
+      neap_result_int(result, "remaining", credits_left(s, c->limit + s->overdraft));
     if (c->applied) {
       neap_result_uint(result, "unapplied", c->arrived - c->applied->bytes);
       neap_result_int(result, "owed", (int64_t)(c->applied->bytes + c->backlog - c->replenished));

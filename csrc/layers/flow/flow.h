@@ -24,6 +24,11 @@
  * max_credits of them are replenished in advance. When the gap is filled, the application may
  * therefore receive twice max_credits at once.
  *
+ * Fixed credits limit a sender to max_credits per round trip. With max_credits = "auto", a sender
+ * may therefore overdraw them at Neap members, in proportion to the credits that return per round
+ * trip, and the advance for a gap has no limit. A slow application returns few credits, and so
+ * allows no overdraft. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic Right-Sizing", 2001).
+ *
  * Over TCP, a REPLENISH can wait behind megabytes of unicasts, and its seqno keeps it from
  * overtaking them. A Neap member therefore also gets an unreliable, expedited copy. The original
  * then grants only the credits of copies that were lost.
@@ -53,6 +58,9 @@ struct flow_stream {
   /* The application's sends block when the byte total in `charged` reaches this value. UINT64_MAX
    * means no limit. */
   uint64_t gate_limit;
+  /* Bytes that may be sent beyond the credits, and the round in which they are being measured: its
+   * start, and the total credits granted by then. */
+  uint64_t overdraft, round_start, round_limit;
   uint64_t warn_at; /* Time after which a send that is still blocked causes a warning. */
   /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
@@ -108,7 +116,7 @@ struct neap_flow {
   uint64_t blocked, credit_responses_sent, credit_responses_received, credit_requests_sent,
     credit_requests_received, malformed;
 
-  uint64_t credits; /* Copy of max_credits, to compute the difference when it changes. */
+  uint64_t credits; /* max_credits, or the initial credits if that is `auto`. */
   bool multicast;   /* True for mfc, false for ufc. */
   /* Credits spent on multicasts, and the timers that request more. Unused by ufc. */
   struct flow_stream mcast;

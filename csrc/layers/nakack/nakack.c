@@ -131,7 +131,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
-           "this limit. Lowering it discards nothing. The value `auto` (0) means 12MB."},
+           "this limit. Lowering it discards nothing. The value `auto` (0) means six times "
+           "`max_in_flight_bytes`, from 12MB to 64MB."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(params.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
@@ -270,8 +271,8 @@ static const struct neap_attr nakack_attrs[] = {
            "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
     .doc = "Number of multicasts dropped because they were ahead of the next expected message by "
-           "more than twice `window_messages`, or twice `window_bytes` plus a member's largest "
-           "possible message. They are requested again later."},
+           "more than the sender's window allows, with a margin, assuming that the sender has "
+           "this member's `window_messages` and `window_bytes`. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages dropped before the first view because too many were queued."},
   {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",

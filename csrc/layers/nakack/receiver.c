@@ -73,12 +73,26 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   return m;
 }
 
+static struct neap_gate_position receive_window(const struct nakack *n, const struct stream *s)
+{
+  struct neap_gate_position send_window = {n->sender.max_bytes, n->params.window_messages};
+  return neap_repair_receive_window(&n->repair, s->peer, send_window, !n->params.window_bytes);
+}
+
+/* Returns true if `bytes` more, with seqnos up to `last`, may be buffered behind a gap. */
+static bool can_buffer(
+  const struct nakack *n, const struct stream *s, uint64_t last, uint64_t bytes)
+{
+  struct neap_gate_position window = receive_window(n, s);
+  return last - s->win.hd <= window.messages && s->win.bytes + bytes <= window.bytes;
+}
+
 /* A message beyond the receive window would be dropped on arrival. */
 static uint64_t max_requestable(const struct neap_gaps *gaps)
 {
   const struct nakack *n = (const struct nakack *)gaps->repair->layer;
   const struct stream *s = stream_of_gaps(gaps);
-  return s->win.hd + (s->unrecoverable ? 0 : 2 * n->params.window_messages);
+  return s->win.hd + (s->unrecoverable ? 0 : receive_window(n, s).messages);
 }
 
 static void schedule_solicited_ack(struct nakack *n, struct stream *s)
@@ -270,9 +284,7 @@ static bool is_out_of_window(
   const struct nakack *n, const struct stream *s, uint64_t seqno, uint32_t len)
 {
   if (!neap_receipts_can_track(s->receipts, seqno)) return true;
-  if (seqno == s->win.hd + 1) return false;
-  return seqno - s->win.hd > 2 * n->params.window_messages ||
-         s->win.bytes + len > neap_repair_max_buffered(&n->repair, s->peer, n->sender.max_bytes);
+  return seqno != s->win.hd + 1 && !can_buffer(n, s, seqno, len);
 }
 
 /* Delivers the multicast `m` by appending it to `out`, or buffers it until earlier messages arrive.
@@ -535,11 +547,9 @@ static bool try_fast_path(
     return !w->stored && neap_repair_has_space(&n->repair, batch->bytes) &&
            deliver_run(n, s, filter, batch, out);
   if (!neap_seqno_after(seqno, w->high)) return false;
-  uint64_t last = seqno + batch->count - 1, bytes = s->win.bytes + batch->bytes;
-  if (last - w->hd > 2 * n->params.window_messages ||
-      bytes > neap_repair_max_buffered(&n->repair, s->peer, n->sender.max_bytes))
-    return false;
-  return neap_repair_has_space(&n->repair, bytes) && buffer_run(n, s, filter, batch, seqno);
+  return can_buffer(n, s, seqno + batch->count - 1, batch->bytes) &&
+         neap_repair_has_space(&n->repair, w->bytes + batch->bytes) &&
+         buffer_run(n, s, filter, batch, seqno);
 }
 
 /* Receives a batch of messages from one sender. Passes multicasts up in seqno order, buffers those

@@ -67,6 +67,8 @@ static uint64_t transmitted_charge(const struct nakack *n)
 static void update_gate(struct neap_pacer *pacer)
 {
   struct nakack *n = (struct nakack *)pacer->layer;
+  n->sender.max_bytes =
+    n->params.window_bytes ? n->params.window_bytes : neap_pacer_auto_window(pacer);
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, pacer->max_window);
   struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
     n->sender.released.messages + n->params.window_messages};
@@ -106,7 +108,6 @@ void nakack_update_limits(struct nakack *n)
   /* Over TCP, the bytes in flight also have to fit this member's send queues. */
   if (min_capacity == UINT64_MAX || n->layer.stack->transport.over_streams)
     min_capacity = neap_min(min_capacity, n->receiver.capacity);
-  n->sender.max_bytes = n->params.window_bytes ? n->params.window_bytes : NEAP_AUTO_WINDOW_BYTES;
   uint64_t chosen = n->params.max_in_flight_bytes;
   neap_pacer_configure(&n->pacer, (enum neap_congestion_mode)n->params.congestion,
     chosen ? chosen : min_capacity, !chosen);

@@ -72,6 +72,12 @@ void neap_unicast_deliver_ready(
   }
 }
 
+static struct neap_gate_position receive_window(const struct unicast *u, const struct peer *p)
+{
+  struct neap_gate_position send_window = {max_bytes(u, p), u->params.window_messages};
+  return neap_repair_receive_window(&u->repair, p->peer, send_window, !u->params.window_bytes);
+}
+
 /* Returns true if the caller must drop `m` because it is too far ahead. That is the case if
  * buffering it would exceed the limits behind a gap, or if too many earlier messages are still
  * unprocessed. Counts the drop. */
@@ -79,10 +85,9 @@ static bool reject_out_of_window(
   struct unicast *u, const struct peer *p, const struct neap_msg *m, uint64_t seqno)
 {
   const struct recv_conn *in = &p->in;
-  uint64_t max_seqno = in->window.hd + 2 * u->params.window_messages;
-  uint64_t max_buffered = neap_repair_max_buffered(&u->repair, p->peer, max_bytes(u, p));
-  bool fits = seqno == in->window.hd + 1 ||
-              (!neap_seqno_after(seqno, max_seqno) && in->window.bytes + m->len <= max_buffered);
+  struct neap_gate_position window = receive_window(u, p);
+  bool fits = seqno == in->window.hd + 1 || (seqno - in->window.hd <= window.messages &&
+                                              in->window.bytes + m->len <= window.bytes);
   if (fits && neap_receipts_can_track(in->receipts, seqno)) return false;
   u->metrics.dropped_out_of_window++;
   return true;
@@ -256,7 +261,7 @@ static uint64_t max_requestable(const struct neap_gaps *gaps)
   const struct unicast *u = (const struct unicast *)gaps->repair->layer;
   const struct peer *p = peer_of_gaps(gaps);
   bool is_gone = !p->is_member && neap_now(&u->layer) >= p->in.nak_deadline;
-  return p->in.window.hd + (is_gone ? 0 : 2 * u->params.window_messages);
+  return p->in.window.hd + (is_gone ? 0 : receive_window(u, p).messages);
 }
 
 static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)

@@ -97,8 +97,8 @@ static const struct neap_attr unicast_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
            "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
-           "`auto` (0) means 12MB, of which at most 2MB per 10 ms of round-trip time are in flight "
-           "(4MB in all over TCP). For a "
+           "`auto` (0) means 12MB per 10 ms of round-trip time, from 12MB to 64MB. At most 2MB per "
+           "10 ms are in flight (4MB in all over TCP). For a "
            "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
@@ -234,8 +234,8 @@ static const struct neap_attr unicast_attrs[] = {
            "requested again later."},
   {NEAP_COUNTER, "dropped_out_of_window", AT(metrics.dropped_out_of_window), "messages",
     .doc = "Number of unicasts dropped because they were ahead of the next expected message by "
-           "more than twice `window_messages`, or twice `window_bytes` plus a member's largest "
-           "possible message. They are requested again later."},
+           "more than the sender's window allows, with a margin, assuming that the sender has "
+           "this member's `window_messages` and `window_bytes`. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages that arrived before their connection was established and were "
            "dropped, because the buffer was full or that connection never opened."},

@@ -14,10 +14,10 @@
 #include "schema/protocols.h"
 
 /* Upper limits of the parameters window_bytes and window_messages. */
-enum { NEAP_UNI_BYTES_MAX = 32 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };
+enum { NEAP_UNI_BYTES_MAX = 64 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };
 
 /* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
-enum { NEAP_UNI_SEQNOS = 1 << 18 };
+enum { NEAP_UNI_SEQNOS = 1 << 19 };
 _Static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,
   "application sends must not overflow the window");
 
@@ -316,7 +316,7 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
 static inline uint64_t max_bytes(const struct unicast *u, const struct peer *p)
 {
   if (u->params.window_bytes) return u->params.window_bytes;
-  return p->path.peer ? NEAP_AUTO_WINDOW_BYTES : neap_window_auto(&u->layer);
+  return p->path.peer ? neap_pacer_auto_window(&p->pacer) : neap_window_auto(&u->layer);
 }
 
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */

@@ -118,7 +118,8 @@ local function explain_credits(answer, snapshot, channel, to, class)
 
   local name, max_credits = lowest.member, snapshot:read(channel, class, "max_credits")
   answer:blame(name)
-  answer:add("%s: %dB of %s in credits left for %s", class, lowest.remaining, max_credits, name)
+  answer:add("%s: %dB in credits left for %s (max_credits is %s)", class, lowest.remaining, name,
+    max_credits)
   -- Check for unequal max_credits. A receiver grants new credits only after consuming a fraction of
   -- its own max_credits, so a sender with a smaller max_credits may run out before then.
   local receiver = snapshot:member(name, channel.group, lowest.member_address)

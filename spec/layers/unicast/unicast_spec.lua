@@ -177,7 +177,8 @@ describe("unicast", function()
     local dropped = 0
     seeds.all(20, function(seed)
       local g = pair { seed = seed, loss = 0.1,
-        with = { unicast = { window_messages = 1000 }, udp = { max_packet = "600B" } } }
+        with = { unicast = { window_messages = 1000 }, udp = { max_packet = "600B" },
+          frag = { max_message = "1KB" } } }
       g.bob.stack.unicast.window_messages = 20
       g.bob.stack.unicast.window_bytes = "1KB"
       g:call(function()

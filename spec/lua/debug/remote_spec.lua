@@ -139,13 +139,13 @@ describe("diff", function()
     local g = group.new {}
     g.bob.mfc.max_credits = "10MB"
     local direct, via_rpc = session_of(g, { "ann", "bob", "cho" }), (session_of(g, { "ann" }))
-    assert.same({ { name = "mfc.max_credits", ann = "4MB", bob = "10MB" } },
+    assert.same({ { name = "mfc.max_credits", ann = "auto", bob = "10MB" } },
       direct.diff(g.ann, g.bob))
     assert.same(direct.diff("ann", "bob"), via_rpc.diff("ann", "bob"))
     local attached = session_of(g, { "ann", "bob", "cho" }, true)
     assert.same(direct.diff("ann", "bob"), attached.diff("ann", "bob"))
     assert.same(direct.all "view.id", attached.all "view.id")
-    assert.same({ { name = "mfc.max_credits", ann = "4MB", bob = "10MB", cho = "4MB" } },
+    assert.same({ { name = "mfc.max_credits", ann = "auto", bob = "10MB", cho = "auto" } },
       via_rpc.diff())
     assert.equal("no differences", via_rpc.diff("ann", "cho"))
     fails("diff: expected at least two members", via_rpc.diff, "ann")
