@@ -189,7 +189,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     {NEAP_GAUGE, "undelivered_bytes", channel->rx_bytes,
       "Size of the received messages that wait for the application, including overhead."},
     {NEAP_GAUGE, "undelivered_limit_bytes",
-      channel->stack ? channel->stack->rx_capacity : channel->rx_limit,
+      stack ? stack->rx_capacity + stack->rx_reserve : channel->rx_limit,
       "Size of the undelivered messages above which further ones are dropped."},
     {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
       "Number of unreliable messages dropped because the application was not keeping up."},

@@ -282,7 +282,8 @@ enum { NEAP_RX_MESSAGE_OVERHEAD = 256 };
 
 /* Enlarges the queues, until they are next empty, by `count` messages of `bytes` in total, which a
  * layer holds back and will pass up all at once. Such a burst does not mean that the application is
- * slow. Only the largest request counts. Returns false if the queues are half full already. */
+ * slow. Only the largest request counts. Returns false, without effect, if less than half of the
+ * queues' usual size is free. */
 bool neap_rx_reserve(struct neap_layer *layer, uint64_t bytes, uint64_t count);
 
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer

@@ -29,7 +29,7 @@ enum {
   /* A late message is isolated if the previous one is more than this many seqnos away. Such
    * messages cause needless repairs for under 1 % of the stream. */
   ISOLATED_SEQNOS = 100,
-  MAX_NAK_PACKETS = 32, /* Sent at a time; they cover the largest default send window. */
+  MAX_NAK_PACKETS = 32, /* Sent at a time; they cover 64 MB at the Ethernet MTU. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
   MAX_JGROUPS_OUTSTANDING = 2048,
@@ -421,7 +421,8 @@ struct neap_gate_position neap_repair_receive_window(const struct neap_repair *r
   struct neap_gate_position window = {2 * send_window.bytes, 2 * send_window.messages};
   if (!neap_in_view(r->layer->view, sender)) return window; /* Non-members can be many. */
   bool is_neap = neap_peer_is_neap(sender);
-  if (is_neap && is_auto) window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
+  if (is_neap && is_auto && neap_windows_may_grow(r->layer))
+    window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
   /* The send gate lets one message of any size exceed the window. If its fragments were dropped,
    * their repeated repairs would delay or displace the one that fills the gap. */
   window.bytes += neap_min(stack->max_body, (uint64_t)UINT32_MAX);
@@ -441,8 +442,9 @@ bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
   struct neap_repair *r = g->repair;
   /* What is buffered behind a gap is passed up all at once, so it must fit too. */
   const struct neap_window *w = g->window;
-  bool has_room = neap_rx_reserve(r->layer, w->bytes, w->waiting) || seqno == w->hd + 1;
-  if (neap_repair_has_space(r, has_room ? 0 : w->bytes)) return false;
+  bool is_reserved = w->waiting && neap_in_view(r->layer->view, g->sender) &&
+                     neap_rx_reserve(r->layer, w->bytes, w->waiting);
+  if (neap_repair_has_space(r, is_reserved || seqno == w->hd + 1 ? 0 : w->bytes)) return false;
   r->dropped_backpressure++;
   g->max_outstanding = neap_min(g->max_outstanding, MIN_OUTSTANDING);
   /* At the sender, repairs that will be dropped delay the one that fills the gap. */

@@ -30,6 +30,7 @@ enum { AUTO_ROUNDS = 3 };
 /* The part of the overdraft that remains after a round trip without credits. A guess: repairs can
  * hold credits up for several round trips without the application being slow. */
 #define OVERDRAFT_DECAY 0.95
+enum { OVERDRAFT_IDLE_ROUNDS = 20 }; /* After this many, the overdraft ends. */
 
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
@@ -39,7 +40,8 @@ const struct neap_attr neap_flow_attrs[] = {
            "does not affect messages in flight. Use the same value at all members. A sender with "
            "a much lower value runs out of credits before its receivers replenish them; the first "
            "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
-           "members, it grows to what the receivers process in three round trips, up to 64MB."},
+           "members, it grows to what the receivers process in three round trips, up to 64MB, "
+           "except with virtual synchrony."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
@@ -90,6 +92,17 @@ static struct flow_stream *stream_of(struct neap_flow *f, struct flow_peer *c)
 static int64_t credits_left(const struct flow_stream *s, uint64_t limit)
 {
   return (int64_t)(limit - s->spent);
+}
+
+static uint64_t initial_credits(const struct neap_flow *f)
+{
+  return f->max_credits ? f->max_credits : neap_max(AUTO_CREDITS, 2 * f->min_credits);
+}
+
+/* Returns true if more than the credits may be outstanding between this member and `peer`. */
+static bool may_overdraw(const struct neap_flow *f, const struct neap_peer *peer)
+{
+  return !f->max_credits && neap_peer_is_neap(peer) && neap_windows_may_grow(&f->layer);
 }
 
 /* Returns the level, in bytes, to which a sender's credits may fall before they are replenished.
@@ -176,8 +189,7 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
 static void replenish(struct neap_flow *f, struct flow_peer *c)
 {
   uint64_t threshold = f->credits - low_water_mark(f);
-  bool is_auto = !f->max_credits && neap_peer_is_neap(c->peer);
-  uint64_t backlog = is_auto ? c->backlog : neap_min(c->backlog, f->credits);
+  uint64_t backlog = may_overdraw(f, c->peer) ? c->backlog : neap_min(c->backlog, f->credits);
   int64_t owed = (int64_t)(c->applied->bytes + backlog - c->replenished);
   bool is_early = c->backlog || neap_peer_is_neap(c->peer);
   threshold = neap_min(threshold, f->credits / (is_early ? CREDIT_PARTS : 2));
@@ -230,11 +242,19 @@ static bool is_low_on_credits(
 static uint64_t round_trip(const struct neap_flow *f, const struct flow_stream *s)
 {
   const struct neap_view *view = f->layer.view;
-  if (f->max_credits || !view) return 0;
-  if (s->peer) return s->peer->base_rtt;
+  if (s->peer) return may_overdraw(f, s->peer) ? s->peer->base_rtt : 0;
   uint64_t rtt = 0;
-  for (uint32_t i = 0; i < view->count; i++) rtt = neap_max(rtt, view->members[i]->base_rtt);
-  return neap_view_all_neap(view) ? rtt : 0;
+  for (uint32_t i = 0; view && i < view->count; i++) {
+    if (!may_overdraw(f, view->members[i])) return 0;
+    rtt = neap_max(rtt, view->members[i]->base_rtt);
+  }
+  return rtt;
+}
+
+/* Ends the overdraft. The caller must update the gate. */
+static void reset_overdraft(struct flow_stream *s)
+{
+  s->overdraft = s->round_start = 0;
 }
 
 /* Once per round trip, adapts the overdraft to the rate at which `limit` has grown. */
@@ -242,13 +262,26 @@ static void update_overdraft(struct neap_flow *f, struct flow_stream *s, uint64_
 {
   if (s->round_limit == limit) return;
   uint64_t now = neap_now(&f->layer), rtt = round_trip(f, s);
-  double rounds = rtt ? (double)(now - s->round_start) / (double)rtt : INFINITY;
-  if (rounds <= 1) return;
-  double per_round = (double)(int64_t)(limit - s->round_limit) / rounds;
-  double wanted = fmin(AUTO_ROUNDS * per_round, NEAP_MAX_AUTO_WINDOW_BYTES) - (double)f->credits;
-  s->overdraft = (uint64_t)fmax(wanted, (double)s->overdraft * pow(OVERDRAFT_DECAY, rounds));
+  if (!rtt) return;
+  if (s->round_start) {
+    double rounds = (double)(now - s->round_start) / (double)rtt;
+    if (rounds <= 1) return;
+    double per_round = (double)(int64_t)(limit - s->round_limit) / rounds;
+    double wanted = fmin(AUTO_ROUNDS * per_round, NEAP_MAX_AUTO_WINDOW_BYTES) - (double)f->credits;
+    s->overdraft = (uint64_t)fmax(wanted, (double)s->overdraft * pow(OVERDRAFT_DECAY, rounds));
+  }
   s->round_start = now;
   s->round_limit = limit;
+  s->overdraft_expiry = now + OVERDRAFT_IDLE_ROUNDS * rtt;
+  set_gate_limit(f, s, limit);
+}
+
+/* Ends an overdraft that no recent credits justify, and returns true if so. */
+static bool expire_overdraft(struct neap_flow *f, struct flow_stream *s)
+{
+  if (!s->overdraft || neap_now(&f->layer) < s->overdraft_expiry) return false;
+  reset_overdraft(s);
+  return true;
 }
 
 /* Adds `bytes` credits, unless an expedited copy of the message has already done so. */
@@ -267,8 +300,8 @@ static void on_replenish(struct neap_flow *f, struct flow_peer *c, uint64_t byte
   }
   uint64_t missing = (uint64_t)((int64_t)f->credits - credits_left(s, c->limit));
   c->limit += bytes < missing ? bytes : missing;
-  update_overdraft(f, s, f->multicast ? f->limit : c->limit);
   update_gate(f, c);
+  update_overdraft(f, s, f->multicast ? f->limit : c->limit);
   /* Credits have arrived. If a send is still blocked, wait a full max_block_time before requesting
    * more. */
   if (s->request_timer.armed || s->retry_timer.armed) {
@@ -339,8 +372,6 @@ static void init_stream(struct neap_flow *f, struct flow_stream *s, struct neap_
   s->peer = peer;
   s->charged = neap_gate_admitted(&f->layer, peer).bytes;
   s->gate_limit = UINT64_MAX;
-  s->round_start = neap_now(&f->layer);
-  s->round_limit = f->credits;
   neap_timer_init(&f->layer, &s->request_timer, on_request_timer);
   neap_timer_init_background(&f->layer, &s->retry_timer, on_retry_timer);
 }
@@ -385,6 +416,7 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   if (member && neap_peer_is_jgroups(c->peer))
     neap_timer_start(&f->layer, &c->probe_timer, PROBE_INTERVAL);
   if (member) {
+    reset_overdraft(stream_of(f, c));
     c->limit = stream_of(f, c)->spent + f->credits;
     if (c->applied && (!reunited || c->replenished > c->applied->bytes))
       c->replenished = c->applied->bytes;
@@ -441,7 +473,7 @@ static void on_view(struct neap_flow *f)
 int neap_flow_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  f->credits = f->max_credits ? f->max_credits : AUTO_CREDITS;
+  f->credits = initial_credits(f);
   if (f->multicast) init_stream(f, &f->mcast, NULL);
   return 0;
 }
@@ -467,7 +499,7 @@ static void spend_mcast(struct neap_flow *f, const struct neap_batch *batch)
   }
   f->mcast.charged += charged;
   f->mcast.spent += spent;
-  if (mismatch) update_mcast_gate(f);
+  if (expire_overdraft(f, &f->mcast) || mismatch) update_mcast_gate(f);
 }
 
 static void spend_ucast(struct neap_flow *f, const struct neap_batch *batch)
@@ -478,7 +510,7 @@ static void spend_ucast(struct neap_flow *f, const struct neap_batch *batch)
     uint64_t cost = costs_credits(m) ? m->len : 0;
     c->stream->charged += m->charge;
     c->stream->spent += cost;
-    if (cost != m->charge) update_gate(f, c);
+    if (expire_overdraft(f, c->stream) || cost != m->charge) update_gate(f, c);
   }
 }
 
@@ -606,14 +638,12 @@ void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
   struct flow_peer *c;
-  uint64_t credits = f->max_credits ? f->max_credits : AUTO_CREDITS;
-  uint64_t delta = credits - f->credits; /* Wraps around for a decrease. */
-  f->credits = credits;
-  f->mcast.overdraft = 0;
+  uint64_t delta = initial_credits(f) - f->credits; /* Wraps around for a decrease. */
+  f->credits += delta;
   update_ample_space(f);
   neap_each_peer (layer, c) {
     if (c->is_member) c->limit += delta;
-    stream_of(f, c)->overdraft = 0;
+    reset_overdraft(stream_of(f, c));
     if (c->is_member && c->sent_request && (int64_t)delta > 0) {
       c->sent_request = false;
       /* A request for 0 credits tells the peer to return to its normal replenishment threshold. */

@@ -26,8 +26,9 @@
  *
  * Fixed credits limit a sender to max_credits per round trip. With max_credits = "auto", a sender
  * may therefore overdraw them at Neap members, in proportion to the credits that return per round
- * trip, and the advance for a gap has no limit. A slow application returns few credits, and so
- * allows no overdraft. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic Right-Sizing", 2001).
+ * trip, and only its send window limits the advance for a gap. A slow application returns few
+ * credits, so that only a gap lets more data reach it. The overdraft ends when a receiver joins or
+ * no credits return. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic Right-Sizing", 2001).
  *
  * Over TCP, a REPLENISH can wait behind megabytes of unicasts, and its seqno keeps it from
  * overtaking them. A Neap member therefore also gets an unreliable, expedited copy. The original
@@ -59,9 +60,10 @@ struct flow_stream {
    * means no limit. */
   uint64_t gate_limit;
   /* Bytes that may be sent beyond the credits, and the round in which they are being measured: its
-   * start, and the total credits granted by then. */
+   * start (0 before the first), and the total credits granted by then. */
   uint64_t overdraft, round_start, round_limit;
-  uint64_t warn_at; /* Time after which a send that is still blocked causes a warning. */
+  uint64_t overdraft_expiry; /* Time from which the next send ends the overdraft. */
+  uint64_t warn_at;          /* Time after which a send that is still blocked causes a warning. */
   /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
 };
@@ -146,7 +148,7 @@ void neap_flow_up(struct neap_layer *layer, struct neap_batch *batch);
  * message. That report returns NEAP_STOP; all other events return NEAP_PASS. */
 enum neap_verdict neap_flow_event(struct neap_layer *layer, struct neap_event *event, bool up);
 /* Handles a parameter change. Adds the change in max_credits to the credits for sending to each
- * member, and sends any replenishments that are due under the new values. */
+ * member, ends any overdraft, and sends the replenishments that are due under the new values. */
 void neap_flow_changed(struct neap_layer *layer, const struct neap_attr *attr);
 /* Gives a member its unicast credits. ufc keeps no state for a Neap member until then. */
 void neap_flow_gate_opened(struct neap_layer *layer, struct neap_peer *peer);

@@ -132,7 +132,7 @@ static const struct neap_attr nakack_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
            "this limit. Lowering it discards nothing. The value `auto` (0) means six times "
-           "`max_in_flight_bytes`, from 12MB to 64MB."},
+           "`max_in_flight_bytes`, from 12MB to 64MB, and 12MB with virtual synchrony."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(params.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "

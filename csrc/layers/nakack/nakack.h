@@ -50,7 +50,8 @@ enum {
   /* Upper limit of window_messages. The slots of a window of this size take 2 MB. */
   NAKACK_MAX_WINDOW_MESSAGES = 1 << 18,
   /* Maximum range of seqnos in a send or receive window. A receiver accepts up to twice the largest
-   * send window. The rest is headroom for multicasts sent by protocol layers, which never block. */
+   * send window, and NEAP_FRAG_COUNT_MAX fragments. The rest is headroom for multicasts sent by
+   * protocol layers, which never block. */
   NAKACK_MAX_WINDOW_SPAN = 1 << 20,
 };
 _Static_assert(

@@ -95,11 +95,12 @@ static const struct neap_attr unicast_attrs[] = {
            "JGroups member has room for."},
   {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
-    .doc = "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
-           "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
-           "`auto` (0) means 12MB per 10 ms of round-trip time, from 12MB to 64MB. At most 2MB per "
-           "10 ms are in flight (4MB in all over TCP). For a "
-           "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
+    .doc =
+      "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
+      "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
+      "`auto` (0) means six times the bytes that may be in flight (see "
+      "`nakack.max_in_flight_bytes`), from 12MB to 64MB, and 12MB with virtual synchrony. For a "
+      "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "

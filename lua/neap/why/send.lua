@@ -128,7 +128,7 @@ local function explain_credits(answer, snapshot, channel, to, class)
     answer:suggest("diff(%s, %q) -- check that max_credits is the same",
       text.variable(channel.name), name)
   elseif receiver_max and receiver_max ~= max_credits then
-    answer:add("%s.max_credits is %s at %s but %s at %s; unequal values delay replenishment",
+    answer:add("%s.max_credits is %s at %s but %s at %s; unequal values can delay replenishment",
       class, receiver_max, name, max_credits, channel.name)
     answer:suggest('%s.%s.max_credits = "%s"', text.variable(name),
       snapshot:layer_name(receiver, class), max_credits)

@@ -6,9 +6,9 @@ local neap = require "neap"
 local MB = 1e6
 
 -- Returns a group in which ann floods bob over `path`. Setting g.delay (in ms) slows bob's
--- application down, and g.is_stopped blocks it.
-local function flood(path, to, with)
-  local g = group.new { stack = "lan", names = { "ann", "bob" }, mtu = "1472B", with = with,
+-- application down, g.is_stopped blocks it, and g.is_idle pauses the flood.
+local function flood(path, to, with, stack)
+  local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, mtu = "1472B", with = with,
     latency = path.rtt_ms / 2 .. "ms", checking = false }
   g.sim:set { from = "ann", to = "bob", capacity = path.rate / MB .. "MB", loss = path.loss,
     queue = path.rate * path.rtt_ms / 1000 .. "B" }
@@ -21,7 +21,10 @@ local function flood(path, to, with)
   end)
   local body = ("x"):rep(path.size or 100000)
   g.sim:spawn(function()
-    while g.ann:send(body, { to = to }) do g.sent = g.sent + #body end
+    while g.ann:send(body, { to = to }) do
+      g.sent = g.sent + #body
+      while g.is_idle do neap.sleep "100ms" end
+    end
   end)
   return g
 end
@@ -84,6 +87,21 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       at_least(0.7 * FAR.rate, rate(g, 4))
     end)
 
+    it("ends the overdraft after a pause", function()
+      g = flood(FAR, to)
+      g:run "10s".is_idle = true
+      g:run "20s".is_stopped = true
+      g.is_idle = false
+      at_most(12 * MB, g:run "10s".sent - g.processed) -- The first burst precedes the check.
+    end)
+
+    it("lets no stopped application hold up a flush", function()
+      g = flood({ rate = 80 * MB, rtt_ms = 400 }, to, nil, "vsync")
+      g:run "10s".is_stopped = true
+      g:run "5s":join("cho", { stack = "vsync", message = function() end }):run "10s"
+      assert.same({ "ann", "bob", "cho" }, g.ann:view().members)
+    end)
+
     it("delivers more data behind a gap than the receive queue holds", function()
       local path = { rate = 25 * MB, rtt_ms = 600, loss = 0.001, size = MB }
       g = flood(path, to, { [layer] = { max_credits = "48MB" } })
@@ -94,3 +112,21 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
     end)
   end)
 end
+
+describe("mfc on a long, fast path", function()
+  it("allows no overdraft at a member that has just joined", function()
+    local g = flood { rate = 30 * MB, rtt_ms = 400 }
+    g:run "10s".is_idle = true
+    g:run "2s"
+    at_least(8 * MB, g.ann.mfc:credits()[1].remaining)
+    g:join("cho"):run_until(function() return #g.ann:view().members == 3 end)
+    for _, credit in ipairs(g.ann.mfc:credits()) do at_most(4 * MB, credit.remaining or 0) end
+    g:close()
+  end)
+
+  it("has more credits than min_credits by default", function()
+    local g = group.new { names = { "ann", "bob" }, with = { mfc = { min_credits = "10MB" } } }
+    at_least(19 * MB, g.ann.mfc:credits()[1].remaining)
+    g:close()
+  end)
+end)
