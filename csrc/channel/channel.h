@@ -61,6 +61,7 @@ struct neap_inbox {
   uint32_t deliverable;
   uint32_t deferred; /* Number of further messages whose entries are in channel->deferred. */
   uint64_t bytes;    /* This inbox's share of the channel's rx_bytes. */
+  uint64_t exempt;   /* The part of `bytes` that does not count against the channel's limit. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
   uint64_t highest_replied; /* Highest id of the sender's calls that has got a reply; 0 if none. */
@@ -147,10 +148,12 @@ struct neap_channel {
   bool has_interrupted; /* An inbox may have `is_interrupted` set. */
   bool suspended;       /* Delivery to the application is paused until a resume_delivery event. */
   uint64_t rx_bytes;    /* Bytes in all inboxes, including a fixed overhead per message. */
-  /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted
+  uint64_t rx_exempt;   /* The sum of the inboxes' exempt bytes. */
+  /* Limit on rx_bytes - rx_exempt. Above it, new messages are dropped; reliable ones are retransmitted
    * later. */
   uint64_t rx_limit;
-  uint64_t rx_dropped; /* Unreliable messages dropped because the receive queues were full. */
+  uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
+  uint64_t rx_dropped;  /* Unreliable messages dropped because the receive queues were full. */
 
   bool in_flush;                   /* A block event has arrived, but not its unblock. */
   uint32_t blocking_views;         /* Entries with `blocks_multicasts` that have not been taken. */

@@ -14,6 +14,16 @@
 #include <stdlib.h>
 #include <string.h>
 
+/* Bytes charged per message in addition to its payload, so that rx_limit also bounds the number of
+ * empty messages. This is roughly the size of a message descriptor. */
+enum { MSG_OVERHEAD = 256 };
+
+/* On a long path, a sender's window is several times rx_limit. If that did not fit, a pause of the
+ * application would stop the other senders, and lose the messages of a member that leaves. An inbox
+ * therefore counts as this part of rx_limit, which is about a sender's credits on a LAN, until it
+ * holds this multiple of rx_limit. Only as many senders can use that as the queue has parts. */
+enum { RX_PARTS = 4, MAX_EXEMPT_LIMITS = 4 };
+
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
 
@@ -233,10 +243,17 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
 /* The stack must be open, which it is while an inbox has messages. */
 static inline void update_space(struct neap_channel *channel)
 {
-  struct neap_stack *stack = channel->stack;
-  if (!channel->rx_bytes) stack->rx_reserve = 0;
-  uint64_t capacity = stack->rx_capacity + stack->rx_reserve;
-  stack->rx_space = capacity - neap_min(channel->rx_bytes, capacity);
+  uint64_t counted = channel->rx_bytes - channel->rx_exempt;
+  channel->stack->rx_space = channel->rx_capacity - neap_min(counted, channel->rx_capacity);
+}
+
+/* Exempts what `inbox` holds beyond its part of the limit, up to `max` bytes. */
+static void update_exemption(struct neap_channel *channel, struct neap_inbox *inbox, uint64_t max)
+{
+  uint64_t excess = inbox->bytes - neap_min(inbox->bytes, channel->rx_limit / RX_PARTS);
+  channel->rx_exempt -= inbox->exempt;
+  inbox->exempt = neap_min(excess, max);
+  channel->rx_exempt += inbox->exempt;
 }
 
 void neap_delivery_update_space(struct neap_channel *channel)
@@ -245,7 +262,7 @@ void neap_delivery_update_space(struct neap_channel *channel)
   /* The messages of a flush follow their senders' multicasts. Unless every sender's window fits
    * into the queue, a slow application would hold up each view change for the whole group. */
   const struct neap_view *view = channel->stack->view;
-  channel->stack->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
+  channel->rx_capacity = channel->rx_limit * (view && view->transitional ? view->count : 1);
   update_space(channel);
 }
 
@@ -254,6 +271,9 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
 {
   if (!count) return;
   if (!inbox->peer->self) channel->history.totals.received += count;
+  if (inbox->bytes > channel->rx_limit / RX_PARTS && !channel->has_consensus &&
+      neap_window_may_grow(channel->stack, inbox->peer))
+    update_exemption(channel, inbox, MAX_EXEMPT_LIMITS * channel->rx_limit);
   neap_delivery_update_space(channel);
   struct neap_delivery *last = channel->queue_last;
   if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {
@@ -283,6 +303,13 @@ static bool bypass_inbox(struct neap_channel *channel, struct neap_msg *m)
   return true;
 }
 
+/* Unreliable messages have no window, so they do not benefit from their sender's exemption. */
+static bool is_full_for_unreliable(struct neap_channel *channel, struct neap_peer *sender)
+{
+  uint64_t own = channel->rx_exempt ? neap_delivery_inbox(channel, sender)->exempt : 0;
+  return channel->rx_bytes - channel->rx_exempt + own > channel->rx_limit;
+}
+
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
@@ -304,7 +331,7 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
-    if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
+    if (!neap_msg_is_reliable(m) && is_full_for_unreliable(channel, m->from)) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
@@ -316,8 +343,8 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       inbox->first = m;
     inbox->last = m;
     inbox->count++;
-    inbox->bytes += m->len + NEAP_RX_MESSAGE_OVERHEAD;
-    channel->rx_bytes += m->len + NEAP_RX_MESSAGE_OVERHEAD;
+    inbox->bytes += m->len + MSG_OVERHEAD;
+    channel->rx_bytes += m->len + MSG_OVERHEAD;
     count++;
   }
   add_messages(channel, inbox, count);
@@ -332,8 +359,9 @@ static inline struct neap_msg *unlink_message(
   if (!m->next) inbox->last = NULL;
   m->next = NULL;
   inbox->count--;
-  inbox->bytes -= m->len + NEAP_RX_MESSAGE_OVERHEAD;
-  channel->rx_bytes -= m->len + NEAP_RX_MESSAGE_OVERHEAD;
+  inbox->bytes -= m->len + MSG_OVERHEAD;
+  channel->rx_bytes -= m->len + MSG_OVERHEAD;
+  if (inbox->exempt) update_exemption(channel, inbox, inbox->exempt);
   if (!m->to && neap_msg_is_reliable(m))
     inbox->highest_taken = neap_max(inbox->highest_taken, neap_msg_last_seqno(m));
   update_space(channel);
@@ -435,7 +463,7 @@ void neap_delivery_free_inboxes(struct neap_channel *channel)
 void neap_delivery_check(const struct neap_stack_owner *owner)
 {
   const struct neap_channel *channel = CHANNEL_OF(owner);
-  uint64_t bytes = 0, deliverable = 0;
+  uint64_t bytes = 0, exempt = 0, deliverable = 0;
   for (uint32_t i = 0; i < channel->inboxes_capacity; i++) {
     const struct neap_inbox *inbox = channel->inboxes[i];
     if (!inbox) continue;
@@ -443,7 +471,9 @@ void neap_delivery_check(const struct neap_stack_owner *owner)
     NEAP_ASSERT(!inbox->first == !inbox->count && (channel->deferred || !inbox->deferred));
     deliverable += inbox->deliverable;
     bytes += inbox->bytes;
+    exempt += inbox->exempt;
   }
+  NEAP_ASSERT(exempt == channel->rx_exempt);
   NEAP_ASSERT(bytes == channel->rx_bytes && deliverable == channel->deliverable);
   NEAP_ASSERT(!channel->deferred == !channel->deferred_last);
   NEAP_ASSERT(!is_deferred_due(channel) || !neap_list_empty(&channel->busy));

@@ -1,4 +1,4 @@
-/* Services for layers: the sizes of windows and queues, and warnings. The functions that pass
+/* Services for layers: automatic window sizes and warnings. The functions that pass
  * messages and events are in mailbox.c. */
 
 #include "core/layer.h"
@@ -19,17 +19,6 @@ uint64_t neap_window_auto(const struct neap_layer *layer)
   uint64_t buffer = layer->stack->transport.rx_buffer, bytes = buffer / 100 * USABLE_BUFFER_PERCENT;
   if (!buffer || bytes > AUTO_WINDOW_MAX) return AUTO_WINDOW_MAX;
   return bytes < AUTO_WINDOW_MIN ? AUTO_WINDOW_MIN : bytes;
-}
-
-bool neap_rx_reserve(struct neap_layer *layer, uint64_t bytes, uint64_t count)
-{
-  struct neap_stack *stack = layer->stack;
-  if (!stack->rx_capacity || stack->rx_space <= stack->rx_capacity / 2) return false;
-  uint64_t size = bytes + NEAP_RX_MESSAGE_OVERHEAD * count;
-  if (size <= stack->rx_reserve) return true;
-  stack->rx_space += size - stack->rx_reserve;
-  stack->rx_reserve = size;
-  return true;
 }
 
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)

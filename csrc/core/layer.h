@@ -276,16 +276,6 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
-/* Bytes that each message takes in those queues besides its payload, so that they also bound the
- * number of empty messages. This is roughly the size of a message descriptor. */
-enum { NEAP_RX_MESSAGE_OVERHEAD = 256 };
-
-/* Enlarges the queues, until they are next empty, by `count` messages of `bytes` in total, which a
- * layer holds back and will pass up all at once. Such a burst does not mean that the application is
- * slow. Only the largest request counts. Returns false, without effect, if less than half of the
- * queues' usual size is free. */
-bool neap_rx_reserve(struct neap_layer *layer, uint64_t bytes, uint64_t count);
-
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
  * has at most one such call, which a new one replaces. The call is canceled if the layer
  * closes. */
@@ -294,6 +284,15 @@ void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct ne
 /* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
  * from the local socket receive buffer, assuming that other members have buffers of that size. */
 NEAP_EXPORT uint64_t neap_window_auto(const struct neap_layer *layer);
+
+/* Returns true if the windows and credits between this member and `peer` may grow on a long path,
+ * and the application's receive queue with them. A flush would have to wait for them to drain, so
+ * they do not grow with virtual synchrony. */
+static inline bool neap_window_may_grow(
+  const struct neap_stack *stack, const struct neap_peer *peer)
+{
+  return neap_in_view(stack->view, peer) && !stack->view->transitional && neap_peer_is_neap(peer);
+}
 
 /* Returns the local member (borrowed). */
 static inline struct neap_peer *neap_self(const struct neap_layer *layer)

@@ -254,9 +254,7 @@ struct neap_stack {
   struct neap_compat compat;
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
-  /* The size of the application's receive queues for reliable messages, which the channel sets; a
-   * temporary addition to it (neap_rx_reserve); and the part of both that is free. In bytes. */
-  uint64_t rx_capacity, rx_reserve, rx_space;
+  uint64_t rx_space; /* Free bytes in the application's receive queues, set by the channel. */
   /* Largest body that the application may send. The transport sets it in `open`, and layers above
    * it, such as frag, may then adjust it. */
   uint64_t max_body;

@@ -166,18 +166,11 @@ static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
   return p->queue.first || p->repairs.first;
 }
 
-/* Returns true if windows and credits that are configured as `auto` may grow. With virtual
- * synchrony they must fit the receivers' queues, or a slow application would hold up a flush. */
-static inline bool neap_windows_may_grow(const struct neap_layer *layer)
-{
-  return layer->stack->view && !layer->stack->view->transitional;
-}
-
 /* Returns the size of a send window that is configured as `auto`. A message stays in it until it
  * has been repaired and acknowledged, so it is proportional to the bytes that may be in flight. */
 static inline uint64_t neap_pacer_auto_window(const struct neap_pacer *p)
 {
-  if (!neap_windows_may_grow(p->layer)) return NEAP_AUTO_WINDOW_BYTES;
+  if (!neap_window_may_grow(p->layer->stack, p->layer->stack->self)) return NEAP_AUTO_WINDOW_BYTES;
   uint64_t bytes = p->max_window * (NEAP_AUTO_WINDOW_BYTES / NEAP_MAX_LAN_WINDOW);
   return neap_min(neap_max(bytes, NEAP_AUTO_WINDOW_BYTES), NEAP_MAX_AUTO_WINDOW_BYTES);
 }

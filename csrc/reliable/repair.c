@@ -420,14 +420,13 @@ struct neap_gate_position neap_repair_receive_window(const struct neap_repair *r
   const struct neap_stack *stack = r->layer->stack;
   struct neap_gate_position window = {2 * send_window.bytes, 2 * send_window.messages};
   if (!neap_in_view(r->layer->view, sender)) return window; /* Non-members can be many. */
-  bool is_neap = neap_peer_is_neap(sender);
-  if (is_neap && is_auto && neap_windows_may_grow(r->layer))
-    window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
+  if (is_auto && neap_window_may_grow(stack, sender)) window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
   /* The send gate lets one message of any size exceed the window. If its fragments were dropped,
    * their repeated repairs would delay or displace the one that fills the gap. */
   window.bytes += neap_min(stack->max_body, (uint64_t)UINT32_MAX);
   /* The gate counts a fragmented message once. */
-  if (is_neap && stack->transport.packet_body && stack->max_body > stack->transport.packet_body)
+  if (neap_peer_is_neap(sender) && stack->transport.packet_body &&
+      stack->max_body > stack->transport.packet_body)
     window.messages += neap_min(window.bytes / stack->transport.packet_body, NEAP_FRAG_COUNT_MAX);
   return window;
 }
@@ -440,11 +439,10 @@ static void start_backpressure_timer(struct neap_repair *r)
 bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
 {
   struct neap_repair *r = g->repair;
-  /* What is buffered behind a gap is passed up all at once, so it must fit too. */
-  const struct neap_window *w = g->window;
-  bool is_reserved = w->waiting && neap_in_view(r->layer->view, g->sender) &&
-                     neap_rx_reserve(r->layer, w->bytes, w->waiting);
-  if (neap_repair_has_space(r, is_reserved || seqno == w->hd + 1 ? 0 : w->bytes)) return false;
+  /* What is buffered behind a gap is passed up all at once, so it must fit too. A queue that is not
+   * full grows for one window. */
+  if (neap_repair_has_space(r, seqno == g->window->hd + 1 ? 0 : g->window->bytes)) return false;
+  if (neap_rx_space(r->layer) && neap_window_may_grow(r->layer->stack, g->sender)) return false;
   r->dropped_backpressure++;
   g->max_outstanding = neap_min(g->max_outstanding, MIN_OUTSTANDING);
   /* At the sender, repairs that will be dropped delay the one that fills the gap. */

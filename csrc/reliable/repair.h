@@ -208,8 +208,7 @@ static inline bool neap_gaps_are_suspended(const struct neap_gaps *gaps)
 }
 
 /* Returns true if the application's queue has no space for the new message `seqno`, and suspends
- * NAKs. The caller must then drop the message and call neap_gaps_learn(). Unless the application is
- * behind, the queue is first enlarged by what a member has buffered behind a gap. */
+ * NAKs. The caller must then drop the message and call neap_gaps_learn(). */
 bool neap_gaps_reject(struct neap_gaps *gaps, uint64_t seqno);
 
 /* Records that the sender has sent up to `seqno`. `is_idle` means that it has announced the seqno

@@ -102,7 +102,7 @@ static uint64_t initial_credits(const struct neap_flow *f)
 /* Returns true if more than the credits may be outstanding between this member and `peer`. */
 static bool may_overdraw(const struct neap_flow *f, const struct neap_peer *peer)
 {
-  return !f->max_credits && neap_peer_is_neap(peer) && neap_windows_may_grow(&f->layer);
+  return !f->max_credits && neap_window_may_grow(f->layer.stack, peer);
 }
 
 /* Returns the level, in bytes, to which a sender's credits may fall before they are replenished.

@@ -15,6 +15,7 @@ local function flood(path, to, with, stack)
   g.sent, g.processed = 0, 0
   g.ann:on("message", function() end)
   g.bob:on("message", function(msg)
+    if msg.from ~= "ann" then return end
     while g.is_stopped do neap.sleep "10ms" end
     if g.delay then neap.sleep(g.delay .. "ms") end
     g.processed = g.processed + #msg.body
@@ -93,6 +94,16 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       g:run "20s".is_stopped = true
       g.is_idle = false
       at_most(12 * MB, g:run "10s".sent - g.processed) -- The first burst precedes the check.
+    end)
+
+    it("queues a whole overdraft for a stopped application, and admits other senders", function()
+      g = flood({ rate = 80 * MB, rtt_ms = 400 }, to)
+      g:join("cho", { message = function() end }):run "15s".is_stopped = true
+      g:run "2s".is_idle = true
+      at_least(40 * MB, g.sent - g.processed)
+      assert(g:call(function() return g.cho:send("x", { to = "bob", rsvp = true }) end))
+      g:kill "ann":run "20s".is_stopped = false
+      assert.equal(g.sent, g:run "1s".processed)
     end)
 
     it("lets no stopped application hold up a flush", function()
