@@ -20,9 +20,9 @@ enum { MSG_OVERHEAD = 256 };
 
 /* On a long path, a sender's window is several times rx_limit. If that did not fit, a pause of the
  * application would stop the other senders, and lose the messages of a member that leaves. An inbox
- * therefore counts as this part of rx_limit, which is about a sender's credits on a LAN, until it
- * holds this multiple of rx_limit. Only as many senders can use that as the queue has parts. */
-enum { RX_PARTS = 4, MAX_EXEMPT_LIMITS = 4 };
+ * therefore counts as at most NEAP_RX_SHARE bytes, until it holds this many more. The shares of
+ * four senders fill the queue, which bounds the total. */
+enum { MAX_EXEMPT = 64 << 20 };
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
@@ -247,10 +247,10 @@ static inline void update_space(struct neap_channel *channel)
   channel->stack->rx_space = channel->rx_capacity - neap_min(counted, channel->rx_capacity);
 }
 
-/* Exempts what `inbox` holds beyond its part of the limit, up to `max` bytes. */
+/* Exempts what `inbox` holds beyond its share, up to `max` bytes. */
 static void update_exemption(struct neap_channel *channel, struct neap_inbox *inbox, uint64_t max)
 {
-  uint64_t excess = inbox->bytes - neap_min(inbox->bytes, channel->rx_limit / RX_PARTS);
+  uint64_t excess = inbox->bytes - neap_min(inbox->bytes, NEAP_RX_SHARE);
   channel->rx_exempt -= inbox->exempt;
   inbox->exempt = neap_min(excess, max);
   channel->rx_exempt += inbox->exempt;
@@ -271,9 +271,9 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
 {
   if (!count) return;
   if (!inbox->peer->self) channel->history.totals.received += count;
-  if (inbox->bytes > channel->rx_limit / RX_PARTS && !channel->has_consensus &&
+  if (inbox->bytes > NEAP_RX_SHARE && !channel->has_consensus &&
       neap_window_may_grow(channel->stack, inbox->peer))
-    update_exemption(channel, inbox, MAX_EXEMPT_LIMITS * channel->rx_limit);
+    update_exemption(channel, inbox, MAX_EXEMPT);
   neap_delivery_update_space(channel);
   struct neap_delivery *last = channel->queue_last;
   if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {

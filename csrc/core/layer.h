@@ -276,6 +276,10 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
+/* The most that one window takes of that space if it may grow (neap_window_may_grow). This is about
+ * a sender's credits on a LAN. */
+enum { NEAP_RX_SHARE = 4 << 20 };
+
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
  * has at most one such call, which a new one replaces. The call is canceled if the layer
  * closes. */

@@ -285,7 +285,8 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
         table.insert(g.bodies[name], #msg.body)
       end,
     }
-    for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB; the inbox holds 16 MB.
+    g.cho[PRIVATE].pointer.rx_limit = 4e6
+    for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB.
     g.sim:run "2s"
     local dropped = g.cho.stack.nakack.dropped_backpressure
     assert(dropped > 0)

@@ -196,8 +196,8 @@ local CHANGES = {
     xmit_interval = { "20ms", "500ms" }, max_xmit_req_size = { 64, 1024 },
   },
   unicast = { window_bytes = { "10KB", "4MB" }, window_messages = { 8, 1024 } },
-  mfc = { max_credits = { "10KB", "200KB", "4MB" } },
-  ufc = { max_credits = { "10KB", "200KB", "4MB" } },
+  mfc = { max_credits = { "10KB", "200KB", "auto" } },
+  ufc = { max_credits = { "10KB", "200KB", "auto" } },
   frag = { frag_size = { "1KB", "20KB", "60KB" } },
   stable = { interval = { "1s", "20s" }, max_bytes = { "50KB", "2MB" } },
   rsvp = {

@@ -32,17 +32,19 @@ local function buffer_rate(point, bytes, seconds)
   return bytes / (seconds + repairs * points.round_trip(point))
 end
 
--- Returns the buffer that keeps a sender below `rate`, if there is one.
+-- Returns the buffer that limits a sender most, if that keeps it below `rate`.
 local function rate_limit(point, rate)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
     is_tcp and { "send_queue", TCP_FLIGHT, round_trip } or nil,
     is_tcp and { "the kernel's window", points.tcp_window(point), points.one_way(point) } or nil }
+  local name
   for _, buffer in ipairs(buffers) do
     local limit = buffer_rate(point, buffer[2], buffer[3])
-    if limit < rate then return ("%s allows about %s"):format(buffer[1], mbits(limit)) end
+    if limit < rate then name, rate = buffer[1], limit end
   end
+  return name and ("%s allows about %s"):format(name, mbits(rate))
 end
 
 local function check_recovery(trials, point)

@@ -9,7 +9,9 @@ describe("loss recovery #once", function()
     { "grows a window that holds only a few probes of a large group", "R3.unlimited", limit = 1,
       "mcast,one,members=30,size=41000,rtt=345" },
     { "does not take bursts of heavy loss for congestion", "R4", limit = 1,
-      "ucast,size=9900,mbit=512,rtt=99.4,loss=38.5,burst=6,reorder=1.53,late=0.22" },
+      "ucast,size=9900,mbit=512,rtt=99.4,loss=38.5,burst=6,reorder=1.53,late=0.22",
+      -- With more credits, both rates are still growing when the trial ends.
+      with = { mfc = { max_credits = "4MB" }, ufc = { max_credits = "4MB" } } },
     { "keeps sending while most reports of several receivers are lost", "R3.goodput", limit = 6,
       "mcast,ack,members=5,size=1950000,mbit=19.6,rtt=0.208,jitter=18.5,loss=42.2,reorder=0.206" },
     { "does not wait for reports that are lost in bursts", "R3.goodput", limit = 1.2,
@@ -37,7 +39,7 @@ describe("loss recovery #once", function()
     it(case[1], function()
       local check = case[2]
       local result = properties.measure(points.parse(case[3]),
-        { testbed = Simulated, checks = { [check] = true } })[check]
+        { testbed = Simulated, checks = { [check] = true }, with = case.with })[check]
       assert(result.ratio <= case.limit, result.text)
     end)
   end

@@ -8,8 +8,8 @@ local MB = 1e6
 -- Returns a group in which ann floods bob over `path`. Setting g.delay (in ms) slows bob's
 -- application down, g.is_stopped blocks it, and g.is_idle pauses the flood.
 local function flood(path, to, with, stack)
-  local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, mtu = "1472B", with = with,
-    latency = path.rtt_ms / 2 .. "ms", checking = false }
+  local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, mtu = "1472B",
+    with = with, latency = path.rtt_ms / 2 .. "ms", checking = false }
   g.sim:set { from = "ann", to = "bob", capacity = path.rate / MB .. "MB", loss = path.loss,
     queue = path.rate * path.rtt_ms / 1000 .. "B" }
   g.sent, g.processed = 0, 0
