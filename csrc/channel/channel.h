@@ -149,8 +149,8 @@ struct neap_channel {
   bool suspended;       /* Delivery to the application is paused until a resume_delivery event. */
   uint64_t rx_bytes;    /* Bytes in all inboxes, including a fixed overhead per message. */
   uint64_t rx_exempt;   /* The sum of the inboxes' exempt bytes. */
-  /* Limit on rx_bytes - rx_exempt. Above it, new messages are dropped; reliable ones are
-   * retransmitted later. */
+  /* Limit on rx_bytes. Above it, new messages are dropped; reliable ones are retransmitted later.
+   * For those, exempt bytes do not count. */
   uint64_t rx_limit;
   uint64_t rx_capacity; /* The limit for reliable messages, which virtual synchrony raises. */
   uint64_t rx_dropped;  /* Unreliable messages dropped because the receive queues were full. */

@@ -1,7 +1,8 @@
 /* The delivery queue and the per-sender inboxes of a channel; channel.h describes the scheme.
  *
- * Invariants: rx_bytes is the sum of the inboxes' bytes, and the channel is in the world's busy
- * list whenever its queue is not empty, an inbox is interrupted or a deferred entry is due. */
+ * Invariants: rx_bytes and rx_exempt are the sums over the inboxes, and the channel is in the
+ * world's busy list whenever its queue is not empty, an inbox is interrupted or a deferred entry is
+ * due. */
 
 #include "channel/delivery.h"
 
@@ -19,10 +20,10 @@
 enum { MSG_OVERHEAD = 256 };
 
 /* On a long path, a sender's window is several times rx_limit. If that did not fit, a pause of the
- * application would stop the other senders, and lose the messages of a member that leaves. An inbox
- * therefore counts as at most NEAP_RX_SHARE bytes, until it holds this many more. The shares of
- * four senders fill the queue, which bounds the total. */
-enum { MAX_EXEMPT = 64 << 20 };
+ * application would stop the other senders, and lose the messages of a member that leaves. What a
+ * Neap member has queued beyond NEAP_RX_PER_SENDER is therefore exempt from the limit. The maximum
+ * for all senders together covers the largest default windows for multicasts and unicasts. */
+enum { MAX_EXEMPT = 2 * NEAP_MAX_AUTO_WINDOW_BYTES };
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };
@@ -243,14 +244,14 @@ struct neap_inbox *neap_delivery_inbox(struct neap_channel *channel, struct neap
 /* The stack must be open, which it is while an inbox has messages. */
 static inline void update_space(struct neap_channel *channel)
 {
-  uint64_t counted = channel->rx_bytes - channel->rx_exempt;
+  uint64_t counted = channel->rx_bytes - neap_min(channel->rx_exempt, MAX_EXEMPT);
   channel->stack->rx_space = channel->rx_capacity - neap_min(counted, channel->rx_capacity);
 }
 
-/* Exempts what `inbox` holds beyond its share, up to `max` bytes. */
+/* Exempts what `inbox` holds beyond NEAP_RX_PER_SENDER, up to `max` bytes. */
 static void update_exemption(struct neap_channel *channel, struct neap_inbox *inbox, uint64_t max)
 {
-  uint64_t excess = inbox->bytes - neap_min(inbox->bytes, NEAP_RX_SHARE);
+  uint64_t excess = inbox->bytes - neap_min(inbox->bytes, NEAP_RX_PER_SENDER);
   channel->rx_exempt -= inbox->exempt;
   inbox->exempt = neap_min(excess, max);
   channel->rx_exempt += inbox->exempt;
@@ -271,9 +272,10 @@ static void add_messages(struct neap_channel *channel, struct neap_inbox *inbox,
 {
   if (!count) return;
   if (!inbox->peer->self) channel->history.totals.received += count;
-  if (inbox->bytes > NEAP_RX_SHARE && !channel->has_consensus &&
+  /* raft has no window towards the application: it applies entries while the queue has space. */
+  if (inbox->bytes > NEAP_RX_PER_SENDER && !channel->has_consensus &&
       neap_window_may_grow(channel->stack, inbox->peer))
-    update_exemption(channel, inbox, MAX_EXEMPT);
+    update_exemption(channel, inbox, UINT64_MAX);
   neap_delivery_update_space(channel);
   struct neap_delivery *last = channel->queue_last;
   if (last && last->inbox == inbox && last->is_ordered == channel->stack_is_ordered) {
@@ -303,13 +305,6 @@ static bool bypass_inbox(struct neap_channel *channel, struct neap_msg *m)
   return true;
 }
 
-/* Unreliable messages have no window, so they do not benefit from their sender's exemption. */
-static bool is_full_for_unreliable(struct neap_channel *channel, struct neap_peer *sender)
-{
-  uint64_t own = channel->rx_exempt ? neap_delivery_inbox(channel, sender)->exempt : 0;
-  return channel->rx_bytes - channel->rx_exempt + own > channel->rx_limit;
-}
-
 void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *batch)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
@@ -331,7 +326,7 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
       count = 0;
       if (bypass_inbox(channel, m)) continue;
     }
-    if (!neap_msg_is_reliable(m) && is_full_for_unreliable(channel, m->from)) {
+    if (!neap_msg_is_reliable(m) && channel->rx_bytes > channel->rx_limit) {
       channel->rx_dropped++;
       neap_msg_free(m);
       continue;
@@ -472,6 +467,7 @@ void neap_delivery_check(const struct neap_stack_owner *owner)
     deliverable += inbox->deliverable;
     bytes += inbox->bytes;
     exempt += inbox->exempt;
+    NEAP_ASSERT(inbox->exempt <= inbox->bytes);
   }
   NEAP_ASSERT(exempt == channel->rx_exempt);
   NEAP_ASSERT(bytes == channel->rx_bytes && deliverable == channel->deliverable);

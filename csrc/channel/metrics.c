@@ -188,8 +188,9 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "1 if this member is the coordinator of its view, otherwise 0."},
     {NEAP_GAUGE, "undelivered_bytes", channel->rx_bytes,
       "Size of the received messages that wait for the application, including overhead."},
-    {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_capacity + channel->rx_exempt,
-      "Size of the undelivered messages above which further ones are dropped."},
+    {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_capacity,
+      "Size of the undelivered messages above which further ones are dropped. What a Neap member "
+      "has queued beyond 3MB does not count, up to 128MB in all."},
     {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
       "Number of unreliable messages dropped because the application was not keeping up."},
     {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,

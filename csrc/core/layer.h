@@ -276,18 +276,22 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
   return layer->stack->rx_space;
 }
 
-/* The most that one window takes of that space if it may grow (neap_window_may_grow). This is about
- * a sender's credits on a LAN. */
-enum { NEAP_RX_SHARE = 4 << 20 };
+/* A sender whose window may grow (neap_window_may_grow) normally takes no more than this of that
+ * space, however much it has queued. The queues then have room for five, rather than the four that
+ * fit with the credits of a LAN. */
+enum { NEAP_RX_PER_SENDER = 3000000 };
 
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer
  * has at most one such call, which a new one replaces. The call is canceled if the layer
  * closes. */
 void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct neap_layer *layer));
 
-/* Returns the size in bytes for a send window or credit limit configured as "auto". It is derived
+/* Returns the size in bytes for a send window that is configured as "auto". It is derived
  * from the local socket receive buffer, assuming that other members have buffers of that size. */
 NEAP_EXPORT uint64_t neap_window_auto(const struct neap_layer *layer);
+
+/* The most to which an automatic window or credit limit grows: 1 Gbit/s for half a second. */
+enum { NEAP_MAX_AUTO_WINDOW_BYTES = 64000000 };
 
 /* Returns true if the windows and credits between this member and `peer` may grow on a long path,
  * and the application's receive queue with them. A flush would have to wait for them to drain, so

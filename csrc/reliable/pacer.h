@@ -54,8 +54,6 @@ enum {
    * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
    * each, and its 4 MB of credits. */
   NEAP_AUTO_WINDOW_BYTES = 12000000,
-  /* What that size can grow to: 1 Gbit/s for half a second. */
-  NEAP_MAX_AUTO_WINDOW_BYTES = 64000000,
 };
 
 /* The body of a probe or report: these fields in order, each as a clong (base/bytes.h). */
@@ -170,7 +168,8 @@ static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
  * has been repaired and acknowledged, so it is proportional to the bytes that may be in flight. */
 static inline uint64_t neap_pacer_auto_window(const struct neap_pacer *p)
 {
-  if (!neap_window_may_grow(p->layer->stack, p->layer->stack->self)) return NEAP_AUTO_WINDOW_BYTES;
+  if (!p->paths || !neap_window_may_grow(p->layer->stack, p->paths->peer))
+    return NEAP_AUTO_WINDOW_BYTES;
   uint64_t bytes = p->max_window * (NEAP_AUTO_WINDOW_BYTES / NEAP_MAX_LAN_WINDOW);
   return neap_min(neap_max(bytes, NEAP_AUTO_WINDOW_BYTES), NEAP_MAX_AUTO_WINDOW_BYTES);
 }

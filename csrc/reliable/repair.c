@@ -439,9 +439,11 @@ static void start_backpressure_timer(struct neap_repair *r)
 bool neap_gaps_reject(struct neap_gaps *g, uint64_t seqno)
 {
   struct neap_repair *r = g->repair;
-  /* What is buffered behind a gap is passed up all at once, so it must fit too. */
+  /* What is buffered behind a gap is passed up all at once, so it must fit too, unless most of it
+   * will be exempt from the limit. */
   if (neap_repair_has_space(r, seqno == g->window->hd + 1 ? 0 : g->window->bytes)) return false;
-  if (neap_rx_space(r->layer) > NEAP_RX_SHARE && neap_window_may_grow(r->layer->stack, g->sender))
+  if (neap_rx_space(r->layer) > NEAP_RX_PER_SENDER &&
+      neap_window_may_grow(r->layer->stack, g->sender))
     return false;
   r->dropped_backpressure++;
   g->max_outstanding = neap_min(g->max_outstanding, MIN_OUTSTANDING);

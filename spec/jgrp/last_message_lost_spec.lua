@@ -285,7 +285,7 @@ describe("recovery of a lost last multicast (JGRP-1904)", function()
         table.insert(g.bodies[name], #msg.body)
       end,
     }
-    g.cho[PRIVATE].pointer.rx_limit = 4e6
+    g.cho[PRIVATE].pointer.rx_limit = 2e6 -- Too low for exemptions.
     for _ = 1, 400 do g.ann:send(("x"):rep(50000)) end -- 20 MB.
     g.sim:run "2s"
     local dropped = g.cho.stack.nakack.dropped_backpressure

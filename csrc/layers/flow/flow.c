@@ -2,7 +2,6 @@
 
 #include "base/minmax.h"
 #include "layers/flow/flow.h"
-#include "reliable/pacer.h"
 #include "wire/compat.h"
 
 #include <math.h>
@@ -24,13 +23,15 @@ enum { CREDIT_PARTS = 8 };
 
 /* The credits with max_credits = "auto", as in JGroups' udp.xml. */
 enum { AUTO_CREDITS = 4000000 };
-/* These and the overdraft cover this many round trips: one for the data in flight, one so that the
- * rate can double, and one because the rate is measured a round trip late. */
+/* The round trips that the credits and the overdraft cover: one for the data in flight, one so that
+ * the rate can double, and one because the rate is measured a round trip late. */
 enum { AUTO_ROUNDS = 3 };
 /* The part of the overdraft that remains after a round trip without credits. A guess: repairs can
  * hold credits up for several round trips without the application being slow. */
 #define OVERDRAFT_DECAY 0.95
-enum { OVERDRAFT_IDLE_ROUNDS = 20 }; /* After this many, the overdraft ends. */
+/* The round trips without credits after which the next send ends the overdraft. Repairs take fewer,
+ * even with 50 % loss. */
+enum { OVERDRAFT_IDLE_ROUNDS = 20 };
 
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
@@ -41,7 +42,7 @@ const struct neap_attr neap_flow_attrs[] = {
            "a much lower value runs out of credits before its receivers replenish them; the first "
            "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
            "members, it grows to what the receivers process in three round trips, up to 64MB, "
-           "except with virtual synchrony."},
+           "except with virtual synchrony. Only a number at the sender prevents that."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "

@@ -22,13 +22,14 @@
  *
  * Messages buffered behind a lost message do not indicate a slow application, so up to
  * max_credits of them are replenished in advance. When the gap is filled, the application may
- * therefore receive twice max_credits at once.
+ * therefore receive twice a fixed max_credits at once.
  *
  * Fixed credits limit a sender to max_credits per round trip. With max_credits = "auto", a sender
  * may therefore overdraw them at Neap members, in proportion to the credits that return per round
  * trip, and only its send window limits the advance for a gap. A slow application returns few
- * credits, so that only a gap lets more data reach it. The overdraft ends when a receiver joins or
- * no credits return. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic Right-Sizing", 2001).
+ * credits, so that only a gap lets more data reach it. The overdraft ends when a receiver joins,
+ * and with the first burst after a pause. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic
+ * Right-Sizing", 2001).
  *
  * Over TCP, a REPLENISH can wait behind megabytes of unicasts, and its seqno keeps it from
  * overtaking them. A Neap member therefore also gets an unreliable, expedited copy. The original

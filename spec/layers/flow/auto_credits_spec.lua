@@ -9,7 +9,7 @@ local MB = 1e6
 -- application down, g.is_stopped blocks it, and g.is_idle pauses the flood.
 local function flood(path, to, with, stack)
   local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, mtu = "1472B",
-    with = with, latency = path.rtt_ms / 2 .. "ms", checking = false }
+    with = with, latency = path.rtt_ms / 2 .. "ms", checking = path.checking or false }
   g.sim:set { from = "ann", to = "bob", capacity = path.rate / MB .. "MB", loss = path.loss,
     queue = path.rate * path.rtt_ms / 1000 .. "B" }
   g.sent, g.processed = 0, 0
@@ -57,7 +57,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       end)
     end
 
-    it("keeps to a number in max_credits, also if it is set later", function()
+    it("does not overdraw an explicit max_credits, also if it is set later", function()
       g = flood(FAR, to)
       g:run "10s"
       at_least(8 * MB, g.sent - g.processed)
@@ -80,7 +80,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
     end)
 
     it("regains its rate after the application has stopped", function()
-      g = flood(FAR, to)
+      g = flood({ rate = FAR.rate, rtt_ms = FAR.rtt_ms, checking = true }, to)
       g:run "10s".is_stopped = true
       at_most(65 * MB, g:run "10s".sent - g.processed)
       g.is_stopped = false
@@ -124,7 +124,38 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
   end)
 end
 
-describe("mfc on a long, fast path", function()
+describe("the receive queue", function()
+  for _, case in ipairs {
+    { "four senders", rate = 15, { "ann" }, { "cho" }, { "dee" }, { "eve" } },
+    { "a sender's multicasts and unicasts", rate = 100, { "ann" }, { "ann", is_multicast = true } },
+  } do
+    it("holds the overdrafts of " .. case[1] .. " #once", function()
+      local g = group.new { stack = "lan", names = { "ann", "bob", "cho", "dee", "eve", "fay" },
+        latency = "200ms", mtu = "9000B", checking = false, message = function() end }
+      local sent, processed, body, is_stopped = 0, 0, ("x"):rep(100000), false
+      g.bob:on("message", function(msg)
+        while is_stopped and msg.from ~= "fay" do neap.sleep "10ms" end
+        processed = processed + #msg.body
+      end)
+      for index = 2, #case do
+        local name, to = case[index][1], not case[index].is_multicast and "bob" or nil
+        g.sim:set { from = name, to = "bob", capacity = case.rate .. "MB", queue = "40MB" }
+        g.sim:spawn(function()
+          while g[name]:send(body, { to = to }) do sent = sent + #body end
+        end)
+      end
+      g:run "8s"
+      is_stopped = true
+      g:run "4s"
+      at_least(50 * MB, sent - processed)
+      assert(g:call(function() return g.fay:send("", { to = "bob", rsvp = true }) end))
+      assert.equal(0, g.bob.unicast.dropped_backpressure + g.bob.nakack.dropped_backpressure)
+      g:close()
+    end)
+  end
+end)
+
+describe("mfc with automatic credits", function()
   it("allows no overdraft at a member that has just joined", function()
     local g = flood { rate = 30 * MB, rtt_ms = 400 }
     g:run "10s".is_idle = true

@@ -222,7 +222,7 @@ describe("unicast", function()
     local g = pair { with = {
       unicast = { window_bytes = "32MB" }, ufc = { max_credits = "100MB" },
     } }
-    g.bob[require "neap.runtime.private"].pointer.rx_limit = 4e6
+    g.bob[require "neap.runtime.private"].pointer.rx_limit = 2e6 -- Too low for exemptions.
     local received, released = {}, false
     g.bob:on("message", function(msg)
       while not released do require("neap").sleep "10ms" end
