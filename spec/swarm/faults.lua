@@ -299,7 +299,9 @@ function faults.states(scenario, name)
   channel.stack.state_transfer.mode = rng:pick(scenario.plan.state_modes)
   local options = { timeout = rng:pick { "100ms", "3s", 0 } }
   if rng:chance(0.3) then options.from = rng:pick(view.addresses) end
-  scenario.sim:spawn(function() scenario:fetch(name, options) end)
+  scenario.sim:spawn(function()
+    if channel:is_open() then scenario:fetch(name, options) end -- It can be killed first.
+  end)
 end
 
 --- Makes the member send a message of up to 16 MB, as long as plan.large_bytes lasts.
