@@ -79,6 +79,9 @@ static void check_applied(struct check_settings *c, const struct neap_settings_d
   for (unsigned i = 0; i < REQUESTS_MAX; i++)
     if (c->requests[i].request_id == event->request_id) request_time = c->requests[i].time;
   c->changes_checked++;
+  /* The members of a merge view install it at different times. The change may have been completed
+   * in this member's subgroup, after the others had installed that view. */
+  if (c->join_time >= request_time) return;
   for (struct neap_checker *at = NULL;
        request_time != UINT64_MAX && (at = neap_checker_next(&c->layer, at));) {
     const struct check_settings *other = (const struct check_settings *)at->layer;
