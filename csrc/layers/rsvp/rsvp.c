@@ -79,8 +79,7 @@ static const struct neap_attr rsvp_attrs[] = {
     .doc = "Number of synchronous sends waiting for acks."},
   {NEAP_GAUGE, "lingering", AT(lingering), "requests",
     .doc = "Number of finished synchronous sends whose id cannot be reused yet, because a late "
-           "ack from a JGroups member might still arrive, or because it is a flush_sent that timed "
-           "out at a full send window."},
+           "ack from a JGroups member might still arrive."},
   {NEAP_GAUGE, "pending_acks", AT(pending_acks), "requests",
     .doc = "Number of received synchronous sends that this member is still tracking in order to "
            "ack them."},

@@ -80,8 +80,7 @@ struct request {
   /* True if any receiver runs JGroups. Neap's extension header is then omitted, so acks are matched
    * by the 16-bit `id` alone. */
   bool id_only;
-  bool is_uncharged; /* Its first beacon has bypassed a full send gate. */
-  bool in_flight;    /* The request has been sent. */
+  bool in_flight; /* The request has been sent. */
   /* True once the result has been reported. A finished request is kept only to reserve `id`, so
    * that a late ack cannot be mistaken for the ack of a new request. */
   bool finished;
@@ -129,6 +128,7 @@ struct peer {
   uint32_t early_acks;
   uint64_t reunited_in; /* Number of the last view that reunited the peer with this member, or 0. */
   bool ack_withheld;    /* An ack was not sent because the peer was outside the view. */
+  uint64_t uncharged_beacons; /* As in struct rsvp, for unicasts to the peer. */
 };
 
 struct rsvp {
@@ -144,6 +144,8 @@ struct rsvp {
 
   /* Total number of synchronous sends and flushes that the application has submitted. */
   uint64_t admitted;
+  /* Multicast beacons that have found the send gate full since the last acked request. */
+  uint64_t uncharged_beacons;
   uint64_t next_number;
   uint16_t next_id;
   /* True while a state transfer has moved the receive windows forward but the application has not

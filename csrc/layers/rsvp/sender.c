@@ -20,8 +20,8 @@
  * can be discarded. JGroups members do not ack beacons.
  *
  * Beacons count against the send limits, and are skipped if a send would block. The first beacon of
- * flush_sent is its only message, so it is sent anyway. Such a request lingers too, which bounds
- * the beacons that a stuck member can accumulate.
+ * flush_sent is its only message, so it is sent anyway. Up to max_pending are sent in this way until
+ * a request to the same destination is acked, which bounds what a stuck member can accumulate.
  *
  * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
  * free. This also bounds sends whose result the application never waits for. */
@@ -145,8 +145,15 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   req->finished = true;
   req->beacon_at = 0;
   drop_payload(req);
-  if (!(req->id_only || req->is_uncharged) || !req->waiting) request_free(r, req);
+  if (!req->id_only || !req->waiting) request_free(r, req);
   neap_rsvp_update_gate(r);
+}
+
+/* Returns the counter of beacons to the destination of `req` that have bypassed the send gate. */
+static uint64_t *uncharged_beacons(struct rsvp *r, const struct request *req)
+{
+  if (!req->to) return &r->uncharged_beacons;
+  return &((struct peer *)neap_peer_state(&r->layer, req->to))->uncharged_beacons;
 }
 
 /* Stops waiting for the ack of receiver `t`. `state` (enum target_state) gives the reason, such as
@@ -161,6 +168,7 @@ static void resolve_target(struct rsvp *r, struct request *req, struct target *t
         .elapsed = neap_now(&r->layer) - req->started_at));
   }
   if (req->waiting) return;
+  if (state == ACKED) *uncharged_beacons(r, req) = 0;
   if (req->finished) {
     request_free(r, req);
     neap_rsvp_update_gate(r);
@@ -618,11 +626,10 @@ static void send_beacon(struct rsvp *r, struct request *req)
 static void send_first_beacon(struct rsvp *r, struct request *req)
 {
   struct neap_msg *m = new_empty_beacon(r, req);
-  if (!m && r->lingering >= r->max_pending) {
+  if (!m && (*uncharged_beacons(r, req))++ >= r->max_pending) {
     r->payloads_skipped++;
     return;
   }
-  req->is_uncharged = !m;
   if (!m) m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
   r->beacons_sent++;
   put_headers(r, m, req, NEAP_RSVP_BEACON);

@@ -92,4 +92,19 @@ describe("flush_sent", function()
     end)
     assert.equal(4, g.ann.rsvp.beacons_sent)
   end)
+
+  it("keeps nothing after a timeout at a full window, and starts at once after an ack", function()
+    form("lan", { rsvp = { max_pending = 4, resend = "off" }, nakack = { window_messages = 64 } })
+    for _ = 1, 3 do
+      g.sim:pause "bob"
+      g:call(function()
+        while g.ann:send("x", { block = false }) do end
+        for _ = 1, 4 do g.ann:flush_sent { timeout = "10ms" } end
+      end)
+      assert.equal(0, g.ann.rsvp.lingering)
+      g.sim:resume "bob"
+      assert.is_true(select(2, g:run "1s":timed(function() return g.ann:flush_sent() end)))
+    end
+    assert.equal(15, g.ann.rsvp.beacons_sent)
+  end)
 end)
