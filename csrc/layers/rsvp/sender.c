@@ -20,8 +20,9 @@
  * can be discarded. JGroups members do not ack beacons.
  *
  * Beacons count against the send limits, and are skipped if a send would block. The first beacon of
- * flush_sent is its only message, so it is sent anyway. Up to max_pending are sent in this way until
- * a request to the same destination is acked, which bounds what a stuck member can accumulate.
+ * flush_sent is its only message, so it is sent anyway. Up to max_pending are sent in this way
+ * until a request to the same destination is acked, which bounds what a stuck member can
+ * accumulate.
  *
  * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
  * free. This also bounds sends whose result the application never waits for. */
