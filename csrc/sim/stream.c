@@ -554,7 +554,7 @@ void neap_sim_stream_close(struct neap_stream *stream)
     discard_output(e);
     probe_window(e->other);
   } else if (stream->end_code != NEAP_TIMEOUT) {
-    end_output(e, e->host->killed || e->other->arrived.bytes ? NEAP_RESET : NEAP_CLOSED);
+    end_output(e, e->other->arrived.bytes ? NEAP_RESET : NEAP_CLOSED);
   }
 }
 
@@ -570,8 +570,9 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
     count++;
     c->is_forgotten |= is_silent;
     if (is_silent) continue;
-    abort_end(&c->client, NEAP_RESET);
-    abort_end(&c->server, NEAP_RESET);
+    int code = config_of(&c->client)->middlebox == MIDDLEBOX_PROXY ? NEAP_CLOSED : NEAP_RESET;
+    abort_end(&c->client, code);
+    abort_end(&c->server, code);
   }
   neap_sim_hash_event(sim, SIM_STREAM, client, count);
   return count;

@@ -198,13 +198,13 @@ describe("a simulated stream", function()
     p:await(p.bob, SERVER, "received", 100000)
   end)
 
-  case("is reset by a kill only once the peer is reachable", function(p, sim)
+  case("is closed by a kill only once the peer is reachable", function(p, sim)
     sim:cut { from = "bob", to = "ann" }
     sim:kill "bob"
     sim:run "10s"
     assert.equal("open", p.ann:status(CLIENT).state)
     sim:heal()
-    p:await(p.ann, CLIENT, "state", "reset")
+    p:await(p.ann, CLIENT, "state", "closed")
   end)
 
   case("stays open after a silent kill, until it writes to the restarted host", function(p, sim)

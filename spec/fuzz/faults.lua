@@ -16,6 +16,7 @@ local FAULTS = {
   function(sim, a, b) sim:cut { from = a, to = b } end,
   function(sim) sim:set { black_hole = "600B" } end,
   function(sim, a, b, c)
+    sim:set { middlebox = "proxy" } -- Its resets look like crashes.
     sim:reset { from = a, to = b }
     sim:reset { from = a, to = c }
   end,

@@ -112,6 +112,7 @@ describe("fd_sock", function()
     local from, place, is_faster = unpack(case)
     it("keeps a suspect that rejects only a member " .. place, with_group({}, function(g)
       local view, verify = share_host(g):view "ann", g.ann.stack.verify_suspect
+      g.sim:set { middlebox = "proxy" }
       g.sim:drop { layer = "verify_suspect", from = "dee", to = "ann", times = 15 }
       assert.equal(1, g.sim:reset { from = "cho", to = "dee" })
       relay_refusal(g:run "10ms", from)
@@ -151,19 +152,32 @@ describe("fd_sock", function()
     assert.equal(2, g:total("fd_sock", "connected"))
   end))
 
-  for _, loss in ipairs { 0, 0.15, 0.3 } do
-    it("excludes nobody for resets at a loss of " .. loss, with_group(THREE, function(g)
-      local view, resets = g:view "ann", 0
-      g.sim:set { loss = loss }
-      while resets < 100 do resets = resets + reset_all(g:run "700ms", THREE) end
-      g.sim:set { loss = 0 }
-      g:run("1min"):agree(THREE)
-      assert.equal(view, g:view "ann")
-      assert.is_true(g:total("verify_suspect", "unsuspected") > 30)
-      assert.equal(0, g:total("fd_sock", "suspects"))
-      assert.equal(3, g:total("fd_sock", "connected"))
-    end))
+  for _, case in ipairs { { "proxy", 0 }, { "proxy", 0.15 }, { "proxy", 0.3 }, { "firewall", 0 },
+    { "firewall", 0.3 } } do
+    local middlebox, loss = unpack(case)
+    it(("excludes nobody if a %s ends connections at a loss of %g"):format(middlebox, loss),
+      with_group(THREE, function(g)
+        local view, resets = g:view "ann", 0
+        g.sim:set { loss = loss, middlebox = middlebox }
+        while resets < 100 do resets = resets + reset_all(g:run "700ms", THREE) end
+        g.sim:set { loss = 0 }
+        g:run("1min"):agree(THREE)
+        assert.equal(view, g:view "ann")
+        if middlebox == "proxy" then
+          assert.is_true(g:total("verify_suspect", "unsuspected") > 30)
+        else
+          assert.equal(0, g:total("fd_sock", "suspected"))
+        end
+        assert.equal(0, g:total("fd_sock", "suspects"))
+        assert.equal(3, g:total("fd_sock", "connected"))
+      end))
   end
+
+  it("detects a crash that ends the connection with a reset", with_group(THREE, function(g)
+    assert.equal(1, g.sim:reset { from = "bob", to = "cho" })
+    g.sim:kill "cho"
+    g:wait({ "ann", "bob" }, 1e9 + FAST)
+  end))
 
   it("rebuilds the ring after a merge", with_group(THREE, function(g)
     g.sim:partition({ "ann" }, { "bob", "cho" })
@@ -175,6 +189,7 @@ describe("fd_sock", function()
   end))
 
   it("ignores a suspicion from a non-member", with_group(THREE, function(g)
+    g.sim:set { middlebox = "proxy" }
     g.sim:drop { from = "ann" }
     assert(g.sim:inject_view("ann", { "ann", "cho" }))
     assert.equal(1, g:run("1ms").sim:reset { from = "bob", to = "cho" })

@@ -96,9 +96,10 @@ describe("tcp", function()
       g.sim:set { capacity = "5MB" }
       flood(g, "ann", 150, 20000)
       flood(g, "bob", 300, 8000, "ann")
-      for round = 1, 100 do
+      for round = 1, 1000 do -- While a route backs off, it has no connection to reset.
         g:run(("%dus"):format(3000 + round * 7919 % 20000))
         reset_all(g, THREE)
+        if round >= 100 and g:total("tcp", "disconnects") > 100 then break end
       end
       g:run("30s"):agree(THREE)
       assert.equal("ann|2 {ann bob cho}", g:view "cho")
@@ -111,7 +112,7 @@ describe("tcp", function()
     end))
 
   it("keeps a suspect whose answer waits behind a backlog (N3)", with_group(TWO, {}, function(g)
-    g.sim:set { capacity = "300kB" }
+    g.sim:set { capacity = "300kB", middlebox = "proxy" }
     flood(g, "bob", 100, 20000)
     reset_all(g:run "100ms", TWO)
     assert.equal("ann|1 {ann bob}", g:run("30s"):view "bob")

@@ -111,9 +111,31 @@ describe("a live member", function()
     end
   end
 
-  it("stays if a connection is reset while its answers wait in a full link's queue",
+  for _, case in ipairs { { "125kB", 3e5 }, { "125kB", 1e6 }, { "1MB", 3e6 } } do
+    local capacity, size = unpack(case)
+    it(("stays if its connection is reset while %d B wait for a link of %s/s to it"):format(size,
+      capacity), keeps_view("lan", 2, function(g)
+      g.sim:set { capacity = capacity }
+      g.ann.unicast.congestion = "off"
+      g.sim:spawn(function() g.ann:send(("x"):rep(size), { to = "bob" }) end)
+      g:run "500ms"
+      assert.equal(1, g.sim:reset { from = "ann", to = "bob" })
+    end))
+  end
+
+  for _, reset_after in ipairs { 0, 1500, 3500 } do
+    it(("stays if its connection is reset %d ms into a pause of 5 s"):format(reset_after),
+      keeps_view("lan", 3, function(g)
+        g.sim:pause "bob"
+        assert.equal(1, g:run(reset_after .. "ms").sim:reset { from = "ann", to = "bob" })
+        g:run(5000 - reset_after .. "ms").sim:resume "bob"
+        assert.equal(3, g:run("3s"):total("fd_sock", "connected"))
+      end))
+  end
+
+  it("stays if a proxy closes a connection while its answers wait in a full link's queue",
     keeps_view("lan", 2, function(g)
-      g.sim:set { capacity = "125kB" }
+      g.sim:set { capacity = "125kB", middlebox = "proxy" }
       g.bob.nakack.congestion = "off"
       g.sim:spawn(function() g.bob:send(("x"):rep(2e6)) end)
       g:run "500ms"

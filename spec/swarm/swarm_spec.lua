@@ -19,7 +19,8 @@ describe("the swarm", function()
   local function run_with_resets(seed, verification_timeout)
     local plan = swarm.plan(seed)
     plan.has, plan.drops_packets = { stream_resets = true, firewalls = true }, false
-    plan.stack, plan.net, plan.count, plan.sends = swarm.stack, { latency = "20ms" }, 4, 5
+    plan.stack, plan.count, plan.sends = swarm.stack, 4, 5
+    plan.net = { latency = "20ms", middlebox = "proxy" }
     plan.links = { { from = "ann", to = "bob", firewall = "reject_tcp" } }
     for name, with in pairs(plan.with_of) do
       plan.with_of[name] = { nakack = {}, unicast = {}, fd_all = with.fd_all, merge = with.merge,

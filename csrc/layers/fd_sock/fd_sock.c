@@ -345,16 +345,15 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
   update_neighbor(f, neap_max(RECONNECT_DELAY, fd_sock_backoff(p->failures)));
 }
 
-/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
- * `announced` is false if the connection ended without a close frame or a timeout. */
-void fd_sock_on_disconnected(struct fd_sock *f, bool announced)
+/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL. */
+void fd_sock_on_disconnected(struct fd_sock *f, bool is_suspicious)
 {
   if (!f->connected)
     try_next_port(f);
-  else if (announced)
-    reconnect(f, RECONNECT_DELAY);
-  else
+  else if (is_suspicious)
     suspect_neighbor(f, "its connection closed");
+  else
+    reconnect(f, RECONNECT_DELAY);
 }
 
 /* ---- Operations ---- */

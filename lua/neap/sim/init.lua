@@ -478,8 +478,9 @@ function Sim:files()
 end
 
 --- Resets the TCP connections that one member has opened to another, as a firewall or NAT might.
---- Both members notice at once, and may connect again. With `silent`, neither is told: the
---- link's `middlebox` (see sim:set) forgets the connections.
+--- Both members notice at once, and may connect again. If the link's `middlebox` (see sim:set) is
+--- a proxy, it closes the connections, which looks like a crash. With `silent`, the middlebox
+--- forgets them, and neither member is told.
 ---@api sim:reset
 ---@param options { from: string|neap.Channel, to: string|neap.Channel, silent?: boolean }
 ---@return integer count number of connections that were reset

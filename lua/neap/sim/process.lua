@@ -145,7 +145,7 @@ function Sim:resume(member) return apply(self, "resume", member) end
 
 --- Crashes a member: its channel closes at once, without notifying the group, and its coroutines
 --- are never resumed. Its stores keep what is durable, and a random number of the batches whose
---- sync is running. As after kill -9, its host resets the member's connections and refuses packets
+--- sync is running. As after kill -9, its host closes the member's connections and refuses packets
 --- for it.
 ---@api sim:kill
 ---@param member string|neap.Channel
