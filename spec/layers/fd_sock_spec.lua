@@ -165,7 +165,7 @@ describe("fd_sock", function()
         assert.equal(view, g:view "ann")
         if middlebox == "proxy" then
           assert.is_true(g:total("verify_suspect", "unsuspected") > 30)
-        else
+        elseif loss == 0 then -- With loss, the next reset can hit the new connection's handshake.
           assert.equal(0, g:total("fd_sock", "suspected"))
         end
         assert.equal(0, g:total("fd_sock", "suspects"))
@@ -173,11 +173,16 @@ describe("fd_sock", function()
       end))
   end
 
-  it("detects a crash that ends the connection with a reset", with_group(THREE, function(g)
-    assert.equal(1, g.sim:reset { from = "bob", to = "cho" })
-    g.sim:kill "cho"
-    g:wait({ "ann", "bob" }, 1e9 + FAST)
-  end))
+  for _, case in ipairs { { "none", 1e9 + FAST }, { "drop_icmp", 3e9 + FAST } } do
+    local firewall, limit = unpack(case)
+    it("detects a crash that resets the connection, with firewall = " .. firewall,
+      with_group(THREE, function(g)
+        g.sim:set { firewall = firewall }
+        g:run("18s").sim:pause "cho" -- It does not read the keepalive.
+        g:run("3s").sim:kill "cho"
+        assert.is_true(g:wait({ "ann", "bob" }, limit) > 1e9)
+      end))
+  end
 
   it("rebuilds the ring after a merge", with_group(THREE, function(g)
     g.sim:partition({ "ann" }, { "bob", "cho" })

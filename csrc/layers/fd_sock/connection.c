@@ -288,11 +288,11 @@ static enum input_result read_frame(
   return f->layer.stack->sealer ? unseal_frame(f, c, bytes) : decode_frame(f, c, bytes);
 }
 
-static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, bool is_suspicious)
+static void on_ended(struct fd_sock *f, struct fd_sock_connection *c, int end_code)
 {
   bool was_neighbor_conn = c == f->neighbor_conn;
   close_connection(f, c, false);
-  if (was_neighbor_conn) fd_sock_on_disconnected(f, is_suspicious);
+  if (was_neighbor_conn) fd_sock_on_disconnected(f, end_code);
 }
 
 /* Counts invalid input on `c`, and logs its source at a limited rate. */
@@ -331,19 +331,11 @@ static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap
 
   if (result != INPUT_INCOMPLETE || c->len == sizeof c->input) {
     if (result != INPUT_CLOSE) record_malformed(f, c);
-    on_ended(f, c, result != INPUT_CLOSE);
+    on_ended(f, c, result == INPUT_CLOSE ? 0 : NEAP_CLOSED);
   } else if (is_wrong_member) {
     fd_sock_disconnect(f);
-    fd_sock_on_disconnected(f, false);
+    fd_sock_on_disconnected(f, 0);
   }
-}
-
-/* True if the way in which `c` has ended suggests a crash. Linux closes the connections of a dead
- * process in order, so a reset comes from a middlebox. JGroups also runs on systems that differ. */
-static bool suggests_crash(const struct fd_sock_connection *c)
-{
-  return c->stream->end_code == NEAP_CLOSED ||
-         (c->stream->end_code == NEAP_RESET && c->shared_with_jgroups);
 }
 
 static void on_stream(
@@ -366,7 +358,7 @@ static void on_stream(
     on_data(f, c, data);
     break;
   case NEAP_STREAM_ENDED:
-    on_ended(f, c, suggests_crash(c));
+    on_ended(f, c, stream->end_code);
     break;
   case NEAP_STREAM_WRITABLE:
   case NEAP_STREAM_ACCEPT_FAILED:

@@ -39,6 +39,7 @@ struct ring_peer {
   bool passed_up;         /* verify_suspect has been told of the suspicion. */
   uint32_t failures;      /* Consecutive rounds in which no candidate port led to the member. */
   uint32_t live_failures; /* Failed rounds during which the member was known to be alive. */
+  bool was_reset;         /* The last connection was reset, and no round has ended since. */
   bool heard;             /* A datagram has arrived since the last failed round. */
   uint64_t refused_until; /* Its transport port counts as closed until this time. */
 };
@@ -147,7 +148,7 @@ static void update_neighbor(struct fd_sock *f, uint64_t delay)
   reconnect(f, delay);
 }
 
-static void suspect_if_refused(struct fd_sock *f, const struct ring_peer *p);
+static void suspect_if_dead(struct fd_sock *f, struct ring_peer *p);
 
 static void on_round_failed(struct fd_sock *f)
 {
@@ -166,7 +167,7 @@ static void on_round_failed(struct fd_sock *f)
   p->heard = false;
   f->layer.bypass_disabled = true; /* fd_sock_up() must see all traffic in order to set `heard`. */
   send_port_test(f, p->peer, FD_SOCK_CONNECT); /* This also looks up an unknown address. */
-  suspect_if_refused(f, p);
+  suspect_if_dead(f, p);
 }
 
 static void try_next_port(struct fd_sock *f)
@@ -316,18 +317,21 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
   suspect(f, p, reason);
 }
 
-/* Suspects the neighbor if neither its candidate ports nor its transport port can be reached. */
-static void suspect_if_refused(struct fd_sock *f, const struct ring_peer *p)
+/* Suspects the neighbor if none of its candidate ports can be reached, and its connection was reset
+ * or its transport port is closed. */
+static void suspect_if_dead(struct fd_sock *f, struct ring_peer *p)
 {
-  if (p->peer == f->neighbor && p->failures && neap_now(&f->layer) < p->refused_until)
-    suspect_neighbor(f, "it accepts no TCP connection");
+  bool has_evidence = p->was_reset || neap_now(&f->layer) < p->refused_until;
+  if (p->peer != f->neighbor || !p->failures || !has_evidence) return;
+  p->was_reset = false;
+  suspect_neighbor(f, "it accepts no TCP connection");
 }
 
 static void on_port_refused(struct fd_sock *f, struct neap_peer *peer)
 {
   struct ring_peer *p = peer_state(f, peer);
   p->refused_until = neap_now(&f->layer) + NEAP_ICMP_INTERVAL;
-  suspect_if_refused(f, p);
+  suspect_if_dead(f, p);
 }
 
 static void clear_suspicion(struct fd_sock *f, struct ring_peer *p)
@@ -345,15 +349,19 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
   update_neighbor(f, neap_max(RECONNECT_DELAY, fd_sock_backoff(p->failures)));
 }
 
-/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL. */
-void fd_sock_on_disconnected(struct fd_sock *f, bool is_suspicious)
+/* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
+ * `end_code` is that of the stream, or 0 after a close frame or for the wrong member. */
+void fd_sock_on_disconnected(struct fd_sock *f, int end_code)
 {
-  if (!f->connected)
+  bool is_reset = end_code == NEAP_RESET;
+  if (!f->connected) {
     try_next_port(f);
-  else if (is_suspicious)
-    suspect_neighbor(f, "its connection closed");
-  else
+  } else if (end_code == NEAP_CLOSED || (is_reset && neap_peer_is_jgroups(f->neighbor))) {
+    suspect_neighbor(f, "its connection closed"); /* On Windows, a crash resets it. */
+  } else {
+    peer_state(f, f->neighbor)->was_reset = is_reset;
     reconnect(f, RECONNECT_DELAY);
+  }
 }
 
 /* ---- Operations ---- */

@@ -11,8 +11,9 @@
  *   the connection closes unannounced   It suspects the neighbor and connects to the next one.
  *   it ends with a close frame          It reconnects later. If the neighbor has left, the next
  *                                       view normally arrives first.
- *   it is reset                         It reconnects later. A suspicion would leave a neighbor
- *                                       that is paused or behind a queue too little time.
+ *   it is reset                         It reconnects later, and suspects the neighbor only if that
+ *                                       fails. A reset comes from a middlebox, or from the crash
+ *                                       of a process that had stopped reading.
  *   no port leads to the neighbor       It sends a datagram to the neighbor's transport port, and
  *                                       suspects the neighbor only if that is refused too.
  *                                       Otherwise it retries with backoff, and warns once.
@@ -115,7 +116,7 @@ static inline struct neap_fd_sock_hdr *fd_sock_put_header(
 
 void fd_sock_on_connected(struct fd_sock *f);
 void fd_sock_on_keepalive(struct fd_sock *f);
-void fd_sock_on_disconnected(struct fd_sock *f, bool is_suspicious);
+void fd_sock_on_disconnected(struct fd_sock *f, int end_code);
 
 /* ---- connection.c ---- */
 
