@@ -118,6 +118,12 @@ struct ack_record {
   bool has_ext;  /* The request had an extension header, so the ack needs one. */
 };
 
+/* The beacons to one destination that have found the send gate full. */
+struct uncharged_beacons {
+  uint64_t count;    /* Since the last acked request. */
+  uint64_t admitted; /* The messages that the gate had admitted at the latest of them. */
+};
+
 struct peer {
   /* NULL before first use. While `records` is not empty, the layer prevents the stack from freeing
    * the peer, even if the peer leaves the view. */
@@ -128,7 +134,7 @@ struct peer {
   uint32_t early_acks;
   uint64_t reunited_in; /* Number of the last view that reunited the peer with this member, or 0. */
   bool ack_withheld;    /* An ack was not sent because the peer was outside the view. */
-  uint64_t uncharged_beacons; /* As in struct rsvp, for unicasts to the peer. */
+  struct uncharged_beacons uncharged; /* As in struct rsvp, for unicasts to the peer. */
 };
 
 struct rsvp {
@@ -144,8 +150,7 @@ struct rsvp {
 
   /* Total number of synchronous sends and flushes that the application has submitted. */
   uint64_t admitted;
-  /* Multicast beacons that have found the send gate full since the last acked request. */
-  uint64_t uncharged_beacons;
+  struct uncharged_beacons uncharged; /* For multicasts. */
   uint64_t next_number;
   uint16_t next_id;
   /* True while a state transfer has moved the receive windows forward but the application has not

@@ -21,8 +21,8 @@
  *
  * Beacons count against the send limits, and are skipped if a send would block. The first beacon of
  * flush_sent is its only message, so it is sent anyway. Up to max_pending are sent in this way
- * until a request to the same destination is acked, which bounds what a stuck member can
- * accumulate.
+ * until a request to the same destination is acked, and then one whenever the gate has admitted
+ * another message. That bounds what a stuck member can accumulate.
  *
  * Invariant: the send gate admits a request only if fewer than max_pending are pending and an id is
  * free. This also bounds sends whose result the application never waits for. */
@@ -150,11 +150,10 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   neap_rsvp_update_gate(r);
 }
 
-/* Returns the counter of beacons to the destination of `req` that have bypassed the send gate. */
-static uint64_t *uncharged_beacons(struct rsvp *r, const struct request *req)
+static struct uncharged_beacons *uncharged_of(struct rsvp *r, const struct request *req)
 {
-  if (!req->to) return &r->uncharged_beacons;
-  return &((struct peer *)neap_peer_state(&r->layer, req->to))->uncharged_beacons;
+  if (!req->to) return &r->uncharged;
+  return &((struct peer *)neap_peer_state(&r->layer, req->to))->uncharged;
 }
 
 /* Stops waiting for the ack of receiver `t`. `state` (enum target_state) gives the reason, such as
@@ -169,7 +168,7 @@ static void resolve_target(struct rsvp *r, struct request *req, struct target *t
         .elapsed = neap_now(&r->layer) - req->started_at));
   }
   if (req->waiting) return;
-  if (state == ACKED) *uncharged_beacons(r, req) = 0;
+  if (state == ACKED) uncharged_of(r, req)->count = 0;
   if (req->finished) {
     request_free(r, req);
     neap_rsvp_update_gate(r);
@@ -623,11 +622,20 @@ static void send_beacon(struct rsvp *r, struct request *req)
   neap_pass_down_msg(&r->layer, m);
 }
 
+/* Counts a first beacon that has found the send gate full. Returns false if it must be skipped. */
+static bool may_bypass_gate(struct rsvp *r, const struct request *req)
+{
+  struct uncharged_beacons *uncharged = uncharged_of(r, req);
+  uint64_t previous = uncharged->admitted;
+  uncharged->admitted = neap_gate_admitted(&r->layer, req->to).messages;
+  return uncharged->count++ < r->max_pending || uncharged->admitted != previous;
+}
+
 /* Sends the beacon that starts a flush_sent request. */
 static void send_first_beacon(struct rsvp *r, struct request *req)
 {
   struct neap_msg *m = new_empty_beacon(r, req);
-  if (!m && (*uncharged_beacons(r, req))++ >= r->max_pending) {
+  if (!m && !may_bypass_gate(r, req)) {
     r->payloads_skipped++;
     return;
   }

@@ -107,4 +107,21 @@ describe("flush_sent", function()
     end
     assert.equal(15, g.ann.rsvp.beacons_sent)
   end)
+
+  for _, end_of_stall in ipairs { "resume", "kill" } do
+    it("passes a flooding sender after many timeouts and a " .. end_of_stall, function()
+      g = group.new { with = { rsvp = { max_pending = 4 }, nakack = { window_messages = 64 } } }
+      g.sim:pause "cho"
+      g:call(function()
+        while g.ann:send("x", { block = false }) do end
+        for _ = 1, 6 do g.ann:flush_sent { timeout = "10ms" } end
+      end)
+      g.sim[end_of_stall](g.sim, "cho")
+      g:run("1min").sim:set { latency = "20ms" }
+      g.sim:spawn(function()
+        while g.ann:send "x" do end
+      end)
+      assert.is_true(select(2, g:run "1s":timed(function() return g.ann:flush_sent() end)))
+    end)
+  end
 end)
