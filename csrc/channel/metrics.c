@@ -189,8 +189,9 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
     {NEAP_GAUGE, "undelivered_bytes", channel->rx_bytes,
       "Size of the received messages that wait for the application, including overhead."},
     {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_capacity,
-      "Size of the undelivered messages above which further ones are dropped. What a Neap member "
-      "has queued beyond 3MB does not count, up to 128MB in all."},
+      "Size of the undelivered messages above which further ones are dropped. Without virtual "
+      "synchrony or raft, a Neap member's reliable messages beyond 3MB do not count, up to 128MB "
+      "in all."},
     {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
       "Number of unreliable messages dropped because the application was not keeping up."},
     {NEAP_COUNTER, "stray_messages", stack ? stack->strays : 0,

@@ -3,7 +3,7 @@
  * - Each member applies versions of the group settings in increasing order.
  * - A version (an epoch and the coordinator that created it) has the same contents everywhere.
  * - When a change is reported as applied by all, it is in effect at every member that joined before
- *   the request and has the same view as the requester.
+ *   the request and has the same view as the requester, unless the requester has merged since.
  *
  * The layer belongs above settings. It reports violations to the oracle (debug/oracle.h). */
 
