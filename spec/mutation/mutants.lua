@@ -1888,7 +1888,7 @@ return {
       to = "p->peer->self" },
   },
   ["csrc/layers/verify_suspect.c"] = {
-    { id = 7805, specs = { "layers/tcp_spec" },
+    { id = 7805, specs = { "scenarios/failure_detection_spec" },
       doc = "A suspect whose answer waits behind its data is excluded.",
       from = "if (may_be_backed_up &&",
       to = "if (false && may_be_backed_up &&" },
