@@ -390,6 +390,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
   struct connection *c = e->connection;
   if (is_forgotten(c) && config_of(&c->client)->middlebox == MIDDLEBOX_PROXY) {
+    if (to->state == UNUSED) e->arrived.bytes = 0; /* Nobody will read them. */
     discard_output(e);
     e->retries = 0;
     if (e->awaiting_writable) schedule_callback(e);

@@ -216,6 +216,17 @@ describe("a simulated stream", function()
     p:await(p.ann, CLIENT, "state", "reset")
   end)
 
+  case("is drained by a proxy that forgot it, once its paused reader has died", function(p, sim)
+    sim:pause "bob"
+    p.ann:flood(CLIENT .. " 100000")
+    sim:run "1s"
+    sim:set { middlebox = "proxy" }
+    sim:reset { from = "ann", to = "bob", silent = true }
+    sim:kill("bob", { silent = true })
+    sim:run "1s"
+    assert.equal(100000, p.ann:status(CLIENT).sent)
+  end)
+
   case("loses the bytes in flight to sim:reset", function(p, sim)
     p.ann:flood(CLIENT .. " 10")
     assert.equal(0, sim:reset { from = "bob", to = "ann" })
