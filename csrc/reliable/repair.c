@@ -49,7 +49,7 @@ static bool uses_ticks(const struct neap_gaps *g)
 static bool uses_echo(const struct neap_gaps *g)
 {
   const struct neap_repair *r = g->repair;
-  return neap_peer_is_neap(g->sender) && r->xmit_interval && !uses_ticks(g) && !r->omits_echo;
+  return neap_peer_is_neap(g->sender) && r->xmit_interval && !r->omits_echo;
 }
 
 static bool may_request(const struct neap_gaps *g)
@@ -294,7 +294,6 @@ static void repeat_old_requests(struct neap_gaps *g)
 /* Requests the messages that were already missing at the previous tick. */
 static void run_tick(struct neap_gaps *g)
 {
-  g->max_outstanding = MAX_JGROUPS_OUTSTANDING;
   request_lost(g, false);
   g->known_at_tick = g->highest_known;
 }
@@ -402,10 +401,10 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 void neap_gaps_request(struct neap_gaps *g)
 {
+  if (may_request(g)) mature(g, 0);
   if (may_request(g) && uses_ticks(g)) {
     run_tick(g);
   } else if (may_request(g)) {
-    mature(g, 0);
     g->first_nak_at = 0;
     request_lost(g, false);
   }

@@ -36,7 +36,8 @@
  * once per retry interval, and for a limited number of messages (compare RFC 6937).
  *
  * gap_delay = "tick" selects the JGroups algorithm instead (JGRP-1539): every xmit_interval,
- * request the messages that were already missing at the previous tick.
+ * request the messages that were already missing at the previous tick. Checkpoints and backpressure
+ * apply as above.
  *
  * Times are in nanoseconds. Pointer arguments are borrowed.
  *
