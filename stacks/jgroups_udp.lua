@@ -7,6 +7,8 @@ return extend("state", {
   "A member of a JGroups cluster that runs udp.xml.",
 
   remove "rsvp",
+  ufc     { max_credits = "4MB" },
+  mfc     { max_credits = "4MB" },
   unicast { protocol = "UNICAST3" },
   nakack  { protocol = "NAKACK2" },
   verify_suspect { timeout = "1.5s" },
