@@ -277,8 +277,7 @@ static inline uint64_t neap_rx_space(const struct neap_layer *layer)
 }
 
 /* A sender whose window may grow (neap_window_may_grow) normally takes no more than this of that
- * space, however much it has queued. The queues then have room for five, rather than the four that
- * fit with the credits of a LAN. */
+ * space, however much it has queued. Five such senders fit into the default of 16 MB. */
 enum { NEAP_RX_PER_SENDER = 3000000 };
 
 /* Calls `callback` once, after the current sweep of the engine, when no handler is running. A layer

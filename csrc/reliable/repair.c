@@ -401,12 +401,14 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 
 void neap_gaps_request(struct neap_gaps *g)
 {
-  if (may_request(g)) mature(g, 0);
-  if (may_request(g) && uses_ticks(g)) {
-    run_tick(g);
-  } else if (may_request(g)) {
-    g->first_nak_at = 0;
-    request_lost(g, false);
+  if (may_request(g)) {
+    mature(g, 0);
+    if (uses_ticks(g)) {
+      run_tick(g);
+    } else {
+      g->first_nak_at = 0;
+      request_lost(g, false);
+    }
   }
   neap_gaps_update(g);
 }

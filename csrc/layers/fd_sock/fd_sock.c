@@ -353,11 +353,12 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
  * `end_code` is that of the stream, or 0 after a close frame or for the wrong member. */
 void fd_sock_on_disconnected(struct fd_sock *f, int end_code)
 {
+  /* A JGroups member may run on Windows, which resets all connections of a dead process. */
   bool is_reset = end_code == NEAP_RESET;
   if (!f->connected) {
     try_next_port(f);
   } else if (end_code == NEAP_CLOSED || (is_reset && neap_peer_is_jgroups(f->neighbor))) {
-    suspect_neighbor(f, "its connection closed"); /* On Windows, a crash resets it. */
+    suspect_neighbor(f, "its connection closed");
   } else {
     peer_state(f, f->neighbor)->was_reset = is_reset;
     reconnect(f, RECONNECT_DELAY);
