@@ -127,6 +127,14 @@ void neap_estimate_accept_delay(struct neap_estimate *e, double max)
   e->base_rtt = fmax(e->base_rtt, fmin(rtt_envelope(e), max));
 }
 
+/* Returns true if `sample` is raised, but too few before it were to show a queue. One is needed,
+ * and one more whenever the number of paths quadruples. */
+static bool is_unconfirmed(const struct neap_estimate *e, const struct neap_path_sample *sample)
+{
+  return e->samples && exceeds_jitter(e, (double)sample->rtt) &&
+         !exceeds_jitter(e, e->latest_rtt) && (sample->other_paths + 1) >> 2 * e->unconfirmed;
+}
+
 static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double gain)
 {
   double rtt = (double)sample->rtt;
@@ -137,7 +145,9 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
   e->latest_rtt = rtt;
   e->rtt += (rtt - e->rtt) * (is_first ? 1 : gain);
-  e->lateness += ((double)sample->lateness - e->lateness) * gain;
+  double lateness = (double)sample->lateness;
+  e->lateness += ((is_first ? lateness : fmin(lateness, e->latest_lateness)) - e->lateness) * gain;
+  e->latest_lateness = lateness;
   if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
   update_min_rtt(e);
@@ -153,7 +163,8 @@ void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sa
 {
   double bytes = (double)sample->bytes;
   e->packet = packet;
-  add_rtt(e, sample, is_stale ? 1 : fmin(fmax(bytes / window, 0.25), 1));
+  e->unconfirmed = is_unconfirmed(e, sample) ? e->unconfirmed + 1 : 0;
+  if (!e->unconfirmed) add_rtt(e, sample, is_stale ? 1 : fmin(fmax(bytes / window, 0.25), 1));
   if (!sample->bytes) return;
   double round_trip = neap_estimate_round_trip(e);
   /* A sender that has used less than a quarter of its window was idle for a part of the time. */

@@ -5,6 +5,10 @@
  * differ, whereas a queue changes slowly. The RTT of the empty path is therefore the lowest value
  * of the mean plus twice the deviation, which hardly depends on the load.
  *
+ * A reordered packet or a stalled process raises a single sample, but a queue raises all. A rise
+ * therefore counts only when further samples confirm it (compare the filter of RFC 6817, section
+ * 2.4.2). A false alarm on any path slows a whole group, so a larger group needs more of them.
+ *
  * A queue overflows only when it is full. Loss therefore counts as random only while the RTT is
  * near that of the empty path, or well below the RTTs of recent congestion (compare
  * TCP Veno, Fu and Liew 2003). Loss above the random rate accumulates in a cumulative sum (Page
@@ -36,14 +40,17 @@ struct neap_path_sample {
   bool follows_silence;  /* Probes had been unanswered for several timeouts. */
   bool was_limited;      /* The window has held the sender back. */
   bool may_grow;         /* That, or the window is too small for a burst. */
+  uint32_t other_paths;  /* The number of further receivers of the same data. */
 };
 
 struct neap_estimate {
   uint64_t updated_at;
-  double packet;    /* The counted packet size of the latest sample. */
-  uint32_t samples; /* Counted only as far as it matters for `deviation`. */
+  double packet;        /* The counted packet size of the latest sample. */
+  uint32_t samples;     /* Counted only as far as it matters for `deviation`. */
+  uint32_t unconfirmed; /* The raised samples that have just been ignored. */
 
   double latest_rtt, rtt, lateness; /* The latest sample, and the means of about one round trip. */
+  double latest_lateness;           /* The lower of it and the next sample enters `lateness`. */
   double deviation;                 /* The mean difference between successive samples. */
   double min_rtt;                   /* Of the empty path. */
   double base_rtt;      /* The same, or higher if that delay does not depend on this sender. */

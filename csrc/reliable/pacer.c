@@ -459,6 +459,7 @@ static void update_congestion(
     .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
+    .other_paths = p->path_count - 1,
   };
   neap_congestion_update(&path->congestion,
     &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);

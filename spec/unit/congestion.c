@@ -77,8 +77,37 @@ static uint64_t run(struct flow *f, unsigned rounds)
   return f->c.window;
 }
 
+/* Returns the estimate of a steady path after `count` reports that took twice as long. */
+static struct neap_estimate raise_rtt(uint32_t other_paths, int count)
+{
+  struct neap_estimate e = {0};
+  for (int i = -100; i < count; i++) {
+    struct neap_path_sample sample = {.now = NEAP_S(1000 + i),
+      .bytes = PACKET,
+      .rtt = NEAP_MS(i < 0 ? BASE_MS : 2 * BASE_MS),
+      .lateness = i < 0 ? 0 : NEAP_MS(BASE_MS),
+      .other_paths = other_paths};
+    neap_estimate_add_timing(&e, &sample, PACKET, PACKET, false);
+  }
+  return e;
+}
+
+static void test_outliers(void)
+{
+  const uint32_t other_paths[] = {0, 2, 3, 14, 15, 63}, ignored[] = {1, 1, 2, 2, 3, 4};
+  for (size_t i = 0; i < sizeof ignored / sizeof *ignored; i++) {
+    struct neap_estimate e = raise_rtt(other_paths[i], (int)ignored[i]);
+    NEAP_ASSERT(!neap_estimate_is_queued(&e) && neap_estimate_round_trip(&e) == NEAP_MS(BASE_MS));
+    e = raise_rtt(other_paths[i], (int)ignored[i] + 1);
+    NEAP_ASSERT(neap_estimate_is_queued(&e) && e.lateness == 0);
+    e = raise_rtt(other_paths[i], (int)ignored[i] + 2);
+    NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
+  }
+}
+
 void test_congestion(void)
 {
+  test_outliers();
   struct flow f = new_flow(2000, 0);
   f.is_idle = true;
   NEAP_ASSERT(run(&f, 1) == 10 * PACKET);

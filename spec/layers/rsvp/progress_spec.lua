@@ -56,13 +56,16 @@ describe("flush_sent", function()
       form "lan"
       slow_down()
       assert(g.ann:send(LARGE, { to = to }))
+      local started, last_progress = g.sim:now(), 3000 -- In ms. A multicast still reaches cho.
+      g.cho:on("message", function() last_progress = (g.sim:now() - started) / 1e6 end)
       g.sim:spawn(function()
         neap.sleep "3s"
         g.sim:pause "bob"
       end)
       local elapsed, _, code = flush_sent("ann", to)
       assert.equal("timeout", code)
-      assert.is_true(elapsed > 4500 and elapsed < 12000, elapsed)
+      assert.is_true(elapsed > 4500 and elapsed < last_progress + 2500, elapsed)
+      assert.is_true(last_progress < 11000, last_progress)
     end)
   end
 
