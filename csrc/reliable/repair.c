@@ -22,7 +22,7 @@ enum {
   /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
    * mean time to repair a message at 50 % loss would have no bound other than xmit_interval. */
   BACKOFF_DIVISOR = 8,
-  /* Multicast NAKs are spread over this many round trips, which leaves under two per loss. */
+  /* Multicast NAKs are spread over up to this many round trips, which leaves under two per loss. */
   SUPPRESSION_RTTS = 10,
   /* A reordering window shrinks after this many losses without late data, as in RFC 8985. */
   REORDER_PERSISTENCE = 16,
@@ -180,7 +180,11 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
  * One multicast NAK serves the whole group, so ideally one member sends early and the rest overhear
  * it. The range of possible delays is therefore divided into about log2(members) slots. Each slot
  * is twice as likely as the previous one, so that about one member picks the earliest (RFC 5401,
- * section 3.2.2). */
+ * section 3.2.2).
+ *
+ * That wait is wasted on a member that loses messages alone. Each NAK of its own therefore halves
+ * its range, and each one that it overhears widens it by a round trip (compare the adaptive timers
+ * of SRM, Floyd et al. 1997). After a common loss, the member that last sent a NAK goes first. */
 static uint64_t draw_jitter(const struct neap_gaps *g)
 {
   const struct neap_repair *r = g->repair;
@@ -188,8 +192,8 @@ static uint64_t draw_jitter(const struct neap_gaps *g)
   uint64_t members = r->layer->view ? r->layer->view->count : 1, slots = 1;
   uint64_t max = neap_min(neap_min(r->gap_delay / 8, MAX_JITTER) * members, MAX_JITTER);
   if (!r->multicasts_naks) return neap_layer_random(r->layer, max + 1);
-  max = neap_max(
-    max, neap_min(SUPPRESSION_RTTS * (g->rtt.smoothed + g->rtt.deviation), r->xmit_interval));
+  uint64_t range = (SUPPRESSION_RTTS - g->lead_rtts) * (g->rtt.smoothed + g->rtt.deviation);
+  max = neap_max(max, neap_min(range, r->xmit_interval));
   while (members >> slots) slots++;
   uint64_t sample = neap_layer_random(r->layer, (1u << slots) - 1) + 1, slot = 0;
   while (sample >> (slot + 1)) slot++;
@@ -270,6 +274,8 @@ static void request_lost(struct neap_gaps *g, bool only_new)
   g->highest_requested = send_naks(g, from, to);
   /* The rest must wait for the next NAK, like messages beyond max_outstanding. */
   if (g->highest_requested != to) g->max_outstanding = g->outstanding = count / 2 + 1;
+  if (count && g->repair->multicasts_naks)
+    g->lead_rtts = (uint8_t)((SUPPRESSION_RTTS + g->lead_rtts + 1) / 2);
   if (count && !only_new) note_nak(g);
 }
 
@@ -588,6 +594,7 @@ void neap_gaps_on_overheard_nak(
   struct neap_gaps *g, const struct neap_msg *m, const struct neap_checkpoint *echo)
 {
   struct neap_seqnos listed;
+  if (g->lead_rtts) g->lead_rtts--;
   if (!neap_gaps_exist(g) || uses_ticks(g) || !neap_seqnos_of(&listed, m)) return;
   if (echo) time_nak(g, echo->time, true);
   /* Find the first missing message that the NAK omits. */

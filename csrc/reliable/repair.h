@@ -169,7 +169,8 @@ struct neap_gaps {
   uint64_t jitter;      /* Random delay of the next NAK. */
   uint64_t outstanding, max_outstanding; /* Requested messages still missing; their limit. */
   struct neap_rtt rtt;
-  uint8_t spacing; /* From the last checkpoint. */
+  uint8_t spacing;   /* From the last checkpoint. */
+  uint8_t lead_rtts; /* By how many round trips the range of `jitter` is shortened. */
   /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
    * overheard. */
   struct {

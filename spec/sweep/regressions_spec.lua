@@ -27,6 +27,10 @@ describe("loss recovery #once", function()
     { "does not drain for one late report of a rarely probed member", "R3.goodput", limit = 5,
       "mcast,ack,members=21,size=13400000,mbit=5.19,rtt=400,loss=14.3,reorder=5.08,late=83.9,"
         .. "seed=4" },
+    { "does not take the reordered reports of a large group for queues", "R3.goodput", limit = 4,
+      "mcast,members=24,size=24000,mbit=6.46,rtt=499,jitter=3.8,loss=6.02,reorder=17" },
+    { "repairs one lossy member of a large group without a long wait", "R3.goodput", limit = 1.3,
+      "mcast,ack,one,members=59,size=13900,mbit=877,rtt=6.64,loss=6.73,burst=8,seed=2" },
     { "recovers all paths of a large group at once after an outage", "R1", limit = 2,
       "mcast,members=40,size=5520,rtt=500,outage=3.08,rate=294" },
     { "grows the window although a large group delays its reports", "R3.unlimited", limit = 1,

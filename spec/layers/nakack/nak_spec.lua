@@ -173,6 +173,40 @@ describe("nakack gap repair", function()
     assert(requests >= 1 and requests <= 3, requests)
   end)
 
+  for _, members in ipairs { 8, 40 } do
+    it(("does not delay the multicast NAKs of the only lossy member of %d"):format(members),
+      function()
+        local names = { "ann", "bob" }
+        for i = 3, members do names[i] = "m" .. i end
+        local g = new { names = names, latency = "5ms",
+          with = { nakack = { use_mcast_xmit_req = true } } }
+        local function requests()
+          local count = 0
+          for _, name in ipairs(names) do count = count + nakack(g, name).xmit_reqs_sent end
+          return count
+        end
+        -- Returns whether bob has a lost message within four round trips.
+        local function lose(number, to)
+          for _, name in ipairs(to) do
+            g.sim:drop { from = "ann", to = name, layer = "nakack", type = "msg", times = 1 }
+          end
+          g:send("ann", number, number)
+          g.sim:run "40ms"
+          local is_repaired = g:received("bob"):match "%d*$" == tostring(number)
+          g.sim:run "1s"
+          return is_repaired
+        end
+        local receivers = { unpack(names, 2) }
+        lose(1, receivers) -- All of them measure the RTT.
+        for number = 2, 5 do lose(number, { "bob" }) end
+        for number = 6, 14 do assert(lose(number, { "bob" }), number) end
+
+        local before = requests() -- bob now speaks for all.
+        assert(lose(15, receivers))
+        assert.equal(1, requests() - before)
+      end)
+  end
+
   it("sends a delayed multicast NAK although new gaps keep appearing", function()
     local g = new { latency = "40ms", with = { nakack = { use_mcast_xmit_req = true } } }
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", times = 1 }
