@@ -32,8 +32,24 @@ local function buffer_rate(point, bytes, seconds)
   return bytes / (seconds + repairs * points.round_trip(point))
 end
 
--- Returns the buffer that limits a sender most, if that keeps it below `rate`.
-local function rate_limit(point, rate)
+-- Returns the share of the capacity that is left for first transmissions. A packet is multicast
+-- again while three receivers lack it, and each of these copies takes every member's downlink.
+local function new_data_share(point)
+  local count, copies = point.bad == "all" and points.receivers(point) or 1, 1
+  for sent = 1, 20 do
+    local lacks = (point.loss / 100) ^ sent
+    local has, needs_multicast = 1 - lacks, 0
+    if count >= 3 then
+      needs_multicast = 1 - has ^ (count - 2)
+        * (has * has + count * lacks * has + count * (count - 1) / 2 * lacks * lacks)
+    end
+    copies = copies + math.max(needs_multicast, lacks)
+  end
+  return 1 / copies
+end
+
+-- Returns what limits each of the `senders` most, if that keeps it below `rate`.
+local function rate_limit(point, rate, senders)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
@@ -44,6 +60,8 @@ local function rate_limit(point, rate)
     local limit = buffer_rate(point, buffer[2], buffer[3])
     if limit < rate then name, rate = buffer[1], limit end
   end
+  local limit = not is_tcp and new_data_share(point) * points.capacity(point) / senders
+  if limit and limit < rate then name, rate = "repair by multicast", limit end
   return name and ("%s allows about %s"):format(name, mbits(rate))
 end
 
@@ -93,7 +111,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    rate_limit(point, bound)
+    rate_limit(point, bound, 1)
 end
 
 local function check_fairness(trials, point)
@@ -103,7 +121,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    rate_limit(point, bound)
+    rate_limit(point, bound, 2)
 end
 
 local function check_parity(trials, point)
