@@ -152,6 +152,16 @@ describe("fd_sock", function()
     assert.equal(2, g:total("fd_sock", "connected"))
   end))
 
+  it("does not suspect a paused member whose connection is reset", with_group(THREE, function(g)
+    for _, name in ipairs(THREE) do g[name].stack.fd_all.timeout = "40s" end
+    local view = g:view "ann"
+    g.sim:pause "cho"
+    assert.equal(1, g.sim:reset { from = "bob", to = "cho" })
+    g:run("25s").sim:resume "cho"
+    assert.equal(view, g:run("20s"):view "ann")
+    assert.equal(0, g:total("fd_sock", "suspected"))
+  end))
+
   for _, case in ipairs { { "proxy", 0 }, { "proxy", 0.15 }, { "proxy", 0.3 }, { "firewall", 0 },
     { "firewall", 0.3 } } do
     local middlebox, loss = unpack(case)

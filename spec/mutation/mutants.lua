@@ -585,7 +585,7 @@ return {
       to = "" },
     { id = 1713, specs = { "layers/fd_sock_spec" },
       doc = "A firewalled neighbor is suspected.",
-      from = "p->was_reset || neap_now(&f->layer) < p->refused_until",
+      from = "f->was_reset || neap_now(&f->layer) < p->refused_until",
       to = "true" },
     { id = 1714, specs = { "layers/fd_sock_spec" },
       doc = "A non-member can raise suspicions.",

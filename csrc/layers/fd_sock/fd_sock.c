@@ -39,7 +39,6 @@ struct ring_peer {
   bool passed_up;         /* verify_suspect has been told of the suspicion. */
   uint32_t failures;      /* Consecutive rounds in which no candidate port led to the member. */
   uint32_t live_failures; /* Failed rounds during which the member was known to be alive. */
-  bool was_reset;         /* The last connection was reset, and no round has ended since. */
   bool heard;             /* A datagram has arrived since the last failed round. */
   uint64_t refused_until; /* Its transport port counts as closed until this time. */
 };
@@ -143,6 +142,7 @@ static void update_neighbor(struct fd_sock *f, uint64_t delay)
   if (next == f->neighbor) return;
   neap_peer_unref(f->neighbor);
   f->neighbor = neap_peer_ref(next);
+  f->was_reset = false;
   if (next && neap_peer_is_jgroups(next) && view->count == 2) delay += JGROUPS_HEAD_START;
   f->neighbor_addr = (struct neap_addr){0};
   reconnect(f, delay);
@@ -218,6 +218,7 @@ static void on_ring_timer(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   if (f->neighbor_conn) {
+    f->was_reset = false; /* A dead process would have refused at once. */
     try_next_port(f);
     return;
   }
@@ -259,6 +260,7 @@ void fd_sock_on_connected(struct fd_sock *f)
 {
   *peer_state(f, f->neighbor) = (struct ring_peer){.peer = f->neighbor};
   f->connected = 1;
+  f->was_reset = false;
   f->connects++;
   f->layer.bypass_disabled = false;
   fd_sock_on_keepalive(f);
@@ -321,9 +323,8 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
  * or its transport port is closed. */
 static void suspect_if_dead(struct fd_sock *f, struct ring_peer *p)
 {
-  bool has_evidence = p->was_reset || neap_now(&f->layer) < p->refused_until;
+  bool has_evidence = f->was_reset || neap_now(&f->layer) < p->refused_until;
   if (p->peer != f->neighbor || !p->failures || !has_evidence) return;
-  p->was_reset = false;
   suspect_neighbor(f, "it accepts no TCP connection");
 }
 
@@ -356,11 +357,12 @@ void fd_sock_on_disconnected(struct fd_sock *f, int end_code)
   /* A JGroups member may run on Windows, which resets all connections of a dead process. */
   bool is_reset = end_code == NEAP_RESET;
   if (!f->connected) {
+    if (is_reset) f->was_reset = false; /* Something has accepted the connection. */
     try_next_port(f);
   } else if (end_code == NEAP_CLOSED || (is_reset && neap_peer_is_jgroups(f->neighbor))) {
     suspect_neighbor(f, "its connection closed");
   } else {
-    peer_state(f, f->neighbor)->was_reset = is_reset;
+    f->was_reset = is_reset;
     reconnect(f, RECONNECT_DELAY);
   }
 }

@@ -12,8 +12,8 @@
  *   it ends with a close frame          It reconnects later. If the neighbor has left, the next
  *                                       view normally arrives first.
  *   it is reset                         It reconnects later, and suspects the neighbor only if that
- *                                       fails. A reset comes from a middlebox, or from the crash
- *                                       of a process that had stopped reading.
+ *                                       is refused. A reset comes from a middlebox, or from the
+ *                                       crash of a process that had stopped reading.
  *   no port leads to the neighbor       It sends a datagram to the neighbor's transport port, and
  *                                       suspects the neighbor only if that is refused too.
  *                                       Otherwise it retries with backoff, and warns once.
@@ -88,7 +88,8 @@ struct fd_sock {
   struct fd_sock_connection *neighbor_conn;
   uint32_t next_port;           /* Index of the next candidate port to try. */
   struct neap_timer ring_timer; /* Ends an attempt, starts a round, or sends or ends a keepalive. */
-  bool awaiting_keepalive;      /* Valid while `connected`. */
+  bool was_reset; /* The last connection was reset, and all attempts since have been refused. */
+  bool awaiting_keepalive; /* Valid while `connected`. */
 
   uint64_t suspect_delay; /* Current interval of suspect_timer. */
   struct neap_timer suspect_timer;
