@@ -80,7 +80,8 @@ struct request {
   /* True if any receiver runs JGroups. Neap's extension header is then omitted, so acks are matched
    * by the 16-bit `id` alone. */
   bool id_only;
-  bool in_flight; /* The request has been sent. */
+  bool in_flight;    /* The request has been sent. */
+  bool lacks_beacon; /* The first beacon of flush_sent has yet to pass the send gate. */
   /* True once the result has been reported. A finished request is kept only to reserve `id`, so
    * that a late ack cannot be mistaken for the ack of a new request. */
   bool finished;

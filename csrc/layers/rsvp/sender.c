@@ -38,6 +38,8 @@
 #define MIN_BEACON_BACKOFF NEAP_S(2)
 #define MAX_BEACON_BACKOFF NEAP_S(60)
 #define MAX_POLL_BACKOFF NEAP_MS(100) /* A guess. */
+/* Between the attempts of a first beacon to pass the send gate. A guess. */
+#define FIRST_BEACON_RETRY NEAP_MS(100)
 
 /* No progress shows while the last flight of a stream is repaired and confirmed. At 20 % loss, the
  * unluckiest of a thousand packets needs about five round trips for that. */
@@ -528,7 +530,7 @@ static uint64_t initial_interval(const struct rsvp *r, const struct request *req
 
 static void schedule_beacon(struct rsvp *r, struct request *req)
 {
-  req->interval = initial_interval(r, req);
+  req->interval = req->lacks_beacon ? FIRST_BEACON_RETRY : initial_interval(r, req);
   req->beacon_at = req->interval ? neap_now(&r->layer) + req->interval : 0;
   if (req->beacon_at) neap_timer_reduce(&r->layer, &r->timer, req->interval);
 }
@@ -606,6 +608,10 @@ static void extend_deadline(struct rsvp *r, struct request *req)
  * The payload is not repeated while the original may still be on its way. */
 static void send_beacon(struct rsvp *r, struct request *req)
 {
+  if (req->lacks_beacon) {
+    send_first_beacon(r, req);
+    return;
+  }
   uint64_t progress_at = transfer_time(req, 0);
   bool is_under_way =
     progress_at > req->started_at && neap_now(&r->layer) - progress_at < req->interval;
@@ -631,11 +637,14 @@ static bool may_bypass_gate(struct rsvp *r, const struct request *req)
   return uncharged->count++ < r->max_pending || uncharged->admitted != previous;
 }
 
-/* Sends the beacon that starts a flush_sent request. */
+/* Sends the beacon that starts a flush_sent request, or schedules another attempt. */
 static void send_first_beacon(struct rsvp *r, struct request *req)
 {
   struct neap_msg *m = new_empty_beacon(r, req);
-  if (!m && !may_bypass_gate(r, req)) {
+  bool is_retry = req->lacks_beacon;
+  req->lacks_beacon = !m && !may_bypass_gate(r, req);
+  if (is_retry || req->lacks_beacon) schedule_beacon(r, req);
+  if (req->lacks_beacon) {
     r->payloads_skipped++;
     return;
   }

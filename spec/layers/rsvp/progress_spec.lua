@@ -64,8 +64,8 @@ describe("flush_sent", function()
       end)
       local elapsed, _, code = flush_sent("ann", to)
       assert.equal("timeout", code)
-      assert.is_true(elapsed > 4500 and elapsed < last_progress + 2500, elapsed)
-      assert.is_true(last_progress < 11000, last_progress)
+      assert.is_true(elapsed > math.max(4500, last_progress), elapsed)
+      assert.is_true(elapsed < last_progress + 2500 and last_progress < 11000, elapsed)
     end)
   end
 
@@ -110,6 +110,26 @@ describe("flush_sent", function()
     end
     assert.equal(15, g.ann.rsvp.beacons_sent)
   end)
+
+  for _, resend in ipairs { "auto", "off" } do
+    it("starts once a long stall ends, in spite of a flood, with resend = " .. resend, function()
+      g = group.new { latency = "20ms",
+        with = { rsvp = { max_pending = 4, resend = resend }, nakack = { window_messages = 64 } } }
+      g.sim:pause "cho"
+      g:call(function()
+        while g.ann:send("x", { block = false }) do end
+        for _ = 1, 6 do g.ann:flush_sent { timeout = "10ms" } end
+      end)
+      local ok
+      g.sim:spawn(function() ok = g.ann:flush_sent() end)
+      g.sim:spawn(function()
+        while g.ann:send "x" do end
+      end)
+      g:run("1s").sim:resume "cho"
+      g:run "1s"
+      assert.is_true(ok)
+    end)
+  end
 
   for _, end_of_stall in ipairs { "resume", "kill" } do
     it("passes a flooding sender after many timeouts and a " .. end_of_stall, function()
