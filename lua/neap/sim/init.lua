@@ -50,6 +50,19 @@ local function check_scalar(name, value)
   errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))
 end
 
+-- Returns a warning if any of `names` has not joined the simulation, or nil. This is not an error,
+-- because the member may join later.
+local function warn_unknown(sim, names)
+  local lines = {}
+  for _, name in ipairs(names) do
+    if not sim.has_host[name] then
+      lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
+        :format(name, suggest.nearest(name, sim.hosts))
+    end
+  end
+  return lines[1] and table.concat(lines, "\n") or nil
+end
+
 local RANDOM_FAULTS = keys.set { "loss", "duplicate", "reorder" }
 
 -- Remembers a nonzero loss, duplicate or reorder probability, so that the REPL can list it.
@@ -102,6 +115,7 @@ end
 ---@api sim:set
 ---@param settings neap.NetworkOptions
 ---@return true ok
+---@return string? warning if `from` or `to` has not joined yet
 function Sim:set(settings)
   settings = Recorder.plain(settings)
   if type(settings) ~= "table" then
@@ -128,7 +142,7 @@ function Sim:set(settings)
       if RANDOM_FAULTS[name] then track_random_fault(self, name, settings) end
     end
   end
-  return true
+  return true, warn_unknown(self, { settings.from, settings.to })
 end
 
 local function add_host(sim, name)
@@ -279,19 +293,6 @@ function Sim:inject_view(member, members)
 end
 
 -- ---- Network faults -----------------------------------------------------------------------------
-
--- Returns a warning if any of `names` has not joined the simulation, or nil. This is not an error,
--- because the member may join later.
-local function warn_unknown(sim, names)
-  local lines = {}
-  for _, name in ipairs(names) do
-    if not sim.has_host[name] then
-      lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
-        :format(name, suggest.nearest(name, sim.hosts))
-    end
-  end
-  return lines[1] and table.concat(lines, "\n") or nil
-end
 
 local function endpoints(options)
   local names = {}

@@ -253,6 +253,7 @@ describe("the simulated network", function()
     local text = warning(sim:drop { from = "anne", times = 1 })
     assert.equal(
       "member 'anne' has not joined yet (did you mean 'ann'?); this applies once it joins", text)
+    assert.matches("'zoe' has not joined", warning(sim:set { from = "ann", to = "zoe", loss = 1 }))
     assert.matches("'zoe' has not joined yet; this", warning(sim:delay { to = "zoe", by = "1ms" }))
     assert.matches("'zoe' has not joined yet", warning(sim:cut { from = "ann", to = "zoe" }))
     assert.is_nil(warning(sim:cut { from = m.ann, to = "bob" }))
