@@ -16,6 +16,7 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 16384 -- The largest default send window.
 local TCP_FLIGHT = 2.4e6 -- 30 % of `send_queue` of tcp.
+local LARGE_GROUP = 32 -- From this size on, NAKs and all repairs are multicast.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
@@ -33,17 +34,17 @@ local function buffer_rate(point, bytes, seconds)
 end
 
 -- Returns the share of the capacity that is left for first transmissions. A packet is multicast
--- again while three receivers lack it, and each of these copies takes every member's downlink.
+-- again while three receivers lack it, or one in a large group, and each copy takes every downlink.
 local function new_data_share(point)
   local count, copies = point.bad == "all" and points.receivers(point) or 1, 1
   for sent = 1, 20 do
     local lacks = (point.loss / 100) ^ sent
-    local has, needs_multicast = 1 - lacks, 0
-    if count >= 3 then
-      needs_multicast = 1 - has ^ (count - 2)
-        * (has * has + count * lacks * has + count * (count - 1) / 2 * lacks * lacks)
+    local has = 1 - lacks
+    local too_few = has ^ count
+    if point.members < LARGE_GROUP then
+      too_few = too_few * (1 + count * lacks / has + count * (count - 1) / 2 * (lacks / has) ^ 2)
     end
-    copies = copies + math.max(needs_multicast, lacks)
+    copies = copies + math.max(1 - too_few, lacks)
   end
   return 1 / copies
 end
