@@ -97,7 +97,9 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Minimum time to wait for a missing message before sending a NAK, in case it was only "
            "reordered. The wait grows to cover messages that have arrived late. Random jitter is "
            "added, more in larger groups. 0 means no minimum. The value `tick` selects the JGroups "
-           "behaviour: NAKs are sent every `xmit_interval`, for gaps at least one interval old."},
+           "behaviour: NAKs are sent every `xmit_interval`, for gaps at least one interval old. "
+           "After the application's queue has been full, the number of requested messages then "
+           "doubles only once per interval."},
   {NEAP_PARAM, "announce_delay", AT(params.announce_delay), "ns", NEAP_MS(5), 0, NEAP_S(60),
     .live = NEAP_NOW,
     .doc = "Idle time after a send before the highest sent seqno is announced, so that receivers "
