@@ -127,12 +127,11 @@ void neap_estimate_accept_delay(struct neap_estimate *e, double max)
   e->base_rtt = fmax(e->base_rtt, fmin(rtt_envelope(e), max));
 }
 
-/* Returns true if `sample` is raised, but too few before it were to show a queue. One is needed,
- * and one more whenever the number of paths quadruples. */
+/* Returns true if `sample` is raised, but too few before it were to show a queue. */
 static bool is_unconfirmed(const struct neap_estimate *e, const struct neap_path_sample *sample)
 {
   return e->samples && exceeds_jitter(e, (double)sample->rtt) &&
-         !exceeds_jitter(e, e->latest_rtt) && (sample->other_paths + 1) >> 2 * e->unconfirmed;
+         !exceeds_jitter(e, e->latest_rtt) && e->unconfirmed < sample->max_outliers;
 }
 
 static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double gain)
@@ -145,9 +144,12 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
   e->latest_rtt = rtt;
   e->rtt += (rtt - e->rtt) * (is_first ? 1 : gain);
-  double lateness = (double)sample->lateness;
-  e->lateness += ((is_first ? lateness : fmin(lateness, e->latest_lateness)) - e->lateness) * gain;
-  e->latest_lateness = lateness;
+  if (!sample->is_retry) {
+    double lateness = (double)sample->lateness;
+    double confirmed = is_first ? lateness : fmin(lateness, e->latest_lateness);
+    e->lateness += (confirmed - e->lateness) * gain;
+    e->latest_lateness = lateness;
+  }
   if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
   update_min_rtt(e);
@@ -203,7 +205,7 @@ void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, doub
     e->random_rtt = 0;
   }
   double rtt = fmax(e->rtt, previous_rtt); /* The loss may precede a drop of the RTT. */
-  if (!is_below_capacity || may_overflow(e, rtt)) return;
+  if (!is_below_capacity || e->unconfirmed || may_overflow(e, rtt)) return;
   accumulate(&e->random, loss, fitting_part(e->random.sent, loss.sent, memory));
   if (loss.lost > 0) e->random_rtt += (rtt - e->random_rtt) * loss.lost / e->random.lost;
 }

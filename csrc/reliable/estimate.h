@@ -5,9 +5,9 @@
  * differ, whereas a queue changes slowly. The RTT of the empty path is therefore the lowest value
  * of the mean plus twice the deviation, which hardly depends on the load.
  *
- * A reordered packet or a stalled process raises a single sample, but a queue raises all. A rise
- * therefore counts only when further samples confirm it (compare the filter of RFC 6817, section
- * 2.4.2). A false alarm on any path slows a whole group, so a larger group needs more of them.
+ * A reordered packet raises a single sample, but a queue raises all. On a network that reorders, a
+ * rise therefore counts only when further samples confirm it (compare the filter of RFC 6817,
+ * section 2.4.2). Until then, its loss does not count as random either.
  *
  * A queue overflows only when it is full. Loss therefore counts as random only while the RTT is
  * near that of the empty path, or well below the RTTs of recent congestion (compare
@@ -37,10 +37,11 @@ struct neap_path_sample {
   struct neap_loss loss; /* Among those that were addressed to this receiver. */
   uint64_t rtt;          /* Without `lateness`; not 0. */
   uint64_t lateness;     /* How long the report has waited for data that its probe had overtaken. */
-  bool follows_silence;  /* Probes had been unanswered for several timeouts. */
-  bool was_limited;      /* The window has held the sender back. */
-  bool may_grow;         /* That, or the window is too small for a burst. */
-  uint32_t other_paths;  /* The number of further receivers of the same data. */
+  bool is_retry;        /* The probe had no data to wait for, so it says nothing about late data. */
+  bool follows_silence; /* Probes had been unanswered for several timeouts. */
+  bool was_limited;     /* The window has held the sender back. */
+  bool may_grow;        /* That, or the window is too small for a burst. */
+  uint32_t max_outliers; /* This many raised samples in a row may be reordered packets. */
 };
 
 struct neap_estimate {

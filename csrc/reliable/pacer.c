@@ -429,6 +429,17 @@ static uint64_t count_lost(struct neap_path *path, const struct neap_probe *repo
   return excess(sent, received);
 }
 
+/* Returns how many raised RTTs in a row reordering may explain. A false alarm on any path slows the
+ * whole group, so it is one more whenever the number of paths quadruples. Without reordering, even
+ * one shows a queue, which many senders can fill and empty between two reports. */
+static uint32_t max_outliers(const struct neap_pacer *p)
+{
+  uint32_t count = 0;
+  if (neap_now(p->layer) >= p->reordered_until) return 0;
+  for (uint32_t paths = p->path_count; paths; paths /= 4) count++;
+  return count;
+}
+
 /* Gives the controller what `report` says. */
 static void update_congestion(
   struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
@@ -454,12 +465,12 @@ static void update_congestion(
     .bytes = report->sent - path->cleared,
     .loss = {(double)sent, (double)count_lost(path, report, sent)},
     .rtt = neap_min(rtt - lateness, MAX_RTT),
-    /* A retry has no data to wait for. */
-    .lateness = report->is_retry ? (uint64_t)path->congestion.estimate.lateness : lateness,
+    .lateness = lateness,
+    .is_retry = report->is_retry != 0,
     .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
-    .other_paths = p->path_count - 1,
+    .max_outliers = max_outliers(p),
   };
   neap_congestion_update(&path->congestion,
     &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);
@@ -494,6 +505,9 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
     return false;
   if (!path->peer) return true;
   if (report.sent < path->cleared) {
+    /* The transport itself can swap a unicast and a multicast that are sent close together. */
+    if (excess(path->congestion.sampled_at, report.time + report.lateness) > path->rtt.smoothed / 3)
+      p->reordered_until = neap_now(p->layer) + NEAP_REORDER_MEMORY;
     path->awaited_since = 0;
     return true;
   }

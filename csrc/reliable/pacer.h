@@ -56,6 +56,9 @@ enum {
   NEAP_AUTO_WINDOW_BYTES = 12000000,
 };
 
+/* Reordering that has not been seen for this long is forgotten. A guess. */
+#define NEAP_REORDER_MEMORY NEAP_S(60)
+
 /* The body of a probe or report: these fields in order, each as a clong (base/bytes.h). */
 struct neap_probe {
   uint64_t time;     /* The sender's clock. A receiver adds the time that it held the probe. */
@@ -128,6 +131,7 @@ struct neap_pacer {
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
   uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */
   uint64_t stalled_since;           /* The first probe timeout since the last progress, or 0. */
+  uint64_t reordered_until;         /* Until then, the network is assumed to reorder packets. */
   bool was_limited;                 /* A message has had to wait since the last probe. */
 
   /* Derived from the paths. */

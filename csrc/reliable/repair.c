@@ -15,8 +15,6 @@
 #define JGROUPS_RETRY_INTERVAL NEAP_MS(100)
 /* The limit of the random delay that keeps unicast NAKs from arriving all at once. A guess. */
 #define MAX_JITTER NEAP_MS(10)
-/* A reordering window that has not been needed for this long is forgotten. A guess. */
-#define REORDER_MEMORY NEAP_S(60)
 
 enum {
   /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
@@ -122,7 +120,7 @@ static void mature(struct neap_gaps *g, uint64_t age)
 static struct neap_evidence *add_evidence(struct neap_gaps *g)
 {
   uint64_t now = now_of(g);
-  if (now - g->reordered_at > REORDER_MEMORY) g->reorder_window = 0;
+  if (now - g->reordered_at > NEAP_REORDER_MEMORY) g->reorder_window = 0;
   if (!g->evidence) { /* Most streams of a large group never have a gap. */
     g->evidence = calloc(NEAP_EVIDENCE_MAX, sizeof *g->evidence);
     NEAP_ASSERT(g->evidence);
@@ -184,7 +182,8 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
  *
  * That wait is wasted on a member that loses messages alone. Each NAK of its own therefore halves
  * its range, and each one that it overhears widens it by a round trip (compare the adaptive timers
- * of SRM, Floyd et al. 1997). After a common loss, the member that last sent a NAK goes first. */
+ * of SRM, Floyd et al. 1997). After a common loss, a member with several NAKs in a row tends to go
+ * first. */
 static uint64_t draw_jitter(const struct neap_gaps *g)
 {
   const struct neap_repair *r = g->repair;

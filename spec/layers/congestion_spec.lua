@@ -418,6 +418,20 @@ describe("congestion control", function()
     at_least(0.45, (total(received) - bytes) / 10 / rate)
   end)
 
+  it("does not take the queue of 8 senders for reordering", function()
+    local names = { "ann", "bob", "cho" }
+    for i = 4, 9 do names[i] = "m" .. i end
+    form({ mbits = 1, rtt_ms = 20, queue = "16kB" }, { names = names })
+    for index, to in ipairs(names) do
+      for _, from in ipairs(names) do sim:set { from = from, to = to, bottleneck = index } end
+      if to ~= "cho" then flood(to) end
+    end
+    sim:run "20s"
+    local bytes = total(received)
+    sim:run "30s"
+    at_least(0.8, (total(received) - bytes) / 30 / rate)
+  end)
+
   -- Senders that take each other's overflow for random loss retransmit each message three times.
   for _, case in ipairs {
     { senders = 4, apart = 0, seconds = 60, mbits = 0.256, rtt_ms = 50, queue = "16kB" },

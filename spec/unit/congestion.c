@@ -78,7 +78,7 @@ static uint64_t run(struct flow *f, unsigned rounds)
 }
 
 /* Returns the estimate of a steady path after `count` reports that took twice as long. */
-static struct neap_estimate raise_rtt(uint32_t other_paths, int count)
+static struct neap_estimate raise_rtt(uint32_t max_outliers, int count)
 {
   struct neap_estimate e = {0};
   for (int i = -100; i < count; i++) {
@@ -86,7 +86,7 @@ static struct neap_estimate raise_rtt(uint32_t other_paths, int count)
       .bytes = PACKET,
       .rtt = NEAP_MS(i < 0 ? BASE_MS : 2 * BASE_MS),
       .lateness = i < 0 ? 0 : NEAP_MS(BASE_MS),
-      .other_paths = other_paths};
+      .max_outliers = max_outliers};
     neap_estimate_add_timing(&e, &sample, PACKET, PACKET, false);
   }
   return e;
@@ -94,15 +94,25 @@ static struct neap_estimate raise_rtt(uint32_t other_paths, int count)
 
 static void test_outliers(void)
 {
-  const uint32_t other_paths[] = {0, 2, 3, 14, 15, 63}, ignored[] = {1, 1, 2, 2, 3, 4};
-  for (size_t i = 0; i < sizeof ignored / sizeof *ignored; i++) {
-    struct neap_estimate e = raise_rtt(other_paths[i], (int)ignored[i]);
+  for (int ignored = 0; ignored <= 4; ignored++) {
+    struct neap_estimate e = raise_rtt((uint32_t)ignored, ignored);
     NEAP_ASSERT(!neap_estimate_is_queued(&e) && neap_estimate_round_trip(&e) == NEAP_MS(BASE_MS));
-    e = raise_rtt(other_paths[i], (int)ignored[i] + 1);
+    e = raise_rtt((uint32_t)ignored, ignored + 1);
     NEAP_ASSERT(neap_estimate_is_queued(&e) && e.lateness == 0);
-    e = raise_rtt(other_paths[i], (int)ignored[i] + 2);
+    e = raise_rtt((uint32_t)ignored, ignored + 2);
     NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
   }
+
+  struct neap_estimate e = raise_rtt(0, 0); /* Retries do not hide that data has become late. */
+  for (int i = 0; i < 4; i++)
+    neap_estimate_add_timing(&e,
+      &(struct neap_path_sample){.now = NEAP_S(1000 + i),
+        .bytes = PACKET,
+        .rtt = NEAP_MS(BASE_MS),
+        .lateness = i % 2 ? 0 : NEAP_MS(BASE_MS),
+        .is_retry = i % 2},
+      PACKET, PACKET, false);
+  NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
 }
 
 void test_congestion(void)

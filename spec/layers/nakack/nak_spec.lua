@@ -185,25 +185,34 @@ describe("nakack gap repair", function()
           for _, name in ipairs(names) do count = count + nakack(g, name).xmit_reqs_sent end
           return count
         end
-        -- Returns whether bob has a lost message within four round trips.
+        -- Drops a message for one receiver, or for all. Returns whether bob has it within four
+        -- round trips.
         local function lose(number, to)
-          for _, name in ipairs(to) do
-            g.sim:drop { from = "ann", to = name, layer = "nakack", type = "msg", times = 1 }
-          end
+          g.sim:drop { from = "ann", to = to, layer = "nakack", type = "msg",
+            times = to and 1 or members - 1 }
           g:send("ann", number, number)
           g.sim:run "40ms"
           local is_repaired = g:received("bob"):match "%d*$" == tostring(number)
           g.sim:run "1s"
           return is_repaired
         end
-        local receivers = { unpack(names, 2) }
-        lose(1, receivers) -- All of them measure the RTT.
-        for number = 2, 5 do lose(number, { "bob" }) end
-        for number = 6, 14 do assert(lose(number, { "bob" }), number) end
+        lose(1) -- All of them measure the RTT.
+        for number = 2, 5 do lose(number, "bob") end
+        for number = 6, 14 do assert(lose(number, "bob"), number) end
 
-        local before = requests() -- bob now speaks for all.
-        assert(lose(15, receivers))
-        assert.equal(1, requests() - before)
+        assert(lose(15)) -- bob now speaks for all.
+
+        -- Each member in turn gains the lead, and must lose it to the next.
+        local number = 16
+        for _, name in ipairs { unpack(names, 2) } do
+          for _ = 1, 4 do
+            lose(number, name)
+            number = number + 1
+          end
+        end
+        local before = requests()
+        for i = 0, 9 do lose(number + i) end
+        assert(requests() - before < 30, requests() - before)
       end)
   end
 
