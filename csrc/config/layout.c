@@ -2,7 +2,8 @@
  *
  * Members can have layers that the layout does not mention, such as checkers. A layer of the layout
  * is therefore placed directly above the nearest layer that follows it in the layout and that the
- * member has. A layer that replaces another takes its position. */
+ * member has. A layer that replaces another takes its position. Two members may each have inserted
+ * a layer of the same name in different places; such a layer marks no position. */
 
 #include "config/layout.h"
 
@@ -34,6 +35,7 @@ struct line {
   uint64_t epoch;
   const struct neap_setting *settings;
   uint32_t setting_count;
+  bool is_local; /* For a running layer: it is not in this member's stack file. */
 };
 
 struct lines {
@@ -88,14 +90,38 @@ static void remove_line(struct lines *lines, int index)
     &lines->at[index], &lines->at[index + 1], (--lines->count - (size_t)index) * sizeof *lines->at);
 }
 
+/* Returns true if layers->at[found] and layout->at[index] have the same layers above them, among
+ * those that both lists have. */
+static bool is_same_position(
+  const struct lines *layers, unsigned found, const struct lines *layout, unsigned index)
+{
+  for (unsigned i = 0; i < layers->count; i++) {
+    int other = find_line(layout, layers->at[i].name);
+    if (other < 0 || layers->at[i].mark == MARK_REMOVED || layout->at[other].mark == MARK_REMOVED)
+      continue;
+    if ((i < found) != ((unsigned)other < index)) return false;
+  }
+  return true;
+}
+
 /* Returns the index in `layers` of the nearest layer that follows layout->at[index], or -1. */
 static int find_layer_below(const struct lines *layers, const struct lines *layout, unsigned index)
 {
   while (++index < layout->count && layout->at[index].mark != MARK_REMOVED) {
     int found = find_line(layers, layout->at[index].name);
-    if (found >= 0) return found;
+    if (found < 0) continue;
+    bool may_differ = layers->at[found].is_local && layout->at[index].mark == MARK_POSITION;
+    if (!may_differ || is_same_position(layers, (unsigned)found, layout, index)) return found;
   }
   return -1;
+}
+
+static const struct neap_layer_spec *find_original(const struct neap_stack *stack, const char *name)
+{
+  const struct neap_stack_spec *spec = &stack->owner->layouts->original;
+  for (const struct neap_layer_spec *l = spec->layers; l < spec->layers + spec->count; l++)
+    if (!strcmp(neap_layer_spec_name(l), name)) return l;
+  return NULL;
 }
 
 static void list_layers(const struct neap_stack *stack, struct lines *lines)
@@ -107,16 +133,9 @@ static void list_layers(const struct neap_stack *stack, struct lines *lines)
     bool shared = (int)i < flush && layer->hdr_mask;
     lines->at[i] = (struct line){.mark = shared ? MARK_SHARED : MARK_POSITION,
       .name = layer->name,
-      .class = layer->class->name};
+      .class = layer->class->name,
+      .is_local = !find_original(stack, layer->name)};
   }
-}
-
-static const struct neap_layer_spec *find_original(const struct neap_stack *stack, const char *name)
-{
-  const struct neap_stack_spec *spec = &stack->owner->layouts->original;
-  for (const struct neap_layer_spec *l = spec->layers; l < spec->layers + spec->count; l++)
-    if (!strcmp(neap_layer_spec_name(l), name)) return l;
-  return NULL;
 }
 
 /* ---- Text ---- */

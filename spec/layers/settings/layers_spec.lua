@@ -405,6 +405,24 @@ describe("a group-wide change of layers", function()
     assert.equal("state_transfer rsvp wrap", upper(g.cho))
   end)
 
+  for _, case in ipairs {
+    { { above = "rsvp" }, "state_transfer passes rsvp wrap" },
+    { { below = "flush" }, "state_transfer rsvp wrap" },
+    { { above = "flush" }, "state_transfer rsvp wrap passes" },
+  } do
+    local position, expected = unpack(case)
+    it("is not misled by a local layer of the same name " .. table.concat({ next(position) }, " "),
+      function()
+        local g = new_group {}
+        local pass = neap.layer "passes" { doc = "Passes everything on." }
+        assert(g.ann.stack:insert(pass {}, { above = "flush" }))
+        assert(g.bob.stack:insert(pass {}, position))
+        assert(change(g, "ann", "insert", wrap {}, { below = "rsvp", all = true }))
+        assert.equal("state_transfer rsvp wrap passes", upper(g.ann))
+        assert.equal(expected, upper(g.bob))
+      end)
+  end
+
   it("can be undone", function()
     local g = new_group {}
     assert(change(g, "bob", "insert", wrap { key = 1 }, ABOVE_FLUSH))
