@@ -13,23 +13,26 @@ enum {
   MIN_WINDOW_DIVISOR = 4,    /* The smallest window is a packet divided by this number. */
   LOSS_MEMORY_PACKETS = 512, /* Loss is averaged over this many, or over eight windows. */
   /* Delay reduces a window only if this many of its packets are queued (compare TCP Vegas). */
-  QUEUED_PACKETS = 8,
-  DRAIN_PACKETS = 5, /* This many random losses cause the first drain. */
-  DRAIN_ROUNDS = 5,  /* Its length, in which the queue of other senders is empty at least once. */
+  QUEUED_PACKETS = 3,
+  /* This many lost packets do not deepen a reduction, which would hit the smallest sender most. */
+  UNCOUNTED_LOSSES = 2,
+  DRAIN_PACKETS = 5, /* Fewer random losses need no drain. */
   /* A test measures the loss of this many packets, unless that takes more round trips than this. */
   TEST_PACKETS = 16,
   MAX_TEST_ROUNDS = 4,
-  MAX_REDUCTIONS = 3, /* After the first of a test, while a queue remains. */
+  RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
+  MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
 };
 
-#define BETA 0.85        /* The plateau is this fraction of the capacity. */
-#define FURTHER_BETA 0.6 /* Each further reduction in a test leaves this fraction. */
-#define GROWTH 0.4       /* Of the distance from the plateau, per round trip. */
-#define HEAVY_LOSS 0.1   /* This much excess loss at a queue is reduced to the smallest window. */
-#define OUTAGE_LOSS 0.75 /* More, during a silence, says nothing about the capacity. */
-#define DRAIN_LOSS 0.05  /* Less random loss is trusted without a drain. */
+#define BETA 0.85           /* The plateau is this fraction of the capacity. */
+#define FURTHER_BETA 0.6    /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4          /* Of the distance from the plateau, per round trip. */
+#define MIN_GROWTH 0.1      /* Of the square root of the window in packets, per round trip. */
+#define OVERLOAD_LOSS 0.7   /* Clearly above NEAP_MAX_RANDOM_LOSS. */
+#define OUTAGE_LOSS 0.75    /* More, during a silence, says nothing about the capacity. */
+#define DRAIN_LOSS 0.08     /* Less random loss is trusted without a drain. */
 #define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
-/* Even without loss, a queue is drained at this delay, which is below the membership timeouts. */
+/* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
 
 /* The controller while it processes a sample. */
@@ -37,7 +40,8 @@ struct update {
   struct neap_congestion *c;
   struct neap_estimate *e;
   const struct neap_path_sample *sample;
-  double packet; /* The packet size, up to NEAP_MAX_COUNTED_PACKET. */
+  double packet;       /* The packet size, up to NEAP_MAX_COUNTED_PACKET. */
+  double previous_rtt; /* The mean RTT before this sample. */
 };
 
 void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size)
@@ -47,19 +51,18 @@ void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size)
 
 /* Returns the window under which the data of the latest samples was sent. The application or
  * another path may have allowed less than the window. Otherwise only the growth of one round trip
- * lies between the two, which is up to 0.6 of the window in slow start and 0.3 later. */
+ * lies between the two, which is up to 0.6 of the window in slow start and 0.2 later. */
 static double used_window(struct update u)
 {
   double window = (double)u.c->window;
   double used = fmin(neap_estimate_rate(u.e) * neap_estimate_round_trip(u.e), window);
-  return u.sample->was_limited ? fmax(used, window * (u.c->plateau ? 0.7 : 0.4)) : used;
+  return u.sample->was_limited ? fmax(used, window * (u.c->plateau ? 0.8 : 0.4)) : used;
 }
 
 static void reduce(struct update u, double window)
 {
   u.c->window = neap_min(u.c->window, (uint64_t)window);
   u.c->reduced_at = u.sample->now;
-  u.c->test.base_rtt = u.e->base_rtt;
   neap_estimate_clear_suspect(u.e);
 }
 
@@ -67,13 +70,6 @@ static void reduce(struct update u, double window)
 static double rounds_since_reduction(struct update u)
 {
   return ((double)u.sample->sent_at - (double)u.c->reduced_at) / neap_estimate_round_trip(u.e);
-}
-
-static void resume_growth(struct update u)
-{
-  u.c->state = NEAP_CONGESTION_GROWING;
-  u.c->delayed_since = 0;
-  neap_estimate_clear_suspect(u.e);
 }
 
 /* ---- Testing ---- */
@@ -84,8 +80,9 @@ static void start_test(struct update u, bool by_loss)
   neap_estimate_mark_congested(u.e, !c->plateau);
   double used = used_window(u), random_loss = neap_estimate_random_loss(u.e);
   double delay = neap_estimate_is_delayed(u.e) ? neap_estimate_queue_delay(u.e) : 0;
+  double lost = fmax(u.e->recent.lost - UNCOUNTED_LOSSES * u.packet, 0);
   /* The lower limits keep an outage or a much longer route from closing the window. */
-  double arrived = fmax(1 - neap_loss_fraction(u.e->recent), 0.125);
+  double arrived = fmax(1 - lost / u.e->recent.sent, 0.125);
   double unqueued =
     fmax(1 - delay / neap_estimate_round_trip(u.e), delay > MAX_QUEUE_DELAY ? 0.25 : 0);
   double capacity = by_loss ? used : used * unqueued;
@@ -102,6 +99,13 @@ static void start_test(struct update u, bool by_loss)
     .rtt = u.e->rtt,
     .max_loss = by_loss ? (random_loss + neap_loss_fraction(u.e->suspect)) / 2 : 1,
     .max_rtt = delay > 0 ? u.e->rtt - delay / 2 : INFINITY};
+  /* A queue that has only just appeared may be a single late report. */
+  if (by_loss && fmin(u.previous_rtt, u.e->rtt) <= u.e->base_rtt + u.e->base_rtt / 32) {
+    double elapsed = (double)(u.sample->now - c->doubted_at);
+    c->test.is_doubtful =
+      !c->doubted_at || elapsed > RECURRENCE_ROUNDS * neap_estimate_round_trip(u.e);
+    c->doubted_at = u.sample->now;
+  }
   /* The first reduction is often caused by other senders, and must not make this one starve. */
   double min = fmin(NEAP_MIN_FLIGHT_PACKETS * u.packet, FURTHER_BETA * (double)c->window);
   c->plateau = (uint64_t)fmax(BETA * capacity, min) + 1;
@@ -110,22 +114,13 @@ static void start_test(struct update u, bool by_loss)
   reduce(u, fmax(BETA * (by_loss ? (double)c->test.delivered : capacity), min));
 }
 
-/* Reduces the window again, but not below `min`. Returns false if it is there already. */
-static bool continue_test(struct update u, double min)
-{
-  struct neap_congestion *c = u.c;
-  if ((double)c->window <= min) return false;
-  c->test.reductions++;
-  c->plateau = neap_min(c->plateau, c->window);
-  reduce(u, fmax(fmin(FURTHER_BETA * (double)c->window, BETA * (double)c->test.delivered), min));
-  return true;
-}
-
 static void update_testing(struct update u)
 {
   struct neap_congestion *c = u.c;
   struct neap_estimate *e = u.e;
-  double rounds = rounds_since_reduction(u), loss = neap_loss_fraction(e->suspect);
+  double rounds = rounds_since_reduction(u);
+  /* The flight may consist of repairs for other receivers, so that few bytes have been counted. */
+  double loss = e->suspect.lost / fmax(e->suspect.sent, NEAP_MIN_FLIGHT_PACKETS * u.packet);
   bool delay_persists = e->rtt > c->test.max_rtt, loss_persists = loss > c->test.max_loss;
   /* Most of a round trip shows that the symptom is gone. If not, other senders need time too. */
   if (rounds < (delay_persists || loss_persists ? 2 : 0.75)) return;
@@ -134,65 +129,27 @@ static void update_testing(struct update u)
 
   bool persists = c->test.by_loss ? loss_persists : delay_persists;
   bool may_be_full = neap_estimate_is_queued(e) || loss > NEAP_MAX_RANDOM_LOSS;
-  if (may_be_full && loss > neap_estimate_random_loss(e) + HEAVY_LOSS) {
-    if (neap_estimate_is_outdated(e, u.sample->now) ||
-        !continue_test(u, u.packet / MIN_WINDOW_DIVISOR))
-      resume_growth(u);
+  if (persists && may_be_full && c->test.reductions < MAX_REDUCTIONS &&
+      (double)c->window > u.packet) {
+    c->test.reductions++;
+    c->plateau = neap_min(c->plateau, c->window);
+    double window = fmin(FURTHER_BETA * (double)c->window, BETA * (double)c->test.delivered);
+    reduce(u, fmax(window, u.packet));
     return;
   }
-  /* An RTT well below base_rtt shows that this included a queue, of which more may be left. */
-  bool was_queued = e->rtt + e->deviation / 2 < 0.9 * c->test.base_rtt;
-  if (was_queued) neap_estimate_mark_drained(e, c->test.rtt);
-  if ((persists || was_queued) &&
-      c->test.reductions < (may_be_full || was_queued ? MAX_REDUCTIONS : 1) &&
-      continue_test(u, NEAP_MIN_FLIGHT_PACKETS * u.packet))
-    return;
 
   bool is_overflow = may_be_full && c->test.by_loss;
   /* Delay that remains after several reductions is attributed to the route or to other senders. */
-  if (delay_persists && !is_overflow)
-    neap_estimate_accept_delay(e, c->test.rtt);
-  else if (c->test.reductions && !c->test.by_loss && !was_queued)
-    neap_estimate_accept_delay(e, e->latest_rtt);
+  if (delay_persists && !is_overflow) neap_estimate_accept_delay(e, c->test.rtt);
   if (persists && !is_overflow) {
-    if (loss_persists) neap_estimate_accept_loss(e);
     c->window = c->test.window;
     c->plateau = c->test.plateau;
     c->is_congested = false;
   }
-  resume_growth(u);
-}
-
-/* ---- Draining ---- */
-
-static bool needs_drain(struct update u)
-{
-  if (neap_estimate_is_outdated(u.e, u.sample->now)) return neap_estimate_is_lossy(u.e);
-  return !u.c->was_drained && u.e->random.lost > DRAIN_PACKETS * u.packet &&
-         neap_loss_fraction(u.e->random) > DRAIN_LOSS;
-}
-
-static void start_drain(struct update u)
-{
-  double delivered = used_window(u) * (1 - neap_loss_fraction(u.e->total));
-  u.c->test.window = (uint64_t)fmax(delivered, u.packet);
-  u.c->test.rtt = u.e->rtt;
-  u.c->state = NEAP_CONGESTION_DRAINING;
-  u.c->was_drained = u.c->is_congested = true;
-  reduce(u, u.packet);
-}
-
-static void update_draining(struct update u)
-{
-  if (rounds_since_reduction(u) < DRAIN_ROUNDS) return;
-  neap_estimate_mark_drained(u.e, u.c->test.rtt);
-  u.c->window = u.c->test.window;
-  u.c->is_congested = false;
-  if (neap_estimate_is_outdated(u.e, u.sample->now)) { /* The route has become longer. */
-    neap_estimate_reset_rtt(u.e);
-    if (!neap_estimate_is_queued(u.e)) u.c->plateau = 0;
-  }
-  resume_growth(u);
+  if (c->test.is_doubtful && !neap_estimate_is_queued(e)) c->plateau = c->test.plateau;
+  c->state = NEAP_CONGESTION_GROWING;
+  c->delayed_since = 0;
+  neap_estimate_clear_suspect(e);
 }
 
 /* ---- Growing ---- */
@@ -214,8 +171,8 @@ static bool is_queue_too_long(struct update u)
  * behind a full queue would otherwise learn that loss faster than it makes them suspicious. */
 static bool is_overloaded(struct update u)
 {
-  return u.e->total.sent > TEST_PACKETS * u.packet && neap_estimate_has_excess_loss(u.e) &&
-         neap_loss_fraction(u.e->total) > NEAP_MAX_RANDOM_LOSS + HEAVY_LOSS;
+  return u.e->random.sent > TEST_PACKETS * u.packet && neap_estimate_has_excess_loss(u.e) &&
+         neap_loss_fraction(u.e->random) > OVERLOAD_LOSS;
 }
 
 static void grow(struct update u, double suspicion)
@@ -227,8 +184,9 @@ static void grow(struct update u, double suspicion)
     if (neap_estimate_is_delayed(u.e)) step = fmin(step, window / (u.c->plateau ? 50 : 8));
   }
   if (suspicion > SUSPICIOUS) step = 0;
-  /* A step of the square root favours small windows, so that senders converge to equal shares. */
-  step += GROWTH * sqrt(window * u.packet);
+  /* These steps favour small windows, so that senders converge to equal shares. A whole packet per
+   * round trip, as in RFC 9002, would be too much for many senders with a few packets each. */
+  step += MIN_GROWTH * sqrt(window * u.packet) + fmin(u.packet, window / 16);
   double rounds = (double)u.sample->bytes * (1 - neap_loss_fraction(u.sample->loss)) / window;
   u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));
 }
@@ -251,13 +209,8 @@ static void update_growing(struct update u)
   bool stays_delayed =
     c->delayed_since && (u.sample->sent_at >= c->delayed_since ||
                           (double)(u.sample->now - c->delayed_since) > MAX_QUEUE_DELAY);
-  bool may_test = !neap_estimate_is_outdated(u.e, u.sample->now) || !needs_drain(u);
-  if (may_test && stays_delayed)
-    start_test(u, false);
-  else if (may_test && (suspicion > 1 || is_overloaded(u)))
-    start_test(u, true);
-  else if (needs_drain(u))
-    start_drain(u);
+  if (stays_delayed || (suspicion > 1 && u.sample->loss.lost > 0) || is_overloaded(u))
+    start_test(u, !stays_delayed);
   else if (u.sample->may_grow && !c->delayed_since)
     grow(u, suspicion);
 }
@@ -282,40 +235,48 @@ static void update_aimd(struct update u)
 static bool leaves_capacity(struct update u)
 {
   if (u.c->state != NEAP_CONGESTION_GROWING) return true;
-  if (u.c->plateau) return u.c->window <= u.c->plateau + u.c->plateau / 16;
+  if (u.c->plateau) return u.c->window <= u.c->plateau + u.c->plateau / 8;
   return !neap_estimate_is_queued(u.e) && !neap_estimate_is_delayed(u.e);
 }
 
-static void adjust_window(struct update u, enum neap_congestion_mode mode, double previous_rtt)
+/* Returns true if the loss of the sample says nothing about the capacity. */
+static bool is_outage(struct update u)
+{
+  double loss = neap_loss_fraction(u.sample->loss);
+  if (u.sample->follows_silence && loss > OUTAGE_LOSS) return true;
+  /* A shorter one takes the probes of most of a window, and leaves no queue. */
+  return (double)u.sample->bytes > fmax(0.75 * (double)u.c->window, TEST_PACKETS * u.packet) &&
+         loss > 0.5 && !neap_estimate_is_queued(u.e);
+}
+
+static void adjust_window(struct update u, enum neap_congestion_mode mode)
 {
   struct neap_congestion *c = u.c;
   if (mode == NEAP_CONGESTION_AIMD) {
     update_aimd(u);
     return;
   }
-  if (u.sample->follows_silence && neap_loss_fraction(u.sample->loss) > OUTAGE_LOSS) return;
-  neap_estimate_add_loss(u.e, u.sample->loss, previous_rtt,
+  if (is_outage(u)) return;
+  neap_estimate_add_loss(u.e, u.sample->loss, u.previous_rtt,
     fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)c->window), leaves_capacity(u));
   if (c->state == NEAP_CONGESTION_GROWING)
     update_growing(u);
-  else if (c->state == NEAP_CONGESTION_TESTING)
-    update_testing(u);
   else
-    update_draining(u);
+    update_testing(u);
 }
 
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
   const struct neap_path_sample *sample)
 {
   uint64_t window = c->window, packet = neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET);
-  struct update u = {c, &c->estimate, sample, (double)packet};
-  double previous_rtt = u.e->rtt;
-  /* Data that was sent before a reduction says nothing about its effect. */
-  bool is_stale = c->sampled_at < c->reduced_at;
+  struct update u = {c, &c->estimate, sample, (double)packet, c->estimate.rtt};
+  double previous_min_rtt = u.e->min_rtt;
   if (limits->mode == NEAP_CONGESTION_OFF) return;
-  neap_estimate_add_timing(u.e, sample, (double)window, u.packet, is_stale);
+  neap_estimate_add_timing(u.e, sample, (double)window, u.packet);
+  if (u.e->min_rtt > previous_min_rtt) c->plateau = 0; /* A longer route holds more. */
   if (!sample->bytes) return;
-  if (!is_stale) adjust_window(u, limits->mode, previous_rtt);
+  /* Data that was sent before a reduction says nothing about its effect. */
+  if (c->sampled_at >= c->reduced_at) adjust_window(u, limits->mode);
   c->sampled_at = neap_max(c->sampled_at, sample->sent_at);
 
   /* Only a queue or a test justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller
@@ -324,4 +285,11 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
                           ? packet / MIN_WINDOW_DIVISOR
                           : neap_min(2 * window, NEAP_MIN_FLIGHT_PACKETS * packet);
   c->window = neap_min(neap_max(c->window, min_window), limits->max_window);
+}
+
+bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now)
+{
+  const struct neap_estimate *e = &c->estimate;
+  if (neap_estimate_queue_age(e, now) >= NEAP_DRAIN_QUEUE_AGE) return neap_estimate_is_lossy(e);
+  return e->random.lost > DRAIN_PACKETS * e->packet && neap_loss_fraction(e->random) > DRAIN_LOSS;
 }

@@ -8,26 +8,28 @@
  * be random (reliable/estimate.h), and after any recent loss, also to a queue. It then tests the
  * path. Congestion ends when the sender slows down, while random loss and jitter stay:
  *
- *              first losses, or a lasting queue           excess loss, or a queue
- *     DRAINING <------------------------------ GROWING ------------------------------> TESTING
- *        |                                      ^   ^                                   |   ^
- *        +--------------------------------------+   +-----------------------------------+   |
- *                    five round trips                  the symptom is gone, or is the   |   |
- *                                                      path's own                       +---+
- *                                                                                  reduce further
+ *                excess loss, or a queue
+ *     GROWING ------------------------------> TESTING ---+
+ *        ^                                     |   ^     | reduce further
+ *        +-------------------------------------+   +-----+
+ *         the symptom is gone, or is the path's own
  *
  * A test reduces the window to less than the path has delivered, without the part that was queued,
  * as in TCP Westwood. If the symptom stays, it is attributed to the path and the window is restored
  * (compare RFC 9438, section 4.9). Otherwise the window returns quickly to a plateau just below the
  * capacity, and then grows the faster the further it gets beyond that (RFC 9438, section 4.2).
  *
- * A sender that starts behind a full queue takes that for the empty path, and its overflow for
- * random loss. Before it trusts such loss, it therefore drains the path once, as BBR does in
- * ProbeRTT (draft-ietf-ccwg-bbr). So does a sender that has seen loss and a queue for a long time,
- * together with the others that have. If the RTT stays high, the route has become longer.
+ * Loss that comes without a queue and ends by itself is mostly a burst, or data that was late.
+ * It lowers the plateau only if it recurs soon, as it does at a policer or a very short queue.
  *
- * If reports have stopped for a while and most data is missing, the path has had an outage. Such
- * a sample starts no test. An overloaded path also loses data between its silences, which does.
+ * A sender that starts behind a full queue takes that for the empty path, and its overflow for
+ * random loss. With much random loss, the controller therefore asks its user to drain the path, as
+ * BBR does in ProbeRTT (draft-ietf-ccwg-bbr). So it does after seeing loss and a queue for a long
+ * time. If the RTT of the drained path is still high, the route has become longer.
+ *
+ * If reports have stopped for a while or for a whole window, and most data is missing, the path has
+ * had an outage. Such a sample starts no test. An overloaded path also loses data between its
+ * silences, which does.
  *
  * A busy host looks like a queue, so without recent loss a delay only slows the growth. A delay
  * of hundreds of milliseconds starts a test too, before it disturbs the membership protocols.
@@ -54,6 +56,10 @@ enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
 /* A larger packet counts as several. A few of the largest would fill a whole queue. */
 enum { NEAP_MAX_COUNTED_PACKET = 8192 };
 
+/* A queue of this neap_estimate_queue_age() needs a drain. All its senders then take part by the
+ * time that the first would accept a longer route. */
+#define NEAP_DRAIN_QUEUE_AGE 0.25
+
 struct neap_congestion_limits {
   enum neap_congestion_mode mode;
   uint64_t packet_size, max_window;
@@ -64,20 +70,21 @@ struct neap_congestion {
   uint64_t plateau; /* The window at which growth is slowest; 0 before the first congestion. */
   uint64_t max_delivered; /* In a recent round trip. */
   struct neap_estimate estimate;
-  enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING, NEAP_CONGESTION_DRAINING } state;
+  enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING } state;
   bool is_congested;      /* The latest loss was probably an overflow. */
-  bool was_drained;       /* The path has been seen without this sender's load. */
+  uint64_t doubted_at;    /* The latest test of loss that came without a queue, or 0. */
   uint64_t reduced_at;    /* When the window was last reduced. */
   uint64_t sampled_at;    /* `sent_at` of the previous sample. */
   uint64_t delayed_since; /* Since when the queue has been too long, or 0. */
 
-  /* The test or the drain in progress. */
+  /* The test in progress. */
   struct neap_congestion_test {
     bool by_loss;             /* Otherwise the delay has caused it. */
+    bool is_doubtful;         /* The plateau is restored even if the loss ends. */
     uint32_t reductions;      /* After the first. */
     uint64_t window, plateau; /* The values to restore. */
     uint64_t delivered;       /* The part of the window that was neither lost nor queued. */
-    double rtt, base_rtt;     /* At the start, and at the latest reduction. */
+    double rtt;               /* At the start. */
     double max_loss, max_rtt; /* Above these, the symptom is still there. */
   } test;
 };
@@ -88,5 +95,8 @@ void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size);
 /* Adjusts the window to a sample. */
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
   const struct neap_path_sample *sample);
+
+/* Returns true if the controller needs samples that are marked `is_drained`. */
+bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now);
 
 #endif

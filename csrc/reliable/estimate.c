@@ -35,9 +35,9 @@ enum {
 /* The loss that is tolerated above the random loss unless a queue is seen; BBRLossThresh. */
 #define LOSS_THRESHOLD 0.02
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
-#define CONGESTED_LOSS 0.15     /* With more, a queue is the likelier cause. */
+#define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
 #define MAX_EXCUSED_LOSS 0.1    /* Above the random loss, after MAX_SUSPECT_PACKETS. */
-#define STANDARD_DEVIATIONS 2.5 /* Of the loss, which chance is taken to explain. */
+#define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
 
 /* Adds `loss` to `sum`, of which the fraction `keep` remains. */
 static void accumulate(struct neap_loss *sum, struct neap_loss loss, double keep)
@@ -60,7 +60,7 @@ static double rtt_envelope(const struct neap_estimate *e)
 
 static bool exceeds_jitter(const struct neap_estimate *e, double rtt)
 {
-  return rtt > e->min_rtt + e->min_rtt / 32 + 4 * e->deviation + RESOLUTION;
+  return rtt > e->min_rtt + e->min_rtt / 32 + 3 * e->deviation + RESOLUTION;
 }
 
 static bool may_overflow(const struct neap_estimate *e, double rtt)
@@ -73,11 +73,10 @@ bool neap_estimate_is_queued(const struct neap_estimate *e)
   return exceeds_jitter(e, e->rtt);
 }
 
-bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now)
+double neap_estimate_queue_age(const struct neap_estimate *e, uint64_t now)
 {
   double lifetime = fmin(fmax(LIFETIME_ROUNDS * e->rtt, MIN_LIFETIME), MAX_LIFETIME);
-  if (neap_loss_fraction(e->total) > CONGESTED_LOSS) lifetime = MAX_LIFETIME;
-  return (double)(now - e->unqueued_at) > lifetime && neap_estimate_is_queued(e);
+  return neap_estimate_is_queued(e) ? (double)(now - e->unqueued_at) / lifetime : 0;
 }
 
 double neap_estimate_queue_delay(const struct neap_estimate *e)
@@ -100,28 +99,6 @@ void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
   e->safe_rtt = fmax(rtt, e->safe_rtt + (rtt - e->safe_rtt) * SAFE_RTT_GAIN);
 }
 
-/* Lowers min_rtt to base_rtt. If the route has become shorter, so has the RTT at a full queue. */
-static void update_min_rtt(struct neap_estimate *e)
-{
-  e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
-  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
-}
-
-void neap_estimate_reset_rtt(struct neap_estimate *e)
-{
-  e->min_rtt = e->base_rtt = e->queued_min_rtt;
-  e->unqueued_at = e->updated_at;
-  e->safe_rtt = 0;
-}
-
-void neap_estimate_mark_drained(struct neap_estimate *e, double previous_rtt)
-{
-  if (previous_rtt - e->rtt < 6 * e->deviation) return; /* Jitter too falls with the load. */
-  /* The fall itself has raised the deviation, so the envelope is too high. */
-  e->base_rtt = fmin(e->base_rtt, e->rtt + e->deviation / 2);
-  update_min_rtt(e);
-}
-
 void neap_estimate_accept_delay(struct neap_estimate *e, double max)
 {
   e->base_rtt = fmax(e->base_rtt, fmin(rtt_envelope(e), max));
@@ -140,33 +117,37 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   if (e->samples < DEVIATION_SAMPLES) e->samples++;
   bool is_first = e->samples == 1, was_queued = neap_estimate_is_queued(e);
   /* The first sample may be a lucky one, so much jitter is assumed. */
-  double difference = is_first ? 2 * rtt : fabs(rtt - e->latest_rtt);
+  double difference = is_first ? MAX_DEVIATION : fabs(rtt - e->latest_rtt);
   e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
   e->latest_rtt = rtt;
-  e->rtt += (rtt - e->rtt) * (is_first ? 1 : gain);
+  /* A queue can vanish at once, whereas a rise may be a single stall. */
+  bool has_fallen = e->rtt - rtt > 4 * e->deviation + RESOLUTION;
+  e->rtt += (rtt - e->rtt) * (is_first || has_fallen ? 1 : gain);
   if (!sample->is_retry) {
     double lateness = (double)sample->lateness;
     double confirmed = is_first ? lateness : fmin(lateness, e->latest_lateness);
     e->lateness += (confirmed - e->lateness) * gain;
     e->latest_lateness = lateness;
   }
-  if (is_first) e->min_rtt = e->base_rtt = rtt_envelope(e);
+  if (is_first || (sample->is_drained && neap_estimate_is_outdated(e, sample->now))) {
+    e->min_rtt = e->base_rtt = rtt_envelope(e);
+    e->safe_rtt = 0;
+  }
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
-  update_min_rtt(e);
+  /* If the route has become shorter, so has the RTT at a full queue. */
+  e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
+  e->min_rtt = fmin(e->min_rtt, e->base_rtt);
   /* The time before the first raised sample may be long, but no queue was seen in it. */
   if (!was_queued || !neap_estimate_is_queued(e)) e->unqueued_at = sample->now;
-  /* The mean takes some samples to follow a change of the route. */
-  bool has_settled = (double)(sample->now - e->unqueued_at) > MIN_LIFETIME / 2;
-  e->queued_min_rtt = has_settled ? fmin(e->queued_min_rtt, rtt_envelope(e)) : rtt_envelope(e);
 }
 
-void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sample *sample,
-  double window, double packet, bool is_stale)
+void neap_estimate_add_timing(
+  struct neap_estimate *e, const struct neap_path_sample *sample, double window, double packet)
 {
   double bytes = (double)sample->bytes;
   e->packet = packet;
   e->unconfirmed = is_unconfirmed(e, sample) ? e->unconfirmed + 1 : 0;
-  if (!e->unconfirmed) add_rtt(e, sample, is_stale ? 1 : fmin(fmax(bytes / window, 0.25), 1));
+  if (!e->unconfirmed) add_rtt(e, sample, fmin(fmax(bytes / window, 0.25), 1));
   if (!sample->bytes) return;
   double round_trip = neap_estimate_round_trip(e);
   /* A sender that has used less than a quarter of its window was idle for a part of the time. */
@@ -174,7 +155,9 @@ void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sa
     fmin((double)(sample->now - e->updated_at), 4 * round_trip * fmax(bytes / window, 1));
   double keep = fmax(fitting_part(e->recent_time, time, round_trip / 2),
     fitting_part(e->recent.sent, bytes, RATE_MEMORY_PACKETS * packet));
-  accumulate(&e->recent, (struct neap_loss){bytes, bytes * neap_loss_fraction(sample->loss)}, keep);
+  /* A few bytes among the repairs for other receivers do not stand for the whole sample. */
+  double lost = sample->loss.lost * bytes / fmax(sample->loss.sent, fmin(packet, bytes));
+  accumulate(&e->recent, (struct neap_loss){bytes, lost}, keep);
   e->recent_time = keep * e->recent_time + time;
   e->updated_at = sample->now;
 }
@@ -190,8 +173,7 @@ bool neap_estimate_is_lossy(const struct neap_estimate *e)
 double neap_estimate_random_loss(const struct neap_estimate *e)
 {
   struct neap_loss random = {e->random.sent + PRIOR_PACKETS * e->packet, e->random.lost};
-  double loss = fmin(neap_loss_fraction(random), neap_loss_fraction(e->total));
-  return fmin(loss, NEAP_MAX_RANDOM_LOSS);
+  return fmin(neap_loss_fraction(random), NEAP_MAX_RANDOM_LOSS);
 }
 
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
@@ -199,7 +181,6 @@ void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, doub
 {
   if (loss.lost > 0) e->lost_at = e->updated_at;
   accumulate(&e->suspect, loss, 1);
-  accumulate(&e->total, loss, fitting_part(e->total.sent, loss.sent, memory));
   if (may_overflow(e, e->random_rtt)) { /* What was taken for the empty path has proved a queue. */
     e->random = e->before_suspect = (struct neap_loss){0};
     e->random_rtt = 0;
@@ -210,23 +191,17 @@ void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, doub
   if (loss.lost > 0) e->random_rtt += (rtt - e->random_rtt) * loss.lost / e->random.lost;
 }
 
-void neap_estimate_accept_loss(struct neap_estimate *e)
-{
-  e->random = e->total = e->suspect;
-  e->random_rtt = e->rtt;
-}
-
 /* Returns the bytes by which `suspect` exceeds the tolerated loss, given the random loss `p`. */
 static double excess_loss(const struct neap_estimate *e, double p)
 {
   /* A tolerance at a full queue would shield large senders, and leave the reductions to others. */
   double threshold = LOSS_THRESHOLD / (may_overflow(e, e->rtt) ? 10 : 1);
-  return e->suspect.lost - (p + p * (1 - p) / 4 + threshold) * e->suspect.sent;
+  return e->suspect.lost - (p + p * (1 - p) / 8 + threshold) * e->suspect.sent;
 }
 
 double neap_estimate_suspicion(const struct neap_estimate *e)
 {
-  double burst = BURST_PACKETS * e->packet, margin = e->packet / 2;
+  double burst = BURST_PACKETS * e->packet, margin = e->packet / 2 + MIN_OVERFLOW * e->recent.sent;
   double sent = fmin(e->suspect.sent, MAX_SUSPECT_PACKETS * e->packet);
   double p = neap_estimate_random_loss(e);
   if (!may_overflow(e, e->rtt)) {

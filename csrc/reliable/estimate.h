@@ -39,6 +39,7 @@ struct neap_path_sample {
   uint64_t lateness;     /* How long the report has waited for data that its probe had overtaken. */
   bool is_retry;        /* The probe had no data to wait for, so it says nothing about late data. */
   bool follows_silence; /* Probes had been unanswered for several timeouts. */
+  bool is_drained;      /* The probe was sent when any queue should have been empty. */
   bool was_limited;     /* The window has held the sender back. */
   bool may_grow;        /* That, or the window is too small for a burst. */
   uint32_t max_outliers; /* This many raised samples in a row may be reordered packets. */
@@ -58,15 +59,13 @@ struct neap_estimate {
   double safe_rtt;      /* The queue is not full up to this RTT; 0 if unknown. */
   uint64_t unqueued_at; /* Until when the RTT was explained by min_rtt and jitter. */
 
-  double queued_min_rtt; /* What min_rtt would be if it covered only the time since then. */
-
   struct neap_loss recent; /* The bytes that have left the window in `recent_time`. */
   double recent_time;
 
-  struct neap_loss total, random; /* All loss and the random loss, with older samples fading out. */
-  uint64_t lost_at;               /* When a packet was last reported lost, or 0. */
-  double random_rtt;              /* The mean RTT at the losses in `random`. */
-  struct neap_loss suspect;       /* The samples since the loss was last no more than random. */
+  struct neap_loss random;         /* The random loss, with older samples fading out. */
+  uint64_t lost_at;                /* When a packet was last reported lost, or 0. */
+  double random_rtt;               /* The mean RTT at the losses in `random`. */
+  struct neap_loss suspect;        /* The samples since the loss was last no more than random. */
   struct neap_loss before_suspect; /* `random` at that time. */
 };
 
@@ -88,9 +87,9 @@ static inline double neap_estimate_rate(const struct neap_estimate *e)
   return e->recent_time > 0 ? e->recent.sent / e->recent_time : 0;
 }
 
-/* Updates the delay and the rate. With `is_stale`, the sample replaces the mean RTT. */
-void neap_estimate_add_timing(struct neap_estimate *e, const struct neap_path_sample *sample,
-  double window, double packet, bool is_stale);
+/* Updates the delay and the rate. */
+void neap_estimate_add_timing(
+  struct neap_estimate *e, const struct neap_path_sample *sample, double window, double packet);
 
 /* Updates the loss, which is averaged over `memory` bytes. `previous_rtt` is the mean RTT before
  * this sample. A policer drops packets without any queue, so the loss counts as random only if the
@@ -107,8 +106,14 @@ bool neap_estimate_is_delayed(const struct neap_estimate *e);
 /* Returns true if the RTT is further above min_rtt than jitter explains. */
 bool neap_estimate_is_queued(const struct neap_estimate *e);
 
-/* Returns true if that has been so for so long that min_rtt may be out of date. */
-bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now);
+/* Returns for how long that has been so, as a multiple of the time for which min_rtt is trusted. */
+double neap_estimate_queue_age(const struct neap_estimate *e, uint64_t now);
+
+/* Returns true if min_rtt may be out of date. The next drained sample then replaces it. */
+static inline bool neap_estimate_is_outdated(const struct neap_estimate *e, uint64_t now)
+{
+  return neap_estimate_queue_age(e, now) > 1;
+}
 
 /* Returns true if neap_estimate_add_loss() has seen any loss in the last 128 round trips. */
 bool neap_estimate_is_lossy(const struct neap_estimate *e);
@@ -130,16 +135,7 @@ void neap_estimate_clear_suspect(struct neap_estimate *e);
  * the capacity, so the suspect loss was wrongly counted as random. */
 void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first);
 
-/* Records that the sender has slowed down, in order to empty any queue in `previous_rtt`. */
-void neap_estimate_mark_drained(struct neap_estimate *e, double previous_rtt);
-
-/* Replaces min_rtt, which is outdated, because the route seems to have changed. */
-void neap_estimate_reset_rtt(struct neap_estimate *e);
-
 /* Raises base_rtt to the current RTT, but at most to `max`. */
 void neap_estimate_accept_delay(struct neap_estimate *e, double max);
-
-/* Makes the loss in `suspect` the random loss. */
-void neap_estimate_accept_loss(struct neap_estimate *e);
 
 #endif

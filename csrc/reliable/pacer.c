@@ -33,7 +33,14 @@
 #define SILENT_TIME NEAP_MS(250)
 /* Coasting for longer would prolong an overflow or an outage too much. */
 #define MAX_COAST_TIME NEAP_MS(400)
-#define DRAIN_GAIN 0.7       /* Of the delivery rate, while a queue shrinks. */
+/* A drain lasts for this many round trips. The queue has emptied after the first. */
+#define DRAIN_ROUNDS 2.5
+#define MAX_DRAIN_RTT NEAP_S(1) /* A longer round trip is likelier a stall than a queue. */
+/* The limits of the time between drains, which is then rounded up to a power of two. Below the
+ * minimum, a busy host would often miss one. */
+#define MIN_DRAIN_PERIOD NEAP_MS(250)
+#define MAX_DRAIN_PERIOD NEAP_S(60)
+#define SHRINKING_GAIN 0.7   /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25      /* Of the measured rate, which a stall may have lowered. */
 #define MIN_COAST_LOSS 0.005 /* With less random loss, reports are rarely missing. */
 #define MAX_PROBED_LOSS 0.05 /* More may be an overflow, which reports would worsen. A guess. */
@@ -54,6 +61,8 @@ enum {
    * twice per window, so its receivers report on fewer than one in 20 packets. */
   QUIET_WINDOW_PACKETS = 64,
   BURST_PACKETS = 4,
+  DRAIN_PERIOD_ROUNDS = 32, /* The round trips between two drains, before any backoff. */
+  DRAIN_PROBES = 10,        /* Per round trip. The estimate of jitter needs about as many. */
   /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
   PACED_PROBES_PER_WINDOW = 8,
@@ -158,7 +167,7 @@ static double window_rate(const struct neap_path *path, uint64_t packet)
   double delivered = neap_estimate_rate(e) * (1 - neap_loss_fraction(e->recent));
   if (path->congestion.window < NEAP_MIN_FLIGHT_PACKETS * packet) delivered = 0;
   return fmax(window / fmax(neap_estimate_round_trip(e), 1),
-    fmin(window / (double)neap_max(base_rtt(path), 1), DRAIN_GAIN * delivered));
+    fmin(window / (double)neap_max(base_rtt(path), 1), SHRINKING_GAIN * delivered));
 }
 
 /* Restricts coasting to what `path` allows beyond its `window`. */
@@ -271,6 +280,12 @@ static void follow_paths(struct neap_pacer *p)
   if (!p->pacing_path || 2 * p->path_probe_step > p->probe_step) p->path_probe_step = UINT64_MAX;
 }
 
+static void cancel_drain(struct neap_pacer *p)
+{
+  p->drain.path = NULL;
+  p->drain.start = p->drain.end = neap_min(p->drain.end, neap_now(p->layer));
+}
+
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer)
 {
   if (path->peer == peer) return;
@@ -288,6 +303,79 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   *path = (struct neap_path){0};
   p->path_count--;
   p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
+  if (p->drain.path == path) cancel_drain(p);
+}
+
+/* ---- Drains ---- */
+
+static uint64_t common_clock(const struct neap_layer *layer)
+{
+  return neap_now(layer) + layer->stack->clock_offset;
+}
+
+uint64_t neap_pacer_sync_clock(struct neap_layer *layer, uint64_t clock)
+{
+  int64_t lead = (int64_t)(clock - common_clock(layer)); /* A forged clock may wrap around. */
+  if (lead > 0) layer->stack->clock_offset += (uint64_t)lead;
+  return common_clock(layer);
+}
+
+/* True if new messages and repairs must wait for a drain to end. An occasional sender causes no
+ * queue, and does not wait. */
+static inline bool is_paused(const struct neap_pacer *p)
+{
+  return p->was_limited && neap_now(p->layer) >= p->drain.start &&
+         neap_now(p->layer) < p->drain.end;
+}
+
+static uint64_t drain_round_trip(const struct neap_pacer *p)
+{
+  return (uint64_t)((double)(p->drain.end - p->drain.start) / DRAIN_ROUNDS);
+}
+
+/* True if a probe that is sent at `time` should find the queue empty. */
+static bool is_drained(const struct neap_pacer *p, uint64_t time)
+{
+  return time >= p->drain.start + drain_round_trip(p) && time < p->drain.end;
+}
+
+/* Schedules, updates or cancels the next drain, as the controller of `path` requires. The period
+ * doubles while the loss keeps looking random. Senders with different periods meet at the longer
+ * one. */
+static void schedule_drain(struct neap_pacer *p, const struct neap_path *path)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  uint64_t now = neap_now(p->layer);
+  bool is_pending = now < p->drain.start;
+  if (!is_pending && now < p->drain.end + p->rtt) return;
+  if (p->mode != NEAP_CONGESTION_AUTO || !neap_congestion_needs_drain(&path->congestion, now)) {
+    /* A queue that has just vanished may only mean that others have begun the drain. */
+    if (is_pending && p->drain.path == path && !neap_estimate_is_lossy(e)) cancel_drain(p);
+    return;
+  }
+  if (!neap_pacer_has_backlog(p)) return;
+  uint64_t rtt = neap_min((uint64_t)neap_estimate_round_trip(e), MAX_DRAIN_RTT), period = 1;
+  uint64_t min = neap_max(DRAIN_PERIOD_ROUNDS * rtt, MIN_DRAIN_PERIOD);
+  bool backs_off = neap_estimate_queue_age(e, now) < NEAP_DRAIN_QUEUE_AGE;
+  if (is_pending)
+    min = backs_off ? p->drain.period : neap_min(min, p->drain.period);
+  else if (backs_off && now - p->drain.end < 2 * p->drain.period)
+    min = neap_max(min, neap_min(2 * p->drain.period, MAX_DRAIN_PERIOD));
+  while (period < min) period *= 2;
+  p->drain.period = period;
+  p->drain.start = now + period - common_clock(p->layer) % period;
+  p->drain.end = p->drain.start + (uint64_t)(DRAIN_ROUNDS * (double)neap_max(rtt, BURST_TIME));
+  p->drain.path = path;
+}
+
+/* Returns the path to probe next in a drain. A longer route affects many, so these take turns. */
+static const struct neap_path *next_drained_path(const struct neap_pacer *p)
+{
+  const struct neap_path *path = p->drain.path;
+  do path = path->next ? path->next : p->paths;
+  while (path != p->drain.path &&
+         !neap_estimate_is_outdated(&path->congestion.estimate, neap_now(p->layer)));
+  return path;
 }
 
 /* ---- Probes ---- */
@@ -297,12 +385,13 @@ bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
   struct neap_reader r = neap_reader_of(m->body, m->len);
   probe->time = neap_read_clong(&r);
   probe->sent = neap_read_clong(&r);
-  probe->common = neap_read_clong(&r);
+  probe->direct = neap_read_clong(&r);
   probe->rtt = neap_read_clong(&r);
   probe->repairs = neap_read_clong(&r);
   probe->is_retry = neap_read_clong(&r);
   probe->lateness = neap_read_clong(&r);
   probe->received = neap_read_clong(&r);
+  probe->clock = neap_read_clong(&r);
   return !r.fault;
 }
 
@@ -312,12 +401,13 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   struct neap_writer w = {body, body + sizeof body, false};
   neap_write_clong(&w, probe->time);
   neap_write_clong(&w, probe->sent);
-  neap_write_clong(&w, probe->common);
+  neap_write_clong(&w, probe->direct);
   neap_write_clong(&w, probe->rtt);
   neap_write_clong(&w, probe->repairs);
   neap_write_clong(&w, probe->is_retry);
   neap_write_clong(&w, probe->lateness);
   neap_write_clong(&w, probe->received);
+  neap_write_clong(&w, probe->clock);
   neap_msg_init_body(m, body, (uint32_t)(w.at - body));
 }
 
@@ -349,10 +439,11 @@ static void transmit_probe(struct neap_pacer *p, struct neap_peer *to)
   if (to) neap_msg_set_to(m, to);
   neap_probe_write(&(struct neap_probe){.time = now,
                      .sent = p->sent,
-                     .common = p->common,
+                     .direct = p->direct,
                      .rtt = p->rtt,
                      .repairs = p->repairs_sent,
-                     .is_retry = p->stalled_since != 0},
+                     .is_retry = p->stalled_since != 0,
+                     .clock = common_clock(p->layer)},
     m);
   neap_pass_down_msg(p->layer, m);
   if (p->was_limited) p->limited_at = now;
@@ -374,6 +465,19 @@ static void send_probe(struct neap_pacer *p)
   p->was_limited = neap_pacer_has_backlog(p);
   p->quiet_since = now;
   neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
+}
+
+/* Sends the probe that is due during a drain, if any. Returns the time until the next one. */
+static uint64_t probe_drained_path(struct neap_pacer *p)
+{
+  uint64_t now = neap_now(p->layer), interval = drain_round_trip(p) / DRAIN_PROBES;
+  if (!is_drained(p, now)) return p->drain.start + drain_round_trip(p) - now;
+  if (now < p->drain.probed_at + interval) return p->drain.probed_at + interval - now;
+  p->drain.probed_at = now;
+  p->drain.path = next_drained_path(p);
+  /* On a slow link, the reports of a whole group would form a queue themselves. */
+  transmit_probe(p, p->rate_window < preferred_probe_step(p) ? p->drain.path->peer : NULL);
+  return interval;
 }
 
 static uint64_t probe_step(const struct neap_pacer *p)
@@ -416,6 +520,7 @@ static void expire_quiet_data(struct neap_pacer *p)
     path->congestion.is_congested = false;
   }
   p->probed = p->sent;
+  p->was_limited = false;
   follow_paths(p);
 }
 
@@ -450,7 +555,7 @@ static void update_congestion(
     path->direct_cleared += (uint64_t)(share * (double)(path->direct - path->direct_cleared));
   }
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
-  uint64_t expected = report->common + path->direct_cleared;
+  uint64_t expected = report->sent - report->direct + path->direct_cleared;
   uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
   uint64_t window = path->congestion.window;
@@ -468,15 +573,13 @@ static void update_congestion(
     .lateness = lateness,
     .is_retry = report->is_retry != 0,
     .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
+    .is_drained = is_drained(p, report->time),
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
     .max_outliers = max_outliers(p),
   };
   neap_congestion_update(&path->congestion,
     &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);
-  if (path->congestion.state == NEAP_CONGESTION_DRAINING) /* One drain serves the group. */
-    for (struct neap_path *other = p->paths; other; other = other->next)
-      other->congestion.was_drained = true;
   path->expected = neap_max(path->expected, expected);
   path->counted = report->received;
 }
@@ -501,9 +604,11 @@ static void sample_rtt(
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
 {
   struct neap_probe report;
-  if (!neap_probe_read(&report, m) || report.sent > p->sent || report.common > p->common)
+  if (!neap_probe_read(&report, m) || report.sent > p->sent || report.direct > report.sent ||
+      report.sent - report.direct > p->sent - p->direct)
     return false;
   if (!path->peer) return true;
+  neap_pacer_sync_clock(p->layer, report.clock);
   if (report.sent < path->cleared) {
     /* The transport itself can swap a unicast and a multicast that are sent close together. */
     if (excess(path->congestion.sampled_at, report.time + report.lateness) > path->rtt.smoothed / 3)
@@ -520,15 +625,18 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   path->received = report.received;
 
   uint64_t rtt = neap_max(excess(neap_now(p->layer), report.time), 1), cleared = p->cleared;
-  if (report.sent > path->cleared || !path->round_start) update_congestion(p, path, &report, rtt);
+  if (report.sent > path->cleared || !path->round_start || is_drained(p, report.time))
+    update_congestion(p, path, &report, rtt);
   sample_rtt(p, path, &report, rtt);
   path->cleared = report.sent;
   path->awaited_since = 0;
+  schedule_drain(p, path);
   uint64_t edge = p->edge;
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
   /* Only the answer to a path's own probe is ahead of `probed`. */
-  if (report.sent > p->probed && neap_pacer_has_backlog(p) && is_uncongested(path)) send_probe(p);
+  if (report.sent > p->probed && neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
+    send_probe(p);
   neap_pacer_run(p);
   return true;
 }
@@ -545,6 +653,7 @@ static uint64_t burst_time(const struct neap_pacer *p)
 /* Returns the bytes that the window and the rate allow now. The last message may exceed them. */
 static inline uint64_t budget(const struct neap_pacer *p)
 {
+  if (is_paused(p)) return 0;
   uint64_t space = excess(p->sent < p->edge ? p->edge : p->coast_edge, p->sent);
   if (!(current_ns_per_byte(p) > 0)) return space;
   uint64_t time = excess(burst_time(p), excess(p->busy_until, neap_now(p->layer)));
@@ -561,15 +670,9 @@ static inline void count_sent(struct neap_pacer *p, uint64_t size)
   p->busy_until = neap_max(p->busy_until, neap_now(p->layer)) + time;
 }
 
-static inline void count_common(struct neap_pacer *p, uint64_t size)
-{
-  p->common += size;
-  count_sent(p, size);
-}
-
 void neap_pacer_count(struct neap_pacer *p, const struct neap_batch *batch)
 {
-  count_common(p, batch_size(batch));
+  count_sent(p, batch_size(batch));
   if (needs_report(p)) neap_timer_reduce(p->layer, &p->probe_timer, probe_timeout(p));
 }
 
@@ -582,10 +685,10 @@ static void send_repair(struct neap_pacer *p)
   p->quiet_since = neap_now(p->layer);
   struct neap_path *path = p->paths; /* Record which receivers should report these bytes. */
   while (m->to && path && path->peer != m->to) path = path->next;
-  if (!m->to || (path && p->path_count == 1))
-    p->common += size;
-  else if (path)
-    path->direct += size;
+  if (m->to && (!path || p->path_count > 1)) {
+    p->direct += size;
+    if (path) path->direct += size;
+  }
   neap_pass_down_msg(p->layer, m);
 }
 
@@ -610,7 +713,7 @@ static void send_queued(struct neap_pacer *p, uint64_t size)
     if (!last->next || count == max_count || neap_pacer_size(bytes, count) >= size) break;
   }
   neap_batch_move_first(&p->queue, last, count, bytes, &batch);
-  count_common(p, batch_size(&batch));
+  count_sent(p, batch_size(&batch));
   p->ops->transmit(p, &batch);
 }
 
@@ -635,7 +738,9 @@ void neap_pacer_run(struct neap_pacer *p)
       break;
   }
   p->was_limited |= neap_pacer_has_backlog(p);
-  if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->coast_edge)
+  if (is_paused(p))
+    neap_timer_start(p->layer, &p->pacing_timer, probe_drained_path(p));
+  else if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->coast_edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
   else
@@ -673,7 +778,7 @@ void neap_pacer_send(struct neap_pacer *p, struct neap_batch *batch)
   }
   if (neap_now(p->layer) - p->quiet_since > QUIET_TIME + p->timeout) expire_quiet_data(p);
   if (!neap_pacer_has_backlog(p) && size <= probe_step(p) && size <= budget(p)) {
-    count_common(p, size);
+    count_sent(p, size);
     p->ops->transmit(p, batch);
     if (is_probe_due(p)) neap_pacer_run(p);
   } else {
@@ -753,6 +858,7 @@ void neap_pacer_configure(
   if (p->layer->stack->transport.over_streams) mode = NEAP_CONGESTION_OFF;
   for (struct neap_path *path = p->paths; path && mode != p->mode; path = path->next)
     neap_congestion_init(&path->congestion, packet_size(p));
+  if (mode != p->mode) cancel_drain(p);
   p->mode = mode;
   p->limit = limit;
   p->is_auto = is_auto;
@@ -803,5 +909,5 @@ void neap_pacer_check(const struct neap_pacer *p)
   NEAP_ASSERT(
     !p->paths || !neap_pacer_has_backlog(p) || p->probe_timer.armed || p->pacing_timer.armed);
   NEAP_ASSERT(p->queue.first || !p->queued_charge);
-  NEAP_ASSERT(p->cleared <= p->sent && p->probed <= p->sent && p->common <= p->sent);
+  NEAP_ASSERT(p->cleared <= p->sent && p->probed <= p->sent && p->direct <= p->sent);
 }

@@ -22,6 +22,11 @@
  * On a lossy path, several reports in a row are often missing, which would close the window. The
  * pacer then coasts: it continues for a while at the highest rate that recent reports have shown.
  *
+ * When a controller asks for a drain, the pacer holds back all but probes and small protocol
+ * messages. The queue empties only if all its senders pause together, so a drain starts at a
+ * multiple of a power of two on a common clock. Probes and reports carry that clock, and each
+ * member adopts a later one (Lamport 1978).
+ *
  * A "repair" is a retransmitted message.
  *
  * Each path has its own controller, so independent losses at many receivers do not add up. The
@@ -63,12 +68,13 @@ enum {
 struct neap_probe {
   uint64_t time;     /* The sender's clock. A receiver adds the time that it held the probe. */
   uint64_t sent;     /* Total bytes sent before the probe. */
-  uint64_t common;   /* The part of `sent` that was addressed to all receivers. */
+  uint64_t direct;   /* The part of `sent` that was not addressed to all receivers. */
   uint64_t rtt;      /* The sender's longest RTT, or 0. Receivers time their NAKs with it. */
   uint64_t repairs;  /* Number of repairs sent, as in a checkpoint (reliable/repair.h). */
   uint64_t is_retry; /* 1 after a probe timeout, when the probe may not travel with data. */
   uint64_t lateness; /* In a report: how long the probe has waited for late data. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
+  uint64_t clock;    /* The common clock. */
 };
 
 /* The sender's state for one receiver. */
@@ -121,7 +127,7 @@ struct neap_pacer {
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
   struct neap_msg *last_urgent;     /* The last message of `queue` that has overtaken, or NULL. */
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
-  uint64_t sent, common;            /* See struct neap_probe. */
+  uint64_t sent, direct;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
   uint64_t path_probed;             /* The same, including the probes to a single path. */
   uint64_t limited_at;              /* Time of the last probe before which a message had to wait. */
@@ -133,6 +139,13 @@ struct neap_pacer {
   uint64_t stalled_since;           /* The first probe timeout since the last progress, or 0. */
   uint64_t reordered_until;         /* Until then, the network is assumed to reorder packets. */
   bool was_limited;                 /* A message has had to wait since the last probe. */
+
+  /* The next or the latest drain. */
+  struct {
+    uint64_t start, end, period;
+    uint64_t probed_at;
+    const struct neap_path *path; /* A path that needs it, or NULL if it was cancelled. */
+  } drain;
 
   /* Derived from the paths. */
   uint64_t max_window;             /* The most bytes that may be in flight. */
@@ -252,6 +265,9 @@ void neap_pacer_describe(
 
 /* Asserts the invariants. */
 void neap_pacer_check(const struct neap_pacer *p);
+
+/* Advances the common clock to `clock` if it is behind. Returns its value. */
+uint64_t neap_pacer_sync_clock(struct neap_layer *layer, uint64_t clock);
 
 /* Decodes the body of `m`. Returns false if it is not a probe or report. */
 bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m);

@@ -80,6 +80,7 @@ static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t
   e->probe.time += held;
   e->probe.lateness = now_of(g) - e->probe_at - held;
   e->probe.received = g->received_size;
+  e->probe.clock = neap_pacer_sync_clock(g->repair->layer, e->probe.clock);
   g->repair->ops->send_report(g, &e->probe);
   e->probe.time = 0;
 }

@@ -289,6 +289,23 @@ describe("congestion control", function()
     assert(sim:run_until(function() return #members.cho:view().members == 3 end, "1s"))
   end)
 
+  for _, ending in ipairs { "the loss ends", "the mode changes" } do
+    it("pauses for no drain after " .. ending, function()
+      form({ mbits = 100, rtt_ms = 100, queue = "1MB", loss = 0.15 },
+        { names = { "ann", "cho" }, with = { nakack = { max_in_flight_bytes = "64kB" } } })
+      flood "ann"
+      sim:run "75s" -- The next drain is then far ahead.
+      sim:set { loss = 0 }
+      if ending == "the mode changes" then members.ann.nakack.congestion = "aimd" end
+      sim:run(ending == "the mode changes" and "2s" or "15s")
+      for _ = 1, 400 do
+        local before = bytes_sent()
+        sim:run "200ms"
+        at_least(40000, bytes_sent() - before)
+      end
+    end)
+  end
+
   it("repairs an overflow once for all the receivers behind the queue", function()
     form({ mbits = 100, rtt_ms = 20, queue = "16kB" }, { names = { "ann", "bob", "cho", "dee" } })
     flood "ann"
@@ -451,6 +468,43 @@ describe("congestion control", function()
         local xmits = 0
         for _, channel in pairs(members) do xmits = xmits + channel.unicast.xmit_rsps_sent end
         at_most(1, xmits * 1000 / total(received))
+      end)
+  end
+
+  -- Each sender starts behind the queue of the earlier ones, and never sees it empty by itself.
+  for _, case in ipairs {
+    { senders = 19, apart = 100, seconds = 4, mbits = 33, rtt_ms = 19, queue = "90kB" },
+    { senders = 12, apart = 0, seconds = 1, mbits = 100, rtt_ms = 1, queue = "64kB" },
+    { senders = 16, apart = 300, seconds = 8, mbits = 33, rtt_ms = 86, queue = "35kB" },
+  } do
+    it(("lets %d senders with different clocks share a link #once"):format(case.senders),
+      function()
+        local names = { "cho", "ann", "bob" }
+        for i = 3, case.senders do names[i + 1] = "m" .. i end
+        form(case, { names = names })
+        for i, name in ipairs(names) do sim:drift(name, 1 + i / 17) end
+        sim:run "1s"
+        for _, name in ipairs(names) do
+          sim:drift(name, 1)
+          sim:set { from = name, to = "cho", bottleneck = 1 }
+        end
+        for i = 2, #names do
+          flood(names[i], "cho")
+          sim:run(case.apart .. "ms")
+        end
+        local function xmits()
+          local sum = 0
+          for _, channel in pairs(members) do sum = sum + channel.unicast.xmit_rsps_sent end
+          return sum
+        end
+        sim:run(case.seconds .. "s")
+        local before = xmits()
+        received = {}
+        sim:run(case.seconds .. "s")
+        at_least(0.8, total(received) / case.seconds / rate)
+        at_most(0.25, (xmits() - before) * 1000 / total(received))
+        local share = total(received) / case.senders
+        for i = 2, #names do at_least(share / 10, received[names[i]] or 0) end
       end)
   end
 

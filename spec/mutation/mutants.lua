@@ -115,13 +115,16 @@ return {
   },
   ["csrc/reliable/estimate.c"] = {
     { id = 1701, doc = "Random loss counts as congestion", specs = { "core/congestion_spec" },
-      from = "return fmin(loss, NEAP_MAX_RANDOM_LOSS);",
+      from = "return fmin(neap_loss_fraction(random), NEAP_MAX_RANDOM_LOSS);",
       to = "return 0;" },
   },
   ["csrc/reliable/pacer.c"] = {
     { id = 1702, doc = "A dead member holds the window", specs = { "layers/congestion_spec" },
       from = "if (!is_silent(p, path)) follow_path(p, path);",
       to = "follow_path(p, path);" },
+    { id = 1753, doc = "Senders drain at different times", specs = { "layers/congestion_spec" },
+      from = "if (lead > 0) layer->stack->clock_offset += (uint64_t)lead;",
+      to = "" },
     { id = 1703, doc = "Loss goes unnoticed", specs = { "layers/congestion_spec" },
       from = "return excess(sent, received);",
       to = "return 0;" },

@@ -29,8 +29,9 @@ describe("loss recovery #once", function()
         .. "seed=4" },
     { "does not take the reordered reports of a large group for queues", "R3.goodput", limit = 4,
       "mcast,members=24,size=24000,mbit=6.46,rtt=499,jitter=3.8,loss=6.02,reorder=17" },
-    { "repairs one lossy member of a large group without a long wait", "R3.goodput", limit = 1.3,
-      "mcast,ack,one,members=59,size=13900,mbit=877,rtt=6.64,loss=6.73,burst=8,seed=2" },
+    { "repairs one lossy member of a large group without a long wait", "R3.goodput", limit = 1.1,
+      "mcast,ack,one,members=59,size=13900,mbit=877,rtt=6.64,loss=6.73,burst=8",
+      seeds = 7 }, -- The trial is so short that one repair can decide it.
     { "recovers all paths of a large group at once after an outage", "R1", limit = 2,
       "mcast,members=40,size=5520,rtt=500,outage=3.08,rate=294" },
     { "grows the window although a large group delays its reports", "R3.unlimited", limit = 1,
@@ -39,12 +40,24 @@ describe("loss recovery #once", function()
       "ucast,ack,one,members=8,size=2650,mbit=63.1,rtt=6.1,jitter=2.97,late=22.4" },
     { "does not take an outage for congestion", "R1", limit = 1,
       "mcast,ack,members=7,size=287151,rtt=542,outage=4.5,rate=294,mbit=18,loss=1.24,late=3.93" },
+    { "does not take late data for the capacity", "R1", limit = 1,
+      "mcast,one,members=3,size=12800000,mbit=802,rtt=28.9,late=88.2,rate=17" },
+    { "does not take an outage of two round trips for the capacity", "R1", limit = 1,
+      "mcast,ack,members=7,size=245,mbit=531,rtt=454,jitter=9.67,loss=7.25,reorder=2.13,late=3.38,"
+        .. "outage=0.906,rate=139" },
+    { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
+      "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
   } do
     it(case[1], function()
-      local check = case[2]
-      local result = properties.measure(points.parse(case[3]),
-        { testbed = Simulated, checks = { [check] = true }, with = case.with })[check]
-      assert(result.ratio <= case.limit, result.text)
+      local check, results = case[2], {}
+      for seed = 1, case.seeds or 1 do
+        local point = points.parse(case[3] .. (case.seeds and ",seed=" .. seed or ""))
+        results[seed] = properties.measure(point,
+          { testbed = Simulated, checks = { [check] = true }, with = case.with })[check]
+      end
+      table.sort(results, function(a, b) return a.ratio < b.ratio end)
+      local median = results[(#results + 1) / 2]
+      assert(median.ratio <= case.limit, median.text)
     end)
   end
 end)

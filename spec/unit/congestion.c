@@ -53,6 +53,7 @@ static struct flow new_flow(uint64_t pipe_packets, uint64_t queue_packets)
 static uint64_t run(struct flow *f, unsigned rounds)
 {
   enum { REPORTS = 4 }; /* Per round trip. */
+  struct neap_congestion_limits limits = {f->mode, PACKET, MAX_WINDOW};
   f->delivered = f->overflowed = 0;
   while (rounds--) {
     uint64_t sent = f->flight, passed = neap_min(sent, f->pipe + f->queue);
@@ -62,7 +63,7 @@ static uint64_t run(struct flow *f, unsigned rounds)
     f->overflowed += sent - passed;
     for (int i = 0; i < REPORTS; i++) {
       f->now += f->is_stalled ? (i ? 0 : rtt) : rtt / REPORTS;
-      neap_congestion_update(&f->c, &(struct neap_congestion_limits){f->mode, PACKET, MAX_WINDOW},
+      neap_congestion_update(&f->c, &limits,
         &(struct neap_path_sample){.now = f->now,
           .sent_at = f->now - rtt,
           .bytes = sent / REPORTS,
@@ -72,6 +73,9 @@ static uint64_t run(struct flow *f, unsigned rounds)
           .was_limited = !f->is_idle,
           .may_grow = !f->is_idle});
     }
+    if (f->mode == NEAP_CONGESTION_AUTO && neap_congestion_needs_drain(&f->c, f->now))
+      neap_congestion_update(&f->c, &limits,
+        &(struct neap_path_sample){.now = f->now, .rtt = NEAP_MS(f->rtt_ms), .is_drained = true});
     f->flight = f->c.window;
   }
   return f->c.window;
@@ -87,7 +91,7 @@ static struct neap_estimate raise_rtt(uint32_t max_outliers, int count)
       .rtt = NEAP_MS(i < 0 ? BASE_MS : 2 * BASE_MS),
       .lateness = i < 0 ? 0 : NEAP_MS(BASE_MS),
       .max_outliers = max_outliers};
-    neap_estimate_add_timing(&e, &sample, PACKET, PACKET, false);
+    neap_estimate_add_timing(&e, &sample, PACKET, PACKET);
   }
   return e;
 }
@@ -111,7 +115,7 @@ static void test_outliers(void)
         .rtt = NEAP_MS(BASE_MS),
         .lateness = i % 2 ? 0 : NEAP_MS(BASE_MS),
         .is_retry = i % 2},
-      PACKET, PACKET, false);
+      PACKET, PACKET);
   NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
 }
 

@@ -128,7 +128,6 @@ void raft_stream_send(
   if (!s->next) {
     s->base = s->next = 1 + neap_layer_random(&r->layer, FIRST_SEQNO_LIMIT);
     neap_congestion_init(&s->congestion, packet_size(r));
-    s->congestion.was_drained = true; /* Without pacing, min_flight would defeat a drain. */
     s->min_flight = NEAP_MIN_FLIGHT_PACKETS * packet_size(r);
   }
   hdr.term = r->state.term;
@@ -191,6 +190,7 @@ static void update_congestion(
       .loss = s->loss,
       .rtt = neap_max(total - delay, 1),
       .lateness = delay,
+      .is_drained = flight <= s->min_flight, /* A pause would delay commits. */
       .was_limited = was_limited,
       .may_grow = was_limited});
   s->loss = (struct neap_loss){0};
