@@ -645,7 +645,7 @@ static void send_first_beacon(struct rsvp *r, struct request *req)
   req->lacks_beacon = !m && !may_bypass_gate(r, req);
   if (is_retry || req->lacks_beacon) schedule_beacon(r, req);
   if (req->lacks_beacon) {
-    r->payloads_skipped++;
+    r->payloads_skipped += !is_retry;
     return;
   }
   if (!m) m = neap_msg_new_internal(&r->layer, req->to, NEAP_RSVP);
