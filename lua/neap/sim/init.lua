@@ -142,7 +142,8 @@ function Sim:set(settings)
       if RANDOM_FAULTS[name] then track_random_fault(self, name, settings) end
     end
   end
-  return true, warn_unknown(self, { settings.from, settings.to })
+  local to = settings.to ~= settings.from and settings.to or nil
+  return true, warn_unknown(self, { settings.from or to, settings.from and to })
 end
 
 local function add_host(sim, name)
