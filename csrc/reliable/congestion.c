@@ -244,8 +244,10 @@ static bool is_outage(struct update u)
 {
   double loss = neap_loss_fraction(u.sample->loss);
   if (u.sample->follows_silence && loss > OUTAGE_LOSS) return true;
-  /* A shorter one takes the probes of most of a window, and leaves no queue. */
-  return (double)u.sample->bytes > fmax(0.75 * (double)u.c->window, TEST_PACKETS * u.packet) &&
+  /* A shorter one takes the probes of most of a window, and leaves no queue. So does a window that
+   * is sent in one burst, but every time. */
+  return !u.c->follows_outage &&
+         (double)u.sample->bytes > fmax(0.75 * (double)u.c->window, TEST_PACKETS * u.packet) &&
          loss > 0.5 && !neap_estimate_is_queued(u.e);
 }
 
@@ -256,7 +258,8 @@ static void adjust_window(struct update u, enum neap_congestion_mode mode)
     update_aimd(u);
     return;
   }
-  if (is_outage(u)) return;
+  c->follows_outage = is_outage(u);
+  if (c->follows_outage) return;
   neap_estimate_add_loss(u.e, u.sample->loss, u.previous_rtt,
     fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)c->window), leaves_capacity(u));
   if (c->state == NEAP_CONGESTION_GROWING)

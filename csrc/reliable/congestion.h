@@ -72,6 +72,7 @@ struct neap_congestion {
   struct neap_estimate estimate;
   enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING } state;
   bool is_congested;      /* The latest loss was probably an overflow. */
+  bool follows_outage;    /* The previous sample was taken for an outage. */
   uint64_t doubted_at;    /* The latest test of loss that came without a queue, or 0. */
   uint64_t reduced_at;    /* When the window was last reduced. */
   uint64_t sampled_at;    /* `sent_at` of the previous sample. */

@@ -45,6 +45,9 @@ describe("loss recovery #once", function()
     { "does not take an outage of two round trips for the capacity", "R1", limit = 1,
       "mcast,ack,members=7,size=245,mbit=531,rtt=454,jitter=9.67,loss=7.25,reorder=2.13,late=3.38,"
         .. "outage=0.906,rate=139" },
+    { "does not take the overflow of every window for an outage", "R4", limit = 1,
+      "ucast,ack,members=5,size=2920000,mbit=20.8,rtt=0.921,jitter=1.2,loss=0.222,burst=4,late=120,"
+        .. "outage=0.0944,rate=7" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
   } do
