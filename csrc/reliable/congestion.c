@@ -24,12 +24,15 @@ enum {
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
 };
 
-#define BETA 0.85           /* The plateau is this fraction of the capacity. */
-#define FURTHER_BETA 0.6    /* Each further reduction in a test leaves this fraction. */
-#define GROWTH 0.4          /* Of the distance from the plateau, per round trip. */
-#define MIN_GROWTH 0.1      /* Of the square root of the window in packets, per round trip. */
-#define OVERLOAD_LOSS 0.7   /* Clearly above NEAP_MAX_RANDOM_LOSS. */
-#define OUTAGE_LOSS 0.75    /* More, during a silence, says nothing about the capacity. */
+#define BETA 0.85         /* The plateau is this fraction of the capacity. */
+#define FURTHER_BETA 0.6  /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4        /* Of the distance from the plateau, per round trip. */
+#define MIN_GROWTH 0.1    /* Of the square root of the window in packets, per round trip. */
+#define OVERLOAD_LOSS 0.7 /* Clearly above NEAP_MAX_RANDOM_LOSS. */
+#define OUTAGE_LOSS 0.75  /* More, during a silence, says nothing about the capacity. */
+/* A short outage has more loss than this, in a sample that covers this part of the window. */
+#define SHORT_OUTAGE_LOSS 0.5
+#define SHORT_OUTAGE_WINDOW 0.75
 #define DRAIN_LOSS 0.08     /* Less random loss is trusted without a drain. */
 #define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
@@ -247,8 +250,9 @@ static bool is_outage(struct update u)
   /* A shorter one takes the probes of most of a window, and leaves no queue. So does a window that
    * is sent in one burst, but every time. */
   return !u.c->follows_outage &&
-         (double)u.sample->bytes > fmax(0.75 * (double)u.c->window, TEST_PACKETS * u.packet) &&
-         loss > 0.5 && !neap_estimate_is_queued(u.e);
+         (double)u.sample->bytes >
+           fmax(SHORT_OUTAGE_WINDOW * (double)u.c->window, TEST_PACKETS * u.packet) &&
+         loss > SHORT_OUTAGE_LOSS && !neap_estimate_is_queued(u.e);
 }
 
 static void adjust_window(struct update u, enum neap_congestion_mode mode)

@@ -280,6 +280,7 @@ static void follow_paths(struct neap_pacer *p)
   if (!p->pacing_path || 2 * p->path_probe_step > p->probe_step) p->path_probe_step = UINT64_MAX;
 }
 
+/* Ends or drops the drain. Its period stays, so that the next one continues the backoff. */
 static void cancel_drain(struct neap_pacer *p)
 {
   p->drain.path = NULL;

@@ -142,8 +142,8 @@ function Sim:set(settings)
       if RANDOM_FAULTS[name] then track_random_fault(self, name, settings) end
     end
   end
-  local to = settings.to ~= settings.from and settings.to or nil
-  return true, warn_unknown(self, { settings.from or to, settings.from and to })
+  local is_loop = settings.from == settings.to
+  return true, warn_unknown(self, is_loop and { settings.from } or { settings.from, settings.to })
 end
 
 local function add_host(sim, name)
