@@ -186,7 +186,8 @@ struct neap_transport_info {
   uint32_t packet_size, packet_body;
   /* When another member's packet last arrived, or a connection to a new address was made. */
   uint64_t heard_at;
-  bool over_streams; /* The transport uses TCP, which has its own congestion control. */
+  bool over_streams;            /* The transport uses TCP, which has its own congestion control. */
+  const uint64_t *queued_bytes; /* With TCP, the total size of its send queues; borrowed. */
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
   bool is_tentative; /* The local address cannot be used yet; see struct neap_port. */
 };

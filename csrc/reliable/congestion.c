@@ -278,8 +278,9 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   uint64_t window = c->window, packet = neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET);
   struct update u = {c, &c->estimate, sample, (double)packet, c->estimate.rtt};
   double previous_min_rtt = u.e->min_rtt;
-  if (limits->mode == NEAP_CONGESTION_OFF) return;
-  neap_estimate_add_timing(u.e, sample, (double)window, u.packet);
+  bool is_off = limits->mode == NEAP_CONGESTION_OFF;
+  neap_estimate_add_timing(u.e, sample, (double)(is_off ? limits->max_window : window), u.packet);
+  if (is_off) return;
   if (u.e->min_rtt > previous_min_rtt) c->plateau = 0; /* A longer route holds more. */
   if (!sample->bytes) return;
   /* Data that was sent before a reduction says nothing about its effect. */

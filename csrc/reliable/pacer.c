@@ -115,7 +115,7 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
  * large group, the reports would outweigh the data. */
 static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
 {
-  if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
+  if (p->mode == NEAP_CONGESTION_OFF) return neap_min(p->max_window, p->limit);
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
   uint64_t probes = p->path_count > 1 ? GROUP_PROBES : 1;
   if (path->recent_rtt > BURST_TIME)
@@ -218,16 +218,17 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Returns the most bytes that may be in flight. Paced data is spread over the round trip, so a
- * receiver's buffer has to hold only the part that arrives while its process waits for a CPU. */
+/* Returns the most bytes that may be in flight. Data that the pacer or TCP spreads over the round
+ * trip needs only a receive buffer for the part that arrives while its process waits for a CPU. */
 static uint64_t find_max_window(const struct neap_pacer *p)
 {
-  if (!p->is_auto || p->layer->stack->transport.over_streams) return p->limit;
-  uint64_t rtt = SHORT_RTT;
+  if (!p->is_auto) return p->limit;
+  bool over_streams = p->layer->stack->transport.over_streams;
+  uint64_t rtt = SHORT_RTT,
+           limit = neap_min(p->limit, over_streams ? UINT64_MAX : NEAP_MAX_LAN_WINDOW);
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    if (p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, base_rtt(path));
-  double window = (double)neap_min(p->limit, NEAP_MAX_LAN_WINDOW) * (double)rtt / SHORT_RTT;
-  return (uint64_t)fmin(window, NEAP_MAX_AUTO_WINDOW_BYTES);
+    if (over_streams || p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, base_rtt(path));
+  return (uint64_t)fmin((double)limit * (double)rtt / SHORT_RTT, NEAP_MAX_AUTO_WINDOW_BYTES);
 }
 
 /* Returns the highest rate at which a path has seen data leave the window. All measure the same
@@ -264,6 +265,7 @@ static void follow_paths(struct neap_pacer *p)
   }
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
+  p->coast_edge = neap_max(p->coast_edge, neap_min(p->queue_edge, p->cleared + p->max_window));
   p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
   if (current_ns_per_byte(p) <
       old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */
@@ -602,6 +604,15 @@ static void sample_rtt(
   path->round_start = neap_now(p->layer);
 }
 
+/* Over TCP, allows as many further bytes as the send queues have room for. */
+static void update_queue_edge(struct neap_pacer *p)
+{
+  const uint64_t *queued = p->layer->stack->transport.queued_bytes;
+  /* What was sent in this turn has not reached them yet. Without a probe, that is little. */
+  if (queued && p->quiet_since < neap_now(p->layer))
+    p->queue_edge = p->sent + excess(p->limit, *queued);
+}
+
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
 {
   struct neap_probe report;
@@ -632,6 +643,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   path->cleared = report.sent;
   path->awaited_since = 0;
   schedule_drain(p, path);
+  update_queue_edge(p);
   uint64_t edge = p->edge;
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
@@ -894,8 +906,8 @@ void neap_pacer_describe(
 {
   if (!path->peer || (!path->round_start && !needs_report(p))) return;
   neap_result_record(result, "congestion");
-  neap_result_uint(
-    result, "window", p->mode == NEAP_CONGESTION_OFF ? p->max_window : path->congestion.window);
+  neap_result_uint(result, "window",
+    p->mode == NEAP_CONGESTION_OFF ? window_of(p, path) : path->congestion.window);
   neap_result_uint(result, "in_flight", p->sent - path->cleared);
   if (path->rtt.smoothed) neap_result_duration(result, "rtt", path->rtt.smoothed);
   if (is_silent(p, path))

@@ -21,6 +21,8 @@
  *
  * On a lossy path, several reports in a row are often missing, which would close the window. The
  * pacer then coasts: it continues for a while at the highest rate that recent reports have shown.
+ * Over TCP, the window only keeps the transport's send queue from overflowing. On a long path, the
+ * pacer therefore coasts while the kernel accepts the data.
  *
  * When a controller asks for a drain, the pacer holds back all but probes and small protocol
  * messages. The queue empties only if all its senders pause together, so a drain starts at a
@@ -138,6 +140,7 @@ struct neap_pacer {
   uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */
   uint64_t stalled_since;           /* The first probe timeout since the last progress, or 0. */
   uint64_t reordered_until;         /* Until then, the network is assumed to reorder packets. */
+  uint64_t queue_edge;              /* Over TCP, the position that fills the send queue; or 0. */
   bool was_limited;                 /* A message has had to wait since the last probe. */
 
   /* The next or the latest drain. */
@@ -151,7 +154,7 @@ struct neap_pacer {
   uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
-  uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
+  uint64_t coast_edge;             /* When coasting, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
   uint64_t rtt, timeout;           /* The highest of any path. */

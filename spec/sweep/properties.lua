@@ -15,7 +15,6 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 16384 -- The largest default send window.
-local TCP_FLIGHT = 2.4e6 -- 30 % of `send_queue` of tcp.
 local LARGE_GROUP = 32 -- From this size on, NAKs and all repairs are multicast.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
@@ -54,7 +53,6 @@ local function rate_limit(point, rate, senders)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
-    is_tcp and { "send_queue", TCP_FLIGHT, round_trip } or nil,
     is_tcp and { "the kernel's window", points.tcp_window(point), points.one_way(point) } or nil }
   local name
   for _, buffer in ipairs(buffers) do

@@ -141,7 +141,7 @@ static const struct neap_attr nakack_attrs[] = {
            "block at this limit. A message that arrived out of order counts as received. The "
            "value `auto` (0) means 60 % of the smallest socket receive buffer in the group, up to "
            "2MB, and proportionally more if a round trip exceeds 10 ms. Over TCP, it means 30 % of "
-           "the smallest `send_queue`, up to 4MB."},
+           "the smallest `send_queue`, up to 4MB, and likewise more while the kernel accepts it."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "

@@ -154,6 +154,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
   layer->stack->transport.over_streams = true;
+  layer->stack->transport.queued_bytes = &tcp->queued_bytes;
   /* Multicasts and unicasts share a queue, and each have a window of their own. */
   layer->stack->transport.rx_buffer = tcp->send_queue / 2;
   neap_link_init(&tcp->routes);

@@ -12,6 +12,7 @@ local function flood(path, to, with, stack)
     with = with, latency = path.rtt_ms / 2 .. "ms", checking = path.checking or false }
   g.sim:set { from = "ann", to = "bob", capacity = path.rate / MB .. "MB", loss = path.loss,
     queue = path.rate * path.rtt_ms / 1000 .. "B" }
+  g.sim:set { tcp_window = path.tcp_window }
   g.sent, g.processed = 0, 0
   g.ann:on("message", function() end)
   g.bob:on("message", function(msg)
@@ -56,6 +57,23 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
         at_least(0.7 * path.rate, rate(g, 4))
       end)
     end
+
+    for _, path in ipairs { { rate = 30 * MB, rtt_ms = 400, tcp_window = "32MB" },
+      { rate = 40 * MB, rtt_ms = 150, tcp_window = "4MB", size = 5000 },
+      { rate = 6 * MB, rtt_ms = 200, tcp_window = "4MB", send_queue = "256kB" } } do
+      it(("fills %d MB/s at %d ms over TCP"):format(path.rate / MB, path.rtt_ms), function()
+        g = flood(path, to, { tcp = { send_queue = path.send_queue } }, "tcp")
+        g:run(50 * path.rtt_ms .. "ms")
+        at_least(0.9 * path.rate, rate(g, 4))
+        assert.equal(0, g.ann.tcp.send_dropped)
+      end)
+    end
+
+    it("drops nothing if TCP's own window cannot fill the path", function()
+      g = flood({ rate = 80 * MB, rtt_ms = 300, tcp_window = "1MB" }, to, nil, "tcp")
+      at_least(5 * MB, rate(g:run "5s", 10))
+      assert.equal(0, g.ann.tcp.send_dropped)
+    end)
 
     it("does not overdraw an explicit max_credits, also if it is set later", function()
       g = flood(FAR, to)
