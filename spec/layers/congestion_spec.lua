@@ -289,6 +289,15 @@ describe("congestion control", function()
     assert(sim:run_until(function() return #members.cho:view().members == 3 end, "1s"))
   end)
 
+  it("keeps multicasting to the others while a dead member is not suspected yet", function()
+    form(SLOW)
+    flood "ann"
+    sim:run "5s"
+    sim:kill("bob", { silent = true })
+    at_least(0.3, (goodput(2))) -- The largest window, of 2 MB, is 0.8 of the capacity.
+    assert.equal(3, #members.ann:view().members)
+  end)
+
   for _, ending in ipairs { "the loss ends", "the mode changes" } do
     it("pauses for no drain after " .. ending, function()
       form({ mbits = 100, rtt_ms = 100, queue = "1MB", loss = 0.15 },
