@@ -216,6 +216,21 @@ describe("nakack replay", function()
     end)
   end)
 
+  it("counts replayed messages beyond max_buffered_bytes only when they are applied", function()
+    local c = counters.new { names = ALL, delivery_delay = { cho = "15ms" },
+      with = { state_transfer = { max_buffered_bytes = "64kB" } } }
+    c.sim:drop { from = "bob", to = "ann", layer = "nakack" } -- The state lacks all messages.
+    c:start_sender("bob", 10, "1ms", function() return ("x"):rep(30000) end)
+    c.sim:run "60ms"
+    local result = c:get("cho", { from = "ann", timeout = "10s" })
+    assert(c.sim:run_until(function() return result.ok end, "5s"))
+    local function applied() return c.members.cho.nakack:windows():get("bob").applied end
+    c.sim:run "70ms"
+    assert.same({ 4, 4 }, { c.states.cho.bob.n, applied() })
+    c.sim:run "100ms"
+    assert.same({ 10, 10 }, { c.states.cho.bob.n, applied() })
+  end)
+
   it("does not count running callbacks as applied after a failed transfer", function()
     seeds.each(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
