@@ -304,8 +304,9 @@ int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeo
  * NEAP_WOULD_BLOCK at the limit on synchronous sends, or NEAP_REFUSED without consensus. */
 NEAP_EXPORT int64_t neap_channel_read_barrier(struct neap_channel *channel, uint64_t timeout);
 
-/* Returns the time in ns since this member's unicasts to `to` last made progress. If `to` is NULL,
- * does so for its multicasts, or for the data that they wait for in a flush or at the sequencer. */
+/* Returns for how many ns the progress of this member's unicasts to `to` has been overdue. If `to`
+ * is NULL, does so for its multicasts, or the data that they wait for in a flush or at the
+ * sequencer. */
 uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
 
 /* The default time limit of neap_channel_flush. It leaves time to exclude a member that holds up

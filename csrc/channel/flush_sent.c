@@ -210,19 +210,24 @@ int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeo
   return id;
 }
 
-uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to)
+static uint64_t multicast_progress_due(struct neap_stack *stack)
 {
-  if (to) return neap_stack_now(to->stack) - to->ucast_progress.sent_at;
-  if (!channel->stack) return channel->world->now;
-  const struct neap_view *view = channel->stack->view;
   struct neap_event query = NEAP_EVENT(get_awaited);
-  neap_stack_ask_down(channel->stack, &query);
+  neap_stack_ask_down(stack, &query);
   uint64_t latest = query.get_awaited.progress_at;
   neap_event_release(&query);
-  for (uint32_t i = 0; view && i < view->count; i++)
-    if (!view->members[i]->self)
-      latest = neap_max(latest, view->members[i]->mcast_progress.sent_at);
-  return neap_stack_now(channel->stack) - latest;
+  for (uint32_t i = 0; stack->view && i < stack->view->count; i++)
+    if (!stack->view->members[i]->self)
+      latest = neap_max(latest, neap_progress_due(stack->view->members[i], true));
+  return latest;
+}
+
+uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to)
+{
+  struct neap_stack *stack = to ? to->stack : channel->stack;
+  if (!stack) return channel->world->now;
+  uint64_t due = to ? neap_progress_due(to, false) : multicast_progress_due(stack);
+  return neap_stack_now(stack) - neap_min(due, neap_stack_now(stack));
 }
 
 void neap_flush_sent_clear(struct neap_channel *channel)

@@ -59,8 +59,9 @@ struct neap_peer {
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition. */
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
-  /* The round trip that a pacer has last measured, in ns, or 0: smoothed, and without queues. */
-  uint64_t rtt, base_rtt;
+  /* Measured by a pacer, in ns, or 0: the round trip without queues, and the recent maximum of the
+   * time to get a reply, with queues and the retries that loss requires. */
+  uint64_t base_rtt, reply_time;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
@@ -89,6 +90,16 @@ static inline bool neap_peer_is_jgroups(const struct neap_peer *peer)
 static inline uint64_t neap_progress_at(struct neap_progress progress)
 {
   return progress.received_at > progress.sent_at ? progress.received_at : progress.sent_at;
+}
+
+/* Returns the time by which this member's multicasts or unicasts to `peer` should have shown
+ * further progress, or 0 if they have shown none. None shows while a flight is being repaired and
+ * confirmed. At 20 % loss, the unluckiest of a thousand packets needs about five round trips. */
+static inline uint64_t neap_progress_due(const struct neap_peer *peer, bool is_multicast)
+{
+  const unsigned round_trips = 8;
+  uint64_t at = (is_multicast ? peer->mcast_progress : peer->ucast_progress).sent_at;
+  return at ? at + round_trips * peer->reply_time : 0;
 }
 
 /* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.

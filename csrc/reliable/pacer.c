@@ -592,7 +592,10 @@ static void sample_rtt(
   struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
 {
   neap_rtt_sample(&path->rtt, rtt);
-  path->peer->rtt = neap_min(path->rtt.smoothed, MAX_SLOW_TIMEOUT);
+  if (!is_drained(p, report->time)) { /* The queue returns as soon as the drain ends. */
+    uint64_t time = (uint64_t)fmin((double)rtt / p->answer_rate, MAX_SLOW_TIMEOUT);
+    path->peer->reply_time = neap_max(time, path->peer->reply_time - path->peer->reply_time / 8);
+  }
   path->peer->base_rtt = base_rtt(path);
   path->recent_rtt =
     neap_min(path->recent_rtt, report->is_retry ? neap_max(rtt, base_rtt(path)) : rtt);
@@ -630,9 +633,9 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   }
   struct neap_progress *progress =
     p->ops->is_multicast ? &path->peer->mcast_progress : &path->peer->ucast_progress;
-  /* The wait for a receiver that may be dead is bounded, and no fault of those that answer. */
-  bool awaits_other = p->slowest && p->slowest != path && is_overdue(p, p->slowest, 0);
-  if ((report.received > path->received || awaits_other) && neap_pacer_has_backlog(p))
+  /* A drain, or the wait for a receiver that may be dead, is bounded and no fault of this one. */
+  bool is_held = is_paused(p) || (p->slowest && p->slowest != path && is_overdue(p, p->slowest, 0));
+  if ((report.received > path->received || is_held) && neap_pacer_has_backlog(p))
     progress->sent_at = neap_now(p->layer);
   path->received = report.received;
 

@@ -41,10 +41,6 @@
 /* Between the attempts of a first beacon to pass the send gate. A guess. */
 #define FIRST_BEACON_RETRY NEAP_MS(100)
 
-/* No progress shows while the last flight of a stream is repaired and confirmed. At 20 % loss, the
- * unluckiest of a thousand packets needs about five round trips for that. */
-enum { LAST_FLIGHT_ROUND_TRIPS = 8 };
-
 static void start_timers(struct rsvp *r, struct request *req);
 static void send_first_beacon(struct rsvp *r, struct request *req);
 static void expedite_beacon(struct rsvp *r, struct request *req);
@@ -577,15 +573,13 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   return NULL;
 }
 
-/* Returns when a member whose ack is missing last took more data of the request's stream, plus this
- * many `round_trips` to that member. Returns 0 if none has taken any. */
-static uint64_t transfer_time(const struct request *req, unsigned round_trips)
+/* Returns when a member whose ack is missing last took more data of the request's stream, or 0. */
+static uint64_t transfer_time(const struct request *req)
 {
   uint64_t latest = 0;
   for (const struct target *t = req->targets; t < req->targets + req->count; t++) {
-    if (t->state != WAITING) continue;
     uint64_t at = (req->to ? t->peer->ucast_progress : t->peer->mcast_progress).sent_at;
-    if (at) latest = neap_max(latest, at + round_trips * t->peer->rtt);
+    if (t->state == WAITING) latest = neap_max(latest, at);
   }
   return latest;
 }
@@ -594,7 +588,10 @@ static uint64_t transfer_time(const struct request *req, unsigned round_trips)
  * the data of other members, in a flush or at the sequencer. */
 static void extend_deadline(struct rsvp *r, struct request *req)
 {
-  uint64_t progress_at = transfer_time(req, LAST_FLIGHT_ROUND_TRIPS);
+  uint64_t progress_at = 0;
+  for (const struct target *t = req->targets; t < req->targets + req->count; t++)
+    if (t->state == WAITING)
+      progress_at = neap_max(progress_at, neap_progress_due(t->peer, !req->to));
   if (!req->to) {
     struct neap_event query = NEAP_EVENT(get_awaited);
     neap_ask_down(&r->layer, &query);
@@ -612,7 +609,7 @@ static void send_beacon(struct rsvp *r, struct request *req)
     send_first_beacon(r, req);
     return;
   }
-  uint64_t progress_at = transfer_time(req, 0);
+  uint64_t progress_at = transfer_time(req);
   bool is_under_way =
     progress_at > req->started_at && neap_now(&r->layer) - progress_at < req->interval;
   bool with_payload = req->payload && r->resend == RESEND_PAYLOAD && !is_under_way;

@@ -99,6 +99,30 @@ describe("channel:leave, right after sending,", function()
   end
 end)
 
+describe("channel:leave on a slow, lossy link that others fill", function()
+  for _, case in ipairs { { loss = 0.1 }, { loss = 0.3 }, { loss = 0.1, to = "bob" } } do
+    it(("waits for all %s at a loss of %g"):format(case.to and "unicasts" or "multicasts",
+      case.loss), function()
+      group.each_seed(4, function(seed)
+        local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
+          mtu = "1472B", checking = false, message = function() end }
+        g.sim:set { capacity = "125kB", queue = "125kB", loss = case.loss, bottleneck = 1 }
+        local received, result = 0, nil
+        g.bob:on("message", function(msg) received = received + (msg.from == "ann" and 1 or 0) end)
+        for _, name in ipairs(g.names) do
+          g.sim:spawn(function()
+            for _ = 1, 1900 do assert(g[name]:send(("x"):rep(1000), { to = case.to })) end
+          end)
+        end
+        g:run "3s".sim:spawn(function() result = { g.ann:leave() } end)
+        g:run_until(function() return result end, "1s", 400)
+        assert.equal(1900, received)
+        g:close()
+      end)
+    end)
+  end
+end)
+
 describe("channel:flush_sent with a timeout far below the round trip", function()
   it("does not flood the members with requests for acks", function()
     local g = group.new { stack = "lan", latency = "50ms", mtu = "1472B", checking = false }
