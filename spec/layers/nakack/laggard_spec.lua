@@ -164,4 +164,14 @@ describe("equally slow receivers", function()
       end)
     end
   end
+
+  it("are not named for a loss that is long past", function()
+    group.each_seed(4, function(seed)
+      local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
+        latency = "500us", mtu = "1472B", capacity = "2MB", queue = "128kB", checking = false,
+        message = function() end }
+      assert.same({}, warnings(flood(g, "bob"):run "40s"))
+      g:close()
+    end)
+  end)
 end)
