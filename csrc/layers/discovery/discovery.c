@@ -16,8 +16,9 @@ enum { LINGER_FACTOR = 2 };
 /* Upper bound on the delay of a request that follows the confirmation of a session. A guess. */
 #define MAX_REPEAT_DELAY NEAP_MS(10)
 
-/* A round lasts at most this many timeouts, since a member that is heard may be unable to hear. */
-enum { MAX_ROUND_TIMEOUTS = 10 };
+/* A round lasts at most this many timeouts, since a member that is heard may be unable to hear. The
+ * second limit applies once some have responded: each further joiner causes a handshake. */
+enum { MAX_ROUND_TIMEOUTS = 10, MAX_ANSWERED_ROUND_TIMEOUTS = 3 };
 
 /* ---- Sending ---- */
 
@@ -233,15 +234,21 @@ static uint32_t count_found(const struct discovery *d)
   return count;
 }
 
-/* Restarts the timeout of a joiner's round without responses from the last sign of a member. No
- * response can arrive while the local address is tentative. */
+/* Restarts the timeout of a joiner's round from the last sign of a member that has yet to respond.
+ * After a response, only a handshake is such a sign. No response can arrive while the local address
+ * is tentative. */
 static void extend_round(struct discovery *d)
 {
-  if (d->layer.view || count_found(d)) return;
+  if (d->layer.view || d->round.found_coordinator) return;
   const struct neap_transport_info *transport = &d->layer.stack->transport;
-  uint64_t heard_at = transport->is_tentative ? neap_now(&d->layer) : transport->heard_at;
-  uint64_t limit = d->round.started_at + MAX_ROUND_TIMEOUTS * d->round.timeout;
-  d->round.deadline = neap_min(heard_at + d->round.timeout, limit);
+  uint64_t sign_at = transport->handshake_at, timeouts = MAX_ANSWERED_ROUND_TIMEOUTS;
+  if (!count_found(d)) {
+    sign_at =
+      transport->is_tentative ? neap_now(&d->layer) : neap_max(sign_at, transport->heard_at);
+    timeouts = MAX_ROUND_TIMEOUTS;
+  }
+  d->round.deadline =
+    neap_min(sign_at + d->round.timeout, d->round.started_at + timeouts * d->round.timeout);
 }
 
 /* A joiner cannot tell an empty network from one that forwards no multicast, so this is no warning.

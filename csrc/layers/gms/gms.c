@@ -53,7 +53,8 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Duration of a discovery round, and time to wait for the coordinator's join "
            "response. A round without responses lasts up to ten times as long while other packets "
-           "of the group arrive. A change does not affect a running timer."},
+           "of the group arrive, and any round up to three times while handshakes do. A change "
+           "does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "

@@ -88,3 +88,22 @@ describe("gms view change traffic", function()
     assert.is_true(sent[8] > 50)
   end)
 end)
+
+describe("joiners that hear each other long before the group", function()
+  for _, stack in ipairs { "tcp", "secure", "secure_tcp" } do
+    for _, latency in ipairs { "150ms", "300ms" } do
+      it(("wait for their handshakes on %s, at a latency of %s"):format(stack, latency), function()
+        group.each_seed(5, function(seed)
+          local g = group.new { seed = seed, stack = stack, names = { "ann" }, latency = latency }
+          g:join("bob", { stack = stack }):run(seed * 170 % 900 .. "ms")
+          g:join("cho", { stack = stack })
+          g.sim:set { from = "bob", to = "cho", latency = "1ms" }
+          g.sim:set { from = "cho", to = "bob", latency = "1ms" }
+          g:run_until(function() return g.bob:view() and g.cho:view() end, "10ms", 2000)
+          assert.same({ "ann", "ann" }, { g.bob:view().members[1], g.cho:view().members[1] })
+          g:close()
+        end)
+      end)
+    end
+  end
+end)
