@@ -7,9 +7,12 @@
 #include <stdio.h>
 
 enum {
-  HELLO_TICKS = 4,   /* Heartbeat intervals between multicasts of HELLO. */
-  MAX_HELD = 256,    /* Further messages are dropped while the hard state is not durable. */
-  HEADER_BYTES = 120 /* At most, on the wire. */
+  HELLO_TICKS = 4,    /* Heartbeat intervals between multicasts of HELLO. */
+  MAX_HELD = 256,     /* Further messages are dropped while the hard state is not durable. */
+  HEADER_BYTES = 120, /* At most, on the wire. */
+  /* Over TCP, a message is as small as over Ethernet. On a slow link, a few large ones would take
+   * longer than election_timeout, with the heartbeats behind them. */
+  STREAM_PACKET_BODY = 1400,
 };
 #define WARNING_INTERVAL NEAP_S(30)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
@@ -143,6 +146,7 @@ bool raft_may_warn(struct raft *r, struct neap_rate_limit *limit)
 uint32_t raft_body_limit(const struct raft *r)
 {
   uint64_t space = neap_max(r->layer.stack->transport.packet_body, NEAP_FRAG_SIZE_MIN);
+  if (r->layer.stack->transport.over_streams) space = neap_min(space, STREAM_PACKET_BODY);
   return (uint32_t)neap_min(space - HEADER_BYTES, RAFT_MAX_PAYLOAD);
 }
 

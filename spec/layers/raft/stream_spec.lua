@@ -67,6 +67,20 @@ describe("a raft stream", function()
     end)
   end
 
+  for _, tcp in ipairs { false, true } do
+    local voters = { "ann", "bob", "cho", "dan", "eve" }
+    it("causes no election on a slow link that all share, over " .. (tcp and "TCP" or "UDP"),
+      test({ empty = true, tcp = tcp, voters = voters }, function(c)
+        c.sim:set { mtu = "1472B", tcp_window = "256kB" }
+        for _, name in ipairs(voters) do c:start(name) end
+        local leader = c:leader()
+        local term = c[leader].raft.term
+        c:run "1s".sim:set { capacity = "125kB", queue = "64kB", bottleneck = 1 }
+        local count = send_bulk(c, leader, BYTES)
+        assert.same({ count, term }, { c:run "30s".states[leader].count, c[leader].raft.term })
+      end))
+  end
+
   it("continues a snapshot at a follower that restarts", test({ empty = true, padding = BYTES / 3 },
     function(c)
       local leader = c:start "ann":start "bob":start "cho":leader()
