@@ -571,6 +571,8 @@ function Sender:send(body, options, options_after_len)
   local len
   if type(body) == "cdata" then
     len, options = check_pointer(body, options), options_after_len
+  elseif options_after_len ~= nil then
+    errors.raise "send: only a pointer has a length; the options must follow any other body"
   elseif type(body) == "userdata" and getmetatable(body) == "buffer" then
     len = #body
   else
