@@ -75,6 +75,8 @@ struct neap_sealer {
   enum neap_unseal_result (*unseal)(struct neap_sealer *sealer, enum neap_expect expect,
     struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
     struct neap_buffer *answer);
+  /* Returns true if a handshake may still be delaying another member's answer. */
+  bool (*has_handshake)(struct neap_sealer *sealer);
 };
 
 /* Returns the bytes that `sealer`, which may be NULL, adds to each packet. */

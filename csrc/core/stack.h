@@ -184,9 +184,8 @@ struct neap_transport_info {
   /* Current size limit of a packet, and the largest body that fits such a packet together with the
    * headers of the built-in layers. Both change with the path MTU. */
   uint32_t packet_size, packet_body;
-  uint64_t heard_at; /* When another member's packet last arrived. */
-  /* When a connection to a new address was last made, or a step of an encryption handshake. */
-  uint64_t handshake_at;
+  uint64_t heard_at;            /* When another member's packet last arrived. */
+  uint64_t connected_at;        /* When a connection to a new address was last made. */
   bool over_streams;            /* The transport uses TCP, which has its own congestion control. */
   const uint64_t *queued_bytes; /* With TCP, the total size of its send queues; borrowed. */
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */

@@ -163,6 +163,12 @@ static struct neap_seal_copies copies(struct neap_sealer *wrapper)
   return c->sealer->copies(c->sealer);
 }
 
+static bool has_handshake(struct neap_sealer *wrapper)
+{
+  struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
+  return c->sealer->has_handshake(c->sealer);
+}
+
 /* The record of the original serves for its copies, so that accepting two of them is reported. */
 static struct neap_buffer seal_copy(
   struct neap_sealer *wrapper, struct neap_buffer sealed, struct neap_slice plain, uint32_t index)
@@ -203,8 +209,11 @@ static int check_sealed_open(struct neap_layer *layer, struct neap_error *err)
   for (uint32_t i = 0; i < c->sessions->count && !layer->inserted; i++)
     for (int kind = 0; kind < 2; kind++)
       received_from(c, i)->first[kind] = c->sessions->list[i].checksums[kind].count;
-  c->wrapper =
-    (struct neap_sealer){.seal = seal, .copies = copies, .seal_copy = seal_copy, .unseal = unseal};
+  c->wrapper = (struct neap_sealer){.seal = seal,
+    .copies = copies,
+    .seal_copy = seal_copy,
+    .unseal = unseal,
+    .has_handshake = has_handshake};
   c->sealer = layer->stack->sealer;
   layer->stack->sealer = &c->wrapper;
   return 0;

@@ -17,7 +17,7 @@ enum { LINGER_FACTOR = 2 };
 #define MAX_REPEAT_DELAY NEAP_MS(10)
 
 /* A round lasts at most this many timeouts, since a member that is heard may be unable to hear. The
- * second limit applies once some have responded: each further joiner causes a handshake. */
+ * second limit applies once some have responded. It suffices for encryption over TCP. */
 enum { MAX_ROUND_TIMEOUTS = 10, MAX_ANSWERED_ROUND_TIMEOUTS = 3 };
 
 /* ---- Sending ---- */
@@ -234,19 +234,19 @@ static uint32_t count_found(const struct discovery *d)
   return count;
 }
 
-/* Restarts the timeout of a joiner's round from the last sign of a member that has yet to respond.
- * After a response, only a handshake is such a sign. No response can arrive while the local address
- * is tentative. */
+/* Restarts the timeout of a joiner's round from the last sign of a member that may yet respond: a
+ * new connection, or a packet before the first response or during a handshake. No response can
+ * arrive while the local address is tentative. */
 static void extend_round(struct discovery *d)
 {
   if (d->layer.view || d->round.found_coordinator) return;
-  const struct neap_transport_info *transport = &d->layer.stack->transport;
-  uint64_t sign_at = transport->handshake_at, timeouts = MAX_ANSWERED_ROUND_TIMEOUTS;
-  if (!count_found(d)) {
-    sign_at =
-      transport->is_tentative ? neap_now(&d->layer) : neap_max(sign_at, transport->heard_at);
-    timeouts = MAX_ROUND_TIMEOUTS;
-  }
+  const struct neap_stack *stack = d->layer.stack;
+  bool is_answered = count_found(d) > 0;
+  uint64_t sign_at = stack->transport.connected_at;
+  if (!is_answered || (stack->sealer && stack->sealer->has_handshake(stack->sealer)))
+    sign_at = neap_max(sign_at, stack->transport.heard_at);
+  if (stack->transport.is_tentative) sign_at = neap_now(&d->layer);
+  uint64_t timeouts = is_answered ? MAX_ANSWERED_ROUND_TIMEOUTS : MAX_ROUND_TIMEOUTS;
   d->round.deadline =
     neap_min(sign_at + d->round.timeout, d->round.started_at + timeouts * d->round.timeout);
 }

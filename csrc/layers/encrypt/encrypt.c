@@ -126,6 +126,12 @@ static struct neap_seal_copies copies(struct neap_sealer *sealer)
   return NEAP_CONTAINER_OF(sealer, struct encrypt, sealer)->copies;
 }
 
+static bool has_handshake(struct neap_sealer *sealer)
+{
+  const struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  return e->unconfirmed || neap_now(&e->layer) < e->answers_due;
+}
+
 static struct neap_buffer seal_copy(
   struct neap_sealer *sealer, struct neap_buffer sealed, struct neap_slice plain, uint32_t index)
 {
@@ -349,8 +355,11 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
   install_keyring(e, keyring);
   world->class->entropy(world, e->session, sizeof e->session);
   neap_link_init(&e->unconfirmed_list);
-  e->sealer =
-    (struct neap_sealer){.seal = seal, .copies = copies, .seal_copy = seal_copy, .unseal = unseal};
+  e->sealer = (struct neap_sealer){.seal = seal,
+    .copies = copies,
+    .seal_copy = seal_copy,
+    .unseal = unseal,
+    .has_handshake = has_handshake};
   layer->stack->sealer = &e->sealer;
   return 0;
 }

@@ -108,6 +108,7 @@ struct encrypt {
 
   struct encrypt_session *buckets[ENCRYPT_BUCKETS]; /* Owned. The other members' sessions. */
   struct neap_link unconfirmed_list;                /* Oldest first. */
+  uint64_t answers_due; /* Until then, a member whose session is new may still answer a request. */
   struct encrypt_rejection rejections[ENCRYPT_FAULTS];
 };
 

@@ -435,8 +435,7 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
   struct neap_stack *stack = t->layer.stack;
   struct neap_buffer plain, answer;
   stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
-  /* Only an authentic packet gets an answer. */
-  if (answer.slab) stack->transport.handshake_at = neap_now(&t->layer);
+  if (answer.slab) stack->transport.heard_at = neap_now(&t->layer); /* The packet is authentic. */
   if (answer.slab && t->send_answer) {
     t->send_answer(t, &answer, background);
   } else if (answer.slab) {

@@ -567,7 +567,7 @@ static void record_progress(struct tcp *tcp, const struct tcp_route *r)
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
   if (r->active->outgoing && !r->has_connected)
-    tcp->t.layer.stack->transport.handshake_at = neap_now(&tcp->t.layer);
+    tcp->t.layer.stack->transport.connected_at = neap_now(&tcp->t.layer);
   r->has_connected |= r->active->outgoing;
   if (r->queued_bytes > FIFO_BYTES) record_progress(tcp, r);
   clear_error(r);

@@ -91,7 +91,7 @@ end)
 
 describe("joiners that hear each other long before the group", function()
   for _, stack in ipairs { "tcp", "secure", "secure_tcp" } do
-    for _, latency in ipairs { "150ms", "300ms" } do
+    for _, latency in ipairs { "260ms", "280ms", "300ms" } do
       it(("wait for their handshakes on %s, at a latency of %s"):format(stack, latency), function()
         group.each_seed(5, function(seed)
           local g = group.new { seed = seed, stack = stack, names = { "ann" }, latency = latency }
@@ -105,5 +105,18 @@ describe("joiners that hear each other long before the group", function()
         end)
       end)
     end
+  end
+end)
+
+describe("joiners on a LAN that start one after another", function()
+  for _, stack in ipairs { "lan", "secure" } do
+    it("do not wait for the later ones, on " .. stack, function()
+      group.each_seed(3, function(seed)
+        local g = group.empty { seed = seed, stack = stack }
+        for index = 1, 6 do g:join(names[index]):run "400ms" end
+        assert.truthy(g.m1:view())
+        g:close()
+      end)
+    end)
   end
 end)
