@@ -25,8 +25,8 @@
 #include <stdlib.h>
 
 enum {
-  /* Limits of one stream, which allow 2 MB/s at a round trip of 600 ms and the Ethernet MTU. */
-  SLOTS = 1024,
+  /* Limits of one stream, which allow 3 MB/s at a round trip of 600 ms and the Ethernet MTU. */
+  SLOTS = 2048,
   MAX_BYTES = 2 << 20,
   MAX_WAITING_BYTES = 4 * MAX_BYTES, /* From all members. Further messages are dropped. */
   OVERHEAD = 128,                    /* An estimate for the headers of a message. */
