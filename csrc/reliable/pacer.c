@@ -40,10 +40,11 @@
  * minimum, a busy host would often miss one. */
 #define MIN_DRAIN_PERIOD NEAP_MS(250)
 #define MAX_DRAIN_PERIOD NEAP_S(60)
-#define SHRINKING_GAIN 0.7   /* Of the delivery rate, while a queue shrinks. */
-#define COAST_GAIN 1.25      /* Of the measured rate, which a stall may have lowered. */
-#define MIN_COAST_LOSS 0.005 /* With less random loss, reports are rarely missing. */
-#define MAX_PROBED_LOSS 0.05 /* More may be an overflow, which reports would worsen. A guess. */
+#define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
+#define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
+#define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
+#define MIN_COAST_LOSS 0.005   /* With less random loss, reports are rarely missing. */
+#define MAX_PROBED_LOSS 0.05   /* More may be an overflow, which reports would worsen. A guess. */
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -115,7 +116,7 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
  * large group, the reports would outweigh the data. */
 static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
 {
-  if (p->mode == NEAP_CONGESTION_OFF) return neap_min(p->max_window, p->limit);
+  if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
   uint64_t probes = p->path_count > 1 ? GROUP_PROBES : 1;
   if (path->recent_rtt > BURST_TIME)
@@ -187,6 +188,13 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
   p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
 }
 
+/* Returns the fraction of probes that are answered, if reports are lost as often as data. */
+static double answer_rate_of(const struct neap_path *path)
+{
+  double delivered = 1 - neap_estimate_random_loss(&path->congestion.estimate);
+  return delivered * delivered;
+}
+
 /* Restricts the pacer to what `path` allows. */
 static void follow_path(struct neap_pacer *p, const struct neap_path *path)
 {
@@ -202,9 +210,7 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->rate_window = neap_min(p->rate_window, window);
   if (p->mode == NEAP_CONGESTION_OFF) return;
   p->rate_window = neap_min(p->rate_window, path->congestion.window);
-  /* Reports are assumed to be lost as often as data. */
-  double delivered = 1 - neap_estimate_random_loss(&path->congestion.estimate);
-  p->answer_rate = fmin(p->answer_rate, delivered * delivered);
+  p->answer_rate = fmin(p->answer_rate, answer_rate_of(path));
   /* On a short path, an RTT far above the base comes from a queue that can absorb bursts. */
   uint64_t rtt = neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * base_rtt(path)));
   if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * base_rtt(path));
@@ -218,17 +224,21 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Returns the most bytes that may be in flight. Data that the pacer or TCP spreads over the round
- * trip needs only a receive buffer for the part that arrives while its process waits for a CPU. */
+/* Returns the most bytes that may be in flight. Paced data is spread over the round trip, so a
+ * receiver's buffer has to hold only the part that arrives while its process waits for a CPU. Over
+ * TCP, the window exceeds the limit only by what has left the send queues. */
 static uint64_t find_max_window(const struct neap_pacer *p)
 {
   if (!p->is_auto) return p->limit;
-  bool over_streams = p->layer->stack->transport.over_streams;
-  uint64_t rtt = SHORT_RTT,
-           limit = neap_min(p->limit, over_streams ? UINT64_MAX : NEAP_MAX_LAN_WINDOW);
+  uint64_t rtt = SHORT_RTT;
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    if (over_streams || p->mode != NEAP_CONGESTION_OFF) rtt = neap_max(rtt, base_rtt(path));
-  return (uint64_t)fmin((double)limit * (double)rtt / SHORT_RTT, NEAP_MAX_AUTO_WINDOW_BYTES);
+    rtt = neap_max(rtt, base_rtt(path));
+  uint64_t lan_window = neap_min(p->limit, NEAP_MAX_LAN_WINDOW);
+  uint64_t window =
+    (uint64_t)fmin((double)lan_window * (double)rtt / SHORT_RTT, NEAP_MAX_AUTO_WINDOW_BYTES);
+  if (p->layer->stack->transport.over_streams)
+    return neap_max(p->limit, neap_min(window, excess(p->queue_edge, p->cleared)));
+  return p->mode == NEAP_CONGESTION_OFF ? lan_window : window;
 }
 
 /* Returns the highest rate at which a path has seen data leave the window. All measure the same
@@ -253,19 +263,18 @@ static void follow_paths(struct neap_pacer *p)
   p->slowest = p->pacing_path = NULL;
   p->edge = p->coast_edge = UINT64_MAX;
   p->cleared = p->sent;
+  for (const struct neap_path *path = p->paths; path; path = path->next)
+    p->cleared = neap_min(p->cleared, path->cleared);
   p->window = p->rate_window = p->max_window = find_max_window(p);
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
   p->ns_per_byte = p->coast_ns_per_byte = 0;
   p->answer_rate = 1;
   p->measured_rate = find_measured_rate(p);
-  for (const struct neap_path *path = p->paths; path; path = path->next) {
-    p->cleared = neap_min(p->cleared, path->cleared);
+  for (const struct neap_path *path = p->paths; path; path = path->next)
     if (!is_silent(p, path)) follow_path(p, path);
-  }
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
-  p->coast_edge = neap_max(p->coast_edge, neap_min(p->queue_edge, p->cleared + p->max_window));
   p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
   if (current_ns_per_byte(p) <
       old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */
@@ -275,7 +284,9 @@ static void follow_paths(struct neap_pacer *p)
   }
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
-  p->max_probe_step = neap_min(p->window / 2, p->max_window / 4) + 1;
+  /* Over TCP, a report opens the window by `limit` at most. */
+  uint64_t max_window = p->queue_edge && p->is_auto ? p->limit : p->max_window;
+  p->max_probe_step = neap_min(p->window / 2, max_window / 4) + 1;
   uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
   p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
   p->path_probe_step = neap_max(step, PACKETS_PER_REPORT * counted_packet_size(p));
@@ -593,8 +604,9 @@ static void sample_rtt(
 {
   neap_rtt_sample(&path->rtt, rtt);
   if (!is_drained(p, report->time)) { /* The queue returns as soon as the drain ends. */
-    uint64_t time = (uint64_t)fmin((double)rtt / p->answer_rate, MAX_SLOW_TIMEOUT);
-    path->peer->reply_time = neap_max(time, path->peer->reply_time - path->peer->reply_time / 8);
+    double time =
+      fmax((double)rtt / answer_rate_of(path), REPLY_TIME_DECAY * (double)path->peer->reply_time);
+    path->peer->reply_time = (uint64_t)fmin(time, MAX_SLOW_TIMEOUT);
   }
   path->peer->base_rtt = base_rtt(path);
   path->recent_rtt =
@@ -607,11 +619,12 @@ static void sample_rtt(
   path->round_start = neap_now(p->layer);
 }
 
-/* Over TCP, allows as many further bytes as the send queues have room for. */
+/* Over TCP, allows as many further bytes as the send queues have room for. Their total counts, so
+ * one full queue limits the windows to all members. */
 static void update_queue_edge(struct neap_pacer *p)
 {
   const uint64_t *queued = p->layer->stack->transport.queued_bytes;
-  /* What was sent in this turn has not reached them yet. Without a probe, that is little. */
+  /* After a probe or repair in this turn, much data may not have reached the queues yet. */
   if (queued && p->quiet_since < neap_now(p->layer))
     p->queue_edge = p->sent + excess(p->limit, *queued);
 }
@@ -633,7 +646,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   }
   struct neap_progress *progress =
     p->ops->is_multicast ? &path->peer->mcast_progress : &path->peer->ucast_progress;
-  /* A drain, or the wait for a receiver that may be dead, is bounded and no fault of this one. */
+  /* A drain, or the wait for a receiver that may be dead, is bounded and counts as no stall. */
   bool is_held = is_paused(p) || (p->slowest && p->slowest != path && is_overdue(p, p->slowest, 0));
   if ((report.received > path->received || is_held) && neap_pacer_has_backlog(p))
     progress->sent_at = neap_now(p->layer);
@@ -909,8 +922,8 @@ void neap_pacer_describe(
 {
   if (!path->peer || (!path->round_start && !needs_report(p))) return;
   neap_result_record(result, "congestion");
-  neap_result_uint(result, "window",
-    p->mode == NEAP_CONGESTION_OFF ? window_of(p, path) : path->congestion.window);
+  neap_result_uint(
+    result, "window", p->mode == NEAP_CONGESTION_OFF ? p->max_window : path->congestion.window);
   neap_result_uint(result, "in_flight", p->sent - path->cleared);
   if (path->rtt.smoothed) neap_result_duration(result, "rtt", path->rtt.smoothed);
   if (is_silent(p, path))

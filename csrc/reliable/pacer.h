@@ -21,8 +21,9 @@
  *
  * On a lossy path, several reports in a row are often missing, which would close the window. The
  * pacer then coasts: it continues for a while at the highest rate that recent reports have shown.
- * Over TCP, the window only keeps the transport's send queue from overflowing. On a long path, the
- * pacer therefore coasts while the kernel accepts the data.
+ *
+ * Over TCP, the window only keeps the transport's send queue from overflowing. On a long path, it
+ * therefore grows while the kernel accepts the data.
  *
  * When a controller asks for a drain, the pacer holds back all but probes and small protocol
  * messages. The queue empties only if all its senders pause together, so a drain starts at a
@@ -154,7 +155,7 @@ struct neap_pacer {
   uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
-  uint64_t coast_edge;             /* When coasting, they wait only from here on. */
+  uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
   uint64_t rtt, timeout;           /* The highest of any path. */

@@ -75,6 +75,16 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       assert.equal(0, g.ann.tcp.send_dropped)
     end)
 
+    it("drops nothing over TCP while one of two receivers is paused", function()
+      g = flood({ rate = 20 * MB, rtt_ms = 200, tcp_window = "2MB" }, to,
+        { [layer] = { max_credits = "32MB" } }, "tcp")
+      g:join("cho", { stack = "tcp", with = { [layer] = { max_credits = "32MB" } },
+        message = function() end }):run "6s".sim:pause "bob"
+      g:run "4s".sim:resume "bob"
+      at_least(10 * MB, rate(g:run "2s", 2))
+      assert.same({ 0, 3 }, { g.ann.tcp.send_dropped, #g.ann:view().members })
+    end)
+
     it("does not overdraw an explicit max_credits, also if it is set later", function()
       g = flood(FAR, to)
       g:run "10s"
