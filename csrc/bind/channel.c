@@ -288,22 +288,22 @@ static int applied(lua_State *L)
   return 1;
 }
 
-/* core.idle_time(world, channel_id, peer?) -> ns
- * See neap_channel_idle_time(); `peer` is a cdata pointer. This cannot be an FFI function, because
+/* core.stall_time(world, channel_id, peer?) -> ns
+ * See neap_channel_stall_time(); `peer` is a cdata pointer. This cannot be an FFI function, because
  * its query passes through the Lua layers. */
-static int idle_time(lua_State *L)
+static int stall_time(lua_State *L)
 {
   const struct neap_peer *to =
     lua_isnoneornil(L, 3) ? NULL : *(const struct neap_peer *const *)lua_topointer(L, 3);
   struct neap_bind *bind = neap_bind_enter(L);
-  uint64_t idle = neap_channel_idle_time(neap_bind_check_channel(bind), to);
+  uint64_t time = neap_channel_stall_time(neap_bind_check_channel(bind), to);
   neap_bind_leave(bind);
-  lua_pushnumber(L, (double)idle);
+  lua_pushnumber(L, (double)time);
   return 1;
 }
 
 const luaL_Reg neap_bind_state_functions[] = {
-  {"idle_time", idle_time},
+  {"stall_time", stall_time},
   {"state_digest", state_digest},
   {"applied", applied},
   {NULL, NULL},

@@ -307,7 +307,7 @@ NEAP_EXPORT int64_t neap_channel_read_barrier(struct neap_channel *channel, uint
 /* Returns for how many ns the progress of this member's unicasts to `to` has been overdue. If `to`
  * is NULL, does so for its multicasts, or the data that they wait for in a flush or at the
  * sequencer. */
-uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to);
+uint64_t neap_channel_stall_time(struct neap_channel *channel, const struct neap_peer *to);
 
 /* The default time limit of neap_channel_flush. It leaves time to exclude a member that holds up
  * the flush for the default flush.timeout, and to flush again. */

@@ -222,7 +222,7 @@ static uint64_t multicast_progress_due(struct neap_stack *stack)
   return latest;
 }
 
-uint64_t neap_channel_idle_time(struct neap_channel *channel, const struct neap_peer *to)
+uint64_t neap_channel_stall_time(struct neap_channel *channel, const struct neap_peer *to)
 {
   struct neap_stack *stack = to ? to->stack : channel->stack;
   if (!stack) return channel->world->now;

@@ -36,7 +36,9 @@ struct neap_stack;
  * advance received_at. A stuck peer stops advancing sent_at once the send windows are full. */
 struct neap_progress {
   uint64_t received_at; /* A new message or fragment from the peer arrived, in any order. */
-  uint64_t sent_at;     /* The peer received or acked more data, and further data was waiting. */
+  /* Further data was waiting, and the peer received or acked more, or answered a probe while the
+   * pacer held the data back for another reason. */
+  uint64_t sent_at;
 };
 
 struct neap_peer {

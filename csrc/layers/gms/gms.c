@@ -53,8 +53,9 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW, .visibility = NEAP_COMMON,
     .doc = "Duration of a discovery round, and time to wait for the coordinator's join "
            "response. A round without responses lasts up to ten times as long while other packets "
-           "of the group arrive, and any round up to three times while handshakes do. A change "
-           "does not affect a running timer."},
+           "of the group arrive. One that has found no coordinator lasts up to three times as long "
+           "while a TCP or encryption handshake is under way. A change does not affect a running "
+           "timer."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "
@@ -63,9 +64,11 @@ static const struct neap_attr gms_attrs[] = {
            "fd_all.timeout). The joiner warns of a coordinator that does not respond."},
   {NEAP_PARAM, "leave_timeout", AT(params.leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Time to wait for the response to a leave request before leaving anyway. Before it "
-           "sends the request, a leaving member also waits up to this long for the others to "
-           "receive its messages, and longer while a slow link or receiver makes progress."},
+    .doc =
+      "Time to wait for the response to a leave request before leaving anyway. Before it "
+      "sends the request, a leaving member also waits up to this long for the others to "
+      "receive its messages, and longer while a slow link or receiver makes progress. After the "
+      "last progress it allows for eight round trips, with their queues and retries, up to 16 s."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "

@@ -33,8 +33,9 @@
 /* The weight of earlier samples in the loss rate. The overflow that ends slow start has faded by
  * the time of the warning. */
 #define LOSS_DECAY 0.8
-#define MIN_LOSS 0.15      /* Less loss than this hardly slows a sender down. A guess. */
-#define MIN_OVERFLOW 0.002 /* Less is only the remainder of an old loss, which never fades to 0. */
+#define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
+/* Less loss is taken for the remainder of an old one, which never decays to 0. A guess. */
+#define MIN_OVERFLOW 0.002
 
 enum {
   MAX_POINTS = 16,         /* Four seconds: longer than a burst or the repair of a short outage. */

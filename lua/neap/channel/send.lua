@@ -572,7 +572,8 @@ function Sender:send(body, options, options_after_len)
   if type(body) == "cdata" then
     len, options = check_pointer(body, options), options_after_len
   elseif options_after_len ~= nil then
-    errors.raise "send: only a pointer has a length; the options must follow any other body"
+    errors.raise("send: only a pointer takes a length, got a %s; use send(body, options)",
+      type(body))
   elseif type(body) == "userdata" and getmetatable(body) == "buffer" then
     len = #body
   else
@@ -804,7 +805,7 @@ local function wait_for_marker(self, marker, began, limit)
   local left = limit and math.max(began + limit - self.world:now(), 1)
   while select(2, self.world:wait(marker.waiter, left)) == "timeout" and not marker.has_passed do
     if self.private.closed then return false end
-    left = limit - core.idle_time(self.world.handle, self.private.id, marker.to)
+    left = limit - core.stall_time(self.world.handle, self.private.id, marker.to)
     if left <= 0 then return false end
     marker.waiter = self.world:waiter()
   end
