@@ -535,6 +535,18 @@ void state_provide_on_block(struct provider *p)
     refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
+/* Returns true if the state being read may include multicasts of a member that has just left, and
+ * that neither digest would name. The requester would apply them again. */
+static bool misses_sender(const struct provider *p)
+{
+  const struct neap_view *view = p->layer->view;
+  if (p->step != PROVIDE_READING || p->state_was_read || !p->provided_digest) return false;
+  for (uint32_t i = 0; i < view->left_count; i++)
+    if (!neap_digest_find(p->provided_digest, view->left[i]))
+      return neap_peer_is_neap(p->current.peer);
+  return false;
+}
+
 /* Called at the state provider on a view change. Drops the state requests of members that left, and
  * starts serving a request that was waiting for this view. */
 void state_provide_on_view(struct provider *p)
@@ -550,6 +562,8 @@ void state_provide_on_view(struct provider *p)
   else if (p->layer->view->merged && p->step && p->step < PROVIDE_ENDED &&
            neap_peer_is_jgroups(p->current.peer))
     refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
+  else if (misses_sender(p))
+    refuse_current(p, NEAP_RESET, "a member joined and left while the state was being read");
   add_annotated_requests(p);
   state_serve_next(p);
 }

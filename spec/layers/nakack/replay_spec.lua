@@ -253,6 +253,27 @@ describe("nakack replay", function()
     end)
   end)
 
+  for _, ending in ipairs { "leaves", "crashes" } do
+    it(("applies once what a member sends that joins and %s during the read"):format(ending),
+      function()
+        for _, mode in ipairs { "applied", "barrier" } do
+          local c = counters.new { write_delay = "2s", with = { state_transfer = { mode = mode } } }
+          local result = c:get("bob", { from = "ann" })
+          c.sim:run "10ms"
+          c:join "cho"
+          c.sim:run "300ms"
+          c:start_sender("cho", 5, "1ms")
+          c.sim:run "100ms"
+          if ending == "crashes" then c.sim:kill "cho" end
+          if ending == "leaves" then c.members.cho:leave { wait = false } end
+          c:quiesce "10s"
+          assert(result.ok, result.detail)
+          assert.same({ 5, 5 }, { c.states.ann.cho.n, c.states.bob.cho.n })
+          c:check { "ann", "bob" }
+        end
+      end)
+  end
+
   it("restarts the transfer if the messages to replay were purged", function()
     local c = counters.new { names = ALL, delivery_delay = { ann = "3ms" },
       with = { state_transfer = { hold_timeout = "50ms" }, stable = { interval = "20ms" },
