@@ -238,6 +238,7 @@ function faults.toggles(scenario, name)
   if which ~= 2 then settings.nakack = { retransmission = other_mode(stack.nakack) } end
   if which ~= 1 then settings.unicast = { retransmission = other_mode(stack.unicast) } end
   local function toggle()
+    if not scenario.channels[name]:is_open() then return end -- It was killed since the spawn.
     if scenario:set(name, settings) then scenario:count "mode switches" end
   end
   if scenario.rng:chance(0.3) then scenario.sim:spawn(toggle) else toggle() end
