@@ -285,7 +285,7 @@ static void follow_paths(struct neap_pacer *p)
   p->timeout += TIMEOUT_PER_PATH * p->path_count;
   uint64_t probes = p->ns_per_byte > 0 ? PACED_PROBES_PER_WINDOW : PROBES_PER_WINDOW;
   /* Over TCP, a report opens the window by `limit` at most. */
-  uint64_t max_window = p->queue_edge && p->is_auto ? p->limit : p->max_window;
+  uint64_t max_window = p->layer->stack->transport.over_streams ? p->limit : p->max_window;
   p->max_probe_step = neap_min(p->window / 2, max_window / 4) + 1;
   uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
   p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);

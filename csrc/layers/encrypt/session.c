@@ -152,7 +152,8 @@ static void confirm(struct encrypt *e, struct encrypt_session *s, const uint64_t
   e->confirmed++;
   e->confirmations++;
   /* The answer to a repeated request takes another round trip. This allows twice as long. */
-  e->answers_due = neap_max(e->answers_due, 3 * neap_now(&e->layer) - 2 * s->created_at);
+  uint64_t now = neap_now(&e->layer), round_trip = now - s->created_at;
+  e->answers_due = neap_max(e->answers_due, now + 2 * round_trip);
   encrypt_choose_keys(e);
 }
 

@@ -35,7 +35,7 @@
 #define LOSS_DECAY 0.8
 #define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
 /* Less loss is taken for the remainder of an old one, which never decays to 0. A guess. */
-#define MIN_OVERFLOW 0.002
+#define MIN_RECENT_LOSS 0.002
 
 enum {
   MAX_POINTS = 16,         /* Four seconds: longer than a burst or the repair of a short outage. */
@@ -114,7 +114,7 @@ static struct stream *find_worst_path(const struct nakack *n)
   struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
   /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
   if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
-             s == find_outlier(n, recent_loss, MIN_OVERFLOW, BACKLOG_FACTOR)))
+             s == find_outlier(n, recent_loss, MIN_RECENT_LOSS, BACKLOG_FACTOR)))
     return s;
   /* In a large group, only the pacing rate enforces a small window, and little is in flight. */
   const struct neap_path *limit = neap_pacer_limiting_path(&n->pacer);

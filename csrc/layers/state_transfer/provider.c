@@ -541,9 +541,9 @@ static bool misses_sender(const struct provider *p)
 {
   const struct neap_view *view = p->layer->view;
   if (p->step != PROVIDE_READING || p->state_was_read || !p->provided_digest) return false;
+  if (neap_peer_is_jgroups(p->current.peer)) return false; /* It gets no end digest. */
   for (uint32_t i = 0; i < view->left_count; i++)
-    if (!neap_digest_find(p->provided_digest, view->left[i]))
-      return neap_peer_is_neap(p->current.peer);
+    if (!neap_digest_find(p->provided_digest, view->left[i])) return true;
   return false;
 }
 
