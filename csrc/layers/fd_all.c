@@ -23,7 +23,7 @@
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
  * of the others, so a new coordinator finds all failed members as early as in a small group. If the
- * coordinator leaves instead, its successor continues the timeouts; see inherit_timeout().
+ * coordinator leaves instead, the cohort continues the timeouts; see inherit_timeout().
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
@@ -108,7 +108,7 @@ struct fd_peer {
   uint64_t joined_at;      /* When the peer entered the view, or began to owe more heartbeats. */
   uint64_t joined_in;      /* The number of the view that it entered. */
   uint64_t last_heartbeat; /* Time of its last heartbeat to this member alone, or 0. */
-  uint64_t missed_since;   /* Start of a silence that the coordinator has reported, or 0. */
+  uint64_t missed_since;   /* Start of a silence that only a coordinator would have seen, or 0. */
   uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
   bool is_used;            /* An upper layer has sent it a unicast since then. */
@@ -221,10 +221,22 @@ static void add_history(struct fd_all *f, const struct neap_peer *peer, bool sus
   snprintf(entry->member, sizeof entry->member, "%s", neap_peer_text(peer, name));
 }
 
+/* Returns the time from which this member should have heard from the peer itself. */
+static uint64_t unheard_since(const struct fd_peer *p)
+{
+  return neap_max(p->last_heard, p->missed_since);
+}
+
+/* True if the peer has shown no sign of life since `missed_since`. */
+static bool is_missed(const struct fd_peer *p)
+{
+  return p->missed_since > neap_max(p->last_heard, p->alive_at);
+}
+
 static void raise_suspect_event(struct fd_all *f, struct fd_peer *p)
 {
   struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(p->peer));
-  uint64_t silent = neap_now(&f->layer) - p->last_heard;
+  uint64_t silent = neap_now(&f->layer) - unheard_since(p);
   char time[32];
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "silent for %s",
     neap_quantity_text(silent - silent % NEAP_MS(1), "ns", time, sizeof time));
@@ -247,7 +259,7 @@ static void suspect(struct fd_all *f, struct fd_peer *p)
  * Link monitoring resolves this among Neap members, but not with JGroups members. */
 static void warn_if_not_removed(struct fd_all *f, struct fd_peer *p)
 {
-  if (p->warned || neap_now(&f->layer) - p->last_heard < MAX_DETECTION_TIMEOUTS * f->timeout)
+  if (p->warned || neap_now(&f->layer) - unheard_since(p) < MAX_DETECTION_TIMEOUTS * f->timeout)
     return;
   p->warned = true;
   neap_warn(&f->layer, p->peer,
@@ -292,7 +304,7 @@ static uint64_t time_since_alive(const struct fd_all *f, const struct fd_peer *p
 /* Returns the time from which the peer's silence counts towards a suspicion. */
 static uint64_t silent_since(const struct fd_all *f, const struct fd_peer *p)
 {
-  if (p->stride <= 1 || !f->coordinator) return p->last_heard;
+  if (p->stride <= 1 || !f->coordinator || is_missed(p)) return unheard_since(p);
   return neap_max(p->last_heard, f->coordinator->last_heard);
 }
 
@@ -384,6 +396,8 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
     if (p->suspected) warn_if_not_removed(f, p);
     if (!p->peer || !neap_in_view(layer->view, p->peer) || p->suspected) continue;
     if (paused) p->last_heard = neap_min(p->last_heard + interval + delay, now);
+    if (paused && p->missed_since)
+      p->missed_since = neap_min(p->missed_since + interval + delay, now);
     if (neap_peer_is_jgroups(p->peer) && now - p->last_heard >= f->timeout / 2)
       check_connection(f, p);
     if (now - neap_max(silent_since(f, p), p->alive_at) >= limit) suspect(f, p);
@@ -404,6 +418,7 @@ static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer 
 /* Returns the time from which the peer's unicasts need a test. */
 static uint64_t unicast_deadline(const struct fd_all *f, const struct fd_peer *p)
 {
+  if (is_missed(p)) return p->missed_since;
   uint64_t links = neap_max(p->is_used ? 0 : f->layer.view->count - 1, MAX_TESTED_LINKS);
   return neap_max(p->last_unicast, p->joined_at) + f->timeout / 2 * links / MAX_TESTED_LINKS;
 }
@@ -603,7 +618,7 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     struct neap_member_info link = {.peer = peer, .silent_for = i < hdr->bad ? hdr->timeout : 0};
     struct fd_peer *p = link_with(f, peer);
     neap_member_list_add(silent, link);
-    if (p && from == f->layer.view->members[0] && p->missed_since < p->last_heard)
+    if (p && p->stride > 1 && from == f->layer.view->members[0] && !is_missed(p))
       p->missed_since = now - neap_min(now, hdr->timeout / 2);
     uint64_t heard_at = p ? neap_max(p->last_multicast, p->last_heartbeat) : 0;
     if (heard_at && now - heard_at <= hdr->timeout / 2) neap_member_list_add(heard, link);
@@ -804,17 +819,18 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
     (struct fd_peer){.peer = peer, .last_heard = now, .joined_at = now, .joined_in = view->number};
 }
 
-/* Continues the timeout of a peer that the previous coordinator has monitored. That coordinator
- * reports a silence only after half a timeout, so its successor assumes that one has begun. A live
- * peer ends it by acking the view. The rest of the timeout still covers a pause of 5 s in 8. */
-static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool is_successor)
+/* Continues the timeout of a peer that only the coordinator has monitored. A coordinator reports a
+ * silence only after half a timeout, so one is assumed to have begun if it `has_left`. The rest of
+ * the timeout still covers a pause of 5 s in 8. The peer is probed until it answers, so a further
+ * change of coordinator does not restart the timeout. */
+static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool has_left)
 {
-  uint64_t now = neap_now(&f->layer), since = silent_since(f, p);
-  if (p->missed_since >= p->last_heard)
-    since = neap_min(since, p->missed_since);
-  else if (is_successor)
-    since = neap_min(since, now - neap_min(now, f->timeout / 8 * 3));
-  p->last_heard = neap_max(p->last_heard, since);
+  uint64_t now = neap_now(&f->layer);
+  if (is_missed(p)) return;
+  p->missed_since = silent_since(f, p);
+  if (!has_left) return;
+  p->missed_since = neap_min(p->missed_since, now - neap_min(now, f->timeout / 8 * 3));
+  neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / FAST_PROBES_PER_TIMEOUT);
 }
 
 /* Derives from the view how often each member multicasts a heartbeat. */
@@ -822,14 +838,17 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
 {
   struct fd_peer *coordinator = link_with(f, view->members[0]);
   uint32_t view_stride = neap_view_stride(view);
+  bool is_in_cohort = neap_rank(view, neap_self(&f->layer)) < NEAP_COHORT_SIZE;
+  bool is_handover = coordinator != f->coordinator;
+  f->stride = is_in_cohort ? 1 : view_stride;
   for (uint32_t i = 0; i < view->count; i++) {
     struct fd_peer *p = link_with(f, view->members[i]);
     uint32_t stride = i < NEAP_COHORT_SIZE ? 1 : view_stride;
-    if (view->members[i]->self) f->stride = stride;
     if (!p) continue;
     /* The peer needs time to follow a shorter stride or another coordinator. */
-    if (p->stride > 1 && (stride < p->stride || coordinator != f->coordinator)) {
-      inherit_timeout(f, p, view->members[0]->self);
+    if (p->stride > 1 && (stride < p->stride || is_handover)) {
+      if (stride == 1 || (is_handover && is_in_cohort))
+        inherit_timeout(f, p, is_handover && is_in_cohort);
       if (!p->unanswered_probes) p->joined_at = neap_now(&f->layer);
     }
     p->stride = stride;

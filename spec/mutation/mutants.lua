@@ -544,6 +544,10 @@ return {
       to = "p->ack_expires_at = UINT64_MAX;" },
   },
   ["csrc/layers/fd_all.c"] = {
+    { id = 1761, specs = { "scenarios/large_group_spec" },
+      doc = "Each change of coordinator restarts the timeout of a dead host.",
+      from = "if (is_missed(p)) return; p->missed_since = silent_since(f, p);",
+      to = "p->missed_since = neap_now(&f->layer);" },
     { id = 3861, specs = { "scenarios/partial_links_spec" },
       doc = "A member is suspected although others vouch for it.",
       from = "if (p) record_alive(f, p, alive_at);",

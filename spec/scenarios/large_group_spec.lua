@@ -1,6 +1,8 @@
 -- Groups so large that most members multicast only some of their heartbeats.
 
 local group = require "support.group"
+local keys = require "neap.base.keys"
+local neap = require "neap"
 
 local SIZE = 66 -- The stride is 3.
 
@@ -61,6 +63,40 @@ describe("a large group #once", function()
         g:close()
       end)
   end
+
+  -- As in a rolling restart that begins with the oldest member.
+  for _, case in ipairs { { 0.75, "leave" }, { 1, "crash" }, { 3, "leave" } } do
+    local seconds, how = unpack(case)
+    it(("excludes a dead host within 12 s if coordinators %s every %g s"):format(how, seconds),
+      function()
+        local g, names = start_together()
+        local dead, paused = table.remove(names, 50), names[40]
+        g:run("3s"):kill(dead).sim:pause(paused)
+        g.sim:spawn(function()
+          neap.sleep "5s"
+          g.sim:resume(paused)
+        end)
+        for _ = 1, 12 / seconds do
+          local name = table.remove(names, 1)
+          if how == "leave" then g:leave(name) else g.sim:kill(name) end
+          g:run(seconds .. "s")
+        end
+        local members = keys.set(g:last_view(names[#names]).members)
+        assert.is_nil(members[dead])
+        g:wait(names, 10e9)
+        for _, view in ipairs(g.views[names[1]]) do assert.is_false(view.merged) end
+        g:close()
+      end)
+  end
+
+  it("does not take dead hosts for bad links after two changes of coordinator", function()
+    local g, names = start_together()
+    kill(g:run "3s", names, 30, SIZE)
+    g:run("2s"):leave(table.remove(names, 1)):run("4.5s"):leave(table.remove(names, 1))
+    g:wait(names, 5.5e9)
+    for _, name in ipairs(names) do assert.equal(0, g[name].fd_all.bad_links) end
+    g:close()
+  end)
 
   it("keeps a member that pauses for 5 s while the coordinator leaves", function()
     local g, names = start_together()
