@@ -251,6 +251,15 @@ static double find_measured_rate(const struct neap_pacer *p)
   return rate;
 }
 
+/* Returns the bytes that are sent in the longest round trip. The smallest `window` can be far less,
+ * because a short path refills it many times. */
+static uint64_t round_trip_bytes(const struct neap_pacer *p, uint64_t window)
+{
+  if (!(p->ns_per_byte > 0) || p->path_count == 1) return window;
+  double bytes = (double)p->rtt / (PACING_GAIN * p->ns_per_byte);
+  return neap_max(window, (uint64_t)fmin(bytes, (double)p->max_window));
+}
+
 static inline double current_ns_per_byte(const struct neap_pacer *p)
 {
   return p->sent < p->edge ? p->ns_per_byte : p->coast_ns_per_byte;
@@ -428,7 +437,7 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
 uint8_t neap_pacer_retry_spacing(const struct neap_pacer *p)
 {
   bool is_limited = neap_pacer_has_backlog(p);
-  uint64_t window = is_limited ? p->rate_window : p->window;
+  uint64_t window = round_trip_bytes(p, is_limited ? p->rate_window : p->window);
   uint64_t spacing = NEAP_SPACING_RTT * PACKETS_PER_RETRY * counted_packet_size(p) * p->path_count /
                      neap_max(window, 1);
   return (uint8_t)neap_min(neap_max(spacing, 1), is_limited ? NEAP_SPACING_MAX : NEAP_SPACING_RTT);
@@ -843,7 +852,7 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p)
 {
   /* Without paths, all would leave in one burst, and a large burst would be lost again. */
   if (!p->paths) return batch_size(&p->repairs) <= p->max_window / 8;
-  return batch_size(&p->repairs) < neap_max(2 * p->window, MIN_BACKLOG);
+  return batch_size(&p->repairs) < neap_max(2 * round_trip_bytes(p, p->window), MIN_BACKLOG);
 }
 
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)

@@ -119,6 +119,10 @@ return {
       to = "return 0;" },
   },
   ["csrc/reliable/pacer.c"] = {
+    { id = 1762, specs = { "layers/nakack/pacing_spec" },
+      doc = "The window of a near member limits the repairs for a distant one.",
+      from = "2 * round_trip_bytes(p, p->window)",
+      to = "2 * p->window" },
     { id = 1702, doc = "A dead member holds the window", specs = { "layers/congestion_spec" },
       from = "if (!is_silent(p, path)) follow_path(p, path);",
       to = "follow_path(p, path);" },

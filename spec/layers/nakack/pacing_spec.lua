@@ -52,6 +52,20 @@ describe("nakack pacing", function()
     end)
   end
 
+  it("does not limit the repairs for a distant member to the window of a near one", function()
+    local g = group.new { mtu = "1472B", latency = "100us", checking = false }
+    g.sim:set { from = "ann", to = "bob", latency = "150ms" }
+    g.sim:set { from = "bob", to = "ann", latency = "150ms" }
+    g.sim:spawn(function()
+      while g.ann:send(("x"):rep(1200)) do neap.sleep "200us" end
+    end)
+    g:run("5s").sim:set { from = "ann", to = "bob", loss = 1 }
+    g:run("200ms").sim:set { from = "ann", to = "bob", loss = 0 }
+    g:run "350ms" -- The first NAK takes a round trip.
+    assert(nakack(g, "ann").xmit_rsps_sent >= 900, nakack(g, "ann").xmit_rsps_sent)
+    g:close()
+  end)
+
   it("stops announcing once the last message has reached a receiver with a gap", function()
     local g = new { with = { nakack = { retransmission = "nak" } } }
     g.sim:drop { to = "cho", layer = "nakack", seqno = nakack(g, "ann").current_seqno + 1 }
