@@ -22,10 +22,6 @@
  * Acks therefore carry the number of that view, and do not confirm a request from an earlier one.
  * Without the extension header this is impossible, so such a sender's beacons are not acked.
  *
- * During a state transfer, the receive windows are ahead of the application's state. Acks that rely
- * on their position are DEFERRED until the transfer commits or aborts. An abort restores the
- * previous positions, so no message is skipped.
- *
  * Invariant: a peer's state is kept alive (neap_peer_hold) exactly while it has records. A
  * PROCESSING record thus survives if its sender leaves the view and returns. */
 
@@ -112,7 +108,7 @@ static void add_record(
     return;
   /* Ack records in these states can remain after their message is freed, so their number needs a
    * limit. Without a record, the ack is sent when the sender's next reminder (beacon) arrives. */
-  if (state & (OOB_STORED | OOB_DELIVERED | DEFERRED) && r->pending_acks >= RSVP_IDS) {
+  if (state & (OOB_STORED | OOB_DELIVERED) && r->pending_acks >= RSVP_IDS) {
     r->dropped_acks++;
     return;
   }
@@ -164,26 +160,14 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* Sends an ack that confirms a message's arrival. During a state transfer, postpones the ack until
- * the transfer ends: the receive window may have skipped messages whose effects the application has
- * not received yet. */
-static void ack_or_defer(struct rsvp *r, struct neap_peer *peer, const struct request_info *info)
-{
-  if (r->awaiting_state && !peer->self)
-    add_record(r, peer, info, DEFERRED);
-  else
-    send_ack(r, peer, info);
-}
-
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
 {
   struct neap_msg *m = event->msg;
   struct request_info info;
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
   if (m && parse_request(r, m, NEAP_RSVP_BEACON, &info)) {
-    if (!event->in_order && find_record(p, info.id, info.number, ACKED_EARLY) &&
-        !find_record(p, info.id, info.number, DEFERRED))
-      ack_or_defer(r, m->from, &info);
+    if (!event->in_order && find_record(p, info.id, info.number, ACKED_EARLY))
+      send_ack(r, m->from, &info);
     return;
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)
@@ -199,7 +183,7 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
   if (find_record(p, info.id, info.number, ACKED_EARLY)) return;
   struct ack_record *oob = find_record(p, info.id, info.number, OOB_STORED | OOB_DELIVERED);
-  ack_or_defer(r, m->from, &info);
+  send_ack(r, m->from, &info);
   if (oob && oob->state == OOB_STORED) {
     oob->state = ACKED_EARLY;
     if (++p->early_acks > RSVP_MAX_EARLY_ACKS) free_matching(r, p, ACKED_EARLY, 1);
@@ -232,7 +216,7 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
     else
       add_record(r, m->from, &info, OOB_DELIVERED);
   } else {
-    ack_or_defer(r, m->from, &info);
+    send_ack(r, m->from, &info);
   }
 }
 
@@ -254,16 +238,16 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
   struct request_info info;
   if (m->from->self || !parse_request(r, m, NEAP_RSVP_BEACON, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
-  if (find_record(p, info.id, info.number, PROCESSING | DEFERRED)) return;
+  if (find_record(p, info.id, info.number, PROCESSING)) return;
   if (p && p->reunited_in && !info.has_ext) return;
   struct ack_record *record = find_record(p, info.id, info.number, ACKED_EARLY | OOB_DELIVERED);
   if (record) free_record(r, p, record);
   r->beacons_acked++;
   info.is_beacon = true;
-  ack_or_defer(r, m->from, &info);
+  send_ack(r, m->from, &info);
 }
 
-/* ---- Views and state transfer ---- */
+/* ---- Views ---- */
 
 void neap_rsvp_receiver_on_view(struct rsvp *r)
 {
@@ -278,27 +262,10 @@ void neap_rsvp_receiver_on_view(struct rsvp *r)
   }
   neap_each_peer (&r->layer, p)
     if (p->peer && !neap_in_view(r->layer.view, p->peer))
-      free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | DEFERRED, UINT32_MAX);
-}
-
-void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state)
-{
-  struct peer *p;
-  r->awaiting_state = awaiting_state;
-  neap_each_peer (&r->layer, p) {
-    if (awaiting_state || !p->peer) continue;
-    for (struct neap_link *at = p->records.next; at != &p->records; at = at->next) {
-      const struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
-      if (record->state == DEFERRED)
-        send_ack(r, p->peer,
-          &(struct request_info){
-            .id = record->id, .number = record->number, .has_ext = record->has_ext});
-    }
-    free_matching(r, p, DEFERRED, UINT32_MAX);
-  }
+      free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED, UINT32_MAX);
 }
 
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p)
 {
-  free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | PROCESSING | DEFERRED, UINT32_MAX);
+  free_matching(r, p, OOB_STORED | ACKED_EARLY | OOB_DELIVERED | PROCESSING, UINT32_MAX);
 }

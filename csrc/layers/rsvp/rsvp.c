@@ -233,10 +233,6 @@ static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
   case NEAP_EVENT_FLUSH_SENT:
     neap_rsvp_flush(r, &event->flush_sent);
     return NEAP_STOP;
-  case NEAP_EVENT_REPLAY:
-    if (event->replay.action != NEAP_REPLAY_EXTEND)
-      neap_rsvp_set_awaiting_state(r, event->replay.action == NEAP_REPLAY_START);
-    return NEAP_PASS;
   default:
     return NEAP_PASS;
   }

@@ -103,11 +103,9 @@ enum ack_state {
   OOB_DELIVERED = 2,
   /* The message has been passed up. It will be acked when the application has processed it. */
   PROCESSING = 4,
-  /* The message will be acked when the state transfer in progress ends. */
-  DEFERRED = 8,
   /* The message is OOB and has arrived out of order at nakack or unicast. It has not been acked,
    * and is about to be passed up to this layer. */
-  OOB_STORED = 16,
+  OOB_STORED = 8,
 };
 
 /* Tracks a received RSVP message until it has been both acked and passed up. */
@@ -154,10 +152,6 @@ struct rsvp {
   struct uncharged_beacons uncharged; /* For multicasts. */
   uint64_t next_number;
   uint16_t next_id;
-  /* True while a state transfer has moved the receive windows forward but the application has not
-   * installed the state yet. Acks that rely on the windows are postponed, because the transfer may
-   * still be aborted. */
-  bool awaiting_state;
   struct neap_link requests;
   struct request *buckets[RSVP_BUCKETS];
   struct neap_timer timer; /* Fires when the next request times out or needs a reminder. */
@@ -239,15 +233,11 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
  * delivery. Sends that ack and frees the record that tracked it. */
 void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);
 /* Answers a beacon (the sender's reminder to ack) with an ack, unless the original message is still
- * waiting for the application or for a state transfer. */
+ * waiting for the application. */
 void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m);
 /* Frees the records that track acks for RSVP messages from senders that a new view omits or
  * reunites. Keeps the records of messages that the application is still processing. */
 void neap_rsvp_receiver_on_view(struct rsvp *r);
-/* Call with true when a state transfer moves the receive windows, and with false when the transfer
- * ends. In between, acks that confirm a message's arrival are postponed. The call with false sends
- * them. */
-void neap_rsvp_set_awaiting_state(struct rsvp *r, bool awaiting_state);
 /* Frees all ack records of peer `p` without sending the acks. */
 void neap_rsvp_free_records(struct rsvp *r, struct peer *p);
 

@@ -65,7 +65,8 @@ describe("flush_sent", function()
       local elapsed, _, code = flush_sent("ann", to)
       assert.equal("timeout", code)
       assert.is_true(elapsed > math.max(4500, last_progress), elapsed)
-      assert.is_true(elapsed < last_progress + 2500 and last_progress < 11000, elapsed)
+      -- The timeout allows for the replies, which wait 256 ms in a full queue.
+      assert.is_true(elapsed < last_progress + 3000 and last_progress < 11000, elapsed)
     end)
   end
 

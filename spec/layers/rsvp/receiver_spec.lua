@@ -163,9 +163,9 @@ describe("an rsvp receiver", function()
     end
   end)
 
-  -- Checks that cho withholds its acks to bob during a slow state transfer from ann, and sends them
-  -- once `end_transfer(g)` has completed or aborted the transfer.
-  local function check_deferred_acks(seed, ack_on, end_transfer)
+  -- Checks that during a slow state transfer from ann, cho withholds only acks on delivery, and
+  -- sends them once `end_transfer(g)` has completed or aborted the transfer.
+  local function check_acks(seed, ack_on, end_transfer)
     local mode = MODES[seed % 2 + 1]
     local g = group.new { seed = seed, stack = "state", with = {
       fd_all = { timeout = "4s", interval = "500ms" }, nakack = { retransmission = mode },
@@ -188,17 +188,20 @@ describe("an rsvp receiver", function()
     for _, rule in ipairs(lost) do g.sim:clear(rule) end
     handles[2] = g.bob:send("y", { rsvp = ack_on, wait = false })
     g.sim:run "600ms"
-    for _, handle in ipairs(handles) do assert.same({ "cho" }, handle.missing) end
+    for _, handle in ipairs(handles) do
+      assert.same(ack_on == "delivery" and { "cho" } or {}, handle.missing)
+    end
+    assert.is_true(g:call(function() return g.bob:flush_sent { timeout = "20ms" } end))
     end_transfer(g)
     for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
     assert.equal(0, g.cho.stack.rsvp.pending_acks)
     g.sim:close()
   end
 
-  it("defers acks until a state transfer completes", function()
+  it("waits for a state transfer only with acks on delivery", function()
     group.each_seed(20, function(seed)
       local ack_on = ({ "reception", "completion", "delivery" })[seed % 3 + 1]
-      check_deferred_acks(seed, ack_on, function(g)
+      check_acks(seed, ack_on, function(g)
         assert.is_nil(g.state)
         g.sim:run "200ms"
         assert.equal("state", g.state)
@@ -209,7 +212,7 @@ describe("an rsvp receiver", function()
 
   it("acks normally after a state transfer is aborted", function()
     group.each_seed(20, function(seed)
-      check_deferred_acks(seed, ({ "completion", "delivery" })[seed % 2 + 1], function(g)
+      check_acks(seed, ({ "completion", "delivery" })[seed % 2 + 1], function(g)
         g.sim:kill("ann", { silent = true })
         g.sim:run "20s"
         assert.is_nil(g.result[1])
