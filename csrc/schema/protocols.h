@@ -94,7 +94,7 @@ enum neap_ext_protocol {
   NEAP_EXT_FLUSH = 1036,         /* view and position of a multicast */
   NEAP_EXT_FLUSH_CONTROL = 1037, /* the flush protocol */
   NEAP_EXT_SEQUENCER = 1038,     /* total order */
-  NEAP_EXT_FLUSH_VERSION = 1039, /* version of the layers */
+  NEAP_EXT_FLUSH_VERSION = 1039, /* view and version of the layers */
   NEAP_EXT_RAFT = 1040,          /* the replicated log */
   NEAP_EXT_FIFO = 1100,
   NEAP_EXT_FIFO_LUA = 1101,
@@ -573,8 +573,10 @@ enum neap_flush_type {
   WHEN(clong, original_seqno, type, NEAP_IN(5), "seqno of the multicast in its sender's stream")
 NEAP_HEADER(neap_flush_control_hdr, NEAP_FLUSH_CONTROL_HDR)
 
-/* A unicast or an unreliable multicast in a group that has changed its layers. */
-#define NEAP_FLUSH_VERSION_HDR(FIELD, WHEN) FIELD(u32, version, "id of the sender's layers")
+/* A unicast or an unreliable multicast that has passed the flush layer. */
+#define NEAP_FLUSH_VERSION_HDR(FIELD, WHEN)                                                        \
+  FIELD(clong, view, "number of the sender's installed view, or 0")                                \
+  FIELD(u32, version, "id of the sender's layers; 0 if they have never changed")
 NEAP_HEADER(neap_flush_version_hdr, NEAP_FLUSH_VERSION_HDR)
 
 enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK };

@@ -67,7 +67,7 @@ static const struct neap_header flush_headers[] = {
   NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
     "reports, forwarded multicasts and stability notices"),
   NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_VERSION, NEAP_EXT_FLUSH_VERSION, neap_flush_version_hdr,
-    "version of the sender's layers"),
+    "view and version of the layers of any other message"),
   {0},
 };
 
@@ -202,8 +202,9 @@ static void flush_down(struct neap_layer *layer, struct neap_batch *batch)
     }
     if (is_flushed(m))
       stamp(f, m);
-    else if (f->version)
-      *neap_flush_version_hdr_put(m, layer) = (struct neap_flush_version_hdr){f->version};
+    else
+      *neap_flush_version_hdr_put(m, layer) = (struct neap_flush_version_hdr){
+        .view = f->installed ? f->installed->number : 0, .version = f->version};
     neap_batch_push(&out, m);
   }
   neap_pass_down(layer, &out);
@@ -413,11 +414,20 @@ static void on_control(
   neap_msg_free(m);
 }
 
-/* Handles a unicast or an unreliable multicast. Once this member is ready, the sender may have
- * installed the pending view, and the message must not overtake it. Takes ownership of `m`. */
+/* Returns true if the unicast or unreliable multicast `m` would overtake a view. Once this member
+ * is ready, the sender may have installed the pending one. */
+static bool must_defer(const struct flush *f, const struct neap_msg *m)
+{
+  if (!f->pending) return !f->installed;
+  const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
+  return !f->installed || f->phase == FLUSH_INSTALLING || f->deferred.first || !hdr ||
+         hdr->view >= f->pending->view->number;
+}
+
+/* Handles a unicast or an unreliable multicast. Takes ownership of `m`. */
 static void on_other(struct flush *f, struct neap_msg *m, struct neap_batch *out)
 {
-  if (f->installed && !f->pending) {
+  if (!must_defer(f, m)) {
     flush_layers_pass_up(f, m, out);
   } else if (m->flags & NEAP_NO_RELIABILITY && f->deferred.messages >= MAX_DEFERRED) {
     f->dropped_unreliable++;

@@ -141,7 +141,7 @@ struct flush {
 
   struct neap_batch outgoing; /* Owned; multicasts from above that wait for the next view. */
   struct neap_batch early;    /* Owned; multicasts of the pending view. */
-  struct neap_queue deferred; /* Other messages that may have been sent in that view. */
+  struct neap_queue deferred; /* Other messages from that view, and those behind them. */
 
   bool has_request;            /* A flush was requested after this member's last REPORT. */
   uint32_t latest_request_id;  /* The latest id from flush_request; 0 once a REPORT covers it. */

@@ -15,8 +15,8 @@
  *     same way, and block the application's unicasts. Each then unicasts QUIESCED to every member,
  *     and sends READY only when it has QUIESCED from all. Unicasts are FIFO, so the old layers have
  *     seen all that were sent to them.
- *   - Unicasts and unreliable multicasts carry the version of the layers, once those have changed.
- *     A message of another version is dropped. It is unreliable, or it crossed a partition.
+ *   - Unicasts and unreliable multicasts carry the version of the layers. A message of another
+ *     version is dropped. It is unreliable, or it crossed a partition.
  *
  * The annotation is: u8 flags, u32 version of the applied layout, clong epoch, and if that is not
  * 0, addr creator, addr requester and cint request id; then the text of the layout.

@@ -43,6 +43,21 @@ describe("a flush behind a transfer", function()
     end)
   end
 
+  for _, stack in ipairs { "vsync", "total" } do
+    it("delivers unicasts at the member whose multicast it waits for, on " .. stack, function()
+      form(THREE, stack)
+      g.sim:set(SLOW)
+      assert(g.ann:send(LARGE))
+      g:run("200ms"):join("dan"):run "3s"
+      assert.equal("ready", g:phase "ann")
+      assert.is_true(g:call(function()
+        return g.bob:send("hello", { to = "ann", rsvp = true, timeout = "1s" })
+      end))
+      assert.equal("hello", g.bodies.ann[#g.bodies.ann])
+      assert.equal("ready", g:phase "ann")
+    end)
+  end
+
   it("waits for a member that is still receiving a third member's data", function()
     form(THREE, TOTAL_OVER_TCP, { flush = { timeout = "3s" } })
     g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
