@@ -910,8 +910,8 @@ return {
       to = "(void)delay;" },
     { id = 1162, specs = { "layers/gms/messages_spec", "scenarios/coordinator_leaves_spec" },
       doc = "A joiner's digest is one seqno too high.",
-      from = "read_join_extension(g, m, digest);",
-      to = [[read_join_extension(g, m, digest); for (uint32_t i = 0; i < digest->count; i++)
+      from = "read_join_extension(g, m, view, digest);",
+      to = [[read_join_extension(g, m, view, digest); for (uint32_t i = 0; i < digest->count; i++)
         digest->entries[i].delivered++;]] },
   },
   ["csrc/layers/gms/leave.c"] = {
@@ -1009,8 +1009,8 @@ return {
         false)]] },
     { id = 560, specs = { "layers/gms/view_spec" },
       doc = "An older view is treated as a newer one.",
-      from = "if (view->number > gms_view(g)->number) { struct",
-      to = "if (view->number != gms_view(g)->number) { struct" },
+      from = "if (view->number > gms_view(g)->number) { const",
+      to = "if (view->number != gms_view(g)->number) { const" },
     { id = 851, specs = { "layers/gms/join_spec" }, asserts = true,
       doc = "The highest view number is not recorded.",
       from = [[if (view->number > g->max_view_number) g->max_view_number = view->number; if

@@ -30,10 +30,9 @@
 #include "base/minmax.h"
 #include "layers/gms/gms.h"
 
-/* BUFFER_SIZE is the size of the buffer for encoding a message. MAX_NAME_BYTES limits the total
- * size of the member names in it. With that limit, even a join response for NEAP_MEMBERS_MAX
- * members is smaller than 60 kB and fits in the buffer. */
-enum { BUFFER_SIZE = NEAP_SLAB_BYTES, MAX_NAME_BYTES = 16384 };
+/* The size of the buffer for encoding a message. Even a join response for NEAP_MEMBERS_MAX members
+ * is smaller than 60 kB. */
+enum { BUFFER_SIZE = NEAP_SLAB_BYTES };
 
 /* Placeholder for the view number in gms_hold.view, until the view that admits the joiners has been
  * created. */
@@ -567,22 +566,6 @@ void gms_write_epochs(struct neap_writer *w, const struct neap_digest *digest)
   }
 }
 
-/* Writes the member names for a join response, each prefixed by its length. The joiner then need
- * not look them up, which would fail for a crashed member. A name is written as empty if it would
- * take the total above MAX_NAME_BYTES. */
-static void write_names(struct neap_writer *w, const struct neap_digest *digest)
-{
-  uint32_t remaining = MAX_NAME_BYTES;
-  for (uint32_t i = 0; i < digest->count; i++) {
-    const char *name = digest->entries[i].peer->name;
-    uint32_t len = (uint32_t)strlen(name);
-    if (len > remaining) len = 0;
-    remaining -= len;
-    neap_write_u8(w, (uint8_t)len);
-    neap_write_bytes(w, name, len);
-  }
-}
-
 static void send_join_rsp(
   struct gms *g, struct neap_peer *to, unsigned flags, const struct neap_digest *digest)
 {
@@ -592,7 +575,7 @@ static void send_join_rsp(
   uint32_t len = (uint32_t)(w.at - bytes);
   if (neap_peer_is_neap(to)) gms_write_epochs(&w, digest);
   uint32_t epochs_len = (uint32_t)(w.at - bytes) - len;
-  if (neap_peer_is_neap(to)) write_names(&w, digest);
+  if (neap_peer_is_neap(to)) gms_write_names(&w, gms_view(g)->members, gms_view(g)->count);
   NEAP_ASSERT(!w.full);
   uint32_t names_len = (uint32_t)(w.at - bytes) - len - epochs_len;
   struct neap_msg *m = gms_msg_new(g, to, flags, NEAP_GMS_JOIN_RSP, NULL);
@@ -637,6 +620,7 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
+  if (!neap_peers_heard_jgroups(g->layer.stack) && neap_view_all_neap(view)) gms_put_names(g, m);
   g->metrics.views_sent++;
   gms_send(g, m);
 }

@@ -9,7 +9,7 @@
  *   merge.c        taking part in a merge, and installing and confirming the merge view
  *   merge_leader.c leading a merge: dividing the members into parts and ranking these
  *   links.c        removing one end of each bad link
- *   names.c        delaying a view until its new members' names and physical addresses are known
+ *   names.c        passing on names; delaying a view until those of its new members are known
  *   jgroups.c      workarounds for JGroups members
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
@@ -500,6 +500,9 @@ void gms_prune_links(struct gms *g);
 
 void gms_deliver_view(struct gms *g, struct neap_view *view);
 void gms_deliver_messages(struct gms *g, struct neap_batch *batch);
+void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint32_t count);
+void gms_put_names(struct gms *g, struct neap_msg *m);
+void gms_read_names(struct neap_slice names, const struct neap_view *view);
 bool gms_defer_event(struct gms *g, const struct neap_event *event);
 void gms_flush_deferred(struct gms *g);
 void gms_update_bypass(struct gms *g);

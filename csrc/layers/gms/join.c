@@ -285,20 +285,15 @@ struct gms_founding gms_founding_of(const struct gms *g, const struct neap_gms_e
 /* Reads the extra header that a Neap coordinator adds to the join response `m`, if present. Copies
  * each sender's epoch and mode into `digest`, adopts the group's origin and lineage, and stores the
  * member names that are not known yet. */
-static void read_join_extension(struct gms *g, struct neap_msg *m, struct neap_digest *digest)
+static void read_join_extension(
+  struct gms *g, struct neap_msg *m, const struct neap_view *view, struct neap_digest *digest)
 {
   const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
   g->founding = (struct gms_founding){.at = (int64_t)neap_now(&g->layer)};
   if (!ext || ext->type != NEAP_GMS_EPOCHS || !gms_read_epochs(ext, digest)) return;
   g->founding = gms_founding_of(g, ext);
   g->lineage = ext->lineage;
-  struct neap_reader names = neap_reader_of(ext->names.at, ext->names.len);
-  for (uint32_t i = 0; i < digest->count; i++) {
-    struct neap_digest_entry *entry = &digest->entries[i];
-    struct neap_slice name = neap_read_slice(&names, neap_read_u8(&names));
-    if (name.len && !entry->peer->name[0])
-      neap_peer_set_name(entry->peer, (const char *)name.at, name.len);
-  }
+  gms_read_names(ext->names, view);
 }
 
 /* Installs and acks the view of a join response. Takes ownership of `view`. */
@@ -312,7 +307,7 @@ static void complete_join(
     neap_view_unref(view);
     return;
   }
-  read_join_extension(g, m, digest);
+  read_join_extension(g, m, view, digest);
   struct neap_peer *creator = neap_peer_find(g->layer.stack, &view->creator);
   if (!creator) creator = m->from;
   if (g->state != GMS_LEAVING) g->state = GMS_MEMBER;

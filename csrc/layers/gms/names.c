@@ -1,9 +1,9 @@
 /* Defers a view until the names and physical addresses of its new members are known.
  *
- * They usually are: a joiner receives the names with its join response, and the other members have
- * seen its discovery request. Otherwise the discovery layer looks them up, for at most
- * name_timeout. After that the member's address is shown instead of its name, and the transport
- * looks up the physical address when it first needs it.
+ * They usually are: among Neap members, a join response or a view carries the names, and the
+ * members have seen the joiner's discovery request. Otherwise the discovery layer looks them up,
+ * for at most name_timeout. After that the member's address is shown instead of its name, and the
+ * transport looks up the physical address when it first needs it.
  *
  * While a view is deferred, and before the first view, incoming messages are queued so that they do
  * not overtake the view. So are the events that must stay in order with them. Queued
@@ -12,6 +12,8 @@
 
 #include "layers/gms/gms.h"
 
+#include <string.h>
+
 enum {
   /* Number of attempts to look up a new member's name. Requests can be lost, so the attempts are
    * spread evenly over name_timeout. */
@@ -19,7 +21,55 @@ enum {
   /* Incoming messages are queued while a view waits for member names. Once this many are queued,
    * further unreliable messages are dropped. */
   MAX_DEFERRED = 1024,
+  /* The total size of the names in a message. With this limit, even a join response for
+   * NEAP_MEMBERS_MAX members fits into a slab. */
+  MAX_NAME_BYTES = 16384,
 };
+
+/* ---- Names in messages ---- */
+
+/* Writes the names of `peers`, each prefixed by its length. A name is written as empty if it would
+ * take the total above MAX_NAME_BYTES. */
+void gms_write_names(struct neap_writer *w, struct neap_peer *const *peers, uint32_t count)
+{
+  uint32_t remaining = MAX_NAME_BYTES;
+  for (uint32_t i = 0; i < count; i++) {
+    uint32_t len = (uint32_t)strlen(peers[i]->name);
+    if (len > remaining) len = 0;
+    remaining -= len;
+    neap_write_u8(w, (uint8_t)len);
+    neap_write_bytes(w, peers[i]->name, len);
+  }
+}
+
+/* Adds the names of the current view's joiners, which are its last members, to the VIEW message
+ * `m`. Only Neap members can parse the header. */
+void gms_put_names(struct gms *g, struct neap_msg *m)
+{
+  const struct neap_view *view = gms_view(g);
+  uint8_t bytes[MAX_NAME_BYTES + NEAP_MEMBERS_MAX];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  if (!view->joined_count) return;
+  gms_write_names(&w, view->members + view->count - view->joined_count, view->joined_count);
+  *neap_gms_ext_hdr_put(m, &g->layer) = (struct neap_gms_ext_hdr){
+    .type = NEAP_GMS_NAMES, .names = neap_msg_store(m, bytes, (uint32_t)(w.at - bytes))};
+}
+
+/* Assigns `names` to the last members of `view`, unless their names are known. */
+void gms_read_names(struct neap_slice names, const struct neap_view *view)
+{
+  struct neap_reader r = neap_reader_of(names.at, names.len), counter = r;
+  uint32_t first = view->count;
+  for (; first && neap_reader_remaining(&counter) && !counter.fault; first--)
+    neap_read_slice(&counter, neap_read_u8(&counter));
+  for (uint32_t i = first; i < view->count && !counter.fault; i++) {
+    struct neap_slice name = neap_read_slice(&r, neap_read_u8(&r));
+    if (name.len && !view->members[i]->name[0])
+      neap_peer_set_name(view->members[i], (const char *)name.at, name.len);
+  }
+}
+
+/* ---- Deferring views ---- */
 
 static bool is_resolved(const struct gms *g, const struct neap_peer *peer)
 {

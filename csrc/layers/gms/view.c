@@ -95,6 +95,7 @@ static void send_full_view(struct gms *g, struct neap_peer *to, unsigned flags)
   struct neap_msg *m = gms_msg_new(g, to, NEAP_OOB | NEAP_NO_FC | flags, NEAP_GMS_VIEW, NULL);
   gms_put_lineage(g, m);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
+  if (neap_peer_is_neap(to)) gms_put_names(g, m);
   gms_send(g, m);
 }
 
@@ -504,6 +505,8 @@ void gms_on_view(struct gms *g, struct neap_msg *m)
   if (payload.view.at && neap_in_view(view, gms_self(g)) && !has_own_lineage(g, m, view)) {
     g->metrics.views_refused++;
   } else if (view->number > gms_view(g)->number) {
+    const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+    if (ext && ext->type == NEAP_GMS_NAMES) gms_read_names(ext->names, view);
     struct neap_digest *digest = gms_read_digest(g, &payload, view);
     on_newer_view(g, m, view, digest);
     neap_digest_unref(digest);

@@ -201,6 +201,18 @@ describe("gms join", function()
     g:close()
   end)
 
+  for _, use_delta_views in ipairs { true, false } do
+    it(("sends the names of joiners with a %s view"):format(use_delta_views and "delta" or "full"),
+      function()
+        local g = group.empty { with = { gms = { use_delta_views = use_delta_views } } }
+        g:form { "ann", "bob" }.sim:drop { layer = "ping", to = "bob" }
+        g:join("cho"):join("dee"):join("eve"):wait({ "ann", "bob", "cho", "dee", "eve" }, 3e9)
+        assert.same(g.ann:view().members, g.bob:view().members)
+        assert.equal(0, g:gms("bob").name_timeouts)
+        g:close()
+      end)
+  end
+
   it("defers a view and the messages after it for at most name_timeout", function()
     -- Even seeds enable the optimization that lets messages bypass layers. Two seeds therefore test
     -- with and without it.
@@ -211,7 +223,7 @@ describe("gms join", function()
       g:join("bob", { message = function(_, _, msg)
         received[#received + 1] = ("%s in %s"):format(msg.body, g:view "bob")
       end }):wait({ "ann", "bob" }, 1e9)
-      g.sim:drop { layer = "ping", from = "cho", to = "bob" } -- bob cannot resolve cho's name.
+      g.sim:drop { layer = "ping", from = "cho", to = "bob" } -- bob cannot look up cho.
       g:join "cho"
       repeat g:run "1ms" until g:view "ann" == "ann|2 {ann bob cho}"
       local since = g.sim:now()
@@ -226,8 +238,7 @@ describe("gms join", function()
       assert.equal(2, #received)
       assert.truthy(received[1]:find("early in ann|2", 1, true))
       assert.truthy(received[2]:find("later in ann|2", 1, true))
-      assert.equal(1, g:gms("bob").name_timeouts)
-      -- bob still lacks cho's name, but does not wait for it again before passing up the next view.
+      -- bob still lacks cho's address, but the next view does not wait for it.
       g:leave("ann"):run "5ms"
       assert.truthy(g:view("bob"):find "^bob|3")
     end)
