@@ -152,11 +152,22 @@ static bool is_lossy(const struct nakack *n, const struct stream *s)
   return !n->layer.stack->transport.over_streams && recent_loss(n, s) >= MIN_LOSS;
 }
 
+/* A receiver that gets nothing may still send heartbeats. Over TCP, a probe can wait behind seconds
+ * of data. */
+static bool is_unresponsive(const struct nakack *n, const struct stream *s)
+{
+  uint64_t since = s->peer->heard_at;
+  if (s->path.awaited_since && n->pacer.probe_timer.armed &&
+      !n->layer.stack->transport.over_streams)
+    since = neap_min(since, s->path.awaited_since);
+  return neap_now(&n->layer) - since >= SILENT_TIME;
+}
+
 /* Returns the value of the held_back_cause gauge for `s`, or NULL if `s` is not to blame. */
 static const char *cause_of(const struct nakack *n, const struct stream *s)
 {
   if (s == n->own) return "slow application";
-  if (neap_now(&n->layer) - s->peer->heard_at >= SILENT_TIME) return "no response";
+  if (is_unresponsive(n, s)) return "no response";
   if (is_lossy(n, s)) return "loss";
   if (2 * s->lag.path_samples < s->lag.samples) return "slow application";
   /* A single path can be compared with nothing, and is always full at full speed. */

@@ -58,6 +58,15 @@ local FAULTS = {
 }
 
 describe("a receiver that holds back a sender", function()
+  it("does not respond if it gets nothing, although its own packets arrive", function()
+    local g = new_group("lan", "nak")
+    g.sim:set { capacity = "500kB", queue = "50kB" }
+    flood(g, "bob"):run("1s").sim:cut { from = "bob", to = "cho" }
+    g:run "6s"
+    assert.same({ "cho holds back this member's multicasts: no response" }, warnings(g))
+    g:close()
+  end)
+
   for _, row in ipairs { { "lan", "nak", "cho" }, { "lan", "ack", "cho" }, { "tcp", "nak", "cho" },
     { "total", "nak", "cho" }, { "total", "ack", "ann" } } do
     local stack, mode, slow = unpack(row)
