@@ -315,7 +315,7 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
  * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT")                              \
-  WHEN(u32, epoch, type, NEAP_IN(1), "mode epoch, incremented by every mode change")               \
+  WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3), "mode epoch, incremented by every mode change")  \
   WHEN(u8, mode, type, NEAP_IN(1), "0 nak, 1 ack")                                                 \
   WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
   WHEN(clong, low, type, NEAP_IN(2), "highest purged seqno")                                       \

@@ -341,13 +341,20 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
  *     seqno   41   42   43: MODE(epoch 1, ack)   44   45
  *
  * MODE is retransmitted and ordered like any message, so traffic does not have to stop. A receiver
- * switches when MODE is next in order, and acks once it has applied everything up to it. The sender
- * solicits acks until all members have done so. If changes overlap, only the latest is awaited.
+ * switches when MODE is next in order, and confirms that in its acks, however far its application
+ * lags. The sender solicits acks until all members have done so. If changes overlap, only the
+ * latest is awaited.
  *
- * The epoch numbers the changes of a stream. Digests carry it too, so a receiver ignores a MODE
- * message whose epoch it already knows.
+ * The epoch numbers the changes of a stream. Acks and digests carry it too. A receiver ignores a
+ * MODE message whose epoch it already knows.
  *
  * Invariant: mode_change.seqno is nonzero only while a member of the view has not acked it. */
+
+static bool awaits_mode_ack(const struct nakack *n, const struct stream *s)
+{
+  return n->mode_change.seqno && s != n->own && s->remote.epoch != n->sender.epoch &&
+         neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked);
+}
 
 /* Returns a new list of the members that have not acked the latest ack/nak mode change. */
 static struct neap_member_list *pending_members(const struct nakack *n)
@@ -356,9 +363,8 @@ static struct neap_member_list *pending_members(const struct nakack *n)
   struct neap_member_list *members = neap_member_list_new(view ? view->count : 0);
   for (uint32_t i = 0; view && n->mode_change.seqno && i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
-    const struct stream *s = neap_peer_state_find(&n->layer, peer);
-    if (peer->self || !neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked)) continue;
-    neap_member_list_add(members, (struct neap_member_info){.peer = peer});
+    if (awaits_mode_ack(n, neap_peer_state_find(&n->layer, peer)))
+      neap_member_list_add(members, (struct neap_member_info){.peer = peer});
   }
   return members;
 }
@@ -373,12 +379,6 @@ static void finish_mode_change(struct nakack *n, int code)
   n->mode_change.awaited = false;
   neap_timer_stop(&n->mode_change.timer);
   neap_event_up(&n->layer, &event);
-}
-
-static bool awaits_mode_ack(const struct nakack *n, const struct stream *s)
-{
-  return n->mode_change.seqno && s != n->own &&
-         neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked);
 }
 
 static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
@@ -466,10 +466,9 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
     s->mode = ext->mode;
     n->metrics.peer_mode_changes++;
   }
-  s->ack.due_seqno = neap_max(s->ack.due_seqno, seqno);
   neap_receipt_release(s->receipts, seqno);
   neap_msg_free(m);
-  nakack_on_progress(n, s); /* After a switch to ack mode, ack what was already processed. */
+  nakack_schedule_solicited_ack(n, s);
 }
 
 /* ---- Views ---- */
@@ -566,6 +565,7 @@ static void describe_stream(
   }
   if (own && n->mode_change.seqno)
     neap_result_uint(result, "mode_change_seqno", n->mode_change.seqno);
+  if (s->remote.in_view && awaits_mode_ack(n, s)) neap_result_bool(result, "mode_pending", true);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
     uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
     /* While another member lags, unacked_since is old even for one that has kept up. */
@@ -601,9 +601,9 @@ static const struct neap_op nakack_ops[] = {
   {"windows",
     "Lists the window of every sender, or of the named one: member, low (highest purged seqno), "
     "applied, received, missing, bytes, mode, epoch and idle_for (time since applied advanced). "
-    "The fields acked, unacked and stalled_for "
-    "show how far that member has acknowledged this member's multicasts. mode_change_seqno marks a "
-    "local mode change that is not fully acknowledged. acks_requested_for is the time since this "
+    "The fields acked, unacked and stalled_for show how far that member has acknowledged this "
+    "member's multicasts. mode_change_seqno marks a local mode change that is still pending, and "
+    "mode_pending the members that it waits for. acks_requested_for is the time since this "
     "member first asked for acks of its last multicast. congestion has the window, in_flight and "
     "rtt towards that member, and the number of messages waiting if it is the slowest.",
     list_windows},

@@ -95,6 +95,7 @@ struct remote_receiver {
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
   bool warned_late_start;    /* It has been reported to lack purged multicasts. */
+  uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
@@ -427,6 +428,7 @@ void nakack_deliver_after_skip(struct nakack *n, struct stream *s);
 void nakack_notify_stored(
   struct nakack *n, struct neap_msg *m, uint64_t seqno, bool in_order, bool is_new);
 bool nakack_is_placeholder(const struct nakack *n, const struct neap_window *w, uint64_t seqno);
+void nakack_schedule_solicited_ack(struct nakack *n, struct stream *s);
 void nakack_on_progress(struct nakack *n, struct stream *s);
 void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 

@@ -95,7 +95,8 @@ static uint64_t max_requestable(const struct neap_gaps *gaps)
   return s->win.hd + (s->unrecoverable ? 0 : receive_window(n, s).messages);
 }
 
-static void schedule_solicited_ack(struct nakack *n, struct stream *s)
+/* Sends an ack soon, even if it only repeats the last acked seqno. */
+void nakack_schedule_solicited_ack(struct nakack *n, struct stream *s)
 {
   s->ack.solicited = true;
   neap_timer_reduce(&n->layer, &s->ack.timer, nakack_stagger(n, ACK_STAGGER));
@@ -109,7 +110,7 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
   s->ack.report = *report;
   s->ack.probed_at = neap_now(&n->layer);
   s->ack.has_report = true;
-  schedule_solicited_ack(n, s);
+  nakack_schedule_solicited_ack(n, s);
 }
 
 const struct neap_repair_ops nakack_repair_ops = {
@@ -406,7 +407,7 @@ static void on_announcement(
   if (!(m->flags & NEAP_RSVP) && !(is_nakack4 && !n->all_neap && !m->len)) return;
   if (neap_seqno_after(seqno, nakack_ackable(s)))
     s->ack.due_seqno = neap_max(s->ack.due_seqno, clamp_seqno(s, seqno));
-  schedule_solicited_ack(n, s);
+  nakack_schedule_solicited_ack(n, s);
 }
 
 /* Passes the control message `m` (a NAK, an ack or a highest-seqno announcement) to its handler,
@@ -606,12 +607,13 @@ static uint8_t local_votes(struct nakack *n)
   return n->receiver.votes;
 }
 
-/* Adds the receive window and the highest received seqno to an ack for a Neap member. */
+/* Adds the receive window, the highest received seqno and the epoch to an ack for a Neap member. */
 static void add_window_header(struct nakack *n, const struct stream *s, struct neap_msg *m)
 {
   if (neap_peer_is_jgroups(s->peer)) return;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_WINDOW,
+    .epoch = s->epoch,
     .bytes = n->receiver.capacity,
     .received = s->win.high,
     .votes = local_votes(n),

@@ -703,6 +703,13 @@ static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
   if (neap_seqno_after(seqno, s->remote.highest_received)) s->remote.highest_received = seqno;
 }
 
+static void record_epoch(struct nakack *n, struct stream *s, uint32_t epoch)
+{
+  if (epoch != n->sender.epoch) return;
+  s->remote.epoch = epoch;
+  if (n->mode_change.seqno) nakack_update_mode_change(n);
+}
+
 /* Records two facts that a member reports in its ack: the size of its receive window, and whether
  * its stack has a stability layer. */
 static void record_window(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
@@ -728,6 +735,7 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
   if (ext && ext->type == NEAP_NAK_WINDOW) {
     record_window(n, s, ext);
     record_received(n, s, ext->received);
+    record_epoch(n, s, ext->epoch);
   }
   record_ack(n, s, seqno);
   if (!n->all_neap) nakack_probe_jgroups_joiner(n, s);

@@ -14,7 +14,7 @@ local function explain_multicast_mode(snapshot, channel)
   local answer, own = Answer.problem(), snapshot:window(channel, channel.address)
   local seqno = own.mode_change_seqno or 0
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
-    if window.member ~= channel.name and window.acked < seqno then
+    if window.mode_pending then
       answer:blame(window.member):add("%s", member.ack_progress(snapshot, channel, window))
       answer:add_findings(member.findings(snapshot, channel, window.member, seqno,
         window.member_address))

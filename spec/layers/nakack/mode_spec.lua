@@ -18,7 +18,7 @@ describe("a nakack mode change", function()
       local g = new { with = { nakack = { retransmission = other } } }
       local elapsed, ok = set_mode(g, "ann", mode)
       assert.is_true(ok)
-      assert.equal(2, elapsed)
+      assert.is_near(2, elapsed, 0.15) -- The members stagger their acks.
       assert.equal(0, nakack(g, "ann").mode_pending)
       assert.equal(mode, nakack(g, "bob"):windows():get("ann").mode)
       assert.equal(other, nakack(g, "bob"):windows():get("bob").mode)
@@ -170,20 +170,24 @@ describe("a nakack mode change", function()
     assert.equal(0, nakack(g, "ann").mode_pending)
   end)
 
-  it("is acked only after the preceding messages are applied", function()
-    local slow = true
-    local g = new { message = function(_, name)
-      while slow and name == "cho" do neap.sleep "10ms" end
-    end }
-    g.ann:send "held"
-    g.sim:run "10ms"
-    nakack(g, "ann").retransmission = "ack"
-    g.sim:run "500ms"
-    assert.equal(1, nakack(g, "ann").mode_pending)
-    slow = false
-    g.sim:run "20ms"
-    assert.equal(0, nakack(g, "ann").mode_pending)
-  end)
+  for _, stack in ipairs { "lan", "total" } do
+    it("does not wait for the receivers' applications on " .. stack, function()
+      local is_blocked = true
+      local g = group.new { stack = stack, message = function(_, name)
+        while is_blocked and name == "cho" do neap.sleep "10ms" end
+      end }
+      g.bob:send "held"
+      g:run "10ms"
+      for _, mode in ipairs { "ack", "nak", "ack" } do
+        local elapsed, ok = set_mode(g, "bob", mode)
+        assert.is_true(ok and elapsed < 3)
+        assert.equal(mode, nakack(g, "cho"):windows():get("bob").mode)
+      end
+      is_blocked = false
+      g:run "20ms"
+      assert.equal(0, nakack(g, "bob").retained)
+    end)
+  end
 
   it("turns the receivers' acks on and off", function()
     local g = new()
