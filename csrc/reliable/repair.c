@@ -73,6 +73,30 @@ static uint64_t reorder_window(const struct neap_gaps *g)
   return uses_ticks(g) ? 0 : neap_max(g->repair->gap_delay, g->reorder_window);
 }
 
+/* Returns how far a checkpoint is assumed to overtake the repairs before it. Few of those are
+ * reordered, and repeating them costs less than making every lost repair wait for the reordering
+ * window. The second term covers the time span of an entry of the evidence. */
+static uint64_t checkpoint_lead(const struct neap_gaps *g)
+{
+  uint64_t lead =
+    g->control_lead + g->control_lead / 4 + g->reorder_window / (NEAP_EVIDENCE_MAX / 2);
+  return neap_min(lead, g->reorder_window);
+}
+
+/* Returns the age at which a checkpoint shows that the missing repairs before it are lost. */
+static uint64_t echo_delay(const struct neap_gaps *g)
+{
+  return uses_ticks(g) ? 0 : neap_max(g->repair->gap_delay, checkpoint_lead(g));
+}
+
+/* Returns the count of the latest checkpoint of that age. */
+static uint64_t find_echo(struct neap_gaps *g)
+{
+  uint64_t i = g->matured;
+  while (i < g->added && now_of(g) - evidence_at(g, i)->at >= echo_delay(g)) i++;
+  return i > g->matured ? evidence_at(g, i - 1)->repairs : g->echo;
+}
+
 /* Answers the probe that waits in `e`, if any. The time `held` is not part of the round trip. */
 static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t held)
 {
@@ -85,21 +109,21 @@ static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t
   e->probe.time = 0;
 }
 
-static void sample_probe_lead(struct neap_gaps *g, uint64_t lead)
+static void sample_control_lead(struct neap_gaps *g, uint64_t lead)
 {
-  g->probe_lead = (3 * g->probe_lead + lead) / 4;
+  g->control_lead = (3 * g->control_lead + lead) / 4;
 }
 
-/* Answers the probes that were waiting for message `seqno`, or have waited for probe_lead. */
+/* Answers the probes that were waiting for message `seqno`, or have waited for control_lead. */
 static void release_probes(struct neap_gaps *g, uint64_t seqno)
 {
   for (uint64_t i = g->matured; i < g->added; i++) {
     struct neap_evidence *e = evidence_at(g, i);
     uint64_t waited = now_of(g) - e->probe_at;
     if (!e->probe.time) continue;
-    if (e->probe_awaits_seqno ? neap_seqno_after(e->seqno, seqno) : waited < g->probe_lead)
+    if (e->probe_awaits_seqno ? neap_seqno_after(e->seqno, seqno) : waited < g->control_lead)
       continue;
-    if (e->probe_awaits_seqno) sample_probe_lead(g, waited);
+    if (e->probe_awaits_seqno) sample_control_lead(g, waited);
     release_probe(g, e, 0);
   }
 }
@@ -113,7 +137,7 @@ static void mature(struct neap_gaps *g, uint64_t age)
     e->matured_at = e->at + neap_min(now - e->at, reorder_window(g));
     g->highest_lost = e->seqno;
     g->echo = e->repairs;
-    release_probe(g, e, now - neap_min(now, e->probe_at + g->probe_lead));
+    release_probe(g, e, now - neap_min(now, e->probe_at + g->control_lead));
   }
 }
 
@@ -157,6 +181,8 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
   const struct neap_evidence *e = find_evidence(g, seqno);
   if (!e || !e->at) return; /* A message from before the window was opened was never awaited. */
   uint64_t lateness = now_of(g) - e->at;
+  /* Only an announcement or a probe has overtaken this message. */
+  if (seqno == e->seqno && seqno == g->window->high) sample_control_lead(g, lateness);
   if (lateness > reorder_window(g)) {
     /* Messages that arrive at the same time are taken for one packet. */
     bool is_isolated = g->too_late_at == now_of(g) ||
@@ -228,7 +254,7 @@ static uint64_t count_missing(const struct neap_gaps *g, uint64_t from, uint64_t
 static uint64_t send_naks(struct neap_gaps *g, uint64_t from, uint64_t to)
 {
   struct neap_repair *r = g->repair;
-  struct neap_checkpoint echo = {.time = now_of(g), .repairs = g->echo};
+  struct neap_checkpoint echo = {.time = now_of(g), .repairs = find_echo(g)};
   for (unsigned i = 0; i < MAX_NAK_PACKETS; i++) {
     if (!(from = neap_window_missing(g->window, from, to))) return to;
     struct neap_msg *m = r->ops->new_nak(g, uses_echo(g) ? &echo : NULL);
@@ -309,14 +335,14 @@ static void run_tick(struct neap_gaps *g)
 /* Returns the time by which a NAK should have been answered. */
 static uint64_t answer_time(const struct neap_gaps *g)
 {
-  return rtt_of(g) + neap_max(4 * g->rtt.deviation, GRANULARITY) + reorder_window(g);
+  return rtt_of(g) + neap_max(4 * g->rtt.deviation, GRANULARITY) + echo_delay(g);
 }
 
 /* Returns the earliest time at which all gaps may be requested again. */
 static uint64_t earliest_nak(const struct neap_gaps *g)
 {
   if (!g->first_nak_at || !uses_echo(g)) return 0;
-  uint64_t interval = (rtt_of(g) + g->reorder_window) * g->spacing / NEAP_SPACING_RTT;
+  uint64_t interval = (rtt_of(g) + checkpoint_lead(g)) * g->spacing / NEAP_SPACING_RTT;
   return g->nak_at + neap_min(interval, g->repair->xmit_interval);
 }
 
@@ -560,9 +586,9 @@ void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uin
   bool awaits_seqno = seqno != g->probed_seqno && neap_seqno_after(seqno, g->window->high) &&
                       neap_seqno_after(seqno, g->highest_lost);
   g->probed_seqno = seqno;
-  if (follows_new_data && !awaits_seqno) sample_probe_lead(g, 0);
+  if (follows_new_data && !awaits_seqno) sample_control_lead(g, 0);
   bool waits = g->timer.armed && !uses_ticks(g) &&
-               (awaits_seqno || (!follows_new_data && g->probe_lead > g->repair->gap_delay));
+               (awaits_seqno || (!follows_new_data && g->control_lead > g->repair->gap_delay));
   struct neap_evidence at_once, *e = waits ? add_evidence(g) : &at_once;
   e->probe = *probe;
   e->probe_at = now_of(g);
@@ -586,7 +612,7 @@ void neap_gaps_on_checkpoint(
   }
   g->spacing = (uint8_t)neap_min(neap_max(checkpoint->spacing, 1), NEAP_SPACING_MAX);
   learn_repairs(g, checkpoint->repairs);
-  if (checkpoint->deferred && !g->repeat_at) g->repeat_at = now + reorder_window(g);
+  if (checkpoint->deferred && !g->repeat_at) g->repeat_at = now + echo_delay(g);
   neap_gaps_update(g);
 }
 

@@ -2,15 +2,16 @@
  * which of them the sender retransmits. A "repair" is a retransmitted message.
  *
  * Both sides follow RACK (RFC 8985): a transmission is lost if something that was sent after it
- * arrived at least one reordering window ago. Between Neap members, no timeout causes a repair.
+ * arrived long enough ago to rule out reordering. Between Neap members, no timeout causes a repair.
  *
  * For a first transmission, the receiver decides. A later message or an announced seqno reveals the
  * gap, which is requested when the reordering window has passed. The window is at least gap_delay.
  * It grows while first transmissions keep arriving late, and shrinks when real losses follow.
  *
  * For a repair, the sender decides. It numbers its repairs, and answers each NAK with a checkpoint,
- * which says how many it has sent. A NAK echoes the latest checkpoint that is a reordering window
- * old. A requested message is lost if its last repair preceded that checkpoint:
+ * which says how many it has sent. A NAK echoes the latest checkpoint that is older than the time
+ * by which control messages overtake data. A requested message is lost if its last repair preceded
+ * that checkpoint:
  *
  *     sender                                     receiver
  *       |<--- NAK {7}, echo 0 ----------------------|
@@ -129,7 +130,7 @@ struct neap_evidence {
   /* A congestion probe that has overtaken data or follows a loss; `time` is 0 if there is none. */
   struct neap_probe probe;
   uint64_t probe_at;
-  bool probe_awaits_seqno; /* Otherwise it follows repairs, and waits for probe_lead. */
+  bool probe_awaits_seqno; /* Otherwise it follows repairs, and waits for control_lead. */
 };
 
 /* An entry covers an eighth of the reordering window, so this many span at least two windows. */
@@ -160,7 +161,7 @@ struct neap_gaps {
   uint64_t losses_in_order;              /* Messages lost since then. */
   uint64_t too_late_seqno, too_late_at;  /* The last message that the window did not cover. */
   uint64_t probed_seqno;                 /* The seqno of the last congestion probe. */
-  uint64_t probe_lead;                   /* The mean time by which probes overtake data. */
+  uint64_t control_lead; /* The mean time by which control messages overtake data. */
 
   /* The first NAK since the stream had no gap, or 0; and the last NAK for all gaps. */
   uint64_t first_nak_at, nak_at;

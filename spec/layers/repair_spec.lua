@@ -133,6 +133,23 @@ for _, layer in ipairs(LAYERS) do
         g:close()
       end)
 
+      it("waits for reordered data only before the first repair of a message", function()
+        local g = new(mode, { latency = "50ms", mtu = "1472B" })
+        g.sim:set { from = "ann", to = "bob", reorder = 0.1 }
+        stream(g, 3000, "1ms")
+        await(g, 3000)
+        g.sim:set { from = "ann", to = "bob", reorder = 0 }
+        local function time_to_repair(losses)
+          send_and_lose(g, "lost " .. losses, losses)
+          assert(g.ann:send("next", layer.options))
+          return await(g, #g.bodies.bob + 2)
+        end
+        local once, four_times = time_to_repair(1), time_to_repair(4)
+        assert(once > 240, once) -- The reordering window is about one round trip.
+        assert(four_times - once < 3 * 200, four_times - once)
+        g:close()
+      end)
+
       it("repairs as fast as before after isolated late packets", function()
         local g = new(mode)
         g:send("ann", 1, 200, layer.options):run "1s"

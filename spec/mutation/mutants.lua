@@ -178,6 +178,10 @@ return {
       to = "" },
   },
   ["csrc/reliable/repair.c"] = {
+    { id = 1763, specs = { "layers/repair_spec" },
+      doc = "Every lost repair waits for the reordering window.",
+      from = "return neap_min(lead, g->reorder_window);",
+      to = "return neap_max(lead, g->reorder_window);" },
     { id = 874, specs = { "jgrp/last_message_lost_spec" }, asserts = true,
       doc = "The backpressure timer is not started.",
       from = "start_backpressure_timer(r); return true;",
