@@ -6,9 +6,9 @@
  * view. CLOSING is used in barrier mode; it also suspends delivery until the application starts to
  * read, so a backlog of undelivered messages neither delays the transfer nor counts in the digest.
  *
- * DRAINING is used after a merge. The digest then covers all earlier multicasts of the reunited
- * members, so the application must process those that it has received before it reads its state.
- * The same applies to the multicasts that this member has buffered for a transfer (buffer.c).
+ * DRAINING is used after a departure or a merge. Nobody can replay the multicasts of a member that
+ * has left, or the earlier ones of a reunited member, so the application must process them before
+ * it reads its state. So it must those that this member has buffered for a transfer (buffer.c).
  *
  * With virtual synchrony, AWAIT_DRAINED replaces DRAINING and follows every view. A request in mode
  * flush is served when the view that carried it has been passed up. Delivery then pauses until the
@@ -33,6 +33,7 @@
 
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
+#define DEPARTURE_REASON "a member left while the state was being read"
 
 /* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
@@ -226,13 +227,11 @@ static void continue_request(struct provider *p)
 static uint64_t count_undrained(const struct provider *p)
 {
   if (p->current.mode == STATE_FLUSH) return 0;
-  return p->shared->unprocessed + (p->must_drain ? p->layer->stack->abandoned_receipts : 0);
+  return p->shared->unprocessed + p->layer->stack->abandoned_receipts;
 }
 
 static void start_request(struct provider *p)
 {
-  bool has_vsync = state_has_virtual_synchrony(p->layer->view);
-  if (!has_vsync && !p->layer->stack->abandoned_receipts) p->must_drain = false;
   if (state_is_fetching(p->shared)) {
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED,
@@ -240,7 +239,7 @@ static void start_request(struct provider *p)
     finish_request(p);
   } else if (p->layer->view->number < p->current.view) {
     p->step = PROVIDE_AWAIT_VIEW;
-  } else if (p->must_drain && has_vsync) {
+  } else if (p->must_drain) {
     p->step = PROVIDE_AWAIT_DRAINED;
     p->barrier_id = ++p->shared->last_barrier_id;
     state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id));
@@ -535,16 +534,25 @@ void state_provide_on_block(struct provider *p)
     refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
-/* Returns true if the state being read may include multicasts of a member that has just left, and
- * that neither digest would name. The requester would apply them again. */
+/* Returns true if `digest` has no entry for one of `peers`. */
+static bool omits_any(
+  const struct neap_digest *digest, struct neap_peer *const *peers, uint32_t count)
+{
+  for (uint32_t i = 0; i < count; i++)
+    if (!neap_digest_find(digest, peers[i])) return true;
+  return false;
+}
+
+/* Returns true if a member has just left that neither digest would name. The state could lack its
+ * multicasts or, if it has also joined during the read, include some that are delivered again. */
 static bool misses_sender(const struct provider *p)
 {
   const struct neap_view *view = p->layer->view;
-  if (p->step != PROVIDE_READING || p->state_was_read || !p->provided_digest) return false;
-  if (neap_peer_is_jgroups(p->current.peer)) return false; /* It gets no end digest. */
-  for (uint32_t i = 0; i < view->left_count; i++)
-    if (!neap_digest_find(p->provided_digest, view->left[i])) return true;
-  return false;
+  if (p->step < PROVIDE_CLOSING || p->state_was_read || p->current.mode == STATE_FLUSH)
+    return false;
+  if (neap_peer_is_jgroups(p->current.peer)) return false; /* It would not ask again. */
+  return p->provided_digest ? omits_any(p->provided_digest, view->left, view->left_count)
+                            : view->left_count > 0;
 }
 
 /* Called at the state provider on a view change. Drops the state requests of members that left, and
@@ -552,7 +560,7 @@ static bool misses_sender(const struct provider *p)
 void state_provide_on_view(struct provider *p)
 {
   if (p->layer->view->merged) p->merge_view = p->layer->view->number;
-  p->must_drain |= p->layer->view->merged || state_has_virtual_synchrony(p->layer->view);
+  p->must_drain = state_has_virtual_synchrony(p->layer->view);
   remove_requests(p, NULL);
   if (p->step &&
       (!neap_in_view(p->layer->view, p->current.peer) || !is_valid_request(p, &p->current)))
@@ -563,7 +571,7 @@ void state_provide_on_view(struct provider *p)
            neap_peer_is_jgroups(p->current.peer))
     refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
   else if (misses_sender(p))
-    refuse_current(p, NEAP_RESET, "a member joined and left while the state was being read");
+    refuse_current(p, NEAP_RESET, DEPARTURE_REASON);
   add_annotated_requests(p);
   state_serve_next(p);
 }
@@ -626,12 +634,18 @@ static void on_read_begin(struct provider *p, struct neap_digest *digest)
       p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return;
   }
+  bool is_jgroups = neap_peer_is_jgroups(p->current.peer);
+  /* The layers below can be one view ahead of this one. */
+  if (!is_flush && !is_jgroups &&
+      omits_any(digest, p->layer->view->members, p->layer->view->count)) {
+    refuse_current(p, NEAP_RESET, DEPARTURE_REASON);
+    return;
+  }
   if (!is_flush) {
     state_advance_digest(p->shared, digest, true);
     set_hold(p, digest);
     p->provided_digest = neap_digest_ref(digest);
   }
-  bool is_jgroups = neap_peer_is_jgroups(p->current.peer);
   if (!is_jgroups) send_digest(p);
   p->step = PROVIDE_READING;
   reopen_barrier(p);

@@ -72,8 +72,7 @@ struct provider {
   uint64_t catch_up_mark; /* The result of read_catch_up_mark() when notice_timer last fired. */
 
   bool state_was_read; /* The application has finished reading the state being sent. */
-  /* Multicasts that no digest describes may be unprocessed: those from before the last merge or,
-   * with virtual synchrony, from before the last view. */
+  /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
   uint64_t undrained;            /* The number of multicasts for which PROVIDE_DRAINING waits. */
   uint64_t drain_deadline;       /* When that step fails, unless the number falls. */

@@ -442,6 +442,28 @@ describe("state request", function()
     end)
   end)
 
+  for _, mode in ipairs { "applied", "barrier" } do
+    it("includes a departed sender's unprocessed multicasts, mode " .. mode, function()
+      for delay = -700, 700, 100 do -- From the request to the departure, in ms.
+        local c = counters.new { seed = delay + 1000, names = ALL, filler = 200000,
+          delivery_delay = { ann = "20ms" }, with = { state_transfer = { mode = mode } } }
+        c.sim:set { from = "ann", to = "cho", capacity = "100kB", queue = "16kB" }
+        c:start_sender("bob", 200, "100us")
+        c.sim:run "50ms"
+        c.sim:spawn(function()
+          neap.sleep(math.max(delay, 0) .. "ms")
+          if delay % 200 == 0 then c.members.bob:leave() else c.sim:kill "bob" end
+        end)
+        c.sim:run(math.max(-delay, 0) .. "ms")
+        local result = c:get("cho", { from = "ann" })
+        c:quiesce "15s"
+        assert(result.ok, result.code)
+        assert.matches("^bob=200/", c:check { "ann", "cho" })
+        c.sim:close()
+      end
+    end)
+  end
+
   it("is dropped when the requester leaves, whether active or queued", function()
     counters.each_seed(20, function(seed)
       local c = counters.new { seed = seed, names = { "ann", "bob", "cho", "dee" },
