@@ -66,6 +66,19 @@ describe("nakack pacing", function()
     g:close()
   end)
 
+  it("repeats no repair that waits in a TCP send queue", function()
+    local g = group.new { stack = "tcp", checking = false }
+    for _, name in ipairs { "ann", "cho", "dan" } do
+      g.sim:set { from = "bob", to = name, capacity = "125kB", tcp_window = "256kB" }
+    end
+    assert(g.bob:send(("x"):rep(2e6)))
+    g:run("8s"):join("dan", { stack = "tcp" }):run "40s"
+    assert.equal(1, #g.bodies.dan)
+    assert(nakack(g, "dan").repaired > 10, nakack(g, "dan").repaired)
+    assert.equal(0, nakack(g, "dan").duplicates)
+    g:close()
+  end)
+
   it("stops announcing once the last message has reached a receiver with a gap", function()
     local g = new { with = { nakack = { retransmission = "nak" } } }
     g.sim:drop { to = "cho", layer = "nakack", seqno = nakack(g, "ann").current_seqno + 1 }
