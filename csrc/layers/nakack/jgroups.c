@@ -11,6 +11,24 @@
 
 /* ---- Sending ---- */
 
+/* Removes the headers that JGroups cannot parse from the repair `m`, and returns true if it had
+ * any. A joiner can need multicasts from the time when all members ran Neap. */
+bool nakack_remove_extensions(const struct nakack *n, struct neap_msg *m)
+{
+  uint64_t before = m->present;
+  bool has_upper_header = false;
+  for (uint64_t mask = before; mask; mask &= mask - 1) {
+    const struct neap_slot *slot = &n->layer.stack->registry.slots[__builtin_ctzll(mask)];
+    if (neap_header_is_extension(slot->variants[0]->protocol, slot->variants[0]->class))
+      m->present &= ~(mask & -mask);
+    else
+      has_upper_header |= slot->owner < n->layer.position;
+  }
+  /* The body of a protocol message would otherwise reach the application. */
+  if (m->present != before && m->marks & NEAP_INTERNAL && !has_upper_header) m->len = 0;
+  return m->present != before;
+}
+
 /* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */
 bool nakack_needs_jgroups_votes(const struct nakack *n)
 {

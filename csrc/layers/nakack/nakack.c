@@ -348,7 +348,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
  * The epoch numbers the changes of a stream. Acks and digests carry it too. A receiver ignores a
  * MODE message whose epoch it already knows.
  *
- * Invariant: mode_change.seqno is nonzero only while a member of the view has not acked it. */
+ * Invariant: mode_change.seqno is nonzero only while a member of the view has not confirmed the
+ * change. */
 
 static bool awaits_mode_ack(const struct nakack *n, const struct stream *s)
 {

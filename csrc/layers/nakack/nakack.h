@@ -280,8 +280,8 @@ struct nakack_mode_change {
   bool unsent;
   /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
   bool awaited;
-  /* Seqno of the multicast that told the group of the new mode; 0 once all members have acked
-   * it. */
+  /* Seqno of the multicast that told the group of the new mode; 0 once all members have confirmed
+   * the new epoch or acked this seqno. */
   uint64_t seqno;
   /* Reports a timeout if some member has not acked the new mode within mode_timeout. */
   struct neap_timer timer;
@@ -461,6 +461,7 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
+bool nakack_remove_extensions(const struct nakack *n, struct neap_msg *m);
 bool nakack_needs_jgroups_votes(const struct nakack *n);
 void nakack_request_jgroups_votes(struct nakack *n);
 uint64_t nakack_jgroups_window_end(const struct nakack *n);

@@ -776,10 +776,13 @@ static unsigned multicast_threshold(const struct nakack *n, const struct neap_ms
   return !nak->to || (s && s->path.congestion.is_congested) ? 1 : MULTICAST_THRESHOLD;
 }
 
-/* Queues a copy of `m` for `to`, or for all members if that is NULL. */
-static void retransmit(struct nakack *n, const struct neap_msg *m, struct neap_peer *to)
+/* Queues a copy of `m` for `to`, or for all members if `by_multicast`. */
+static void retransmit(
+  struct nakack *n, const struct neap_msg *m, struct neap_peer *to, bool by_multicast)
 {
   struct neap_msg *copy = neap_msg_clone(m);
+  bool is_adapted = neap_peer_is_jgroups(to) && nakack_remove_extensions(n, copy);
+  if (by_multicast && !is_adapted) to = NULL;
   if (to) {
     nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
     neap_msg_set_to(copy, to);
@@ -845,7 +848,7 @@ static void answer_nak(struct nakack *n, const struct neap_msg *m, struct neap_s
     if (method == NEAP_REPAIR_NONE)
       n->repair.xmit_suppressed++;
     else
-      retransmit(n, stored, method == NEAP_REPAIR_UNICAST ? m->from : NULL);
+      retransmit(n, stored, m->from, method == NEAP_REPAIR_MULTICAST);
   }
   neap_pacer_run(&n->pacer);
   if (echo) send_checkpoint(n, m->to || !n->all_neap ? m->from : NULL, &nak.checkpoint);

@@ -3,11 +3,31 @@
 local codec = require "support.codec"
 local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
+local neap = require "neap"
 
 local header = foreign.header
 local NAKACK4 = { 77, 99 }
 local MSG, XMIT_REQ, HIGHEST, ACK = 1, 2, 4, 5
 local VIEW, INSTALL_DIGEST, GET_VIEW = 5, 15, 16
+
+describe("a JGroups joiner that needs multicasts from a group of Neap members", function()
+  it("gets them without Neap's headers", function()
+    local g = group.new { names = { "ann" }, log = 4096, message = function(_, name)
+      if name == "ann" then neap.sleep "10s" end -- The join digests stay behind this message.
+    end }
+    g.ann:send "first"
+    g:join("bob"):run "2s"
+    assert(g:call(function() return g.ann.stack:set({ stable = { interval = "7s" } },
+      { all = true }) end))
+    local fay = foreign.new(g.sim, "fay", "chat")
+    fay:join(g.ann.address)
+    g:run("1s").ann:send "last"
+    g:run "2s"
+    assert.same({}, fay.unknown)
+    assert.same({ "first", "last" }, fay.received)
+    g:close()
+  end)
+end)
 
 describe("a join through a NAKACK4 coordinator", function()
   local g, fay, warnings
