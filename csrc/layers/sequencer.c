@@ -298,7 +298,7 @@ static enum neap_verdict sequencer_event(
 {
   struct sequencer *q = (struct sequencer *)layer;
   if (event->kind == NEAP_EVENT_GET_AWAITED && !up)
-    event->get_awaited.progress_at = order_progress_at(q);
+    event->get_awaited.progress_at = neap_max(event->get_awaited.progress_at, order_progress_at(q));
   if (!up) return NEAP_PASS;
   if (event->kind == NEAP_EVENT_BLOCK) {
     /* This is the last chance to multicast in the view that the runs refer to. */

@@ -38,8 +38,9 @@
  * timeouts of the members that wait for its READY. In a slow flush, each member also repeats
  * REPORTED, which overtakes its data. Without that, its data may be new and have no end.
  *
- * Invariants: nothing is delivered between REPORT and the end of the flush except a pending cut. A
- * copy is freed only when all members of its view have the multicast, or with the view itself.
+ * Invariants: between REPORT and the end of the flush, no reliable multicast is delivered except a
+ * pending cut. A copy is freed only when all members of its view have the multicast, or with the
+ * view itself.
  *
  * Source: Keidar and Khazan, "A Virtually Synchronous Group Multicast Algorithm for WANs" (2002).
  * The guarantees are those of Chockler, Keidar and Vitenberg, "Group Communication Specifications"
@@ -415,12 +416,14 @@ static void on_control(
 }
 
 /* Returns true if the unicast or unreliable multicast `m` would overtake a view. Once this member
- * is ready, the sender may have installed the pending one. */
+ * is ready, the sender may have installed the pending one. All members are then ready, so the later
+ * messages of any sender can simply wait behind it. */
 static bool must_defer(const struct flush *f, const struct neap_msg *m)
 {
-  if (!f->pending) return !f->installed;
+  if (!f->installed) return true;
+  if (!f->pending) return false;
   const struct neap_flush_version_hdr *hdr = neap_flush_version_hdr_get(m, &f->layer);
-  return !f->installed || f->phase == FLUSH_INSTALLING || f->deferred.first || !hdr ||
+  return f->phase == FLUSH_INSTALLING || f->deferred.first || !hdr ||
          hdr->view >= f->pending->view->number;
 }
 

@@ -40,8 +40,8 @@
  *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
- * requesters that wait for their turn, or for it to catch up. A flush holds back unicasts and has
- * its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
+ * requesters that wait for their turn, or for it to catch up. A flush can hold back unicasts and
+ * has its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
  *
  * Each message of the protocol can wait behind any amount of other unicasts, so their progress
  * (core/peer.h) counts too. They must not hide a stuck application, however. A member that is
@@ -493,6 +493,9 @@ static enum neap_verdict state_transfer_event(
     state_defer_event(
       s, &(struct neap_event){.kind = NEAP_EVENT_END_OF_VIEW, .query = true, .origin = layer});
     return NEAP_ANSWER;
+  case NEAP_EVENT_GET_AWAITED: /* A transfer that defers flush_done has its own timeout. */
+    if (s->pause.deferred_views) event->get_awaited.progress_at = neap_now(layer);
+    return NEAP_PASS;
   case NEAP_EVENT_FLUSH_DONE:
     if (!s->pause.deferred_views) return NEAP_PASS;
     state_defer_event(s, event);

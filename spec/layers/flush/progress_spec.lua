@@ -58,6 +58,23 @@ describe("a flush behind a transfer", function()
     end)
   end
 
+  it("does not time out at a member that provides or fetches a state", function()
+    form(THREE, "total")
+    g.sim:set(SLOW)
+    g.ann:on("state_request", function(out)
+      for _ = 1, 200 do out:write(("s"):rep(20000)) end
+    end)
+    g.bob:on("state", function() end)
+    g.sim:spawn(function() assert(g.bob:get_state()) end)
+    g:run "1s"
+    local flushed = {}
+    for _, name in ipairs { "ann", "bob" } do
+      g.sim:spawn(function() flushed[name] = g[name]:flush_group { timeout = "3s" } or false end)
+    end
+    g:run "40s"
+    assert.same({ ann = true, bob = true }, flushed)
+  end)
+
   it("waits for a member that is still receiving a third member's data", function()
     form(THREE, TOTAL_OVER_TCP, { flush = { timeout = "3s" } })
     g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
