@@ -23,7 +23,8 @@
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
  * of the others, so a new coordinator finds all failed members as early as in a small group. If the
- * coordinator leaves instead, the cohort continues the timeouts; see inherit_timeout().
+ * coordinator leaves instead, or reports a silent member, the cohort probes for itself and
+ * continues the timeouts; see inherit_timeout().
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
@@ -109,8 +110,8 @@ struct fd_peer {
   uint64_t joined_in;      /* The number of the view that it entered. */
   uint64_t last_heartbeat; /* Time of its last heartbeat to this member alone, or 0. */
   uint64_t missed_since;   /* Start of a silence that only a coordinator would have seen, or 0. */
-  uint64_t last_multicast; /* Time of its last multicast since then, or 0. */
-  uint64_t last_unicast;   /* Time of its last unicast since then, or 0. */
+  uint64_t last_multicast; /* Time of its last multicast since it joined, or 0. */
+  uint64_t last_unicast;   /* Time of its last unicast since it joined, or 0. */
   bool is_used;            /* An upper layer has sent it a unicast since then. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   /* Probes sent since the link last worked. They decide whether it is silent. */
@@ -142,6 +143,7 @@ struct fd_all {
   uint64_t multicast_at; /* When an upper layer last sent a multicast, or 0. */
   uint64_t heartbeat_at; /* When this member last multicast a heartbeat, or 0. */
   uint32_t stride;       /* Intervals between this member's multicasts. */
+  bool is_in_cohort;
   /* Borrowed. NULL if this member or a JGroups member is the coordinator. */
   struct fd_peer *coordinator;
   uint64_t history_count;
@@ -418,7 +420,7 @@ static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer 
 /* Returns the time from which the peer's unicasts need a test. */
 static uint64_t unicast_deadline(const struct fd_all *f, const struct fd_peer *p)
 {
-  if (is_missed(p)) return p->missed_since;
+  if (f->is_in_cohort && is_missed(p)) return p->missed_since;
   uint64_t links = neap_max(p->is_used ? 0 : f->layer.view->count - 1, MAX_TESTED_LINKS);
   return neap_max(p->last_unicast, p->joined_at) + f->timeout / 2 * links / MAX_TESTED_LINKS;
 }
@@ -820,15 +822,15 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
 }
 
 /* Continues the timeout of a peer that only the coordinator has monitored. A coordinator reports a
- * silence only after half a timeout, so one is assumed to have begun if it `has_left`. The rest of
- * the timeout still covers a pause of 5 s in 8. The peer is probed until it answers, so a further
- * change of coordinator does not restart the timeout. */
-static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool has_left)
+ * silence only after half a timeout, so a member that `takes_over` from it assumes that one has
+ * begun. The rest of the timeout still covers a pause of 5 s in 8. The peer is probed until it
+ * answers, so a further change of coordinator does not restart the timeout. */
+static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool takes_over)
 {
   uint64_t now = neap_now(&f->layer);
   if (is_missed(p)) return;
   p->missed_since = silent_since(f, p);
-  if (!has_left) return;
+  if (!takes_over) return;
   p->missed_since = neap_min(p->missed_since, now - neap_min(now, f->timeout / 8 * 3));
   neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / FAST_PROBES_PER_TIMEOUT);
 }
@@ -838,17 +840,16 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
 {
   struct fd_peer *coordinator = link_with(f, view->members[0]);
   uint32_t view_stride = neap_view_stride(view);
-  bool is_in_cohort = neap_rank(view, neap_self(&f->layer)) < NEAP_COHORT_SIZE;
-  bool is_handover = coordinator != f->coordinator;
-  f->stride = is_in_cohort ? 1 : view_stride;
+  f->is_in_cohort = neap_rank(view, neap_self(&f->layer)) < NEAP_COHORT_SIZE;
+  f->stride = f->is_in_cohort ? 1 : view_stride;
+  bool is_handover = coordinator != f->coordinator, takes_over = is_handover && f->is_in_cohort;
   for (uint32_t i = 0; i < view->count; i++) {
     struct fd_peer *p = link_with(f, view->members[i]);
     uint32_t stride = i < NEAP_COHORT_SIZE ? 1 : view_stride;
     if (!p) continue;
     /* The peer needs time to follow a shorter stride or another coordinator. */
     if (p->stride > 1 && (stride < p->stride || is_handover)) {
-      if (stride == 1 || (is_handover && is_in_cohort))
-        inherit_timeout(f, p, is_handover && is_in_cohort);
+      if (stride == 1 || takes_over) inherit_timeout(f, p, takes_over);
       if (!p->unanswered_probes) p->joined_at = neap_now(&f->layer);
     }
     p->stride = stride;
