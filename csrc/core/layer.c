@@ -1,5 +1,5 @@
-/* Services for layers: automatic window sizes and warnings. The functions that pass
- * messages and events are in mailbox.c. */
+/* Services for layers: automatic window sizes, expedited unicasts and warnings. The other functions
+ * that pass messages and events are in mailbox.c. */
 
 #include "core/layer.h"
 
@@ -12,6 +12,7 @@ enum {
   AUTO_WINDOW_MIN = 64000,   /* About one datagram of the maximum size. */
   /* Share of a socket buffer that holds data. The kernel uses the rest for per-packet overhead. */
   USABLE_BUFFER_PERCENT = 60,
+  BACKLOG_BYTES = 16000, /* Less data delays a message by at most 130 ms, even at 1 Mbit/s. */
 };
 
 uint64_t neap_window_auto(const struct neap_layer *layer)
@@ -19,6 +20,19 @@ uint64_t neap_window_auto(const struct neap_layer *layer)
   uint64_t buffer = layer->stack->transport.rx_buffer, bytes = buffer / 100 * USABLE_BUFFER_PERCENT;
   if (!buffer || bytes > AUTO_WINDOW_MAX) return AUTO_WINDOW_MAX;
   return bytes < AUTO_WINDOW_MIN ? AUTO_WINDOW_MIN : bytes;
+}
+
+void neap_pass_down_expedited(struct neap_layer *layer, struct neap_msg *m)
+{
+  struct neap_event query = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(m->to));
+  if (neap_ask_down(layer, &query) && query.get_send_status.unacked_bytes > BACKLOG_BYTES) {
+    struct neap_msg *copy = neap_msg_clone(m);
+    copy->flags = (uint16_t)((copy->flags & ~NEAP_RSVP) | NEAP_NO_RELIABILITY | NEAP_OOB);
+    copy->marks |= NEAP_EXPEDITED;
+    neap_pass_down_msg(layer, copy);
+  }
+  neap_event_release(&query);
+  neap_pass_down_msg(layer, m);
 }
 
 void neap_warn(struct neap_layer *layer, struct neap_peer *peer, const char *format, ...)

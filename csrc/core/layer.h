@@ -208,6 +208,10 @@ NEAP_EXPORT void neap_pass_down(struct neap_layer *layer, struct neap_batch *bat
 NEAP_EXPORT void neap_pass_up_msg(struct neap_layer *layer, struct neap_msg *m);
 NEAP_EXPORT void neap_pass_down_msg(struct neap_layer *layer, struct neap_msg *m);
 
+/* Like neap_pass_down_msg(), for a small reliable unicast to a Neap member. If it may have to wait
+ * behind much data, an unreliable copy overtakes that, so the receiver must tolerate duplicates. */
+void neap_pass_down_expedited(struct neap_layer *layer, struct neap_msg *m);
+
 /* Frees `m` and, if tracing is on, records that this layer dropped it. For a message that the
  * layer consumed in the normal course of its protocol, use neap_msg_free(). */
 NEAP_EXPORT void neap_drop_msg(struct neap_layer *layer, struct neap_msg *m);

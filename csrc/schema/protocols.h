@@ -197,7 +197,7 @@ enum { NEAP_GMS_HAS_MERGE_ID = 4, NEAP_GMS_MERGE_REJECTED = 16 };
 /* Neap's extension of the GMS header. Type EPOCHS accompanies a join response and gives each
  * sender's retransmission mode. INSTALLED accompanies a view ack. EXCLUDED is sent on its own, to a
  * member that was removed from the view. MERGE accompanies a merge response or merge view. LINEAGE
- * confirms a merge view; LINEAGE_REQ also wants a reply. */
+ * confirms a merge view; LINEAGE_REQ also wants a reply. NAMES accompanies a view with joiners. */
 #define NEAP_GMS_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(                                                                                           \
     u8, type, "1 epochs, 2 installed, 3 excluded, 4 merge, 5 lineage, 6 lineage request, 7 names") \
@@ -482,6 +482,7 @@ enum { NEAP_RSVP_REUNITED = 3 };
   WHEN(addr, requester, type, NEAP_SETTINGS_TABLES, "member that requested the latest change")     \
   WHEN(                                                                                            \
     clong, time, type, NEAP_IN(2) | NEAP_IN(3), "timeout in ns; 0 for the coordinator's default")  \
+  WHEN(clong, serial, type, NEAP_IN(2), "increases with each request of the sender")               \
   WHEN(i16, code, type, NEAP_IN(4) | NEAP_IN(9), "0 on success, or a negative error code")
 /* The types of settings message whose body lists all group-wide parameter values: STATUS, PREPARE,
  * COMMIT and TABLE. */

@@ -1349,6 +1349,10 @@ return {
       to = "" },
   },
   ["csrc/layers/settings/coordinator.c"] = {
+    { id = 1765, specs = { "layers/settings/settings_spec" },
+      doc = "A request that arrives twice is carried out twice.",
+      from = "p->serial = hdr->serial;",
+      to = "" },
     { id = 651, specs = { "layers/settings/settings_spec" },
       doc = "A change is committed before all members have responded.",
       from = "if (s->missing_responses) return;",

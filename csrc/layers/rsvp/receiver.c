@@ -34,10 +34,6 @@
  * Neap's extension header, in which case the ack needs one too. */
 enum { TAG_HAS_EXT = 1 << 16 };
 
-/* Unicasts that have made progress within this time may still have a backlog. A guess that allows
- * for the socket buffers of TCP on a slow link. */
-#define BACKLOG_AGE NEAP_S(2)
-
 /* Returns the ack record for the synchronous send that peer `p` identifies by `id` and `number`.
  * Returns NULL if `p` is NULL or has no such record in one of `states`, a mask of enum
  * ack_state. */
@@ -149,15 +145,10 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
   if (info->has_ext) *neap_rsvp_ext_hdr_put(m, &r->layer) = ext;
   r->acks_sent++;
   /* The timeout of flush_sent does not see this member's unicasts, so a copy overtakes them. */
-  uint64_t backlog_at = peer->ucast_progress.sent_at;
-  if (info->is_beacon && info->has_ext && backlog_at &&
-      neap_now(&r->layer) - backlog_at < BACKLOG_AGE) {
-    struct neap_msg *copy = neap_msg_clone(m);
-    copy->flags = (uint16_t)((copy->flags & ~NEAP_RSVP) | NEAP_NO_RELIABILITY);
-    copy->marks |= NEAP_EXPEDITED;
-    neap_pass_down_msg(&r->layer, copy);
-  }
-  neap_pass_down_msg(&r->layer, m);
+  if (info->is_beacon && info->has_ext)
+    neap_pass_down_expedited(&r->layer, m);
+  else
+    neap_pass_down_msg(&r->layer, m);
 }
 
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)

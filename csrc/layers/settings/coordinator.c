@@ -103,6 +103,12 @@ static struct request *enqueue_request(struct settings *s, struct neap_peer *req
 void settings_on_request(struct settings *s, struct neap_peer *requester,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice text)
 {
+  struct peer *p = neap_peer_state(&s->layer, requester);
+  if (hdr->serial <= p->serial) {
+    s->stale++;
+    return;
+  }
+  p->serial = hdr->serial;
   struct request *r = enqueue_request(s, requester, hdr, text);
   s->requests_received++;
   /* A request can be delayed by a partition until long after its requester has given up. */

@@ -10,6 +10,8 @@
 #include "config/reconfig.h"
 #include "layers/settings/settings.h"
 
+#include "base/minmax.h"
+
 #include <stdlib.h>
 #include <string.h>
 
@@ -69,7 +71,10 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   struct neap_peer *coordinator = s->layer.view->members[0];
   uint64_t timeout = event->timeout ? event->timeout : s->timeout;
   struct neap_slice text = {event->msg->body, event->msg->len};
+  /* A serial from the clock keeps increasing if this layer is replaced. */
+  s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
   struct neap_settings_ext_hdr hdr = {.type = NEAP_SETTINGS_REQUEST,
+    .serial = s->serial,
     .epoch = event->below_epoch,
     .request_id = event->request_id,
     .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),

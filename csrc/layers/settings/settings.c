@@ -26,6 +26,8 @@
  * A member can still override a group setting locally. The override lasts until the next group
  * change.
  *
+ * Unicasts overtake a backlog of the application's, so any message can arrive twice.
+ *
  * The same rounds insert, remove and replace layers; see layers.c.
  *
  * The protocol is specific to Neap. Changes are refused while the view has a JGroups member.
@@ -165,7 +167,7 @@ void settings_send(struct settings *s, struct neap_peer *to,
   *copy = *hdr;
   copy->view = s->layer.view->number;
   if (body.len) neap_msg_init_body(m, body.at, (uint32_t)neap_min(body.len, s->max_payload));
-  neap_pass_down_msg(&s->layer, m);
+  (to ? neap_pass_down_expedited : neap_pass_down_msg)(&s->layer, m);
 }
 
 /* Sends a message to all other Neap members. Uses unicasts if a JGroups member is present, which

@@ -111,10 +111,12 @@ struct peer {
   bool has_orphans;
   bool is_overruled;     /* Its table does not count, because its part's layers lost in a merge. */
   bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
+  uint64_t serial;       /* Of its latest REQUEST. */
 };
 
 struct settings {
   struct neap_layer layer;
+  uint64_t serial; /* Of this member's latest REQUEST. */
 
   /* Parameters and metrics, described in settings_attrs. */
   uint64_t timeout, max_queued;

@@ -863,6 +863,10 @@ static void get_send_status(const struct peer *p, struct neap_get_send_status_ev
   const struct send_conn *out = &p->out;
   status->uses_acks = neap_unicast_send_mode(p) == NEAP_UNI_ACK_MODE;
   status->laggards = neap_member_list_new(1);
+  /* What the gate has admitted may still be on its way to this layer. */
+  uint64_t admitted = neap_gate_admitted(p->pacer.layer, p->peer).bytes;
+  status->unacked_bytes = neap_max(
+    out->window.bytes + p->pacer.queue.bytes, admitted - neap_min(admitted, out->freed.bytes));
   if (!out->open) return;
   status->highest_sent = out->window.high;
   if (out->window.low == out->window.high) return;

@@ -1,9 +1,11 @@
 -- Group-wide settings take effect at all members or at none, despite crashes and partitions.
 
 local settings_group = require "support.settings_group"
-local each_seed = require("support.group").each_seed
+local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
+
+local each_seed = group.each_seed
 
 local ACK = { nakack = { retransmission = "ack" }, stable = { interval = "5s" } }
 
@@ -34,6 +36,24 @@ local function set_all(g, name, changes, options)
 end
 
 describe("settings", function()
+  for _, stack in ipairs { "lan", "tcp" } do
+    it("applies a change once and promptly behind large unicasts on " .. stack, function()
+      local g = group.new { stack = stack, mtu = "1472B", checking = false }
+      g.sim:set { capacity = "125kB", queue = "32kB" }
+      for _, pair in ipairs { { "ann", "bob" }, { "bob", "ann" }, { "cho", "ann" } } do
+        assert(g[pair[1]]:send(("x"):rep(2e6), { to = pair[2] }))
+      end
+      for _, interval in ipairs { "7s", "8s" } do
+        assert.is_true(set_all(g, "bob", { stable = { interval = interval } }))
+      end
+      assert.same({}, g.bodies.ann)
+      g:run "30s" -- The reliable copies of the requests have arrived too.
+      assert.equal(2, #g.bodies.ann)
+      assert.equal(2, g.cho.stack.settings.epoch)
+      g:close()
+    end)
+  end
+
   it("applies a change at all members before reporting success", function()
     each_seed(20, function(seed)
       local g = settings_group.group { seed = seed, loss = seed % 3 / 10, reorder = 0.1 }
