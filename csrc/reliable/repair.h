@@ -197,6 +197,13 @@ static inline bool neap_gaps_exist(const struct neap_gaps *gaps)
   return neap_seqno_after(gaps->highest_known, gaps->window->hd);
 }
 
+/* Call this after the window has skipped ahead. The seqnos of the former gaps may then be too far
+ * behind to be compared with new ones. */
+static inline void neap_gaps_on_skip(struct neap_gaps *gaps)
+{
+  if (!neap_gaps_exist(gaps)) neap_gaps_reset(gaps);
+}
+
 /* Returns the number of messages that are known to be missing. */
 static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
 {

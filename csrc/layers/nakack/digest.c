@@ -355,6 +355,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   n->metrics.buffered -= w->waiting;
   neap_window_purge(w, seqno, true);
   n->metrics.buffered += w->waiting;
+  neap_gaps_on_skip(&s->gaps);
   /* The messages that were passed up are no longer tracked, including later OOB messages. */
   neap_receipts_abandon(s->receipts);
   s->receipts = neap_receipts_new(&n->layer, s->peer, seqno);

@@ -227,6 +227,7 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   u->metrics.buffered -= in->window.waiting;
   neap_window_purge(&in->window, low, true);
   u->metrics.buffered += in->window.waiting;
+  neap_gaps_on_skip(&in->gaps);
   /* Stop tracking the messages that are still being processed; they have been acked already. */
   neap_receipts_close(in->receipts);
   in->receipts = neap_receipts_new(&u->layer, p->peer, low);
