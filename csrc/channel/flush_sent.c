@@ -33,11 +33,12 @@ struct confirmation {
   struct neap_timer timer;
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
+  struct neap_view *view;           /* Owned; the view in which the confirmation began. */
   uint32_t count, started, finished;
   struct stream_request streams[];
 };
 
-static void continue_leave(struct neap_channel *channel, const struct neap_event *done);
+static void continue_leave(struct confirmation *c, const struct neap_event *done);
 
 static struct confirmation *confirmation_of(struct neap_link *link)
 {
@@ -50,6 +51,7 @@ static void confirmation_free(struct confirmation *c)
   neap_timer_stop(&c->timer);
   for (uint32_t i = 0; i < c->count; i++) neap_peer_unref(c->streams[i].to);
   neap_member_list_unref(c->members);
+  neap_view_unref(c->view);
   free(c);
 }
 
@@ -78,7 +80,7 @@ static void finish_stream(struct confirmation *c, int code)
   if (c->request_id)
     neap_delivery_add_event(channel, &done);
   else
-    continue_leave(channel, &done);
+    continue_leave(c, &done);
   confirmation_free(c);
 }
 
@@ -163,6 +165,7 @@ static struct confirmation *confirmation_new(
   uint64_t now = channel->world->now;
   c->channel = channel;
   c->request_id = request_id;
+  c->view = neap_view_ref(channel->stack->view);
   c->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
   c->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
   c->members = neap_member_list_new(capacity);
@@ -311,11 +314,26 @@ static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
   return done->code == NEAP_TIMEOUT;
 }
 
-/* Leaves after a confirmation with the result `done`. */
-static void continue_leave(struct neap_channel *channel, const struct neap_event *done)
+/* Returns true if a member has joined during `c`. Without virtual synchrony, it can need multicasts
+ * that were sent before it joined. */
+static bool omits_joiner(const struct confirmation *c)
 {
+  const struct neap_stack *stack = c->channel->stack;
+  for (uint32_t i = 0; i < stack->view->count; i++)
+    if (!neap_in_view(c->view, stack->view->members[i])) return !neap_stack_provides(stack, "sync");
+  return false;
+}
+
+/* Leaves after the confirmation `c`, which has the result `done`. */
+static void continue_leave(struct confirmation *c, const struct neap_event *done)
+{
+  struct neap_channel *channel = c->channel;
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
+  if (!result->code && channel->sent_before_leave && omits_joiner(c)) {
+    confirm_before_leave(channel, 0);
+    return;
+  }
   if (is_unconfirmed(result) && channel->sent_before_leave) {
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);

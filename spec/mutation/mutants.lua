@@ -92,6 +92,12 @@ return {
       from = "channel->in_flush && event->kind == NEAP_EVENT_VIEW",
       to = "false" },
   },
+  ["csrc/channel/flush_sent.c"] = {
+    { id = 1766, specs = { "layers/state_transfer/state_transfer_spec" },
+      doc = "A leave does not wait for a member that joins during the confirmation.",
+      from = "channel->sent_before_leave && omits_joiner(c)",
+      to = "omits_joiner(c) && false" },
+  },
   ["csrc/channel/state.c"] = {
     { id = 541, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "The state digest contains received seqnos instead of applied seqnos.",
@@ -1562,6 +1568,10 @@ return {
       doc = "A state omits the unprocessed multicasts of a reunited member.",
       from = "p->shared->unprocessed + p->layer->stack->abandoned_receipts;",
       to = "p->shared->unprocessed;" },
+    { id = 1768, specs = { "layers/state_transfer/state_transfer_spec" },
+      doc = "The provider reads its state while a view is on its way through the stack.",
+      from = "return is_unknown + p->shared->unprocessed",
+      to = "return is_unknown * 0 + p->shared->unprocessed" },
     { id = 1764, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "A state omits the multicasts of a member that leaves just before the read.",
       from = ": view->left_count > 0;",

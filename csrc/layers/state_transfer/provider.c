@@ -33,7 +33,7 @@
 
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
-#define DEPARTURE_REASON "a member left while the state was being read"
+#define VIEW_REASON "the view changed while the state was being read"
 
 /* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
@@ -223,11 +223,32 @@ static void continue_request(struct provider *p)
       .timeout = p->shared->params.drain_timeout, .suspend_delivery = true));
 }
 
-/* Returns the number of unprocessed multicasts that a digest would count as processed. */
+/* Returns true if `digest` has no entry for one of `peers`. */
+static bool omits_any(
+  const struct neap_digest *digest, struct neap_peer *const *peers, uint32_t count)
+{
+  for (uint32_t i = 0; i < count; i++)
+    if (!neap_digest_find(digest, peers[i])) return true;
+  return false;
+}
+
+/* Returns true if `digest` shows that the reliability layer has a later or an earlier view. */
+static bool is_of_other_view(const struct provider *p, const struct neap_digest *digest)
+{
+  const struct neap_view *view = p->layer->view;
+  return digest->count != view->count || omits_any(digest, view->members, view->count);
+}
+
+/* Returns the number of unprocessed multicasts that a digest would count as processed. While a view
+ * is on its way through the stack, that is unknown and counts as at least 1. */
 static uint64_t count_undrained(const struct provider *p)
 {
   if (p->current.mode == STATE_FLUSH) return 0;
-  return p->shared->unprocessed + p->layer->stack->abandoned_receipts;
+  struct neap_event query = NEAP_EVENT(get_digest);
+  bool is_unknown = neap_ask_down(p->layer, &query) && query.get_digest.digest &&
+                    is_of_other_view(p, query.get_digest.digest);
+  neap_event_release(&query);
+  return is_unknown + p->shared->unprocessed + p->layer->stack->abandoned_receipts;
 }
 
 static void start_request(struct provider *p)
@@ -534,15 +555,6 @@ void state_provide_on_block(struct provider *p)
     refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
-/* Returns true if `digest` has no entry for one of `peers`. */
-static bool omits_any(
-  const struct neap_digest *digest, struct neap_peer *const *peers, uint32_t count)
-{
-  for (uint32_t i = 0; i < count; i++)
-    if (!neap_digest_find(digest, peers[i])) return true;
-  return false;
-}
-
 /* Returns true if a member has just left that neither digest would name. The state could lack its
  * multicasts or, if it has also joined during the read, include some that are delivered again. */
 static bool misses_sender(const struct provider *p)
@@ -571,7 +583,7 @@ void state_provide_on_view(struct provider *p)
            neap_peer_is_jgroups(p->current.peer))
     refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
   else if (misses_sender(p))
-    refuse_current(p, NEAP_RESET, DEPARTURE_REASON);
+    refuse_current(p, NEAP_RESET, VIEW_REASON);
   add_annotated_requests(p);
   state_serve_next(p);
 }
@@ -635,10 +647,8 @@ static void on_read_begin(struct provider *p, struct neap_digest *digest)
     return;
   }
   bool is_jgroups = neap_peer_is_jgroups(p->current.peer);
-  /* The layers below can be one view ahead of this one. */
-  if (!is_flush && !is_jgroups &&
-      omits_any(digest, p->layer->view->members, p->layer->view->count)) {
-    refuse_current(p, NEAP_RESET, DEPARTURE_REASON);
+  if (!is_flush && !is_jgroups && is_of_other_view(p, digest)) {
+    refuse_current(p, NEAP_RESET, VIEW_REASON);
     return;
   }
   if (!is_flush) {

@@ -462,6 +462,63 @@ describe("state request", function()
         c.sim:close()
       end
     end)
+
+    it("includes them if the sender dies during a long callback, mode " .. mode, function()
+      for delay = 0, 1000, 200 do -- From the request to the crash, in ms.
+        local c = counters.new { seed = delay + 1, names = ALL, delivery_delay = { ann = "400ms" },
+          with = { state_transfer = { mode = mode } } }
+        c:start_sender("bob", 10, "100us")
+        c.sim:run "50ms"
+        local result = c:get("cho", { from = "ann" })
+        c.sim:run(delay .. "ms")
+        c.sim:kill "bob"
+        c:quiesce "15s"
+        assert(result.ok, result.code)
+        assert.matches("^bob=10/", c:check { "ann", "cho" })
+        c.sim:close()
+      end
+    end)
+
+    it("includes them if it is queued behind that sender's request, mode " .. mode, function()
+      counters.each_seed(4, function(seed)
+        local c = counters.new { seed = seed, names = ALL, latency = "5ms", filler = 100000,
+          write_delay = "100ms", delivery_delay = { ann = "20ms" },
+          with = { state_transfer = { mode = mode } } }
+        c:start_sender("bob", 200, "100us")
+        c.sim:run "50ms"
+        c:get("bob", { from = "ann" })
+        c.sim:run "50ms"
+        local result = c:get("cho", { from = "ann" })
+        c.sim:run "50ms"
+        c.sim:spawn(function() c.members.bob:leave() end)
+        c:quiesce "15s"
+        assert(result.ok, result.code)
+        assert.matches("^bob=200/", c:check { "ann", "cho" })
+        c.sim:close()
+      end)
+    end)
+  end
+
+  for _, stack in ipairs { "tcp", "state" } do
+    it("gives a joiner the multicasts of a member that is leaving, on " .. stack, function()
+      for delay = 0, 90, 10 do -- From the call of leave to the join, in ms.
+        local c = counters.new { seed = delay + 1, stack = stack, latency = "10ms",
+          faults = stack == "state" and { capacity = "5MB", queue = "64kB" } or nil }
+        local result
+        c.sim:spawn(function()
+          for _ = 1, 100 do assert(c.members.bob:send(("x"):rep(20000))) end
+          neap.spawn(function() c.members.bob:leave() end)
+          neap.sleep(delay .. "ms")
+          c:join("cho", { now = true }):on("view", function()
+            result = result or c:get("cho", { from = "ann" })
+          end)
+        end)
+        c:quiesce "15s"
+        assert(result.ok, result.code)
+        assert.matches("^bob=100/", c:check { "ann", "cho" })
+        c.sim:close()
+      end
+    end)
   end
 
   it("is dropped when the requester leaves, whether active or queued", function()
