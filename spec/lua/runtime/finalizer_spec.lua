@@ -130,6 +130,7 @@ describe("a finalizer of the application #once", function()
           print((bob:send "x"), (select(2, bob:send("x", { to = "bob" }))))
           print(bob:is_open())
         end
+        collectgarbage() -- A cycle in progress could have marked the simulation but not the proxy.
       end
       jit.off()
       create_garbage()
