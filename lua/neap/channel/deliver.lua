@@ -50,6 +50,7 @@ function Dispatcher.new(channel)
     busy = 0,
     events = {}, -- view, block and unblock callbacks that have not returned, oldest first
     event_waits = false, -- one of them is subject to ordered delivery and has not returned at once
+    is_held = false, -- see Dispatcher:hold
     order_waiters = {}, -- coroutines that wait in `drain` for ordered delivery to advance
     errors = 0, deliveries = 0,
     by_coroutine = setmetatable({}, { __mode = "k" }),
@@ -235,7 +236,7 @@ end
 -- Delivers the sender's next message or batch. Returns false if there is nothing to deliver.
 local function deliver_next(self, worker)
   local handlers = self.handlers
-  if worker.retired then return false end
+  if worker.retired or self.is_held then return false end
   if handlers.message then return deliver_one(self, worker, handlers.message) end
   if handlers.batch then return deliver_batch(self, worker, handlers.batch) end
   return next_is_request(self, worker.slot) and deliver_one(self, worker)
@@ -296,6 +297,23 @@ function Dispatcher:deliver_waiting()
     self:on_messages(inbox.peer.slot)
     if self.private.closed then break end -- The callback closed the channel.
   end
+end
+
+--- Like Dispatcher:deliver_waiting, but only after the caller has returned or yielded.
+function Dispatcher:deliver_later()
+  self.world:defer(function()
+    self.world:input { "serve", self.private.label }
+    self:deliver_waiting()
+  end)
+end
+
+--- Keeps further message callbacks from starting, or lets them start again.
+---@param is_held boolean
+function Dispatcher:hold(is_held)
+  if is_held == self.is_held then return end
+  self.world:input { "hold", self.private.label, is_held }
+  self.is_held = is_held
+  if not is_held then self:deliver_later() end
 end
 
 -- Returns, for each sender, how many of its messages the application must have processed before

@@ -283,10 +283,7 @@ function methods:on(event, handler)
     if private.handlers[other] then
       errors.raise("on: 'message' and 'batch' are mutually exclusive; '%s' is already set", other)
     end
-    private.world:defer(function()
-      private.world:input { "serve", private.label }
-      private.dispatcher:deliver_waiting()
-    end)
+    private.dispatcher:deliver_later()
   end
   private.handlers[event] = handler or nil
   record_handler(private, event, handler ~= nil)
@@ -459,7 +456,7 @@ end
 --- callback; use neap.spawn there. The stack must contain state_transfer. A member that is alone
 --- returns at once.
 ---
---- No message callback runs from `begin` to `commit`; multicasts are held and delivered afterwards.
+--- From `begin` until `commit` or `abort` has returned, multicasts are held for later delivery.
 --- If neither the provider's handler nor one of its message callbacks is suspended while the state
 --- is read, each multicast is either part of the state or delivered, never both. Otherwise, those
 --- that may be both have `msg.replayed` set, and the application must detect the duplicates, for

@@ -273,8 +273,11 @@ function steps.state_end(self, fetch)
   fetch.waiter.wake(true, { from = fetch.from, bytes = fetch.bytes })
 end
 
+-- The layer releases its multicasts at once, but they must not meet a half-loaded state.
 function steps.state_aborted(self, fetch, item)
+  self.private.dispatcher:hold(fetch.begun == true)
   if fetch.begun then call(self, "abort", item.text) end
+  self.private.dispatcher:hold(false)
   fetch.begun, fetch.chunks = false, {}
 end
 
@@ -298,6 +301,7 @@ end
 local function enqueue(self, fetch, item)
   item.fetch, item.attempt = fetch, fetch.attempt
   if item.kind == "state_aborted" then -- Discard the queued events of the aborted attempt.
+    if fetch.begun then self.private.dispatcher:hold(true) end
     fetch.attempt = fetch.attempt + 1
     for index = #self.queue, 1, -1 do
       local other = self.queue[index]

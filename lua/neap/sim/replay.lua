@@ -163,6 +163,11 @@ function actions.serve(self, entry)
   private.dispatcher:deliver_waiting()
 end
 
+function actions.hold(self, entry)
+  local _, private = channel_of(self, entry)
+  private.dispatcher.is_held = entry[3]
+end
+
 -- Replays the yield or the later return of a view, block or unblock callback in ordered delivery.
 function actions.event_waits(self, entry)
   local _, private = channel_of(self, entry)

@@ -28,6 +28,25 @@ describe("get_state", function()
     end)
   end
 
+  for _, slow in ipairs { "begin", "chunk", "abort" } do
+    it(("resumes delivery only after abort if the %s handler yields"):format(slow), function()
+      local g, calls, handlers = state_group.new {}, {}, {}
+      for _, part in ipairs { "begin", "chunk", "commit", "abort" } do
+        handlers[part] = function()
+          neap.sleep(part == slow and "500ms" or "20ms")
+          if part ~= "chunk" then calls[#calls + 1] = part end
+        end
+      end
+      g.bob:on("state", handlers)
+      g.bob:on("message", function(msg) calls[#calls + 1] = msg.body end)
+      state_group.get(g, "bob", { from = "ann" })
+      g:run "50ms".cho:send "message"
+      g:run "50ms".sim:spawn(function() g.ann:leave() end)
+      g:run "10s"
+      assert.same({ "begin", "abort", "message" }, calls)
+    end)
+  end
+
   it("completes even if the progress callback raises", function()
     local g = state_group.new {}
     state_group.assert_transferred(g, state_group.get(g, "bob", { progress = raise_error }))

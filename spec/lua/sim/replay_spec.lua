@@ -221,6 +221,21 @@ describe("a recording", function()
     assert_replays(entries)
   end)
 
+  it("replays the deliveries that wait for a state transfer's abort handler", function()
+    local function nap() neap.sleep "300ms" end
+    assert_replays(record(function(sim)
+      local on = { state = { chunk = nap, abort = nap }, message = function() end,
+        state_request = function() return ("x"):rep(1e6) end }
+      local ann, bob = join(sim, "ann", on, "state"), join(sim, "bob", on, "state")
+      sim:run "5s"
+      sim:spawn(function() bob:get_state { from = "ann" } end)
+      sim:run "50ms"
+      bob:send("x", { rsvp = "delivery", wait = false })
+      sim:spawn(function() ann:leave() end)
+      sim:run "5s"
+    end))
+  end)
+
   it("reports the entry at which the replay diverges", function()
     local entries = record(function(sim)
       local ann = pair(sim, { message = function(m) if m.body == "x" then error "no" end end,
