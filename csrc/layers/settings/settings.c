@@ -26,7 +26,7 @@
  * A member can still override a group setting locally. The override lasts until the next group
  * change.
  *
- * Unicasts overtake a backlog of the application's, so any message can arrive twice.
+ * Unicasts overtake a backlog of the application's, so they can arrive twice and out of order.
  *
  * The same rounds insert, remove and replace layers; see layers.c.
  *
@@ -105,9 +105,9 @@ static const struct neap_attr settings_attrs[] = {
     .doc = "Number of times that group-wide settings could not be applied at this member. Each "
            "raises a warning."},
   {NEAP_COUNTER, "stale", AT(stale), "messages",
-    .doc = "Number of settings messages ignored because they belong to another view, change "
-           "attempt or settings version, or because their sender was a non-member or this member "
-           "itself."},
+    .doc = "Number of settings messages ignored because they are duplicates, belong to another "
+           "view, change attempt or settings version, or because their sender was a non-member or "
+           "this member itself."},
   {NEAP_COUNTER, "malformed", AT(malformed), "messages",
     .doc = "Number of invalid settings messages dropped."},
   {NEAP_END},
@@ -167,7 +167,11 @@ void settings_send(struct settings *s, struct neap_peer *to,
   *copy = *hdr;
   copy->view = s->layer.view->number;
   if (body.len) neap_msg_init_body(m, body.at, (uint32_t)neap_min(body.len, s->max_payload));
-  (to ? neap_pass_down_expedited : neap_pass_down_msg)(&s->layer, m);
+  /* The coordinator ignores a request that a later one has overtaken. */
+  if (to && (hdr->type != NEAP_SETTINGS_REQUEST || s->pending == 1))
+    neap_pass_down_expedited(&s->layer, m);
+  else
+    neap_pass_down_msg(&s->layer, m);
 }
 
 /* Sends a message to all other Neap members. Uses unicasts if a JGroups member is present, which

@@ -36,6 +36,22 @@ local function set_all(g, name, changes, options)
 end
 
 describe("settings", function()
+  it("applies overlapping changes in order if one cannot overtake a backlog", function()
+    local g, results = group.new { mtu = "1472B", checking = false }, {}
+    g.sim:set { capacity = "125kB", queue = "32kB" }
+    g.bob:send(("x"):rep(1e5), { to = "ann" })
+    g:run("50ms").sim:drop { from = "bob", to = "ann", layer = "settings", times = 1 }
+    for index, interval in ipairs { "7s", "8s" } do
+      g.sim:spawn(function()
+        results[index] = g.bob.stack:set({ stable = { interval = interval } }, { all = true })
+      end)
+    end
+    g:run "20s"
+    assert.same({ true, true }, results)
+    assert.equal("8s", tostring(g.cho.stable.interval))
+    g:close()
+  end)
+
   for _, stack in ipairs { "lan", "tcp" } do
     it("applies a change once and promptly behind large unicasts on " .. stack, function()
       local g = group.new { stack = stack, mtu = "1472B", checking = false }
