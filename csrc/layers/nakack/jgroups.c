@@ -11,22 +11,25 @@
 
 /* ---- Sending ---- */
 
-/* Removes the headers that JGroups cannot parse from the repair `m`, and returns true if it had
- * any. A joiner can need multicasts from the time when all members ran Neap. */
-bool nakack_remove_extensions(const struct nakack *n, struct neap_msg *m)
+/* Returns true if the repair `m` has headers that JGroups cannot parse, and removes them if `to`
+ * runs JGroups. A joiner can need multicasts from the time when all members ran Neap. */
+bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to)
 {
-  uint64_t before = m->present;
+  uint64_t extensions = 0;
   bool has_upper_header = false;
-  for (uint64_t mask = before; mask; mask &= mask - 1) {
+  for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &n->layer.stack->registry.slots[__builtin_ctzll(mask)];
     if (neap_header_is_extension(slot->variants[0]->protocol, slot->variants[0]->class))
-      m->present &= ~(mask & -mask);
+      extensions |= mask & -mask;
     else
       has_upper_header |= slot->owner < n->layer.position;
   }
-  /* The body of a protocol message would otherwise reach the application. */
-  if (m->present != before && m->marks & NEAP_INTERNAL && !has_upper_header) m->len = 0;
-  return m->present != before;
+  if (extensions && neap_peer_is_jgroups(to)) {
+    m->present &= ~extensions;
+    /* The body of a protocol message would otherwise reach the application. */
+    if (m->marks & NEAP_INTERNAL && !has_upper_header) m->len = 0;
+  }
+  return extensions != 0;
 }
 
 /* Returns true if the view has JGroups members that confirm multicasts only in stability rounds. */

@@ -461,7 +461,7 @@ void nakack_report_replay(struct nakack *n, enum neap_replay_phase phase);
 
 /* ---- jgroups.c ---- */
 
-bool nakack_remove_extensions(const struct nakack *n, struct neap_msg *m);
+bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struct neap_peer *to);
 bool nakack_needs_jgroups_votes(const struct nakack *n);
 void nakack_request_jgroups_votes(struct nakack *n);
 uint64_t nakack_jgroups_window_end(const struct nakack *n);

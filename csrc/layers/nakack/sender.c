@@ -781,8 +781,8 @@ static void retransmit(
   struct nakack *n, const struct neap_msg *m, struct neap_peer *to, bool by_multicast)
 {
   struct neap_msg *copy = neap_msg_clone(m);
-  bool is_adapted = neap_peer_is_jgroups(to) && nakack_remove_extensions(n, copy);
-  if (by_multicast && !is_adapted) to = NULL;
+  bool needs_unicast = !n->all_neap && nakack_adapt_repair(n, copy, to);
+  if (by_multicast && !needs_unicast) to = NULL;
   if (to) {
     nakack_set_type(n, copy, NEAP_NAK_XMIT_RSP);
     neap_msg_set_to(copy, to);

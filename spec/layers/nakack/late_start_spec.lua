@@ -25,6 +25,10 @@ describe("a JGroups joiner that needs multicasts from a group of Neap members", 
     g:run "2s"
     assert.same({}, fay.unknown)
     assert.same({ "first", "last" }, fay.received)
+    fay:listen() -- Later Neap joiners need the same repairs.
+    g:join "cho":join "dee":join "eve":run "2s".ann:send "end"
+    g:run "2s"
+    assert.same({}, fay.unknown)
     g:close()
   end)
 end)
