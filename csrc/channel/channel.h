@@ -172,6 +172,7 @@ struct neap_channel {
   struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
   bool leave_requested;
   bool sent_before_leave; /* If false, a failed confirmation before the leave has lost nothing. */
+  bool has_reconfirmed;   /* That confirmation has been repeated for a joiner. */
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
@@ -211,7 +212,8 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * First waits up to gms.leave_timeout for earlier messages to arrive, and longer while a slow link
  * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
  * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
- * rsvp_done event with request id 0 that lists the members that have not confirmed. */
+ * rsvp_done event with request id 0 that lists the members that have not confirmed. If a member
+ * joins during the wait, the wait is repeated once. */
 void neap_channel_leave(struct neap_channel *channel);
 
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on

@@ -330,13 +330,14 @@ static void continue_leave(struct confirmation *c, const struct neap_event *done
   struct neap_channel *channel = c->channel;
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
-  if (!result->code && channel->sent_before_leave && omits_joiner(c)) {
-    confirm_before_leave(channel, 0);
-    return;
-  }
   if (is_unconfirmed(result) && channel->sent_before_leave) {
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);
+  } else if (channel->sent_before_leave && !channel->has_reconfirmed && omits_joiner(c)) {
+    /* Once is enough: every state provider of a later joiner has all the multicasts. */
+    channel->has_reconfirmed = true;
+    confirm_before_leave(channel, 0);
+    return;
   }
   disconnect_after_deliveries(channel);
 }

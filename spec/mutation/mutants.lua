@@ -95,7 +95,7 @@ return {
   ["csrc/channel/flush_sent.c"] = {
     { id = 1766, specs = { "layers/state_transfer/state_transfer_spec" },
       doc = "A leave does not wait for a member that joins during the confirmation.",
-      from = "channel->sent_before_leave && omits_joiner(c)",
+      from = "!channel->has_reconfirmed && omits_joiner(c)",
       to = "omits_joiner(c) && false" },
   },
   ["csrc/channel/state.c"] = {

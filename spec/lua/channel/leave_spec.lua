@@ -99,6 +99,23 @@ describe("channel:leave, right after sending,", function()
   end
 end)
 
+describe("channel:leave while members join", function()
+  for _, has_dead_receiver in ipairs { false, true } do
+    it("waits a second round trip, but no third" .. (has_dead_receiver and ", after a crash" or ""),
+      function()
+        local g = group.new { names = { "ann", "bob", "cho", "dee" }, checking = false }
+        g.sim:set { from = "cho", to = "bob", latency = "600ms" }
+        g.bob:send "x"
+        g.bob:send("y", { to = "dee" })
+        g:run "2s"
+        if has_dead_receiver then g.sim:kill "dee" end
+        g:leave "bob"
+        for index = 1, 10 do g:run "300ms":join("joiner" .. index) end
+        assert.near(1.3e9, g.left.bob.time, 0.2e9)
+      end)
+  end
+end)
+
 describe("channel:leave on a slow, lossy link that others fill", function()
   for _, case in ipairs { { loss = 0.1 }, { loss = 0.3 }, { loss = 0.1, to = "bob" } } do
     it(("waits for all %s at a loss of %g"):format(case.to and "unicasts" or "multicasts",
