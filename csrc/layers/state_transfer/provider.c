@@ -8,7 +8,8 @@
  *
  * DRAINING is used after a departure or a merge. Nobody can replay the multicasts of a member that
  * has left, or the earlier ones of a reunited member, so the application must process them before
- * it reads its state. So it must those that this member has buffered for a transfer (buffer.c).
+ * it reads its state. The same holds for those that this member has buffered for a transfer
+ * (buffer.c). DRAINING also waits for a view that has reached only some of the layers.
  *
  * With virtual synchrony, AWAIT_DRAINED replaces DRAINING and follows every view. A request in mode
  * flush is served when the view that carried it has been passed up. Delivery then pauses until the
@@ -33,7 +34,7 @@
 
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
-#define VIEW_REASON "the view changed while the state was being read"
+#define VIEW_REASON "the view changed before the state had been read"
 
 /* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
@@ -253,6 +254,7 @@ static uint64_t count_undrained(const struct provider *p)
 
 static void start_request(struct provider *p)
 {
+  uint64_t undrained = count_undrained(p);
   if (state_is_fetching(p->shared)) {
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED,
@@ -264,10 +266,10 @@ static void start_request(struct provider *p)
     p->step = PROVIDE_AWAIT_DRAINED;
     p->barrier_id = ++p->shared->last_barrier_id;
     state_notify(p->shared, NEAP_EVENT(drain, .barrier_id = p->barrier_id));
-  } else if (count_undrained(p)) {
-    if (p->step != PROVIDE_DRAINING || count_undrained(p) < p->undrained)
+  } else if (undrained) {
+    if (p->step != PROVIDE_DRAINING || undrained < p->undrained)
       p->drain_deadline = neap_now(p->layer) + p->shared->params.drain_timeout;
-    p->undrained = count_undrained(p);
+    p->undrained = undrained;
     p->step = PROVIDE_DRAINING;
     neap_timer_start(p->layer, &p->drain_timer, DRAIN_POLL_INTERVAL);
   } else {
@@ -280,7 +282,8 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
   if (count_undrained(p) >= p->undrained && neap_now(layer) >= p->drain_deadline)
-    refuse_current(p, NEAP_REFUSED, "the state provider's callbacks did not return in time");
+    refuse_current(p, NEAP_REFUSED,
+      "the state provider has no message handler, or its callbacks did not return in time");
   else
     start_request(p);
   state_update(p->shared);

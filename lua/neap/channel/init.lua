@@ -457,6 +457,7 @@ end
 --- returns at once.
 ---
 --- From `begin` until `commit` or `abort` has returned, multicasts are held for later delivery.
+--- Once an attempt has failed, so are unicasts and calls; the handlers must not wait for them.
 --- If neither the provider's handler nor one of its message callbacks is suspended while the state
 --- is read, each multicast is either part of the state or delivered, never both. Otherwise, those
 --- that may be both have `msg.replayed` set, and the application must detect the duplicates, for
@@ -509,6 +510,7 @@ end
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
 --- while a slow link or receiver makes progress. If it gives up, it warns and still leaves.
+--- If a member joins during that wait, the wait is repeated once.
 --- Once the sends that flow control has queued are out, further sends fail with "closed".
 --- In a callback with ordered delivery, it behaves as with `wait = false`, because the earlier
 --- messages may need a view that waits for the callback.

@@ -163,8 +163,10 @@ end
 local function on_request(self, payload)
   if self.private.pointer.stack == nil then return end -- It closed while the request was queued.
   local handler = self.private.handlers.state_request
-  if not handler then
-    self:send_event("state_stop", payload.request_id, State.no_handler_reason(self.channel.name))
+  local refusal = not handler and State.no_handler_reason(self.channel.name)
+    or self.private.dispatcher.is_held and "the state provider is aborting a transfer of its own"
+  if refusal then
+    self:send_event("state_stop", payload.request_id, refusal)
     return
   end
   local session = { request_id = payload.request_id, total = 0 }

@@ -96,6 +96,17 @@ describe("get_state", function()
 end)
 
 describe("a state provider", function()
+  it("refuses until the abort handler of its own transfer has returned", function()
+    local g = state_group.new {}
+    g.bob:on("state", { chunk = function() neap.sleep "20ms" end,
+      abort = function() neap.sleep "2s" end })
+    state_group.get(g, "bob", { from = "ann", timeout = "100ms" })
+    local result = state_group.get(g:run "500ms", "cho", { from = "bob" })
+    g:run "5s"
+    assert.matches("aborting a transfer of its own", result.detail)
+    state_group.assert_transferred(g, state_group.get(g, "cho", { from = "bob" }))
+  end)
+
   it("gets 'closed' from out:write after leaving the group", function()
     local g, code = state_group.new {}, nil
     g.ann:on("state_request", function(out)
