@@ -70,7 +70,12 @@ interop.each("a join during a NAKACK4 stream", { configs = { "udp-new" }, roles 
           cluster:form({ "j1", sender }, { [sender] = LATE })
           cluster:start(joiner, PATIENT)
           local stream = cluster[sender]:send { count = math.huge, interval_ms = 1 }
+          -- A JGroups joiner keeps what arrives before its view, and might then lack nothing.
+          if joiner == "j2" then
+            cluster.net:cut { from = sender, to = joiner, matching = "ip protocol udp" }
+          end
           cluster:admit(cluster[joiner])
+          cluster.net:heal()
           await_warning(cluster, cluster[joiner == "j2" and sender or joiner],
             "purged before it learned of")
           cluster:await_delivery(stream:stop(), { at = { cluster.j1 } })
