@@ -185,7 +185,7 @@ static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
   alone.duplicate |= rule->action == NEAP_RULE_DUPLICATE;
-  struct neap_slab *slab = neap_slab_new(&s->sim->world, s->packet->len);
+  struct neap_slab *slab = neap_slab_new_exact(&s->sim->world, s->packet->len);
   struct neap_writer w = slab_writer(slab, &s->decoder);
   neap_write_bytes(&w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
   finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
@@ -199,7 +199,7 @@ static void schedule_separately(struct rewrite *s, const struct rule *rule)
 static void begin_rewrite(struct rewrite *s)
 {
   if (s->slab) return;
-  s->slab = neap_slab_new(&s->sim->world, s->packet->len);
+  s->slab = neap_slab_new_exact(&s->sim->world, s->packet->len);
   s->w = slab_writer(s->slab, &s->decoder);
   neap_write_bytes(&s->w, s->decoder.first, bytes_between(s->decoder.first, s->decoder.begin));
   s->kept = s->examined;

@@ -97,3 +97,16 @@ describe("memory", function()
     end
   end
 end)
+
+describe("a message that a fault rule delays", function()
+  it("takes no buffer of the standard size", function()
+    local g = group.new { checking = false }
+    local world = g.sim.world.pointer
+    g.sim:delay { from = "ann", layer = "nakack", type = "msg", by = "20ms" }
+    for _ = 1, 100 do assert(g.ann:send "x") end
+    g:run "1s"
+    assert.equal(100, #g.bodies.bob)
+    assert(world.slab_count < 20, tostring(world.slab_count)) -- Those buffers are pooled.
+    g:close()
+  end)
+end)
