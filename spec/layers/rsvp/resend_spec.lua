@@ -45,13 +45,17 @@ describe("rsvp with resend = payload", function()
           nakack = { retransmission = MODES[seed % 2 + 1] } } }
       local handles = {}
       for n = 1, 24 do
+        -- A payload is repeated only while its stream makes no progress.
+        if n == 23 then g.sim:set { loss = 1 } end
         table.insert(handles, (assert(g.ann:send(n .. ("x"):rep(n % 4 == 0 and 5000 or 10), {
           rsvp = ({ "reception", "completion", "delivery" })[n % 3 + 1], wait = false,
           oob = n % 5 == 0, to = n % 6 == 0 and "cho" or nil,
         }))))
         g.sim:run "5ms"
       end
-      g.sim:run "200ms" -- A payload is repeated only while its stream makes no progress.
+      g.sim:run "200ms"
+      g.sim:set { loss = 0.3 }
+      g.sim:run "200ms"
       g.sim:set { loss = 0, reorder = 0 }
       g.sim:run "30s"
       for _, handle in ipairs(handles) do assert.same({}, handle.missing) end
