@@ -48,6 +48,7 @@ function State.new(channel)
     channel = channel, private = channel[PRIVATE], world = channel[PRIVATE].world,
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
+    loading = nil, -- The requester's handler that has not returned; see State:running_handlers.
     args = ffi.new "struct neap_state_args",
   }, State)
 end
@@ -56,6 +57,21 @@ end
 ---@param handler any
 function State.check_handler(handler)
   if type(handler) == "table" then Options.check('on("state")', handler, HANDLER_FIELDS) end
+end
+
+local function new_call(self, name)
+  return { name = name, co = coroutine.running(), since = self.world:now() }
+end
+
+--- Returns `{ name, co, since }` for each handler that has not returned. `since` is the time of its
+--- call or of its last write, in nanoseconds. Omits a provider that waits in out:write, or whose
+--- transfer has been cancelled.
+function State:running_handlers()
+  local list, session = { self.loading }, self.session
+  if session and not session.stopped and not session.waiter then
+    list[#list + 1] = session.reading
+  end
+  return list
 end
 
 --- Sends a reply to the state_transfer layer.
@@ -96,9 +112,11 @@ local function write(self, session, text)
     local accepted = self:try_write(session.request_id, text, offset, session.total)
     if accepted < 0 then break end
     offset = offset + accepted
+    if session.reading then session.reading.since = self.world:now() end
     if offset == #text then return true end
     session.waiter = self.world:waiter()
     self.world:wait(session.waiter)
+    session.waiter = nil
   end
   return nil, "closed"
 end
@@ -130,7 +148,9 @@ end
 
 local function serve(self, session, handler)
   if digest(self, "state_read_begin", session.request_id) < 0 then return end
+  session.reading = new_call(self, "state_request")
   local ok, result = errors.pcall(handler, new_writer(self, session))
+  session.reading = nil
   if self.private.closed or session.stopped then return end
   if not ok then
     self.private.dispatcher:report(result)
@@ -190,16 +210,18 @@ end
 -- ---- Requester ----------------------------------------------------------------------------------
 
 -- Calls an optional application function. Reports its error and returns false if it raises.
-local function try(self, f, ...)
+local function try(self, name, f, ...)
   if not f then return true end
+  self.loading = new_call(self, name)
   local ok, text = errors.pcall(f, ...)
+  self.loading = nil
   if not ok then self.private.dispatcher:report(text) end
   return ok
 end
 
 local function call(self, name, ...)
   local handler = self.private.handlers.state
-  return try(self, type(handler) == "table" and handler[name], ...)
+  return try(self, name, type(handler) == "table" and handler[name], ...)
 end
 
 local steps = {}
@@ -255,7 +277,9 @@ function steps.state_chunk(self, fetch, item)
   elseif not call(self, "chunk", item.body, fetch.bytes, item.total) then
     return fail_fetch(self, fetch)
   end
-  if not try(self, fetch.progress, fetch.bytes, item.total) then fetch.progress = nil end
+  if not try(self, "progress", fetch.progress, fetch.bytes, item.total) then
+    fetch.progress = nil
+  end
   if item.attempt == fetch.attempt then
     self:send_event("state_consumed", fetch.request_id, nil, fetch.bytes)
   end
@@ -263,8 +287,8 @@ end
 
 local function commit(self, fetch)
   local handler = self.private.handlers.state
-  if type(handler) == "function" then return try(self, handler, table.concat(fetch.chunks)) end
-  return call(self, "commit")
+  if type(handler) ~= "function" then return call(self, "commit") end
+  return try(self, "state", handler, table.concat(fetch.chunks))
 end
 
 function steps.state_end(self, fetch)

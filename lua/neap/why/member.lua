@@ -20,7 +20,7 @@ local text = require "neap.why.text"
 local member = {}
 
 -- Thresholds for diagnosing a member. The values are guesses, not measurements.
-local SLOW_CALLBACK_NS = 100e6 -- A message callback is reported as slow after this long.
+local SLOW_CALLBACK_NS = 100e6 -- A callback or state handler counts as slow after this long.
 local STALLED_CONNECTION_NS = 1e9 -- A connection that takes no bytes for this long is a fault.
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
 local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
@@ -254,10 +254,12 @@ local function check_callbacks(findings, snapshot, channel)
   for _, callback in ipairs(snapshot:running_callbacks(channel)) do
     if callback.age >= SLOW_CALLBACK_NS then
       local location = application_frame(callback.co)
-      add_fault(findings, "slow callback",
-        ("move slow work out of %s's callback with neap.spawn"):format(channel.name),
-        "%s's callback for %s has not returned for %s%s", channel.name,
-        describe_message(callback.message), text.elapsed(callback.age),
+      local name = callback.message and "callback for " .. describe_message(callback.message)
+        or ('"%s" handler'):format(callback.handler)
+      local try = callback.message and "move slow work out of %s's callback with neap.spawn"
+        or "find out what %s's handler is waiting for"
+      add_fault(findings, "slow callback", try:format(channel.name),
+        "%s's %s has not returned for %s%s", channel.name, name, text.elapsed(callback.age),
         location and "; it is suspended at " .. location or "")
     end
   end
@@ -423,7 +425,7 @@ local function check_remote(findings, snapshot, observer, name, address, is_jgro
 end
 
 --- Checks for causes of a stall inside a member: a failed layer, a slow or missing message
---- callback, or messages that a layer is holding back.
+--- callback, a slow state handler, or messages that a layer is holding back.
 ---@param findings? Finding[] a list to append to
 ---@return Finding[] findings
 function member.local_findings(snapshot, channel, findings)

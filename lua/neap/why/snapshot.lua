@@ -208,7 +208,8 @@ function Snapshot.has_handler(_, channel, event)
 end
 
 --- Returns `{ message, age, co }` for each message callback that has not returned. `message` is the
---- first of its batch, and `age` is in nanoseconds.
+--- first of its batch, and `age` is in nanoseconds. The handlers of a state transfer follow, with
+--- the name of the `handler` instead of a message.
 function Snapshot:running_callbacks(channel)
   local list, dispatcher = {}, channel[PRIVATE].dispatcher
   for slot = 0, dispatcher.max_slot do
@@ -218,6 +219,9 @@ function Snapshot:running_callbacks(channel)
       list[#list + 1] = { message = message.box(in_flight.batch.first), co = worker.co,
         age = self.world:now() - tonumber(in_flight.taken_at) }
     end
+  end
+  for _, call in ipairs(channel[PRIVATE].state:running_handlers()) do
+    list[#list + 1] = { handler = call.name, co = call.co, age = self.world:now() - call.since }
   end
   return list
 end

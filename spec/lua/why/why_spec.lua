@@ -421,6 +421,31 @@ describe("why.no_state", function()
     has(why.no_state(lan.ann), "its stack has no state_transfer layer")
   end)
 
+  for _, slow in ipairs { "begin", "chunk", "commit", "abort", "progress", "state_request" } do
+    it(("names a %s handler that does not return"):format(slow), function()
+      local g, name = group.new { stack = "state" }, slow == "state_request" and "ann" or "bob"
+      local function handler(part)
+        return function() neap.sleep(part == slow and "1h" or "1ms") end
+      end
+      g.ann:on("state_request", function(out)
+        out:write(("x"):rep(1e7))
+        neap.spawn(function() out:write "x" end)
+        handler "state_request"()
+        if slow == "abort" then error "unreadable" end
+      end)
+      g.ann:on("error", function() end)
+      g.bob:on("state", { begin = handler "begin", chunk = handler "chunk",
+        commit = handler "commit", abort = handler "abort" })
+      g.sim:spawn(function() g.bob:get_state { from = "ann", progress = handler "progress" } end)
+      g.sim:run "5s"
+      local answer = why(g.bob)
+      has(answer, ('%s\'s "%s" handler has not returned'):format(name, slow),
+        "it is suspended at spec/lua/why/why_spec.lua")
+      assert.equal("slow callback", answer.cause)
+      assert.equal(1, select(2, tostring(answer):gsub("handler has not returned", "")))
+    end)
+  end
+
   it("follows a transfer in mode flush through its steps", function()
     local g = group.new { stack = "vsync" }
     g.bob:on("state", function() end)
