@@ -32,6 +32,8 @@ enum { AUTO_ROUNDS = 3 };
 /* The round trips without credits after which the next send ends the overdraft. Repairs take fewer,
  * even with 50 % loss. */
 enum { OVERDRAFT_IDLE_ROUNDS = 20 };
+/* If a message takes more round trips, an idle one before it costs less than 5 % of the rate. */
+enum { MAX_MESSAGE_ROUNDS = 20 };
 
 #define AT(member) offsetof(struct neap_flow, member)
 const struct neap_attr neap_flow_attrs[] = {
@@ -41,8 +43,9 @@ const struct neap_attr neap_flow_attrs[] = {
            "does not affect messages in flight. Use the same value at all members. A sender with "
            "a much lower value runs out of credits before its receivers replenish them; the first "
            "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
-           "members, it grows to what the receivers process in three round trips, up to 64MB, "
-           "except with virtual synchrony. Only a number at the sender prevents that."},
+           "members, it grows to what the receivers process in three round trips and one more "
+           "message, up to 64MB, except with virtual synchrony. Only a number at the sender "
+           "prevents that."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
@@ -264,15 +267,23 @@ static void update_overdraft(struct neap_flow *f, struct flow_stream *s, uint64_
   if (s->round_limit == limit) return;
   uint64_t now = neap_now(&f->layer), rtt = round_trip(f, s);
   if (!rtt) return;
+  struct neap_gate_position admitted = neap_gate_admitted(&f->layer, s->peer);
   if (s->round_start) {
     double rounds = (double)(now - s->round_start) / (double)rtt;
     if (rounds <= 1) return;
     double per_round = (double)(int64_t)(limit - s->round_limit) / rounds;
-    double wanted = fmin(AUTO_ROUNDS * per_round, NEAP_MAX_AUTO_WINDOW_BYTES) - (double)f->credits;
+    double needed = AUTO_ROUNDS * per_round;
+    /* The credits of a message return all at once. Unless the overdraft covers one of the mean
+     * size, the path is idle for a round trip before each large message. */
+    if (rounds < MAX_MESSAGE_ROUNDS && admitted.messages > s->round_admitted.messages)
+      needed += ((double)admitted.bytes - (double)s->round_admitted.bytes) /
+                (double)(admitted.messages - s->round_admitted.messages);
+    double wanted = fmin(needed, NEAP_MAX_AUTO_WINDOW_BYTES) - (double)f->credits;
     s->overdraft = (uint64_t)fmax(wanted, (double)s->overdraft * pow(OVERDRAFT_DECAY, rounds));
   }
   s->round_start = now;
   s->round_limit = limit;
+  s->round_admitted = admitted;
   s->overdraft_expiry = now + OVERDRAFT_IDLE_ROUNDS * rtt;
   set_gate_limit(f, s, limit);
 }

@@ -26,10 +26,10 @@
  *
  * Fixed credits limit a sender to max_credits per round trip. With max_credits = "auto", a sender
  * may therefore overdraw them at Neap members, in proportion to the credits that return per round
- * trip, and only its send window limits the advance for a gap. A slow application returns few
- * credits, so that only a gap lets more data reach it. The overdraft ends when a receiver joins,
- * and with the first burst after a pause. Compare TCP's buffer tuning (Fisk and Feng, "Dynamic
- * Right-Sizing", 2001).
+ * trip, plus one message. Only its send window limits the advance for a gap. A slow application
+ * returns few credits, so that only a gap lets much more data reach it. The overdraft ends when a
+ * receiver joins, and with the first burst after a pause. Compare TCP's buffer tuning (Fisk and
+ * Feng, "Dynamic Right-Sizing", 2001).
  *
  * Over TCP, a REPLENISH can wait behind megabytes of unicasts, and its seqno keeps it from
  * overtaking them. A Neap member therefore also gets an unreliable, expedited copy. The original
@@ -63,8 +63,9 @@ struct flow_stream {
   /* Bytes that may be sent beyond the credits, and the round in which they are being measured: its
    * start (0 before the first), and the total credits granted by then. */
   uint64_t overdraft, round_start, round_limit;
-  uint64_t overdraft_expiry; /* Time from which the next send ends the overdraft. */
-  uint64_t warn_at;          /* Time after which a send that is still blocked causes a warning. */
+  struct neap_gate_position round_admitted; /* What the gate had admitted by then. */
+  uint64_t overdraft_expiry;                /* Time from which the next send ends the overdraft. */
+  uint64_t warn_at; /* Time after which a send that is still blocked causes a warning. */
   /* Timers for the first and the subsequent credit requests while a send is blocked. */
   struct neap_timer request_timer, retry_timer;
 };

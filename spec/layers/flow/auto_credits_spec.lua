@@ -69,6 +69,28 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       end)
     end
 
+    for _, case in ipairs { { "lan", size = 5 * MB }, { "tcp", size = 5 * MB },
+      { "tcp", size = 12 * MB } } do
+      it(("does not pause between messages of %d MB on %s"):format(case.size / MB, case[1]),
+        function()
+          local path = { rate = 20 * MB, rtt_ms = 100, size = case.size, tcp_window = "4MB" }
+          g = flood(path, to, nil, case[1])
+          at_least((case[1] == "tcp" and 0.95 or 0.75) * path.rate, rate(g:run "3s", 6))
+        end)
+    end
+
+    for _, case in ipairs { { rtt_ms = 400, is_stopped = true, max = 1 },
+      { rtt_ms = 400, delay = 3000, max = 2 }, { rtt_ms = 2, delay = 500, max = 1 } } do
+      it(("lets %d large messages wait for a slow application at %d ms"):format(case.max,
+        case.rtt_ms), function()
+        g = flood({ rate = 30 * MB, rtt_ms = case.rtt_ms, size = 8 * MB }, to)
+        g.is_stopped, g.delay = case.is_stopped, case.delay
+        for _ = 1, 40 do
+          at_most(case.max * 8 * MB, g:run(case.rtt_ms + 100 .. "ms").sent - g.processed)
+        end
+      end)
+    end
+
     it("drops nothing if TCP's own window cannot fill the path", function()
       g = flood({ rate = 80 * MB, rtt_ms = 300, tcp_window = "1MB" }, to, nil, "tcp")
       at_least(5 * MB, rate(g:run "5s", 10))
@@ -98,6 +120,17 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       g = flood(FAR, to)
       g.delay = 50
       for _ = 1, 100 do at_most(4.1 * MB, g:run "200ms".sent - g.processed) end
+    end)
+
+    it("allows no overdraft to a slow application that takes batches", function()
+      g = flood(FAR, to)
+      g.bob:on("message", nil)
+      g.bob:on("batch", function(batch)
+        neap.sleep(50 * #batch .. "ms")
+        for _, msg in ipairs(batch) do g.processed = g.processed + #msg.body end
+      end)
+      for _ = 1, 100 do at_most(4.1 * MB, g:run "200ms".sent - g.processed) end
+      at_least(30 * MB, g.processed)
     end)
 
     it("ends the overdraft when the application slows down", function()
