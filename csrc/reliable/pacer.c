@@ -29,6 +29,9 @@
 /* The application may run this far ahead of the network. A flush waits behind that backlog, but a
  * much shorter one would refuse the bursts of senders that cannot block. */
 #define BACKLOG_TIME NEAP_MS(100)
+/* The backlog is at most this many BACKLOG_TIMEs at the pacing rate. A large group's window would
+ * allow far more. With less, such a group refuses bursts of 300 kB at 10 Mbit/s. */
+#define MAX_BACKLOG_FACTOR 5
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
 /* Coasting for longer would prolong an overflow or an outage too much. */
@@ -867,14 +870,19 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
   uint64_t backlog = UINT64_MAX;
   if (p->paths) {
     if (p->rtt) backlog = p->window * neap_max(BACKLOG_TIME / p->rtt, 1);
+    if (p->ns_per_byte > 0) {
+      uint64_t paced = (uint64_t)((double)BACKLOG_TIME / p->ns_per_byte);
+      backlog = neap_min(neap_max(backlog, paced), MAX_BACKLOG_FACTOR * paced);
+    }
     backlog = neap_min(neap_max(backlog, MIN_BACKLOG), p->max_window);
     uint64_t space = neap_min(backlog, excess(p->max_window, p->sent - p->cleared));
     limit.bytes = neap_min(limit.bytes, transmitted + space);
   }
   /* The gate wakes a sender when half of the largest space that it has seen is free. Lowering the
    * limit makes it forget a space that will not be reached again. */
-  if (backlog < p->backlog_limit) neap_gate_set_limit(p->layer, peer, 0, 0);
-  p->backlog_limit = backlog;
+  bool has_shrunk = backlog < p->backlog_limit - p->backlog_limit / 8;
+  if (has_shrunk) neap_gate_set_limit(p->layer, peer, 0, 0);
+  if (has_shrunk || backlog > p->backlog_limit) p->backlog_limit = backlog;
   p->gated = transmitted;
   neap_gate_set_limit(p->layer, peer, limit.bytes, limit.messages);
 }

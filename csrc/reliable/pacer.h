@@ -135,7 +135,7 @@ struct neap_pacer {
   uint64_t path_probed;             /* The same, including the probes to a single path. */
   uint64_t limited_at;              /* Time of the last probe before which a message had to wait. */
   uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
-  uint64_t backlog_limit;           /* Bytes that the gate may admit ahead of transmission. */
+  uint64_t backlog_limit;           /* About the bytes that the gate admits ahead of `gated`. */
   uint64_t quiet_since;             /* Time of the last probe, repair or expiry of quiet data. */
   uint64_t busy_until;              /* When the data sent so far has left at the pacing rate. */
   uint64_t repairs_sent;            /* Number of retransmissions that have left `repairs`. */

@@ -394,6 +394,20 @@ describe("congestion control", function()
     at_most(received.ann / 1000, members.ann.nakack.acks_received - acks)
   end)
 
+  it("lets no more multicasts wait on a slow link because the group is large", function()
+    local names, accepted = { "ann", "bob", "cho" }, 0
+    for i = 4, 30 do names[i] = "m" .. i end
+    form({ mbits = 1, rtt_ms = 4, queue = "16kB" }, { names = names })
+    sim:spawn(function()
+      while members.ann:send(("x"):rep(1000)) do accepted = accepted + 1000 end
+    end)
+    sim:run "30s" -- The first 2 MB are accepted at the rate of the link before the change.
+    for _ = 1, 20 do
+      sim:run "500ms"
+      at_most(4 * rate, accepted - received.ann)
+    end
+  end)
+
   -- Forms a group of `count` members whose packets all cross one link, and returns their names.
   local function form_on_one_link(count)
     local names = { "ann", "bob", "cho" }
