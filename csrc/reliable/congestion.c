@@ -22,9 +22,15 @@ enum {
   MAX_TEST_ROUNDS = 4,
   RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
+  RATE_PACKETS = 64,      /* A smaller window gives too noisy a rate to be limited by it. */
 };
 
-#define BETA 0.85         /* The plateau is this fraction of the capacity. */
+/* A test starts at this fraction of the capacity. After loss, the plateau is there too. */
+#define BETA 0.85
+/* After a delay, the plateau is at this fraction, because a queue shows the capacity better. */
+#define DELAY_BETA 0.95
+/* Fast growth ends at this many bandwidth-delay products: BBR's cwnd_gain times the pacing gain. */
+#define WINDOW_GAIN 2.2
 #define FURTHER_BETA 0.6  /* Each further reduction in a test leaves this fraction. */
 #define GROWTH 0.4        /* Of the distance from the plateau, per round trip. */
 #define MIN_GROWTH 0.1    /* Of the square root of the window in packets, per round trip. */
@@ -62,6 +68,13 @@ static double used_window(struct update u)
   return u.sample->was_limited ? fmax(used, window * (u.c->plateau ? 0.8 : 0.4)) : used;
 }
 
+/* Returns the fraction of the recent data that has passed the bottleneck, even if it was then lost
+ * at random. */
+static double passed_part(struct update u)
+{
+  return fmin((1 - neap_loss_fraction(u.e->recent)) / (1 - neap_estimate_random_loss(u.e)), 1);
+}
+
 static void reduce(struct update u, double window)
 {
   u.c->window = neap_min(u.c->window, (uint64_t)window);
@@ -91,14 +104,18 @@ static void start_test(struct update u, bool by_loss)
   double capacity = by_loss ? used : used * unqueued;
   if (neap_estimate_suspicion(u.e) > SUSPICIOUS)
     capacity *= fmin(fmax(arrived / (1 - random_loss), 0.25), 1);
+  double delivered = used * arrived * unqueued;
   /* A burst of random loss, or a reduction for another path, does not lower the capacity. */
-  if (by_loss && !neap_estimate_is_queued(u.e))
-    capacity = fmax(capacity, fmin((double)c->max_delivered, (double)c->window));
-  c->max_delivered = 0;
+  if (by_loss && !neap_estimate_is_queued(u.e)) {
+    double passed = (double)neap_min(c->max_passed, c->window);
+    capacity = fmax(capacity, passed);
+    delivered = fmax(delivered, FURTHER_BETA * passed * (1 - random_loss));
+  }
+  c->max_passed = 0;
   c->test = (struct neap_congestion_test){.by_loss = by_loss,
     .window = c->window,
     .plateau = c->plateau,
-    .delivered = (uint64_t)(used * arrived * unqueued),
+    .delivered = (uint64_t)delivered,
     .rtt = u.e->rtt,
     .max_loss = by_loss ? (random_loss + neap_loss_fraction(u.e->suspect)) / 2 : 1,
     .max_rtt = delay > 0 ? u.e->rtt - delay / 2 : INFINITY};
@@ -111,10 +128,10 @@ static void start_test(struct update u, bool by_loss)
   }
   /* The first reduction is often caused by other senders, and must not make this one starve. */
   double min = fmin(NEAP_MIN_FLIGHT_PACKETS * u.packet, FURTHER_BETA * (double)c->window);
-  c->plateau = (uint64_t)fmax(BETA * capacity, min) + 1;
+  c->plateau = (uint64_t)fmax((by_loss ? BETA : DELAY_BETA) * capacity, min) + 1;
   c->state = NEAP_CONGESTION_TESTING;
   c->is_congested = by_loss;
-  reduce(u, fmax(BETA * (by_loss ? (double)c->test.delivered : capacity), min));
+  reduce(u, fmax(BETA * (by_loss ? delivered : capacity), min));
 }
 
 static void update_testing(struct update u)
@@ -178,13 +195,22 @@ static bool is_overloaded(struct update u)
          neap_loss_fraction(u.e->random) > OVERLOAD_LOSS;
 }
 
+/* Returns true if a queue is seen, or if the rate has stopped following the window. The rate shows
+ * that about a round trip earlier, in which slow start would double the window again. */
+static bool is_path_full(struct update u)
+{
+  double product = neap_estimate_rate(u.e) * passed_part(u) * (u.e->base_rtt + u.e->lateness);
+  return neap_estimate_is_delayed(u.e) ||
+         (double)u.c->window > fmax(WINDOW_GAIN * product, RATE_PACKETS * u.packet);
+}
+
 static void grow(struct update u, double suspicion)
 {
   double window = (double)u.c->window, plateau = (double)u.c->plateau, step = plateau - window;
   if (window > plateau) {
     step = u.c->plateau ? GROWTH * (window - plateau) : window;
     /* Fast growth at a queue would only overflow it (compare HyStart++, RFC 9406). */
-    if (neap_estimate_is_delayed(u.e)) step = fmin(step, window / (u.c->plateau ? 50 : 8));
+    if (is_path_full(u)) step = fmin(step, window / (u.c->plateau ? 50 : 8));
   }
   if (suspicion > SUSPICIOUS) step = 0;
   /* These steps favour small windows, so that senders converge to equal shares. A whole packet per
@@ -199,10 +225,13 @@ static void update_growing(struct update u)
   struct neap_congestion *c = u.c;
   if (!neap_estimate_has_excess_loss(u.e)) neap_estimate_clear_suspect(u.e);
   double suspicion = neap_estimate_suspicion(u.e);
+  /* Under heavy random loss, a test often succeeds by chance, and so lowers the plateau. Once the
+   * path has had a test of loss without a queue, such loss counts for as little as half. */
+  if (c->doubted_at && !neap_estimate_is_queued(u.e))
+    suspicion /= fmin(1 + 4 * neap_estimate_random_loss(u.e), 2);
   /* The value halves in about five round trips. */
-  c->max_delivered -= neap_min(u.sample->bytes, c->max_delivered) / 8;
-  c->max_delivered =
-    neap_max(c->max_delivered, (uint64_t)(used_window(u) * (1 - neap_loss_fraction(u.e->recent))));
+  c->max_passed -= neap_min(u.sample->bytes, c->max_passed) / 8;
+  c->max_passed = neap_max(c->max_passed, (uint64_t)(used_window(u) * passed_part(u)));
   if (!is_queue_too_long(u))
     c->delayed_since = 0;
   else if (!c->delayed_since)

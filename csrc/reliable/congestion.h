@@ -14,6 +14,9 @@
  *        +-------------------------------------+   +-----+
  *         the symptom is gone, or is the path's own
  *
+ * Growth slows down at a queue, and when the window exceeds twice what the path delivers in a round
+ * trip (as in BBR).
+ *
  * A test reduces the window to less than the path has delivered, without the part that was queued,
  * as in TCP Westwood. If the symptom stays, it is attributed to the path and the window is restored
  * (compare RFC 9438, section 4.9). Otherwise the window returns quickly to a plateau just below the
@@ -67,8 +70,8 @@ struct neap_congestion_limits {
 
 struct neap_congestion {
   uint64_t window;
-  uint64_t plateau; /* The window at which growth is slowest; 0 before the first congestion. */
-  uint64_t max_delivered; /* In a recent round trip. */
+  uint64_t plateau;    /* The window at which growth is slowest; 0 before the first congestion. */
+  uint64_t max_passed; /* The most that has passed the bottleneck in a recent round trip. */
   struct neap_estimate estimate;
   enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING } state;
   bool is_congested;      /* The latest loss was probably an overflow. */

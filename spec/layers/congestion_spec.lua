@@ -348,14 +348,19 @@ describe("congestion control", function()
   end)
 
   it("completes a state transfer at 24 kbit/s", function()
-    form({ mbits = 0.024, rtt_ms = 2, queue = "8kB" }, { stack = "state" })
-    members.ann:on("state_request", function() return ("x"):rep(300000) end)
-    members.cho:on("state", function() end)
-    local result
-    sim:spawn(function() result = { members.cho:get_state { from = "ann" } } end)
-    assert(sim:run_until(function() return result end, "5min"))
-    assert(result[1], result[3])
-    at_most(500000, bytes_sent())
+    local bytes = 0
+    seeds.all(6, function(seed)
+      if seed > 1 then sim:close() end
+      form({ mbits = 0.024, rtt_ms = 2, queue = "8kB" }, { stack = "state", seed = seed })
+      members.ann:on("state_request", function() return ("x"):rep(300000) end)
+      members.cho:on("state", function() end)
+      local result
+      sim:spawn(function() result = { members.cho:get_state { from = "ann" } } end)
+      assert(sim:run_until(function() return result end, "5min"))
+      assert(result[1], result[3])
+      bytes = bytes + bytes_sent()
+    end)
+    at_most(500000, bytes / 6)
   end)
 
   it("applies to a state transfer", function()
@@ -458,18 +463,23 @@ describe("congestion control", function()
     at_least(0.45, (total(received) - bytes) / 10 / rate)
   end)
 
-  it("does not take the queue of 8 senders for reordering", function()
+  it("does not take the queue of 8 senders for reordering #once", function()
     local names = { "ann", "bob", "cho" }
     for i = 4, 9 do names[i] = "m" .. i end
-    form({ mbits = 1, rtt_ms = 20, queue = "16kB" }, { names = names })
-    for index, to in ipairs(names) do
-      for _, from in ipairs(names) do sim:set { from = from, to = to, bottleneck = index } end
-      if to ~= "cho" then flood(to) end
-    end
-    sim:run "20s"
-    local bytes = total(received)
-    sim:run "30s"
-    at_least(0.8, (total(received) - bytes) / 30 / rate)
+    local bytes = 0
+    seeds.all(8, function(seed)
+      if seed > 1 then sim:close() end
+      form({ mbits = 1, rtt_ms = 20, queue = "16kB" }, { names = names, seed = seed })
+      for index, to in ipairs(names) do
+        for _, from in ipairs(names) do sim:set { from = from, to = to, bottleneck = index } end
+        if to ~= "cho" then flood(to) end
+      end
+      sim:run "20s"
+      received = {}
+      sim:run "30s"
+      bytes = bytes + total(received)
+    end)
+    at_least(0.8, bytes / 8 / 30 / rate)
   end)
 
   -- Senders that take each other's overflow for random loss retransmit each message three times.

@@ -48,6 +48,10 @@ describe("loss recovery #once", function()
     { "does not take the overflow of every window for an outage", "R4", limit = 1,
       "ucast,ack,members=5,size=2920000,mbit=20.8,rtt=0.921,jitter=1.2,loss=0.222,burst=4,late=120,"
         .. "outage=0.0944,rate=7" },
+    { "does not overflow a queue by much in slow start", "R2.lossless", limit = 0.5, seeds = 3,
+      "ucast,size=122000,mbit=410,rtt=38.2,jitter=0.858,reorder=2.52" },
+    { "is not held down by tests that succeed by chance", "R3.goodput", limit = 2.5, seeds = 3,
+      "mcast,members=5,size=2100000,mbit=361,rtt=140,jitter=10.4,loss=27.3,burst=7,reorder=13.9" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
   } do

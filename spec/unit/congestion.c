@@ -135,6 +135,9 @@ void test_congestion(void)
   f.loss_percent = 0;
   NEAP_ASSERT(run(&f, 3) == MAX_WINDOW);
 
+  f.loss_percent = 99; /* Without a queue, a burst of loss does not close the window. */
+  NEAP_ASSERT(run(&f, 1) < MAX_WINDOW && f.c.window > MAX_WINDOW * 45 / 100);
+
   for (uint64_t loss = 0; loss <= 50; loss += 10) {
     f = new_flow(2000, 0); /* Random loss and a longer route do not hold the window down. */
     run(&f, 1);
