@@ -171,8 +171,10 @@ struct neap_channel {
   uint32_t last_request_id;
   struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
   bool leave_requested;
-  bool sent_before_leave; /* If false, a failed confirmation before the leave has lost nothing. */
-  bool has_reconfirmed;   /* That confirmation has been repeated for a joiner. */
+  uint64_t leave_started_at;
+  bool sent_before_leave;  /* If false, a failed confirmation before the leave has lost nothing. */
+  bool has_reconfirmed;    /* That confirmation has been repeated for a joiner. */
+  bool awaits_live_member; /* It has been repeated with a longer timeout. */
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
@@ -213,7 +215,8 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
  * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
  * rsvp_done event with request id 0 that lists the members that have not confirmed. If a member
- * joins during the wait, the wait is repeated once. */
+ * joins during the wait, the wait is repeated once. If it times out for a member that was heard in
+ * the meantime, it is repeated with ten times the timeout. */
 void neap_channel_leave(struct neap_channel *channel);
 
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on

@@ -19,6 +19,10 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+/* A leave waits this many times gms.leave_timeout for a member that is alive. By default, that is
+ * as long as flush_sent waits. */
+enum { LIVE_MEMBER_TIMEOUTS = 10 };
+
 struct stream_request {
   struct neap_peer *to; /* Owned; NULL for the multicasts. */
   uint64_t unicasts;    /* to->unicasts_sent when the request started. */
@@ -249,7 +253,8 @@ static uint64_t leave_timeout(const struct neap_channel *channel)
 
 static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)
 {
-  uint64_t limit = leave_timeout(channel);
+  uint64_t limit =
+    leave_timeout(channel) * (channel->awaits_live_member ? LIVE_MEMBER_TIMEOUTS : 1);
   confirm_all(channel, 0, limit > waited ? limit - waited : 1);
 }
 
@@ -314,6 +319,17 @@ static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
   return done->code == NEAP_TIMEOUT;
 }
 
+/* Returns true if a member that has not confirmed `c` was heard during the leave. It may be about
+ * to confirm: the last repairs, data in TCP's buffers and an ack's way back show no progress. */
+static bool lacks_live_member(const struct confirmation *c)
+{
+  for (uint32_t i = 0; i < c->members->count; i++) {
+    const struct neap_member_info *entry = &c->members->entries[i];
+    if (!entry->left && entry->peer->heard_at > c->channel->leave_started_at) return true;
+  }
+  return false;
+}
+
 /* Returns true if a member has joined during `c`. Without virtual synchrony, it can need multicasts
  * that were sent before it joined. */
 static bool omits_joiner(const struct confirmation *c)
@@ -331,6 +347,11 @@ static void continue_leave(struct confirmation *c, const struct neap_event *done
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
   if (is_unconfirmed(result) && channel->sent_before_leave) {
+    if (!channel->awaits_live_member && lacks_live_member(c)) {
+      channel->awaits_live_member = true;
+      confirm_before_leave(channel, 0);
+      return;
+    }
     warn_unconfirmed(channel, result->members);
     neap_delivery_add_event(channel, done);
   } else if (channel->sent_before_leave && !channel->has_reconfirmed && omits_joiner(c)) {
@@ -351,6 +372,7 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
 {
   if (channel->state == NEAP_CHANNEL_CLOSED || channel->leave_requested) return;
   channel->leave_requested = true;
+  channel->leave_started_at = channel->world->now;
   if (channel->state == NEAP_CHANNEL_JOINING && channel->stack &&
       neap_stack_provides(channel->stack, "sync")) {
     disconnect(channel); /* The group may have admitted this member, and be waiting for it. */

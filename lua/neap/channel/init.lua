@@ -509,7 +509,8 @@ end
 
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
---- while a slow link or receiver makes progress. If it gives up, it warns and still leaves.
+--- while a slow link or receiver makes progress. A member that is still heard gets ten times that
+--- timeout in addition. If the leave gives up, it warns and still leaves.
 --- If a member joins during that wait, the wait is repeated once.
 --- Once the sends that flow control has queued are out, further sends fail with "closed".
 --- In a callback with ordered delivery, it behaves as with `wait = false`, because the earlier

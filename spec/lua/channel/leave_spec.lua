@@ -32,6 +32,20 @@ describe("channel:leave", function()
     assert.same({ "leave: sent messages may be lost; not confirmed by cho, dee" }, warnings)
   end)
 
+  it("gives up later on a member that is alive but takes nothing", function()
+    m.cho[PRIVATE].pointer.rx_limit = 20000
+    m.cho:on("message", function() neap.sleep "1h" end)
+    m:send("bob", 1, 500):leave "bob":run "30s"
+    assert.same({ missing = { "cho" } }, m.left.bob.code)
+    assert.near(11e9, m.left.bob.time, 0.5e9)
+  end)
+
+  it("gives up on a silent member after gms.leave_timeout", function()
+    sim:pause "cho"
+    m:run "10ms":send("bob", 1, 1):leave "bob":run "30s"
+    assert.near(1e9, m.left.bob.time, 0.1e9)
+  end)
+
   it("reports the sends of a callback that flow control never let through", function()
     m.cho:on("message", nil)
     m.bob:on("message", function(msg)
@@ -83,6 +97,26 @@ describe("channel:leave, right after sending,", function()
       end)
     end
   end
+
+  it("waits for the data in TCP's buffers on a long path", function()
+    local g = group.new { stack = "tcp", mtu = "1472B", capacity = "125kB", queue = "125kB" }
+    g.sim:set { latency = "300ms" }
+    g:run "1min"
+    for _ = 1, 300 do assert(g.bob:send(("x"):rep(1000))) end
+    g:leave "bob":run "30s"
+    assert.same({ true, nil, 300 }, { g.left.bob.ok, g.left.bob.code, #g.bodies.cho })
+    g:close()
+  end)
+
+  it("waits for a member that is heard through a loss of 0.5", function()
+    group.each_seed(20, function(seed)
+      local g = group.new { seed = seed, loss = 0.5 }
+      g.sim:set { latency = "100ms" }
+      g:send("bob", 1, 1):leave "bob":run "30s"
+      assert.same({ true, nil, "1", "1" },
+        { g.left.bob.ok, g.left.bob.code, g:received "ann", g:received "cho" })
+    end)
+  end)
 
   for _, stack in ipairs { "lan", "vsync" } do
     it("serves the other members if a host has just died, on " .. stack, function()
