@@ -464,6 +464,7 @@ enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
   FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 in a response to a reunited member") \
   FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
+  WHEN(clong, view, ack_on, NEAP_IN(1) | NEAP_IN(3), "view number of a beacon's responder, or 0")  \
   WHEN(clong, reunited_in, ack_on, NEAP_IN(3), "number of the last view that reunited the two")
 NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 

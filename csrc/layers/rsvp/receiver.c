@@ -131,6 +131,7 @@ static void send_ack(struct rsvp *r, struct neap_peer *peer, const struct reques
   struct peer *p = neap_peer_state(&r->layer, peer);
   struct neap_rsvp_ext_hdr ext = {.ack_on = p->reunited_in ? NEAP_RSVP_REUNITED : info->ack_on,
     .number = info->number,
+    .view = info->is_beacon && r->layer.view ? r->layer.view->number : 0,
     .reunited_in = p->reunited_in};
   if (peer->self) { /* A local ack needs no message. */
     neap_rsvp_record_ack(r, peer, info->id, info->has_ext ? &ext : NULL);

@@ -38,6 +38,7 @@ enum target_state { WAITING, ACKED, LEFT, SPLIT };
 struct target {
   struct neap_peer *peer; /* Owned reference. */
   uint8_t state;          /* enum target_state */
+  uint64_t acked_in; /* The member has acked in this view, which has yet to arrive here; or 0. */
 };
 
 /* An operation of this member that waits for acks: a synchronous send, a flush of earlier messages,

@@ -190,16 +190,30 @@ bool neap_rsvp_awaits(struct rsvp *r, uint16_t id, const struct neap_peer *peer)
   return req && find_waiting_target(req, peer);
 }
 
+/* Returns true if the coordinator has acked a flush_sent in a view that this member lacks. That
+ * view may have admitted members that need the multicasts, so the ack counts only when the view has
+ * arrived. A leave then confirms again for those members. */
+static bool is_ahead(const struct rsvp *r, const struct request *req, const struct neap_peer *peer,
+  const struct neap_rsvp_ext_hdr *ext)
+{
+  const struct neap_view *view = r->layer.view;
+  return req->poll_at && !req->to && ext && ext->view > view->number && peer == view->members[0];
+}
+
 void neap_rsvp_record_ack(
   struct rsvp *r, struct neap_peer *peer, uint16_t id, const struct neap_rsvp_ext_hdr *ext)
 {
   struct request *req = find_by_id(r, id);
   struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
   bool matches = t && (ext ? ext->number == req->number : req->id_only);
-  if (matches)
-    resolve_target(r, req, t, ext && ext->reunited_in > req->view_number ? SPLIT : ACKED);
-  else
+  if (!matches || t->acked_in)
     r->stale++; /* A duplicate ack, or an ack for a finished request. */
+  else if (ext && ext->reunited_in > req->view_number)
+    resolve_target(r, req, t, SPLIT);
+  else if (is_ahead(r, req, peer, ext))
+    t->acked_in = ext->view;
+  else
+    resolve_target(r, req, t, ACKED);
 }
 
 void neap_rsvp_release_target(struct rsvp *r, const struct neap_peer *peer, unsigned state)
@@ -283,7 +297,8 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
 
 static void add_target(struct request *req, struct neap_peer *peer, enum target_state state)
 {
-  req->targets[req->count++] = (struct target){neap_peer_ref(peer), (uint8_t)state};
+  req->targets[req->count++] =
+    (struct target){.peer = neap_peer_ref(peer), .state = (uint8_t)state};
   if (state != WAITING) return;
   req->waiting++;
   req->id_only |= neap_peer_is_jgroups(peer);
@@ -442,6 +457,8 @@ void neap_rsvp_on_view(struct rsvp *r)
       if (!neap_in_view(view, peer) ||
           (view->number > req->view_number && neap_is_reunited(view, peer)))
         resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
+      else if (req->targets[i].acked_in && req->targets[i].acked_in <= view->number)
+        resolve_target(r, req, &req->targets[i], ACKED);
     }
   }
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)

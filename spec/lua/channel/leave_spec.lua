@@ -134,6 +134,19 @@ describe("channel:leave, right after sending,", function()
 end)
 
 describe("channel:leave while members join", function()
+  it("serves a joiner that the leaver does not know yet", function()
+    local g = group.new {}
+    g.sim:delay { from = "ann", to = "bob", layer = "gms", type = "view", by = "300ms" }
+    g:join "dee":run_until(function() return g.dee:view() end, "1ms")
+    local rule = g.sim:drop { from = "bob", to = "dee" }
+    g:send("bob", 1, 3):leave "bob":run "400ms"
+    g.sim:clear(rule)
+    g:run "10s"
+    assert.same({ "1 2 3", "1 2 3" }, { g:received "cho", g:received "dee" })
+    assert.same({ true }, { g.left.bob.ok, g.left.bob.code })
+    g:close()
+  end)
+
   for _, has_dead_receiver in ipairs { false, true } do
     it("waits a second round trip, but no third" .. (has_dead_receiver and ", after a crash" or ""),
       function()
