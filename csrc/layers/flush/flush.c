@@ -533,6 +533,14 @@ void flush_annotate(struct flush *f, uint32_t topic, const struct neap_msg *m)
       FLUSH_MAX_ANNOTATIONS, FLUSH_MAX_ANNOTATION_BYTES);
 }
 
+/* Returns true if `m` may never be passed up. A pending view can still be abandoned. */
+static bool may_drop(struct flush *f, const struct neap_msg *m)
+{
+  if (m->to) return flush_layers_will_drop(f, m);
+  const struct neap_flush_hdr *hdr = neap_flush_hdr_get(m, &f->layer);
+  return hdr && !(f->installed && hdr->view == (uint32_t)f->installed->number);
+}
+
 static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct flush *f = (struct flush *)layer;
@@ -553,7 +561,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
   case NEAP_EVENT_GET_AWAITED:
     event->get_awaited.members = flush_awaited_members(f);
     event->get_awaited.progress_at =
-      neap_max(event->get_awaited.progress_at, neap_max(flush_transfer_time(f), f->draining_at));
+      neap_max(event->get_awaited.progress_at, neap_max(flush_transfer_time(f), f->progress_at));
     return NEAP_ANSWER;
   case NEAP_EVENT_ANNOTATE:
     flush_annotate(f, event->annotate.topic, event->annotate.msg);
@@ -568,9 +576,7 @@ static enum neap_verdict flush_event(struct neap_layer *layer, struct neap_event
     if (event->kind == NEAP_EVENT_CONNECTION_RESET || event->kind == NEAP_EVENT_CONNECTION_CHANGED)
       flush_repeat_fetch(f);
     /* The layers above would confirm the message's arrival, and wait for it for ever. */
-    if (event->kind == NEAP_EVENT_STORED && event->stored.msg->to &&
-        flush_layers_will_drop(f, event->stored.msg))
-      return NEAP_STOP;
+    if (event->kind == NEAP_EVENT_STORED && may_drop(f, event->stored.msg)) return NEAP_STOP;
     if (up && neap_queue_defer(&f->deferred, event)) return NEAP_STOP;
     return flush_layers_event(f, event, up);
   }

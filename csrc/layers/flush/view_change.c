@@ -317,7 +317,7 @@ void flush_on_control(
   if (hdr->type == NEAP_FLUSH_DRAINING) {
     if (!flush_refers_to(hdr, f->layer.view)) return;
     f->idle_ticks = 0;
-    f->draining_at = neap_now(&f->layer);
+    f->progress_at = neap_now(&f->layer);
     return;
   }
   struct flush_peer *p = neap_peer_state(&f->layer, m->from);
@@ -349,6 +349,7 @@ void flush_on_control(
     neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(m->from),
                                  .reason = "it takes part in the flush again"));
   p->suspected = false;
+  f->progress_at = neap_now(&f->layer);
   flush_on_progress(f);
 }
 

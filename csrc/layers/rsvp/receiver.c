@@ -18,6 +18,10 @@
  * this member began to receive. The beacon is acked unless the application is still processing the
  * request. A beacon that is stored behind a gap can only cause an earlier ack to be repeated.
  *
+ * During a flush, a multicast beacon that does not ask for delivery is acked once it is stored with
+ * no gap before it. Members that leave together would otherwise wait for the flush that the first
+ * of them has caused, and then restart it one after another.
+ *
  * A merge skips messages of a reunited sender, which may not have installed the merge view yet.
  * Acks therefore carry the number of that view, and do not confirm a request from an earlier one.
  * Without the extension header this is impossible, so such a sender's beacons are not acked.
@@ -158,7 +162,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   struct request_info info;
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
   if (m && parse_request(r, m, NEAP_RSVP_BEACON, &info)) {
-    if (!event->in_order && find_record(p, info.id, info.number, ACKED_EARLY))
+    bool is_held = r->in_flush && !m->to && !m->from->self && info.ack_on < NEAP_ACK_ON_DELIVERY;
+    if (event->in_order ? is_held : find_record(p, info.id, info.number, ACKED_EARLY) != NULL)
       send_ack(r, m->from, &info);
     return;
   }

@@ -216,6 +216,10 @@ static enum neap_verdict on_event_up(struct rsvp *r, struct neap_event *event)
     neap_rsvp_on_view(r);
     neap_rsvp_receiver_on_view(r);
     return NEAP_STOP;
+  case NEAP_EVENT_BLOCK:
+  case NEAP_EVENT_UNBLOCK:
+    r->in_flush = event->kind == NEAP_EVENT_BLOCK;
+    return NEAP_PASS;
   case NEAP_EVENT_SUSPECT:
     if (r->release_on_suspect) neap_rsvp_release_target(r, event->suspect.peer, LEFT);
     return NEAP_PASS;

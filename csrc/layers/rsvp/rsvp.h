@@ -151,6 +151,7 @@ struct rsvp {
   /* Total number of synchronous sends and flushes that the application has submitted. */
   uint64_t admitted;
   struct uncharged_beacons uncharged; /* For multicasts. */
+  bool in_flush;                      /* Incoming multicasts are being held below this layer. */
   uint64_t next_number;
   uint16_t next_id;
   struct neap_link requests;

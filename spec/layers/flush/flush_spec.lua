@@ -262,6 +262,46 @@ describe("flush", function()
     end)
   end)
 
+  describe("while a member leaves", function()
+    it("does not hold up another member that leaves at the same time", function()
+      g = form(FOUR)
+      local rule = g:drop_flush("READY", "ann", "bob")
+      g.sim:delay { from = "cho", to = "bob", by = "50ms" }
+      g.cho:send "c1"
+      g:leave("cho"):leave("dan"):run "200ms"
+      assert.is_true(g.left.cho and g.left.cho.ok)
+      g.sim:clear(rule)
+      g:wait_idle { "ann", "bob" }
+      assert.matches("^c1 ", g:log "bob")
+      assert.same({}, g.warnings)
+    end)
+
+    it("keeps a later leaver waiting for as long as the flush advances", function()
+      g = form(FOUR)
+      local rules = { g:drop_flush("READY", "ann", "cho"), g:drop_flush("READY", "bob", "cho") }
+      g.cho:send "c1"
+      g:leave("dan"):run("100ms"):leave "cho"
+      g:run("300ms").sim:clear(rules[1])
+      g:run("850ms").sim:clear(rules[2]) -- More than gms.leave_timeout has passed.
+      g:wait_idle { "ann", "bob" }
+      assert.same({}, g.warnings)
+    end)
+
+    it("confirms no multicast of a view that only its sender has installed", function()
+      g = form(FOUR)
+      local rules = { g:drop_flush("READY", "ann", "bob"), g:drop_flush("READY", "bob", "ann") }
+      g:leave("dan"):run "100ms"
+      assert.same({ "ready", "ready", "idle" }, { g:phase "ann", g:phase "bob", g:phase "cho" })
+      g.cho:send "c1"
+      local confirmed
+      g.sim:spawn(function() confirmed = g.cho:flush_sent() end)
+      g:run "200ms"
+      assert.is_nil(confirmed)
+      for _, rule in ipairs(rules) do g.sim:clear(rule) end
+      g:run_until(function() return confirmed end)
+    end)
+  end)
+
   describe("timeout", function()
     it("excludes the member that holds up a flush, and does not unblock before", function()
       g = form(FOUR, { with = { flush = { timeout = "2s" } } })
