@@ -448,7 +448,7 @@ static uint64_t idle_time(const struct requester *r)
 }
 
 /* True if the local application must act next, so that another provider would not help. */
-static bool awaits_application(const struct requester *r)
+bool state_fetch_awaits_application(const struct requester *r)
 {
   return r->step == FETCH_CLOSING || r->bytes_consumed < r->bytes_delivered ||
          (r->end_received && r->caught_up);
@@ -484,7 +484,7 @@ static void on_progress_timer(struct neap_layer *layer, struct neap_timer *timer
   neap_timer_start(layer, timer, interval);
   /* A flush has its own timeout, after which it suspects the members that hold it up. */
   if (r->step < FETCH_REQUESTED) return;
-  if (awaits_application(r)) {
+  if (state_fetch_awaits_application(r)) {
     if (r->stalled_sent || r->end_received || neap_now(layer) - r->progress_at < timeout) return;
     r->stalled_sent = true;
     notify_provider(r, NEAP_STATE_STALLED);
@@ -528,7 +528,8 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
    * half for a new transfer. */
   if (now - r->outage.first_reported_at < report->timeout / 2) return;
   /* A congested link can lose probes and still carry the state. */
-  if (r->fixed_provider || awaits_application(r) || idle_time(r) < report->timeout / 4) return;
+  if (r->fixed_provider || state_fetch_awaits_application(r) || idle_time(r) < report->timeout / 4)
+    return;
   for (uint32_t i = 0; i < view->count; i++) {
     if (!is_candidate(r, view->members[i]) || lists_link(r, report, view->members[i])) continue;
     for (uint32_t k = 0; k < i; k++) /* Skip the older candidates, whose links are silent too. */
@@ -632,7 +633,7 @@ static void on_start_digest(
 void state_fetch_on_barrier(struct requester *r, int code)
 {
   if (code < 0 && (r->step == FETCH_REWIND || r->step == FETCH_READING)) {
-    if (awaits_application(r))
+    if (state_fetch_awaits_application(r))
       fail(r, code, "the state requester's barrier was closed for longer than max_close_time");
     else
       on_provider_stalled(r);

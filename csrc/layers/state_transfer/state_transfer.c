@@ -598,6 +598,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   if (p->current.peer) neap_result_peer(result, "requester", p->current.peer);
   if (r->step == FETCH_BLOCKED || r->step == FETCH_FLUSHING)
     neap_result_bool(result, "awaits_flush", true);
+  if (state_fetch_awaits_application(r)) neap_result_bool(result, "awaits_application", true);
   if (p->step == PROVIDE_AWAIT_DRAINED) neap_result_bool(result, "awaits_callbacks", true);
   return 0;
 }
@@ -607,6 +608,7 @@ static const struct neap_op state_transfer_ops[] = {
     "Returns the provider from which this member is fetching the state, and the requester to "
     "which it is sending its own, if any. `awaits_flush` is set while its request waits for a "
     "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
+    "`awaits_application` is set while its own application holds up the state that it fetches. "
     "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "
     "asked again because it lags behind this member.",
     op_status},

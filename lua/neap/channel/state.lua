@@ -35,8 +35,9 @@ local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "funct
 --- Options of channel:get_state.
 ---@class neap.StateOptions: NeapStrict
 ---@field from? string Name or address of the provider. Default: the first other member of the view.
----@field timeout? neap.DurationLike Time limit for the whole transfer. By default, or with 0, only
----  the time without progress is limited, by state_transfer.stall_timeout.
+---@field timeout? neap.DurationLike Time limit for the whole transfer, including the handlers. A
+---  `commit` that has been called by then still installs the state. By default, or with 0, only the
+---  time without progress at the provider is limited, by state_transfer.stall_timeout.
 ---@field progress? function `f(done, total)` after each chunk, in bytes; `total` is 0 if unknown.
 local OPTIONS = { from = "any", timeout = "any", progress = "function" }
 
@@ -292,6 +293,7 @@ local function commit(self, fetch)
 end
 
 function steps.state_end(self, fetch)
+  fetch.is_committing = true
   if not commit(self, fetch) then return fail_fetch(self, fetch) end
   if fetch.cancelled then return end -- The stack closed or restarted during the commit.
   self:send_event("state_installed", fetch.request_id)
@@ -409,17 +411,32 @@ end
 
 --- Asks the C channel to start a transfer. Never yields.
 ---@param provider? ffi.cdata* struct neap_peer
----@param limit number timeout in nanoseconds, or 0
 ---@return integer result a request id, 0 if there is nothing to fetch, or a negative error code
 ---@return string? reason
-function State:start(provider, limit)
+function State:start(provider)
   local reason = ffi.new "const char *[1]"
-  local id = tonumber(C.neap_channel_get_state(self.private.pointer, provider, limit, reason))
+  local id = tonumber(C.neap_channel_get_state(self.private.pointer, provider, 0, reason))
   if id > 0 then
-    self.world:input { "state", self.private.label, "get_state", id, time = limit,
+    self.world:input { "state", self.private.label, "get_state", id,
       to = provider and message.address(provider) }
   end
   return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
+end
+
+-- Ends a fetch that has reached its time limit, and returns the detail for get_state. The limit of
+-- the C channel would not do, because it ends when the last chunk arrives.
+local function time_out(self, fetch)
+  local detail, handler = "the state transfer timed out", self.loading and self.loading.name
+  if handler then
+    detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
+  end
+  -- The application may have replaced its state already, so the layer must not roll back.
+  if self.fetch == fetch and not fetch.is_committing then
+    self:send_event("state_cancel", fetch.request_id)
+    self.fetch, fetch.cancelled = nil, true
+    if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = detail }) end
+  end
+  return detail
 end
 
 --- Implements channel:get_state, which documents the parameters and results.
@@ -434,13 +451,15 @@ function State:get(options)
     peer, code, detail = self.private.sender:peer(options.from)
     if not peer then return nil, code, detail end
   end
-  local id, reason = self:start(peer, limit)
+  local id, reason = self:start(peer)
   if id < 0 then return nil, errors.code_name(id), reason end
   if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
   local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
-  return self.world:wait(fetch.waiter)
+  local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
+  if ok then return ok, result end
+  return nil, result, text or result == "timeout" and time_out(self, fetch) or nil
 end
 
 --- Implements stack:applied, which documents the results.

@@ -245,7 +245,7 @@ function actions.state(self, entry)
   local _, private = channel_of(self, entry)
   local name = entry[3]
   if name == "get_state" then
-    private.state:start(peer_of(self, private, entry.to), entry.time or 0)
+    private.state:start(peer_of(self, private, entry.to))
   elseif name == "state_write" and entry.bytes then
     private.state:try_write(entry[4], entry.bytes, 0, entry.time or 0)
   else

@@ -48,6 +48,8 @@ function state.pending(snapshot, channel)
     provider or "another member", progress or "")
   if status.awaits_flush then
     check_flush(answer, snapshot, channel)
+  elseif status.awaits_application then
+    answer:blame(channel.name):add("the transfer is waiting for %s's own application", channel.name)
   elseif status.provider_is_behind then
     answer:blame(provider):add("%s runs JGroups and lacks multicasts that %s has processed, so the "
       .. "request is repeated", provider, channel.name)

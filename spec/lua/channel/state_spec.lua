@@ -93,6 +93,43 @@ describe("get_state", function()
       assert.is_false(g.bob.state_transfer.fetching)
     end
   end)
+
+  -- A small state arrives completely, whatever the handlers do.
+  for _, slow in ipairs { "begin", "chunk", "commit" } do
+    it(("times out while the %s handler is suspended"):format(slow), function()
+      for _, stack in ipairs { "state", "vsync" } do
+        local g, calls, handlers = state_group.new { stack = stack }, {}, {}
+        for _, part in ipairs { "begin", "chunk", "commit", "abort" } do
+          handlers[part] = function()
+            if part == slow then neap.sleep "3s" end
+            calls[#calls + 1] = part
+          end
+        end
+        g.ann:on("state_request", function() return "small" end)
+        g.bob:on("state", handlers)
+        g.bob:on("message", function(msg) calls[#calls + 1] = msg.body end)
+        local result = state_group.get(g, "bob", { timeout = "1s" })
+        g:run "500ms".cho:send "message"
+        g:run "600ms"
+        assert.equal("timeout", result.code)
+        assert.matches(('bob\'s "%s" handler'):format(slow), result.detail)
+        g:run "3s"
+        assert.equal(({ begin = "begin abort message", chunk = "begin chunk abort message",
+          commit = "begin chunk commit message" })[slow], table.concat(calls, " "))
+        state_group.serve(g, "ann")
+        state_group.serve(g, "bob")
+        state_group.assert_transferred(g, state_group.get(g, "bob"))
+      end
+    end)
+  end
+
+  it("times out if a failure waits behind a suspended handler", function()
+    local g = state_group.new {}
+    g.bob:on("state", { chunk = function() neap.sleep "1h" end })
+    local result = state_group.get(g, "bob", { from = "ann", timeout = "1s" })
+    g:run("100ms"):leave("ann"):run "1s"
+    assert.equal("timeout", result.code)
+  end)
 end)
 
 describe("a state provider", function()

@@ -442,6 +442,7 @@ describe("why.no_state", function()
       has(answer, ('%s\'s "%s" handler has not returned'):format(name, slow),
         "it is suspended at spec/lua/why/why_spec.lua")
       assert.equal("slow callback", answer.cause)
+      if slow ~= "abort" then assert.same({ name }, answer.responsible) end
       assert.equal(1, select(2, tostring(answer):gsub("handler has not returned", "")))
     end)
   end
