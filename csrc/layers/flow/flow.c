@@ -39,13 +39,15 @@ enum { MAX_MESSAGE_ROUNDS = 20 };
 const struct neap_attr neap_flow_attrs[] = {
   {NEAP_PARAM, "max_credits", AT(max_credits), "bytes", 0, 1000, 1u << 30, .live = NEAP_NOW,
     .words = "auto=0", .visibility = NEAP_COMMON,
-    .doc = "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
-           "does not affect messages in flight. Use the same value at all members. A sender with "
-           "a much lower value runs out of credits before its receivers replenish them; the first "
-           "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
-           "members, it grows to what the receivers process in three round trips and one more "
-           "message, up to 64MB, except with virtual synchrony. Only a number at the sender "
-           "prevents that."},
+    .doc =
+      "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
+      "does not affect messages in flight. Use the same value at all members. A sender with a "
+      "much lower value runs out of credits before its receivers replenish them; the first "
+      "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
+      "members, it grows to what the receivers process in three round trips and one more "
+      "message, up to 64MB, except with virtual synchrony. Only a number at the sender "
+      "prevents that. The last message sent can exceed the limit. So can those that arrive "
+      "behind a lost one: by `max_credits`, or with `auto` up to the sender's `window_bytes`."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,
     .live = NEAP_NOW,
     .doc = "A receiver replenishes a sender's credits when they fall to this fraction of "
@@ -202,6 +204,7 @@ static void replenish(struct neap_flow *f, struct flow_peer *c)
   /* Credits would reopen the connection to a dead member. A live one can request them. */
   if (f->layer.view && !neap_in_view(f->layer.view, c->peer)) return;
   c->replenished += (uint64_t)owed;
+  c->stale_until = neap_now(&f->layer) + f->max_block_time;
   send_credit_msg(f, c, NEAP_FC_REPLENISH, (uint64_t)owed);
 }
 
@@ -213,6 +216,9 @@ static void on_credit_request(struct neap_flow *f, struct flow_peer *c, uint64_t
   uint64_t unapplied = c->applied ? c->arrived - c->applied->bytes : 0;
   f->credit_requests_received++;
   if (missing < f->credits / 2) c->small_request = missing;
+  bool is_stale = neap_peer_is_neap(c->peer) && neap_now(&f->layer) < c->stale_until;
+  c->stale_until = 0;
+  if (is_stale) return;
   if (missing <= unapplied) return;
   if (c->applied) c->replenished = c->applied->bytes;
   send_credit_msg(f, c, NEAP_FC_REPLENISH, missing - unapplied);

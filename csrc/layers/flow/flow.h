@@ -20,6 +20,10 @@
  * sender has a lower setting, so the receiver replenishes at half that amount from then on. The
  * sender cancels this with a request for 0 when its max_credits is raised.
  *
+ * Credits restart a Neap sender's max_block_time. A request that follows them sooner has crossed
+ * them on the way, and would get them twice. The receiver ignores it, but only once, because the
+ * sender's max_block_time may be shorter than its own.
+ *
  * Messages buffered behind a lost message do not indicate a slow application, so up to
  * max_credits of them are replenished in advance. When the gap is filled, the application may
  * therefore receive twice a fixed max_credits at once.
@@ -99,6 +103,8 @@ struct flow_peer {
   uint64_t last_applied;
   /* Total bytes received from the peer for which this member has returned credits. */
   uint64_t replenished;
+  /* A request that arrives before this time was sent before the last credits reached the peer. */
+  uint64_t stale_until;
   /* Bytes from the peer that nakack or unicast is buffering until a lost message arrives, and the
    * highest value so far. Credits for these bytes are returned in advance, so that a loss does not
    * block the sender. */

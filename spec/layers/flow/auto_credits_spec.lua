@@ -91,6 +91,15 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       end)
     end
 
+    it("does not grant credits twice if a request crosses their return", function()
+      g = flood({ rate = 30 * MB, rtt_ms = 400, size = 8 * MB }, to,
+        { [layer] = { max_credits = "4MB" } })
+      for delay = 3800, 5000, 200 do -- A request is sent after 5 s.
+        g.delay = delay
+        for _ = 1, 30 do at_most(8 * MB, g:run "200ms".sent - g.processed) end
+      end
+    end)
+
     it("drops nothing if TCP's own window cannot fill the path", function()
       g = flood({ rate = 80 * MB, rtt_ms = 300, tcp_window = "1MB" }, to, nil, "tcp")
       at_least(5 * MB, rate(g:run "5s", 10))
