@@ -23,8 +23,8 @@
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
  * of the others, so a new coordinator finds all failed members as early as in a small group. If the
- * coordinator leaves instead, or reports a silent member, the cohort probes for itself and
- * continues the timeouts; see inherit_timeout().
+ * coordinator leaves instead, the cohort probes for itself and continues the timeouts; see
+ * inherit_timeout(). All members do so for a member that the coordinator reports as silent.
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
@@ -35,7 +35,8 @@
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
  *                 counts as both.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
- *                 the cohort of the oldest members, and raises a silent_links event at each.
+ *                 the cohort of the oldest members, or from the coordinator to all, and raises a
+ *                 silent_links event at each.
  *   VOUCH         Answers a report with those of its members whose heartbeats the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
@@ -143,7 +144,6 @@ struct fd_all {
   uint64_t multicast_at; /* When an upper layer last sent a multicast, or 0. */
   uint64_t heartbeat_at; /* When this member last multicast a heartbeat, or 0. */
   uint32_t stride;       /* Intervals between this member's multicasts. */
-  bool is_in_cohort;
   /* Borrowed. NULL if this member or a JGroups member is the coordinator. */
   struct fd_peer *coordinator;
   uint64_t history_count;
@@ -420,7 +420,7 @@ static struct fd_peer *link_with(const struct fd_all *f, const struct neap_peer 
 /* Returns the time from which the peer's unicasts need a test. */
 static uint64_t unicast_deadline(const struct fd_all *f, const struct fd_peer *p)
 {
-  if (f->is_in_cohort && is_missed(p)) return p->missed_since;
+  if (is_missed(p)) return p->missed_since;
   uint64_t links = neap_max(p->is_used ? 0 : f->layer.view->count - 1, MAX_TESTED_LINKS);
   return neap_max(p->last_unicast, p->joined_at) + f->timeout / 2 * links / MAX_TESTED_LINKS;
 }
@@ -544,8 +544,10 @@ static void report_silent_links(struct fd_all *f)
   struct neap_link_hdr hdr = {
     .type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout, .view = view->number};
   list_silent_links(f, list, false);
-  /* The oldest members that seem alive include the coordinator, and are enough to vouch. */
-  for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < NEAP_COHORT_SIZE; i++) {
+  /* The oldest members that seem alive include the coordinator, and are enough to vouch. The
+   * coordinator tells all, because any of them may have to continue its timeouts. */
+  uint32_t max_sent = view->members[0]->self ? view->count : NEAP_COHORT_SIZE;
+  for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < max_sent; i++) {
     const struct fd_peer *p = link_with(f, view->members[i]);
     if (!p || !seems_alive(f, p)) continue;
     send_link_message(f, p->peer, hdr, list);
@@ -840,9 +842,9 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
 {
   struct fd_peer *coordinator = link_with(f, view->members[0]);
   uint32_t view_stride = neap_view_stride(view);
-  f->is_in_cohort = neap_rank(view, neap_self(&f->layer)) < NEAP_COHORT_SIZE;
-  f->stride = f->is_in_cohort ? 1 : view_stride;
-  bool is_handover = coordinator != f->coordinator, takes_over = is_handover && f->is_in_cohort;
+  bool is_in_cohort = neap_rank(view, neap_self(&f->layer)) < NEAP_COHORT_SIZE;
+  f->stride = is_in_cohort ? 1 : view_stride;
+  bool is_handover = coordinator != f->coordinator, takes_over = is_handover && is_in_cohort;
   for (uint32_t i = 0; i < view->count; i++) {
     struct fd_peer *p = link_with(f, view->members[i]);
     uint32_t stride = i < NEAP_COHORT_SIZE ? 1 : view_stride;

@@ -64,6 +64,19 @@ describe("a large group #once", function()
       end)
   end
 
+  for _, how in ipairs { "leave", "crash" } do
+    it(("excludes a dead host within 12 s if the 20 oldest members %s"):format(how), function()
+      local g, names = start_together()
+      g:run("3s"):kill(table.remove(names)):run "6s"
+      for _ = 1, 20 do
+        local name = table.remove(names, 1)
+        if how == "leave" then g:leave(name) else g.sim:kill(name) end
+      end
+      g:wait(names, 6e9)
+      g:close()
+    end)
+  end
+
   -- As in a rolling restart that begins with the oldest member.
   for _, case in ipairs { { 0.75, "leave" }, { 1, "crash" }, { 3, "leave" } } do
     local seconds, how = unpack(case)
