@@ -185,9 +185,11 @@ static void schedule_separately(struct rewrite *s, const struct rule *rule)
 {
   struct packet alone = *s->packet;
   alone.duplicate |= rule->action == NEAP_RULE_DUPLICATE;
-  struct neap_slab *slab = neap_slab_new_exact(&s->sim->world, s->packet->len);
+  size_t len = bytes_between(s->decoder.begin, s->decoder.end);
+  struct neap_slab *slab = neap_slab_new_exact(
+    &s->sim->world, (uint32_t)(bytes_between(s->decoder.head, s->decoder.first) + len));
   struct neap_writer w = slab_writer(slab, &s->decoder);
-  neap_write_bytes(&w, s->decoder.begin, bytes_between(s->decoder.begin, s->decoder.end));
+  neap_write_bytes(&w, s->decoder.begin, len);
   finish_packet(s->sim, &alone, &s->decoder, slab, w.at, 1);
   neap_sim_schedule(s->sim, &alone, s->to, s->at + rule->rule.by);
   neap_slab_free(&s->sim->world, alone.slab);
