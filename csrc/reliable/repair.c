@@ -354,10 +354,11 @@ static uint64_t retry_time(const struct neap_gaps *g)
   if (!uses_echo(g)) {
     at = g->nak_at + neap_max(waited, JGROUPS_RETRY_INTERVAL);
   } else {
-    at = neap_max(earliest_nak(g), g->nak_at + neap_max(waited / BACKOFF_DIVISOR, GRANULARITY));
     /* A single loss needs no second NAK. A multicast NAK is never worth repeating early. */
-    at = neap_max(at, (g->repair->multicasts_naks ? g->nak_at : g->first_nak_at) + answer_time(g));
-    if (g->repeat_at) at = neap_min(at, neap_max(g->repeat_at, earliest_nak(g)));
+    at = (g->repair->multicasts_naks ? g->nak_at : g->first_nak_at) + answer_time(g);
+    at = neap_max(at, g->nak_at + GRANULARITY);
+    if (g->repeat_at) at = neap_min(at, g->repeat_at);
+    at = neap_max(at, neap_max(earliest_nak(g), g->nak_at + waited / BACKOFF_DIVISOR));
   }
   /* The limit varies too, so that members which overheard the same NAK do not all repeat it. */
   uint64_t max = g->repair->xmit_interval - neap_min(g->jitter, g->repair->xmit_interval) / 2;

@@ -304,3 +304,18 @@ describe("a joiner", function()
     g:close()
   end)
 end)
+
+describe("NAKs that bring no repair", function()
+  it("back off also if each one follows a repair for another member", function()
+    local names = {}
+    for i = 1, 10 do names[i] = "m" .. i end
+    local g = group.new { names = names }
+    for _, type in ipairs(LAYERS[1].data) do
+      g.sim:drop { from = "m1", layer = "nakack", type = type }
+    end
+    g:send("m1", 1, 2):run "4s"
+    local repairs = g.m1.nakack.xmit_rsps_sent
+    assert(repairs > 20 and repairs < 350, repairs)
+    g.sim:close()
+  end)
+end)
