@@ -23,8 +23,9 @@
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
  * of the others, so a new coordinator finds all failed members as early as in a small group. If the
- * coordinator leaves instead, the cohort probes for itself and continues the timeouts; see
- * inherit_timeout(). All members do so for a member that the coordinator reports as silent.
+ * coordinator leaves instead, or reports a silent member, the cohort probes for itself and
+ * continues the timeouts; see inherit_timeout(). The others remember the report in case they enter
+ * the cohort.
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
@@ -35,8 +36,8 @@
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
  *                 counts as both.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
- *                 the cohort of the oldest members, or from the coordinator to all, and raises a
- *                 silent_links event at each.
+ *                 the cohort of the oldest members, or from the coordinator of a large group to
+ *                 all, and raises a silent_links event at each.
  *   VOUCH         Answers a report with those of its members whose heartbeats the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
@@ -110,6 +111,8 @@ struct fd_peer {
   uint64_t joined_at;      /* When the peer entered the view, or began to owe more heartbeats. */
   uint64_t joined_in;      /* The number of the view that it entered. */
   uint64_t last_heartbeat; /* Time of its last heartbeat to this member alone, or 0. */
+  /* The start of the last silence that the coordinator has reported, and its last report; or 0. */
+  uint64_t reported_since, reported_at;
   uint64_t missed_since;   /* Start of a silence that only a coordinator would have seen, or 0. */
   uint64_t last_multicast; /* Time of its last multicast since it joined, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since it joined, or 0. */
@@ -545,8 +548,10 @@ static void report_silent_links(struct fd_all *f)
     .type = NEAP_LINK_REPORT, .bad = list->count, .timeout = f->timeout, .view = view->number};
   list_silent_links(f, list, false);
   /* The oldest members that seem alive include the coordinator, and are enough to vouch. The
-   * coordinator tells all, because any of them may have to continue its timeouts. */
-  uint32_t max_sent = view->members[0]->self ? view->count : NEAP_COHORT_SIZE;
+   * coordinator of a large group tells all, because any of them may have to continue its
+   * timeouts. */
+  uint32_t max_sent =
+    view->members[0]->self && neap_view_stride(view) > 1 ? view->count : NEAP_COHORT_SIZE;
   for (uint32_t i = 0, sent = 0; list->count && i < view->count && sent < max_sent; i++) {
     const struct fd_peer *p = link_with(f, view->members[i]);
     if (!p || !seems_alive(f, p)) continue;
@@ -604,6 +609,16 @@ static bool predates_member(
   return p && report->view < p->joined_in;
 }
 
+/* Records that the coordinator has not heard from the peer for half of its `timeout`. The cohort
+ * probes the peer. If all members did, a mass failure would cause ten times as many packets. */
+static void note_reported_silence(struct fd_all *f, struct fd_peer *p, uint64_t timeout)
+{
+  uint64_t now = neap_now(&f->layer), since = now - neap_min(now, timeout / 2);
+  if (!p->reported_at || now - p->reported_at > timeout / 4) p->reported_since = since;
+  p->reported_at = now;
+  if (f->stride == 1) p->missed_since = since;
+}
+
 static void on_report(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
   uint64_t now = neap_now(&f->layer);
@@ -623,7 +638,7 @@ static void on_report(struct fd_all *f, struct neap_peer *from, const struct nea
     struct fd_peer *p = link_with(f, peer);
     neap_member_list_add(silent, link);
     if (p && p->stride > 1 && from == f->layer.view->members[0] && !is_missed(p))
-      p->missed_since = now - neap_min(now, hdr->timeout / 2);
+      note_reported_silence(f, p, hdr->timeout);
     uint64_t heard_at = p ? neap_max(p->last_multicast, p->last_heartbeat) : 0;
     if (heard_at && now - heard_at <= hdr->timeout / 2) neap_member_list_add(heard, link);
   }
@@ -832,6 +847,8 @@ static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool takes_over
   uint64_t now = neap_now(&f->layer);
   if (is_missed(p)) return;
   p->missed_since = silent_since(f, p);
+  if (now - p->reported_at < f->timeout && p->reported_since > neap_max(p->last_heard, p->alive_at))
+    p->missed_since = neap_min(p->missed_since, p->reported_since);
   if (!takes_over) return;
   p->missed_since = neap_min(p->missed_since, now - neap_min(now, f->timeout / 8 * 3));
   neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / FAST_PROBES_PER_TIMEOUT);

@@ -77,6 +77,15 @@ describe("a large group #once", function()
     end)
   end
 
+  it("leaves it to the oldest members to suspect dead hosts", function()
+    local g, names = start_together()
+    g:run "3s"
+    for _ = 1, 4 do g:kill(table.remove(names)) end
+    g:wait(names, 12e9)
+    assert(g:total("fd_all", "suspected") <= 4 * 17, g:total("fd_all", "suspected"))
+    g:close()
+  end)
+
   -- As in a rolling restart that begins with the oldest member.
   for _, case in ipairs { { 0.75, "leave" }, { 1, "crash" }, { 3, "leave" } } do
     local seconds, how = unpack(case)
