@@ -759,9 +759,9 @@ NEAP_API int neap_prometheus_serve(struct neap *neap, const char *address, int p
 
 /** Starts leaving the group gracefully, so that the others install a new view without waiting for
  * failure detection. The member first waits for its messages to arrive: up to gms.leave_timeout,
- * and longer while a slow link or receiver makes progress. A member that is still heard gets ten
- * times that timeout in addition. If the leave gives up, the `warning` callback names the members
- * that have not confirmed the messages. Further sends fail with `NEAP_E_CLOSED`.
+ * and longer while a slow link or receiver makes progress. A member whose packets still arrive
+ * gets ten times that timeout in addition. If the leave gives up, the `warning` callback names
+ * the members that have not confirmed. Further sends fail with `NEAP_E_CLOSED`.
  * Keep calling neap_step() until the `closed` callback has run.
  * @param member The member that leaves.
  * @return 0, also if the member is already leaving or closed. */

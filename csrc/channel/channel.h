@@ -174,7 +174,8 @@ struct neap_channel {
   uint64_t leave_started_at;
   bool sent_before_leave;  /* If false, a failed confirmation before the leave has lost nothing. */
   bool has_reconfirmed;    /* That confirmation has been repeated for a joiner. */
-  bool awaits_live_member; /* It has been repeated with a longer timeout. */
+  bool has_extended_leave; /* It has been repeated with a longer timeout. */
+  uint64_t max_leave_extension; /* A limit for that timeout during a shutdown, or 0. */
   /* Runs while a leave waits for deliveries that the time slice has postponed. */
   struct neap_timer leave_timer;
   bool has_membership;   /* The stack provides views, so a destination must be a member. */
@@ -215,8 +216,8 @@ enum { NEAP_LEAVE_TIMEOUT = NEAP_S(1) };
  * or receiver makes progress. Until then the state remains JOINED: messages are delivered, but
  * only those of remote calls can be sent. If the leave gives up, it queues a warning, and an
  * rsvp_done event with request id 0 that lists the members that have not confirmed. If a member
- * joins during the wait, the wait is repeated once. If it times out for a member that was heard in
- * the meantime, it is repeated with ten times the timeout. */
+ * joins during the wait, the wait is repeated once. If it times out for a member from which packets
+ * have arrived meanwhile, it is repeated with ten times the timeout. */
 void neap_channel_leave(struct neap_channel *channel);
 
 /* Like neap_channel_leave, for a caller that has already spent `waited` ns of gms.leave_timeout on

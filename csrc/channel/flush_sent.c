@@ -19,8 +19,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* A leave waits this many times gms.leave_timeout for a member that is alive. By default, that is
- * as long as flush_sent waits. */
+/* A leave waits this many times gms.leave_timeout more for a member that is alive. By default, that
+ * is as long as flush_sent waits. With three, a leave at 50 % loss often loses messages. */
 enum { LIVE_MEMBER_TIMEOUTS = 10 };
 
 struct stream_request {
@@ -253,8 +253,10 @@ static uint64_t leave_timeout(const struct neap_channel *channel)
 
 static void confirm_before_leave(struct neap_channel *channel, uint64_t waited)
 {
-  uint64_t limit =
-    leave_timeout(channel) * (channel->awaits_live_member ? LIVE_MEMBER_TIMEOUTS : 1);
+  uint64_t limit = leave_timeout(channel);
+  if (channel->has_extended_leave) limit *= LIVE_MEMBER_TIMEOUTS;
+  if (channel->has_extended_leave && channel->max_leave_extension)
+    limit = neap_min(limit, channel->max_leave_extension);
   confirm_all(channel, 0, limit > waited ? limit - waited : 1);
 }
 
@@ -319,9 +321,10 @@ static bool is_unconfirmed(const struct neap_rsvp_done_event *done)
   return done->code == NEAP_TIMEOUT;
 }
 
-/* Returns true if a member that has not confirmed `c` was heard during the leave. It may be about
- * to confirm: the last repairs, data in TCP's buffers and an ack's way back show no progress. */
-static bool lacks_live_member(const struct confirmation *c)
+/* Returns true if a member has not confirmed `c`, but has sent some packet since the leave began.
+ * It may be about to confirm, because repairs, TCP's buffers and acks in transit show no
+ * progress. */
+static bool awaits_live_member(const struct confirmation *c)
 {
   for (uint32_t i = 0; i < c->members->count; i++) {
     const struct neap_member_info *entry = &c->members->entries[i];
@@ -347,8 +350,8 @@ static void continue_leave(struct confirmation *c, const struct neap_event *done
   const struct neap_rsvp_done_event *result = &done->rsvp_done;
   if (channel->state != NEAP_CHANNEL_JOINED) return; /* neap_channel_leave_now was called. */
   if (is_unconfirmed(result) && channel->sent_before_leave) {
-    if (!channel->awaits_live_member && lacks_live_member(c)) {
-      channel->awaits_live_member = true;
+    if (!channel->has_extended_leave && awaits_live_member(c)) {
+      channel->has_extended_leave = true;
       confirm_before_leave(channel, 0);
       return;
     }

@@ -235,6 +235,19 @@ describe("shutdown #real", function()
     assert.same({ 1, true }, { status, left })
   end)
 
+  it("leaves in time although a live member cannot confirm its messages", function()
+    local output, status, left = run([[neap.run(function()
+      local channel = join()
+      local drop = { "drop", when = "layer=rsvp direction=up" }
+      assert(channel.stack:insert(drop, { above = "udp" }))
+      channel.gms.leave_timeout = "500ms"
+      channel:send "unconfirmed"
+      print "ready"
+    end, { shutdown_timeout = "3s" })]], send "TERM")
+    expect.has(output, "not confirmed by ann")
+    assert.same({ 0, true }, { status, left })
+  end)
+
   it("gives up a leave that the group does not answer", function()
     local output, status = run([[neap.run(function()
       local channel = join()

@@ -20,9 +20,9 @@
  * sender has a lower setting, so the receiver replenishes at half that amount from then on. The
  * sender cancels this with a request for 0 when its max_credits is raised.
  *
- * Credits restart a Neap sender's max_block_time. A request that follows them sooner has crossed
- * them on the way, and would get them twice. The receiver ignores it, but only once, because the
- * sender's max_block_time may be shorter than its own.
+ * Credits restart a Neap sender's max_block_time. A request that follows them sooner was sent
+ * before they arrived, and would get them twice. The receiver ignores it, but only once, because
+ * the sender's max_block_time may be shorter than its own.
  *
  * Messages buffered behind a lost message do not indicate a slow application, so up to
  * max_credits of them are replenished in advance. When the gap is filled, the application may

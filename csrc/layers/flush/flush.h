@@ -151,7 +151,7 @@ struct flush {
   unsigned idle_ticks;  /* Expirations of retry_timer since the flush last made progress. */
   uint64_t ticked_at;   /* When retry_timer was last started. */
   uint64_t proposed_at; /* When layer.view arrived. */
-  uint64_t progress_at; /* When a member last took a step or said that its data is moving, or 0. */
+  uint64_t progress_at; /* The time of the last new REPORT, READY or DRAINING, or 0. */
 
   uint32_t version;    /* Identifies the applied layout. */
   bool changes_layers; /* This flush changes the layers of a member, so unicasts wait too. */

@@ -69,8 +69,8 @@ static const struct neap_attr gms_attrs[] = {
       "sends the request, a leaving member also waits up to this long for the others to "
       "receive its messages, and longer while a slow link or receiver makes progress. After the "
       "last progress it allows for eight round trips, with their queues and retries, up to 16 s. "
-      "If a member has been heard but has not confirmed by then, it waits again, with ten times "
-      "this timeout."},
+      "If a member has not confirmed by then, but its packets have arrived meanwhile, it waits "
+      "again with ten times this timeout."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "

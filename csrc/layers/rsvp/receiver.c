@@ -163,8 +163,8 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   struct peer *p = m ? neap_peer_state_find(&r->layer, m->from) : NULL;
   if (m && parse_request(r, m, NEAP_RSVP_BEACON, &info)) {
     bool is_held = r->in_flush && !m->to && !m->from->self && info.ack_on < NEAP_ACK_ON_DELIVERY;
-    if (event->in_order ? is_held : find_record(p, info.id, info.number, ACKED_EARLY) != NULL)
-      send_ack(r, m->from, &info);
+    bool was_acked = !event->in_order && find_record(p, info.id, info.number, ACKED_EARLY);
+    if (was_acked || (event->in_order && is_held)) send_ack(r, m->from, &info);
     return;
   }
   if (!m || !parse_request(r, m, NEAP_RSVP_REQUEST, &info) || info.ack_on >= NEAP_ACK_ON_DELIVERY)

@@ -197,7 +197,8 @@ static bool is_ahead(const struct rsvp *r, const struct request *req, const stru
   const struct neap_rsvp_ext_hdr *ext)
 {
   const struct neap_view *view = r->layer.view;
-  return req->poll_at && !req->to && ext && ext->view > view->number && peer == view->members[0];
+  bool is_flush_sent = req->poll_at; /* Without a timeout, it must not depend on the view. */
+  return is_flush_sent && !req->to && ext && ext->view > view->number && peer == view->members[0];
 }
 
 void neap_rsvp_record_ack(
@@ -454,11 +455,12 @@ void neap_rsvp_on_view(struct rsvp *r)
       if (req->targets[i].state != WAITING) continue;
       unvisited--;
       const struct neap_peer *peer = req->targets[i].peer;
-      if (!neap_in_view(view, peer) ||
-          (view->number > req->view_number && neap_is_reunited(view, peer)))
-        resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
-      else if (req->targets[i].acked_in && req->targets[i].acked_in <= view->number)
+      bool is_gone = !neap_in_view(view, peer) ||
+                     (view->number > req->view_number && neap_is_reunited(view, peer));
+      if (req->targets[i].acked_in && (is_gone || req->targets[i].acked_in <= view->number))
         resolve_target(r, req, &req->targets[i], ACKED);
+      else if (is_gone)
+        resolve_target(r, req, &req->targets[i], view->merged ? SPLIT : LEFT);
     }
   }
   for (struct neap_link *at = r->requests.next; at != &r->requests; at = at->next)
@@ -668,6 +670,19 @@ static void send_first_beacon(struct rsvp *r, struct request *req)
   neap_pass_down_msg(&r->layer, m);
 }
 
+/* Ends `req`. It succeeds if all have acked, and only a view is missing; see is_ahead(). */
+static void on_deadline(struct rsvp *r, struct request *req)
+{
+  for (uint32_t i = 0; i < req->count; i++) {
+    if (req->targets[i].state != WAITING || !req->targets[i].acked_in) continue;
+    bool is_last = req->waiting == 1;
+    resolve_target(r, req, &req->targets[i], ACKED);
+    if (is_last) return;
+  }
+  r->timeouts++;
+  finish_request(r, req, NEAP_TIMEOUT);
+}
+
 void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct rsvp *r = NEAP_CONTAINER_OF(timer, struct rsvp, timer);
@@ -679,8 +694,7 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (req->finished) continue;
     if (req->poll_at && req->deadline <= now) extend_deadline(r, req);
     if (req->deadline && req->deadline <= now) {
-      r->timeouts++;
-      finish_request(r, req, NEAP_TIMEOUT);
+      on_deadline(r, req);
       continue;
     }
     if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);

@@ -501,6 +501,7 @@ local function leave(channel)
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
   if private.closed then return true, private.unconfirmed end
   private.world:input { "leave", private.label, waited }
+  private.pointer.max_leave_extension = private.world.max_leave_extension
   core.leave(private.world.handle, private.id, waited)
   local waiter = private.world:waiter()
   table.insert(private.leavers, waiter)
@@ -509,8 +510,8 @@ end
 
 --- Leaves the group gracefully and closes the channel. Yields until that is done.
 --- First waits up to gms.leave_timeout for earlier messages to reach their destinations, and longer
---- while a slow link or receiver makes progress. A member that is still heard gets ten times that
---- timeout in addition. If the leave gives up, it warns and still leaves.
+--- while a slow link or receiver makes progress. A member whose packets still arrive gets ten
+--- times that timeout in addition. If the leave gives up, it warns and still leaves.
 --- If a member joins during that wait, the wait is repeated once.
 --- Once the sends that flow control has queued are out, further sends fail with "closed".
 --- In a callback with ordered delivery, it behaves as with `wait = false`, because the earlier

@@ -431,7 +431,8 @@ local function time_out(self, fetch)
     detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
   end
   -- The application may have replaced its state already, so the layer must not roll back.
-  if self.fetch == fetch and not fetch.is_committing then
+  if fetch.is_committing then return detail .. "; the state is still being installed" end
+  if self.fetch == fetch then
     self:send_event("state_cancel", fetch.request_id)
     self.fetch, fetch.cancelled = nil, true
     if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = detail }) end
@@ -459,7 +460,8 @@ function State:get(options)
   self.fetch = fetch
   local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
   if ok then return ok, result end
-  return nil, result, text or result == "timeout" and time_out(self, fetch) or nil
+  if result == "timeout" and not text then text = time_out(self, fetch) end
+  return nil, result, text
 end
 
 --- Implements stack:applied, which documents the results.

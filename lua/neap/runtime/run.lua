@@ -113,6 +113,8 @@ end
 local function start_leaving(self)
   if self.phase == "leaving" then return end
   self.world:cancel()
+  -- The rest of the time is for a leave's first wait for acks, and for its request.
+  self.world.max_leave_extension = self.timeout / 2
   enter_phase(self, "leaving")
 end
 

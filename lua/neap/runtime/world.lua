@@ -163,6 +163,7 @@ function World.new(handle, env, is_sim)
     -- while a simulation is recorded or replayed, and while a breakpoint condition runs.
     tracks_input = false,
     open_channels = 0,
+    max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
     cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see World:cancel
     processes = {}, -- in a simulation, the live processes by member name (process.lua)

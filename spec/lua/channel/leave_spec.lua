@@ -147,6 +147,15 @@ describe("channel:leave while members join", function()
     g:close()
   end)
 
+  it("counts the ack of a coordinator whose view never arrives", function()
+    local g = group.new { names = { "ann", "bob" } }
+    g.sim:drop { from = "ann", to = "bob", layer = "gms" }
+    g:join "cho":run_until(function() return g.cho:view() end, "1ms")
+    g:send("bob", 1, 1):leave "bob":run "3s"
+    assert.same({ true }, { g.left.bob.ok, g.left.bob.code })
+    g:close()
+  end)
+
   for _, has_dead_receiver in ipairs { false, true } do
     it("waits a second round trip, but no third" .. (has_dead_receiver and ", after a crash" or ""),
       function()
