@@ -301,15 +301,25 @@ static void adjust_window(struct update u, enum neap_congestion_mode mode)
     update_testing(u);
 }
 
+/* Multiplies all that is measured per round trip by `factor`. */
+static void scale_windows(struct neap_congestion *c, double factor)
+{
+  uint64_t *sizes[] = {
+    &c->window, &c->plateau, &c->max_passed, &c->test.window, &c->test.plateau, &c->test.delivered};
+  for (unsigned i = 0; i < sizeof sizes / sizeof *sizes; i++)
+    *sizes[i] = (uint64_t)fmin(ceil((double)*sizes[i] * factor), UINT32_MAX);
+}
+
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
   const struct neap_path_sample *sample)
 {
   uint64_t window = c->window, packet = neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET);
   struct update u = {c, &c->estimate, sample, (double)packet, c->estimate.rtt};
-  double previous_min_rtt = u.e->min_rtt;
+  double previous_min_rtt = u.e->min_rtt, previous_lateness = u.e->lateness;
   bool is_off = limits->mode == NEAP_CONGESTION_OFF;
   neap_estimate_add_timing(u.e, sample, (double)(is_off ? limits->max_window : window), u.packet);
   if (is_off) return;
+  scale_windows(c, neap_estimate_round_trip(u.e) / (u.e->rtt + previous_lateness));
   if (u.e->min_rtt > previous_min_rtt) c->plateau = 0; /* A longer route holds more. */
   if (!sample->bytes) return;
   /* Data that was sent before a reduction says nothing about its effect. */

@@ -37,6 +37,8 @@
  * A busy host looks like a queue, so without recent loss a delay only slows the growth. A delay
  * of hundreds of milliseconds starts a test too, before it disturbs the membership protocols.
  *
+ * The window follows any change in the lateness of the reports, so that the rate stays the same.
+ *
  * Many senders can overflow a queue with a few packets each. The window can then fall below
  * NEAP_MIN_FLIGHT_PACKETS, where it only sets the pacing rate (as in Swift, Kumar et al. 2020).
  *

@@ -36,7 +36,9 @@ struct neap_path_sample {
   uint64_t bytes;        /* That have left the window. */
   struct neap_loss loss; /* Among those that were addressed to this receiver. */
   uint64_t rtt;          /* Without `lateness`; not 0. */
-  uint64_t lateness;     /* How long the report has waited for data that its probe had overtaken. */
+  /* The delay that does not depend on this sender's rate: how long the report has waited for data
+   * that its probe had overtaken, and in a queue on its way back. */
+  uint64_t lateness;
   bool is_retry;        /* The probe had no data to wait for, so it says nothing about late data. */
   bool follows_silence; /* Probes had been unanswered for several timeouts. */
   bool is_drained;      /* The probe was sent when any queue should have been empty. */

@@ -65,6 +65,9 @@ enum {
    * twice per window, so its receivers report on fewer than one in 20 packets. */
   QUIET_WINDOW_PACKETS = 64,
   BURST_PACKETS = 4,
+  /* A queue on the return path counts as congestion up to this many times the queue on the forward
+   * path. With less, many senders on one medium overflow it twice as often. */
+  FORWARD_QUEUE_WEIGHT = 8,
   DRAIN_PERIOD_ROUNDS = 32, /* The round trips between two drains, before any backoff. */
   DRAIN_PROBES = 10,        /* Per round trip. The estimate of jitter needs about as many. */
   /* A paced flow stays smooth only if its window opens in small steps. */
@@ -571,6 +574,20 @@ static uint32_t max_outliers(const struct neap_pacer *p)
   return count;
 }
 
+/* Returns the part of `rtt` that `report` has spent in a queue which only the return path has. The
+ * one-way delay includes the difference between the two clocks, so it is compared with that of the
+ * empty path (as in RFC 6817). Neither end's common clock is further ahead than the base RTT. */
+static uint64_t sample_return_delay(
+  const struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
+{
+  uint64_t base = (uint64_t)path->congestion.estimate.base_rtt;
+  uint64_t one_way = common_clock(p->layer) - report->clock, queued = base ? excess(rtt, base) : 0;
+  if (!queued) path->base_return_time = one_way;
+  uint64_t delay = neap_min(excess(one_way, neap_min(path->base_return_time, base)), queued);
+  path->return_share += ((double)delay / (double)rtt - path->return_share) / 4;
+  return excess(delay, FORWARD_QUEUE_WEIGHT * neap_min(queued - delay, MAX_RTT));
+}
+
 /* Gives the controller what `report` says. */
 static void update_congestion(
   struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
@@ -584,6 +601,7 @@ static void update_congestion(
   uint64_t expected = report->sent - report->direct + path->direct_cleared;
   uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
+  lateness += sample_return_delay(p, path, report, rtt - lateness);
   uint64_t window = path->congestion.window;
   uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));
   /* A receiver that holds a probe adds that time, so that the report can seem to be later than

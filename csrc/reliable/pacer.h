@@ -30,6 +30,9 @@
  * multiple of a power of two on a common clock. Probes and reports carry that clock, and each
  * member adopts a later one (Lamport 1978).
  *
+ * The clock also shows in which direction a queue lies. A receiver that fills its own uplink delays
+ * the reports, which is no reason to slow down.
+ *
  * A "repair" is a retransmitted message.
  *
  * Each path has its own controller, so independent losses at many receivers do not add up. The
@@ -92,7 +95,10 @@ struct neap_path {
   uint64_t received;       /* From the latest report. */
   uint64_t awaited_since;  /* Time of the first probe since the last report, or 0. */
   uint32_t unanswered;     /* Probes since then. */
-  uint64_t recent_rtt;     /* The lowest sample since the start of the previous round, or 0. */
+  /* The one-way delay of the last report that met no queue, by the common clock. */
+  uint64_t base_return_time;
+  double return_share; /* The mean part of the RTT that reports spend in a queue. */
+  uint64_t recent_rtt; /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */
   uint64_t surplus;

@@ -70,6 +70,21 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_most(0.2, (members.ann[layer].xmit_rsps_sent - xmits) * 1000 / (received.ann - bytes))
     end)
 
+    for _, path in ipairs { { 30, "0ms", 1 }, { 30, "5ms", 1.001 }, { 150, "0ms", 0.999 } } do
+      local rtt_ms, jitter, clock_rate = unpack(path)
+      it(("keeps its rate while the receiver fills a slow uplink, at %d ms with %s of jitter")
+        :format(rtt_ms, jitter), function()
+        form({ mbits = 10, rtt_ms = rtt_ms, queue = "128kB" }, { names = { "ann", "cho" } })
+        sim:set { jitter = jitter }
+        sim:set { from = "cho", to = "ann", capacity = "125kB" }
+        sim:drift("cho", clock_rate)
+        flood("ann", to)
+        flood("cho", to and "ann")
+        sim:run "5s"
+        at_least(0.6, (goodput(20)))
+      end)
+    end
+
     for _, link in ipairs(LINKS) do
       local name = ("%d Mbit/s with a queue of %s"):format(link.mbits, link.queue)
       for _, mode in ipairs { "nak", "ack" } do

@@ -93,7 +93,7 @@ static struct stream *member_stream(const struct nakack *n, uint32_t rank)
 /* Returns the worst member by `measure`, if it is above `min` and at least `factor` times as bad as
  * half of the other receivers. The local member counts among those only in a view of two. */
 static struct stream *find_outlier(
-  const struct nakack *n, measure_fn *measure, double min, unsigned factor)
+  const struct nakack *n, measure_fn *measure, double min, double factor)
 {
   uint32_t count = n->layer.view->count, others = 0, better = 0;
   struct stream *worst = member_stream(n, 0);
@@ -109,17 +109,26 @@ static struct stream *find_outlier(
   return 2 * better >= others ? worst : NULL;
 }
 
+/* Like find_outlier, for a measure that grows with the round trip. The reports of a member that
+ * sends too can wait behind its own data, so the time that they spend in a queue does not count. */
+static struct stream *find_slow_path(
+  const struct nakack *n, measure_fn *measure, double min, double factor)
+{
+  const struct stream *s = find_outlier(n, measure, min, factor);
+  return s ? find_outlier(n, measure, min, factor / (1 - s->path.return_share)) : NULL;
+}
+
 static struct stream *find_worst_path(const struct nakack *n)
 {
   struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
   /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
-  if (s && (s == find_outlier(n, in_flight, 0, PATH_FACTOR) ||
+  if (s && (s == find_slow_path(n, in_flight, 0, PATH_FACTOR) ||
              s == find_outlier(n, recent_loss, MIN_RECENT_LOSS, BACKLOG_FACTOR)))
     return s;
   /* In a large group, only the pacing rate enforces a small window, and little is in flight. */
   const struct neap_path *limit = neap_pacer_limiting_path(&n->pacer);
   s = limit ? neap_peer_state_find(&n->layer, limit->peer) : NULL;
-  if (s && (s == find_outlier(n, round_trip, 0, BACKLOG_FACTOR) ||
+  if (s && (s == find_slow_path(n, round_trip, 0, BACKLOG_FACTOR) ||
              s == find_outlier(n, recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
     return s;
   /* A distant receiver is not to blame while much more data waits at another. */
@@ -127,7 +136,7 @@ static struct stream *find_worst_path(const struct nakack *n)
   for (uint32_t i = 0; i < n->layer.view->count; i++)
     if (backlog(n, member_stream(n, i)) > max_backlog)
       max_backlog = backlog(n, member_stream(n, i));
-  return find_outlier(n, in_transit, max_backlog / 2, BACKLOG_FACTOR);
+  return find_slow_path(n, in_transit, max_backlog / 2, BACKLOG_FACTOR);
 }
 
 /* Returns the receiver that stands out now, or NULL. */

@@ -174,6 +174,19 @@ describe("equally slow receivers", function()
     end
   end
 
+  -- Those reports also take some capacity, so the path to the other sender is a little slower.
+  it("are rarely named because their reports wait behind their own multicasts", function()
+    local count = 0
+    for seed = 1, 8 do
+      local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
+        latency = "10ms", mtu = "1472B", capacity = "125kB", queue = "64kB", checking = false,
+        message = function() end }
+      count = count + #warnings(flood(flood(g, "bob"), "cho"):run "40s")
+      g.sim:close()
+    end
+    assert(count <= 2, count)
+  end)
+
   it("are not named for a loss that is long past", function()
     group.each_seed(4, function(seed)
       local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
