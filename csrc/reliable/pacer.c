@@ -43,6 +43,9 @@
  * minimum, a busy host would often miss one. */
 #define MIN_DRAIN_PERIOD NEAP_MS(250)
 #define MAX_DRAIN_PERIOD NEAP_S(60)
+/* A delay on the return path that has not halved for this long may be a longer route, which the
+ * controller has to learn. A guess. */
+#define MAX_RETURN_QUEUE_AGE NEAP_S(20)
 #define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
 #define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
@@ -576,16 +579,28 @@ static uint32_t max_outliers(const struct neap_pacer *p)
 
 /* Returns the part of `rtt` that `report` has spent in a queue which only the return path has. The
  * one-way delay includes the difference between the two clocks, so it is compared with that of the
- * empty path (as in RFC 6817). Neither end's common clock is further ahead than the base RTT. */
+ * empty path (as in RFC 6817). */
 static uint64_t sample_return_delay(
   const struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
 {
   uint64_t base = (uint64_t)path->congestion.estimate.base_rtt;
   uint64_t one_way = common_clock(p->layer) - report->clock, queued = base ? excess(rtt, base) : 0;
-  if (!queued) path->base_return_time = one_way;
-  uint64_t delay = neap_min(excess(one_way, neap_min(path->base_return_time, base)), queued);
-  path->return_share += ((double)delay / (double)rtt - path->return_share) / 4;
-  return excess(delay, FORWARD_QUEUE_WEIGHT * neap_min(queued - delay, MAX_RTT));
+  struct neap_return_path *back = &path->return_path;
+  if (!queued || one_way < back->base_time ||
+      neap_now(p->layer) - back->fell_at > MAX_RETURN_QUEUE_AGE)
+    back->base_time = one_way;
+  uint64_t delay = neap_min(one_way - back->base_time, queued);
+  delay = neap_min(delay, 2 * path->recent_rtt); /* A queue grows gradually, unlike a pause. */
+  back->share += ((double)delay / (double)rtt - back->share) / 4;
+  if (2 * delay <= back->max_delay) {
+    back->fell_at = neap_now(p->layer);
+    back->max_delay = 0;
+  }
+  back->max_delay = neap_max(back->max_delay, delay);
+  /* With `aimd`, only the delay ends slow start before a whole window overflows. */
+  if (p->mode == NEAP_CONGESTION_AIMD) return 0;
+  delay = excess(delay, FORWARD_QUEUE_WEIGHT * neap_min(queued - delay, MAX_RTT));
+  return neap_min(delay, MAX_SLOW_TIMEOUT);
 }
 
 /* Gives the controller what `report` says. */

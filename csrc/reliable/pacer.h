@@ -83,6 +83,13 @@ struct neap_probe {
   uint64_t clock;    /* The common clock. */
 };
 
+/* The queue in which the reports of one receiver wait. */
+struct neap_return_path {
+  uint64_t base_time;          /* The one-way delay without a queue, by the common clock. */
+  uint64_t fell_at, max_delay; /* When the queueing delay last halved, and its maximum since. */
+  double share;                /* Its mean part of the RTT. */
+};
+
 /* The sender's state for one receiver. */
 struct neap_path {
   struct neap_path *next;
@@ -95,9 +102,7 @@ struct neap_path {
   uint64_t received;       /* From the latest report. */
   uint64_t awaited_since;  /* Time of the first probe since the last report, or 0. */
   uint32_t unanswered;     /* Probes since then. */
-  /* The one-way delay of the last report that met no queue, by the common clock. */
-  uint64_t base_return_time;
-  double return_share; /* The mean part of the RTT that reports spend in a queue. */
+  struct neap_return_path return_path;
   uint64_t recent_rtt; /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */

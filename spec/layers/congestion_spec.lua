@@ -81,7 +81,28 @@ for _, layer in ipairs { "nakack", "unicast" } do
         flood("ann", to)
         flood("cho", to and "ann")
         sim:run "5s"
+        local xmits, bytes = members.ann[layer].xmit_rsps_sent, received.ann
         at_least(0.6, (goodput(20)))
+        at_most(0.15, (members.ann[layer].xmit_rsps_sent - xmits) * 1000 / (received.ann - bytes))
+      end)
+    end
+
+    for _, change in ipairs { "a pause of the sender", "a longer return route" } do
+      it("does not take " .. change .. " for a queue on the return path", function()
+        form({ mbits = 10, rtt_ms = 20, queue = "64kB" }, { names = { "ann", "cho" } })
+        flood("ann", to)
+        sim:run "4s"
+        if change:find "pause" then
+          sim:pause "ann"
+          sim:run "2s"
+          sim:resume "ann"
+        else
+          sim:set { from = "cho", to = "ann", latency = "110ms" }
+          sim:run "60s"
+        end
+        local xmits = members.ann[layer].xmit_rsps_sent
+        at_least(0.75, (goodput(5)))
+        at_most(100, members.ann[layer].xmit_rsps_sent - xmits)
       end)
     end
 

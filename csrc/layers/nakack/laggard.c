@@ -115,7 +115,7 @@ static struct stream *find_slow_path(
   const struct nakack *n, measure_fn *measure, double min, double factor)
 {
   const struct stream *s = find_outlier(n, measure, min, factor);
-  return s ? find_outlier(n, measure, min, factor / (1 - s->path.return_share)) : NULL;
+  return s ? find_outlier(n, measure, min, factor / (1 - s->path.return_path.share)) : NULL;
 }
 
 static struct stream *find_worst_path(const struct nakack *n)
