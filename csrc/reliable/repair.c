@@ -65,7 +65,13 @@ static uint64_t rtt_of(const struct neap_gaps *g)
 
 static struct neap_evidence *evidence_at(struct neap_gaps *g, uint64_t index)
 {
-  return g->evidence ? &g->evidence[index % NEAP_EVIDENCE_MAX] : &g->first;
+  return &g->evidence[index % NEAP_EVIDENCE_MAX];
+}
+
+/* Returns the count of the newest checkpoint. */
+static uint64_t known_repairs(struct neap_gaps *g)
+{
+  return g->evidence ? evidence_at(g, g->added - 1)->repairs : g->echo;
 }
 
 static uint64_t reorder_window(const struct neap_gaps *g)
@@ -149,7 +155,7 @@ static struct neap_evidence *add_evidence(struct neap_gaps *g)
   if (!g->evidence) { /* Most streams of a large group never have a gap. */
     g->evidence = calloc(NEAP_EVIDENCE_MAX, sizeof *g->evidence);
     NEAP_ASSERT(g->evidence);
-    g->evidence[0] = g->first;
+    g->evidence[0] = (struct neap_evidence){.seqno = g->highest_lost, .repairs = g->echo};
   }
   mature(g, reorder_window(g));
   struct neap_evidence *last = evidence_at(g, g->added - 1);
@@ -169,6 +175,7 @@ static struct neap_evidence *add_evidence(struct neap_gaps *g)
 /* Returns the oldest remembered evidence that `seqno` was missing, or NULL. */
 static const struct neap_evidence *find_evidence(struct neap_gaps *g, uint64_t seqno)
 {
+  if (!g->evidence) return NULL;
   for (uint64_t i = g->added - neap_min(g->added, NEAP_EVIDENCE_MAX); i < g->added; i++)
     if (!neap_seqno_after(seqno, evidence_at(g, i)->seqno)) return evidence_at(g, i);
   return NULL;
@@ -572,15 +579,14 @@ void neap_gaps_on_duplicate(struct neap_gaps *g, uint64_t seqno, uint32_t len, b
 static void learn_repairs(struct neap_gaps *g, uint64_t repairs)
 {
   /* A lower number is adopted too, because the sender may have restarted its count. */
-  if (evidence_at(g, g->added - 1)->repairs != repairs) add_evidence(g)->repairs = repairs;
+  if (known_repairs(g) != repairs) add_evidence(g)->repairs = repairs;
 }
 
 void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uint64_t seqno)
 {
   if (probe->rtt) neap_rtt_sample(&g->rtt, probe->rtt);
   /* Only new messages precede this probe, so its seqno shows whether it has overtaken them. */
-  bool follows_new_data =
-    seqno != g->probed_seqno && probe->repairs == evidence_at(g, g->added - 1)->repairs;
+  bool follows_new_data = seqno != g->probed_seqno && probe->repairs == known_repairs(g);
   /* Over TCP, multicasts and unicasts take turns, so a probe can overtake seconds of repairs. */
   if (!g->repair->layer->stack->transport.over_streams) learn_repairs(g, probe->repairs);
   neap_gaps_learn(g, seqno, false);
@@ -668,7 +674,6 @@ void neap_gaps_reset(struct neap_gaps *g)
   g->added = g->matured = 1;
   free(g->evidence);
   g->evidence = NULL;
-  g->first = (struct neap_evidence){.seqno = g->window->hd, .repairs = g->echo};
   neap_gaps_update(g);
 }
 

@@ -153,8 +153,7 @@ struct neap_gaps {
   uint64_t received_size;    /* Total neap_pacer_size() of the transmissions that have arrived. */
 
   /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */
-  struct neap_evidence *evidence; /* Owned, or NULL while `first` is the only entry. */
-  struct neap_evidence first;
+  struct neap_evidence *evidence; /* Owned, or NULL until the second entry is added. */
   uint64_t added, matured;
   uint64_t echo;                         /* `repairs` of the last entry that matured. */
   uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
