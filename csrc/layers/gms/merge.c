@@ -2,7 +2,7 @@
  * exchange is in merge_leader.c.
  *
  *   leader                      each member
- *     | MERGE_REQ ------------------>|   stops purging its own multicasts
+ *     | MERGE_REQ ------------------>|   limits its own multicasts, and stops purging them
  *     |<------------------ MERGE_RSP |   its view and its highest sent seqno
  *     | INSTALL_MERGE -------------->|   the merge view and all members' seqnos
  *     |                              |   installs the view and confirms that to all members

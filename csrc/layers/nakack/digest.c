@@ -277,7 +277,7 @@ struct neap_digest *nakack_prepare_merge(
                             .epoch = n->sender.epoch,
                             .mode = n->sender.mode,
                           });
-  nakack_hold(n, origin, hold_id, digest, false); /* The merge has its own time limit. */
+  nakack_hold_for_merge(n, origin, hold_id, digest);
   return digest;
 }
 

@@ -9,6 +9,10 @@
  * group's senders for ever. One that lasts `until_release` does not: its owner either has its own
  * time limit, or relies on the hold to bound a buffer.
  *
+ * The hold of a merge also limits new multicasts. They already cross the link to the other
+ * subgroup, where no receiver reports congestion yet. On a slow link, they would keep the messages
+ * of the merge in a full queue, and all be retransmitted afterwards, ahead of any flush.
+ *
  * Invariant: the timer is running whenever a hold can expire. */
 
 #include "layers/nakack/nakack.h"
@@ -20,6 +24,9 @@
 
 #define NEVER UINT64_MAX
 
+/* Bytes that the application may multicast during a merge: half a second at 1 Mbit/s. */
+enum { MERGE_SEND_BYTES = 64000 };
+
 struct hold {
   struct hold *next;
   const struct neap_layer *origin; /* Only compared. Each layer has its own range of ids. */
@@ -28,6 +35,7 @@ struct hold {
   uint64_t since, until;      /* Creation time, and expiry time or NEVER. */
   struct neap_digest *digest; /* Owned. */
   bool holds_new_streams;     /* A stream that the digest lacks is held at its start. */
+  uint64_t send_limit;        /* The limit for the send gate, in bytes, or UINT64_MAX. */
 };
 
 /* Returns the highest seqno of `s` that the holds allow to be acked or purged, or UINT64_MAX if
@@ -43,6 +51,14 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s)
       limit = neap_min(limit, s->receipts->start);
   }
   return limit;
+}
+
+/* Returns the lowest limit that a hold sets for the send gate, in bytes, or UINT64_MAX. */
+uint64_t nakack_hold_send_limit(const struct nakack *n)
+{
+  uint64_t bytes = UINT64_MAX;
+  for (const struct hold *h = n->holds; h; h = h->next) bytes = neap_min(bytes, h->send_limit);
+  return bytes;
 }
 
 /* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
@@ -85,8 +101,10 @@ static void free_hold(struct nakack *n, struct hold **link)
 
 static void end_hold(struct nakack *n, struct hold **link)
 {
+  bool limits_sends = (*link)->send_limit != UINT64_MAX;
   free_hold(n, link);
   update_limits(n);
+  if (limits_sends) nakack_update_gate(&n->pacer);
   if (n->holds) return;
   neap_timer_stop(&n->hold_timer);
   neap_event_up(&n->layer, &NEAP_EVENT(holds_changed, .has_holds = false));
@@ -104,7 +122,7 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   if (!h) {
     h = *link = calloc(1, sizeof *h);
     NEAP_ASSERT(h);
-    *h = (struct hold){.origin = origin, .id = id, .since = now};
+    *h = (struct hold){.origin = origin, .id = id, .since = now, .send_limit = UINT64_MAX};
     snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the channel");
     if (!n->metrics.holds++)
       neap_event_up(&n->layer, &NEAP_EVENT(holds_changed, .has_holds = true));
@@ -116,6 +134,16 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   h->digest = digest ? neap_digest_ref(digest) : nakack_get_digest(n, NULL);
   h->holds_new_streams = !digest;
   update_limits(n);
+}
+
+/* Like nakack_hold(), and also limits new multicasts. The merge has its own time limit. */
+void nakack_hold_for_merge(
+  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
+{
+  nakack_hold(n, origin, id, digest, false);
+  (*find_hold(n, origin, id))->send_limit =
+    n->sender.released.bytes + n->sender.retained_bytes + MERGE_SEND_BYTES;
+  nakack_update_gate(&n->pacer);
 }
 
 /* Ends a hold, so that its multicasts can be acked and purged again. Ignores an unknown id. */

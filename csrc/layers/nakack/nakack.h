@@ -396,6 +396,7 @@ void nakack_send(struct nakack *n, struct neap_batch *batch);
 void nakack_send_internal(struct nakack *n, struct neap_msg *m);
 void nakack_lower_to_transmitted(const struct nakack *n, struct neap_digest *digest);
 void nakack_purge(struct nakack *n);
+void nakack_update_gate(struct neap_pacer *pacer);
 void nakack_update_limits(struct nakack *n);
 void nakack_poll_receivers(struct nakack *n);
 void nakack_sender_on_view(struct nakack *n);
@@ -491,6 +492,9 @@ void nakack_laggard_on_wait(struct nakack *n);
 
 void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   struct neap_digest *digest, bool expires);
+void nakack_hold_for_merge(
+  struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
+uint64_t nakack_hold_send_limit(const struct nakack *n);
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
 void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);

@@ -63,8 +63,8 @@ static uint64_t transmitted_charge(const struct nakack *n)
 }
 
 /* Tells the send gate (core/gate.h) when to block application multicasts: when the send window is
- * full or the pacer has enough to send, whichever comes first. */
-static void update_gate(struct neap_pacer *pacer)
+ * full, the pacer has enough to send, or a merge allows no more, whichever comes first. */
+void nakack_update_gate(struct neap_pacer *pacer)
 {
   struct nakack *n = (struct nakack *)pacer->layer;
   n->sender.max_bytes =
@@ -72,6 +72,7 @@ static void update_gate(struct neap_pacer *pacer)
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, pacer->max_window);
   struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
     n->sender.released.messages + n->params.window_messages};
+  limit.bytes = neap_min(limit.bytes, nakack_hold_send_limit(n));
   neap_pacer_set_gate(pacer, NULL, transmitted_charge(n), limit);
 }
 
@@ -481,7 +482,7 @@ static void send_sequenced(struct nakack *n, struct neap_batch *batch)
 {
   neap_pacer_send(&n->pacer, batch);
   if (n->pacer.queue.first) nakack_update_announce_timer(n);
-  if (neap_pacer_is_gate_stale(&n->pacer, transmitted_charge(n))) update_gate(&n->pacer);
+  if (neap_pacer_is_gate_stale(&n->pacer, transmitted_charge(n))) nakack_update_gate(&n->pacer);
 }
 
 /* Multicasts one internal message reliably, without local delivery. Takes ownership of `m`. */
@@ -551,7 +552,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
 }
 
 const struct neap_pacer_ops nakack_pacer_ops = {
-  transmit, new_probe, update_gate, receive_window, .is_multicast = true};
+  transmit, new_probe, nakack_update_gate, receive_window, .is_multicast = true};
 
 /* Removes the unreliable multicasts from `batch` and passes them down. They are not paced. */
 static void send_unreliable(struct nakack *n, struct neap_batch *batch)
@@ -585,7 +586,7 @@ void nakack_send(struct nakack *n, struct neap_batch *batch)
   n->metrics.current_seqno = n->own->win.high;
   if (any_unreliable) send_unreliable(n, batch);
   if (batch->first) send_sequenced(n, batch);
-  if (any_unreliable) update_gate(&n->pacer);
+  if (any_unreliable) nakack_update_gate(&n->pacer);
   if (neap_pacer_has_backlog(&n->pacer)) nakack_laggard_on_wait(n);
   neap_pass_up(&n->layer, &loopback);
 }
@@ -622,7 +623,7 @@ void nakack_purge(struct nakack *n)
   /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
    * are responding, so reset the backoff of the announcements that ask them for acks. */
   if (near_send_limit(n)) n->announce.count = 0;
-  if (messages) update_gate(&n->pacer);
+  if (messages) nakack_update_gate(&n->pacer);
   nakack_request_jgroups_votes(n);
   neap_event_up(&n->layer, &NEAP_EVENT(purged, .view = neap_view_ref(n->layer.view), .seqno = to));
 }

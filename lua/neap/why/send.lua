@@ -141,6 +141,11 @@ local function explain_multicast_window(answer, snapshot, channel)
   local own = snapshot:window(channel, channel.address)
   answer:add("nakack retains %s#%d..#%d (%s)", channel.name, own.low + 1, own.received,
     quantity.size(own.bytes))
+  local merge_awaits = snapshot:inspect(channel, "gms", "status").merge_awaits
+  if merge_awaits and #merge_awaits > 0 then
+    answer:add("multicasts are limited during a merge, which waits for %s",
+      text.names(merge_awaits))
+  end
   local has_backlog = explain_congestion(answer, snapshot, channel, "nakack")
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     local path = window.congestion or {}

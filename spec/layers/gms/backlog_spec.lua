@@ -1,6 +1,7 @@
 -- Views and joins while the members' data waits for a slow link.
 
 local group = require "support.group"
+local neap = require "neap"
 
 local THREE, FOUR = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dan" }
 local BACKLOG = ("x"):rep(2e6) -- 16 s at 1 Mbit/s.
@@ -43,6 +44,29 @@ describe("gms with a backlog", function()
     g:join("dan"):wait(FOUR, 10e9)
     assert.equal(1, #g.views.dan)
   end)
+
+  for _, stack in ipairs { "lan", "vsync" } do
+    it(stack .. ": merges two sites whose multicasts overload the link between them", function()
+      g = group.empty { stack = stack, mtu = "1472B", checking = false }:form(FOUR)
+      local link = { capacity = "125kB", queue = "512kB", latency = "10ms" }
+      local sites = { { "ann", "cho" }, { "bob", "dan" } }
+      g.sim:partition(unpack(sites))
+      g:run "30s"
+      for i, site in ipairs(sites) do
+        for _, from in ipairs(site) do
+          for _, to in ipairs(sites[3 - i]) do
+            link.from, link.to, link.bottleneck = from, to, i
+            g.sim:set(link)
+          end
+        end
+        g.sim:spawn(function()
+          while g[site[1]]:send(("x"):rep(4000)) do neap.sleep "10ms" end
+        end)
+      end
+      g.sim:heal()
+      g:wait(FOUR, 35e9)
+    end)
+  end
 
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
     form "lan"

@@ -150,6 +150,25 @@ describe("gms merge", function()
     merging.finish(g, survivors)
   end))
 
+  it("limits the multicasts until it has ended or is cancelled", function()
+    for _, action in ipairs { "complete", "cancel" } do
+      local g = split_group(1)
+      local leader, rule = merging.stall(g)
+      local function send() return g.bob:send(("x"):rep(8000), { block = false }) end
+      local count = 0
+      for _ = 1, 20 do
+        count = count + (send() and 1 or 0)
+        g:run "10ms"
+      end
+      assert.near(8, count, 1)
+      assert.matches("limited during a merge, which waits for", tostring(why.blocked(g.bob)))
+      if action == "cancel" then g:kill(leader) end
+      g.sim:clear(rule)
+      g:run_until(send, "100ms", 110)
+      g:close()
+    end
+  end)
+
   it("delays a join until it has ended", seeded(function(seed)
     local g = split_group(seed)
     local _, rule = merging.stall(g)
