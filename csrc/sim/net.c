@@ -556,6 +556,14 @@ bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct h
   return !neap_random_bool(&sim->kernel_random, spec->loss);
 }
 
+uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *to)
+{
+  struct link *link = neap_sim_link(sim, from, to);
+  const struct net_config *spec = link->config ? link->config : &sim->defaults;
+  if (!spec->capacity) return 0;
+  return neap_max(queue_of(sim, link, spec)->free_at, sim->world.now) - sim->world.now;
+}
+
 uint64_t neap_sim_transmit_segment(
   struct sim *sim, struct host *from, struct host *to, uint32_t len)
 {

@@ -285,6 +285,9 @@ struct host *neap_sim_host_find(const struct sim *sim, const char *name);
 struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr);
 /* True if nothing but random loss keeps a packet from getting from one host to another. */
 bool neap_sim_reachable(struct sim *sim, struct host *from, struct host *to);
+/* Returns the time for which a packet would now wait in the queue of the link between two hosts. */
+uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *to);
+
 /* Sends `len` bytes of a TCP connection over a link with a `tcp_window`, and returns their arrival
  * time. Each random loss delays them by a round trip. They never overflow the queue, because the
  * window limits them. */

@@ -13,7 +13,8 @@
  * That limits a connection to 64 KiB per latency. On a link with a `tcp_window`, bytes instead
  * travel in a pipeline of many segments, as with an ideal TCP: it shares the link's queue, repairs
  * a random loss in one round trip, and is slowed down by its window alone. A segment that meets any
- * other fault empties the pipeline, and its bytes are retransmitted as above.
+ * other fault empties the pipeline, and its bytes are retransmitted as above. The handshake waits
+ * in the same queue.
  *
  * The segment timer stands for the kernel: it runs while the member is paused and after it is
  * killed. The callback timer belongs to the layer, and so waits for a paused member.
@@ -300,6 +301,8 @@ static void send_segment(struct end *e, uint64_t delay)
   const struct net_config *config = config_of(e);
   delay += config->latency + neap_random_below(&sim->kernel_random, config->jitter + 1);
   if (config->capacity) delay += len * NEAP_S(1) / config->capacity;
+  if (config->tcp_window && !e->arrived.syn && e->other->host && e->other->host != e->host)
+    delay += neap_sim_queue_delay(sim, e->host, e->other->host);
   e->sent = e->written;
   if (!e->retries) e->sent_at = sim->world.now;
   e->segment_timer.background_now =
@@ -415,7 +418,9 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
     on_syn(c);
   else if (to->state == UNUSED || to->stream.end_code)
     end_output(to, NEAP_RESET);
-  schedule_callback(to);
+  /* A kernel reports a connection only when the client's ACK has passed the queue too. That ACK
+   * is not modelled, so the client's first output stands for it. */
+  if (!is_syn || !config_of(e)->tcp_window) schedule_callback(to);
   send_segment(e, 0);
 }
 

@@ -68,6 +68,25 @@ describe("gms with a backlog", function()
     end)
   end
 
+  -- Makes ann and bob keep about `seconds` of data in the queue of a link that all members share.
+  local function fill_shared_link(seconds)
+    g.sim:set { capacity = "125kB", bottleneck = 1, latency = "10ms",
+      tcp_window = math.floor(seconds * 125000 / (2 * (#g.ann:view().members - 1))) .. "B" }
+    for _, name in ipairs { "ann", "bob" } do
+      g.sim:spawn(function()
+        while g[name]:send(("x"):rep(8000)) do neap.sleep "5ms" end
+      end)
+    end
+  end
+
+  it("tcp: excludes no member behind a shared queue of several seconds", function()
+    g = group.empty { stack = "tcp", mtu = "1472B" }:form(FOUR):run "2s"
+    local id = g.ann:view().id
+    fill_shared_link(4)
+    g:run "90s"
+    for _, name in ipairs(FOUR) do assert.equal(id, g[name]:view().id) end
+  end)
+
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
     form "lan"
     g:join "dan"
