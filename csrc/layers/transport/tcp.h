@@ -23,6 +23,7 @@
  *                         valid packet (1)
  *
  * The first two states end after connect_timeout, and so does a spare that stays silent that long.
+ * After a connect has timed out, the next ones to that address get longer.
  *
  * TCP doubles its pause after each loss, so it notices the end of an outage late, and under heavy
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is

@@ -14,6 +14,8 @@
 
 /* A slab is used for further frames only if this many bytes are free, so that reads stay large. */
 enum { MIN_READ = 8192 };
+/* Of connect_timeout. With more, TCP's own backoff would notice a healed partition late. */
+enum { MAX_TIMEOUT_DOUBLINGS = 2 };
 
 static const char *const fault_texts[TCP_FAULTS] = {
   [TCP_BAD_GREETING] = "invalid greeting",
@@ -346,6 +348,9 @@ static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r
   c->addr = r->addr;
   c->outgoing = true;
   c->route = r;
+  if (r->error == ETIMEDOUT) /* The handshake may wait in the queue of a full link. */
+    neap_timer_start(&tcp->t.layer, &c->timer,
+      tcp->connect_timeout << neap_min(r->failures, MAX_TIMEOUT_DOUBLINGS));
   return c;
 }
 
@@ -381,7 +386,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   neap_timer_stop(&c->timer);
   unlist(tcp, c);
   c->state = TCP_ESTABLISHED;
-  c->opened_at = neap_now(&tcp->t.layer);
+  c->opened_at = c->heard_at = neap_now(&tcp->t.layer);
   tcp->connects++;
   tcp_route_on_established(tcp, r);
 }

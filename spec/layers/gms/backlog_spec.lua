@@ -87,6 +87,12 @@ describe("gms with a backlog", function()
     for _, name in ipairs(FOUR) do assert.equal(id, g[name]:view().id) end
   end)
 
+  it("tcp: merges with a joiner whose round trip exceeds connect_timeout", function()
+    g = group.empty { stack = "tcp", mtu = "1472B" }:form(THREE):run "2s"
+    fill_shared_link(2)
+    g:run("20s"):join("dan"):wait(FOUR, 30e9)
+  end)
+
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
     form "lan"
     g:join "dan"
