@@ -16,7 +16,7 @@ local properties = require "sweep.properties"
 local serialize = require "neap.base.serialize"
 local summary = require "sweep.summary"
 
-local MAX_CPU_SECONDS = 120 -- For one point, which normally takes about one.
+local MAX_CPU_SECONDS = 600 -- For one point. Most take a second; 64 members at 1 Gbit/s, minutes.
 
 -- Slow enough for wirefilter, which copies each frame through two processes.
 local REAL_POINTS = {

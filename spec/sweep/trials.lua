@@ -121,6 +121,10 @@ end
 -- ---- Saturation ---------------------------------------------------------------------------------
 
 local WARM_UP_RATE = 20
+-- While a rate drifts by this factor, the trial continues to the next of these multiples of its
+-- limits. It would otherwise measure the recovery from slow start, or the wait for one repair.
+local MAX_DRIFT, LENGTHS = 1.5, { 1, 2, 4 }
+local MAX_DELIVERIES = 500000 -- A trial that has cost this much does not continue.
 local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Half of the largest default window.
 
 -- Returns the limits of a saturation trial. It ends at the first that it reaches.
@@ -134,14 +138,14 @@ end
 
 -- Returns the least-squares slope of a sender's bytes. After a loss, delivery advances in steps,
 -- so the first and the last sample alone would be noisy.
-local function slope(samples, first, sender)
-  local count, mean_time, mean_bytes = #samples - first + 1, 0, 0
-  for index = first, #samples do
+local function slope(samples, first, last, sender)
+  local count, mean_time, mean_bytes = last - first + 1, 0, 0
+  for index = first, last do
     mean_time = mean_time + samples[index].time / count
     mean_bytes = mean_bytes + samples[index][sender] / count
   end
   local covariance, variance = 0, 0
-  for index = first, #samples do
+  for index = first, last do
     local time = samples[index].time - mean_time
     covariance = covariance + time * (samples[index][sender] - mean_bytes)
     variance = variance + time * time
@@ -161,6 +165,18 @@ local function steady_start(samples)
   return math.max(1, #samples - 2)
 end
 
+-- Returns true if each sender has about the same rate in both halves of the steady part.
+local function is_steady(samples)
+  local first = steady_start(samples)
+  local middle = math.floor((first + #samples) / 2)
+  for sender in ipairs(samples[1]) do
+    local early = slope(samples, first, middle, sender)
+    local late = slope(samples, middle, #samples, sender)
+    if math.max(early, late) >= MAX_DRIFT * math.min(early, late) then return false end
+  end
+  return true
+end
+
 local function saturate(trials, bed)
   local point = bed.point
   local max_bytes, max_seconds = saturation_limits(point)
@@ -168,15 +184,21 @@ local function saturate(trials, bed)
   warm_up(bed, math.min(point.size, 1000), WARM_UP_RATE)
   for _, sender in ipairs(bed.senders) do bed:send(sender, { size = point.size }) end
   local samples = { sample(bed) }
-  repeat
-    local elapsed = bed:now() - samples[1].time
-    bed:run(math.max(points.round_trip(point) / 3, elapsed / 40))
-    table.insert(samples, sample(bed))
-  until elapsed >= max_seconds or samples[#samples].bytes - samples[1].bytes >= max_bytes
+  for _, length in ipairs(LENGTHS) do
+    repeat
+      local elapsed = bed:now() - samples[1].time
+      bed:run(math.max(points.round_trip(point) / 3, elapsed / 40))
+      table.insert(samples, sample(bed))
+      local bytes = samples[#samples].bytes - samples[1].bytes
+    until elapsed >= length * max_seconds or bytes >= length * max_bytes
+    if is_steady(samples) or length * max_bytes > affordable_bytes(point, MAX_DELIVERIES) then
+      break
+    end
+  end
   show_progress(trials, samples)
   local first = steady_start(samples)
   local result = { retransmissions = retransmissions(samples[1], samples[#samples]) }
-  for index in ipairs(bed.senders) do result[index] = slope(samples, first, index) end
+  for index in ipairs(bed.senders) do result[index] = slope(samples, first, #samples, index) end
   return result
 end
 
