@@ -571,6 +571,8 @@ function Sender:send(body, options, options_after_len)
   local len
   if type(body) == "cdata" then
     len, options = check_pointer(body, options), options_after_len
+  elseif body == nil and options == 0 then -- msg.data and msg.len of a message without a body.
+    options = options_after_len
   elseif options_after_len ~= nil then
     errors.raise("send: only a pointer takes a length, got a %s; use send(body, options)",
       type(body))

@@ -22,6 +22,18 @@ describe("a send from the caller's memory", function()
     assert.equal("buffer", text:tostring())
   end))
 
+  it("relays a message that has no body", function()
+    local g, relayed = group.empty { stack = "lan" }, {}
+    g:join("ann", { message = function(_, _, msg)
+      assert(g.ann:send(msg.data, msg.len, { to = "bob" }))
+    end })
+    g:join("bob", { message = function(_, _, msg) table.insert(relayed, msg.body or false) end })
+    g:wait({ "ann", "bob" }, 10e9)
+    assert(g.bob:send(nil, { to = "ann" }))
+    g:run "1s"
+    assert.same({ false }, relayed)
+  end)
+
   it("keeps the bytes of a blocked send when the caller reuses the memory", group.seeds(function()
     local g = group.new { with = { nakack = { window_messages = 16 } } }
     local text, array, returned = buffer.new(), ffi.new "char[8]", 0
