@@ -24,8 +24,17 @@ local function search_original_directory(name)
   end
 end
 
-if real_directory and not directory:find "^/" then
-  table.insert(package.loaders, 2, search_original_directory)
+-- The other searchers report a module as missing if the process has no file descriptor left.
+local function raise_open_error(name)
+  if not name:find "^neap%." then return nil end
+  local file, err = io.open(real_directory)
+  if not file then error(("cannot load module '%s': %s"):format(name, err), 0) end
+  file:close()
+end
+
+if real_directory then
+  if not directory:find "^/" then table.insert(package.loaders, 2, search_original_directory) end
+  table.insert(package.loaders, raise_open_error)
 end
 
 --- Returns a stand-in for a module. It offers only the module's functions, not its other fields.

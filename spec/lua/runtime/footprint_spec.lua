@@ -68,6 +68,21 @@ describe("a service #once #real", function()
     assert.equal(0, code, text)
     assert.matches("^ann\t[^\n]*chdir.lua:%d+: ", text)
   end)
+
+  it("reports why a module cannot be loaded while no file descriptor is free", function()
+    local text, code = build.script("descriptors.lua", [[
+      local neap, ffi, files = require "neap", require "ffi", {}
+      ffi.cdef "int setrlimit(int resource, const unsigned long *limits);"
+      local RLIMIT_NOFILE = 7
+      assert(ffi.C.setrlimit(RLIMIT_NOFILE, ffi.new("unsigned long[2]", 64, 64)) == 0)
+      for index = 1, 64 do files[index] = io.open "/dev/null" end
+      print(select(2, pcall(neap.sim, {})))
+      for _, file in pairs(files) do file:close() end
+      neap.sim {}
+    ]])
+    assert.equal(0, code, text)
+    assert.matches("cannot load module 'neap.sim[^\n]*Too many open files", text)
+  end)
 end)
 
 describe("a lazily required module #once", function()
