@@ -52,6 +52,12 @@ local function follow(answer, snapshot, channel, causes, visited)
   for index, name in ipairs(status.waiting_for) do
     local address = status.waiting_for_addresses[index]
     local findings = member.findings(snapshot, channel, name, nil, address)
+    local window = status.phase == "reporting" and snapshot:window(channel, address)
+    if window and window.missing > 0 then
+      local line = "%s is missing %s from %s, and the report cannot overtake them"
+      table.insert(findings, 1,
+        { text = line:format(channel.name, text.count(window.missing, "multicast"), name) })
+    end
     local other = not snapshot:stopped(name) and snapshot:member(name, channel.group, address)
     local theirs = other and status_of(snapshot, other)
     local phase = theirs and theirs.view == status.view and PHASES[theirs.phase]
@@ -109,7 +115,7 @@ function flush.running(snapshot, channel)
   local answer = Answer.problem("%s", describe(channel, status))
   answer.stuck = add_causes(answer, snapshot, channel) or status.age >= STUCK_AFTER
   if #status.waiting_for > 0 then
-    answer:add("a member that holds up a flush is excluded after flush.timeout (%s)",
+    answer:add("a member is excluded if a flush makes no progress for flush.timeout (%s)",
       snapshot:read(channel, "flush", "timeout"))
   end
   return answer

@@ -415,7 +415,8 @@ local function check_remote(findings, snapshot, observer, name, address, is_jgro
   if is_jgroups then
     add(findings, ("look at the log of %s, or take a thread dump of its JVM"):format(name),
       "%s is a JGroups member, so its state is not visible here", name)
-  elseif member.in_view(observer, name) and not is_suspected then
+  elseif (heard or member.in_view(observer, name)) and not is_suspected then
+    -- During a flush, the failure detector already watches the members of the next view.
     add(findings, ('on(%q, "why") -- or run `neap repl --attach` on its host'):format(name),
       "%s runs in another process, so its state is not visible here", name)
   else
@@ -481,8 +482,7 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   if expected_seqno then check_state_transfer(findings, snapshot, observer, name, channel) end
   if expected_seqno and is_transmitting(snapshot, observer, address or name) then
     add(findings, ("wait, or check the bandwidth of the links from %s"):format(observer.name),
-      "%s is still transmitting; a large message is acknowledged only when all of it has arrived",
-      observer.name)
+      "%s is still transmitting; its multicasts wait for the network", observer.name)
     if not channel then return findings end -- There is no reason to inspect the remote member.
   end
   local is_jgroups = not channel and snapshot:is_jgroups(observer, address or name)

@@ -120,6 +120,24 @@ describe("why, during a flush,", function()
     blames(flush.explain(snapshot, g.ann), "cho", "a report from cho", "cho: last heard",
       'on("cho", "why")')
   end)
+
+  it("does not advise to restart a joiner that is alive", function()
+    g:drop_flush("report", "dan")
+    g:join("dan", { stack = "vsync" })
+    g:run_until(function() return g:phase "ann" == "reporting" end, "100ms", 50)
+    g:run "2s"
+    local snapshot = Snapshot.of(setmetatable({ is_sim = false,
+      list_channels = function() return { g.ann } end }, { __index = g.sim.world }))
+    blames(flush.explain(snapshot, g.ann), "dan", 'on("dan", "why")')
+  end)
+
+  it("counts the multicasts that precede a report", function()
+    g.sim:drop { from = "cho", to = "bob", layer = "nakack", type = "xmit_rsp" }
+    g.sim:drop { from = "cho", to = "bob", layer = "nakack", type = "msg" }
+    g:send("cho", 1, 5)
+    start_flush(g.ann)
+    blames(why.flush(g.bob), "cho", "bob is missing 7 multicasts from cho")
+  end)
 end)
 
 describe("why, with total order,", function()
