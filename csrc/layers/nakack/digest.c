@@ -390,6 +390,7 @@ void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
 void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view)
 {
+  n->merges_begun = 0;
   for (uint32_t i = 0; i < digest->count; i++) {
     const struct neap_digest_entry *entry = &digest->entries[i];
     if (entry->peer->self || !neap_in_view(view, entry->peer)) continue;

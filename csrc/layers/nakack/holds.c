@@ -24,8 +24,9 @@
 
 #define NEVER UINT64_MAX
 
-/* Bytes that the application may multicast during a merge: half a second at 1 Mbit/s. */
-enum { MERGE_SEND_BYTES = 64000 };
+/* Bytes that the application may multicast during a merge: half a second at 1 Mbit/s. This doubles
+ * after each merge that fails, so that a fault elsewhere cannot throttle a subgroup for ever. */
+enum { MERGE_SEND_BYTES = 64000, MAX_MERGE_DOUBLINGS = 16 };
 
 struct hold {
   struct hold *next;
@@ -141,8 +142,10 @@ void nakack_hold_for_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
 {
   nakack_hold(n, origin, id, digest, false);
+  uint64_t bytes = (uint64_t)MERGE_SEND_BYTES << neap_min(n->merges_begun, MAX_MERGE_DOUBLINGS);
+  n->merges_begun++;
   (*find_hold(n, origin, id))->send_limit =
-    n->sender.released.bytes + n->sender.retained_bytes + MERGE_SEND_BYTES;
+    n->sender.released.bytes + n->sender.retained_bytes + bytes;
   nakack_update_gate(&n->pacer);
 }
 

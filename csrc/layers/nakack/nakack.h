@@ -340,6 +340,7 @@ struct nakack {
   struct nakack_receiver receiver;
   struct hold *holds;           /* Owned list, oldest first; see holds.c. */
   struct neap_timer hold_timer; /* Ends the holds that expire. */
+  uint64_t merges_begun;        /* Since the last one that completed. */
   struct neap_archive departed; /* How far the stream of each former member got. */
 };
 
