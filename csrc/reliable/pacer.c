@@ -281,8 +281,13 @@ static void follow_paths(struct neap_pacer *p)
   p->slowest = p->pacing_path = NULL;
   p->edge = p->coast_edge = UINT64_MAX;
   p->cleared = p->sent;
-  for (const struct neap_path *path = p->paths; path; path = path->next)
+  p->max_backlog = UINT64_MAX;
+  p->has_exempt_path = false;
+  for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
+    p->max_backlog = neap_min(p->max_backlog, path->unneeded ? 0 : path->max_backlog);
+    p->has_exempt_path |= path->unneeded != 0;
+  }
   p->window = p->rate_window = p->max_window = find_max_window(p);
   p->rtt = 0;
   p->timeout = MIN_TIMEOUT;
@@ -290,7 +295,7 @@ static void follow_paths(struct neap_pacer *p)
   p->answer_rate = 1;
   p->measured_rate = find_measured_rate(p);
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    if (!is_silent(p, path)) follow_path(p, path);
+    if (!is_silent(p, path) && !path->unneeded) follow_path(p, path);
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
   p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
@@ -323,6 +328,8 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   if (path->peer == peer) return;
   if (peer) {
     *path = (struct neap_path){.next = p->paths, .peer = peer, .cleared = p->sent};
+    if (!p->queue.first && !neap_gate_has_waiter(p->layer, p->ops->is_multicast ? NULL : peer))
+      path->max_backlog = NEAP_MAX_AUTO_WINDOW_BYTES;
     neap_congestion_init(&path->congestion, packet_size(p));
     if (!p->paths) p->probed = p->sent;
     p->paths = path;
@@ -336,6 +343,30 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   p->path_count--;
   p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
   if (p->drain.path == path) cancel_drain(p);
+}
+
+void neap_pacer_exempt(struct neap_pacer *p, struct neap_path *path, uint64_t count)
+{
+  /* Over TCP, the messages would only move to the receiver's send queue. */
+  if (path->unneeded || p->layer->stack->transport.over_streams) return;
+  path->unneeded = count;
+  follow_paths(p);
+  neap_pacer_run(p);
+}
+
+/* Counts `count` transmitted messages against the exemptions. A path whose exemption ends starts
+ * afresh, because it has probably been overloaded. */
+static void advance_exemptions(struct neap_pacer *p, uint64_t count)
+{
+  for (struct neap_path *path = p->paths; path; path = path->next) {
+    if (path->unneeded > count) {
+      path->unneeded -= count;
+    } else if (path->unneeded) {
+      *path = (struct neap_path){.next = path->next, .peer = path->peer, .cleared = p->sent};
+      neap_congestion_init(&path->congestion, packet_size(p));
+      follow_paths(p);
+    }
+  }
 }
 
 /* ---- Drains ---- */
@@ -701,6 +732,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (report.sent > path->cleared || !path->round_start || is_drained(p, report.time))
     update_congestion(p, path, &report, rtt);
   sample_rtt(p, path, &report, rtt);
+  path->max_backlog += report.sent - path->cleared;
   path->cleared = report.sent;
   path->awaited_since = 0;
   schedule_drain(p, path);
@@ -788,6 +820,7 @@ static void send_queued(struct neap_pacer *p, uint64_t size)
   }
   neap_batch_move_first(&p->queue, last, count, bytes, &batch);
   count_sent(p, batch_size(&batch));
+  if (p->has_exempt_path) advance_exemptions(p, count);
   p->ops->transmit(p, &batch);
 }
 
@@ -907,7 +940,7 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
       uint64_t paced = (uint64_t)((double)BACKLOG_TIME / p->ns_per_byte);
       backlog = neap_min(neap_max(backlog, paced), MAX_BACKLOG_FACTOR * paced);
     }
-    backlog = neap_min(neap_max(backlog, MIN_BACKLOG), p->max_window);
+    backlog = neap_min(neap_max(neap_min(backlog, p->max_backlog), MIN_BACKLOG), p->max_window);
     uint64_t space = neap_min(backlog, excess(p->max_window, p->sent - p->cleared));
     limit.bytes = neap_min(limit.bytes, transmitted + space);
   }

@@ -100,6 +100,8 @@ struct neap_path {
   uint64_t direct;         /* Total bytes retransmitted to this receiver alone. */
   uint64_t direct_cleared; /* The part of `direct` that is no longer in flight. */
   uint64_t received;       /* From the latest report. */
+  uint64_t unneeded;       /* See neap_pacer_exempt(). */
+  uint64_t max_backlog;    /* See neap_pacer_set_path(). */
   uint64_t awaited_since;  /* Time of the first probe since the last report, or 0. */
   uint32_t unanswered;     /* Probes since then. */
   struct neap_return_path return_path;
@@ -165,6 +167,8 @@ struct neap_pacer {
   /* Derived from the paths. */
   uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
+  uint64_t max_backlog;            /* The lowest of any path. */
+  bool has_exempt_path;            /* The `unneeded` of a path is not 0. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
   uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
@@ -214,8 +218,15 @@ void neap_pacer_init(
 void neap_pacer_clear(struct neap_pacer *p);
 
 /* Starts to follow the receiver `peer` with `path`, or stops if `peer` is NULL. Does nothing if
- * that is the case already. Call neap_pacer_configure() after the last change. */
+ * that is the case already. Call neap_pacer_configure() after the last change.
+ *
+ * The new path may be much slower than the others. If the sender is waiting, the gate therefore
+ * admits no larger backlog than the bytes that have been reported on this path. */
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer);
+
+/* Declares that the receiver of `path` does not need the first `count` waiting messages. They are
+ * sent at the rate of the other paths. The path then starts afresh. */
+void neap_pacer_exempt(struct neap_pacer *p, struct neap_path *path, uint64_t count);
 
 /* Sets the mode and the largest window, sends what they allow, and updates the gate. Over TCP, the
  * mode is always `off`. With `is_auto`, `limit` is only what the receivers can buffer, and the

@@ -98,7 +98,8 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 
 /* These names must stay in the order of the type values in protocols.h. */
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
-static const char *const nak_ext[] = {"mode", "purged", "window", "echo", "checkpoint", NULL};
+static const char *const nak_ext[] = {
+  "mode", "purged", "window", "echo", "checkpoint", "start", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};

@@ -312,13 +312,15 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
 /* Neap's extension of the NAKACK header. Type MODE switches the sender between nak and ack mode,
  * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are
  * no longer stored. WINDOW accompanies an ack and advertises the receive window. ECHO
- * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. */
+ * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. START tells a joiner which
+ * messages it does not need. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT")                              \
-  WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3), "mode epoch, incremented by every mode change")  \
-  WHEN(u8, mode, type, NEAP_IN(1), "0 nak, 1 ack")                                                 \
+  FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START")                     \
+  WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(6),                                     \
+    "mode epoch, incremented by every mode change")                                                \
+  WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(6), "0 nak, 1 ack")                                    \
   WHEN(addr, sender, type, NEAP_IN(2), "member that purged its messages")                          \
-  WHEN(clong, low, type, NEAP_IN(2), "highest purged seqno")                                       \
+  WHEN(clong, low, type, NEAP_IN(2) | NEAP_IN(6), "highest purged or unneeded seqno")              \
   WHEN(flag, excluded, type, NEAP_IN(2), "true if the destination is not in the sender's view")    \
   WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
   WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
@@ -332,6 +334,7 @@ enum {
   NEAP_NAK_WINDOW = 3,
   NEAP_NAK_ECHO = 4,
   NEAP_NAK_CHECKPOINT = 5,
+  NEAP_NAK_START = 6,
 };
 
 /* Reliable unicast. The variants are UNICAST3 and UNICAST4. */

@@ -21,6 +21,7 @@
 
 #include <stdlib.h>
 
+#include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
 /* ---- Replay ----
@@ -404,6 +405,38 @@ void nakack_merge_digest(
     s->merge_seqno = entry->delivered;
     install_entry(n, entry);
     nakack_await_jgroups_repair(n, s, neap_is_reunited(view, entry->peer));
+  }
+}
+
+/* ---- Joins with virtual synchrony ----
+ *
+ * A joiner's digest shows what the coordinator had processed, so the joiner also needs each sender's
+ * backlog. With virtual synchrony it would discard that, and meanwhile the flush would block the
+ * group. The sender therefore answers its acks with START, until it has skipped the backlog. */
+
+/* Sends START to the member of `s`, whose ack is below its start_seqno. */
+void nakack_send_start(struct nakack *n, const struct stream *s)
+{
+  if (!neap_stack_provides(n->layer.stack, "sync")) return;
+  struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
+  m->marks |= NEAP_EXPEDITED;
+  *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_START,
+    .epoch = n->sender.epoch,
+    .mode = n->sender.mode,
+    .low = s->remote.start_seqno};
+  neap_pass_down_msg(&n->layer, m);
+}
+
+/* Skips the multicasts that the sender of `s` has sent before this member was in its view. */
+void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
+{
+  if (ext->mode > NAKACK_ACK || !neap_stack_provides(n->layer.stack, "sync")) {
+    n->metrics.malformed++;
+  } else if (ext->low > s->win.hd && ext->low - s->win.hd < NAKACK_MAX_WINDOW_SPAN) {
+    skip_to(n, s, ext->low);
+    s->merge_seqno = ext->low;
+    install_entry(n, &(struct neap_digest_entry){s->peer, .epoch = ext->epoch, .mode = ext->mode});
+    nakack_schedule_solicited_ack(n, s);
   }
 }
 

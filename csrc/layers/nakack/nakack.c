@@ -495,8 +495,8 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member restarts its byte count. */
   s->remote.has_acked = false;
   s->remote.in_view = true;
-  s->remote.highest_received =
-    n->own->win.high; /* Earlier multicasts do not count as in transit to the joiner. */
+  /* Earlier multicasts do not count as in transit to the joiner. */
+  s->remote.start_seqno = s->remote.highest_received = n->own->win.high;
   return true;
 }
 

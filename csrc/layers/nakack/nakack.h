@@ -94,6 +94,7 @@ struct remote_receiver {
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
+  uint64_t start_seqno;      /* Highest seqno sent before the member joined or was reunited. */
   bool warned_late_start;    /* It has been reported to lack purged multicasts. */
   uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
@@ -242,6 +243,7 @@ struct nakack_sender {
     uint64_t due, waiting;
     struct neap_timer timer;
   } delayed_purge;
+  uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
 };
@@ -450,6 +452,8 @@ void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
 int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
+void nakack_send_start(struct nakack *n, const struct stream *s);
+void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext);
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when);
 bool nakack_can_provide_state(const struct nakack *n);

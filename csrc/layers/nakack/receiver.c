@@ -369,9 +369,9 @@ void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_batch_free(&n->receiver.early);
 }
 
-/* Processes and frees `m`, a sender's answer to a NAK: a checkpoint, or the notice that it has
- * purged a requested message. */
-static void on_nak_answer(struct nakack *n, struct stream *s, struct neap_msg *m)
+/* Processes and frees `m`, a sender's answer to a NAK or an ack: a checkpoint, START, or the notice
+ * that it has purged a requested message. */
+static void on_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   bool is_remote = s && s->is_open && s != n->own;
@@ -379,6 +379,8 @@ static void on_nak_answer(struct nakack *n, struct stream *s, struct neap_msg *m
     struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->spacing};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
+  } else if (ext->type == NEAP_NAK_START) {
+    if (is_remote) nakack_on_start(n, s, ext);
   } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
     n->metrics.malformed++;
   } else if (s && s->is_open) {
@@ -437,7 +439,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
 
   if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
     neap_pass_up(&n->layer, out); /* The notice can release messages that follow these. */
-    on_nak_answer(n, s, m);
+    on_notice(n, s, m);
   } else if (!hdr) {
     neap_batch_push(out, m); /* Unicasts and unreliable multicasts pass through. */
   } else if (hdr->type != NEAP_NAK_MSG && hdr->type != NEAP_NAK_XMIT_RSP) {

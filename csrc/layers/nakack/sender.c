@@ -529,10 +529,26 @@ static void poll_for_acks(struct nakack *n)
   if (nakack_announcement_needed(n)) nakack_announce(n);
 }
 
+/* No receiver limits the rate of a member that is alone. Its multicasts could overload its link, and
+ * displace the messages that lead to a merge. Only tools need them, so this function empties `batch`
+ * if it would overflow a leaky bucket. */
+static void limit_lone_rate(struct nakack *n, struct neap_batch *batch)
+{
+  const uint64_t bytes_per_second = 64000; /* Half of 1 Mbit/s. */
+  uint64_t now = neap_now(&n->layer), size = neap_pacer_size(batch->bytes, batch->count);
+  uint64_t drained_at =
+    neap_max(n->sender.lone_drained_at, now) + size * NEAP_S(1) / bytes_per_second;
+  if (drained_at > now + NEAP_S(1))
+    neap_batch_free(batch);
+  else
+    n->sender.lone_drained_at = drained_at;
+}
+
 static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
 {
   struct nakack *n = (struct nakack *)pacer->layer;
   uint64_t bytes = batch->bytes;
+  if (n->layer.view && n->layer.view->count == 1) limit_lone_rate(n, batch);
   neap_pass_down(&n->layer, batch);
   announce_after_send(n, bytes);
   poll_for_acks(n);
@@ -740,6 +756,10 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
   }
   record_ack(n, s, seqno);
   if (!n->all_neap) nakack_probe_jgroups_joiner(n, s);
+  if (s->remote.highest_acked < s->remote.start_seqno) nakack_send_start(n, s);
+  /* A new member can start beyond multicasts that still wait here. */
+  if (s->path.peer && s->remote.highest_acked > highest_transmitted(n))
+    neap_pacer_exempt(&n->pacer, &s->path, s->remote.highest_acked - highest_transmitted(n));
   if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->metrics.malformed++;
 }
 

@@ -93,6 +93,56 @@ describe("gms with a backlog", function()
     g:run("20s"):join("dan"):wait(FOUR, 30e9)
   end)
 
+  it("merges with a member that was alone and multicasts as fast as it can", function()
+    form "vsync"
+    g.sim:partition({ "ann" }, { "bob", "cho" })
+    g:wait({ "ann" }, 30e9)
+    g:wait({ "bob", "cho" }, 30e9)
+    g.sim:spawn(function()
+      while g.ann:send(("x"):rep(4000)) do neap.sleep "2ms" end
+    end)
+    g.sim:heal()
+    g:wait(THREE, 12e9)
+    assert((g.sim:counts().lost["link queue full"] or 0) < 50)
+  end)
+
+  for _, case in ipairs { { "lan", "ann" }, { "vsync", "ann" }, { "vsync", "bob" },
+    { "total", "bob" }, { "lan", "bob", merges = true }, { "vsync", "bob", merges = true } } do
+    local stack, sender = unpack(case)
+    it(("%s: does not send the earlier backlog of %s at the rate of a slow member that %s"):format(
+      stack, sender, case.merges and "merges" or "joins"), function()
+      local max_age, count = 0, 0
+      g = group.empty { stack = stack, mtu = "1472B", checking = false, capacity = "20MB",
+        queue = "1MB" }
+      local function join(name)
+        g:join(name, { message = function(_, _, msg)
+          if name ~= "cho" then return end
+          count, max_age = count + 1, math.max(max_age, g.sim:now() - tonumber(msg.body:match "%d+"))
+        end }):run "2s"
+      end
+      join "ann"
+      join "bob"
+      if case.merges then
+        join "cho"
+        g.sim:partition({ "ann", "bob" }, { "cho" })
+        g:wait({ "ann", "bob" }, 30e9)
+        g:wait({ "cho" }, 30e9)
+      end
+      for _, from in ipairs { "ann", "bob" } do
+        g.sim:set { from = from, to = "cho", capacity = "125kB", queue = "32kB", latency = "20ms",
+          bottleneck = 1 }
+      end
+      g.sim:spawn(function()
+        while g[sender]:send(("%.0f"):format(g.sim:now()) .. ("x"):rep(10000)) do end
+      end)
+      g:run "500ms"
+      if case.merges then g.sim:heal() else join "cho" end
+      g:run "14s"
+      assert(count > 50, count)
+      assert(max_age < 4e9, max_age)
+    end)
+  end
+
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
     form "lan"
     g:join "dan"
