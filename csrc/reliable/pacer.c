@@ -32,6 +32,9 @@
 /* The backlog is at most this many BACKLOG_TIMEs at the pacing rate. A large group's window would
  * allow far more. With less, such a group refuses bursts of 300 kB at 10 Mbit/s. */
 #define MAX_BACKLOG_FACTOR 5
+/* An exemption covers an ordinary backlog. A longer overload would endanger failure detection. */
+#define MAX_EXEMPT_TIME NEAP_S(1)
+#define UNRESTRICTED (UINT64_MAX / 2) /* As proven_bytes, which still grows. */
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
 /* Coasting for longer would prolong an overflow or an outage too much. */
@@ -281,12 +284,12 @@ static void follow_paths(struct neap_pacer *p)
   p->slowest = p->pacing_path = NULL;
   p->edge = p->coast_edge = UINT64_MAX;
   p->cleared = p->sent;
-  p->max_backlog = UINT64_MAX;
+  p->proven_bytes = UNRESTRICTED;
   p->has_exempt_path = false;
   for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
-    p->max_backlog = neap_min(p->max_backlog, path->unneeded ? 0 : path->max_backlog);
-    p->has_exempt_path |= path->unneeded != 0;
+    p->proven_bytes = neap_min(p->proven_bytes, path->exempt_messages ? 0 : path->proven_bytes);
+    p->has_exempt_path |= path->exempt_messages != 0;
   }
   p->window = p->rate_window = p->max_window = find_max_window(p);
   p->rtt = 0;
@@ -295,7 +298,7 @@ static void follow_paths(struct neap_pacer *p)
   p->answer_rate = 1;
   p->measured_rate = find_measured_rate(p);
   for (const struct neap_path *path = p->paths; path; path = path->next)
-    if (!is_silent(p, path) && !path->unneeded) follow_path(p, path);
+    if (!is_silent(p, path) && !path->exempt_messages) follow_path(p, path);
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
   p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
@@ -329,7 +332,7 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   if (peer) {
     *path = (struct neap_path){.next = p->paths, .peer = peer, .cleared = p->sent};
     if (!p->queue.first && !neap_gate_has_waiter(p->layer, p->ops->is_multicast ? NULL : peer))
-      path->max_backlog = NEAP_MAX_AUTO_WINDOW_BYTES;
+      path->proven_bytes = UNRESTRICTED;
     neap_congestion_init(&path->congestion, packet_size(p));
     if (!p->paths) p->probed = p->sent;
     p->paths = path;
@@ -348,8 +351,9 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
 void neap_pacer_exempt(struct neap_pacer *p, struct neap_path *path, uint64_t count)
 {
   /* Over TCP, the messages would only move to the receiver's send queue. */
-  if (path->unneeded || p->layer->stack->transport.over_streams) return;
-  path->unneeded = count;
+  if (path->exempt_until || p->layer->stack->transport.over_streams) return;
+  path->exempt_messages = count;
+  path->exempt_until = neap_now(p->layer) + MAX_EXEMPT_TIME;
   follow_paths(p);
   neap_pacer_run(p);
 }
@@ -359,10 +363,13 @@ void neap_pacer_exempt(struct neap_pacer *p, struct neap_path *path, uint64_t co
 static void advance_exemptions(struct neap_pacer *p, uint64_t count)
 {
   for (struct neap_path *path = p->paths; path; path = path->next) {
-    if (path->unneeded > count) {
-      path->unneeded -= count;
-    } else if (path->unneeded) {
-      *path = (struct neap_path){.next = path->next, .peer = path->peer, .cleared = p->sent};
+    if (path->exempt_messages > count && neap_now(p->layer) < path->exempt_until) {
+      path->exempt_messages -= count;
+    } else if (path->exempt_messages) {
+      *path = (struct neap_path){.next = path->next,
+        .peer = path->peer,
+        .cleared = p->sent,
+        .exempt_until = path->exempt_until};
       neap_congestion_init(&path->congestion, packet_size(p));
       follow_paths(p);
     }
@@ -581,6 +588,7 @@ static void expire_quiet_data(struct neap_pacer *p)
     path->cleared = p->sent;
     path->awaited_since = 0;
     path->congestion.is_congested = false;
+    if (path->round_start) path->proven_bytes = UNRESTRICTED; /* Not after a wait for a merge. */
   }
   p->probed = p->sent;
   p->was_limited = false;
@@ -732,7 +740,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (report.sent > path->cleared || !path->round_start || is_drained(p, report.time))
     update_congestion(p, path, &report, rtt);
   sample_rtt(p, path, &report, rtt);
-  path->max_backlog += report.sent - path->cleared;
+  path->proven_bytes += report.sent - path->cleared;
   path->cleared = report.sent;
   path->awaited_since = 0;
   schedule_drain(p, path);
@@ -940,7 +948,7 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
       uint64_t paced = (uint64_t)((double)BACKLOG_TIME / p->ns_per_byte);
       backlog = neap_min(neap_max(backlog, paced), MAX_BACKLOG_FACTOR * paced);
     }
-    backlog = neap_min(neap_max(neap_min(backlog, p->max_backlog), MIN_BACKLOG), p->max_window);
+    backlog = neap_min(neap_max(neap_min(backlog, p->proven_bytes), MIN_BACKLOG), p->max_window);
     uint64_t space = neap_min(backlog, excess(p->max_window, p->sent - p->cleared));
     limit.bytes = neap_min(limit.bytes, transmitted + space);
   }

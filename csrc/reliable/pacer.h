@@ -100,10 +100,11 @@ struct neap_path {
   uint64_t direct;         /* Total bytes retransmitted to this receiver alone. */
   uint64_t direct_cleared; /* The part of `direct` that is no longer in flight. */
   uint64_t received;       /* From the latest report. */
-  uint64_t unneeded;       /* See neap_pacer_exempt(). */
-  uint64_t max_backlog;    /* See neap_pacer_set_path(). */
-  uint64_t awaited_since;  /* Time of the first probe since the last report, or 0. */
-  uint32_t unanswered;     /* Probes since then. */
+  /* The waiting messages that this path does not limit, and until when; see neap_pacer_exempt(). */
+  uint64_t exempt_messages, exempt_until;
+  uint64_t proven_bytes;  /* The largest backlog that it justifies; see neap_pacer_set_path(). */
+  uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
+  uint32_t unanswered;    /* Probes since then. */
   struct neap_return_path return_path;
   uint64_t recent_rtt; /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
@@ -167,8 +168,8 @@ struct neap_pacer {
   /* Derived from the paths. */
   uint64_t max_window;             /* The most bytes that may be in flight. */
   const struct neap_path *slowest; /* The path that determines `edge`, or NULL. */
-  uint64_t max_backlog;            /* The lowest of any path. */
-  bool has_exempt_path;            /* The `unneeded` of a path is not 0. */
+  uint64_t proven_bytes;           /* The lowest of any path. */
+  bool has_exempt_path;            /* A path has exempt_messages. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
   uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
@@ -224,8 +225,9 @@ void neap_pacer_clear(struct neap_pacer *p);
  * admits no larger backlog than the bytes that have been reported on this path. */
 void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct neap_peer *peer);
 
-/* Declares that the receiver of `path` does not need the first `count` waiting messages. They are
- * sent at the rate of the other paths. The path then starts afresh. */
+/* Declares that the receiver of `path` does not need the first `count` waiting messages. For up to
+ * a second, they are sent at the rate of the other paths. The path then starts afresh. Only the
+ * first call for a path has an effect. */
 void neap_pacer_exempt(struct neap_pacer *p, struct neap_path *path, uint64_t count);
 
 /* Sets the mode and the largest window, sends what they allow, and updates the gate. Over TCP, the

@@ -312,8 +312,8 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
 /* Neap's extension of the NAKACK header. Type MODE switches the sender between nak and ack mode,
  * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are
  * no longer stored. WINDOW accompanies an ack and advertises the receive window. ECHO
- * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. START tells a joiner which
- * messages it does not need. */
+ * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. START tells a new member
+ * which messages it does not need. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START")                     \
   WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(6),                                     \

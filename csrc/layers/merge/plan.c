@@ -248,7 +248,7 @@ static void warn_if_unreachable(struct merge *mg, struct merge_peer *p, struct o
   uint64_t deadline = p->unreachable_since + 2 * merge_evidence_lifetime(mg);
   if (mg->warned.network || p->view_id_renewed_at < deadline) return;
   neap_warn(&mg->layer, p->peer,
-    "cannot merge with %.24s: the link between %.24s and %.24s fails; check firewalls",
+    "cannot merge with %.24s: the link between %.24s and %.24s fails; check firewalls and load",
     neap_peer_text(p->peer, name), neap_peer_text(obstacle.member, a),
     neap_peer_text(obstacle.other ? obstacle.other : neap_self(&mg->layer), b));
   mg->warned.network = true;

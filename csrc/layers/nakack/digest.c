@@ -222,16 +222,20 @@ bool nakack_can_provide_state(const struct nakack *n)
 
 /* ---- Installing a digest ---- */
 
+static void adopt_mode(struct nakack *n, struct stream *s, uint32_t epoch, uint8_t mode)
+{
+  if ((int32_t)(epoch - s->epoch) <= 0) return;
+  s->epoch = epoch;
+  s->mode = mode;
+  nakack_on_progress(n, s);
+}
+
 static void install_entry(struct nakack *n, const struct neap_digest_entry *entry)
 {
   struct stream *s = neap_peer_state(&n->layer, entry->peer);
   if (s == n->own) return;
   if (!s->is_open) nakack_resume_stream(n, s, entry->peer, entry->delivered);
-  if ((int32_t)(entry->epoch - s->epoch) > 0) {
-    s->epoch = entry->epoch;
-    s->mode = entry->mode;
-    nakack_on_progress(n, s);
-  }
+  adopt_mode(n, s, entry->epoch, entry->mode);
   s->unrecoverable = false;
   /* The digest can include multicasts that still wait in a Neap sender's pacer, and NAKs for those
    * would only congest the link. Such a sender announces its seqnos itself. */
@@ -391,7 +395,7 @@ void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low)
 void nakack_merge_digest(
   struct nakack *n, const struct neap_digest *digest, const struct neap_view *view)
 {
-  n->merges_begun = 0;
+  n->merge.attempts = 0;
   for (uint32_t i = 0; i < digest->count; i++) {
     const struct neap_digest_entry *entry = &digest->entries[i];
     if (entry->peer->self || !neap_in_view(view, entry->peer)) continue;
@@ -408,16 +412,26 @@ void nakack_merge_digest(
   }
 }
 
-/* ---- Joins with virtual synchrony ----
+/* ---- New members with virtual synchrony ----
  *
- * A joiner's digest shows what the coordinator had processed, so the joiner also needs each sender's
+ * A digest is older than the view that adds a member, so the member also needs each sender's
  * backlog. With virtual synchrony it would discard that, and meanwhile the flush would block the
  * group. The sender therefore answers its acks with START, until it has skipped the backlog. */
+
+/* A sender that installs the view later than this is excluded by the flush. */
+#define START_TIMEOUT NEAP_S(60)
+
+/* Called when the member of `s` has joined or is reunited. */
+void nakack_prepare_start(struct nakack *n, struct stream *s)
+{
+  if (!neap_stack_provides(n->layer.stack, "sync")) return;
+  s->remote.start_seqno = n->own->win.high;
+  s->start_deadline = neap_now(&n->layer) + START_TIMEOUT;
+}
 
 /* Sends START to the member of `s`, whose ack is below its start_seqno. */
 void nakack_send_start(struct nakack *n, const struct stream *s)
 {
-  if (!neap_stack_provides(n->layer.stack, "sync")) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
   m->marks |= NEAP_EXPEDITED;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_START,
@@ -430,14 +444,16 @@ void nakack_send_start(struct nakack *n, const struct stream *s)
 /* Skips the multicasts that the sender of `s` has sent before this member was in its view. */
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
 {
-  if (ext->mode > NAKACK_ACK || !neap_stack_provides(n->layer.stack, "sync")) {
+  if (ext->low <= s->win.hd) return;
+  if (neap_now(&n->layer) >= s->start_deadline || ext->mode > NAKACK_ACK ||
+      ext->low - s->win.hd >= NAKACK_MAX_WINDOW_SPAN) {
     n->metrics.malformed++;
-  } else if (ext->low > s->win.hd && ext->low - s->win.hd < NAKACK_MAX_WINDOW_SPAN) {
-    skip_to(n, s, ext->low);
-    s->merge_seqno = ext->low;
-    install_entry(n, &(struct neap_digest_entry){s->peer, .epoch = ext->epoch, .mode = ext->mode});
-    nakack_schedule_solicited_ack(n, s);
+    return;
   }
+  skip_to(n, s, ext->low);
+  s->merge_seqno = ext->low;
+  adopt_mode(n, s, ext->epoch, ext->mode);
+  nakack_schedule_solicited_ack(n, s);
 }
 
 /* ---- State transfer ---- */

@@ -27,6 +27,7 @@
 /* Bytes that the application may multicast during a merge: half a second at 1 Mbit/s. This doubles
  * after each merge that fails, so that a fault elsewhere cannot throttle a subgroup for ever. */
 enum { MERGE_SEND_BYTES = 64000, MAX_MERGE_DOUBLINGS = 16 };
+#define MERGE_FAILURE_MEMORY NEAP_S(60) /* Several attempts with the default timeouts. */
 
 struct hold {
   struct hold *next;
@@ -36,7 +37,6 @@ struct hold {
   uint64_t since, until;      /* Creation time, and expiry time or NEVER. */
   struct neap_digest *digest; /* Owned. */
   bool holds_new_streams;     /* A stream that the digest lacks is held at its start. */
-  uint64_t send_limit;        /* The limit for the send gate, in bytes, or UINT64_MAX. */
 };
 
 /* Returns the highest seqno of `s` that the holds allow to be acked or purged, or UINT64_MAX if
@@ -52,14 +52,6 @@ uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s)
       limit = neap_min(limit, s->receipts->start);
   }
   return limit;
-}
-
-/* Returns the lowest limit that a hold sets for the send gate, in bytes, or UINT64_MAX. */
-uint64_t nakack_hold_send_limit(const struct nakack *n)
-{
-  uint64_t bytes = UINT64_MAX;
-  for (const struct hold *h = n->holds; h; h = h->next) bytes = neap_min(bytes, h->send_limit);
-  return bytes;
 }
 
 /* Lowers the processed seqnos of a digest from nakack_get_digest() to that limit. */
@@ -102,7 +94,8 @@ static void free_hold(struct nakack *n, struct hold **link)
 
 static void end_hold(struct nakack *n, struct hold **link)
 {
-  bool limits_sends = (*link)->send_limit != UINT64_MAX;
+  bool limits_sends = *link == n->merge.hold;
+  if (limits_sends) n->merge.hold = NULL;
   free_hold(n, link);
   update_limits(n);
   if (limits_sends) nakack_update_gate(&n->pacer);
@@ -123,7 +116,7 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   if (!h) {
     h = *link = calloc(1, sizeof *h);
     NEAP_ASSERT(h);
-    *h = (struct hold){.origin = origin, .id = id, .since = now, .send_limit = UINT64_MAX};
+    *h = (struct hold){.origin = origin, .id = id, .since = now};
     snprintf(h->origin_name, sizeof h->origin_name, "%s", origin ? origin->name : "the channel");
     if (!n->metrics.holds++)
       neap_event_up(&n->layer, &NEAP_EVENT(holds_changed, .has_holds = true));
@@ -142,10 +135,15 @@ void nakack_hold_for_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest)
 {
   nakack_hold(n, origin, id, digest, false);
-  uint64_t bytes = (uint64_t)MERGE_SEND_BYTES << neap_min(n->merges_begun, MAX_MERGE_DOUBLINGS);
-  n->merges_begun++;
-  (*find_hold(n, origin, id))->send_limit =
-    n->sender.released.bytes + n->sender.retained_bytes + bytes;
+  if (!n->all_neap) return; /* JGroups does not tell all members that a merge was cancelled. */
+  if (neap_now(&n->layer) - n->merge.begun_at > MERGE_FAILURE_MEMORY) n->merge.attempts = 0;
+  uint64_t bytes = (uint64_t)MERGE_SEND_BYTES << neap_min(n->merge.attempts, MAX_MERGE_DOUBLINGS);
+  n->merge.attempts++;
+  n->merge.begun_at = neap_now(&n->layer);
+  n->merge.hold = *find_hold(n, origin, id);
+  n->merge.limit = neap_gate_admitted(&n->layer, NULL);
+  n->merge.limit.bytes += bytes;
+  n->merge.limit.messages += bytes / neap_pacer_size(0, 1);
   nakack_update_gate(&n->pacer);
 }
 

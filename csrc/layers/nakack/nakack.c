@@ -277,6 +277,9 @@ static const struct neap_attr nakack_attrs[] = {
            "this member's `window_messages` and `window_bytes`. They are requested again later."},
   {NEAP_COUNTER, "dropped_early", AT(metrics.dropped_early), "messages",
     .doc = "Number of messages dropped before the first view because too many were queued."},
+  {NEAP_COUNTER, "dropped_alone", AT(metrics.dropped_alone), "messages",
+    .doc = "Number of multicasts that were delivered locally but not transmitted, because this "
+           "member was alone in its view and sent more than 64 kB per second."},
   {NEAP_COUNTER, "dropped_non_member", AT(metrics.dropped_non_member), "messages",
     .doc = "Number of messages dropped because their sender is not in the view."},
   {NEAP_COUNTER, "hold_timeouts", AT(metrics.hold_timeouts), "holds",
@@ -496,7 +499,8 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->remote.has_acked = false;
   s->remote.in_view = true;
   /* Earlier multicasts do not count as in transit to the joiner. */
-  s->remote.start_seqno = s->remote.highest_received = n->own->win.high;
+  s->remote.highest_received = n->own->win.high;
+  nakack_prepare_start(n, s);
   return true;
 }
 

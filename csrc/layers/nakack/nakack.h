@@ -94,7 +94,7 @@ struct remote_receiver {
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
-  uint64_t start_seqno;      /* Highest seqno sent before the member joined or was reunited. */
+  uint64_t start_seqno;      /* The member is told to skip up to here; see digest.c. */
   bool warned_late_start;    /* It has been reported to lack purged multicasts. */
   uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
@@ -174,8 +174,10 @@ struct stream {
   /* An extended replay has not caught up until this seqno has been passed up. Otherwise 0. */
   uint64_t awaited_seqno;
 
-  /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
+  /* The sender's entry in the latest merge digest, or its START. Purged messages up to it may be
+   * skipped, and those that still arrive show that the sender makes progress. */
   uint64_t merge_seqno;
+  uint64_t start_deadline;           /* Until when START is accepted. */
   struct merge_repair *merge_repair; /* Owned, or NULL. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
   enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
@@ -206,6 +208,13 @@ struct nakack_params {
   bool use_mcast_xmit, resend_last_seqno, force;
 };
 
+/* The limit on multicasts during a merge; see holds.c. */
+struct nakack_merge {
+  const struct hold *hold;         /* Borrowed; NULL while there is no limit. */
+  struct neap_gate_position limit; /* For the send gate. */
+  uint64_t attempts, begun_at;     /* Merges begun since one completed, and the latest of them. */
+};
+
 /* Gauges and counters, described in the attribute table in nakack.c. */
 struct nakack_metrics {
   uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
@@ -216,7 +225,7 @@ struct nakack_metrics {
   uint64_t xmit_reqs_received;
   uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
   uint64_t xmit_not_found, purge_notices_sent, purge_notices_received;
-  uint64_t dropped_out_of_window, dropped_early, dropped_non_member;
+  uint64_t dropped_out_of_window, dropped_early, dropped_non_member, dropped_alone;
   uint64_t malformed;
 };
 
@@ -342,7 +351,7 @@ struct nakack {
   struct nakack_receiver receiver;
   struct hold *holds;           /* Owned list, oldest first; see holds.c. */
   struct neap_timer hold_timer; /* Ends the holds that expire. */
-  uint64_t merges_begun;        /* Since the last one that completed. */
+  struct nakack_merge merge;
   struct neap_archive departed; /* How far the stream of each former member got. */
 };
 
@@ -452,6 +461,7 @@ void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
 int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
+void nakack_prepare_start(struct nakack *n, struct stream *s);
 void nakack_send_start(struct nakack *n, const struct stream *s);
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext);
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
@@ -499,7 +509,6 @@ void nakack_hold(struct nakack *n, const struct neap_layer *origin, uint64_t id,
   struct neap_digest *digest, bool expires);
 void nakack_hold_for_merge(
   struct nakack *n, const struct neap_layer *origin, uint64_t id, struct neap_digest *digest);
-uint64_t nakack_hold_send_limit(const struct nakack *n);
 void nakack_release(struct nakack *n, const struct neap_layer *origin, uint64_t id);
 uint64_t nakack_hold_limit(const struct nakack *n, const struct stream *s);
 void nakack_lower_to_holds(const struct nakack *n, struct neap_digest *digest);

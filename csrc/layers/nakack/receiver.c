@@ -379,7 +379,7 @@ static void on_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
     struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->spacing};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
-  } else if (ext->type == NEAP_NAK_START) {
+  } else if (ext->type == NEAP_NAK_START && m->to) {
     if (is_remote) nakack_on_start(n, s, ext);
   } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
     n->metrics.malformed++;

@@ -72,7 +72,10 @@ void nakack_update_gate(struct neap_pacer *pacer)
   n->sender.in_flight_limit = neap_min(n->sender.max_bytes, pacer->max_window);
   struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
     n->sender.released.messages + n->params.window_messages};
-  limit.bytes = neap_min(limit.bytes, nakack_hold_send_limit(n));
+  if (n->merge.hold) {
+    limit.bytes = neap_min(limit.bytes, n->merge.limit.bytes);
+    limit.messages = neap_min(limit.messages, n->merge.limit.messages);
+  }
   neap_pacer_set_gate(pacer, NULL, transmitted_charge(n), limit);
 }
 
@@ -529,19 +532,21 @@ static void poll_for_acks(struct nakack *n)
   if (nakack_announcement_needed(n)) nakack_announce(n);
 }
 
-/* No receiver limits the rate of a member that is alone. Its multicasts could overload its link, and
- * displace the messages that lead to a merge. Only tools need them, so this function empties `batch`
- * if it would overflow a leaky bucket. */
+/* No receiver limits the rate of a member that is alone. Its multicasts could overload its link,
+ * and displace the messages that lead to a merge. Only tools need them, so this function removes
+ * those from `batch` that would overflow a leaky bucket. */
 static void limit_lone_rate(struct nakack *n, struct neap_batch *batch)
 {
-  const uint64_t bytes_per_second = 64000; /* Half of 1 Mbit/s. */
-  uint64_t now = neap_now(&n->layer), size = neap_pacer_size(batch->bytes, batch->count);
-  uint64_t drained_at =
-    neap_max(n->sender.lone_drained_at, now) + size * NEAP_S(1) / bytes_per_second;
-  if (drained_at > now + NEAP_S(1))
-    neap_batch_free(batch);
-  else
-    n->sender.lone_drained_at = drained_at;
+  const uint64_t ns_per_byte = NEAP_S(1) / 64000; /* Half of 1 Mbit/s. */
+  uint64_t now = neap_now(&n->layer), *drained_at = &n->sender.lone_drained_at;
+  struct neap_batch allowed = {0};
+  while (batch->first && *drained_at < now + NEAP_S(1)) {
+    *drained_at = neap_max(*drained_at, now) + neap_pacer_size(batch->first->len, 1) * ns_per_byte;
+    neap_batch_push(&allowed, neap_batch_pop(batch));
+  }
+  n->metrics.dropped_alone += batch->count;
+  neap_batch_free(batch);
+  *batch = allowed;
 }
 
 static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)

@@ -14,7 +14,8 @@
 
 /* A slab is used for further frames only if this many bytes are free, so that reads stay large. */
 enum { MIN_READ = 8192 };
-/* Of connect_timeout. With more, TCP's own backoff would notice a healed partition late. */
+/* connect_timeout doubles this often. With more, TCP's own backoff would notice a healed partition
+ * late. */
 enum { MAX_TIMEOUT_DOUBLINGS = 2 };
 
 static const char *const fault_texts[TCP_FAULTS] = {

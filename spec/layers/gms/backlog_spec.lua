@@ -117,7 +117,8 @@ describe("gms with a backlog", function()
       local function join(name)
         g:join(name, { message = function(_, _, msg)
           if name ~= "cho" then return end
-          count, max_age = count + 1, math.max(max_age, g.sim:now() - tonumber(msg.body:match "%d+"))
+          count = count + 1
+          max_age = math.max(max_age, g.sim:now() - tonumber(msg.body:match "%d+"))
         end }):run "2s"
       end
       join "ann"
@@ -142,6 +143,44 @@ describe("gms with a backlog", function()
       assert(max_age < 4e9, max_age)
     end)
   end
+
+  it("keeps a slow joiner in the view while a long backlog could fill its deep queue", function()
+    g = group.empty { stack = "lan", mtu = "1472B", checking = false, capacity = "625kB",
+      queue = "128kB" }:form { "ann", "bob" }
+    for _, from in ipairs { "ann", "bob" } do
+      g.sim:set { from = from, to = "cho", capacity = "125kB", queue = "2MB", bottleneck = 1 }
+    end
+    assert(g.ann:send(("x"):rep(15e6)))
+    g:run "300ms":join "cho":run "40s"
+    assert.equal(1, #g.views.cho)
+    g:agree(THREE)
+  end)
+
+  it("accepts bursts again from a sender that was busy during a join", function()
+    g = group.empty { stack = "lan", mtu = "1472B", checking = false, capacity = "40MB",
+      queue = "1MB" }:form { "ann", "bob" }
+    local body, count = ("x"):rep(10000), 0
+    g.sim:spawn(function()
+      while #g.ann:view().members < 3 do g.ann:send(body) end
+    end)
+    g:run "200ms":join "cho":run "5s"
+    assert(g.ann:send "after a pause")
+    g:run "1s"
+    while g.ann:send(body, { block = false }) do count = count + 1 end
+    assert(count > 20, count) -- The minimum backlog has 6.
+  end)
+
+  it("does not let a forged notice skip the multicasts of an established member", function()
+    form "vsync"
+    for _, to in ipairs { false, "bob" } do
+      g.sim:inject { from = "ann", to = to or nil, nakack = { type = "start", low = 500000 } }
+      g:run "1min"
+    end
+    g:send("ann", 1, 5)
+    g:run "1s"
+    assert.equal(group.sequence(5), g:received "bob")
+    assert.equal(2, g.bob.stack.nakack.malformed)
+  end)
 
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
     form "lan"
