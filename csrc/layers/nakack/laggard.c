@@ -11,7 +11,7 @@
  *
  * A receiver stands out if it is far worse than the median of the others. Equally slow receivers
  * thus have no laggard. The path comes first, because with total order a slow path to the sequencer
- * causes a backlog at all other members.
+ * causes a backlog at all other members. A path does not count as slow while most others are busy.
  *
  * A receiver gains a point in each sample in which it stands out, and loses one in any other. It is
  * named when it reaches MAX_POINTS, until it has none left.
@@ -109,13 +109,29 @@ static struct stream *find_outlier(
   return 2 * better >= others ? worst : NULL;
 }
 
+/* True if most paths other than that of `worst` queue a packet or more, and so are busy for most of
+ * the time. Of nearly equal links, the slowest gets the whole excess, and thus by far the longest
+ * queue, but the sender would be little faster without it. */
+static bool are_other_paths_busy(const struct nakack *n, const struct stream *worst)
+{
+  uint32_t busy = 0;
+  if (n->pacer.mode == NEAP_CONGESTION_OFF) return false; /* Unpaced bursts queue on any path. */
+  for (const struct neap_path *path = n->pacer.paths; path; path = path->next) {
+    const struct neap_estimate *e = &path->congestion.estimate;
+    busy += path != &worst->path && neap_estimate_is_delayed(e) &&
+            neap_estimate_queue_delay(e) * neap_estimate_rate(e) > e->packet;
+  }
+  return 2 * busy >= n->pacer.path_count;
+}
+
 /* Like find_outlier, for a measure that grows with the round trip. The reports of a member that
  * sends too can wait behind its own data, so the time that they spend in a queue does not count. */
 static struct stream *find_slow_path(
   const struct nakack *n, measure_fn *measure, double min, double factor)
 {
   const struct stream *s = find_outlier(n, measure, min, factor);
-  return s ? find_outlier(n, measure, min, factor / (1 - s->path.return_path.share)) : NULL;
+  if (!s || are_other_paths_busy(n, s)) return NULL;
+  return find_outlier(n, measure, min, factor / (1 - s->path.return_path.share));
 }
 
 static struct stream *find_worst_path(const struct nakack *n)

@@ -187,6 +187,18 @@ describe("equally slow receivers", function()
     assert(count <= 2, count)
   end)
 
+  it("are not named by a member whose own links are slow", function()
+    for _, queue in ipairs { "128kB", "512kB" } do
+      local g = group.new { stack = "lan", names = { "ann", "bob", "cho", "dee" }, latency = "2ms",
+        mtu = "1472B", capacity = "1250kB", queue = queue, checking = false,
+        message = function() end }
+      set_links(g, "cho", "capacity", "125kB")
+      flood(flood(g, "bob"), "cho"):run "40s"
+      assert.same({ "cho holds back this member's multicasts: slow link" }, warnings(g))
+      g.sim:close()
+    end
+  end)
+
   it("are not named for a loss that is long past", function()
     group.each_seed(4, function(seed)
       local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
