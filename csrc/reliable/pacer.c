@@ -49,6 +49,9 @@
 /* A delay on the return path that has not halved for this long may be a longer route, which the
  * controller has to learn. A guess. */
 #define MAX_RETURN_QUEUE_AGE NEAP_S(20)
+/* A shorter delay on that path may be jitter. Without it, the RTTs would be too uniform, and the
+ * controller would take the jitter that remains for a queue. */
+#define MIN_RETURN_DELAY NEAP_MS(20)
 #define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
 #define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
@@ -637,7 +640,7 @@ static uint64_t sample_return_delay(
   }
   back->max_delay = neap_max(back->max_delay, delay);
   /* With `aimd`, only the delay ends slow start before a whole window overflows. */
-  if (p->mode == NEAP_CONGESTION_AIMD) return 0;
+  if (p->mode == NEAP_CONGESTION_AIMD || delay < MIN_RETURN_DELAY) return 0;
   delay = excess(delay, FORWARD_QUEUE_WEIGHT * neap_min(queued - delay, MAX_RTT));
   return neap_min(delay, MAX_SLOW_TIMEOUT);
 }

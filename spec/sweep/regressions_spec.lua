@@ -52,6 +52,8 @@ describe("loss recovery #once", function()
       "ucast,size=122000,mbit=410,rtt=38.2,jitter=0.858,reorder=2.52" },
     { "is not held down by tests that succeed by chance", "R3.goodput", limit = 2.5, seeds = 3,
       "mcast,members=5,size=2100000,mbit=361,rtt=140,jitter=10.4,loss=27.3,burst=7,reorder=13.9" },
+    { "does not take jitter on the return path for a queue", "R3.goodput", limit = 1.8, seeds = 5,
+      "mcast,ack,members=8,size=863000,mbit=388,rtt=1.05,jitter=6.43,loss=8.57,reorder=5.12" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
   } do
