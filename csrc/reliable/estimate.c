@@ -26,8 +26,10 @@ enum {
 #define HOST_DELAY ((double)NEAP_MS(3))
 /* Two RTTs that differ by less are not told apart. */
 #define RESOLUTION ((double)NEAP_US(200))
-/* A larger difference between two samples is not taken for jitter. */
+/* A larger difference between two samples is not taken for jitter. On a slow path, a few queued
+ * packets more or less cause as much. A fast path has twice the limit. */
 #define MAX_DEVIATION ((double)NEAP_MS(10))
+#define FAST_PACKET_TIME ((double)NEAP_MS(2)) /* A fast path carries a packet within this time. */
 /* An RTT that stays raised for LIFETIME_ROUNDS round trips, within these limits, may be a longer
  * route. The upper limit is BBR's MinRTTFilterLen. */
 #define MIN_LIFETIME ((double)NEAP_S(2))
@@ -118,7 +120,8 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   bool is_first = e->samples == 1, was_queued = neap_estimate_is_queued(e);
   /* The first sample may be a lucky one, so much jitter is assumed. */
   double difference = is_first ? MAX_DEVIATION : fabs(rtt - e->latest_rtt);
-  e->deviation += (fmin(difference, MAX_DEVIATION) - e->deviation) / e->samples;
+  double max = MAX_DEVIATION * (neap_estimate_rate(e) * FAST_PACKET_TIME > e->packet ? 2 : 1);
+  e->deviation += (fmin(difference, max) - e->deviation) / e->samples;
   e->latest_rtt = rtt;
   /* A queue can vanish at once, whereas a rise may be a single stall. */
   bool has_fallen = e->rtt - rtt > 4 * e->deviation + RESOLUTION;
