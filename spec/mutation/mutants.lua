@@ -1061,6 +1061,10 @@ return {
         previous); if (previous) neap_event_up(&g->layer, &late); if (false)]] },
   },
   ["csrc/layers/nakack/digest.c"] = {
+    { id = 1773, specs = { "layers/gms/backlog_spec" },
+      doc = "A joiner with virtual synchrony fetches the backlog of each sender.",
+      from = "if (s->remote.highest_acked >= s->remote.start_seqno) return;",
+      to = "if (s) return;" },
     { id = 547, specs = { "layers/nakack/nakack_spec" },
       doc = "A stream resumes one seqno too late.",
       from = "if (!s->is_open) nakack_resume_stream(n, s, entry->peer, entry->delivered);",
@@ -1187,10 +1191,6 @@ return {
       to = "uint64_t ackable = neap_min(s->win.hd, s->hold_limit); struct neap_msg *m" },
   },
   ["csrc/layers/nakack/sender.c"] = {
-    { id = 1773, specs = { "layers/gms/backlog_spec" },
-      doc = "A joiner with virtual synchrony fetches the backlog of each sender.",
-      from = "nakack_send_start(n, s);",
-      to = ";" },
     { id = 1774, specs = { "layers/gms/backlog_spec" },
       doc = "A member that is alone transmits at full speed.",
       from = "n->layer.view->count == 1) limit_lone_rate",

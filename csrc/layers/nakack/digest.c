@@ -416,22 +416,13 @@ void nakack_merge_digest(
  *
  * A digest is older than the view that adds a member, so the member also needs each sender's
  * backlog. With virtual synchrony it would discard that, and meanwhile the flush would block the
- * group. The sender therefore answers its acks with START, until it has skipped the backlog. */
+ * group. The sender therefore answers its acks with START, until it has acked the backlog.
+ * The member accepts that only as the start of the stream, so that higher layers see no gap. */
 
-/* A sender that installs the view later than this is excluded by the flush. */
-#define START_TIMEOUT NEAP_S(60)
-
-/* Called when the member of `s` has joined or is reunited. */
-void nakack_prepare_start(struct nakack *n, struct stream *s)
+/* Sends START to the member of `s`, if its ack is below its start_seqno. */
+void nakack_offer_start(struct nakack *n, const struct stream *s)
 {
-  if (!neap_stack_provides(n->layer.stack, "sync")) return;
-  s->remote.start_seqno = n->own->win.high;
-  s->start_deadline = neap_now(&n->layer) + START_TIMEOUT;
-}
-
-/* Sends START to the member of `s`, whose ack is below its start_seqno. */
-void nakack_send_start(struct nakack *n, const struct stream *s)
-{
+  if (s->remote.highest_acked >= s->remote.start_seqno) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);
   m->marks |= NEAP_EXPEDITED;
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){.type = NEAP_NAK_START,
@@ -444,8 +435,8 @@ void nakack_send_start(struct nakack *n, const struct stream *s)
 /* Skips the multicasts that the sender of `s` has sent before this member was in its view. */
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext)
 {
-  if (ext->low <= s->win.hd) return;
-  if (neap_now(&n->layer) >= s->start_deadline || ext->mode > NAKACK_ACK ||
+  if (ext->low <= s->win.hd || highest_passed_up(n, s) != s->receipts->start) return;
+  if (!neap_stack_provides(n->layer.stack, "sync") || ext->mode > NAKACK_ACK ||
       ext->low - s->win.hd >= NAKACK_MAX_WINDOW_SPAN) {
     n->metrics.malformed++;
     return;

@@ -47,6 +47,7 @@
 #include "layers/nakack/nakack.h"
 
 #include "config/reconfig.h"
+#include "core/guarantee.h"
 #include "wire/compat.h"
 
 static const struct neap_header nakack_headers[] = {
@@ -500,7 +501,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->remote.in_view = true;
   /* Earlier multicasts do not count as in transit to the joiner. */
   s->remote.highest_received = n->own->win.high;
-  nakack_prepare_start(n, s);
+  if (neap_stack_provides(n->layer.stack, "sync")) s->remote.start_seqno = n->own->win.high;
   return true;
 }
 

@@ -177,7 +177,6 @@ struct stream {
   /* The sender's entry in the latest merge digest, or its START. Purged messages up to it may be
    * skipped, and those that still arrive show that the sender makes progress. */
   uint64_t merge_seqno;
-  uint64_t start_deadline;           /* Until when START is accepted. */
   struct merge_repair *merge_repair; /* Owned, or NULL. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
   enum { PURGE_NONE, PURGE_IN_PROGRESS, PURGE_POSSIBLE } merge_purge;
@@ -461,8 +460,7 @@ void nakack_archive_stream(struct nakack *n, struct stream *s, const struct neap
 void nakack_resume_stream(struct nakack *n, struct stream *s, struct neap_peer *peer, uint64_t at);
 int nakack_list_departed(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-void nakack_prepare_start(struct nakack *n, struct stream *s);
-void nakack_send_start(struct nakack *n, const struct stream *s);
+void nakack_offer_start(struct nakack *n, const struct stream *s);
 void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_ext_hdr *ext);
 void nakack_skip_purged(struct nakack *n, struct stream *s, uint64_t low);
 void nakack_skip_with_warning(struct nakack *n, struct stream *s, uint64_t low, const char *when);

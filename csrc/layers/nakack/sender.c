@@ -761,7 +761,7 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
   }
   record_ack(n, s, seqno);
   if (!n->all_neap) nakack_probe_jgroups_joiner(n, s);
-  if (s->remote.highest_acked < s->remote.start_seqno) nakack_send_start(n, s);
+  nakack_offer_start(n, s);
   /* A new member can start beyond multicasts that still wait here. */
   if (s->path.peer && s->remote.highest_acked > highest_transmitted(n))
     neap_pacer_exempt(&n->pacer, &s->path, s->remote.highest_acked - highest_transmitted(n));

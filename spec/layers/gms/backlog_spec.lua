@@ -179,7 +179,7 @@ describe("gms with a backlog", function()
     g:send("ann", 1, 5)
     g:run "1s"
     assert.equal(group.sequence(5), g:received "bob")
-    assert.equal(2, g.bob.stack.nakack.malformed)
+    assert.equal(1, g.bob.stack.nakack.malformed) -- The multicast.
   end)
 
   it("founds a group in bounded time if the members that it hears cannot hear it", function()
