@@ -34,7 +34,8 @@
 #define MAX_BACKLOG_FACTOR 5
 /* An exemption covers an ordinary backlog. A longer overload would endanger failure detection. */
 #define MAX_EXEMPT_TIME NEAP_S(1)
-#define UNRESTRICTED (UINT64_MAX / 2) /* As proven_bytes, which still grows. */
+/* The value of proven_bytes that sets no limit. Reports still add to it. */
+#define UNRESTRICTED (UINT64_MAX / 2)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
 /* Coasting for longer would prolong an overflow or an outage too much. */
@@ -49,8 +50,8 @@
 /* A delay on the return path that has not halved for this long may be a longer route, which the
  * controller has to learn. A guess. */
 #define MAX_RETURN_QUEUE_AGE NEAP_S(20)
-/* A shorter delay on that path may be jitter. Without it, the RTTs would be too uniform, and the
- * controller would take the jitter that remains for a queue. */
+/* A shorter delay on the return path may be jitter. Subtracting it would make the RTTs too uniform,
+ * and the controller would take the jitter that remains for a queue. */
 #define MIN_RETURN_DELAY NEAP_MS(20)
 #define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
 #define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
