@@ -326,6 +326,27 @@ describe("tcp after an outage", function()
   end))
 end)
 
+describe("tcp with heavy loss on a long path", function()
+  -- Most pairs of a new group have yet to connect, so they have no round trip of their own.
+  for _, case in ipairs { { latency = "150ms", loss = 0.5 }, { latency = "300ms", loss = 0.4 } } do
+    it("connects the members of a new group: " .. case.latency, function()
+      group.each_seed(4, function(seed)
+        local g = group.empty { seed = seed, stack = "tcp", latency = case.latency,
+          with = { tcpping = { initial_hosts = "m1" } } }
+        local names = {}
+        for index = 1, 16 do names[index] = "m" .. index end
+        g:form { "m1" }
+        for index = 2, #names do g:join(names[index]) end
+        g:wait(names, 30e9)
+        local view = g:view "m1"
+        g.sim:set { loss = case.loss, tcp_window = "1MB" }
+        assert.equal(view, g:run("30s"):view "m1")
+        assert.equal(0, g:total("tcp", "rejected_greeting"))
+      end)
+    end)
+  end
+end)
+
 local function forget_all(g, names)
   for _, from in ipairs(names) do
     for _, to in ipairs(names) do g.sim:reset { from = from, to = to, silent = true } end

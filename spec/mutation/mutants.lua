@@ -1761,6 +1761,10 @@ return {
       to = "&& is_relayed(tcp, c) && false" },
   },
   ["csrc/layers/transport/tcp_route.c"] = {
+    { id = 1775, specs = { "layers/tcp_spec" },
+      doc = "On a long path, a new route gives up each rescue before it can succeed.",
+      from = "tcp->latest_rtt = r->rtt;",
+      to = "" },
     { id = 7802, specs = { "layers/tcp_spec" },
       doc = "A partial frame continues on the next connection.",
       from = "r->active = r->spare; r->written = 0;",

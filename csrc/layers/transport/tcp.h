@@ -165,6 +165,7 @@ struct tcp {
   struct neap_link connect_queue; /* The routes that wait to connect to a seed, oldest first. */
   struct neap_link seed_connects; /* The running connects that have come from that queue. */
   uint32_t seed_connect_count;
+  uint64_t latest_rtt;         /* The `rtt` of the route that has last measured it, or 0. */
   struct neap_slab *read_slab; /* Owned, or NULL. A buffer with space for more input. */
   /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
   struct tcp_connection *reading;

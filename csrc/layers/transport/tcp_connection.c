@@ -41,14 +41,15 @@ static void unlist(struct tcp *tcp, struct tcp_connection *c)
   neap_link_remove(&c->link);
 }
 
-/* Closes and frees `c`. Sends a close frame first, unless a frame is incomplete. */
+/* Closes and frees `c`. Sends a close frame first if it would follow a greeting or a frame. */
 void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
 {
   uint8_t bytes[NEAP_FRAME_PREFIX];
   neap_write_u32(&(struct neap_writer){bytes, bytes + sizeof bytes, false}, NEAP_CLOSE_FRAME);
+  bool has_greeted = c->state != TCP_CONNECTING && !neap_addr_none(&c->addr);
   bool is_mid_frame = c->has_partial_answer || (is_active(c) && c->route->written);
   NEAP_ASSERT(!tcp->reading);
-  if (!is_mid_frame && !neap_addr_none(&c->addr) && tcp->t.version >= NEAP_CLOSE_FRAME_VERSION)
+  if (has_greeted && !is_mid_frame && tcp->t.version >= NEAP_CLOSE_FRAME_VERSION)
     tcp_world(tcp)->stream_write(c->stream, &(struct neap_slice){bytes, sizeof bytes}, 1);
   tcp_world(tcp)->stream_close(c->stream);
   if (c->route) tcp_route_detach(tcp, c);

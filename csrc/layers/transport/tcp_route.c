@@ -31,6 +31,8 @@ enum {
 /* A stalled route tries a new connection after this time plus a round trip. It is the shortest
  * retransmission timeout of Linux. */
 #define RESCUE_INTERVAL NEAP_MS(200)
+/* The two add up to the time after which TCP itself repeats a SYN (RFC 6298). */
+#define MAX_ASSUMED_RTT NEAP_MS(800)
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
 
@@ -156,9 +158,12 @@ static bool is_writable(const struct tcp_route *r)
   return is_connected(r) && !r->active->blocked && !r->is_stalled;
 }
 
+/* A route that has no round trip yet assumes that of another. On a long path, its connects would
+ * otherwise all be overdue, and each rescue be given up before it can succeed. */
 static void start_stall_timer(struct tcp *tcp, struct tcp_route *r)
 {
-  neap_timer_start(&tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + r->rtt);
+  uint64_t rtt = r->rtt ? r->rtt : neap_min(tcp->latest_rtt, MAX_ASSUMED_RTT);
+  neap_timer_start(&tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + rtt);
 }
 
 /* Returns the virtual start time of a new frame of `len` bytes, and charges it to its lane. It is
@@ -378,8 +383,11 @@ static void end_stall(struct tcp *tcp, struct tcp_route *r)
  * SYN, which TCP repeats only after a second. A stall outlasts the connection on which it began. */
 static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route *r)
 {
-  if (is_connected(r)) return tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
-  return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
+  if (!is_connected(r))
+    return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
+  enum neap_stream_output output = tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
+  tcp->latest_rtt = r->rtt;
+  return output;
 }
 
 /* Called after output. Gives a non-member that has long sent nothing a last chance to answer. A
