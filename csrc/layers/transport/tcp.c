@@ -12,9 +12,11 @@ static const struct neap_attr tcp_attrs[] = {
   NEAP_TRANSPORT_ENDPOINT_ATTRS(7800),
   {NEAP_PARAM, "connect_timeout", AT(connect_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Time limit for establishing a connection, and for the first valid packet on an "
-           "accepted one. After connects to an address have timed out, the next gets up to four "
-           "times as long. A change applies to later connections."},
+    .doc =
+      "Time limit for establishing a connection, and for the first valid packet on an "
+      "accepted one. It is up to four times as long for connects to Neap members, after connects "
+      "have timed out, and for the handshake of `encrypt`. A change applies to later "
+      "connections."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time after which a connection is closed if the other host accepts none of its data "

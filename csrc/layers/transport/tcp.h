@@ -23,7 +23,8 @@
  *                         valid packet (1)
  *
  * The first two states end after connect_timeout, and so does a spare that stays silent that long.
- * After a connect has timed out, the next ones to that address get longer.
+ * A connect gets longer if it goes to a Neap member or follows a timeout, and an unidentified
+ * connection once the sealer has answered it.
  *
  * TCP doubles its pause after each loss, so it notices the end of an outage late, and under heavy
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is

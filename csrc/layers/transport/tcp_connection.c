@@ -149,6 +149,11 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
     tcp_flush(t);
     return;
   }
+  /* A valid packet is now a round trip away, so the connection gets as long as a connect. */
+  uint64_t now = neap_now(&t->layer);
+  uint64_t deadline = c->opened_at + (tcp->connect_timeout << MAX_TIMEOUT_DOUBLINGS);
+  if (c->state == TCP_UNIDENTIFIED && deadline > now)
+    neap_timer_start(&t->layer, &c->timer, deadline - now);
   uint8_t prefix[NEAP_FRAME_PREFIX];
   neap_write_u32(&(struct neap_writer){prefix, prefix + sizeof prefix, false}, answer->len);
   struct neap_slice packet = {answer->at, answer->len};
@@ -335,6 +340,16 @@ static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream
   return c;
 }
 
+/* Returns the time limit for the next connect of `r`. The handshake may wait in the queue of a full
+ * link. A route that has rescues loses nothing by waiting, so it starts with the longest limit. */
+static uint64_t connect_time(const struct tcp *tcp, const struct tcp_route *r)
+{
+  const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
+  uint64_t doublings = r->error == ETIMEDOUT ? r->failures : 0;
+  if (member && neap_peer_is_neap(member)) doublings = MAX_TIMEOUT_DOUBLINGS;
+  return tcp->connect_timeout << neap_min(doublings, MAX_TIMEOUT_DOUBLINGS);
+}
+
 /* Starts a connect to the address of `r`. Returns NULL and sets *error if that fails at once. */
 static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r, int *error)
 {
@@ -350,9 +365,7 @@ static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r
   c->addr = r->addr;
   c->outgoing = true;
   c->route = r;
-  if (r->error == ETIMEDOUT) /* The handshake may wait in the queue of a full link. */
-    neap_timer_start(&tcp->t.layer, &c->timer,
-      tcp->connect_timeout << neap_min(r->failures, MAX_TIMEOUT_DOUBLINGS));
+  neap_timer_start(&tcp->t.layer, &c->timer, connect_time(tcp, r));
   return c;
 }
 

@@ -87,11 +87,36 @@ describe("gms with a backlog", function()
     for _, name in ipairs(FOUR) do assert.equal(id, g[name]:view().id) end
   end)
 
-  it("tcp: merges with a joiner whose round trip exceeds connect_timeout", function()
-    g = group.empty { stack = "tcp", mtu = "1472B" }:form(THREE):run "2s"
-    fill_shared_link(2)
-    g:run("20s"):join("dan"):wait(FOUR, 30e9)
-  end)
+  for stack, limit in pairs { tcp = 30e9, secure_tcp = 50e9 } do
+    it(stack .. ": merges with a joiner whose round trip exceeds connect_timeout", function()
+      g = group.empty { stack = stack, mtu = "1472B" }:form(THREE):run "2s"
+      fill_shared_link(2)
+      g:run("20s"):join("dan"):wait(FOUR, limit)
+    end)
+  end
+
+  -- Most pairs of a new group have yet to connect, and their handshakes wait in the queues.
+  for stack, queue in pairs { tcp = "300kB", secure_tcp = "200kB" } do
+    it(stack .. ": excludes no member of a new group that fills its links at once", function()
+      local names = {}
+      for index = 1, 24 do names[index] = "m" .. index end
+      g = group.empty { stack = stack, mtu = "1472B", latency = "10ms", checking = false,
+        with = { tcpping = { initial_hosts = "m1" } } }:form { "m1" }
+      for index = 2, #names do g:join(names[index]) end
+      g:wait(names, 30e9)
+      local id = g.m1:view().id
+      g.sim:set { capacity = "125kB", tcp_window = queue }
+      for index, to in ipairs(names) do
+        for _, from in ipairs(names) do
+          if from ~= to then g.sim:set { from = from, to = to, bottleneck = index } end
+        end
+      end
+      g.sim:spawn(function()
+        while g.m2:send(("x"):rep(8000)) do neap.sleep "5ms" end
+      end)
+      assert.equal(id, g:run("30s").m1:view().id)
+    end)
+  end
 
   it("merges with a member that was alone and multicasts as fast as it can", function()
     form "vsync"
