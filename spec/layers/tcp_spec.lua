@@ -326,6 +326,26 @@ describe("tcp after an outage", function()
   end))
 end)
 
+describe("tcp joiners under loss", function()
+  for _, case in ipairs { { latency = "1ms", loss = 0.3 }, { latency = "125ms", loss = 0.1 },
+    { latency = "300ms", loss = 0.05 } } do
+    it("found no group of their own: " .. case.latency, function()
+      group.each_seed(2, function(seed)
+        local g = group.empty { seed = seed, stack = "tcp", latency = case.latency,
+          with = { tcpping = { initial_hosts = "m1" } } }:form { "m1" }
+        local names = { "m1" }
+        g.sim:set { loss = case.loss, tcp_window = "1MB" }
+        for index = 2, 16 do
+          names[index] = "m" .. index
+          g:join(names[index])
+        end
+        g:wait(names, 30e9)
+        for _, name in ipairs(names) do assert.equal("m1", g.views[name][1].members[1]) end
+      end)
+    end)
+  end
+end)
+
 describe("tcp with heavy loss on a long path", function()
   -- Most pairs of a new group have yet to connect, so they have no round trip of their own.
   for _, case in ipairs { { latency = "150ms", loss = 0.5 }, { latency = "300ms", loss = 0.4 } } do

@@ -235,14 +235,14 @@ static uint32_t count_found(const struct discovery *d)
 }
 
 /* Restarts the timeout of a joiner's round from the last sign of a member that may yet respond: a
- * new connection, or a packet before the first response or during a handshake. No response can
- * arrive while the local address is tentative. */
+ * new connection plus its round trips, or a packet before the first response or during a
+ * handshake. No response can arrive while the local address is tentative. */
 static void extend_round(struct discovery *d)
 {
   if (d->layer.view || d->round.found_coordinator) return;
   const struct neap_stack *stack = d->layer.stack;
   bool is_answered = count_found(d) > 0;
-  uint64_t sign_at = stack->transport.connected_at;
+  uint64_t sign_at = stack->transport.answer_due_at;
   if (!is_answered || (stack->sealer && stack->sealer->has_handshake(stack->sealer)))
     sign_at = neap_max(sign_at, stack->transport.heard_at);
   if (stack->transport.is_tentative) sign_at = neap_now(&d->layer);

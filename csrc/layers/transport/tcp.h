@@ -30,6 +30,7 @@
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
  * therefore "stalled" once TCP backs off or a connect is overdue. It then keeps its frames, and
  * tries a new "rescue" connection several times a second. The first to work becomes active.
+ * A joiner does the same for every overdue connect.
  *
  * A proxy hides all that: it acknowledges data even if its own connection is dead. An active
  * connection is "silent" if nothing has arrived on it although something should have. The failure
@@ -166,7 +167,7 @@ struct tcp {
   struct neap_link connect_queue; /* The routes that wait to connect to a seed, oldest first. */
   struct neap_link seed_connects; /* The running connects that have come from that queue. */
   uint32_t seed_connect_count;
-  uint64_t latest_rtt;         /* The `rtt` of the route that has last measured it, or 0. */
+  uint64_t latest_rtt;         /* The latest round trip on any route, up to a limit; or 0. */
   struct neap_slab *read_slab; /* Owned, or NULL. A buffer with space for more input. */
   /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
   struct tcp_connection *reading;
@@ -198,6 +199,7 @@ void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connect
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r);
 void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member);
+void tcp_route_on_handshake(struct tcp *tcp, const struct tcp_connection *c);
 void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);

@@ -107,6 +107,8 @@ void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
   bool is_rescue = c == r->rescue;
+  bool is_remote = !neap_addr_same_host(&r->addr, &tcp->t.physical_addr);
+  if (error == ECONNREFUSED && is_remote && !is_rescue && !r->error) tcp_route_on_handshake(tcp, c);
   tcp_close_connection(tcp, c);
   if (!is_rescue) tcp_route_on_connect_failed(tcp, r, error);
 }
@@ -392,6 +394,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
   if (c == r->rescue && !tcp_route_accept_rescue(tcp, r)) return;
+  tcp_route_on_handshake(tcp, c);
   struct neap_writer w = {c->greeting, c->greeting + sizeof c->greeting, false};
   neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);
   /* The send buffer of a new connection is empty, so the greeting fits. */

@@ -162,8 +162,8 @@ static bool is_writable(const struct tcp_route *r)
  * otherwise all be overdue, and each rescue be given up before it can succeed. */
 static void start_stall_timer(struct tcp *tcp, struct tcp_route *r)
 {
-  uint64_t rtt = r->rtt ? r->rtt : neap_min(tcp->latest_rtt, MAX_ASSUMED_RTT);
-  neap_timer_start(&tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + rtt);
+  neap_timer_start(
+    &tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + (r->rtt ? r->rtt : tcp->latest_rtt));
 }
 
 /* Returns the virtual start time of a new frame of `len` bytes, and charges it to its lane. It is
@@ -301,14 +301,18 @@ static bool expects_member(const struct tcp *tcp, const struct tcp_route *r)
   return false;
 }
 
+static void connect_route(struct tcp *tcp, struct tcp_route *r)
+{
+  tcp_connect(tcp, r);
+  if (!r->is_stalled) start_stall_timer(tcp, r);
+}
+
 static void connect_or_queue(struct tcp *tcp, struct tcp_route *r)
 {
-  if (expects_member(tcp, r)) {
-    tcp_connect(tcp, r);
-    if (!r->is_stalled) start_stall_timer(tcp, r);
-  } else if (neap_list_empty(&r->queued)) {
+  if (expects_member(tcp, r))
+    connect_route(tcp, r);
+  else if (neap_list_empty(&r->queued))
     neap_link_insert_before(&tcp->connect_queue, &r->queued);
-  }
 }
 
 /* Starts the connects from the queue for which there is room. */
@@ -317,7 +321,7 @@ static void serve_connect_queue(struct tcp *tcp)
   while (!neap_list_empty(&tcp->connect_queue) && tcp->seed_connect_count < TCP_MAX_SEED_CONNECTS) {
     struct tcp_route *r = NEAP_CONTAINER_OF(tcp->connect_queue.next, struct tcp_route, queued);
     neap_link_remove(&r->queued);
-    tcp_connect(tcp, r);
+    connect_route(tcp, r);
     if (!r->active) continue;
     neap_link_insert_before(&tcp->seed_connects, &r->active->link);
     tcp->seed_connect_count++;
@@ -386,7 +390,7 @@ static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route 
   if (!is_connected(r))
     return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
   enum neap_stream_output output = tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
-  tcp->latest_rtt = r->rtt;
+  tcp->latest_rtt = neap_min(r->rtt, MAX_ASSUMED_RTT);
   return output;
 }
 
@@ -416,15 +420,24 @@ void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
   tcp_connect_rescue(tcp, r);
 }
 
+/* True if a stall of `r` justifies a rescue. JGroups may refuse a second connection, so that takes
+ * a Neap member or a route without one. A joiner would found its own group before TCP repeats a
+ * lost SYN. */
+static bool may_rescue(const struct tcp *tcp, const struct tcp_route *r)
+{
+  if (!tcp->t.layer.view) return r->active && !is_connected(r);
+  const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
+  return member && neap_peer_is_neap(member);
+}
+
 static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
   struct tcp_route *r = NEAP_CONTAINER_OF(timer, struct tcp_route, stall_timer);
   enum neap_stream_output output = examine_output(tcp, r);
-  struct neap_peer *member = output == NEAP_OUTPUT_STALLED ? tcp_member_at(tcp, &r->addr) : NULL;
   if (output != NEAP_OUTPUT_DELIVERED) start_stall_timer(tcp, r);
   expire_if_silent(tcp, r);
-  if (member && neap_peer_is_neap(member)) { /* JGroups may refuse a second connection. */
+  if (output == NEAP_OUTPUT_STALLED && may_rescue(tcp, r)) {
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
     if (r->rescue) tcp_close_connection(tcp, r->rescue);
@@ -571,11 +584,21 @@ static void record_progress(struct tcp *tcp, const struct tcp_route *r)
   if (r->lane_end[NEAP_LANE_UNICAST] > start) member->ucast_progress.sent_at = now;
 }
 
+/* Called when a host has accepted the connect `c`, or has begun to refuse. Either tells a joiner
+ * the round trip, and that a member may yet answer from that host. With one loss, that takes two
+ * round trips. */
+void tcp_route_on_handshake(struct tcp *tcp, const struct tcp_connection *c)
+{
+  struct neap_layer *layer = &tcp->t.layer;
+  if (layer->view || c->route->has_connected) return;
+  tcp->latest_rtt = neap_min(neap_now(layer) - c->opened_at, MAX_ASSUMED_RTT);
+  uint64_t *due_at = &layer->stack->transport.answer_due_at;
+  *due_at = neap_max(*due_at, neap_now(layer) + 2 * tcp->latest_rtt);
+}
+
 /* Called when the active connection of `r` is established, or has buffer space again. */
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r)
 {
-  if (r->active->outgoing && !r->has_connected)
-    tcp->t.layer.stack->transport.connected_at = neap_now(&tcp->t.layer);
   r->has_connected |= r->active->outgoing;
   if (r->queued_bytes > FIFO_BYTES) record_progress(tcp, r);
   clear_error(r);
