@@ -756,6 +756,10 @@ return {
       to = "bool is_nested = false," },
   },
   ["csrc/layers/flush/view_change.c"] = {
+    { id = 1781, specs = { "layers/flush/flush_spec" },
+      doc = "A suspicion outlasts the flush that caused it.",
+      from = "withdraw_suspicion(f, f->installed->members[i]);",
+      to = ";" },
     { id = 1307, specs = { "layers/flush/flush_spec" },
       doc = "A view is installed without waiting for READY.",
       from = "if (f->phase == FLUSH_READY && !awaits_any(f))",

@@ -337,6 +337,34 @@ describe("flush", function()
       assert.equal("{ann bob}", g:log "ann")
     end)
 
+    -- bob's flush times out without dan's READY, while bob hears nothing from cho.
+    local function stall_bob(outage_from, outage)
+      g = form(FOUR, { with = { flush = { timeout = "4s" }, fd_all = { timeout = "40s" } } })
+      local stall = g:drop_flush("ready", "dan", "bob")
+      g.sim:spawn(function() g.ann:flush_group() end)
+      for _, name in ipairs { "cho", "dan" } do
+        g.sim:spawn(function()
+          while g[name]:send("chatter", { to = "bob" }) do neap.sleep "200ms" end
+        end)
+      end
+      local cut = g:run(outage_from).sim:drop { from = "cho", to = "bob" }
+      g:run(outage).sim:clear(cut)
+      g.sim:clear(stall)
+      assert.equal(1, g.bob.stack.flush.timeouts)
+    end
+
+    it("does not suspect a member for a short silence at the time of the timeout", function()
+      stall_bob("3900ms", "2500ms")
+      assert.equal(0, g.bob.stack.verify_suspect.confirmed)
+    end)
+
+    it("withdraws the suspicion of a silent member when the flush ends", function()
+      stall_bob("500ms", "6s")
+      assert.equal(1, g.bob.stack.verify_suspect.confirmed)
+      g:run("1min").sim:kill "ann"
+      assert.same({ "bob", "cho", "dan" }, g:run("500ms"):last_view("bob").members)
+    end)
+
     it("excludes a member that reports but never becomes ready", function()
       g = form(THREE, { with = { flush = { timeout = "2s" } } })
       g:drop_flush("ready", "bob", "ann")
