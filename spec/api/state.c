@@ -18,7 +18,7 @@ static void fetch_from_ann(void)
 CASE(streams_the_state_with_backpressure)
 {
   ann.state_size = STATE_SIZE;
-  join_pair(&ann, &bob, "state");
+  join_pair(&ann, &bob, "return extend('state', { state_transfer { window_bytes = '256kB' } })");
   fetch_from_ann();
   SAME_TEXT(ann.state_peer, "bob");
   SAME_TEXT(bob.state_peer, "ann");

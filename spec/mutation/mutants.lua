@@ -1570,6 +1570,10 @@ return {
       to = "false" },
   },
   ["csrc/layers/state_transfer/provider.c"] = {
+    { id = 1782, specs = { "layers/state_transfer/progress_spec" },
+      doc = "The window of a state transfer does not grow.",
+      from = "fmax(window, STATE_MIN_WINDOW)",
+      to = "fmax(0 * window, STATE_MIN_WINDOW)" },
     { id = 6507, specs = { "layers/state_transfer/jgroups_spec" },
       doc = "The hold ends as soon as a JGroups requester has acked the state.",
       from = "if (*slot) return;",

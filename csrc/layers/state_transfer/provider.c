@@ -29,12 +29,18 @@
 
 #include "layers/state_transfer/provider.h"
 
+#include <math.h>
 #include <stdio.h>
 #include <string.h>
 
 /* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 #define VIEW_REASON "the view changed before the state had been read"
+
+/* The window lasts for this time plus WINDOW_ROUNDS round trips. It grows only if that is longer
+ * than a chunk waits for its ack, which takes about eight round trips at 30 % loss. */
+#define WINDOW_TIME NEAP_MS(500)
+enum { WINDOW_ROUNDS = 16 };
 
 /* True while this member is sending its state, or preparing to. */
 bool state_is_providing(const struct state_transfer *s)
@@ -148,7 +154,7 @@ static void finish_request(struct provider *p)
   neap_digest_unref(p->provided_digest);
   p->provided_digest = NULL;
   state_jgroups_free_collected(p->shared, &p->collected);
-  p->barrier_id = p->send_offset = p->send_limit = 0;
+  p->barrier_id = p->send_offset = p->acked_bytes = p->send_limit = 0;
   p->state_was_read = false;
   state_serve_next(p);
 }
@@ -320,7 +326,7 @@ static uint64_t next_request(const struct provider *p)
 static bool has_unacked_chunks(const struct provider *p)
 {
   return p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
-         p->send_offset + p->send_window > p->send_limit;
+         p->send_offset > p->acked_bytes;
 }
 
 /* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
@@ -639,7 +645,7 @@ static uint64_t max_response(const struct provider *p)
 
 /* Called when the provider's application starts to read its state. `digest` lists the multicasts
  * that the state includes. Sends the digest to the requester and lets the application write the
- * first window_bytes of state. Refuses the request if no accurate digest exists (`digest` is
+ * first window of state. Refuses the request if no accurate digest exists (`digest` is
  * NULL). Mode flush ignores the digest. */
 static void on_read_begin(struct provider *p, struct neap_digest *digest)
 {
@@ -664,8 +670,7 @@ static void on_read_begin(struct provider *p, struct neap_digest *digest)
   reopen_barrier(p);
   /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
    * at which point the request is refused. */
-  p->send_limit = p->send_window =
-    is_jgroups ? 2 * max_response(p) : p->shared->params.window_bytes;
+  p->send_limit = is_jgroups ? 2 * max_response(p) : state_initial_window(p->shared);
   state_notify(
     p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
 }
@@ -689,6 +694,16 @@ static void on_read_end(struct provider *p, const struct neap_digest *seen)
   p->provided_digest = end_digest;
 }
 
+/* Returns the bytes that may be unacked. `auto` follows the mean rate of the transfer, so that it
+ * fills a long path, but does not keep other unicasts waiting for long on a slow one. */
+static uint64_t send_window(const struct provider *p)
+{
+  if (p->shared->params.window_bytes) return p->shared->params.window_bytes;
+  double rate = (double)p->acked_bytes / (double)(neap_now(p->layer) - p->first_chunk_at + 1);
+  double window = rate * (double)(WINDOW_TIME + WINDOW_ROUNDS * p->current.peer->base_rtt);
+  return (uint64_t)fmin(fmax(window, STATE_MIN_WINDOW), STATE_MAX_WINDOW);
+}
+
 static void send_chunk(struct provider *p, struct neap_state_write_event *event)
 {
   struct neap_msg *m = event->msg;
@@ -698,6 +713,7 @@ static void send_chunk(struct provider *p, struct neap_state_write_event *event)
   m->marks |= NEAP_INTERNAL;
   *neap_state_ext_hdr_put(m, p->layer) = (struct neap_state_ext_hdr){
     .type = NEAP_STATE_CHUNK, .number = p->current.number, .total = event->total_bytes};
+  if (!p->send_offset) p->first_chunk_at = neap_now(p->layer);
   p->send_offset += m->len;
   p->shared->metrics.bytes_sent += m->len;
   neap_pass_down_msg(p->layer, m);
@@ -794,8 +810,9 @@ void state_provide_on_msg(
     release_hold(p);
     if (p->step == PROVIDE_ENDED) finish_request(p);
   } else if (hdr->type == NEAP_STATE_CHUNK_ACK && p->step == PROVIDE_READING) {
-    if (hdr->bytes > p->send_offset || hdr->bytes + p->send_window <= p->send_limit) return;
-    p->send_limit = hdr->bytes + p->send_window;
+    if (hdr->bytes > p->send_offset || hdr->bytes <= p->acked_bytes) return;
+    p->acked_bytes = hdr->bytes;
+    p->send_limit = neap_max(p->send_limit, p->acked_bytes + send_window(p));
     neap_timer_stop(&p->stall_timer);
     record_progress(p);
     state_notify(

@@ -53,10 +53,11 @@ struct provider {
   uint64_t hold_id;
   uint64_t holds_taken; /* Number of holds so far; makes their ids unique. */
   uint64_t send_offset; /* Bytes of the current state sent so far. */
+  uint64_t acked_bytes; /* Those that the requester's application has consumed. */
+  uint64_t first_chunk_at;
   /* Flow control limit: the total number of bytes of state that the application may write. It rises
    * as the requester acks chunks. */
   uint64_t send_limit;
-  uint64_t send_window; /* Value of window_bytes when the transfer started. */
   /* Owned digest of the state being sent. At first it lists the multicasts that the state certainly
    * includes. When the application has finished reading its state, it is replaced by a digest of
    * all multicasts that the state may include. */

@@ -712,12 +712,12 @@ static void deliver_chunk(struct requester *r, struct neap_msg *m)
     NEAP_EVENT(state_chunk, .request_id = r->request_id, .total_bytes = total, .msg = m));
 }
 
-/* Passes the next chunks of a JGroups provider's state to the application, within window_bytes. */
+/* Passes the next chunks of a JGroups provider's state to the application, within the window. */
 static void deliver_response(struct requester *r)
 {
   const struct neap_msg *state = r->response;
   while (r->bytes_delivered < state->len) {
-    if (r->bytes_delivered - r->bytes_consumed >= r->shared->params.window_bytes) return;
+    if (r->bytes_delivered - r->bytes_consumed >= state_initial_window(r->shared)) return;
     struct neap_msg *m = neap_msg_new(r->layer->stack);
     uint32_t len =
       (uint32_t)neap_min(r->shared->params.chunk_size, state->len - r->bytes_delivered);

@@ -117,10 +117,11 @@ static const struct neap_attr state_transfer_attrs[] = {
            "slowing down the senders; a message counts as at least 64 bytes. Beyond it, each "
            "sender blocks when its window or its credits are used up. In mode `flush`, it also "
            "applies to the provider while that reads its state."},
-  {NEAP_PARAM, "window_bytes", AT(shared.params.window_bytes), "bytes", 256000, 1000, 4000000,
-    .live = NEAP_NOW,
-    .doc = "Maximum bytes of state sent but not yet consumed by the requester's application. A "
-           "change applies to the next transfer."},
+  {NEAP_PARAM, "window_bytes", AT(shared.params.window_bytes), "bytes", 0, 1000, STATE_MAX_WINDOW,
+    .words = "auto=0", .live = NEAP_NOW,
+    .doc =
+      "Maximum bytes of state sent but not yet consumed by the requester's application. `auto` "
+      "is 256 kB, and up to 4 MB on a long, fast path. A change applies to the next chunks."},
   {NEAP_PARAM, "chunk_size", AT(shared.params.chunk_size), "bytes", 16000, 100, 1000000,
     .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent in one message. Capped at the largest payload that the "

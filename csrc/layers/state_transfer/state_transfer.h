@@ -93,6 +93,15 @@ enum { STATE_REQUESTER_HOLD = 1, STATE_FIRST_PROVIDER_HOLD };
 /* The tag of the watch on a buffered multicast. Other watches have a provide_id, which is not 0. */
 enum { STATE_BUFFERED_TAG = 0 };
 
+/* The range of the window if window_bytes is `auto`. The minimum is enough for a LAN. */
+enum { STATE_MIN_WINDOW = 256000, STATE_MAX_WINDOW = 4000000 };
+
+/* Returns the window at the start of a transfer. */
+static inline uint64_t state_initial_window(const struct state_transfer *s)
+{
+  return s->params.window_bytes ? s->params.window_bytes : STATE_MIN_WINDOW;
+}
+
 /* True for a reliable multicast, including one that was reassembled or that a flush forwarded. */
 static inline bool state_is_reliable_mcast(const struct neap_msg *m)
 {

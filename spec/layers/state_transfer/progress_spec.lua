@@ -1,6 +1,7 @@
 -- The timeouts of a state transfer limit the time without progress, not its duration.
 
 local counters = require "support.counters"
+local group = require "support.group"
 local neap = require "neap"
 local state_group = require "support.state_group"
 
@@ -387,4 +388,37 @@ describe("a state transfer that stalls for longer than nakack.hold_timeout", fun
       assert.same({ 0, 0 }, { g.bob.nakack.holds, g.ann.nakack.retained })
     end)
   end
+end)
+
+describe("the window of a state transfer", function()
+  local STATE = ("s"):rep(8e6)
+
+  -- Starts a transfer from ann to bob. Returns the group, and a function that tests for its end.
+  local function start(link)
+    local g = group.empty { stack = "state", latency = link.latency, mtu = "1472B",
+      checking = false }:form { "ann", "bob" }
+    local is_done = false
+    g.ann:on("state_request", function() return STATE end)
+    g.bob:on("state", function(state) is_done = state == STATE end)
+    g.sim:set(link)
+    g.sim:spawn(function() g.bob:get_state() end)
+    return g, function() return is_done end
+  end
+
+  -- With 256 kB per round trip, these take 3.5, 9 and 60 s.
+  for _, case in ipairs { { latency = "50ms", loss = 0, limit = "2s" },
+    { latency = "50ms", loss = 0.05, limit = "4s" },
+    { latency = "300ms", loss = 0.1, limit = "30s" } } do
+    it(("fills a long path: %s, loss %g"):format(case.latency, case.loss), function()
+      local g, is_done = start { latency = case.latency, loss = case.loss }
+      assert(g.sim:run_until(is_done, case.limit))
+      g:close()
+    end)
+  end
+
+  it("does not grow on a slow link, where other unicasts would wait behind it", function()
+    local g = start { latency = "50ms", capacity = "125kB", queue = "64kB" }
+    assert.is_true(g:run("20s").ann.state_transfer.bytes_sent < 20 * 125000 + 256000)
+    g:close()
+  end)
 end)

@@ -63,9 +63,9 @@ describe("state provider", function()
     sim:run "1min"
     assert(ok)
     assert.equal(256e6, received)
-    assert(steps > 10000 and max_in_flight <= 256000, max_in_flight)
+    assert(steps > 10000 and max_in_flight <= 4e6, max_in_flight)
     -- The number of 64 kB buffers (slabs) stays bounded.
-    assert(sim.world.pointer.slab_count < 100, sim.world.pointer.slab_count)
+    assert(sim.world.pointer.slab_count < 200, sim.world.pointer.slab_count)
     sim:close()
   end)
 

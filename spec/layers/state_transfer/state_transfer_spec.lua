@@ -161,7 +161,8 @@ describe("state_transfer", function()
   end)
 
   it("transfers a large state within the window and reports progress", function()
-    local c = counters.new { names = ALL, filler = 3000000, write_delay = "1ms" }
+    local c = counters.new { names = ALL, filler = 3000000, write_delay = "1ms",
+      with = { state_transfer = { window_bytes = "256kB" } } }
     local steps, max_in_flight, last = 0, 0, 0
     c.sim:spawn(function()
       assert(c.members.cho:get_state { progress = function(done, total)
@@ -181,7 +182,7 @@ describe("state_transfer", function()
   end)
 
   it("slows the provider down to the pace of the requester's application", function()
-    local c = counters.new { names = ALL, filler = 500000 }
+    local c = counters.new { names = ALL, filler = 5000000 }
     local chunks = 0
     c.members.cho:on("state", { chunk = function()
       chunks = chunks + 1
@@ -189,10 +190,10 @@ describe("state_transfer", function()
     end })
     local result = c:get("cho", { timeout = "1min" })
     c.sim:run "200ms"
-    assert(tonumber(c.members.ann.state_transfer.bytes_sent) <= 256000 + chunks * 16000)
+    assert(tonumber(c.members.ann.state_transfer.bytes_sent) <= 1e6 + chunks * 16000)
     c.sim:run "10s"
     assert(result.ok)
-    assert.equal(32, chunks)
+    assert.equal(313, chunks)
   end)
 end)
 
