@@ -45,6 +45,83 @@ describe("merge", function()
     end)
   end)
 
+  -- Several leaders compete, and what they know of the others' views is often out of date.
+  for _, case in ipairs {
+    { stack = "lan", loners = 11, latency = "10ms", loss = 0.3 },
+    { stack = "vsync", loners = 6, latency = "300ms", loss = 0.15 },
+    { stack = "secure_tcp", loners = 6, latency = "300ms", loss = 0.15 },
+  } do
+    it("unites many subgroups under loss, and leaves no member out: " .. case.stack, function()
+      group.each_seed(12, function(seed)
+        local g = group.empty { seed = seed, stack = case.stack, latency = case.latency,
+          with = case.stack == "secure_tcp" and { tcpping = { initial_hosts = "m1" } } or nil,
+          checking = false }
+        local names, parts = {}, { {} }
+        for index = 1, 12 do
+          names[index] = "m" .. index
+          if index > 12 - case.loners then table.insert(parts, {}) end
+          table.insert(parts[#parts], names[index])
+        end
+        g.sim:partition(unpack(parts))
+        g:form { "m1" }
+        for index = 2, #names do g:join(names[index]) end
+        g:run("20s").sim:set { loss = case.loss, tcp_window = "1MB" }
+        g.sim:heal()
+        g:wait(names, 150e9)
+        for _, name in ipairs(names) do
+          for _, view in ipairs(g.views[name]) do assert.same({}, view.left) end
+        end
+      end)
+    end)
+  end
+
+  it("leaves out no member whose view id dates from before its last merge", function()
+    local names = { "ann", "bob", "cho", "dan", "eve" }
+    local g = group.empty()
+    g.sim:partition({ "ann", "bob", "cho" }, { "dan" }, { "eve" })
+    g:form(names).sim:heal()
+    local apart = g.sim:drop { from = "dan", to = "eve" }
+    for _, to in ipairs { "dan", "eve" } do g.sim:cut { from = "cho", to = to } end
+    local rule = g:run("15s").sim:drop { from = "eve", layer = "merge", to = "ann" }
+    g.sim:clear(apart)
+    g:wait({ "dan", "eve" }, 5e9)
+    g.sim:heal()
+    g:run("6s").sim:clear(rule)
+    g:wait(names, 15e9)
+    for _, view in ipairs(g.views.dan) do assert.same({}, view.left) end
+    g:close()
+  end)
+
+  it("lets the larger subgroup lead, whatever the addresses", function()
+    group.each_seed(6, function(seed)
+      local g = group.empty { seed = seed }
+      g.sim:partition({ "ann" }, { "bob", "cho" })
+      g:form { "ann", "bob", "cho" }.sim:heal()
+      g:wait({ "ann", "bob", "cho" }, 15e9)
+      assert.equal(0, merge(g, "ann").merges_requested)
+    end)
+  end)
+
+  it("settles the contest of leaders that reach one subgroup, but not each other", function()
+    group.each_seed(20, function(seed)
+      local g = group.empty { seed = seed, stack = "lan", latency = "300ms", jitter = "20ms",
+        checking = false }
+      local parts = { {}, {}, {}, {}, {} }
+      for index = 1, 20 do table.insert(parts[index % 5 + 1], "m" .. index) end
+      g.sim:partition(unpack(parts))
+      for index = 1, 20 do g:join("m" .. index):run(index == 5 and "3s" or "0s") end
+      g:run("20s").sim:heal()
+      for from = 1, 20 do
+        for to = 1, 20 do
+          if from % 5 * (to % 5) > 0 and from % 5 ~= to % 5 then
+            g.sim:cut { from = "m" .. from, to = "m" .. to }
+          end
+        end
+      end
+      assert(g.sim:run_until(function() return #g.m5:view().members > 4 end, "15s"))
+    end)
+  end)
+
   it("announces the view id despite other traffic, and runs no check in one view", function()
     local g = group.empty():form { "ann", "bob" }
     g.sim:spawn(function()
@@ -138,9 +215,10 @@ describe("merge", function()
     local function flap(backoff)
       g.sim:cut { from = "bob", to = "cho" }
       g:wait({ "ann", "bob" }, 10e9)
-      g:wait({ "cho" }, 6e9) -- Each side counts the backoff from its own view change.
+      local lost_at = g.sim:now() -- The leader, ann, counts the backoff from its own view change.
+      g:wait({ "cho" }, 6e9)
       g.sim:heal()
-      local since = g.sim:now()
+      local since = backoff > 0 and lost_at or g.sim:now()
       if backoff > 0 then
         g:run "3s"
         assert.matches("cho was lost soon after", tostring(why.not_joined(g.ann)))

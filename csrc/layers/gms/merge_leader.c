@@ -3,7 +3,8 @@
  *
  * The merge layer names the candidates. One that does not answer within merge_timeout is
  * left out. One that refuses cancels the merge, because it is alive and leaving it out would split
- * its subgroup.
+ * its subgroup. So does the silence of one that has entered its subgroup since the merge layer
+ * looked, because that layer has not tested its links.
  *
  * Views can overlap, so the leader divides the candidates into disjoint parts. Members share a part
  * only if they have the same lineage and their views list each other; they have then retained their
@@ -33,6 +34,10 @@ struct part {
   const struct neap_view *view; /* The newest view of a member. It lists the whole part. */
   const struct neap_peer *first;
 };
+
+/* A leader that is refused again and again waits for up to this many quarters of merge_timeout. A
+ * guess. */
+enum { MAX_BACKOFF_QUARTERS = 3 };
 
 /* ---- Requests and responses ---- */
 
@@ -83,14 +88,17 @@ static bool is_outdated(const struct gms *g, const struct neap_member_list *repo
   return false;
 }
 
-/* Starts to merge the reported views. Does nothing during a join, a leave or another merge. */
+/* Starts to merge the reported views. Does nothing during a join, a leave, another merge or a
+ * backoff. */
 void gms_lead_merge(struct gms *g, const struct neap_member_list *reports)
 {
   if (g->state != GMS_MEMBER || g->merge.role || is_outdated(g, reports)) return;
+  if (neap_now(&g->layer) < g->merge.backoff_until) return;
   struct gms_merge_id id = {gms_self(g)->addr, ++g->merge.last_number};
   gms_begin_merge(g, GMS_MERGE_LEADER, id, gms_self(g));
   for (uint32_t i = 0; i < reports->count; i++)
     add_candidate(g, reports->entries[i].peer, reports->entries[i].view);
+  g->merge.named_count = g->merge.count;
   gms_send_merge_reqs(g, false);
 }
 
@@ -119,6 +127,15 @@ static void record_response(
   }
 }
 
+/* Leaders that do not know of each other compete for the same members, and would be refused for
+ * ever if they kept the same period. */
+static void back_off(struct gms *g)
+{
+  uint64_t quarters = neap_min(g->merge.cancelled_in_a_row, MAX_BACKOFF_QUARTERS);
+  g->merge.backoff_until =
+    neap_now(&g->layer) + neap_layer_random(&g->layer, quarters * g->params.merge_timeout / 4 + 1);
+}
+
 /* Records a response to the merge that this member leads. A refusal cancels the merge. */
 void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_hdr *hdr)
 {
@@ -127,6 +144,7 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   char name[NEAP_ADDR_TEXT];
   const struct gms_candidate *c = gms_find_candidate(g, m->from);
   if (c && hdr->bits & NEAP_GMS_MERGE_REJECTED) {
+    back_off(g);
     gms_cancel_merge(g, "%s refused the merge or withdrew from it", neap_peer_text(m->from, name));
     return;
   }
@@ -279,6 +297,12 @@ static void write_merge_view(struct neap_writer *w, const struct neap_view *view
   NEAP_ASSERT(!w->full);
 }
 
+static void cancel_unanswered_merge(struct gms *g, const struct gms_candidate *c)
+{
+  char name[NEAP_ADDR_TEXT];
+  gms_cancel_merge(g, "%s did not answer within gms.merge_timeout", neap_peer_text(c->peer, name));
+}
+
 /* Cancels a merge that would not change anybody's view, and records why. */
 static void cancel_futile_merge(struct gms *g)
 {
@@ -290,8 +314,7 @@ static void cancel_futile_merge(struct gms *g)
   } else if (!c->answered && c->delegate == c->peer && !gms_merge_awaits(g, c)) {
     gms_cancel_merge(g, "%s is suspected and has not answered", neap_peer_text(c->peer, name));
   } else if (!c->answered) {
-    gms_cancel_merge(
-      g, "%s did not answer within gms.merge_timeout", neap_peer_text(c->peer, name));
+    cancel_unanswered_merge(g, c);
   } else {
     gms_cancel_merge(g, "merging with the subgroup of %s would exceed gms.max_members",
       neap_peer_text(c->peer, name));
@@ -299,9 +322,14 @@ static void cancel_futile_merge(struct gms *g)
 }
 
 /* Creates and installs the merge view of the candidates that have answered. Cancels the merge if
- * no other subgroup has answered. */
+ * no other subgroup has answered, or a candidate that the merge layer did not name has not. */
 void gms_complete_merge(struct gms *g)
 {
+  for (uint32_t i = g->merge.named_count; i < g->merge.count; i++) {
+    if (!gms_merge_awaits(g, &g->merge.candidates[i])) continue;
+    cancel_unanswered_merge(g, &g->merge.candidates[i]);
+    return;
+  }
   struct part parts[NEAP_MEMBERS_MAX];
   struct neap_peer *members[NEAP_MEMBERS_MAX] = {0};
   uint32_t part_count = choose_parts(g, parts), count = 0;

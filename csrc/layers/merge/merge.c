@@ -456,8 +456,10 @@ static void on_member_lost(struct merge *mg, struct merge_peer *p)
 static void on_view(struct merge *mg, const struct neap_view *view)
 {
   struct merge_peer *p;
-  neap_each_peer (&mg->layer, p)
+  neap_each_peer (&mg->layer, p) {
+    p->unreachable_since = 0; /* The obstacles of the new view are other ones. */
     if (neap_in_view(view, p->peer)) forget_evidence(p);
+  }
   for (uint32_t i = 0; i < view->left_count; i++) {
     p = neap_peer_state_find(&mg->layer, view->left[i]);
     if (p) on_member_lost(mg, p);

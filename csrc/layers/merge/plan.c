@@ -124,15 +124,18 @@ static struct neap_view *new_subgroup(const struct merge *mg, const struct neap_
 
 /* ---- Obstacles ---- */
 
-/* Returns a member of the view that `p` has reported whose last known view is a predecessor of it,
- * or NULL. That member has probably installed the view since. */
-static const struct neap_peer *find_straggler(const struct merge *mg, const struct merge_peer *p)
+/* Returns a member of `view` whose last known view is an earlier one, or NULL. That member has
+ * probably installed `view` since, unless it still announced the other one well after `seen_at`,
+ * when `view` became known. A merge would leave it out. */
+static const struct neap_peer *find_straggler(
+  const struct merge *mg, const struct neap_view *view, uint64_t seen_at)
 {
-  for (uint32_t i = 0; i < p->view->count; i++) {
-    const struct neap_peer *peer = p->view->members[i];
+  for (uint32_t i = 0; i < view->count; i++) {
+    const struct neap_peer *peer = view->members[i];
     if (peer->self || !is_view_id_known(mg, peer)) continue;
-    const struct merge_peer *q = state_of(mg, peer);
-    if (q->number < p->number && neap_addr_equal(&q->creator, &p->creator)) return peer;
+    const struct merge_peer *p = state_of(mg, peer);
+    if (p->number < view->number && p->view_id_renewed_at < seen_at + 2 * mg->min_interval)
+      return peer;
   }
   return NULL;
 }
@@ -156,12 +159,12 @@ static struct obstacle find_member_obstacle(const struct merge *mg, const struct
       neap_in_view(mg->layer.view, member) && neap_in_view(p->view, neap_self(&mg->layer));
     if (is_mutual && now < settled_at)
       return (struct obstacle){OBSTACLE_VIEW_CHANGE, member, NULL, settled_at};
-    /* A merge would leave a straggler out. The next check asks for its view again. */
-    uint64_t rechecked_at = p->view_id_seen_at + mg->min_interval;
-    const struct neap_peer *straggler = i == 0 && now < rechecked_at ? find_straggler(mg, p) : NULL;
-    if (straggler) return (struct obstacle){OBSTACLE_VIEW_CHANGE, straggler, NULL, rechecked_at};
   }
-  return (struct obstacle){0};
+  const struct merge_peer *head = state_of(mg, group->members[0]);
+  const struct neap_peer *straggler = is_own
+                                        ? find_straggler(mg, mg->layer.view, mg->view_installed_at)
+                                        : find_straggler(mg, head->view, head->view_id_seen_at);
+  return (struct obstacle){straggler ? OBSTACLE_VIEW_CHANGE : OBSTACLE_NONE, straggler, NULL, 0};
 }
 
 /* True if `receiver` has recently acked an INFO from `sender`. Both have reported. */
@@ -208,13 +211,26 @@ static struct obstacle find_obstacle(
 
 /* ---- Planning ---- */
 
+static bool knows_jgroups_member(const struct merge *mg)
+{
+  const struct merge_peer *p;
+  neap_each_peer (&mg->layer, p)
+    if (neap_peer_is_jgroups(p->peer) && is_view_id_known(mg, p->peer)) return true;
+  return false;
+}
+
 /* True if the head `p` precedes this member as leader. As in JGroups, coordinators come first, in
- * order of address. A JGroups member that is not a coordinator cannot be relied on to lead. */
+ * order of address. A JGroups member that is not a coordinator cannot be relied on to lead.
+ *
+ * Among Neap members, the larger view comes first. Without IP multicast, small subgroups often know
+ * only of the large one, and would all compete for it. */
 static bool precedes_self(const struct merge *mg, const struct merge_peer *p)
 {
+  const struct neap_view *own = mg->layer.view;
   bool is_coordinator = p->view->members[0] == p->peer;
-  if (is_coordinator != mg->layer.view->members[0]->self) return is_coordinator;
+  if (is_coordinator != own->members[0]->self) return is_coordinator;
   if (!is_coordinator && neap_peer_is_jgroups(p->peer)) return false;
+  if (p->view->count != own->count && !knows_jgroups_member(mg)) return p->view->count > own->count;
   return neap_addr_compare(&p->peer->addr, &neap_self(&mg->layer)->addr) < 0;
 }
 
