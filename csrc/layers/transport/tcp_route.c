@@ -422,10 +422,10 @@ void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
 
 /* True if a stall of `r` justifies a rescue. JGroups may refuse a second connection, so that takes
  * a Neap member or a route without one. A joiner would found its own group before TCP repeats a
- * lost SYN. */
+ * lost SYN. A stack without views is a joiner for ever, so an address that has failed is spared. */
 static bool may_rescue(const struct tcp *tcp, const struct tcp_route *r)
 {
-  if (!tcp->t.layer.view) return r->active && !is_connected(r);
+  if (!tcp->t.layer.view) return r->active && !is_connected(r) && !r->error;
   const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   return member && neap_peer_is_neap(member);
 }
