@@ -705,6 +705,9 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_VIEW:
     if (!up) on_view(n, event->view.view);
     return NEAP_PASS;
+  case NEAP_EVENT_DISCONNECT:
+    n->is_leaving = true;
+    return NEAP_PASS;
   case NEAP_EVENT_GET_DIGEST:
     event->get_digest.digest = nakack_get_digest(n, event->get_digest.peer);
     if (event->get_digest.within_holds) {

@@ -173,6 +173,7 @@ static void on_purged(struct nakack *n, struct stream *s, uint64_t low, bool exc
   }
   if (!mark_unrecoverable(s, low)) return;
   if (n->awaiting_state) return; /* The awaited state may cover the purged messages. */
+  if (excluded && n->is_leaving) return;
   char name[NEAP_ADDR_TEXT];
   neap_warn(&n->layer, s->peer,
     "cannot recover multicasts: %.32s has already purged seqnos %llu..%llu",

@@ -225,6 +225,20 @@ describe("nakack", function()
     end
   end)
 
+  it("does not warn a leaving member of messages that were purged after its removal", function()
+    local g = group.new { with = { nakack = { retransmission = "ack" } } }
+    g.sim:drop { from = "bob", to = "cho", layer = "nakack", body = "1" }
+    g.sim:delay { to = "cho", layer = "gms", by = "500ms" }
+    g:leave("cho"):run "50ms"
+    local rule = g.sim:drop { from = "cho", layer = "nakack", type = "xmit_req" }
+    g:send("bob", 1, 3)
+    g:run("200ms").sim:clear(rule)
+    g:run "200ms"
+    assert.is_true(g.cho.nakack.purge_notices_received > 0)
+    assert.same({}, g.warnings)
+    g:close()
+  end)
+
   it("warns and stops sending NAKs if a missing message was purged", group.modes(function(mode)
     local g = new { with = { stable = { interval = mode == "nak" and "100ms" or "20s" } } }
     local warnings = {}
