@@ -317,6 +317,20 @@ describe("tcp after an outage", function()
     assert_received(g:run "300ms", "bob", 100, 1000)
   end))
 
+  it("warns of an unreachable member before it is excluded", with_group(TWO, {}, function(g)
+    g:run("3s").sim:partition({ "ann" }, { "bob" })
+    expect.has(table.concat(g:run("8s").warnings), "cannot connect to bob at " .. BOB)
+  end))
+
+  it("notices at once that a member has died during the outage",
+    with_group(TWO, { with = { fd_all = { timeout = "40s" } } }, function(g)
+      g:run("3s").sim:partition({ "ann" }, { "bob" })
+      flood(g, "ann", 1, 1000)
+      g:run("1s").sim:kill "bob"
+      g:run("8s").sim:heal()
+      g:wait({ "ann" }, 3e9)
+    end))
+
   it("keeps a connection that recovers by itself", with_group(TWO, {}, function(g)
     g.sim:cut { from = "ann", to = "bob" }
     flood(g, "ann", 100, 1000)

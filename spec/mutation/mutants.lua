@@ -1787,7 +1787,7 @@ return {
       to = "neap_now(layer)" },
     { id = 1776, specs = { "layers/tcp_spec" },
       doc = "A joiner waits for TCP to repeat a lost SYN.",
-      from = "return r->active && !is_connected(r) && !r->error;",
+      from = "return r->active && !is_connected(r) && !r->spare && !r->error && has_room;",
       to = "return false;" },
     { id = 1775, specs = { "layers/tcp_spec" },
       doc = "On a long path, a new route gives up each rescue before it can succeed.",

@@ -103,7 +103,7 @@ struct flush_peer {
   struct flush_report *report;                    /* Owned, or NULL. */
   struct flush_view_id reported, ready, quiesced; /* From the messages with these names. */
   struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
-  bool suspected;                 /* Or verified, because of this layer's timeout. */
+  bool suspected;                 /* By this layer's timeout. */
 };
 
 struct flush_annotation {

@@ -54,7 +54,9 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Duration of a discovery round, and time to wait for the coordinator's join "
            "response. A round without responses lasts up to ten times as long while other packets "
            "of the group arrive. One that has found no coordinator lasts up to three times as long "
-           "while a TCP or encryption handshake is under way. A change does not affect a running "
+           "while a TCP or encryption handshake is under way. Over TCP, it also allows for the "
+           "round trip to each "
+           "seed's host. A change does not affect a running "
            "timer."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,

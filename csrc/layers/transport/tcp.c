@@ -54,8 +54,8 @@ static const struct neap_attr tcp_attrs[] = {
   {NEAP_COUNTER, "disconnects", AT(disconnects), "connections",
     .doc = "Number of working connections that ended without a close frame."},
   {NEAP_COUNTER, "rescues", AT(rescues), "connections",
-    .doc = "Number of connections that replaced one on which TCP was backing off, or that had gone "
-           "silent."},
+    .doc = "Number of connections that replaced one on which TCP was backing off, that had gone "
+           "silent, or that was slow to connect."},
   {NEAP_COUNTER, "reaped", AT(reaped), "connections",
     .doc = "Number of connections closed after `idle_timeout`."},
   {NEAP_COUNTER, "rejected_greeting", AT(rejected[TCP_BAD_GREETING]), "connections",
@@ -63,7 +63,8 @@ static const struct neap_attr tcp_attrs[] = {
   {NEAP_COUNTER, "rejected_length", AT(rejected[TCP_BAD_LENGTH]), "connections",
     .doc = "Number of connections closed because of an empty or oversized frame."},
   {NEAP_COUNTER, "rejected_timeout", AT(rejected[TCP_NOT_IDENTIFIED]), "connections",
-    .doc = "Number of connections closed because no valid packet came within `connect_timeout`."},
+    .doc =
+      "Number of connections closed because no valid packet came in time; see `connect_timeout`."},
   {NEAP_COUNTER, "rejected_limit", AT(rejected[TCP_TOO_MANY]), "connections",
     .doc = "Number of connections of non-members closed to make room for others."},
   {NEAP_COUNTER, "packets_sent", AT(packets_sent), "packets",

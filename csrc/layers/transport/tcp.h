@@ -199,7 +199,7 @@ void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connect
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
 bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r);
 void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member);
-void tcp_route_on_handshake(struct tcp *tcp, const struct tcp_connection *c);
+void tcp_route_on_reached(struct tcp *tcp, const struct tcp_connection *c);
 void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_writable(struct tcp *tcp, struct tcp_route *r);
 void tcp_route_on_spare_packet(struct tcp *tcp, struct tcp_route *r);

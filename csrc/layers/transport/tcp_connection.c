@@ -102,15 +102,19 @@ static bool evict_unidentified(struct tcp *tcp)
   return true;
 }
 
-/* Closes the connecting `c`, and calls tcp_route_on_connect_failed() unless it is a rescue. */
+/* Closes the connecting `c`, and calls tcp_route_on_connect_failed() unless it is a rescue. The
+ * refusal of a rescue also ends the connect that it was to replace. */
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
   bool is_rescue = c == r->rescue;
   bool is_remote = !neap_addr_same_host(&r->addr, &tcp->t.physical_addr);
-  if (error == ECONNREFUSED && is_remote && !is_rescue && !r->error) tcp_route_on_handshake(tcp, c);
+  if (error == ECONNREFUSED && is_remote && !is_rescue && !r->error) tcp_route_on_reached(tcp, c);
   tcp_close_connection(tcp, c);
-  if (!is_rescue) tcp_route_on_connect_failed(tcp, r, error);
+  if (!is_rescue)
+    tcp_route_on_connect_failed(tcp, r, error);
+  else if (error == ECONNREFUSED && r->active && r->active->state == TCP_CONNECTING)
+    tcp_fail_connect(tcp, r->active, error);
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -343,8 +347,8 @@ static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream
 }
 
 /* Returns the time limit for the next connect of `r`. The handshake may wait in the queue of a full
- * link. A route that has rescues loses nothing by waiting, so it starts with the longest limit. */
-static uint64_t connect_time(const struct tcp *tcp, const struct tcp_route *r)
+ * link. The rescues of a member's route notice a repaired path, so it gets the longest limit. */
+static uint64_t connect_time_limit(const struct tcp *tcp, const struct tcp_route *r)
 {
   const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   uint64_t doublings = r->error == ETIMEDOUT ? r->failures : 0;
@@ -367,7 +371,7 @@ static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r
   c->addr = r->addr;
   c->outgoing = true;
   c->route = r;
-  neap_timer_start(&tcp->t.layer, &c->timer, connect_time(tcp, r));
+  neap_timer_start(&tcp->t.layer, &c->timer, connect_time_limit(tcp, r));
   return c;
 }
 
@@ -394,7 +398,7 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
   if (c == r->rescue && !tcp_route_accept_rescue(tcp, r)) return;
-  tcp_route_on_handshake(tcp, c);
+  tcp_route_on_reached(tcp, c);
   struct neap_writer w = {c->greeting, c->greeting + sizeof c->greeting, false};
   neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);
   /* The send buffer of a new connection is empty, so the greeting fits. */

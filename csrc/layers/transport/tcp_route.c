@@ -31,7 +31,7 @@ enum {
 /* A stalled route tries a new connection after this time plus a round trip. It is the shortest
  * retransmission timeout of Linux. */
 #define RESCUE_INTERVAL NEAP_MS(200)
-/* The two add up to the time after which TCP itself repeats a SYN (RFC 6298). */
+/* With this round trip, rescues are a second apart, like TCP's own SYNs (RFC 6298). */
 #define MAX_ASSUMED_RTT NEAP_MS(800)
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
@@ -70,6 +70,7 @@ static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer);
+static void warn_unreachable(struct tcp *tcp, struct tcp_route *r);
 
 /* Returns the route to `addr`, creating it if necessary. Returns NULL if the table is full. */
 static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
@@ -420,12 +421,17 @@ void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
   tcp_connect_rescue(tcp, r);
 }
 
-/* True if a stall of `r` justifies a rescue. JGroups may refuse a second connection, so that takes
- * a Neap member or a route without one. A joiner would found its own group before TCP repeats a
- * lost SYN. A stack without views is a joiner for ever, so an address that has failed is spared. */
+/* True if a stall of `r` justifies a rescue. JGroups may refuse a second connection, so only Neap
+ * members and routes without any connection qualify.
+ *
+ * A joiner would found its own group before TCP repeats a lost SYN. An address that has already
+ * failed is spared, because a stack without views is a joiner for ever. */
 static bool may_rescue(const struct tcp *tcp, const struct tcp_route *r)
 {
-  if (!tcp->t.layer.view) return r->active && !is_connected(r) && !r->error;
+  if (!tcp->t.layer.view) {
+    bool has_room = 2 * tcp->seed_connect_count <= TCP_MAX_SEED_CONNECTS;
+    return r->active && !is_connected(r) && !r->spare && !r->error && has_room;
+  }
   const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   return member && neap_peer_is_neap(member);
 }
@@ -443,6 +449,7 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (r->rescue) tcp_close_connection(tcp, r->rescue);
     tcp_connect_rescue(tcp, r);
     mark_dirty(tcp, r);
+    if (!is_connected(r)) warn_unreachable(tcp, r);
   } else if (r->is_stalled) {
     end_stall(tcp, r);
   }
@@ -584,10 +591,10 @@ static void record_progress(struct tcp *tcp, const struct tcp_route *r)
   if (r->lane_end[NEAP_LANE_UNICAST] > start) member->ucast_progress.sent_at = now;
 }
 
-/* Called when a host has accepted the connect `c`, or has begun to refuse. Either tells a joiner
- * the round trip, and that a member may yet answer from that host. With one loss, that takes two
- * round trips. */
-void tcp_route_on_handshake(struct tcp *tcp, const struct tcp_connection *c)
+/* Called when a host has accepted or refused the first connect `c` to one of its ports. Either
+ * tells a joiner the round trip, and that a member may yet answer from that host. With one loss,
+ * that takes two round trips. */
+void tcp_route_on_reached(struct tcp *tcp, const struct tcp_connection *c)
 {
   struct neap_layer *layer = &tcp->t.layer;
   if (layer->view || c->route->has_connected) return;
@@ -681,7 +688,7 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
     return;
   r->warned = true;
   neap_warn(&tcp->t.layer, peer, "cannot connect to %.36s at %s: %s", neap_peer_text(peer, name),
-    neap_addr_text(&r->addr, addr), strerror(r->error));
+    neap_addr_text(&r->addr, addr), strerror(r->error ? r->error : ETIMEDOUT));
 }
 
 /* Records that a connect has failed with the errno value `error`, and drops the queued frames. */
