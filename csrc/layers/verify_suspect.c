@@ -19,6 +19,10 @@
  * longer than a live one would be. Only the member that would create the next view verifies a
  * doubt, because nothing would withdraw the suspicion of another.
  *
+ * An upper layer can ask for a verification too. No failure detector would withdraw the resulting
+ * suspicion, so the requests then continue, one per timeout, for as long as the member is in the
+ * view.
+ *
  * All suspects share one timer with a period of `timeout`. Each expiry confirms the suspects that
  * have had a full timeout to respond. Verification thus takes one to two timeouts (JGRP-1429), and
  * members that crash together tend to be removed in one view change (JGRP-2556).
@@ -72,12 +76,17 @@ static const struct neap_header verify_suspect_headers[] = {
 };
 NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
+/* The causes of a verification; see the file comment. */
+enum origin { SUSPICION, DOUBT, REQUEST };
+
 /* Per-peer state. */
 struct verification {
   /* The suspected member (borrowed). neap_peer_hold() keeps it allocated during verification. */
   struct neap_peer *peer;
   uint64_t started_at;    /* Start of the period in which the suspect must respond. */
-  bool pending;           /* The suspicion has been neither confirmed nor withdrawn. */
+  bool pending;           /* A response is awaited. */
+  bool is_requested;      /* By an upper layer rather than a failure detector. */
+  bool is_confirmed;      /* The requested verification has failed, and is still pending. */
   uint64_t refused_until; /* Expiry time of the last refusal, or 0. */
   uint64_t doubted_until; /* Expiry time of the last doubt, or 0. */
   bool is_replaced;       /* Another member has its address. */
@@ -140,7 +149,8 @@ static void send_request(struct verify_suspect *v, struct verification *entry)
 {
   send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent++;
-  uint64_t interval = (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
+  uint64_t interval =
+    entry->is_confirmed ? v->timeout : (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
   if (entry->started_at < entry->refused_until && !entry->is_only_doubted) {
     interval /= REFUSAL_SPEEDUP;
     entry->fast_requests++;
@@ -166,7 +176,7 @@ static void start_timer(struct verify_suspect *v)
 static bool end_verification(struct verify_suspect *v, struct verification *entry)
 {
   if (!entry || !entry->pending) return false;
-  entry->pending = entry->is_replaced = false;
+  entry->pending = entry->is_replaced = entry->is_requested = entry->is_confirmed = false;
   entry->refused_until = entry->doubted_until = 0;
   neap_timer_stop(&entry->request_timer);
   v->pending_verifications--;
@@ -190,14 +200,16 @@ static void confirm_suspicion(
 {
   struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(entry->peer));
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "%.100s%s", entry->reason, suffix);
-  v->confirmed++;
-  end_verification(v, entry);
+  v->confirmed += !entry->is_confirmed;
+  entry->is_confirmed = true;
+  if (!entry->is_requested) end_verification(v, entry);
   neap_event_up(&v->layer, &event);
 }
 
 static void confirm_port_closed(struct verify_suspect *v, struct verification *entry)
 {
   v->confirmed_port_closed++;
+  entry->is_requested = false;
   confirm_suspicion(v, entry, ", and its port is closed");
 }
 
@@ -234,7 +246,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   v->local_pauses += paused;
   uint64_t now = neap_now(layer);
   neap_each_peer (layer, entry) {
-    if (!entry->pending) continue;
+    if (!entry->pending || entry->is_confirmed) continue;
     if (paused) {
       start_verification(v, entry);
       continue;
@@ -303,11 +315,13 @@ static void verify_suspect_up(struct neap_layer *layer, struct neap_batch *batch
 }
 
 static void on_suspect(
-  struct verify_suspect *v, struct neap_peer *peer, const char *reason, bool is_doubt)
+  struct verify_suspect *v, struct neap_peer *peer, const char *reason, enum origin origin)
 {
   if (peer->self || !neap_in_view(v->layer.view, peer)) return;
   struct verification *entry = neap_peer_state(&v->layer, peer);
+  bool is_doubt = origin == DOUBT;
   if (entry->pending && (is_doubt || !entry->is_only_doubted)) return;
+  entry->is_requested = origin == REQUEST;
   if (is_doubt) neap_log_suspicion(&v->layer, peer, reason);
   entry->is_only_doubted = is_doubt;
   snprintf(entry->reason, sizeof entry->reason, "%s", reason);
@@ -342,7 +356,7 @@ static void verify_doubts(struct verify_suspect *v)
     if (!doubt_about(v, view->members[i])) return;
   for (uint32_t i = 0; i < view->count; i++) {
     const char *doubt = doubt_about(v, view->members[i]);
-    if (doubt) on_suspect(v, view->members[i], doubt, true);
+    if (doubt) on_suspect(v, view->members[i], doubt, DOUBT);
   }
 }
 
@@ -369,11 +383,11 @@ static enum neap_verdict verify_suspect_event(
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_SUSPECT && up) {
-    on_suspect(v, event->suspect.peer, event->suspect.reason, false);
+    on_suspect(v, event->suspect.peer, event->suspect.reason, SUSPICION);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_VERIFY_MEMBER) {
-    on_suspect(v, event->verify_member.peer, event->verify_member.reason, false);
+    on_suspect(v, event->verify_member.peer, event->verify_member.reason, REQUEST);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_UNSUSPECT) clear_suspicion(v, event->unsuspect.peer);

@@ -760,10 +760,6 @@ return {
       to = "bool is_nested = false," },
   },
   ["csrc/layers/flush/view_change.c"] = {
-    { id = 1781, specs = { "layers/flush/flush_spec" },
-      doc = "A suspicion outlasts the flush that caused it.",
-      from = "withdraw_suspicion(f, f->installed->members[i]);",
-      to = ";" },
     { id = 1307, specs = { "layers/flush/flush_spec" },
       doc = "A view is installed without waiting for READY.",
       from = "if (f->phase == FLUSH_READY && !awaits_any(f))",
@@ -1982,6 +1978,10 @@ return {
       to = "p->peer->self" },
   },
   ["csrc/layers/verify_suspect.c"] = {
+    { id = 1781, specs = { "layers/flush/flush_spec" },
+      doc = "A suspicion outlasts the flush that caused it.",
+      from = "entry->is_requested = origin == REQUEST;",
+      to = "" },
     { id = 7805, specs = { "scenarios/failure_detection_spec" },
       doc = "A suspect whose answer waits behind its data is excluded.",
       from = "if (may_be_backed_up &&",

@@ -263,21 +263,8 @@ void flush_on_prepared(struct flush *f)
   if (f->phase == FLUSH_BLOCKING) send_report(f);
 }
 
-/* Withdraws this layer's suspicion of `member`, if any. No failure detector knows of it, and it
- * would take effect whenever this member becomes the coordinator. */
-static void withdraw_suspicion(struct flush *f, struct neap_peer *member)
-{
-  struct flush_peer *p = neap_peer_state_find(&f->layer, member);
-  if (!p || !p->suspected) return;
-  p->suspected = false;
-  neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(member),
-                               .reason = "it takes part in the flush again"));
-}
-
 static void unblock(struct flush *f)
 {
-  for (uint32_t i = 0; i < f->installed->count; i++)
-    withdraw_suspicion(f, f->installed->members[i]);
   f->phase = FLUSH_IDLE;
   f->merge_rank = 0;
   f->flushes++;
@@ -358,7 +345,10 @@ void flush_on_control(
   }
   /* A repeated message is not progress, and must not postpone the timeout. */
   if (!flush_refers_to(hdr, f->layer.view) || flush_same_view(previous, view)) return;
-  withdraw_suspicion(f, m->from);
+  if (p->suspected)
+    neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(m->from),
+                                 .reason = "it takes part in the flush again"));
+  p->suspected = false;
   f->progress_at = neap_now(&f->layer);
   flush_on_progress(f);
 }
@@ -397,8 +387,7 @@ static void verify_members(struct flush *f)
   uint64_t min_silence = f->timeout - f->timeout / TICKS_PER_TIMEOUT;
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     struct neap_peer *member = f->layer.view->members[i];
-    if (member->self || neap_now(&f->layer) - member->alive_at < min_silence) continue;
-    ((struct flush_peer *)neap_peer_state(&f->layer, member))->suspected = true;
+    if (neap_now(&f->layer) - member->alive_at < min_silence) continue;
     neap_event_down(&f->layer, &NEAP_EVENT(verify_member, .peer = neap_peer_ref(member),
                                  .reason = "a flush has made no progress for flush.timeout"));
   }

@@ -358,11 +358,20 @@ describe("flush", function()
       assert.equal(0, g.bob.stack.verify_suspect.confirmed)
     end)
 
-    it("withdraws the suspicion of a silent member when the flush ends", function()
+    it("withdraws the suspicion of a silent member once it responds", function()
       stall_bob("500ms", "6s")
       assert.equal(1, g.bob.stack.verify_suspect.confirmed)
       g:run("1min").sim:kill "ann"
       assert.same({ "bob", "cho", "dan" }, g:run("500ms"):last_view("bob").members)
+    end)
+
+    it("does not delay the exclusion of a member that fails during a slow flush", function()
+      g = form(FOUR)
+      local stall = g:drop_flush("ready", "bob", "ann")
+      g.sim:spawn(function() g.ann:flush_group() end)
+      g:run("2s").sim:kill("dan", { silent = true })
+      g:run("8100ms").sim:clear(stall)
+      assert.same(THREE, g:run("4s"):last_view("ann").members)
     end)
 
     it("excludes a member that reports but never becomes ready", function()
