@@ -147,16 +147,16 @@ static bool is_providing(const struct neap_channel *channel, uint32_t request_id
   return channel->provide.is_active && channel->provide.request_id == request_id;
 }
 
-static void on_request(struct neap_channel *channel, uint32_t request_id)
+static void on_request(struct neap_channel *channel, const struct neap_state_request_event *event)
 {
-  uint64_t window = neap_requests_param(channel, "state", "window_bytes", 0);
-  channel->provide =
-    (struct neap_state_provide){.request_id = request_id, .is_active = true, .limit = window};
+  channel->provide = (struct neap_state_provide){
+    .request_id = event->request_id, .is_active = true, .limit = event->max_bytes};
 }
 
 static void on_credit(struct neap_state_provide *provide, uint64_t limit)
 {
-  /* The limit is the window plus the bytes that the requester has consumed, initially 0. */
+  /* The limit is the window plus the bytes that the requester has consumed, initially 0. A window
+   * that grows is larger than a chunk, so that overestimating `consumed` has no effect. */
   if (!provide->window) provide->window = limit;
   provide->limit = limit;
   provide->consumed = limit - provide->window;
@@ -197,7 +197,7 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
   case NEAP_EVENT_STATE_FAILED:
     return on_fetch_event(channel, event);
   case NEAP_EVENT_STATE_REQUEST:
-    on_request(channel, event->state_request.request_id);
+    on_request(channel, &event->state_request);
     return true;
   case NEAP_EVENT_STATE_CREDIT:
     if (is_providing(channel, event->state_credit.request_id))

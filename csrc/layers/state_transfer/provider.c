@@ -37,8 +37,9 @@
 #define DRAIN_POLL_INTERVAL NEAP_MS(10)
 #define VIEW_REASON "the view changed before the state had been read"
 
-/* The window lasts for this time plus WINDOW_ROUNDS round trips. It grows only if that is longer
- * than a chunk waits for its ack, which takes about eight round trips at 30 % loss. */
+/* The window holds what is transferred in this time plus WINDOW_ROUNDS round trips. It grows only
+ * if a chunk is acked sooner, which takes about eight round trips at 30 % loss. The time is a guess
+ * that covers the timers of loss recovery on a short path. */
 #define WINDOW_TIME NEAP_MS(500)
 enum { WINDOW_ROUNDS = 16 };
 
@@ -212,8 +213,11 @@ static void notify_application(struct provider *p)
     set_hold(p, NULL);
     neap_timer_start(p->layer, &p->hold_timer, p->shared->params.hold_timeout);
   }
-  state_notify(p->shared, NEAP_EVENT(state_request, .request_id = p->provide_id,
-                            .peer = neap_peer_ref(p->current.peer), .at_view = is_flush));
+  p->window_bytes = p->shared->params.window_bytes;
+  p->send_limit = state_initial_window(p->shared);
+  state_notify(p->shared,
+    NEAP_EVENT(state_request, .request_id = p->provide_id, .peer = neap_peer_ref(p->current.peer),
+      .max_bytes = p->send_limit, .at_view = is_flush));
 }
 
 /* Continues a request for which the application has processed enough. */
@@ -670,7 +674,7 @@ static void on_read_begin(struct provider *p, struct neap_digest *digest)
   reopen_barrier(p);
   /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
    * at which point the request is refused. */
-  p->send_limit = is_jgroups ? 2 * max_response(p) : state_initial_window(p->shared);
+  if (is_jgroups) p->send_limit = 2 * max_response(p);
   state_notify(
     p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
 }
@@ -698,7 +702,7 @@ static void on_read_end(struct provider *p, const struct neap_digest *seen)
  * fills a long path, but does not keep other unicasts waiting for long on a slow one. */
 static uint64_t send_window(const struct provider *p)
 {
-  if (p->shared->params.window_bytes) return p->shared->params.window_bytes;
+  if (p->window_bytes) return p->window_bytes;
   double rate = (double)p->acked_bytes / (double)(neap_now(p->layer) - p->first_chunk_at + 1);
   double window = rate * (double)(WINDOW_TIME + WINDOW_ROUNDS * p->current.peer->base_rtt);
   return (uint64_t)fmin(fmax(window, STATE_MIN_WINDOW), STATE_MAX_WINDOW);

@@ -121,7 +121,7 @@ static const struct neap_attr state_transfer_attrs[] = {
     .words = "auto=0", .live = NEAP_NOW,
     .doc =
       "Maximum bytes of state sent but not yet consumed by the requester's application. `auto` "
-      "is 256 kB, and up to 4 MB on a long, fast path. A change applies to the next chunks."},
+      "is 256 kB, and up to 4 MB on a long, fast path. A change applies to the next transfer."},
   {NEAP_PARAM, "chunk_size", AT(shared.params.chunk_size), "bytes", 16000, 100, 1000000,
     .live = NEAP_NOW,
     .doc = "Maximum bytes of state sent in one message. Capped at the largest payload that the "

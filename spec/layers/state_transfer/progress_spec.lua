@@ -416,6 +416,27 @@ describe("the window of a state transfer", function()
     end)
   end
 
+  it("keeps its size for the running transfer if it is set below that of a chunk", function()
+    local g, is_done = start { latency = "10ms" }
+    g:run("50ms").ann.state_transfer.window_bytes = "1kB"
+    assert(g.sim:run_until(is_done, "5s"))
+    g:close()
+  end)
+
+  it("takes a small state in one write, without a yield", function()
+    local g, yielded = group.empty { stack = "state" }:form { "ann", "bob" }, nil
+    g.ann:on("state_request", function(out)
+      local is_writing = true
+      neap.spawn(function() neap.sleep "1ns"; yielded = is_writing end)
+      out:write(STATE:sub(1, 200000))
+      is_writing = false
+    end)
+    g.bob:on("state", function() end)
+    g.sim:spawn(function() g.bob:get_state() end)
+    g:run("1s"):close()
+    assert.is_false(yielded)
+  end)
+
   it("does not grow on a slow link, where other unicasts would wait behind it", function()
     local g = start { latency = "50ms", capacity = "125kB", queue = "64kB" }
     assert.is_true(g:run("20s").ann.state_transfer.bytes_sent < 20 * 125000 + 256000)
