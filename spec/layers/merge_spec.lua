@@ -102,6 +102,21 @@ describe("merge", function()
     end)
   end)
 
+  it("finds a leader if only one subgroup hears a JGroups member", function()
+    for _, listener in ipairs { "ann", "bob" } do
+      group.each_seed(6, function(seed)
+        local g = group.empty { seed = seed, log = 1024 }
+        g.sim:partition({ "ann" }, { "bob", "cho" })
+        g:form { "ann", "bob", "cho" }
+        local eve = foreign.new(g.sim, "eve", "chat")
+        eve:unreliable(g[listener].address,
+          { foreign.header("merge", { type = 0, view = { creator = eve.address, number = 1 } }) })
+        g:run("100ms").sim:heal()
+        g:wait({ "ann", "bob", "cho" }, 13e9)
+      end)
+    end
+  end)
+
   it("settles the contest of leaders that reach one subgroup, but not each other", function()
     group.each_seed(20, function(seed)
       local g = group.empty { seed = seed, stack = "lan", latency = "300ms", jitter = "20ms",

@@ -548,7 +548,7 @@ return {
   ["csrc/layers/merge/plan.c"] = {
     { id = 1780, specs = { "layers/merge_spec" },
       doc = "A merge leaves out a member whose view id is out of date.",
-      from = "p->view_id_renewed_at < seen_at + 2 * mg->min_interval",
+      from = "p->view_id_renewed_at < seen_at + STRAGGLER_INTERVALS * mg->min_interval",
       to = "false" },
     { id = 1872, specs = { "layers/merge_spec" },
       doc = "A full subgroup leads merges.",
@@ -1016,7 +1016,7 @@ return {
       to = "i = g->merge.count;" },
     { id = 1778, specs = { "layers/merge_spec" },
       doc = "Competing leaders keep their period.",
-      from = "if (neap_now(&g->layer) < g->merge.backoff_until) return;",
+      from = "if (neap_now(&g->layer) < g->merge.lead_allowed_at) return;",
       to = "" },
     { id = 1474, specs = { "layers/gms/merge_spec" },
       doc = "A member that missed a merge counts as having stayed.",

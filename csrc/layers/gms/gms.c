@@ -103,10 +103,12 @@ static const struct neap_attr gms_attrs[] = {
            "immediately."},
   {NEAP_PARAM, "merge_timeout", AT(params.merge_timeout), "ns", NEAP_S(5), NEAP_MS(10), NEAP_S(600),
     .live = NEAP_NOW,
-    .doc = "Time that the leader of a merge waits for the members' responses. Members that have "
-           "not answered are left out. The others wait twice as long for the merge view, and "
-           "admit no joiners meanwhile. A member that all others have excluded waits this long for "
-           "a merge before it continues alone. A change also applies to a merge in progress."},
+    .doc =
+      "Time that the leader of a merge waits for the members' responses. Members that have "
+      "not answered are left out. The others wait twice as long for the merge view, and "
+      "admit no joiners meanwhile. A member that all others have excluded waits this long for "
+      "a merge before it continues alone. A leader that is refused repeatedly waits up to this "
+      "long before it tries again. A change also applies to a merge in progress."},
   {NEAP_PARAM, "merge_priority", AT(params.merge_priority), "rank", 0, 0, INT32_MAX,
     .live = NEAP_NOW,
     .doc = "Rank of this member's state in a merge. The subgroup that has the member with the "

@@ -257,7 +257,7 @@ struct gms_merge {
   uint32_t count, capacity;
   uint32_t named_count;        /* At the leader, the candidates that the merge layer has named. */
   uint32_t last_number;        /* Number of the last merge that this member led. */
-  uint64_t backoff_until;      /* This member leads no merge before this time. */
+  uint64_t lead_allowed_at;    /* This member leads no merge before this time. */
   uint32_t cancelled_in_a_row; /* Merges cancelled since the last one that succeeded. */
   uint64_t started_at, priority;
   uint64_t hold_id;            /* The hold on this member's own multicasts, or 0. */

@@ -37,7 +37,7 @@ struct part {
 
 /* A leader that is refused again and again waits for up to this many quarters of merge_timeout. A
  * guess. */
-enum { MAX_BACKOFF_QUARTERS = 3 };
+enum { MAX_DELAY_QUARTERS = 3 };
 
 /* ---- Requests and responses ---- */
 
@@ -88,12 +88,12 @@ static bool is_outdated(const struct gms *g, const struct neap_member_list *repo
   return false;
 }
 
-/* Starts to merge the reported views. Does nothing during a join, a leave, another merge or a
- * backoff. */
+/* Starts to merge the reported views. Does nothing during a join, a leave, another merge or the
+ * delay after a refusal. */
 void gms_lead_merge(struct gms *g, const struct neap_member_list *reports)
 {
   if (g->state != GMS_MEMBER || g->merge.role || is_outdated(g, reports)) return;
-  if (neap_now(&g->layer) < g->merge.backoff_until) return;
+  if (neap_now(&g->layer) < g->merge.lead_allowed_at) return;
   struct gms_merge_id id = {gms_self(g)->addr, ++g->merge.last_number};
   gms_begin_merge(g, GMS_MERGE_LEADER, id, gms_self(g));
   for (uint32_t i = 0; i < reports->count; i++)
@@ -129,10 +129,10 @@ static void record_response(
 
 /* Leaders that do not know of each other compete for the same members, and would be refused for
  * ever if they kept the same period. */
-static void back_off(struct gms *g)
+static void delay_next_merge(struct gms *g)
 {
-  uint64_t quarters = neap_min(g->merge.cancelled_in_a_row, MAX_BACKOFF_QUARTERS);
-  g->merge.backoff_until =
+  uint64_t quarters = neap_min(g->merge.cancelled_in_a_row, MAX_DELAY_QUARTERS);
+  g->merge.lead_allowed_at =
     neap_now(&g->layer) + neap_layer_random(&g->layer, quarters * g->params.merge_timeout / 4 + 1);
 }
 
@@ -144,7 +144,7 @@ void gms_on_merge_rsp(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   char name[NEAP_ADDR_TEXT];
   const struct gms_candidate *c = gms_find_candidate(g, m->from);
   if (c && hdr->bits & NEAP_GMS_MERGE_REJECTED) {
-    back_off(g);
+    delay_next_merge(g);
     gms_cancel_merge(g, "%s refused the merge or withdrew from it", neap_peer_text(m->from, name));
     return;
   }

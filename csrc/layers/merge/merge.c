@@ -457,7 +457,7 @@ static void on_view(struct merge *mg, const struct neap_view *view)
 {
   struct merge_peer *p;
   neap_each_peer (&mg->layer, p) {
-    p->unreachable_since = 0; /* The obstacles of the new view are other ones. */
+    p->unreachable_since = 0; /* The link that failed may now lie within the view. */
     if (neap_in_view(view, p->peer)) forget_evidence(p);
   }
   for (uint32_t i = 0; i < view->left_count; i++) {

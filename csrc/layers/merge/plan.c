@@ -16,6 +16,10 @@
 
 #include "base/minmax.h"
 
+/* A member's old view id can arrive for this multiple of min_interval after its new view has become
+ * known, because it installed that late or the message was delayed. A guess. */
+enum { STRAGGLER_INTERVALS = 2 };
+
 enum obstacle_kind {
   OBSTACLE_NONE,
   OBSTACLE_NO_RESPONSE,
@@ -134,7 +138,8 @@ static const struct neap_peer *find_straggler(
     const struct neap_peer *peer = view->members[i];
     if (peer->self || !is_view_id_known(mg, peer)) continue;
     const struct merge_peer *p = state_of(mg, peer);
-    if (p->number < view->number && p->view_id_renewed_at < seen_at + 2 * mg->min_interval)
+    if (p->number < view->number &&
+        p->view_id_renewed_at < seen_at + STRAGGLER_INTERVALS * mg->min_interval)
       return peer;
   }
   return NULL;
@@ -223,15 +228,17 @@ static bool knows_jgroups_member(const struct merge *mg)
  * order of address. A JGroups member that is not a coordinator cannot be relied on to lead.
  *
  * Among Neap members, the larger view comes first. Without IP multicast, small subgroups often know
- * only of the large one, and would all compete for it. */
+ * only of the large one, and would all compete for it. A JGroups member waits for the lowest
+ * address, though, so a member that knows of one yields only if both orders agree. */
 static bool precedes_self(const struct merge *mg, const struct merge_peer *p)
 {
   const struct neap_view *own = mg->layer.view;
   bool is_coordinator = p->view->members[0] == p->peer;
   if (is_coordinator != own->members[0]->self) return is_coordinator;
   if (!is_coordinator && neap_peer_is_jgroups(p->peer)) return false;
-  if (p->view->count != own->count && !knows_jgroups_member(mg)) return p->view->count > own->count;
-  return neap_addr_compare(&p->peer->addr, &neap_self(&mg->layer)->addr) < 0;
+  bool is_lower = neap_addr_compare(&p->peer->addr, &neap_self(&mg->layer)->addr) < 0;
+  if (p->view->count == own->count || neap_peer_is_jgroups(p->peer)) return is_lower;
+  return p->view->count > own->count && (is_lower || !knows_jgroups_member(mg));
 }
 
 static bool is_other_head(const struct merge *mg, const struct merge_peer *p)
