@@ -18,6 +18,9 @@
 
 /* Minimum interval between lookups of one address. The value is JGroups' who_has_cache_timeout. */
 #define LOOKUP_INTERVAL NEAP_S(2)
+/* No NAK, probe or leave request reaches a member of the view while its address is unknown. The
+ * interval between those lookups therefore starts lower, and grows by this much each time. */
+#define LOOKUP_STEP NEAP_MS(50)
 /* Time after which the unused address of a non-member expires. An address that is needed later is
  * looked up again. The value is JGroups' logical_addr_cache_expiration. */
 #define EXPIRATION NEAP_S(360)
@@ -61,9 +64,10 @@ static void evict(struct neap_transport *t, struct neap_addr_entry *p)
   neap_peer_release(&t->layer, p->peer);
 }
 
-static bool is_lookup_due(const struct neap_transport *t, const struct neap_addr_entry *p)
+static bool is_lookup_due(
+  const struct neap_transport *t, const struct neap_addr_entry *p, uint64_t interval)
 {
-  return !p->last_lookup || neap_now(&t->layer) - p->last_lookup >= LOOKUP_INTERVAL;
+  return !p->last_lookup || neap_now(&t->layer) - p->last_lookup >= interval;
 }
 
 static void look_up(struct neap_transport *t, struct neap_addr_entry *p, struct neap_peer *peer)
@@ -84,14 +88,18 @@ struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct 
     p->last_used = now;
     return p;
   }
-  if (is_lookup_due(t, p)) look_up(t, p, to);
+  uint64_t interval =
+    neap_in_view(t->layer.view, to) ? LOOKUP_STEP * (p->lookups + 1u) : LOOKUP_INTERVAL;
+  if (!is_lookup_due(t, p, interval)) return NULL;
+  if (interval < LOOKUP_INTERVAL) p->lookups++;
+  look_up(t, p, to);
   return NULL;
 }
 
 /* Asks the discovery layer to confirm a cached address, unless it has recently done so. */
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p)
 {
-  if (is_lookup_due(t, p)) look_up(t, p, p->peer);
+  if (is_lookup_due(t, p, LOOKUP_INTERVAL)) look_up(t, p, p->peer);
 }
 
 static bool is_non_member(const struct neap_transport *t, const struct neap_addr_entry *p)

@@ -172,11 +172,21 @@ describe("udp address cache", function()
     sim:run "1500ms"
     assert.same({}, m.bodies.cho)
     assert(sender.udp.dropped_no_address >= 5)
-    assert.equal(1, sender.udp.address_lookups - before)
+    assert.is_true(sender.udp.address_lookups - before <= 6)
     sim:clear(rule)
     sim:run "10s"
     assert.same(payloads(5), m.bodies.cho)
     assert.equal(2, sender.udp.cached_addresses)
+  end)
+
+  it("soon repeats the lookup of a member's address", function()
+    local m, sim = group.together {}
+    local other = m.ann:view().coordinator == "ann" and "bob" or "ann"
+    local rule = sim:drop { from = "cho", to = other, layer = "ping" }
+    m:join("cho"):run_until(function() return #m[other]:view().members == 3 end)
+    send_all(sim, m[other], payloads(1), { to = m.cho.address })
+    m:run("100ms").sim:clear(rule)
+    assert.same(payloads(1), m:run("700ms").bodies.cho)
   end)
 
   it("evicts the address of a former member when it expires", function()
