@@ -393,10 +393,21 @@ static void verify_members(struct flush *f)
   }
 }
 
+/* Returns true if every missing REPORT has been sent, and is only waiting for its repair. */
+static bool awaits_repair(const struct flush *f)
+{
+  if (f->phase != FLUSH_REPORTING) return false;
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    const struct neap_peer *member = f->layer.view->members[i];
+    if (awaits(f, member) && flush_backlog_end(f, member) != UINT64_MAX) return false;
+  }
+  return true;
+}
+
 static void on_timeout(struct flush *f)
 {
   f->timeouts++;
-  bool waits_indirectly = f->phase == FLUSH_READY || is_quiescing(f);
+  bool waits_indirectly = f->phase == FLUSH_READY || is_quiescing(f) || awaits_repair(f);
   if (waits_indirectly && f->idle_ticks < READY_TIMEOUTS * TICKS_PER_TIMEOUT)
     verify_members(f);
   else

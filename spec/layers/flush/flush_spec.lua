@@ -323,8 +323,17 @@ describe("flush", function()
       g = form(THREE, { with = { flush = { timeout = "2s" } } })
       g:drop_flush("report", "ann")
       g.sim:kill "cho"
-      g:run "5s"
+      g:run "9s"
       assert.equal("{bob}", g.logs.bob[1])
+    end)
+
+    it("gives a member whose report waits for its repair three timeouts", function()
+      g = form(THREE, { with = { flush = { timeout = "2s" } } })
+      local rule = g:drop_flush("report", "bob", "ann")
+      g.sim:kill "cho"
+      g:run("5s").sim:clear(rule)
+      g:wait_idle { "ann", "bob" }
+      assert.equal("{ann bob}", g:log "ann")
     end)
 
     it("spares a member that is itself waiting for the report of a crashed one", function()
