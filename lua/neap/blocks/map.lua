@@ -139,8 +139,8 @@ function Map:refresh(progress) return self[REPLICA].loader:refresh(progress) end
 
 --- Leaves the group gracefully. Unless `wait` is false, first yields while this member is handing
 --- over entries that others lack, for example just after a merge. If the handover makes no progress
---- for a few seconds, leaves anyway, with a warning that names the member. Other unicasts from that
---- member can extend this to about half a minute.
+--- for 8 s, leaves anyway, with a warning that names the member. Other unicasts from that member
+--- can extend this to a minute or two.
 ---@api map:leave
 ---@param options? { wait?: boolean, [string]: "unknown option" }
 ---  as for channel:leave

@@ -43,8 +43,10 @@ local BATCH_BYTES = 48000 -- Size limit of a request with several items; fits a 
 local MIN_RETRY, MAX_RETRY = 250e6, 30e9
 local STALL_ROUND_TRIPS = 4 -- Added to each timeout for lack of progress. A guess.
 local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
-local DRAIN_TIMEOUT = 2e9 -- A leaving member gives up after this time (ns) without progress.
-local MUTE_TIMEOUT = 1.5e9 -- Time (ns) without progress to wait for a first reply.
+-- A leaving member gives up after this time (ns) without progress. It is the default of
+-- fd_all.timeout, so that a handover outlasts the outages that the view does.
+local DRAIN_TIMEOUT = 8e9
+local MUTE_TIMEOUT = 1.5e9 -- Time (ns) to wait for a first reply once the request has arrived.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
 ---@return table sync
@@ -149,7 +151,9 @@ local function request(self, neighbor, kind, text)
     local in_transit, idle = poll(self, neighbor)
     local connection = neighbor.connection
     neighbor.last_seqno = math.min(neighbor.last_seqno, connection.sent + connection.queued)
-    if not neighbor.has_answered and idle >= MUTE_TIMEOUT then set_mute(self, neighbor, true) end
+    if not neighbor.has_answered and idle >= (in_transit and DRAIN_TIMEOUT or MUTE_TIMEOUT) then
+      set_mute(self, neighbor, true)
+    end
     must_send = not in_transit and idle > 0
     if idle > 0 then retry = math.min(2 * retry, MAX_RETRY) end
   end

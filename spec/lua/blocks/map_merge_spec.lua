@@ -399,9 +399,23 @@ describe("neap.map after a merge over a slow link", function()
     g.sim:spawn(function()
       while ann:send("x", { to = "bob" }) do neap.sleep "100ms" end
     end)
-    leave("bob", "2min")
+    leave("bob", "3min")
     assert.matches("leaving before the handover to ann", g.warning)
   end)
+
+  for _, case in ipairs { { after = "0ms", outage = "3s" }, { after = "1s", outage = "5s" } } do
+    it("completes the handover of a leave across an outage after " .. case.after, function()
+      merge_large { "bob" }
+      for _, map in ipairs(g:live()) do map.channel.fd_all.timeout = "8s" end
+      g.sim:spawn(function() g.maps.bob:leave() end)
+      g.sim:run(case.after)
+      local rule = g.sim:drop {}
+      g.sim:run(case.outage)
+      g.sim:clear(rule)
+      g.sim:run "1min"
+      assert.equal(3, g.maps.ann:size())
+    end)
+  end
 
   for _, delay in ipairs { "0ms", "1s" } do
     it("warns if a leave abandons a handover that stalled after " .. delay, function()
