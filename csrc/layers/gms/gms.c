@@ -67,7 +67,8 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "leave_timeout", AT(params.leave_timeout), "ns", NEAP_S(1), NEAP_MS(1), NEAP_S(600),
     .live = NEAP_NOW,
     .doc =
-      "Time to wait for the response to a leave request before leaving anyway. Before it "
+      "Time to wait for the response to a leave request before leaving anyway. It starts again "
+      "when the request goes to another coordinator. Before it "
       "sends the request, a leaving member also waits up to this long for the others to "
       "receive its messages, and longer while a slow link or receiver makes progress. After the "
       "last progress it allows for eight round trips, with their queues and retries, up to 16 s. "

@@ -2,7 +2,8 @@
  *
  * A leaver sends LEAVE_REQ to the acting coordinator: the first member of the view that is not
  * leaving or being excluded. A leaving coordinator therefore sends it to its successor. The leave
- * completes on LEAVE_RSP, on a view that omits the leaver, or after leave_timeout.
+ * completes on LEAVE_RSP, on a view that omits the leaver, or leave_timeout after the last change
+ * of the acting coordinator.
  *
  * Any number of members can leave concurrently (JGRP-2293). Whenever a leaver's acting coordinator
  * changes, the leaver sends it all the requests that it knows of, so requests travel towards the
@@ -88,6 +89,7 @@ void gms_continue_leave(struct gms *g)
   neap_peer_ref(target);
   if (g->leave.target) neap_peer_unref(g->leave.target);
   g->leave.target = target;
+  g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
   gms_forward_leave_reqs(g);
 }
 

@@ -188,3 +188,20 @@ describe("gms leave", function()
     g:close()
   end)
 end)
+
+describe("members that leave together over TCP on a long path", function()
+  it("are not excluded as crashed while their requests pass from successor to successor", function()
+    local names = {}
+    for index = 1, 20 do names[index] = "m" .. index end
+    group.each_seed(10, function(seed)
+      local g = group.empty { seed = seed, stack = "tcp", latency = "300ms", checking = false,
+        with = { tcpping = { initial_hosts = "m1" } } }:form { "m1" }
+      for index = 2, #names do g:join(names[index]) end
+      g:wait(names, 30e9)
+      g:run("3s").sim:set { loss = 0.05, tcp_window = "1MB" }
+      local members = g.m1:view().members
+      for rank = 1, 16 do g:leave(members[rank]) end
+      g:wait({ unpack(members, 17) }, 6e9)
+    end)
+  end)
+end)
