@@ -55,9 +55,7 @@ static const struct neap_attr gms_attrs[] = {
            "response. A round without responses lasts up to ten times as long while other packets "
            "of the group arrive. One that has found no coordinator lasts up to three times as long "
            "while a TCP or encryption handshake is under way. Over TCP, it also allows for the "
-           "round trip to each "
-           "seed's host. A change does not affect a running "
-           "timer."},
+           "round trip to each seed's host. A change does not affect a running timer."},
   {NEAP_PARAM, "max_join_attempts", AT(params.max_join_attempts), "attempts", 10, 0, 1000000,
     .live = NEAP_NOW,
     .doc = "Number of failed join attempts after which this member forms a group of its own; 0 "
@@ -68,12 +66,11 @@ static const struct neap_attr gms_attrs[] = {
     .live = NEAP_NOW,
     .doc =
       "Time to wait for the response to a leave request before leaving anyway. It starts again "
-      "when the request goes to another coordinator. Before it "
-      "sends the request, a leaving member also waits up to this long for the others to "
-      "receive its messages, and longer while a slow link or receiver makes progress. After the "
-      "last progress it allows for eight round trips, with their queues and retries, up to 16 s. "
-      "If a member has not confirmed by then, but its packets have arrived meanwhile, it waits "
-      "again with ten times this timeout."},
+      "when the request goes to another coordinator. Before it sends the request, a leaving member "
+      "also waits up to this long for the others to receive its messages, and longer while a slow "
+      "link or receiver makes progress. After the last progress it allows for eight round trips, "
+      "with their queues and retries, up to 16 s. If a member has not confirmed by then, but its "
+      "packets have arrived meanwhile, it waits again with ten times this timeout."},
   {NEAP_PARAM, "view_ack_collection_timeout", AT(params.ack_timeout), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(600), .live = NEAP_NOW,
     .doc = "Time the coordinator waits for view acks before it allows the next view change. "
