@@ -3,6 +3,7 @@
 local build = require "support.build"
 local counters = require "support.counters"
 local neap = require "neap"
+local state_group = require "support.state_group"
 
 local ALL = { "ann", "bob", "cho" }
 
@@ -179,6 +180,29 @@ describe("state_transfer", function()
     assert(steps > 180 and last > 3000000)
     assert(max_in_flight <= 256000, ("%d bytes were in flight"):format(max_in_flight))
     assert.equal(1, c.received.cho)
+  end)
+
+  it("raises state_end only after the callbacks that preceded the transfer", function()
+    local log = {}
+    local observer = neap.layer "observer" { doc = "Records the end of a transfer.",
+      event = function(_, event)
+        if event.kind == "state_end" then table.insert(log, "state_end") end
+      end }
+    local g = state_group.new { names = { "ann", "bob" },
+      stack = neap.stack(function(s)
+        return s.extend("state", { s.before("state_transfer", observer {}) })
+      end) }
+    g.ann.state_transfer.window_bytes = "auto" -- The whole state arrives without an ack.
+    g.bob:on("message", function()
+      neap.sleep "1s"
+      table.insert(log, "returned")
+    end)
+    g.ann:send "slow"
+    local result = state_group.get(g:run "10ms", "bob")
+    g:run "3s"
+    assert.is_true(result.ok)
+    assert.same({ "returned", "state_end" }, log)
+    g:close()
   end)
 
   it("slows the provider down to the pace of the requester's application", function()
