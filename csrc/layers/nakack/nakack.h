@@ -331,7 +331,7 @@ struct nakack {
   struct stream *own;
   /* The view has no JGroups member, so Neap's protocol extensions can be used. */
   bool all_neap;
-  bool is_leaving;
+  bool is_leaving;     /* This member has asked to leave the group. */
   bool awaiting_state; /* A state transfer to this member is in progress. */
   /* During a state transfer, delivered multicasts that the new state lacks are passed up again.
    * This flag is set once a replay_status event has reported that all of them were passed up, so

@@ -30,7 +30,7 @@
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
  * therefore "stalled" once TCP backs off or a connect is overdue. It then keeps its frames, and
  * tries a new "rescue" connection several times a second. The first to work becomes active.
- * A joiner does the same for every overdue connect.
+ * A joiner does the same for an overdue connect, unless that address has failed before.
  *
  * A proxy hides all that: it acknowledges data even if its own connection is dead. An active
  * connection is "silent" if nothing has arrived on it although something should have. The failure

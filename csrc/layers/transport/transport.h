@@ -149,7 +149,7 @@ struct neap_addr_entry {
   /* Index in neap_transport.bundles of the packet being filled for this peer, or 0 if there is
    * none. */
   uint8_t bundle;
-  uint8_t lookups;    /* Those with less than the longest interval; see LOOKUP_STEP. */
+  uint8_t lookups;    /* Lookups so far, until their interval has reached its maximum. */
   uint64_t last_used; /* Time at which the address was last learned or used. */
   /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
    * of lookups. */
