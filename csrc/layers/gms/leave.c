@@ -71,6 +71,12 @@ void gms_forward_leave_reqs(struct gms *g)
   }
 }
 
+static void start_leave_timer(struct gms *g)
+{
+  g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
+  neap_timer_start(&g->layer, &g->leave.timer, g->params.leave_timeout / 2);
+}
+
 /* Sends this member's leave request, and those of all other known leavers, to the first member that
  * stays in the group. Does not send them to the same member twice in a row. If no member stays,
  * completes the leave at once. Does nothing unless the state is GMS_LEAVING. */
@@ -78,8 +84,8 @@ void gms_continue_leave(struct gms *g)
 {
   if (g->state != GMS_LEAVING) return;
   bool changing_view = g->coordinator.awaiting_digest || g->coordinator.awaiting_acks;
-  if (changing_view && neap_now(&g->layer) + g->params.leave_timeout / 2 < g->leave.deadline)
-    return;
+  bool can_wait = neap_now(&g->layer) + g->params.leave_timeout / 2 < g->leave.deadline;
+  if (!g->leave.target && changing_view && can_wait) return;
   struct neap_peer *target = gms_acting_coordinator(g);
   if (!target) {
     dissolve_group(g);
@@ -89,7 +95,7 @@ void gms_continue_leave(struct gms *g)
   neap_peer_ref(target);
   if (g->leave.target) neap_peer_unref(g->leave.target);
   g->leave.target = target;
-  g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
+  start_leave_timer(g);
   gms_forward_leave_reqs(g);
 }
 
@@ -117,10 +123,9 @@ void gms_on_leave_timer(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   struct neap_peer *previous = g->leave.target;
-  gms_continue_leave(g);
-  if (g->state != GMS_LEAVING) return;
-  if (g->leave.target == previous) notify_successor(g);
   neap_timer_start(layer, timer, g->leave.deadline - now);
+  gms_continue_leave(g);
+  if (g->state == GMS_LEAVING && g->leave.target == previous) notify_successor(g);
 }
 
 /* Starts a graceful leave. It completes immediately if this member has not joined yet. */
@@ -139,8 +144,7 @@ void gms_leave(struct gms *g)
   gms_log_routine_decision(g, gms_self(g), "leaving",
     *g->leave.failure ? g->leave.failure : "requested by the application");
   gms_peer_state(g, gms_self(g))->leaving = true;
-  g->leave.deadline = neap_now(&g->layer) + g->params.leave_timeout;
-  neap_timer_start(&g->layer, &g->leave.timer, g->params.leave_timeout / 2);
+  start_leave_timer(g);
   gms_cancel_merge(g, "this member is leaving");
   gms_continue_leave(g);
 }

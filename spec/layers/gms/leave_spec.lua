@@ -117,6 +117,16 @@ describe("gms leave", function()
     g:close()
   end)
 
+  it("turns to the next successor at once although a view ack is still missing", function()
+    local g = group.empty():form { "ann", "bob", "cho" }
+    g.sim:drop { layer = "gms", type = "view_ack", from = "dee" }
+    g:join("dee"):wait({ "ann", "bob", "cho", "dee" }, 1e9)
+    g:kill("bob"):leave("ann"):run "600ms"
+    for _, name in ipairs { "ann", "cho", "dee" } do g:gms(name):suspect "bob" end
+    assert.is_true(g:wait({ "cho", "dee" }, 3e9) < 100e6)
+    g:close()
+  end)
+
   it("completes on the next view when the response is lost", function()
     local g = group.empty():form { "ann", "bob", "cho" }
     local rule = g.sim:drop { layer = "gms", type = "leave_rsp" }
