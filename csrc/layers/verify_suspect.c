@@ -119,7 +119,7 @@ static const struct neap_attr verify_suspect_attrs[] = {
            "not restart a running timer."},
   /* At 30% packet loss, 20 requests all go unanswered about once in a million verifications. */
   {NEAP_GAUGE, "pending_verifications", AT(pending_verifications), "members",
-    .doc = "Number of suspected members currently being verified."},
+    .doc = "Number of suspected members from which a response is awaited."},
   {NEAP_COUNTER, "requests_sent", AT(requests_sent), "messages",
     .doc = "Number of ARE_YOU_DEAD requests sent to suspected members."},
   {NEAP_COUNTER, "responses_sent", AT(responses_sent), "messages",
@@ -149,9 +149,10 @@ static void send_request(struct verify_suspect *v, struct verification *entry)
 {
   send_message(v, entry->peer, ARE_YOU_DEAD);
   v->requests_sent++;
-  uint64_t interval =
-    entry->is_confirmed ? v->timeout : (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
-  if (entry->started_at < entry->refused_until && !entry->is_only_doubted) {
+  uint64_t interval = (v->timeout + NUM_REQUESTS - 1) / NUM_REQUESTS;
+  if (entry->is_confirmed) {
+    interval = v->timeout;
+  } else if (entry->started_at < entry->refused_until && !entry->is_only_doubted) {
     interval /= REFUSAL_SPEEDUP;
     entry->fast_requests++;
   }
@@ -200,16 +201,18 @@ static void confirm_suspicion(
 {
   struct neap_event event = NEAP_EVENT(suspect, .peer = neap_peer_ref(entry->peer));
   snprintf(event.suspect.reason, sizeof event.suspect.reason, "%.100s%s", entry->reason, suffix);
-  v->confirmed += !entry->is_confirmed;
+  v->confirmed++;
   entry->is_confirmed = true;
-  if (!entry->is_requested) end_verification(v, entry);
+  if (entry->is_requested)
+    neap_timer_start(&v->layer, &entry->request_timer, v->timeout);
+  else
+    end_verification(v, entry);
   neap_event_up(&v->layer, &event);
 }
 
 static void confirm_port_closed(struct verify_suspect *v, struct verification *entry)
 {
   v->confirmed_port_closed++;
-  entry->is_requested = false;
   confirm_suspicion(v, entry, ", and its port is closed");
 }
 
@@ -217,7 +220,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct verify_suspect *v = (struct verify_suspect *)layer;
   struct verification *entry = NEAP_CONTAINER_OF(timer, struct verification, request_timer);
-  if (entry->fast_requests >= NUM_REQUESTS)
+  if (entry->fast_requests >= NUM_REQUESTS && !entry->is_confirmed)
     confirm_port_closed(v, entry);
   else
     send_request(v, entry);
@@ -367,7 +370,7 @@ static void on_port_refused(struct verify_suspect *v, const struct neap_port_ref
   entry->doubted_until = neap_now(&v->layer) + NEAP_ICMP_INTERVAL;
   if (!event->reused) entry->refused_until = entry->doubted_until;
   verify_doubts(v);
-  if (event->reused || !entry->pending || entry->is_only_doubted) return;
+  if (event->reused || !entry->pending || entry->is_only_doubted || entry->is_confirmed) return;
   if (!event->relayed && !v->layer.stack->sealer)
     confirm_port_closed(v, entry);
   else if (!entry->fast_requests)

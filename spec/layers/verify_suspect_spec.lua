@@ -160,6 +160,24 @@ describe("verify_suspect", function()
   } {}, "verify_suspect")
   local function refuse(g) g.ann.stack.refuser:refuse "bob" end
 
+  it("withdraws a requested suspicion that a refusal has confirmed", function()
+    local stack = group.stack_with(neap.layer "requester" {
+      doc = "Asks for a verification on demand.",
+      ops = { verify = { doc = "Asks for it.", run = function(self, member)
+        self:event_down("verify_member", { peer = member, reason = "test" })
+      end } },
+    } {}, "gms", REFUSER)
+    local g = group.empty { stack = stack }:form { "ann", "bob", "cho" }
+    local rule = g.sim:drop { layer = "verify_suspect" }
+    g.bob.stack.requester:verify "cho"
+    for _ = 1, 2 do g:run("10ms").bob.stack.refuser:refuse "cho" end
+    g:run("10ms").sim:clear(rule)
+    assert.equal(1, verify(g, "bob").confirmed_port_closed)
+    g:run("2s"):leave "ann"
+    assert.same({ "bob", "cho" }, g:run("500ms"):last_view("bob").members)
+    g:close()
+  end)
+
   it("keeps a member whose port refuses while its heartbeats arrive", function()
     local g = group.empty { stack = REFUSER, with = { fd_all = { timeout = "20s" } } }
     g:form { "ann", "bob", "cho" }:run "10s"
