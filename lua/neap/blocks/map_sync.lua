@@ -10,8 +10,9 @@
 -- those of a writer that crashed. A view without a merge then causes pushes only to new neighbors.
 --
 -- A member need not have a map: it may be a monitoring tool. A neighbor is "mute" if it has never
--- answered, and a request has made no progress for MUTE_TIMEOUT. If the coordinator is mute, the
--- next member of the view takes its role as well, and so on, until an older one does answer.
+-- answered, and a request has made no progress for MUTE_TIMEOUT after its arrival, or DRAIN_TIMEOUT
+-- before. If the coordinator is mute, the next member of the view takes its role as well, and so
+-- on, until an older one does answer.
 --
 -- A push descends the hash tree of map_store.lua where the replicas differ, so equal replicas
 -- exchange one hash:
@@ -46,6 +47,7 @@ local REQUEST_IDS = 16 ^ 6 -- A request id has six hexadecimal digits.
 -- A leaving member gives up after this time (ns) without progress. It is the default of
 -- fd_all.timeout, so that a handover outlasts the outages that the view does.
 local DRAIN_TIMEOUT = 8e9
+local DRAIN_INTERVAL = 1e9 -- Time (ns) between its checks of the progress.
 local MUTE_TIMEOUT = 1.5e9 -- Time (ns) to wait for a first reply once the request has arrived.
 
 --- Creates the protocol's state. The caller sets the field `channel` once it has joined.
@@ -118,7 +120,7 @@ local function poll(self, neighbor)
     has_progressed = after.acked ~= before.acked or after.queued ~= before.queued
       or after.sent ~= before.sent and before.sent < neighbor.last_seqno
   elseif neighbor.attempts == 1 then -- The reply may be queued behind the neighbor's own requests.
-    has_progressed = after.received ~= before.received
+    has_progressed = after.acked ~= before.acked or after.received ~= before.received
   end
   if has_progressed then neighbor.progress_at = now end
   if in_transit then neighbor.in_transit_at = now end
@@ -401,7 +403,7 @@ end
 function Sync:drain()
   while self.world:can_wait() and is_pushing(self) do
     self.drain_waiter = self.world:waiter()
-    local is_woken = self.world:wait(self.drain_waiter, DRAIN_TIMEOUT)
+    local is_woken = self.world:wait(self.drain_waiter, DRAIN_INTERVAL)
     if not is_woken and not is_progressing(self) then break end
   end
   warn_unfinished(self)

@@ -199,6 +199,15 @@ describe("neap.map after a merge", function()
     assert.is_nil(g.warning)
   end)
 
+  it("lets a member leave soon after one without a map has joined", function()
+    local g = new(1, 1)
+    g.sim:join("prices", { stack = "state", name = "one", with = WITH }):on("message", tostring)
+    g.sim:run "100ms"
+    g.sim:spawn(function() g.maps.ann:leave() end)
+    g.sim:run "3s"
+    assert.is_false(g.maps.ann.channel:is_open())
+  end)
+
   it("keeps the entries of a lone holder that meets newcomers and leaves at once", function()
     seeds.each(10, function(seed)
       local g = new(seed, 1)
