@@ -19,7 +19,8 @@
 /* Minimum interval between lookups of one address. The value is JGroups' who_has_cache_timeout. */
 #define LOOKUP_INTERVAL NEAP_S(2)
 /* No NAK, probe or leave request reaches a member of the view while its address is unknown. The
- * interval between those lookups therefore starts lower, and grows by this much each time. */
+ * interval between those lookups therefore starts lower, and grows by this much each time. On a
+ * long path, that costs a few needless lookups. */
 #define LOOKUP_STEP NEAP_MS(50)
 /* Time after which the unused address of a non-member expires. An address that is needed later is
  * looked up again. The value is JGroups' logical_addr_cache_expiration. */

@@ -172,7 +172,8 @@ describe("udp address cache", function()
     sim:run "1500ms"
     assert.same({}, m.bodies.cho)
     assert(sender.udp.dropped_no_address >= 5)
-    assert.is_true(sender.udp.address_lookups - before <= 6)
+    local lookups = sender.udp.address_lookups - before
+    assert.is_true(lookups >= 1 and lookups <= 6)
     sim:clear(rule)
     sim:run "10s"
     assert.same(payloads(5), m.bodies.cho)
