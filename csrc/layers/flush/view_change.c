@@ -17,11 +17,14 @@
 
 enum {
   /* The retry timer expires this many times per `timeout`. Counting its expirations, instead of
-   * reading the clock, keeps a member that was itself paused from suspecting the others. */
-  TICKS_PER_TIMEOUT = 4,
-  /* A member that has reported may itself be waiting for a crashed one. For this many
-   * timeouts, only members that do not respond at all are therefore suspected. */
-  READY_TIMEOUTS = 3,
+   * reading the clock, keeps a member that was itself paused from suspecting the others. Each sends
+   * a REPORTED, of which one must arrive; at 50 % loss, all are lost once in 1,000 slow flushes. */
+  TICKS_PER_TIMEOUT = 10,
+  /* Timeouts for a member whose REPORT has been sent, and is only waiting for its repair. */
+  REPAIR_TIMEOUTS = 3,
+  /* Timeouts for a member that has reported. It may itself be waiting for a REPORT, and must have
+   * time to suspect its sender. */
+  READY_TIMEOUTS = REPAIR_TIMEOUTS + 1,
   /* Bits of flush.merge_rank for each merge; enough for NEAP_MEMBERS_MAX parts. */
   RANK_BITS = 10,
 };
@@ -88,13 +91,18 @@ static bool awaits_any(const struct flush *f)
   return false;
 }
 
+/* Returns true if `member` has sent its REPORT, which need not have arrived. */
+static bool has_reported(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  return p && flush_same_view(p->reported, f->reported);
+}
+
 /* Returns the time until which the multicasts of `member` count as progress towards its REPORT.
  * Once its REPORTED is overdue, they may be new ones, which have no end. */
 uint64_t flush_backlog_end(const struct flush *f, const struct neap_peer *member)
 {
-  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
-  bool has_reported = p && flush_same_view(p->reported, f->reported);
-  return has_reported ? UINT64_MAX : f->proposed_at + f->timeout;
+  return has_reported(f, member) ? UINT64_MAX : f->proposed_at + f->timeout;
 }
 
 /* Returns the time of the last progress of the data that is ahead of the messages for which this
@@ -263,8 +271,21 @@ void flush_on_prepared(struct flush *f)
   if (f->phase == FLUSH_BLOCKING) send_report(f);
 }
 
+/* Withdraws this layer's suspicion of `member`, if any. No failure detector knows of it, and it
+ * would take effect whenever this member becomes the coordinator. */
+static void withdraw_suspicion(struct flush *f, struct neap_peer *member)
+{
+  struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  if (!p || !p->suspected) return;
+  p->suspected = false;
+  neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(member),
+                               .reason = "it takes part in the flush again"));
+}
+
 static void unblock(struct flush *f)
 {
+  for (uint32_t i = 0; i < f->installed->count; i++)
+    withdraw_suspicion(f, f->installed->members[i]);
   f->phase = FLUSH_IDLE;
   f->merge_rank = 0;
   f->flushes++;
@@ -345,29 +366,21 @@ void flush_on_control(
   }
   /* A repeated message is not progress, and must not postpone the timeout. */
   if (!flush_refers_to(hdr, f->layer.view) || flush_same_view(previous, view)) return;
-  if (p->suspected)
-    neap_event_down(&f->layer, &NEAP_EVENT(unsuspect, .peer = neap_peer_ref(m->from),
-                                 .reason = "it takes part in the flush again"));
-  p->suspected = false;
+  withdraw_suspicion(f, m->from);
   f->progress_at = neap_now(&f->layer);
   flush_on_progress(f);
 }
 
 /* ---- Timeout and status ---- */
 
-static void suspect_awaited(struct flush *f)
+static void suspect(struct flush *f, struct neap_peer *member)
 {
   char name[NEAP_ADDR_TEXT], view[NEAP_ADDR_TEXT + 32];
-  neap_view_text(f->layer.view, view, sizeof view);
-  for (uint32_t i = 0; i < f->layer.view->count; i++) {
-    struct neap_peer *member = f->layer.view->members[i];
-    if (member->self || !awaits(f, member)) continue;
-    ((struct flush_peer *)neap_peer_state(&f->layer, member))->suspected = true;
-    neap_warn(&f->layer, member, "%s has held up the flush of view %s for flush.timeout",
-      neap_peer_text(member, name), view);
-    neap_event_down(&f->layer, &NEAP_EVENT(suspect, .peer = neap_peer_ref(member),
-                                 .reason = "it has held up a flush for flush.timeout"));
-  }
+  ((struct flush_peer *)neap_peer_state(&f->layer, member))->suspected = true;
+  neap_warn(&f->layer, member, "%s has held up the flush of view %s for flush.timeout",
+    neap_peer_text(member, name), neap_view_text(f->layer.view, view, sizeof view));
+  neap_event_down(&f->layer, &NEAP_EVENT(suspect, .peer = neap_peer_ref(member),
+                               .reason = "it has held up a flush for flush.timeout"));
 }
 
 /* Returns true if only QUIESCED messages are missing for READY. */
@@ -384,7 +397,7 @@ static bool is_quiescing(const struct flush *f)
  * have been heard recently. */
 static void verify_members(struct flush *f)
 {
-  uint64_t min_silence = f->timeout - f->timeout / TICKS_PER_TIMEOUT;
+  uint64_t min_silence = f->timeout / 4 * 3;
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     struct neap_peer *member = f->layer.view->members[i];
     if (neap_now(&f->layer) - member->alive_at < min_silence) continue;
@@ -393,25 +406,26 @@ static void verify_members(struct flush *f)
   }
 }
 
-/* Returns true if every missing REPORT has been sent, and is only waiting for its repair. */
-static bool awaits_repair(const struct flush *f)
+/* Returns the number of timeouts after which an awaited member is suspected even if it responds. */
+static uint32_t allowed_timeouts(const struct flush *f, const struct neap_peer *member)
 {
-  if (f->phase != FLUSH_REPORTING) return false;
-  for (uint32_t i = 0; i < f->layer.view->count; i++) {
-    const struct neap_peer *member = f->layer.view->members[i];
-    if (awaits(f, member) && flush_backlog_end(f, member) != UINT64_MAX) return false;
-  }
-  return true;
+  if (f->phase == FLUSH_REPORTING) return has_reported(f, member) ? REPAIR_TIMEOUTS : 1;
+  return f->phase == FLUSH_FETCHING && must_forward(f, member) ? 1 : READY_TIMEOUTS;
 }
 
 static void on_timeout(struct flush *f)
 {
+  bool has_spared = false;
   f->timeouts++;
-  bool waits_indirectly = f->phase == FLUSH_READY || is_quiescing(f) || awaits_repair(f);
-  if (waits_indirectly && f->idle_ticks < READY_TIMEOUTS * TICKS_PER_TIMEOUT)
-    verify_members(f);
-  else
-    suspect_awaited(f);
+  for (uint32_t i = 0; i < f->layer.view->count; i++) {
+    struct neap_peer *member = f->layer.view->members[i];
+    if (!awaits(f, member)) continue;
+    if (f->idle_ticks < allowed_timeouts(f, member) * TICKS_PER_TIMEOUT)
+      has_spared = true;
+    else if (!member->self)
+      suspect(f, member);
+  }
+  if (has_spared) verify_members(f);
 }
 
 /* REPORTED is unreliable, so that it overtakes this member's multicasts. */

@@ -336,6 +336,45 @@ describe("flush", function()
       assert.equal("{ann bob}", g:log "ann")
     end)
 
+    it("does not exclude a member if most announcements of its report are lost", function()
+      g = form(THREE, { with = { flush = { timeout = "2s" } } })
+      local rule = g:drop_flush("report", "bob", "ann")
+      g.sim:drop { layer = "flush", type = "reported", from = "bob", to = "ann", times = 7 }
+      g.sim:spawn(function() g.ann:flush_group() end)
+      g:run("3s").sim:clear(rule)
+      assert.equal("{ann bob cho}", g:run("2s"):log "ann")
+    end)
+
+    it("excludes a member whose report is never repaired, before that one blames it", function()
+      g = form(THREE, { with = { flush = { timeout = "2s" } } })
+      g:drop_flush("report", "bob", "ann")
+      g.sim:spawn(function() g.ann:flush_group() end)
+      g:run "9s"
+      assert.equal("{ann cho}", g.logs.cho[1])
+      assert.equal(0, g.bob.stack.gms.exclusions)
+    end)
+
+    it("does not suspect a member whose report waits for its repair along with another", function()
+      g = form(FOUR, { with = { flush = { timeout = "2s" } } })
+      local rule = g:drop_flush("report", "bob", "ann")
+      g:drop_flush("report", "dan")
+      g:drop_flush("reported", "dan")
+      g.sim:spawn(function() g.ann:flush_group() end)
+      g:run("3s").sim:clear(rule)
+      assert.equal("{ann bob cho}", g:run("2s").logs.ann[1])
+    end)
+
+    it("withdraws the suspicion of a slow forwarder when the flush ends", function()
+      g = form(FOUR, { with = { flush = { timeout = "2s" } } })
+      local rule = g:drop_flush("forward", "ann", "cho")
+      crash_while_sending("dan", "cho", "d1")
+      g:run("3s").sim:clear(rule)
+      assert.matches("ann has held up the flush", table.concat(g.warnings))
+      assert.equal("d1 {ann bob cho}", g:run("3s"):log "cho")
+      g:gms("cho"):suspect "bob" -- cho would take over if it still suspected ann.
+      assert.equal(0, g:run("500ms"):gms("cho").exclusions)
+    end)
+
     it("spares a member that is itself waiting for the report of a crashed one", function()
       g = form(FOUR, { with = { flush = { timeout = "2s" } } })
       g:drop_flush("report", "dan", "bob")
@@ -387,7 +426,7 @@ describe("flush", function()
       g = form(THREE, { with = { flush = { timeout = "2s" } } })
       g:drop_flush("ready", "bob", "ann")
       g.sim:kill "cho"
-      g:run "5s"
+      g:run "7s"
       assert.equal("", g:log "ann")
       g:run "2s"
       assert.equal("{ann}", g.logs.ann[1])
