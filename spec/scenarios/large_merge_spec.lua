@@ -38,7 +38,9 @@ describe("a group of 32 members", function()
     seeds.each(2, function(seed) split_and_merge(seed, SIZE, 0, "10s") end)
   end)
 
-  it("merges from two halves at 30% packet loss", function()
-    seeds.each(2, function(seed) split_and_merge(seed, 2, 0.3, "1min") end)
-  end)
+  for _, percent in ipairs { 30, 40 } do
+    it(("merges from two halves at %d%% packet loss"):format(percent), function()
+      seeds.each(2, function(seed) split_and_merge(seed, 2, percent / 100, "1min") end)
+    end)
+  end
 end)

@@ -3,7 +3,7 @@
  * Every member periodically multicasts INFO with its view id, whatever else it sends. A coordinator
  * that sees another id runs checks: it asks all members that it knows of for their views, and
  * decides whether to lead a merge (plan.c). If so, it raises a `merge` event, and the membership
- * layer does the rest. No message is retransmitted; checks repeat until the views agree.
+ * layer does the rest. Checks repeat until the views agree.
  *
  *   coordinator            member of another subgroup
  *     |<------------ INFO ------------|  multicast
@@ -45,6 +45,9 @@ enum {
   CHECK_DIVISOR = 4,
   /* A view id is remembered for this multiple of max_interval, which allows for one lost INFO. */
   VIEW_ID_INTERVALS = 2,
+  /* An ack is repeated for this multiple of min_interval, which spans all but one in 16 of the
+   * gaps between INFOs at 50% loss. An INFO can thus be this much older than its ack. */
+  REPEAT_ACK_INTERVALS = 4,
   VIEW_ID_BYTES = 32, /* Enough for an encoded view id. */
 };
 
@@ -273,10 +276,12 @@ static void on_info(struct merge *mg, struct neap_msg *m, const struct neap_merg
   struct merge_peer *p = record_view_id(mg, m->from, &creator, number);
   mg->infos_received += !is_ack;
   if (!merge_has_other_view(mg, m->from, mg->layer.view)) return;
-  if (is_ack)
+  if (is_ack) {
     p->ack_expires_at = neap_now(&mg->layer) + merge_evidence_lifetime(mg);
-  else if (neap_peer_is_neap(m->from))
+  } else if (neap_peer_is_neap(m->from)) {
+    p->info_received_at = neap_now(&mg->layer);
     send_info(mg, m->from);
+  }
   schedule_early_info(mg);
   if (!mg->check_timer.armed)
     neap_timer_start(&mg->layer, &mg->check_timer, mg->min_interval / CHECK_DIVISOR);
@@ -403,6 +408,20 @@ static bool sees_other_view(const struct merge *mg)
   return false;
 }
 
+/* Acks the last INFO again for each member whose next one is overdue. Otherwise a link would get
+ * evidence only when two packets in a row arrive, which at 50% loss is rarely true of all links. */
+static void repeat_acks(struct merge *mg)
+{
+  const struct merge_peer *p;
+  neap_each_peer (&mg->layer, p) {
+    uint64_t age = neap_now(&mg->layer) - p->info_received_at;
+    bool is_overdue = age > mg->min_interval + mg->min_interval / CHECK_DIVISOR;
+    if (p->info_received_at && is_overdue && age < REPEAT_ACK_INTERVALS * mg->min_interval &&
+        merge_has_other_view(mg, p->peer, mg->layer.view))
+      send_info(mg, p->peer);
+  }
+}
+
 static void end_check(struct merge *mg)
 {
   struct neap_member_list *plan = merge_plan(mg);
@@ -422,6 +441,7 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
     end_check(mg);
     neap_timer_start(layer, timer, mg->min_interval - wait);
   } else if (sees_other_view(mg)) {
+    repeat_acks(mg);
     schedule_early_info(mg);
     mg->collecting = merge_head_of(mg, layer->view)->self;
     if (mg->collecting) request_views(mg);
@@ -435,7 +455,7 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void forget_evidence(struct merge_peer *p)
 {
   forget_report(p);
-  p->view_id_expires_at = p->ack_expires_at = 0;
+  p->view_id_expires_at = p->ack_expires_at = p->info_received_at = 0;
 }
 
 static void on_member_lost(struct merge *mg, struct merge_peer *p)

@@ -20,7 +20,8 @@ struct merge_peer {
   /* Since when a lost response or a bad link has kept the peer's subgroup apart, or 0. */
   uint64_t unreachable_since;
 
-  uint64_t ack_expires_at; /* Expiry of the peer's latest ack of this member's INFO. */
+  uint64_t info_received_at; /* When this member last received an INFO that it had to ack. */
+  uint64_t ack_expires_at;   /* Expiry of the peer's latest ack of this member's INFO. */
 
   uint64_t last_request_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
 
