@@ -58,7 +58,8 @@ struct neap_peer {
   uint64_t arrival;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
   /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
-   * it excludes the messages that a lower layer has dropped, for example to imitate a partition. */
+   * it excludes the messages that a lower layer has dropped, for example to imitate a partition.
+   * `tcp` also sets it while a frame arrives slowly. */
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
   /* Measured by a pacer, in ns, or 0: the round trip without queues, and the recent maximum of the

@@ -34,7 +34,7 @@
  *                 unicast for half a timeout. If it has sent that peer none either, it waits
  *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
- *                 counts as both.
+ *                 counts as both, and so does a part of one that arrives slowly.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
  *                 the cohort of the oldest members, or from the coordinator of a large group to
  *                 all, and raises a silent_links event at each.
@@ -517,7 +517,12 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
 /* Probes the peer if that is due. Returns the time at which to examine its link again. */
 static uint64_t examine_link(struct fd_all *f, struct fd_peer *p, uint64_t fast_interval)
 {
-  uint64_t now = neap_now(&f->layer);
+  uint64_t now = neap_now(&f->layer), alive_at = p->peer->alive_at;
+  if (f->layer.stack->transport.over_streams &&
+      alive_at > neap_max(p->last_unicast, p->joined_at)) {
+    record_unicast(f, p);
+    record_alive(f, p, alive_at);
+  }
   uint64_t deadline = neap_min(multicast_deadline(f, p), unicast_deadline(f, p));
   if (now < deadline) {
     p->unanswered_probes = p->silent_for = p->probe_allowed_at = 0;

@@ -15,8 +15,8 @@ static const struct neap_attr tcp_attrs[] = {
     .doc =
       "Time limit for establishing a connection, and for the first valid packet on an "
       "accepted one. It is up to four times as long for connects to Neap members, after connects "
-      "have timed out, and for the handshake of `encrypt`. A change applies to later "
-      "connections."},
+      "have timed out, and for the handshake of `encrypt`. A packet that keeps arriving gets up to "
+      "`idle_timeout`. A change applies to later connections."},
   {NEAP_PARAM, "stall_timeout", AT(stall_timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Time after which a connection is closed if the other host accepts none of its data "

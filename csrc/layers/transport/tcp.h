@@ -24,7 +24,7 @@
  *
  * The first two states end after connect_timeout, and so does a spare that stays silent that long.
  * A connect gets longer if it goes to a Neap member or follows a timeout, and an unidentified
- * connection once the sealer has answered it.
+ * connection once the sealer has answered it or while a frame keeps arriving.
  *
  * TCP doubles its pause after each loss, so it notices the end of an outage late, and under heavy
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
@@ -107,7 +107,8 @@ struct tcp_connection {
   /* Owned, or NULL between frames. The last `pending` used bytes are an incomplete frame. */
   struct neap_slab *slab;
   uint32_t pending;
-  uint32_t greeting_len; /* Bytes that have been read into `greeting`. */
+  uint64_t frame_started_at; /* When the first of them arrived. */
+  uint32_t greeting_len;     /* Bytes that have been read into `greeting`. */
   uint8_t greeting[NEAP_GREETING_MAX];
 };
 

@@ -17,6 +17,9 @@ enum { MIN_READ = 8192 };
 /* connect_timeout doubles this often. With more, TCP's own backoff would notice a healed partition
  * late. */
 enum { MAX_TIMEOUT_DOUBLINGS = 2 };
+/* The bytes of a frame that takes longer than this show that its sender is alive. Those of a faster
+ * one do not, because a higher layer may drop it to imitate a partition. */
+#define SLOW_FRAME_TIME NEAP_S(1)
 
 static const char *const fault_texts[TCP_FAULTS] = {
   [TCP_BAD_GREETING] = "invalid greeting",
@@ -122,12 +125,16 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct tcp *tcp = (struct tcp *)layer;
   struct tcp_connection *c = NEAP_CONTAINER_OF(timer, struct tcp_connection, timer);
   uint64_t silent_for = neap_now(layer) - c->heard_at;
+  bool is_arriving = silent_for < tcp->connect_timeout;
+  /* On a slow link, the first frames can take longer than connect_timeout. */
+  if (c->state == TCP_UNIDENTIFIED)
+    is_arriving &= c->pending && neap_now(layer) - c->opened_at < tcp->idle_timeout;
   if (c->state == TCP_CONNECTING)
     tcp_fail_connect(tcp, c, ETIMEDOUT);
+  else if (!is_active(c) && is_arriving)
+    neap_timer_start(layer, timer, tcp->connect_timeout - silent_for);
   else if (c->state == TCP_UNIDENTIFIED)
     tcp_reject(tcp, c, TCP_NOT_IDENTIFIED);
-  else if (!is_active(c) && silent_for < tcp->connect_timeout)
-    neap_timer_start(layer, timer, tcp->connect_timeout - silent_for);
   else if (!is_active(c) || tcp_is_silent(c))
     tcp_close_connection(tcp, c);
 }
@@ -292,6 +299,7 @@ static void read_frames(struct tcp *tcp, struct tcp_connection *c)
       return;
     }
     c->pending -= NEAP_FRAME_PREFIX + len;
+    c->frame_started_at = c->heard_at;
     if (!on_frame(tcp, c, r.at, len)) return;
   }
   prepare_slab(tcp, c, MIN_READ);
@@ -311,6 +319,14 @@ static void read_greeting(struct tcp *tcp, struct tcp_connection *c)
   read_frames(tcp, c);
 }
 
+/* Many connections can share a slow link, and one frame then outlasts failure detection. */
+static void record_slow_frame(struct tcp *tcp, const struct tcp_connection *c)
+{
+  if (!c->route || c->heard_at - c->frame_started_at < SLOW_FRAME_TIME) return;
+  struct neap_peer *member = tcp_member_at(tcp, &c->addr);
+  if (member) member->alive_at = c->heard_at;
+}
+
 /* Handles `len` bytes that have been read into the buffer from get_buffer(). */
 static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
 {
@@ -324,6 +340,8 @@ static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
     c->slab = tcp->read_slab;
     tcp->read_slab = NULL;
   }
+  if (!c->pending) c->frame_started_at = c->heard_at;
+  record_slow_frame(tcp, c);
   c->slab->used += len;
   c->pending += len;
   read_frames(tcp, c);

@@ -490,7 +490,7 @@ static bool keeps_active(
 {
   if (!r->active || !r->active->outgoing) return false;
   if (r->active->state == TCP_CONNECTING) return c->needs_address_check;
-  bool is_simultaneous = neap_now(&tcp->t.layer) - r->active->opened_at < tcp->connect_timeout;
+  bool is_simultaneous = c->opened_at < r->active->opened_at + tcp->connect_timeout;
   return is_simultaneous && neap_addr_compare(&tcp->t.physical_addr, &r->addr) > 0;
 }
 
