@@ -6,7 +6,7 @@
  *
  *     path      the part of its congestion window that is in flight (loss, or a slow link), or
  *               else the multicasts that have not reached it. If it limits the pacer, its round
- *               trip and its loss count too.
+ *               trip, its queue and its loss count too.
  *     backlog   the multicasts that it has received but not applied (a gap, or a slow application)
  *
  * A receiver stands out if it is far worse than the median of the others. Equally slow receivers
@@ -36,6 +36,7 @@
 #define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
 /* Less loss is taken for the remainder of an old one, which never decays to 0. A guess. */
 #define MIN_RECENT_LOSS 0.002
+#define MIN_RETURN_SHARE 0.02 /* Likewise for the delay of reports. */
 
 enum {
   MAX_POINTS = 16,         /* Four seconds: longer than a burst or the repair of a short outage. */
@@ -62,6 +63,13 @@ static double in_flight(const struct nakack *n, const struct stream *s)
 static double round_trip(const struct nakack *n, const struct stream *s)
 {
   return (double)s->path.rtt.smoothed;
+}
+
+/* Counts from min_rtt: on a path that does not limit the pacer, base_rtt absorbs a queue. */
+static double excess_delay(const struct nakack *n, const struct stream *s)
+{
+  const struct neap_estimate *e = &s->path.congestion.estimate;
+  return e->rtt - e->min_rtt;
 }
 
 static double recent_loss(const struct nakack *n, const struct stream *s)
@@ -124,6 +132,15 @@ static bool are_other_paths_busy(const struct nakack *n, const struct stream *wo
   return 2 * busy >= n->pacer.path_count;
 }
 
+/* True if the reports of a receiver other than `worst` wait in a queue. This member's link is then
+ * probably full too, as when all members send over equal links. */
+static bool is_own_link_busy(const struct nakack *n, const struct stream *worst)
+{
+  for (const struct neap_path *path = n->pacer.paths; path; path = path->next)
+    if (path != &worst->path && path->return_path.share > MIN_RETURN_SHARE) return true;
+  return false;
+}
+
 /* Like find_outlier, for a measure that grows with the round trip. The reports of a member that
  * sends too can wait behind its own data, so the time that they spend in a queue does not count. */
 static struct stream *find_slow_path(
@@ -146,6 +163,10 @@ static struct stream *find_worst_path(const struct nakack *n)
   s = limit ? neap_peer_state_find(&n->layer, limit->peer) : NULL;
   if (s && (s == find_slow_path(n, round_trip, 0, BACKLOG_FACTOR) ||
              s == find_outlier(n, recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
+    return s;
+  /* The pacer keeps queues short, so on a long path a slow link hardly raises the round trip. */
+  if (s && neap_estimate_is_delayed(&s->path.congestion.estimate) && !is_own_link_busy(n, s) &&
+      s == find_slow_path(n, excess_delay, 0, BACKLOG_FACTOR))
     return s;
   /* A distant receiver is not to blame while much more data waits at another. */
   double max_backlog = 0;

@@ -108,6 +108,16 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  it("is named if its link is slow and all round trips are long", function()
+    local g = new_group("lan", "nak")
+    g.sim:set { latency = "100ms", capacity = "1250kB", queue = "250kB" }
+    set_links(g, "cho", "capacity", "125kB")
+    set_links(g, "cho", "queue", "32kB")
+    flood(g, "bob"):run "15s"
+    for _ = 1, 10 do assert.equal("cho", g:run("1s").bob.nakack.held_back_by) end
+    g:close()
+  end)
+
   it("is named among receivers that are slow too, but much less so", function()
     local g = new_group("lan", "nak")
     for _, name in ipairs(g.names) do set_delay(g, name, name == "cho" and "40ms" or "4ms") end
