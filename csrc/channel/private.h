@@ -64,6 +64,10 @@ void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const
 /* Initializes the called member's part of channel->calls, which must be zeroed. */
 void neap_serve_init(struct neap_channel *channel);
 
+/* Retries the unsent replies to `peer`, which a unicast has overtaken. Returns false if the first
+ * of them is still blocked. The gate then reports when `peer` is writable. */
+bool neap_serve_take_turn(struct neap_channel *channel, struct neap_peer *peer);
+
 /* Arranges to retry the unsent replies. */
 void neap_serve_on_writable(struct neap_channel *channel);
 

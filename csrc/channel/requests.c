@@ -84,6 +84,10 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (channel->is_blocked && !send->to) return neap_flush_block_sender(channel);
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
+  bool is_reply = send->correlator && send->call_type != NEAP_CALL_REQUEST;
+  if (send->to && send->to->reply_was_overtaken && !is_reply &&
+      !neap_serve_take_turn(channel, send->to))
+    return would_block(channel);
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return would_block(channel);
   if (stack->gate.backlog >= NEAP_GATE_BACKLOG_MAX && neap_gate_blocks_on_backlog(stack, send->to))
     return would_block(channel);
@@ -101,6 +105,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (send->to) {
     neap_msg_set_to(m, send->to);
     send->to->unicasts_sent++;
+    send->to->reply_was_overtaken |= send->to->has_blocked_reply && !is_reply;
   }
   m->type = NEAP_TYPE_BYTES;
   m->charge = len;

@@ -2,7 +2,10 @@
  *
  * A reply waits in the `unsent` list while the gate is closed. It also waits for one view if the
  * caller is not a member, because a member that joins or merges can install the new view, and call,
- * before this one has. */
+ * before this one has.
+ *
+ * Waiting replies and the application's unicasts to the caller take turns at the gate. A stream of
+ * unicasts would otherwise use all the space before the replies are retried. */
 
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -103,6 +106,7 @@ static int try_send(struct neap_channel *channel, const struct request *request)
   struct neap_send send = request->reply;
   send.to = neap_peer_find(channel->stack, &request->caller);
   int code = send.to ? (int)neap_channel_send(channel, &send) : NEAP_NOT_A_MEMBER;
+  if (code == NEAP_WOULD_BLOCK) send.to->has_blocked_reply = true;
   if (code < 0 || request->is_from_jgroups) return code;
   struct neap_inbox *inbox = neap_delivery_inbox(channel, send.to);
   if (send.call_id > inbox->highest_replied) inbox->highest_replied = send.call_id;
@@ -168,16 +172,33 @@ static void send_error(
   send_reply(channel, &request);
 }
 
-static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+/* Retries the unsent replies to `only`, or all if that is NULL. */
+static void retry_unsent(struct neap_channel *channel, const struct neap_peer *only)
 {
-  struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, calls.retry_timer);
   struct neap_link *unsent = &channel->calls.unsent;
   for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
-    int code = try_send(channel, request_at(at));
+    struct neap_peer *caller = neap_peer_find(channel->stack, &request_at(at)->caller);
     next = at->next;
-    if (code != NEAP_WOULD_BLOCK && code != NEAP_NOT_A_MEMBER)
-      free_unsent(&channel->calls, request_at(at));
+    if (only && caller != only) continue;
+    int code = try_send(channel, request_at(at));
+    if (code == NEAP_WOULD_BLOCK && only) return;
+    if (code == NEAP_WOULD_BLOCK || code == NEAP_NOT_A_MEMBER) continue;
+    caller->reply_was_overtaken = false;
+    free_unsent(&channel->calls, request_at(at));
   }
+}
+
+static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  retry_unsent(NEAP_CONTAINER_OF(timer, struct neap_channel, calls.retry_timer), NULL);
+}
+
+bool neap_serve_take_turn(struct neap_channel *channel, struct neap_peer *peer)
+{
+  peer->has_blocked_reply = false;
+  retry_unsent(channel, peer);
+  peer->reply_was_overtaken &= peer->has_blocked_reply;
+  return !peer->reply_was_overtaken;
 }
 
 /* ---- Requests ---- */

@@ -75,6 +75,9 @@ struct neap_peer {
   uint64_t unicasts_sent, unicasts_confirmed;
   uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
   bool name_reported;   /* A warning has said so. */
+  /* A reply to the peer may be waiting at the gate, and another unicast has passed it; see
+   * channel/serve.c. */
+  bool has_blocked_reply, reply_was_overtaken;
 };
 
 /* Returns true if `peer` runs Neap, and so understands its protocol extensions. */

@@ -357,6 +357,28 @@ describe("calls on a shipped stack", function()
     assert.equal(2000000, lengths[8])
   end)
 
+  for _, size in ipairs { 1000, 300000 } do
+    it(("take turns with a stream of %d-byte unicasts to the caller"):format(size), function()
+      local g = group.new { stack = "lan", mtu = "1472B", checking = false,
+        message = function() end }
+      local body, sent, answered = ("x"):rep(size), 0, 0
+      g.sim:set { capacity = "1MB", queue = "50kB" }
+      g.bob:serve(nil, function() return ("x"):rep(200000) end)
+      g.sim:spawn(function() while g.bob:send(body, { to = "ann" }) do sent = sent + 1 end end)
+      g:run "3s"
+      for _ = 1, 8 do
+        g.sim:spawn(function()
+          while g.ann:call("bob", nil, nil, { timeout = 0 }) do answered = answered + 1 end
+        end)
+      end
+      g:run "3s"
+      sent, answered = 0, 0
+      g:run "4s"
+      assert(sent > 0 and answered > 0, ("%d sent, %d answered"):format(sent, answered))
+      g:close()
+    end)
+  end
+
   it("are not held up by a member whose window is full", function()
     local g = group.new { stack = "lan" }
     g.cho:serve(nil, echo)
