@@ -165,9 +165,10 @@ local function lose(attempt)
   if attempt.token and lock.on_lost then log:start(log.call, log, lock.on_lost, attempt.token) end
 end
 
-local function renew(attempt)
+-- Proposes a renewal, and repeats it after a failure until the local time `deadline`.
+local function renew(attempt, deadline)
   local lock, log = attempt.lock, attempt.lock.locks.log
-  while lock.attempt == attempt do
+  while lock.attempt == attempt and log:now() < deadline do
     local sent = log:now()
     local ok = log:propose("acquire", lock.lease * TRUSTED,
       { "lock", "claim", lock.name, attempt.id, lock.lease, log.channel.name })
@@ -176,7 +177,17 @@ local function renew(attempt)
       attempt.trusted_until = sent + lock.lease * TRUSTED
       attempt.changed.wake()
     end
-    log:sleep(ok and sent + lock.lease / RENEWALS - log:now() or lock.lease / RETRIES)
+    if ok then return end
+    log:sleep(lock.lease / RETRIES)
+  end
+end
+
+-- A renewal does not wait for the previous one, or the two would have to share the trusted time.
+local function keep_renewing(attempt)
+  local log, interval = attempt.lock.locks.log, attempt.lock.lease / RENEWALS
+  while attempt.lock.attempt == attempt do
+    log:start(renew, attempt, log:now() + interval)
+    log:sleep(interval)
   end
 end
 
@@ -219,7 +230,7 @@ function Lock:acquire(options)
   local attempt = { lock = self, id = ("%s/%d"):format(log.id, locks.attempt_count),
     trusted_until = -math.huge, changed = log.world:waiter(), ended = log.world:waiter() }
   self.attempt, locks.attempts[attempt.id] = attempt, attempt
-  log:spawn(renew, attempt)
+  log:spawn(keep_renewing, attempt)
   local deadline = limit and limit > 0 and log:now() + limit or nil
   while self.attempt == attempt do
     if is_granted(attempt) then

@@ -319,6 +319,14 @@ describe("a lock", function()
     g:run_until(function() return not g[leader]:lock "l":holder() end, "10ms", 600)
   end)
 
+  case("stays with its holder if each renewal takes half of the lease", {}, function(g)
+    local lock = g[replicas.leader(g)]:lock("l", { lease = "1s" })
+    g:call(function() return lock:acquire() end)
+    g.sim:set { latency = "240ms" }
+    g:run "5s"
+    assert.is_true(lock:held())
+  end)
+
   case("ignores an expiry that a renewal has overtaken", {}, function(g)
     local lock = contend(g, "ann")
     g:run "3s"
