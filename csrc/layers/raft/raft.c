@@ -349,7 +349,12 @@ static void raft_end_turn(struct neap_layer *layer)
   if (r->log.store->code) raft_stop(r, r->log.store->code, "its storage has failed");
   if (r->is_stopped) return;
   raft_founding_advance(r);
-  if (r->role == RAFT_LEADER) raft_leader_commit(r);
+  if (r->role == RAFT_LEADER) {
+    raft_leader_commit(r);
+    /* The others' waiting proposals could take all space in the log, whereas the leader's window
+     * is at most half of it. */
+    raft_client_send(r);
+  }
   raft_stream_advance(r);
   if (raft_is_stopped(r)) return;
   raft_election_advance(r);

@@ -99,6 +99,18 @@ describe("a raft stream", function()
     assert.is_true(c[leader].raft:status().last_index < 910)
   end))
 
+  it("#once leaves space for the leader's own proposals", function()
+    local c = raft.new { voters = { "ann", "bob", "cho", "dan", "eve" } }
+    local leader = c:leader()
+    for _, name in ipairs(c.names) do assert(c:write(name, ("."):rep(10000))) end
+    for _, name in ipairs(c.names) do
+      c:set_sync_time(name, "100ms")
+      if name ~= leader then send_bulk(c, name, 8e6) end
+    end
+    assert(c:run "50ms":write(leader, "x=1", "500ms"))
+    c:close()
+  end)
+
   it("holds entries back while a follower's disk is slow", test({}, function(c, leader, follower)
     c:set_sync_time(follower, "3s")
     send_bulk(c, leader, 8e6)
