@@ -2,7 +2,14 @@
  *
  * A proposal becomes entries that fit in a packet, with consecutive counters. They are kept until
  * they have taken effect here, and sent again to each new leader. The stream to the leader repairs
- * losses. The gate bounds their size. A timeout only ends the application's wait.
+ * losses. A timeout only ends the application's wait.
+ *
+ * The gate limits the uncommitted proposals to a window. All members' proposals share the leader's
+ * log, so a fixed window would let one writer on a slow path delay the others without bound. The
+ * window is instead what this member can commit within a target latency, as in FAST TCP (Wei et al.
+ * 2006). One proposal at a time is timed, and the bytes up to its end give the rate. That estimate
+ * grows more slowly than a new congestion window, so until a commit is late (slow start), the
+ * window is at least what the stream sends in two round trips.
  *
  * One READ is outstanding at a time. It serves all barriers that began before it was first sent. */
 
@@ -11,10 +18,19 @@
 #include <stdlib.h>
 
 enum {
-  MAX_PROPOSED_BYTES = 2 << 20,
+  INITIAL_WINDOW = 64 << 10, /* Half a second at 1 Mbit/s. */
+  /* Added to each estimate, so that competing members tend towards equal shares. */
+  MIN_WINDOW = 2 << 10,
+  MAX_WINDOW = 2 << 20,
+  /* A blocked sender continues when this part of the window is free. Half would leave gaps. */
+  WAKE_DIVISOR = 8,
+  /* A follower's commit takes two round trips, and three more if both transfers need repairs. */
+  COMMIT_TRIPS = 5,
   MAX_PROPOSED_ENTRIES = 16384,
   MAX_REQUESTS = 4096, /* Synchronous sends and barriers in progress. */
 };
+/* The renewal of a lock has 5.5 s by default, which also has to cover overshoots. */
+#define TARGET_LATENCY NEAP_MS(1500)
 
 struct request {
   struct neap_link link;
@@ -32,6 +48,66 @@ static struct request *first_of(const struct neap_link *list)
 static uint64_t last_counter(const struct raft_client *c)
 {
   return c->proposals.first + c->proposals.count - 1;
+}
+
+/* ---- The window ---- */
+
+/* Returns the time that a commit may take over the stream to `member` without any queue. Random
+ * loss adds repairs on the way to the leader, and again on the way back. */
+static uint64_t commit_time_of(const struct raft_member *member)
+{
+  const struct neap_estimate *e = &member->sender.congestion.estimate;
+  double arriving = 1 - neap_estimate_random_loss(e);
+  return (uint64_t)(COMMIT_TRIPS * e->min_rtt / (arriving * arriving));
+}
+
+static uint64_t congestion_window_of(const struct raft_member *member)
+{
+  return member->sender.congestion.window;
+}
+
+/* Returns a value of the stream to the leader, or at the leader, of that to a median voter. It is 0
+ * if there is no such stream yet. */
+static uint64_t path_value(const struct raft *r, uint64_t (*value)(const struct raft_member *))
+{
+  if (r->role == RAFT_LEADER) return raft_quorum(r, value);
+  return r->leader ? value(r->leader) : 0;
+}
+
+/* Times the latest proposal, unless an older one is being timed. */
+static void time_proposal(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  if (c->timed.counter && c->timed.proposed_at != raft_now(r)) return;
+  c->timed.counter = last_counter(c);
+  c->timed.bytes = raft_segment_bytes_after(&c->proposals, c->committed);
+  c->timed.proposed_at = raft_now(r);
+}
+
+/* Adjusts the window, because the timed proposal has been committed. */
+static void update_window(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  /* A long election_timeout indicates slow disks or paths that this member cannot measure. */
+  uint64_t target = neap_max(TARGET_LATENCY, r->election_timeout / 2);
+  target = neap_max(target, path_value(r, commit_time_of));
+  uint64_t latency = neap_max(raft_now(r) - c->timed.proposed_at, 1);
+  uint64_t window = MIN_WINDOW + c->timed.bytes * target / latency;
+  /* A timely commit of a few bytes does not show that more would be late. */
+  if (latency > target || window > c->window) c->window = window;
+  c->timed.counter = 0;
+}
+
+/* Returns the limit on the uncommitted bytes. Ends slow start if the timed proposal is late. */
+static uint64_t current_window(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  if (c->is_in_slow_start && c->timed.counter) {
+    uint64_t limit = path_value(r, commit_time_of);
+    c->is_in_slow_start = !limit || raft_now(r) - c->timed.proposed_at <= limit;
+  }
+  uint64_t two_trips = c->is_in_slow_start ? 2 * path_value(r, congestion_window_of) : 0;
+  return neap_min(neap_max(c->window, two_trips), MAX_WINDOW);
 }
 
 /* ---- Requests ---- */
@@ -96,8 +172,9 @@ void raft_client_finish(struct raft *r)
   uint64_t entries = last_counter(c) - c->committed;
   if (bytes <= c->proposals.size / 2) raft_segment_drop_through(&c->proposals, c->committed);
   struct neap_gate_position admitted = neap_gate_admitted(&r->layer, NULL);
-  neap_gate_set_limit(&r->layer, NULL,
-    admitted.bytes + MAX_PROPOSED_BYTES - neap_min(bytes, MAX_PROPOSED_BYTES),
+  uint64_t window = current_window(r);
+  neap_gate_set_ample_space(&r->layer, window / WAKE_DIVISOR);
+  neap_gate_set_limit(&r->layer, NULL, admitted.bytes + window - neap_min(bytes, window),
     admitted.messages + MAX_PROPOSED_ENTRIES - neap_min(entries, MAX_PROPOSED_ENTRIES));
   neap_gate_set_rsvp_limit(&r->layer, c->finished_requests + MAX_REQUESTS);
 }
@@ -120,6 +197,7 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
         .counter = last_counter(c) + 1, .payload = {len ? m->body + done : NULL, len}});
     done += len;
   } while (done < m->len);
+  time_proposal(r);
   if (m->request_id) add_request(r, &c->sends, m->request_id, c->next_timeout, last_counter(c));
 }
 
@@ -163,6 +241,8 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
 void raft_client_on_leader(struct raft *r)
 {
   r->client.sent = r->client.committed;
+  r->client.timed.counter = 0; /* Its latency would include the election. */
+  r->client.is_in_slow_start = true;
   r->client.is_open_sent = r->client.is_read_sent = false;
 }
 
@@ -243,6 +323,7 @@ void raft_client_on_committed(struct raft *r, uint64_t counter)
   struct raft_client *c = &r->client;
   c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
   c->sent = neap_max(c->sent, c->committed);
+  if (c->timed.counter && c->timed.counter <= c->committed) update_window(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
     q->index = r->machine.index;
     neap_link_remove(&q->link);
@@ -260,7 +341,7 @@ static void reset_session(struct raft *r)
 {
   struct raft_client *c = &r->client;
   c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
-  c->session = c->committed = c->sent = 0;
+  c->session = c->committed = c->sent = c->timed.counter = 0;
   c->is_open_sent = false;
   c->proposals.first = 1;
   raft_segment_keep_through(&c->proposals, 0);
@@ -295,6 +376,7 @@ void raft_client_open(struct raft *r)
   neap_link_init(&c->sends);
   neap_link_init(&c->applying);
   neap_link_init(&c->reads);
+  c->window = INITIAL_WINDOW;
   /* An answer to an earlier process of this member must not match. */
   c->read_id = neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT / 2);
   reset_session(r);

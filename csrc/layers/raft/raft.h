@@ -148,6 +148,13 @@ struct raft_client {
   struct raft_segment proposals;
   uint64_t committed, sent;
   bool is_open_sent;
+  uint64_t window;       /* The bytes that can be committed within the target latency. */
+  bool is_in_slow_start; /* No commit has been late under this leader. */
+  /* The proposal whose commit is being timed, and the uncommitted bytes up to its end when it was
+   * made. `counter` is 0 if there is none. */
+  struct {
+    uint64_t counter, bytes, proposed_at;
+  } timed;
   struct neap_timer deadline_timer;
   /* Requests of the application, oldest first: sends that are uncommitted, those that are not
    * applied yet, and read barriers. */

@@ -49,6 +49,14 @@ describe("a raft proposal", function()
     assert(c:write(follower, ("."):rep(300000), "4s"))
   end))
 
+  it("does not wait long for another member's backlog", test({ empty = true }, function(c)
+    c.sim:set { mtu = "1472B", latency = "50ms", capacity = "125kB", queue = "64kB" }
+    local leader, follower = c:start "ann":start "bob":start "cho":leader()
+    assert(c:write(follower, "x=0"))
+    c:spawn(function() for n = 1, 300 do c[leader]:send(n .. ("."):rep(10000)) end end)
+    assert(c:run "5s":write(follower, "x=1", "3s"))
+  end))
+
   it("is sent again if it and the reports of its loss are lost", test({}, function(c, _, follower)
     assert(c:write(follower, "x=1"))
     c:drop("propose", { times = 1 })
