@@ -8,6 +8,9 @@
 --     drop     removes a claim: a release, or an expiry, which names the renewal that has run out
 --              and has no effect if a later one precedes it
 --
+-- Claims and expiries overtake the writes that wait for capacity. A release does not, because it
+-- must follow the writes that were made under the lock.
+--
 -- Why two members never find held() true at once: a member trusts its claim for TRUSTED of a lease
 -- from the time at which it proposed a renewal that has succeeded. The leader proposes the expiry a
 -- full lease after it has applied that renewal, which is later. A release is proposed only after
@@ -55,7 +58,7 @@ local function expire_claims(self)
       for _, claim in ipairs(self.queues[name]) do
         if claim.due <= now then
           claim.due = now + claim.lease -- In case the proposal fails.
-          log:post { "lock", "drop", name, claim.id, claim.renewal }
+          log:post({ "lock", "drop", name, claim.id, claim.renewal }, true)
         end
         self.next_due = math.min(self.next_due, claim.due)
       end
@@ -171,7 +174,7 @@ local function renew(attempt, deadline)
   while lock.attempt == attempt and log:now() < deadline do
     local sent = log:now()
     local ok = log:propose("acquire", lock.lease * TRUSTED,
-      { "lock", "claim", lock.name, attempt.id, lock.lease, log.channel.name })
+      { "lock", "claim", lock.name, attempt.id, lock.lease, log.channel.name }, true)
     -- A holder whose lease has run out may have seen held() false, which must be final.
     if ok and (not attempt.token or is_granted(attempt)) then
       attempt.trusted_until = sent + lock.lease * TRUSTED

@@ -121,20 +121,25 @@ local function explain(self, code, detail)
   return type(detail) == "string" and detail or nil
 end
 
-local function encode(command) return PREFIX .. buffer.encode(command) end
+-- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.
+local function send(self, entry, limit, is_urgent)
+  local body, timeout = PREFIX .. buffer.encode(entry), limit and quantity.duration(limit)
+  if is_urgent then return self.channel[PRIVATE].sender:send_urgent(body, timeout) end
+  return self.channel:send(body, { rsvp = true, timeout = timeout })
+end
 
 --- Proposes a command, and yields until this member has applied it.
 ---@param operation string for error messages
 ---@param limit? number timeout in nanoseconds
 ---@param command table the name of a machine, and the arguments of its `apply`
+---@param is_urgent? boolean overtake the commands that wait for capacity
 ---@return any ... three results of `apply`, or as for replica:submit
-function Log:propose(operation, limit, command)
+function Log:propose(operation, limit, command, is_urgent)
   self:check_can_wait(operation)
   if not self:is_running() then return nil, "closed", explain(self, "closed") end
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
-  local ok, code, detail = self.channel:send(encode { self.id, number, command },
-    { rsvp = true, timeout = limit and quantity.duration(limit) })
+  local ok, code, detail = send(self, { self.id, number, command }, limit, is_urgent)
   local results = self.results[number]
   self.results[number] = nil
   if results then return results[1], results[2], results[3] end
@@ -142,11 +147,9 @@ function Log:propose(operation, limit, command)
   return nil, is_unknown and "unknown" or code, explain(self, code, detail)
 end
 
---- Proposes a command in the background, behind the sends that wait for capacity. It is lost if
---- they make it wait for raft.timeout, which bounds the number of waiting commands.
-function Log:post(command)
-  self:start(self.channel.send, self.channel, encode { "", 0, command }, { rsvp = true })
-end
+--- Like Log:propose, but in the background. The command is lost if it waits for capacity for
+--- raft.timeout, which bounds the number of waiting commands.
+function Log:post(command, is_urgent) self:start(send, self, { "", 0, command }, nil, is_urgent) end
 
 --- Yields until this member has applied every entry that was committed before the call.
 ---@return any ... true, or as for replica:read

@@ -23,7 +23,8 @@
 -- The stack copies a body when it accepts it. A body in the caller's memory (a string.buffer or a
 -- pointer) is borrowed until then, and becomes a string before anything else can run or keep it.
 --
--- Invariant: while a queue is not empty, no new send on that stream bypasses it.
+-- Invariant: while a queue is not empty, no new send on that stream bypasses it. An urgent send
+-- (Sender:send_urgent) enters it ahead of all that are not urgent.
 
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
@@ -383,8 +384,12 @@ function Sender:queue(stream)
 end
 
 local function enqueue(queue, entry)
-  queue.last = queue.last + 1
-  queue[queue.last] = entry
+  local at = queue.last + 1
+  queue.last = at
+  while entry.is_urgent and at > queue.first and not queue[at - 1].is_urgent do
+    queue[at], at = queue[at - 1], at - 1
+  end
+  queue[at] = entry
 end
 
 -- Returns the space that a callback's send took, because the entry has left its queue.
@@ -591,6 +596,17 @@ function Sender:send(body, options, options_after_len)
   end
   if entry.rsvp then return send_synchronously(self, entry, options) end
   return self:push(entry, options.block ~= false)
+end
+
+--- Multicasts like channel:send with `rsvp`, but overtakes the blocked sends that are not urgent.
+---@param body string
+---@param timeout? neap.Duration
+function Sender:send_urgent(body, timeout)
+  local options = { rsvp = true, timeout = timeout }
+  local entry, code, detail = self:entry(body, options)
+  if not entry then return nil, code, detail end
+  entry.is_urgent = true
+  return send_synchronously(self, entry, options)
 end
 
 --- Sends the request of a call, or queues it behind the blocked sends. Never yields. Failures need

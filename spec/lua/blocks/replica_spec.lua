@@ -327,6 +327,25 @@ describe("a lock", function()
     assert.is_true(lock:held())
   end)
 
+  for _, role in ipairs { "leader", "follower" } do
+    case("stays with its holder while a " .. role .. " overloads a slow link", {}, function(g)
+      local leader = replicas.leader(g)
+      local follower = leader == "ann" and "bob" or "ann"
+      local writer = role == "leader" and leader or follower
+      g.sim:set { mtu = "1472B", latency = "50ms", capacity = "125kB", queue = "64kB" }
+      local locks, value, count = { g[leader]:lock "a", g[follower]:lock "b" }, ("x"):rep(10000), 0
+      g:run "3s":call(function() return locks[1]:acquire() and locks[2]:acquire() end)
+      for _ = 1, 300 do
+        g.sim:spawn(function()
+          if g[writer]:map "m":put("key", value, { timeout = 0 }) then count = count + 1 end
+        end)
+      end
+      g:run "20s"
+      assert.same({ true, true }, { locks[1]:held(), locks[2]:held() })
+      assert.is_true(count > 150)
+    end)
+  end
+
   case("ignores an expiry that a renewal has overtaken", {}, function(g)
     local lock = contend(g, "ann")
     g:run "3s"
