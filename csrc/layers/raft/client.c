@@ -66,12 +66,15 @@ static uint64_t congestion_window_of(const struct raft_member *member)
   return member->sender.congestion.window;
 }
 
-/* Returns a value of the stream to the leader, or at the leader, of that to a median voter. It is 0
- * if there is no such stream yet. */
+/* Returns a value of the stream to the leader or, at the leader, its maximum over the voters. It is
+ * 0 if there is no such stream yet. */
 static uint64_t path_value(const struct raft *r, uint64_t (*value)(const struct raft_member *))
 {
-  if (r->role == RAFT_LEADER) return raft_quorum(r, value);
-  return r->leader ? value(r->leader) : 0;
+  uint64_t max = 0;
+  raft_each_member (r, member)
+    if (r->role == RAFT_LEADER ? member->is_voter : member == r->leader)
+      max = neap_max(max, value(member));
+  return max;
 }
 
 /* Times the latest proposal, unless an older one is being timed. */
@@ -93,21 +96,29 @@ static void update_window(struct raft *r)
   target = neap_max(target, path_value(r, commit_time_of));
   uint64_t latency = neap_max(raft_now(r) - c->timed.proposed_at, 1);
   uint64_t window = MIN_WINDOW + c->timed.bytes * target / latency;
-  /* A timely commit of a few bytes does not show that more would be late. */
-  if (latency > target || window > c->window) c->window = window;
+  /* A timely commit does not show that more would be late, and a late one of a few bytes says
+   * little about the rate. */
+  if (latency <= target)
+    window = neap_max(window, c->window);
+  else if (c->timed.bytes < c->window / 2)
+    window = neap_max(window, c->window / 2);
+  c->window = window;
   c->timed.counter = 0;
 }
 
-/* Returns the limit on the uncommitted bytes. Ends slow start if the timed proposal is late. */
-static uint64_t current_window(struct raft *r)
+static void end_slow_start_if_late(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  if (c->is_in_slow_start && c->timed.counter) {
-    uint64_t limit = path_value(r, commit_time_of);
-    c->is_in_slow_start = !limit || raft_now(r) - c->timed.proposed_at <= limit;
-  }
-  uint64_t two_trips = c->is_in_slow_start ? 2 * path_value(r, congestion_window_of) : 0;
-  return neap_min(neap_max(c->window, two_trips), MAX_WINDOW);
+  if (!c->is_in_slow_start || !c->timed.counter) return;
+  uint64_t limit = path_value(r, commit_time_of);
+  c->is_in_slow_start = !limit || raft_now(r) - c->timed.proposed_at <= limit;
+}
+
+/* Returns the limit on the uncommitted bytes. */
+static uint64_t current_window(const struct raft *r)
+{
+  uint64_t two_trips = r->client.is_in_slow_start ? 2 * path_value(r, congestion_window_of) : 0;
+  return neap_min(neap_max(r->client.window, two_trips), MAX_WINDOW);
 }
 
 /* ---- Requests ---- */
@@ -172,6 +183,7 @@ void raft_client_finish(struct raft *r)
   uint64_t entries = last_counter(c) - c->committed;
   if (bytes <= c->proposals.size / 2) raft_segment_drop_through(&c->proposals, c->committed);
   struct neap_gate_position admitted = neap_gate_admitted(&r->layer, NULL);
+  end_slow_start_if_late(r);
   uint64_t window = current_window(r);
   neap_gate_set_ample_space(&r->layer, window / WAKE_DIVISOR);
   neap_gate_set_limit(&r->layer, NULL, admitted.bytes + window - neap_min(bytes, window),

@@ -352,7 +352,7 @@ static void raft_end_turn(struct neap_layer *layer)
   if (r->role == RAFT_LEADER) {
     raft_leader_commit(r);
     /* The others' waiting proposals could take all space in the log, whereas the leader's window
-     * is at most half of it. */
+     * is about half of it at most. */
     raft_client_send(r);
   }
   raft_stream_advance(r);

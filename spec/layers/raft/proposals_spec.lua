@@ -57,6 +57,15 @@ describe("a raft proposal", function()
     assert(c:run "5s":write(follower, "x=1", "3s"))
   end))
 
+  it("is not blocked because an earlier small one was late", test({}, function(c, _, follower)
+    assert(c:write(follower, ("."):rep(300000)))
+    local rule = c:drop "propose"
+    assert(c[follower]:send "x=1")
+    c:run("3s").sim:clear(rule)
+    c:run "3s"
+    for _ = 1, 50 do assert(c[follower]:send(("."):rep(10000), { block = false })) end
+  end))
+
   it("is sent again if it and the reports of its loss are lost", test({}, function(c, _, follower)
     assert(c:write(follower, "x=1"))
     c:drop("propose", { times = 1 })
