@@ -2294,6 +2294,10 @@ return {
       to = "if (false)" },
   },
   ["lua/neap/blocks/replica_lock.lua"] = {
+    { id = 1786, specs = { "lua/blocks/replica_spec" },
+      doc = "The claim of a waiter that gave up stays behind its writes.",
+      from = "give_up(attempt), not attempt.token",
+      to = "give_up(attempt)" },
     { id = 29043, specs = { "layers/raft/safety_spec" },
       doc = "A holder counts its lease from the answer to its renewal.",
       from = "attempt.trusted_until = sent +",
@@ -2313,7 +2317,7 @@ return {
         restart_lease(self, claim) claim.due = 0 end]] },
     { id = 29047, specs = { "layers/raft/safety_spec" },
       doc = "A lock is held until its release has been applied.",
-      from = 'return log:propose("release", limit, give_up(self.attempt))',
+      from = 'return log:propose("release", limit, give_up(self.attempt), is_waiting)',
       to = [[log:propose("release", limit, { "lock", "drop", self.name, self.attempt.id })
         if self.attempt then give_up(self.attempt) end return true ]] },
     { id = 29048, specs = { "layers/raft/safety_spec" },

@@ -8,8 +8,8 @@
 --     drop     removes a claim: a release, or an expiry, which names the renewal that has run out
 --              and has no effect if a later one precedes it
 --
--- Claims and expiries overtake the writes that wait for capacity. A release does not, because it
--- must follow the writes that were made under the lock.
+-- These commands overtake the writes that wait for capacity. Only a holder's release does not, so
+-- that it follows the writes that were made under the lock.
 --
 -- Why two members never find held() true at once: a member trusts its claim for TRUSTED of a lease
 -- from the time at which it proposed a renewal that has succeeded. The leader proposes the expiry a
@@ -160,7 +160,7 @@ local function give_up(attempt)
   return { "lock", "drop", lock.name, attempt.id }
 end
 
-local function abandon(attempt) attempt.lock.locks.log:post(give_up(attempt)) end
+local function abandon(attempt) attempt.lock.locks.log:post(give_up(attempt), not attempt.token) end
 
 local function lose(attempt)
   local lock, log = attempt.lock, attempt.lock.locks.log
@@ -175,22 +175,24 @@ local function renew(attempt, deadline)
     local sent = log:now()
     local ok = log:propose("acquire", lock.lease * TRUSTED,
       { "lock", "claim", lock.name, attempt.id, lock.lease, log.channel.name }, true)
-    -- A holder whose lease has run out may have seen held() false, which must be final.
-    if ok and (not attempt.token or is_granted(attempt)) then
+    if ok then
+      -- A holder whose lease has run out may have seen held() false, which must be final.
+      if attempt.token and not is_granted(attempt) then return end
       attempt.trusted_until = sent + lock.lease * TRUSTED
-      attempt.changed.wake()
+      return attempt.changed.wake()
     end
-    if ok then return end
     log:sleep(lock.lease / RETRIES)
   end
 end
 
--- A renewal does not wait for the previous one, or the two would have to share the trusted time.
+-- A holder's renewal does not wait for the previous one, or the two would have to share the trusted
+-- time. Those of the many possible waiters do, so that they slow down under load.
 local function keep_renewing(attempt)
   local log, interval = attempt.lock.locks.log, attempt.lock.lease / RENEWALS
   while attempt.lock.attempt == attempt do
-    log:start(renew, attempt, log:now() + interval)
-    log:sleep(interval)
+    local due = log:now() + interval
+    if attempt.token then log:start(renew, attempt, due) else renew(attempt, due) end
+    log:sleep(due - log:now())
   end
 end
 
@@ -267,7 +269,8 @@ function Lock:held()
 end
 
 --- Gives up the lock, or the wait for it. lock:held is false at once. Yields until the group has
---- recorded the release. If that fails, the lease expires instead. Does nothing without the lock.
+--- recorded the release, which follows this member's earlier writes. If that fails or takes too
+--- long, the lease expires instead. Does nothing without the lock.
 ---@api lock:release
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
@@ -278,7 +281,8 @@ function Lock:release(options)
   local limit = log.limit("release", options)
   log:check_can_wait "release"
   if not self.attempt then return true end
-  return log:propose("release", limit, give_up(self.attempt))
+  local is_waiting = not self.attempt.token
+  return log:propose("release", limit, give_up(self.attempt), is_waiting)
 end
 
 --- Returns the holder according to the local copy, which can be out of date. Does not yield.

@@ -346,6 +346,19 @@ describe("a lock", function()
     end)
   end
 
+  case("is free at once if a waiter with blocked writes has given up", {}, function(g)
+    local leader = replicas.leader(g)
+    local follower = leader == "ann" and "bob" or "ann"
+    g.sim:set { mtu = "1472B", latency = "50ms", capacity = "125kB", queue = "64kB" }
+    local lock, value = g[leader]:lock "a", ("x"):rep(10000)
+    g:run "3s":call(function() return lock:acquire() end)
+    for _ = 1, 300 do
+      g.sim:spawn(function() g[follower]:map "m":put("key", value, { timeout = 0 }) end)
+    end
+    assert.is_nil((g:call(function() return g[follower]:lock "a":acquire { timeout = "3s" } end)))
+    assert(g:call(function() return lock:release() and lock:acquire { timeout = "5s" } end))
+  end)
+
   case("ignores an expiry that a renewal has overtaken", {}, function(g)
     local lock = contend(g, "ann")
     g:run "3s"
