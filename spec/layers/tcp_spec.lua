@@ -559,6 +559,18 @@ describe("a tcp connection that is identified by a relayed packet", function()
     assert.is_false(impostor:is_open())
     assert.equal(60, #g:run("10ms").bodies.bob)
   end))
+
+  it("cannot keep a dead member in the view with an endless frame",
+    with_group(TWO, { seeds = 2, with = { tcp = { idle_timeout = "20s" } } }, function(g)
+      g:run("3s").sim:kill("bob", { silent = true })
+      local impostor = tcp_peer.new(g.sim, "eve"):connect(ANN,
+        greeting(BOB) .. multicast "hi" .. tcp_peer.u32(10000))
+      for _ = 1, 40 do
+        if impostor:is_open() then impostor:write "x" end
+        g:run "1s"
+      end
+      g:agree { "ann" }
+    end))
 end)
 
 describe("an unidentified tcp connection", function()

@@ -26,7 +26,9 @@ static const struct neap_attr tcp_attrs[] = {
            "later connections."},
   {NEAP_PARAM, "idle_timeout", AT(idle_timeout), "ns", NEAP_S(60), NEAP_MS(10), NEAP_S(86400),
     .live = NEAP_TICK,
-    .doc = "Time without packets after which a connection to a non-member is closed."},
+    .doc =
+      "Time without packets after which a connection to a non-member is closed. It also limits "
+      "the wait for a packet whose bytes keep arriving."},
   {NEAP_PARAM, "send_queue", AT(send_queue), "bytes", 8000000, 256000, 1u << 30,
     .doc = "Maximum size of the packets that wait for one connection. Further packets are "
            "dropped, except for heartbeats. Send window limits that are set to `auto` are derived "

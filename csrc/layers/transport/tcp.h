@@ -40,8 +40,9 @@
  * Anyone can greet with any address, so an accepted connection belongs to no route until
  * neap_transport_receive() has accepted a packet from it. Until then, it is sent only the sealer's
  * answers to its own packets. It then replaces the active connection (2), because its member may
- * have restarted or given that one up. It becomes the spare instead (1) in two cases:
+ * have restarted or given that one up. It becomes the spare instead (1) in three cases:
  *
+ *   - It is much older than the active connection, because its first frame was slow.
  *   - Both sides have connected at once. They choose the connection from the higher address.
  *   - It does not come from the host in its greeting. A joiner behind NAT would seem reachable over
  *     its own connection, so the route checks the address with a connect. If that fails, both sides

@@ -319,12 +319,13 @@ static void read_greeting(struct tcp *tcp, struct tcp_connection *c)
   read_frames(tcp, c);
 }
 
-/* Many connections can share a slow link, and one frame then outlasts failure detection. */
+/* Many connections can share a slow link, and one frame then outlasts failure detection. Its bytes
+ * may be forged, so they count only for idle_timeout after the member's last valid packet. */
 static void record_slow_frame(struct tcp *tcp, const struct tcp_connection *c)
 {
   if (!c->route || c->heard_at - c->frame_started_at < SLOW_FRAME_TIME) return;
   struct neap_peer *member = tcp_member_at(tcp, &c->addr);
-  if (member) member->alive_at = c->heard_at;
+  if (member && c->heard_at - member->heard_at < tcp->idle_timeout) member->alive_at = c->heard_at;
 }
 
 /* Handles `len` bytes that have been read into the buffer from get_buffer(). */

@@ -488,6 +488,8 @@ bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r)
 static bool keeps_active(
   const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
 {
+  /* The first frame of `c` has been slow, and a newer connection has overtaken it. */
+  if (is_connected(r) && c->opened_at + tcp->connect_timeout <= r->active->opened_at) return true;
   if (!r->active || !r->active->outgoing) return false;
   if (r->active->state == TCP_CONNECTING) return c->needs_address_check;
   bool is_simultaneous = c->opened_at < r->active->opened_at + tcp->connect_timeout;

@@ -118,22 +118,18 @@ describe("gms with a backlog", function()
     end)
   end
 
-  -- Many connections that share one uplink are as slow as these.
-  for _, case in ipairs { { "tcp", "4kB" }, { "secure_tcp", "5kB" }, { "tcp", "12kB", true },
-    { "secure_tcp", "16kB", true } } do
-    local stack, capacity, resets = unpack(case)
-    local what = resets and "reconnects" or "excludes no member"
-    it(("%s: %s while frames arrive at %s/s"):format(stack, what, capacity), function()
-      g = group.empty { stack = stack, mtu = "1472B" }:form(THREE):run "5s"
-      local id = g.ann:view().id
+  -- Many connections that share one uplink are as slow as these. In a new group, the first frames
+  -- between cho and dan are large, and so neither connection is identified in time.
+  for _, case in ipairs { { "tcp", "4kB", "5s" }, { "secure_tcp", "5kB", "5s" },
+    { "tcp", "12kB", "0s" }, { "secure_tcp", "16kB", "0s" } } do
+    local stack, capacity, age = unpack(case)
+    it(("%s: excludes no member at %s/s from %s on"):format(stack, capacity, age), function()
+      g = group.empty { stack = stack, mtu = "1472B",
+        with = { tcpping = { initial_hosts = "ann" } } }
+      local id = g:form(FOUR):run(age).ann:view().id
       g.sim:set { capacity = capacity, tcp_window = "9kB" }
-      for _, name in ipairs { "bob", "cho" } do
+      for _, name in ipairs { "cho", "dan" } do
         g.sim:spawn(function() for _ = 1, 1500 do g[name]:send(("x"):rep(1000)) end end)
-      end
-      g:run "10s"
-      if resets then
-        local count = g.sim:reset { from = "bob", to = "cho" }
-        assert.is_true(count + g.sim:reset { from = "cho", to = "bob" } > 0)
       end
       assert.equal(id, g:run("1min").ann:view().id)
     end)
