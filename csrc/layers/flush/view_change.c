@@ -457,7 +457,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     neap_pass_down_msg(layer, flush_control_new(f, NULL, layer->view, hdr));
     f->idle_ticks = 0;
   }
-  if (f->idle_ticks) {
+  if (f->idle_ticks % 2) {
     flush_repeat_fetch(f);
     flush_layers_send_quiesced(f);
   }

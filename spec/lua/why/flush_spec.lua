@@ -71,7 +71,7 @@ describe("why, during a flush,", function()
   end)
 
   it("reports a member that has not received the view", function()
-    local rule = g.sim:drop { from = "ann", to = "cho", layer = "gms", type = "view" }
+    local rule = g.sim:drop { to = "cho", layer = "gms", type = "view" }
     start_flush(g.ann)
     blames(why.flush(g.bob), "cho", "cho is not flushing view ann|3",
       ("sim:clear(%d)"):format(rule))
