@@ -36,7 +36,8 @@
 #define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
 /* Less loss is taken for the remainder of an old one, which never decays to 0. A guess. */
 #define MIN_RECENT_LOSS 0.002
-#define MIN_RETURN_SHARE 0.02 /* Likewise for the delay of reports. */
+/* A smaller share of a round trip that reports spend in a queue is ignored for the same reason. */
+#define MIN_RETURN_SHARE 0.02
 
 enum {
   MAX_POINTS = 16,         /* Four seconds: longer than a burst or the repair of a short outage. */
