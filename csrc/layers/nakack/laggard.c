@@ -91,7 +91,7 @@ static double in_transit(const struct nakack *n, const struct stream *s)
 static double backlog(const struct nakack *n, const struct stream *s)
 {
   if (s == n->own) return seqnos_between(nakack_highest_applied(s), s->win.high);
-  return seqnos_between(s->remote.highest_acked, s->remote.highest_received);
+  return seqnos_between(s->remote.highest_acked, s->remote.highest_reported);
 }
 
 static struct stream *member_stream(const struct nakack *n, uint32_t rank)

@@ -501,6 +501,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->remote.in_view = true;
   /* Earlier multicasts do not count as in transit to the joiner. */
   s->remote.highest_received = n->own->win.high;
+  s->remote.highest_reported = s->remote.highest_acked;
   if (neap_stack_provides(n->layer.stack, "sync")) s->remote.start_seqno = n->own->win.high;
   return true;
 }

@@ -723,6 +723,7 @@ static void record_received(struct nakack *n, struct stream *s, uint64_t seqno)
     return;
   }
   if (neap_seqno_after(seqno, s->remote.highest_received)) s->remote.highest_received = seqno;
+  s->remote.highest_reported = seqno;
 }
 
 static void record_epoch(struct nakack *n, struct stream *s, uint32_t epoch)

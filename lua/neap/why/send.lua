@@ -41,6 +41,22 @@ local function explain_congestion(answer, snapshot, channel, class, to)
   return has_backlog
 end
 
+-- The `cause` of an answer, by the value of nakack.held_back_cause.
+local LAG_CAUSES = { loss = "loss", ["slow link"] = "slow link",
+  ["slow application"] = "slow callback" }
+
+-- Names the receiver that has been holding back the channel's multicasts, even if they do not block
+-- at this moment. Returns nil if there is none.
+local function explain_laggard(snapshot, channel)
+  local name = snapshot:read(channel, "nakack", "held_back_by")
+  if not name or name == "" then return nil end
+  local cause = snapshot:read(channel, "nakack", "held_back_cause")
+  local answer = Answer.problem("%s holds back the multicasts of %s: %s", name, channel.name, cause)
+  answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  answer.cause = answer.cause or LAG_CAUSES[cause]
+  return answer
+end
+
 --- Explains a synchronous send that is waiting for acks.
 ---@param request table a record of rsvp:list_pending()
 ---@return neap.Answer answer
@@ -49,23 +65,28 @@ function send.explain(snapshot, channel, request)
     text.names(request.missing), request.seqno and ("%s#%d"):format(channel.name, request.seqno)
       or "a message from " .. channel.name,
     request.to and " to " .. request.to or "", text.elapsed(request.age))
+  -- All receivers get a multicast late if one holds it back, so the healthy ones are left out.
+  local laggard = not request.to and #request.missing > 1 and explain_laggard(snapshot, channel)
+  if laggard then answer:include(laggard) end
   local has_fault = false
   for index, name in ipairs(request.missing) do
     local address = request.missing_addresses and request.missing_addresses[index]
-    local heard = member.last_heard(snapshot, channel, address or name)
-    if heard and #request.missing == 1 then
-      answer.summary = answer.summary .. "; " .. heard
-    elseif heard then
-      answer:add("%s: %s", name, heard)
-    end
     local findings = member.findings(snapshot, channel, name, not request.to and request.seqno,
       address)
-    has_fault = has_fault or member.has_fault(findings)
     local held = not request.to
       and flush.held_multicasts(snapshot, snapshot:member(name, channel.group, address))
-    if held then answer:include(held) else answer:blame(name) end
-    has_fault = has_fault or held and held.stuck
-    answer:add_findings(findings)
+    local is_faulty = member.has_fault(findings) or held and held.stuck
+    has_fault = has_fault or is_faulty
+    if is_faulty or not laggard or name == laggard.responsible[1] then
+      local heard = member.last_heard(snapshot, channel, address or name)
+      if heard and #request.missing == 1 then
+        answer.summary = answer.summary .. "; " .. heard
+      elseif heard then
+        answer:add("%s: %s", name, heard)
+      end
+      if held then answer:include(held) else answer:blame(name) end
+      answer:add_findings(findings)
+    end
   end
   if not request.to then answer:include(flush.held_multicasts(snapshot, channel)) end
   explain_congestion(answer, snapshot, channel, request.to and "unicast" or "nakack", request.to)
@@ -222,22 +243,6 @@ local function explain_flush(snapshot, channel)
   answer.stuck = member.has_fault(findings)
   return answer:add("the flush has ended, but the new view waits for earlier callbacks at %s",
     channel.name):blame(channel.name):add_findings(findings)
-end
-
--- The `cause` of an answer, by the value of nakack.held_back_cause.
-local LAG_CAUSES = { loss = "loss", ["slow link"] = "slow link",
-  ["slow application"] = "slow callback" }
-
--- Names the receiver that has been holding back the channel's multicasts, even if they do not block
--- at this moment. Returns nil if there is none.
-local function explain_laggard(snapshot, channel)
-  local name = snapshot:read(channel, "nakack", "held_back_by")
-  if not name or name == "" then return nil end
-  local cause = snapshot:read(channel, "nakack", "held_back_cause")
-  local answer = Answer.problem("%s holds back the multicasts of %s: %s", name, channel.name, cause)
-  answer:blame(name):add_findings(member.findings(snapshot, channel, name))
-  answer.cause = answer.cause or LAG_CAUSES[cause]
-  return answer
 end
 
 --- Returns a diagnosis for each destination to which sends block, one if a receiver holds back the

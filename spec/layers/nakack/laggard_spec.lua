@@ -108,6 +108,27 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  it("is the only member that `why` blames for a synchronous send behind the backlog", function()
+    local g = new_group("lan", "nak")
+    set_links(g, "cho", "capacity", "125kB")
+    flood(g, "bob"):run "8s"
+    local handle
+    g.sim:spawn(function() handle = g.bob:send("x", { rsvp = true, wait = false }) end)
+    g:run_until(function() return handle end, "1ms", 20000)
+    local answer = why(handle)
+    assert.same({ "cho" }, answer.responsible)
+    assert.equal("cho holds back the multicasts of bob: slow link", answer.evidence[1])
+    g:close()
+  end)
+
+  it("is not a joiner that waits for the backlog like the others", function()
+    local g = group.new { stack = "lan", mtu = "1472B", checking = false, message = function() end }
+    g.sim:set { capacity = "125kB", queue = "32kB" }
+    flood(g, "bob"):run "2s":join "dan"
+    assert.same({}, warnings(g:run "15s"))
+    g:close()
+  end)
+
   it("is named if its link is slow and all round trips are long", function()
     local g = new_group("lan", "nak")
     g.sim:set { latency = "100ms", capacity = "1250kB", queue = "250kB" }
