@@ -16,6 +16,10 @@
 /* Seconds of silence before the first keepalive probe, and between probes. */
 enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 };
 
+/* A write is refused while this many bytes wait in the kernel, apart from those in flight. Nothing
+ * can overtake them, and by default they grow to many seconds of a slow link. */
+enum { MAX_UNSENT_BYTES = 16384 };
+
 enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
 struct real_stream {
@@ -60,6 +64,7 @@ static struct neap_stream *stream_new(
     return NULL;
   }
   setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
+  setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){MAX_UNSENT_BYTES}, sizeof(int));
   s->stream = (struct neap_stream){.layer = layer, .callback = callback};
   s->real = real;
   s->poll.data = s;

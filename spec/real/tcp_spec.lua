@@ -113,6 +113,22 @@ describe("tcp on a real network #real #serial", function()
     assert.equal(1, count(output, "view {"))
   end))
 
+  it("keeps a backlog out of the kernel, where nothing could overtake it",
+    on_hosts(function(group, net)
+      group:start "ann"
+      group:start "bob"
+      net:limit("bob", 4)
+      group:flood("ann", 1000, 1000)
+      local most = 0
+      net:await(LIMIT, function()
+        for bytes in net:run("ann", "ss -tin"):gmatch "notsent:(%d+)" do
+          most = math.max(most, tonumber(bytes))
+        end
+        return group.bob:output():find "received 1000 from ann"
+      end, "the flood did not end")
+      assert(most > 0 and most < 100000, most)
+    end))
+
   it("replaces a stalled connection, and names the address", on_hosts(function(group, net)
     group:start "ann"
     group:start "bob"
