@@ -537,7 +537,7 @@ static void send_probe(struct neap_pacer *p)
   }
   p->probed = p->sent;
   p->was_limited = neap_pacer_has_backlog(p);
-  p->quiet_since = now;
+  p->quiet_since = p->probed_at = now;
   neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
 }
 
@@ -569,12 +569,35 @@ static bool needs_report(const struct neap_pacer *p)
   return p->paths && (neap_pacer_has_backlog(p) || p->sent - p->cleared >= probe_step(p));
 }
 
+/* Returns the time until the next probe if only silent receivers need one, and otherwise 0. All
+ * receivers answer a probe, so their progress must not end the backoff for one that is dead. */
+static uint64_t silent_probe_delay(const struct neap_pacer *p)
+{
+  uint64_t now = neap_now(p->layer), awaited_since = 0;
+  bool has_answer = false;
+  for (const struct neap_path *path = p->paths; path; path = path->next) {
+    if (is_silent(p, path))
+      awaited_since = neap_max(awaited_since, path->awaited_since);
+    else if (p->sent - path->cleared >= probe_step(p))
+      return 0;
+    else
+      has_answer = true;
+  }
+  if (!awaited_since || !has_answer || neap_pacer_has_backlog(p)) return 0;
+  return excess(p->probed_at + neap_min((now - awaited_since) / RETRY_DIVISOR, MAX_TIMEOUT), now);
+}
+
 static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_pacer *p = NEAP_CONTAINER_OF(timer, struct neap_pacer, probe_timer);
   if (!needs_report(p)) return;
   if (p->pacing_timer.armed && p->cleared >= p->probed) { /* No report is missing. */
     neap_timer_start(layer, timer, probe_timeout(p));
+    return;
+  }
+  uint64_t delay = silent_probe_delay(p);
+  if (delay) {
+    neap_timer_start(layer, timer, delay);
     return;
   }
   if (!p->stalled_since) p->stalled_since = neap_now(layer);

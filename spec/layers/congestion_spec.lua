@@ -334,6 +334,21 @@ describe("congestion control", function()
     assert.equal(3, #members.ann:view().members)
   end)
 
+  it("backs off from probing the whole group for a dead member", function()
+    form({ mbits = 1000, rtt_ms = 1, queue = "1MB" }, { stack = "tcp",
+      with = { tcpping = { initial_hosts = "ann" } } })
+    sim:kill("bob", { silent = true })
+    sim:spawn(function()
+      while members.ann:send(("x"):rep(10000)) do neap.sleep "50ms" end
+    end)
+    sim:run "4s"
+    local before = members.cho.nakack.acks_sent
+    sim:run "2s"
+    local reports = members.cho.nakack.acks_sent - before
+    assert.equal(3, #members.ann:view().members)
+    assert(reports <= 20, reports)
+  end)
+
   for _, ending in ipairs { "the loss ends", "the mode changes" } do
     it("pauses for no drain after " .. ending, function()
       form({ mbits = 100, rtt_ms = 100, queue = "1MB", loss = 0.15 },
