@@ -27,6 +27,8 @@ enum {
   /* A late message is isolated if the previous one is more than this many seqnos away. Such
    * messages cause needless repairs for under 1 % of the stream. */
   ISOLATED_SEQNOS = 100,
+  /* With fewer streams than this, unicast NAKs cost more on a shared medium than they save. */
+  MANY_STREAMS = 3,
   MAX_NAK_PACKETS = 32, /* Sent at a time; they cover 64 MB at the Ethernet MTU. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
@@ -59,6 +61,19 @@ static bool may_request(const struct neap_gaps *g)
 static uint64_t rtt_of(const struct neap_gaps *g)
 {
   return g->rtt.smoothed ? g->rtt.smoothed : INITIAL_RTT;
+}
+
+static void set_own_gaps(struct neap_gaps *g, bool has_own_gaps)
+{
+  g->repair->streams_with_own_gaps -= g->has_own_gaps;
+  g->repair->streams_with_own_gaps += has_own_gaps;
+  g->has_own_gaps = has_own_gaps;
+}
+
+bool neap_gaps_multicasts_nak(const struct neap_gaps *g)
+{
+  const struct neap_repair *r = g->repair;
+  return r->multicasts_naks && !(g->has_own_gaps && r->streams_with_own_gaps >= MANY_STREAMS);
 }
 
 /* ---- Evidence of loss ---- */
@@ -307,9 +322,10 @@ static void request_lost(struct neap_gaps *g, bool only_new)
   g->highest_requested = send_naks(g, from, to);
   /* The rest must wait for the next NAK, like messages beyond max_outstanding. */
   if (g->highest_requested != to) g->max_outstanding = g->outstanding = count / 2 + 1;
-  if (count && g->repair->multicasts_naks)
+  if (count && neap_gaps_multicasts_nak(g))
     g->lead_rtts = (uint8_t)((SUPPRESSION_RTTS + g->lead_rtts + 1) / 2);
   if (count && !only_new) note_nak(g);
+  if (count) set_own_gaps(g, false);
 }
 
 /* Repeats the requests that are at least one retry interval old, for a sender that answers every
@@ -390,6 +406,7 @@ void neap_gaps_update(struct neap_gaps *g)
   struct neap_layer *layer = g->repair->layer;
   if (!neap_gaps_exist(g)) {
     g->first_nak_at = g->repeat_at = g->outstanding = 0;
+    set_own_gaps(g, false);
     g->max_outstanding = neap_peer_is_neap(g->sender) ? UINT32_MAX : MAX_JGROUPS_OUTSTANDING;
   }
   if (!may_request(g) || !g->repair->xmit_interval) {
@@ -632,9 +649,11 @@ void neap_gaps_on_overheard_nak(
   if (!neap_gaps_exist(g) || uses_ticks(g) || !neap_seqnos_of(&listed, m)) return;
   if (echo) time_nak(g, echo->time, true);
   /* Find the first missing message that the NAK omits. */
-  uint64_t first = g->window->hd + 1, omitted = first, seqno;
+  uint64_t first = g->window->hd + 1, omitted = first, seqno = 0;
   while (omitted && neap_seqnos_next(&listed, &seqno) && !neap_seqno_after(seqno, omitted))
     if (seqno == omitted) omitted = neap_window_missing(g->window, seqno + 1, g->highest_known);
+  /* A gap above the last listed seqno may just be newer than the NAK. */
+  if (omitted && neap_seqno_after(seqno, omitted)) set_own_gaps(g, uses_echo(g));
   if (omitted == first || (omitted && !neap_seqno_after(omitted, g->highest_requested))) return;
   g->repair->xmit_suppressed++;
   g->highest_requested = omitted ? omitted - 1 : g->highest_known;

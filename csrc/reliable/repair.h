@@ -26,8 +26,10 @@
  * lost. Only the sender's pacer (reliable/pacer.h) limits the rate of repairs.
  *
  * In a large group, NAKs are multicast after a random delay, and a member that overhears a NAK for
- * its own gaps suppresses its NAK (RFC 5740, section 5.3). A message that three members have
- * requested is repaired by multicast.
+ * its own gaps suppresses its NAK (RFC 5740, section 5.3). If overheard NAKs omit some of its
+ * gaps in several streams, the losses differ between members, and its next NAKs go to the senders
+ * alone. Otherwise every member would multicast NAKs for every stream, into the queues that have
+ * just overflowed. A message that three members have requested is repaired by multicast.
  *
  * While the application's queue is full, a receiver drops new messages and suspends its NAKs
  * (backpressure). Once there is space, it requests a few messages: more as these are accepted,
@@ -85,8 +87,9 @@ struct neap_repair_ops {
 struct neap_repair {
   struct neap_layer *layer;
   const struct neap_repair_ops *ops;
-  bool multicasts_naks; /* Set by the layer. */
-  bool omits_echo;      /* Set by the layer if its NAKs also reach JGroups members. */
+  bool multicasts_naks;           /* Set by the layer. */
+  bool omits_echo;                /* Set by the layer if its NAKs also reach JGroups members. */
+  uint32_t streams_with_own_gaps; /* See struct neap_gaps. */
   /* Bytes passed up in the stack's turn `turn`, which have not reached the application's queue yet.
    * The layer adds to turn_bytes. */
   uint64_t turn, turn_bytes;
@@ -171,6 +174,8 @@ struct neap_gaps {
   struct neap_rtt rtt;
   uint8_t spacing;   /* From the last checkpoint. */
   uint8_t lead_rtts; /* By how many round trips the range of `jitter` is shortened. */
+  /* Since its last NAK, this member has overheard one that omits some of its gaps. */
+  bool has_own_gaps;
   /* The multicast NAK from which the RTT is being measured: its `time`, and when it was sent or
    * overheard. */
   struct {
@@ -209,6 +214,9 @@ static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
   const struct neap_window *w = gaps->window;
   return neap_gaps_exist(gaps) ? gaps->highest_known - w->hd - w->waiting : 0;
 }
+
+/* Returns true if the next NAK goes to all members. */
+bool neap_gaps_multicasts_nak(const struct neap_gaps *gaps);
 
 /* Returns true if NAKs wait for space in the application's queue. */
 static inline bool neap_gaps_are_suspended(const struct neap_gaps *gaps)

@@ -62,7 +62,7 @@ static struct stream *stream_of_gaps(const struct neap_gaps *gaps)
 static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkpoint *echo)
 {
   struct nakack *n = (struct nakack *)gaps->repair->layer;
-  struct neap_peer *to = n->repair.multicasts_naks ? NULL : gaps->sender;
+  struct neap_peer *to = neap_gaps_multicasts_nak(gaps) ? NULL : gaps->sender;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, to, NEAP_OOB | NEAP_NO_FC);
   if (to) m->marks |= NEAP_EXPEDITED;
   *neap_nak_hdr_put_variant(m, &n->layer, nakack_variant(n, stream_of_gaps(gaps)->mode)) =

@@ -216,6 +216,24 @@ describe("nakack gap repair", function()
       end)
   end
 
+  it("does not multicast the NAKs of all members that have lost different messages", function()
+    local names = { "ann" }
+    for i = 2, 32 do names[i] = "m" .. i end
+    local g = new { names = names }
+    local senders = { "ann", "m2", "m3", "m4", "m5", "m6" }
+    local before = g:total("nakack", "xmit_rsps_multicast")
+    for i = 7, #names do -- Each loses messages of its own, and all lose the last but one.
+      for _, body in ipairs { tostring(i), "39" } do
+        g.sim:drop { to = names[i], layer = "nakack", body = body, times = #senders }
+      end
+    end
+    for _, from in ipairs(senders) do g:send(from, 1, 40) end
+    g.sim:run "1s"
+    local by_multicast = g:total("nakack", "xmit_rsps_multicast") - before
+    assert(by_multicast <= 80, by_multicast) -- Each multicast NAK is answered by multicast.
+    for _, name in ipairs(names) do assert.equal(40 * #senders, #g.bodies[name]) end
+  end)
+
   it("sends a delayed multicast NAK although new gaps keep appearing", function()
     local g = new { latency = "40ms", with = { nakack = { use_mcast_xmit_req = true } } }
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", times = 1 }
