@@ -2223,6 +2223,10 @@ return {
       to = "" },
   },
   ["csrc/layers/raft/client.c"] = {
+    { id = 1789, specs = { "layers/raft/proposals_spec" },
+      doc = "A fast period leaves a window that takes minutes to close.",
+      from = "c->window = neap_min(window, MAX_WINDOW);",
+      to = "c->window = window;" },
     { id = 1785, specs = { "layers/raft/proposals_spec" },
       doc = "One late, small proposal closes the window.",
       from = "else if (c->timed.bytes < c->window / 2)",

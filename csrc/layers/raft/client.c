@@ -66,15 +66,17 @@ static uint64_t congestion_window_of(const struct raft_member *member)
   return member->sender.congestion.window;
 }
 
-/* Returns a value of the stream to the leader or, at the leader, its maximum over the voters. It is
- * 0 if there is no such stream yet. */
+/* Returns a value of the stream to the leader or, at the leader, the lowest among those to voters.
+ * It is 0 if no such stream has been measured. */
 static uint64_t path_value(const struct raft *r, uint64_t (*value)(const struct raft_member *))
 {
-  uint64_t max = 0;
-  raft_each_member (r, member)
-    if (r->role == RAFT_LEADER ? member->is_voter : member == r->leader)
-      max = neap_max(max, value(member));
-  return max;
+  uint64_t min = 0;
+  raft_each_member (r, member) {
+    uint64_t v =
+      (r->role == RAFT_LEADER ? member->is_voter : member == r->leader) ? value(member) : 0;
+    if (v && (!min || v < min)) min = v;
+  }
+  return min;
 }
 
 /* Times the latest proposal, unless an older one is being timed. */
@@ -102,7 +104,7 @@ static void update_window(struct raft *r)
     window = neap_max(window, c->window);
   else if (c->timed.bytes < c->window / 2)
     window = neap_max(window, c->window / 2);
-  c->window = window;
+  c->window = neap_min(window, MAX_WINDOW);
   c->timed.counter = 0;
 }
 

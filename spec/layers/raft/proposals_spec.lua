@@ -57,6 +57,14 @@ describe("a raft proposal", function()
     assert(c:run "5s":write(follower, "x=1", "3s"))
   end))
 
+  it("waits little once a fast link has become slow", test({ empty = true }, function(c)
+    local leader = c:start "ann":start "bob":start "cho":leader()
+    assert(c:write(leader, ("."):rep(300000)))
+    c.sim:set { mtu = "1472B", latency = "50ms", capacity = "125kB", queue = "64kB" }
+    c:spawn(function() for n = 1, 1000 do c[leader]:send(n .. ("."):rep(10000)) end end)
+    assert(c:run "55s":write(leader, "x=1", "4s"))
+  end))
+
   it("is not blocked because an earlier small one was late", test({}, function(c, _, follower)
     assert(c:write(follower, ("."):rep(300000)))
     local rule = c:drop "propose"
