@@ -185,13 +185,14 @@ local function renew(attempt, deadline)
   end
 end
 
--- A holder's renewal does not wait for the previous one, or the two would have to share the trusted
--- time. Those of the many possible waiters do, so that they slow down under load.
+-- A renewal does not wait for the previous one, or the two would have to share the trusted time.
+-- Those of the many possible waiters behind another claim do, so that they slow down under load.
 local function keep_renewing(attempt)
   local log, interval = attempt.lock.locks.log, attempt.lock.lease / RENEWALS
   while attempt.lock.attempt == attempt do
-    local due = log:now() + interval
-    if attempt.token then log:start(renew, attempt, due) else renew(attempt, due) end
+    local due, first = log:now() + interval, first_claim(attempt.lock.locks, attempt.lock.name)
+    local is_behind = first and first.id ~= attempt.id
+    if is_behind then renew(attempt, due) else log:start(renew, attempt, due) end
     log:sleep(due - log:now())
   end
 end
@@ -269,7 +270,7 @@ function Lock:held()
 end
 
 --- Gives up the lock, or the wait for it. lock:held is false at once. Yields until the group has
---- recorded the release, which follows this member's earlier writes. If that fails or takes too
+--- recorded the release, which follows the holder's earlier writes. If that fails or takes too
 --- long, the lease expires instead. Does nothing without the lock.
 ---@api lock:release
 ---@param options? neap.WriteOptions

@@ -321,8 +321,8 @@ describe("a lock", function()
 
   case("stays with its holder if each renewal takes half of the lease", {}, function(g)
     local lock = g[replicas.leader(g)]:lock("l", { lease = "1s" })
-    g:call(function() return lock:acquire() end)
     g.sim:set { latency = "240ms" }
+    g:call(function() return lock:acquire() end)
     g:run "5s"
     assert.is_true(lock:held())
   end)
