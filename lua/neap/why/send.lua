@@ -67,7 +67,8 @@ function send.explain(snapshot, channel, request)
     request.to and " to " .. request.to or "", text.elapsed(request.age))
   -- All receivers get a multicast late if one holds it back, so the healthy ones are left out.
   local laggard = not request.to and #request.missing > 1 and explain_laggard(snapshot, channel)
-  if laggard then answer:include(laggard) end
+  laggard = laggard and keys.set(request.missing)[laggard.responsible[1]] and laggard
+  if laggard then answer:add("%s", laggard.summary) end
   local has_fault = false
   for index, name in ipairs(request.missing) do
     local address = request.missing_addresses and request.missing_addresses[index]
@@ -77,7 +78,8 @@ function send.explain(snapshot, channel, request)
       and flush.held_multicasts(snapshot, snapshot:member(name, channel.group, address))
     local is_faulty = member.has_fault(findings) or held and held.stuck
     has_fault = has_fault or is_faulty
-    if is_faulty or not laggard or name == laggard.responsible[1] then
+    local is_suspected = (snapshot:last_heard(channel, address or name) or {}).suspected
+    if is_faulty or is_suspected or not laggard or name == laggard.responsible[1] then
       local heard = member.last_heard(snapshot, channel, address or name)
       if heard and #request.missing == 1 then
         answer.summary = answer.summary .. "; " .. heard
@@ -88,6 +90,7 @@ function send.explain(snapshot, channel, request)
       answer:add_findings(findings)
     end
   end
+  if laggard then answer.cause = answer.cause or laggard.cause end
   if not request.to then answer:include(flush.held_multicasts(snapshot, channel)) end
   explain_congestion(answer, snapshot, channel, request.to and "unicast" or "nakack", request.to)
   if request.ack_on then
