@@ -325,7 +325,9 @@ static void record_slow_frame(struct tcp *tcp, const struct tcp_connection *c)
 {
   if (!c->route || c->heard_at - c->frame_started_at < SLOW_FRAME_TIME) return;
   struct neap_peer *member = tcp_member_at(tcp, &c->addr);
-  if (member && c->heard_at - member->heard_at < tcp->idle_timeout) member->alive_at = c->heard_at;
+  if (!member) return;
+  uint64_t since = member->heard_at ? member->heard_at : c->opened_at;
+  if (c->heard_at - since < tcp->idle_timeout) member->alive_at = c->heard_at;
 }
 
 /* Handles `len` bytes that have been read into the buffer from get_buffer(). */

@@ -126,7 +126,7 @@ describe("gms with a backlog", function()
     it(("%s: excludes no member at %s/s from %s on"):format(stack, capacity, age), function()
       g = group.empty { stack = stack, mtu = "1472B",
         with = { tcpping = { initial_hosts = "ann" } } }
-      local id = g:form(FOUR):run(age).ann:view().id
+      local id = g:run("2min"):form(FOUR):run(age).ann:view().id
       g.sim:set { capacity = capacity, tcp_window = "9kB" }
       for _, name in ipairs { "cho", "dan" } do
         g.sim:spawn(function() for _ = 1, 1500 do g[name]:send(("x"):rep(1000)) end end)
