@@ -273,7 +273,7 @@ struct neap_world_class {
     struct neap_error *err);
   /* Copies as many bytes of `pieces` as fit into the stream's bounded send buffer, and returns
    * their number. NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the
-   * connection is not established. */
+   * connection is not established. A real socket holds little beyond the data in flight. */
   uint32_t (*stream_write)(
     struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
   /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive probe has

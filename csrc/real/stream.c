@@ -16,8 +16,8 @@
 /* Seconds of silence before the first keepalive probe, and between probes. */
 enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 };
 
-/* A write is refused while this many bytes wait in the kernel, apart from those in flight. Nothing
- * can overtake them, and by default they grow to many seconds of a slow link. */
+/* Linux starts no new segment, of up to 64 kB, while this many bytes wait to be sent. Nothing can
+ * overtake them, and by default they grow to many seconds of a slow link. */
 enum { MAX_UNSENT_BYTES = 16384 };
 
 enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };

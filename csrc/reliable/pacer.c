@@ -583,7 +583,7 @@ static uint64_t silent_probe_delay(const struct neap_pacer *p)
     else
       has_answer = true;
   }
-  if (!awaited_since || !has_answer || neap_pacer_has_backlog(p)) return 0;
+  if (!has_answer || neap_pacer_has_backlog(p)) return 0;
   return excess(p->probed_at + neap_min((now - awaited_since) / RETRY_DIVISOR, MAX_TIMEOUT), now);
 }
 

@@ -146,8 +146,8 @@ struct neap_pacer {
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
   uint64_t sent, direct;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
-  uint64_t probed_at;               /* Time of that probe. */
   uint64_t path_probed;             /* The same, including the probes to a single path. */
+  uint64_t probed_at;               /* Time of the last probe to all paths. */
   uint64_t limited_at;              /* Time of the last probe before which a message had to wait. */
   uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
   uint64_t backlog_limit;           /* About the bytes that the gate admits ahead of `gated`. */

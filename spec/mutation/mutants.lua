@@ -125,6 +125,10 @@ return {
       to = "return 0;" },
   },
   ["csrc/reliable/pacer.c"] = {
+    { id = 1790, specs = { "layers/congestion_spec" },
+      doc = "A dead member makes the sender probe all others without backoff.",
+      from = "  if (delay) {",
+      to = "  if (delay && false) {" },
     { id = 1769, specs = { "layers/gms/backlog_spec" },
       doc = "A path limits the messages that its receiver does not need.",
       from = "path->exempt_messages = count;",
@@ -200,6 +204,10 @@ return {
       to = "" },
   },
   ["csrc/reliable/repair.c"] = {
+    { id = 1791, specs = { "layers/nakack/nak_spec" },
+      doc = "NAKs are multicast although every member lacks other messages.",
+      from = "MANY_STREAMS = 3,",
+      to = "MANY_STREAMS = 3000," },
     { id = 1763, specs = { "layers/repair_spec" },
       doc = "Every lost repair waits for the reordering window.",
       from = "return neap_min(lead, g->reorder_window);",
@@ -1139,6 +1147,12 @@ return {
       doc = "The count of holds does not fall.",
       from = "n->metrics.holds--;",
       to = "" },
+  },
+  ["csrc/layers/nakack/laggard.c"] = {
+    { id = 1792, specs = { "layers/nakack/laggard_spec" },
+      doc = "A joiner is taken for a slow application.",
+      from = "s->remote.highest_reported",
+      to = "s->remote.highest_received" },
   },
   ["csrc/layers/nakack/nakack.c"] = {
     { id = 303, specs = { "layers/nakack/mode_spec" },

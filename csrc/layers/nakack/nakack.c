@@ -165,7 +165,8 @@ static const struct neap_attr nakack_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Send NAKs by multicast, so that members missing the same messages can suppress "
            "theirs. The value `auto` enables this in views of 32 or more Neap members that "
-           "use IP multicast."},
+           "use IP multicast. A member that loses other messages than the rest, in three or more "
+           "streams at once, still sends by unicast."},
   {NEAP_PARAM, "first_seqno", AT(params.first_seqno), "seqno", 1, 1, UINT64_MAX / 2 + 1,
     .visibility = NEAP_HIDDEN,
     .doc = "Seqno of each member's first multicast, for testing large seqnos. Must be the same "

@@ -78,7 +78,7 @@ static const struct neap_attr tcp_attrs[] = {
   {NEAP_COUNTER, "bytes_received", AT(bytes_received), "bytes",
     .doc = "Total size of the packets received."},
   {NEAP_COUNTER, "send_blocked", AT(send_blocked), "times",
-    .doc = "Number of times a socket's send buffer was full, so that packets had to wait."},
+    .doc = "Number of times a socket accepted no more data, so that packets had to wait."},
   {NEAP_COUNTER, "send_dropped", AT(send_dropped), "packets",
     .doc = "Number of packets dropped because a send queue was full."},
   {NEAP_COUNTER, "dropped_unreachable", AT(dropped_unreachable), "packets",
