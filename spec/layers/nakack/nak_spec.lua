@@ -234,6 +234,23 @@ describe("nakack gap repair", function()
     for _, name in ipairs(names) do assert.equal(40 * #senders, #g.bodies[name]) end
   end)
 
+  it("still suppresses NAKs of several packets if all have lost the same messages", function()
+    local names = { "ann" }
+    for i = 2, 32 do names[i] = "m" .. i end
+    local g = new { names = names, with = { nakack = { max_xmit_req_size = 64 } } }
+    local senders = { "ann", "m2", "m3", "m4" }
+    for i = 5, #names do
+      for _, body in ipairs { "2", "80" } do
+        g.sim:drop { to = names[i], layer = "nakack", body = body, times = 3 * #senders }
+      end
+    end
+    for _, from in ipairs(senders) do g:send(from, 1, 90) end
+    g.sim:run "2s"
+    local naks = g:total("nakack", "xmit_reqs_sent")
+    assert(naks <= 130, naks) -- Without suppression, there are over 200.
+    for _, name in ipairs(names) do assert.equal(90 * #senders, #g.bodies[name]) end
+  end)
+
   it("sends a delayed multicast NAK although new gaps keep appearing", function()
     local g = new { latency = "40ms", with = { nakack = { use_mcast_xmit_req = true } } }
     g.sim:drop { from = "ann", to = "bob", layer = "nakack", type = "msg", times = 1 }
