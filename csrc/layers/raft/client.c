@@ -61,20 +61,28 @@ static uint64_t commit_time_of(const struct raft_member *member)
   return (uint64_t)(COMMIT_TRIPS * e->min_rtt / (arriving * arriving));
 }
 
-static uint64_t congestion_window_of(const struct raft_member *member)
+static uint64_t inverted_commit_time_of(const struct raft_member *member)
 {
-  return member->sender.congestion.window;
+  return UINT64_MAX - commit_time_of(member);
 }
 
-/* Returns a value of the stream to the leader or, at the leader, the lowest among those to voters.
+/* Returns the commit time of the stream to the leader or, at the leader, of the fastest majority.
  * It is 0 if no such stream has been measured. */
-static uint64_t path_value(const struct raft *r, uint64_t (*value)(const struct raft_member *))
+static uint64_t commit_time(const struct raft *r)
+{
+  if (r->role == RAFT_LEADER) return UINT64_MAX - raft_quorum(r, inverted_commit_time_of);
+  return r->leader ? commit_time_of(r->leader) : 0;
+}
+
+/* Returns the congestion window of the stream to the leader or, at the leader, the lowest among
+ * those to voters. */
+static uint64_t congestion_window(const struct raft *r)
 {
   uint64_t min = 0;
   raft_each_member (r, member) {
-    uint64_t v =
-      (r->role == RAFT_LEADER ? member->is_voter : member == r->leader) ? value(member) : 0;
-    if (v && (!min || v < min)) min = v;
+    if (r->role == RAFT_LEADER ? !member->is_voter : member != r->leader) continue;
+    uint64_t window = member->sender.congestion.window;
+    if (window && (!min || window < min)) min = window;
   }
   return min;
 }
@@ -95,7 +103,7 @@ static void update_window(struct raft *r)
   struct raft_client *c = &r->client;
   /* A long election_timeout indicates slow disks or paths that this member cannot measure. */
   uint64_t target = neap_max(TARGET_LATENCY, r->election_timeout / 2);
-  target = neap_max(target, path_value(r, commit_time_of));
+  target = neap_max(target, commit_time(r));
   uint64_t latency = neap_max(raft_now(r) - c->timed.proposed_at, 1);
   uint64_t window = MIN_WINDOW + c->timed.bytes * target / latency;
   /* A timely commit does not show that more would be late, and a late one of a few bytes says
@@ -112,14 +120,14 @@ static void end_slow_start_if_late(struct raft *r)
 {
   struct raft_client *c = &r->client;
   if (!c->is_in_slow_start || !c->timed.counter) return;
-  uint64_t limit = path_value(r, commit_time_of);
+  uint64_t limit = commit_time(r);
   c->is_in_slow_start = !limit || raft_now(r) - c->timed.proposed_at <= limit;
 }
 
 /* Returns the limit on the uncommitted bytes. */
 static uint64_t current_window(const struct raft *r)
 {
-  uint64_t two_trips = r->client.is_in_slow_start ? 2 * path_value(r, congestion_window_of) : 0;
+  uint64_t two_trips = r->client.is_in_slow_start ? 2 * congestion_window(r) : 0;
   return neap_min(neap_max(r->client.window, two_trips), MAX_WINDOW);
 }
 

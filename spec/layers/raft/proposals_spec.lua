@@ -4,6 +4,8 @@ local raft = require "support.raft"
 
 local test = raft.test
 
+local FIVE = { "ann", "bob", "cho", "dan", "eve" }
+
 describe("a raft proposal", function()
   for _, options in ipairs { {}, { tcp = true, encrypted = true } } do
     it("arrives everywhere" .. (options.tcp and ", over encrypted TCP" or ""), test(options,
@@ -64,6 +66,18 @@ describe("a raft proposal", function()
     c:spawn(function() for n = 1, 1000 do c[leader]:send(n .. ("."):rep(10000)) end end)
     assert(c:run "55s":write(leader, "x=1", "4s"))
   end))
+
+  it("fills a long, lossy path although one voter is nearby", test({ voters = FIVE, empty = true },
+    function(c)
+      c.sim:set { mtu = "1472B", latency = "300ms", loss = 0.15 }
+      for _, name in ipairs(FIVE) do c:start(name) end
+      local leader, nearby = c:run "20s":leader()
+      for _, link in ipairs { { leader, nearby }, { nearby, leader } } do
+        c.sim:set { from = link[1], to = link[2], latency = "1ms", loss = 0 }
+      end
+      c:spawn(function() for n = 1, 100000 do c[leader]:send(n .. ("."):rep(1000)) end end)
+      assert.is_true(c:run "20s".states[leader].count > 5000)
+    end))
 
   it("is not blocked because an earlier small one was late", test({}, function(c, _, follower)
     assert(c:write(follower, ("."):rep(300000)))
