@@ -204,6 +204,10 @@ return {
       to = "" },
   },
   ["csrc/reliable/repair.c"] = {
+    { id = 1793, specs = { "layers/nakack/nak_spec" },
+      doc = "The second packet of a NAK seems to omit the gaps in the first.",
+      from = " && seqno - omitted < g->repair->max_xmit_req_size",
+      to = "" },
     { id = 1791, specs = { "layers/nakack/nak_spec" },
       doc = "NAKs are multicast although every member lacks other messages.",
       from = "MANY_STREAMS = 3,",
@@ -2237,6 +2241,10 @@ return {
       to = "" },
   },
   ["csrc/layers/raft/client.c"] = {
+    { id = 1794, specs = { "layers/raft/proposals_spec" },
+      doc = "The leader ignores how long its majority's paths are.",
+      from = "return UINT64_MAX - commit_time_of(member);",
+      to = "return UINT64_MAX - commit_time_of(member) / 100;" },
     { id = 1789, specs = { "layers/raft/proposals_spec" },
       doc = "A fast period leaves a window that takes minutes to close.",
       from = "c->window = neap_min(window, MAX_WINDOW);",
@@ -2332,6 +2340,10 @@ return {
       to = "if (false)" },
   },
   ["lua/neap/blocks/replica_lock.lua"] = {
+    { id = 1795, specs = { "lua/blocks/replica_spec" },
+      doc = "The next holder renews its claim too rarely to keep the lock.",
+      from = " and queue[2].id ~= attempt.id",
+      to = "" },
     { id = 1786, specs = { "lua/blocks/replica_spec" },
       doc = "The claim of a waiter that gave up stays behind its writes.",
       from = "give_up(attempt), not attempt.token",

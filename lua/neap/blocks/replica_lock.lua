@@ -186,12 +186,12 @@ local function renew(attempt, deadline)
 end
 
 -- A renewal does not wait for the previous one, or the two would have to share the trusted time.
--- Those of the many possible waiters behind another claim do, so that they slow down under load.
+-- Those of the many possible waiters behind the next holder do, so that they slow down under load.
 local function keep_renewing(attempt)
   local log, interval = attempt.lock.locks.log, attempt.lock.lease / RENEWALS
   while attempt.lock.attempt == attempt do
-    local due, first = log:now() + interval, first_claim(attempt.lock.locks, attempt.lock.name)
-    local is_behind = first and first.id ~= attempt.id
+    local due, queue = log:now() + interval, attempt.lock.locks.queues[attempt.lock.name] or {}
+    local is_behind = queue[2] and queue[1].id ~= attempt.id and queue[2].id ~= attempt.id
     if is_behind then renew(attempt, due) else log:start(renew, attempt, due) end
     log:sleep(due - log:now())
   end

@@ -327,6 +327,19 @@ describe("a lock", function()
     assert.is_true(lock:held())
   end)
 
+  for _, after in ipairs { "1s", "1200ms", "1400ms" } do
+    case("stays with a holder that got it after " .. after .. " of such renewals", {}, function(g)
+      local leader = g[replicas.leader(g)]
+      local first, second = leader:lock("l", { lease = "1s" }), leader:lock("l", { lease = "1s" })
+      g.sim:set { latency = "240ms" }
+      g:call(function() return first:acquire() end)
+      g.sim:spawn(function() second:acquire() end)
+      g:run(after):call(function() return first:release() end)
+      g:run "5s"
+      assert.is_true(second:held())
+    end)
+  end
+
   for _, role in ipairs { "leader", "follower" } do
     case("stays with its holder while a " .. role .. " overloads a slow link", {}, function(g)
       local leader = replicas.leader(g)
