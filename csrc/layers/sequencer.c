@@ -8,6 +8,10 @@
  *     bob          ann (sequencer)         cho
  *      |-- b1 b2 ------->|<---------- c1 ---|
  *      |<-- ORDER (bob 2) (cho 1) --------->|      all deliver b1 b2 c1
+ *      |<--------------- a1 --------------->|      all deliver a1
+ *
+ * The sequencer's own multicasts need no ORDER. All members receive them in the same sequence as
+ * its ORDER messages, and that is their place in the order.
  *
  * Failover needs no protocol of its own. The flush layer below gives all members that stay together
  * the same multicasts and ORDER messages before the next view. At the end of a view, they follow
@@ -46,7 +50,7 @@ struct run {
   uint16_t rank, count;
 };
 
-/* The multicasts of one member of the view. */
+/* The multicasts of one member of the view. Those of the sequencer include its ORDER messages. */
 struct sender {
   struct neap_batch queue; /* Owned; arrived, but not delivered. */
   uint64_t arrived;
@@ -58,11 +62,11 @@ struct sequencer {
   /* Metrics, documented in sequencer_attrs. */
   uint64_t waiting, orders_sent, skipped, unordered_at_view_end, malformed;
 
-  struct neap_view *view;   /* Owned; NULL before the first view and after the end of each. */
-  struct sender *senders;   /* Owned; indexed by rank. */
-  struct neap_batch orders; /* Owned; the ORDER messages that have not been carried out. */
-  uint32_t order_offset;    /* The bytes of the first one that were read. */
-  struct run run;           /* The rest of the run that was read last. */
+  struct neap_view *view; /* Owned; NULL before the first view and after the end of each. */
+  struct sender *senders; /* Owned; indexed by rank. */
+  uint32_t order_count;   /* The ORDER messages that have not been read to their end. */
+  uint32_t order_offset;  /* The bytes that were read of the first ORDER message. */
+  struct run run;         /* The rest of the run that was read last. */
 
   bool is_blocked;               /* A flush is running. */
   struct run new_runs[MAX_RUNS]; /* At the sequencer: the content of its next ORDER message. */
@@ -146,19 +150,29 @@ static uint32_t move_plain(
   return count;
 }
 
-/* Passes up the next `count` multicasts of a sender. */
-static void deliver(struct sequencer *q, struct sender *s, uint32_t count)
+static bool is_order(const struct sequencer *q, const struct neap_msg *m)
+{
+  const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, &q->layer);
+  return hdr && hdr->type != NEAP_SEQUENCER_NO_LOOPBACK;
+}
+
+/* Passes up the next multicasts of a sender, up to `max` or to an ORDER. Returns their number. */
+static uint32_t deliver(struct sequencer *q, struct sender *s, uint32_t max)
 {
   struct neap_batch out = {0};
-  q->waiting -= count;
-  for (; (count -= move_plain(q, &s->queue, count, &out)); count--) {
+  uint32_t count = 0;
+  while ((count += move_plain(q, &s->queue, max - count, &out)) < max && s->queue.first &&
+         !is_order(q, s->queue.first)) {
     struct neap_msg *m = neap_batch_pop(&s->queue);
+    count++;
     if (m->from->self)
       neap_msg_free(m); /* NO_LOOPBACK */
     else
       neap_batch_push(&out, m);
   }
-  neap_pass_up(&q->layer, &out);
+  q->waiting -= count;
+  if (count) neap_pass_up(&q->layer, &out);
+  return count;
 }
 
 static struct run read_run(const struct neap_msg *order, uint32_t offset)
@@ -168,14 +182,18 @@ static struct run read_run(const struct neap_msg *order, uint32_t offset)
   return (struct run){rank, neap_read_u16(&r)};
 }
 
-/* Moves the next run to q->run. Returns false if there is none. */
+/* Moves the next run to q->run, after delivering the sequencer's multicasts that precede it.
+ * Returns false if there is none. */
 static bool next_run(struct sequencer *q)
 {
-  if (!q->orders.first) return false;
-  q->run = read_run(q->orders.first, q->order_offset);
+  struct neap_batch *orders = &q->senders[0].queue;
+  deliver(q, &q->senders[0], UINT32_MAX);
+  if (!orders->first) return false;
+  q->run = read_run(orders->first, q->order_offset);
   q->order_offset += RUN_SIZE;
-  if (q->order_offset == q->orders.first->len) {
-    neap_msg_free(neap_batch_pop(&q->orders));
+  if (q->order_offset == orders->first->len) {
+    neap_msg_free(neap_batch_pop(orders));
+    q->order_count--;
     q->order_offset = 0;
   }
   return true;
@@ -184,24 +202,19 @@ static bool next_run(struct sequencer *q)
 /* Delivers multicasts in order, up to the first that is missing. */
 static void follow_order(struct sequencer *q)
 {
-  do {
-    struct sender *s = &q->senders[q->run.rank];
-    uint16_t count = (uint16_t)neap_min(q->run.count, s->queue.count);
-    if (count) deliver(q, s, count);
-    q->run.count -= count;
-  } while (!q->run.count && next_run(q));
+  do q->run.count -= (uint16_t)deliver(q, &q->senders[q->run.rank], q->run.count);
+  while (!q->run.count && next_run(q));
 }
 
 static void close_view(struct sequencer *q)
 {
   for (uint32_t i = 0; q->view && i < q->view->count; i++) neap_batch_free(&q->senders[i].queue);
-  neap_batch_free(&q->orders);
   free(q->senders);
   neap_view_unref(q->view);
   q->senders = NULL;
   q->view = NULL;
   q->run = (struct run){0};
-  q->waiting = q->order_offset = 0;
+  q->waiting = q->order_count = q->order_offset = 0;
 }
 
 /* Delivers all remaining multicasts. The result depends only on the set of messages received. */
@@ -214,8 +227,7 @@ static void end_view(struct sequencer *q)
     follow_order(q);
   }
   q->unordered_at_view_end += q->waiting;
-  for (uint32_t i = 0; i < q->view->count; i++)
-    deliver(q, &q->senders[i], q->senders[i].queue.count);
+  for (uint32_t i = 0; i < q->view->count; i++) deliver(q, &q->senders[i], UINT32_MAX);
   close_view(q);
 }
 
@@ -224,8 +236,10 @@ static void end_view(struct sequencer *q)
 static bool is_valid_order(const struct sequencer *q, const struct neap_msg *m)
 {
   if (m->from != q->view->members[0] || !m->len || m->len % RUN_SIZE) return false;
-  for (uint32_t offset = 0; offset < m->len; offset += RUN_SIZE)
-    if (read_run(m, offset).rank >= q->view->count) return false;
+  for (uint32_t offset = 0; offset < m->len; offset += RUN_SIZE) {
+    uint16_t rank = read_run(m, offset).rank;
+    if (!rank || rank >= q->view->count) return false;
+  }
   return true;
 }
 
@@ -245,15 +259,15 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
   }
   while ((m = neap_batch_pop(batch))) {
     const struct neap_sequencer_ext_hdr *hdr = neap_sequencer_ext_hdr_get(m, layer);
-    bool is_order = hdr && hdr->type != NEAP_SEQUENCER_NO_LOOPBACK;
     if (m->flags & NEAP_NO_RELIABILITY && !hdr) {
       neap_pass_up_msg(layer, m);
     } else if (rank < 0 || m->flags & NEAP_NO_RELIABILITY ||
-               (is_order && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
+               (is_order(q, m) && (hdr->type != NEAP_SEQUENCER_ORDER || !is_valid_order(q, m)))) {
       q->malformed++;
       neap_drop_msg(layer, m);
-    } else if (is_order) {
-      neap_batch_push(&q->orders, m);
+    } else if (is_order(q, m)) {
+      neap_batch_push(&q->senders[0].queue, m);
+      q->order_count++;
     } else {
       neap_batch_push(&q->senders[rank].queue, m);
       q->senders[rank].arrived++;
@@ -261,7 +275,7 @@ static void sequencer_up(struct neap_layer *layer, struct neap_batch *batch)
     }
   }
   if (rank < 0) return;
-  if (is_ordering(q)) assign_order(q, rank);
+  if (rank && is_ordering(q)) assign_order(q, rank);
   follow_order(q);
 }
 
@@ -354,10 +368,10 @@ static void sequencer_check(const struct neap_layer *layer)
   uint64_t waiting = 0;
   for (uint32_t i = 0; q->view && i < q->view->count; i++) {
     waiting += q->senders[i].queue.count;
-    NEAP_ASSERT(!is_ordering(q) || q->senders[i].announced == q->senders[i].arrived);
+    NEAP_ASSERT(!i || !is_ordering(q) || q->senders[i].announced == q->senders[i].arrived);
   }
-  NEAP_ASSERT(waiting == q->waiting && !q->new_run_count);
-  NEAP_ASSERT(q->run.count ? !q->senders[q->run.rank].queue.first : !q->orders.first);
+  NEAP_ASSERT(waiting == q->waiting + q->order_count && !q->new_run_count);
+  NEAP_ASSERT(!q->view || !q->senders[q->run.count ? q->run.rank : 0].queue.first);
 }
 
 const struct neap_class neap_sequencer = {

@@ -590,8 +590,8 @@ NEAP_HEADER(neap_flush_version_hdr, NEAP_FLUSH_VERSION_HDR)
 enum neap_sequencer_type { NEAP_SEQUENCER_ORDER = 1, NEAP_SEQUENCER_NO_LOOPBACK };
 
 /* The body of ORDER is a sequence of pairs: a sender's rank in the view (u16) and the number of its
- * multicasts to deliver next (u16). NO_LOOPBACK marks a multicast that its sender does not deliver.
- * Other multicasts have no header. */
+ * multicasts to deliver next (u16). The rank is never 0, that of the sequencer. NO_LOOPBACK marks a
+ * multicast that its sender does not deliver. Other multicasts have no header. */
 #define NEAP_SEQUENCER_EXT_HDR(FIELD, WHEN)                                                        \
   FIELD(u8, type, "message type (enum neap_sequencer_type)")
 NEAP_HEADER(neap_sequencer_ext_hdr, NEAP_SEQUENCER_EXT_HDR)

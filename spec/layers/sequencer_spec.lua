@@ -34,6 +34,13 @@ describe("sequencer", function()
     assert.equal("b1 a1", g:log "cho")
   end)
 
+  it("delivers the sequencer's backlog while it crosses a slow link", function()
+    g = form(THREE, { stack = "total", mtu = "1472B" })
+    g.sim:set { capacity = "125kB" }
+    for _ = 1, 1000 do assert(g.ann:send(("x"):rep(1000))) end
+    assert.is_true(#g:run("2s").bodies.bob > 150)
+  end)
+
   it("follows the orders that any survivor has when the sequencer crashes", function()
     g = form(THREE, { stack = "total" })
     g.sim:drop { layer = "sequencer", type = "order", to = "bob" }

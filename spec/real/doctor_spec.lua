@@ -323,7 +323,9 @@ describe("neap doctor #real", function()
     it("Neap groups with their members and stacks", on_hosts(function(host)
       local announcing = 'merge { min_interval = "50ms", max_interval = "100ms" }'
       host:member("bob", "chat", host:stack(announcing))
-      host:member("bob", "ledger", host:stack(announcing, "total"), "cho")
+      local total = host:stack(announcing, "total")
+      host:member("bob", "ledger", total, "cho")
+      host:member("bob", "ledger", total, "dan") -- The sequencer's own multicasts show no order.
       expect(0, { "ok multicast 239.7.7.7:7600 works, and packets arrive from 10.77.0.2" },
         host:await_doctor("", "ok group 'chat' at 239.7.7.7:7600: Neap, wire version 5.5.6; "
           .. "stack lan or state fits; heard bob (10.77.0.2:"))
