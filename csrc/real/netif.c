@@ -180,7 +180,7 @@ static const struct ifaddrs *best_match(
 }
 
 /* Reports that no interface is called `name`, and what to use instead. */
-static int unknown_interface(const char *name, struct neap_error *err)
+static int unknown_interface(const char *name, bool is_outage, struct neap_error *err)
 {
   enum { MAX_LISTED = 8 };
   struct in6_addr ip;
@@ -188,12 +188,15 @@ static int unknown_interface(const char *name, struct neap_error *err)
     return neap_error(err, NEAP_SYSTEM,
       "interface %s: no such interface (to select one by IP address, set bind_addr)", name);
   struct if_nameindex *list = if_nameindex();
-  if (!list) return neap_real_error(err, ENODEV, "interface %s", name);
+  /* Without a free file descriptor, the lookup of the name has failed for the same reason. */
+  if (!list) return neap_real_error(err, errno, "cannot list network interfaces");
   char names[(MAX_LISTED + 1) * (IF_NAMESIZE + 2)] = "";
   for (size_t i = 0, len = 0; i <= MAX_LISTED && list[i].if_name; i++)
     len += (size_t)snprintf(names + len, sizeof names - len, "%s%s", i ? ", " : "",
       i < MAX_LISTED ? list[i].if_name : "...");
   if_freenameindex(list);
+  /* During an outage the text must not vary, because each new one causes a warning. */
+  if (is_outage) return neap_real_error(err, ENODEV, "interface %s", name);
   return neap_error(
     err, NEAP_SYSTEM, "interface %s: no such interface (available: %s)", name, names);
 }
@@ -224,11 +227,8 @@ int neap_real_interface(const struct neap_port_spec *requested, const struct nea
   if (spec.group.size && !is_wildcard(&spec.bind) && spec.bind.size != spec.group.size)
     return neap_error(err, NEAP_SYSTEM, "bind %s: not the same IP version as the group %s",
       neap_addr_text(&spec.bind, text), neap_addr_text(&spec.group, group));
-  if (*spec.interface && !if_nametoindex(spec.interface)) {
-    /* During an outage the text must not vary, because each new one causes a warning. */
-    if (current->size) return neap_real_error(err, ENODEV, "interface %s", spec.interface);
-    return unknown_interface(spec.interface, err);
-  }
+  if (*spec.interface && !if_nametoindex(spec.interface))
+    return unknown_interface(spec.interface, current->size, err);
   if (spec.group.size && !*spec.interface && is_wildcard(&spec.bind) && bind_by_route(&spec, err))
     return NEAP_SYSTEM;
   if (getifaddrs(&list)) return neap_real_error(err, errno, "cannot list network interfaces");

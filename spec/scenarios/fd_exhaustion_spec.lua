@@ -72,6 +72,17 @@ describe("out of file descriptors #real", function()
     assert(refused >= 2 and refused <= 18, refused .. " of 20 joins failed, expected 2 to 18")
   end)
 
+  it("is not taken for a missing interface", function()
+    neap.run(function()
+      local options = { stack = LAN, with = { udp = { interface = "lo" } } }
+      assert(neap.join("h39", options)):close()
+      local files = exhaust()
+      local _, _, detail = neap.join("h39", options)
+      release(files)
+      assert.matches("too many open files", detail)
+    end)
+  end)
+
   it("existing members keep working, and a join succeeds once descriptors are free", function()
     local view_size, files = 0, nil
     neap.run(function()
