@@ -133,6 +133,12 @@ static uint64_t current_window(const struct raft *r)
 
 /* ---- Requests ---- */
 
+/* Returns true if a proposal is uncommitted, or a barrier is in progress. */
+bool raft_client_is_waiting(const struct raft *r)
+{
+  return r->client.committed < last_counter(&r->client) || first_of(&r->client.reads);
+}
+
 static struct request *add_request(
   struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout, uint64_t awaited)
 {
@@ -155,6 +161,7 @@ static void finish_request(struct raft *r, struct request *request, int code)
   neap_link_remove(&request->link);
   free(request);
   r->client.finished_requests++;
+  if (!code) r->client.progress_at = raft_now(r);
 }
 
 static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
@@ -212,6 +219,7 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
     raft_stop(r, NEAP_CONFIG, "a layer above it has sent a multicast of more than 1 MiB");
     return;
   }
+  if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
   do {
     uint32_t len = (uint32_t)neap_min(m->len - done, max_len);
     raft_segment_append(&c->proposals,
@@ -246,6 +254,7 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
   } else if (event->kind == NEAP_EVENT_FLUSH_SENT) {
     on_flush_sent(r, &event->flush_sent);
   } else if (event->kind == NEAP_EVENT_READ_BARRIER) {
+    if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
     add_request(r, &c->reads, event->read_barrier.request_id, event->read_barrier.timeout, 0);
     c->has_new_reads = true;
   } else if (event->kind == NEAP_EVENT_MSG_DROPPED && event->msg_dropped.msg->request_id) {
@@ -264,6 +273,7 @@ void raft_client_on_leader(struct raft *r)
 {
   r->client.sent = r->client.committed;
   r->client.timed.counter = 0; /* Its latency would include the election. */
+  r->client.progress_at = raft_now(r);
   r->client.is_in_slow_start = true;
   r->client.is_open_sent = r->client.is_read_sent = false;
 }
@@ -345,6 +355,7 @@ void raft_client_on_committed(struct raft *r, uint64_t counter)
   struct raft_client *c = &r->client;
   c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
   c->sent = neap_max(c->sent, c->committed);
+  c->progress_at = raft_now(r);
   if (c->timed.counter && c->timed.counter <= c->committed) update_window(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
     q->index = r->machine.index;

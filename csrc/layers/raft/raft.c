@@ -97,7 +97,9 @@ static const struct neap_constraint raft_constraints[] = {
 };
 
 static const struct neap_op raft_ops[] = {
-  {"status", "Returns the role, term, leader and positions, and the known members.",
+  {"status",
+    "Returns the role, term, leader and positions, and the known members. `stalled_for` is set if "
+    "this member's requests, or its messages to that member, make no progress.",
     raft_op_status},
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter. The field `changing` of "
@@ -159,15 +161,16 @@ static struct neap_peer *route_to(struct raft *r, const struct raft_member *memb
   return peer && !peer->self ? peer : NULL;
 }
 
-/* Completes the header and sends a message; a NULL `to` multicasts it. Copies the body. */
-void raft_send(
-  struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
+/* Completes the header and sends a message; a NULL `to` multicasts it. Copies the body. `marks`
+ * apply to a unicast. */
+void raft_send_marked(struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr,
+  struct neap_slice body, uint16_t marks)
 {
   struct neap_peer *peer = to ? route_to(r, to) : NULL;
   if (raft_is_stopped(r) || (to && !peer) || r->held.count == MAX_HELD) return;
   struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_NO_RELIABILITY);
   if (body.len) neap_msg_init_body(m, body.at, body.len);
-  if (!to) m->marks |= NEAP_TO_SEEDS | NEAP_NO_LOOPBACK;
+  m->marks |= to ? marks : NEAP_TO_SEEDS | NEAP_NO_LOOPBACK;
   if (to) to->receiver.is_report_due = true; /* It can share the packet. */
   hdr.cluster = r->state.cluster;
   hdr.storage = r->state.storage;
@@ -178,6 +181,13 @@ void raft_send(
     neap_pass_down_msg(&r->layer, m);
   else
     neap_batch_push(&r->held, m);
+}
+
+/* The same, without marks. */
+void raft_send(
+  struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
+{
+  raft_send_marked(r, to, hdr, body, 0);
 }
 
 /* ---- Receiving ---- */

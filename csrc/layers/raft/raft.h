@@ -155,6 +155,8 @@ struct raft_client {
   struct {
     uint64_t counter, bytes, proposed_at;
   } timed;
+  /* When the proposals and barriers began to wait, or last came closer to their end. */
+  uint64_t progress_at;
   struct neap_timer deadline_timer;
   /* Requests of the application, oldest first: sends that are uncommitted, those that are not
    * applied yet, and read barriers. */
@@ -266,6 +268,8 @@ static inline bool raft_stream_is_idle(const struct raft_member *to)
  * those that return a bool return false for a malformed message. */
 
 /* raft.c */
+void raft_send_marked(struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr,
+  struct neap_slice body, uint16_t marks);
 void raft_send(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body);
 bool raft_dispatch(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr,
@@ -374,6 +378,7 @@ void raft_client_on_leader(struct raft *r);
 void raft_client_on_committed(struct raft *r, uint64_t counter);
 void raft_client_on_sessions(struct raft *r);
 void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr);
+bool raft_client_is_waiting(const struct raft *r);
 void raft_client_send(struct raft *r);
 void raft_client_finish(struct raft *r);
 

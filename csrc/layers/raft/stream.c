@@ -89,21 +89,23 @@ static void release_before(struct raft_sender *s, uint64_t seqno)
 }
 
 /* Stamps a message or a probe, and sends it. */
-static void send_stamped(
-  struct raft *r, struct raft_member *to, struct neap_raft_hdr *hdr, struct neap_slice body)
+static void send_stamped(struct raft *r, struct raft_member *to, struct neap_raft_hdr *hdr,
+  struct neap_slice body, uint16_t marks)
 {
   struct raft_sender *s = &to->sender;
   hdr->base = s->base;
   hdr->stamp = s->stamp = neap_max(raft_now(r), s->stamp + 1);
-  raft_send(r, to, *hdr, body);
+  raft_send_marked(r, to, *hdr, body, marks);
 }
 
 static void transmit(struct raft *r, struct raft_member *to, struct raft_copy *copy)
 {
   struct raft_sender *s = &to->sender;
   NEAP_ASSERT(copy->hdr.term == r->state.term);
+  /* The mark makes the transport check whether the path drops large packets. */
+  uint16_t marks = copy->state == LOST ? NEAP_RETRANSMITTED : 0;
   set_state(s, copy, IN_FLIGHT);
-  send_stamped(r, to, &copy->hdr, (struct neap_slice){copy->body, copy->len});
+  send_stamped(r, to, &copy->hdr, (struct neap_slice){copy->body, copy->len}, marks);
 }
 
 static bool is_window_open(const struct raft_sender *s)
@@ -130,6 +132,7 @@ void raft_stream_send(
     neap_congestion_init(&s->congestion, packet_size(r));
     s->min_flight = NEAP_MIN_FLIGHT_PACKETS * packet_size(r);
   }
+  if (raft_stream_is_idle(to)) s->progress_at = raft_now(r);
   hdr.term = r->state.term;
   hdr.seqno = s->next++;
   struct raft_copy *copy = add_copy(&s->slots, &hdr, body);
@@ -166,7 +169,8 @@ static void probe(struct raft *r, struct raft_member *to)
 {
   struct raft_sender *s = &to->sender;
   if (raft_now(r) >= probe_time(r, s)) {
-    send_stamped(r, to, &(struct neap_raft_hdr){.type = NEAP_RAFT_PROBE}, (struct neap_slice){0});
+    send_stamped(
+      r, to, &(struct neap_raft_hdr){.type = NEAP_RAFT_PROBE}, (struct neap_slice){0}, 0);
     s->probes++;
   }
   neap_timer_reduce(&r->layer, &r->probe_timer, probe_time(r, s) - raft_now(r));
@@ -240,6 +244,7 @@ static void on_report(
     apply_report(s, s->slots[seqno % SLOTS], hdr,
       seqno < hdr->base || (bit / 8 < bitmap.len && bitmap.at[bit / 8] >> bit % 8 & 1));
   }
+  if (hdr->base > s->base) s->progress_at = raft_now(r);
   release_before(s, hdr->base);
   if (hdr->stamp == s->echo) return;
   s->echo = hdr->stamp;
@@ -279,6 +284,13 @@ static bool may_deliver(const struct raft *r, const struct neap_raft_hdr *hdr)
   return r->role == RAFT_LEADER ? raft_leader_has_space(r) : raft_follower_has_space(r, hdr);
 }
 
+static bool deliver(
+  struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  r->client.progress_at = raft_now(r); /* What the client waits for may follow a snapshot. */
+  return raft_dispatch(r, from, hdr, body);
+}
+
 /* Handles a REPORT, a PROBE or a message with a seqno, of the current term. */
 bool raft_stream_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
@@ -302,7 +314,7 @@ bool raft_stream_receive(
   if (hdr->seqno < in->next || find_waiting(in, hdr->seqno)) return true;
   if (hdr->seqno == in->next && may_deliver(r, hdr)) {
     in->next++;
-    return raft_dispatch(r, from, hdr, body);
+    return deliver(r, from, hdr, body);
   }
   if (r->waiting_bytes >= MAX_WAITING_BYTES) return true;
   r->waiting_bytes += size_of(add_copy(&in->slots, hdr, body));
@@ -319,8 +331,7 @@ static bool deliver_next(struct raft *r, struct raft_member *from)
   take_waiting(r, in, in->next++);
   in->unreported++;
   in->is_report_due = true;
-  r->metrics.malformed +=
-    !raft_dispatch(r, from, &copy->hdr, (struct neap_slice){copy->body, copy->len});
+  r->metrics.malformed += !deliver(r, from, &copy->hdr, (struct neap_slice){copy->body, copy->len});
   free(copy);
   return true;
 }

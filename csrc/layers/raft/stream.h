@@ -9,6 +9,7 @@
 struct raft_sender {
   struct raft_copy **slots; /* Owned; by seqno. NULL until the first message. */
   uint64_t base, next;      /* The seqnos in [base, next) are not known to be delivered. */
+  uint64_t progress_at;     /* When `base` last moved, or the stream stopped being idle. */
   uint64_t bytes, flight;   /* Of those messages, and of those that are on their way. */
   uint64_t min_flight;      /* Allowed whatever the congestion window. */
   uint32_t lost_count;      /* Messages that wait for their retransmission. */

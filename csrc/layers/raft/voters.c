@@ -392,6 +392,16 @@ static void add_id(struct neap_result *result, const char *name, uint64_t id)
   if (id) neap_result_string(result, name, text);
 }
 
+/* Adds `stalled_for` if neither repairs nor syncs explain the time since `progress_at`. */
+static void add_stall(const struct raft *r, struct neap_result *result, uint64_t progress_at)
+{
+  enum { STALL_RTTS = 4 }; /* A commit and the repair of a loss. */
+  uint64_t rtt = 0, waited = raft_now(r) - progress_at;
+  raft_each_member (r, member) rtt = neap_max(rtt, member->sender.rtt.smoothed);
+  if (waited > r->election_timeout + STALL_RTTS * rtt)
+    neap_result_duration(result, "stalled_for", waited);
+}
+
 static void add_members(struct raft *r, struct neap_result *result)
 {
   raft_each_member (r, member) {
@@ -401,6 +411,7 @@ static void add_members(struct raft *r, struct neap_result *result)
     neap_result_bool(result, "voter", member->is_voter);
     if (member == r->self) neap_result_bool(result, "self", true);
     if (member->peer) neap_result_duration(result, "silent_for", raft_now(r) - member->heard_at);
+    if (!raft_stream_is_idle(member)) add_stall(r, result, member->sender.progress_at);
     if (r->role == RAFT_LEADER)
       neap_result_uint(result, "match", member->progress.match + r->machine.jump);
     neap_result_end(result);
@@ -439,6 +450,7 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   neap_result_uint(result, "snapshot_index", r->state.snapshot_index);
   neap_result_uint(
     result, "proposals", proposals->first + proposals->count - 1 - r->client.committed);
+  if (raft_client_is_waiting(r)) add_stall(r, result, r->client.progress_at);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
   neap_result_list(result, "members");
   (r->state.cluster ? add_members : add_founders)(r, result);

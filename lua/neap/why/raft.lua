@@ -116,6 +116,24 @@ local function describe_waits(snapshot, channel, status)
   return ("%s at %s: waiting for %s"):format(table.concat(waits, " and "), channel.name, goal)
 end
 
+-- Returns the problem with the members that respond but do not accept entries, if there are any.
+local function explain_streams(snapshot, channel, status)
+  local stalled, limit = {}, snapshot:number(channel, "raft", "election_timeout")
+  for _, other in ipairs(status.members) do
+    if other.stalled_for and other.silent_for and other.silent_for.ns < limit then
+      table.insert(stalled, other)
+    end
+  end
+  if not stalled[1] then return nil end
+  local answer = Answer.problem("%s hears %s, but its entries do not get through", channel.name,
+    names_of(stalled))
+  for _, other in ipairs(stalled) do
+    answer:add("%s has accepted none for %s", other.name, text.elapsed(other.stalled_for))
+      :blame(other.name):add_findings(member.findings(snapshot, channel, other.name))
+  end
+  return answer:add "the path may drop large packets, or a slow disk or application holds them up"
+end
+
 local function add_progress(answer, snapshot, channel, status)
   answer:add("%s has entries up to %d, committed up to %d and applied up to %d; a sync takes %s",
     channel.name, status.last_index, status.commit_index, status.applied_index,
@@ -134,9 +152,14 @@ function raft.explain(snapshot, channel)
   if not status.role then return nil end
   local answer, missing = explain_quorum(snapshot, channel, status)
   local waits = describe_waits(snapshot, channel, status)
+  answer = answer or explain_streams(snapshot, channel, status)
   if answer then
     if waits then answer:add("%s", waits) end
-    for _, voter in ipairs(missing) do add_missing(answer, snapshot, channel, status, voter) end
+    for _, voter in ipairs(missing or {}) do
+      add_missing(answer, snapshot, channel, status, voter)
+    end
+  elseif waits and status.stalled_for then
+    answer = Answer.problem("%s, with no progress for %s", waits, text.elapsed(status.stalled_for))
   elseif waits then
     answer = Answer.ok("%s", waits)
   elseif status.applied_index < status.commit_index then

@@ -44,6 +44,14 @@ describe("a raft proposal", function()
     assert.equal(300, c:converge())
   end))
 
+  it("soon gets past a path that starts to drop large packets", test({ empty = true }, function(c)
+    c.sim:set { mtu = "1472B" }
+    local leader, follower = c:start "ann":start "bob":start "cho":leader()
+    assert(c:write(follower, ("."):rep(10000)))
+    c.sim:set { black_hole = "1172B" }
+    for _, name in ipairs { leader, follower } do assert(c:write(name, ("."):rep(10000), "4s")) end
+  end))
+
   it("crosses a slow link only once", test({ empty = true }, function(c)
     c.sim:set { mtu = "1472B", latency = "10ms", capacity = "125kB" }
     for _, name in ipairs { "ann", "bob", "cho" } do c:start(name) end

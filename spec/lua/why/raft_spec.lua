@@ -77,6 +77,39 @@ describe("why, on the raft stack #once", function()
     assert.is_false(why(leader:send("x", { rsvp = true, wait = false })).stuck)
   end)
 
+  it("names a voter that responds, but gets no entries", function()
+    local sim, leader, follower = new_cluster()
+    local rule = sim:drop { to = follower.name, layer = "raft", type = "append" }
+    leader:send "x"
+    sim:run "500ms"
+    assert.is_false(why(leader).stuck)
+    sim:run "3s"
+    expect.has(why(leader).summary, follower.name .. ", but its entries do not get through")
+    assert.same({ follower.name }, why(leader).responsible)
+    sim:clear(rule)
+    sim:run "1s"
+    assert.is_false(why(leader).stuck)
+  end)
+
+  it("calls a proposal stuck that makes no progress although all respond", function()
+    local sim, _, follower = new_cluster()
+    sim:set { sync_time = "1min" }
+    local handle = follower:send("x", { rsvp = true, wait = false })
+    sim:run "3s"
+    expect.has(why(handle).summary, "a majority of the voters, with no progress for 3")
+  end)
+
+  it("sees the progress of proposals that cross a slow link", function()
+    local sim, leader, follower = new_cluster { mtu = "1472B" }
+    sim:set { capacity = "50kB", latency = "100ms" }
+    for _, sender in ipairs { leader, follower } do assert(sender:send(("x"):rep(300000))) end
+    for _ = 1, 30 do
+      sim:run "500ms"
+      local text = tostring(why(leader)) .. tostring(why(follower))
+      assert(not text:find "no progress" and not text:find "get through", text)
+    end
+  end)
+
   it("blames an application that does not take its entries", function()
     local sim, leader = new_cluster()
     local dan = join(sim, "dan", {})
