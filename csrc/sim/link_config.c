@@ -36,7 +36,8 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Default receive buffer size of a simulated socket. Packets accumulate there while "
            "the member's process is paused. A change applies to sockets opened later."},
   {NEAP_PARAM, "black_hole", AT(black_hole), "bytes", 0, 0, DATAGRAM_MAX, .live = NEAP_NOW,
-    .doc = "Datagrams and IP fragments larger than this are dropped silently. 0 disables it."},
+    .doc = "Datagrams, IP fragments and TCP segments larger than this are dropped silently. 0 "
+           "disables it."},
   {NEAP_PARAM, "bottleneck", AT(bottleneck), "", 0, 0, BOTTLENECKS_MAX, .live = NEAP_NOW,
     .doc = "Links with the same number share one queue and its `capacity`. A multicast passes "
            "through it once. With 0, each link has its own queue."},

@@ -5,7 +5,8 @@
  * that was written since the last arrival travels as one segment:
  *
  *   - It takes the link's latency and jitter, and its size divided by the link's capacity.
- *   - If it is lost or the link is cut, it is retransmitted with the timeouts of Linux.
+ *   - If it is lost, or meets a cut or a black hole, it is retransmitted with the timeouts of
+ *     Linux.
  *   - It is lost while the host of either end lacks the address with which that end was opened.
  *   - Its bytes occupy the writer's buffer until the reader has them, so a paused reader blocks
  *     the writer. The reader gets them in pieces of random size.
@@ -388,6 +389,15 @@ static bool is_forgotten(struct connection *c)
   return c->is_forgotten;
 }
 
+/* True if the bytes in flight fill a packet that the path drops. Like Linux by default, the sender
+ * does not try smaller ones. */
+static bool hits_black_hole(const struct end *e)
+{
+  const struct net_config *config = config_of(e);
+  return config->black_hole && e->other->host != e->host &&
+         neap_min(e->sent.bytes - e->arrived.bytes, config->mtu) > config->black_hole;
+}
+
 static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct end *e = NEAP_CONTAINER_OF(timer, struct end, segment_timer), *to = e->other;
@@ -399,7 +409,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (e->awaiting_writable) schedule_callback(e);
     return;
   }
-  if (c->is_forgotten || !has_address(e) || !has_address(to) ||
+  if (c->is_forgotten || !has_address(e) || !has_address(to) || hits_black_hole(e) ||
       config_of(e)->firewall == FIREWALL_DROP_TCP ||
       !(e->pipeline ? neap_sim_reachable(c->sim, e->host, to->host)
                     : neap_sim_kernel_packet_arrives(c->sim, e->host, to->host))) {

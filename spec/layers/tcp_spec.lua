@@ -331,6 +331,23 @@ describe("tcp after an outage", function()
       g:wait({ "ann" }, 3e9)
     end))
 
+  it("warns about the MTU if only small segments arrive", with_group(TWO, {}, function(g)
+    g:run("3s").sim:set { mtu = "1472B", black_hole = "1172B" }
+    flood(g, "ann", 10, 1000)
+    expect.has(g:run("6s").warnings[1], "connections to bob open, but their data is not ack")
+    g.sim:set { black_hole = 0 }
+    assert_received(g:run "5s", "bob", 10, 1000)
+  end))
+
+  it("does not blame the MTU for separate outages", with_group(TWO, {}, function(g)
+    for _ = 1, 6 do
+      g:run("6s").sim:partition({ "ann" }, { "bob" })
+      flood(g, "ann", 10, 1000)
+      g:run("2s").sim:heal()
+    end
+    assert.same({}, g:run("1s").warnings)
+  end))
+
   it("keeps a connection that recovers by itself", with_group(TWO, {}, function(g)
     g.sim:cut { from = "ann", to = "bob" }
     flood(g, "ann", 100, 1000)

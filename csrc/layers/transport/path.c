@@ -21,7 +21,7 @@
  * Without IP multicast, a check also starts if a peer's packets do not come from the address that
  * it advertises, as happens behind NAT. If no query to that address is answered, both members warn.
  *
- * Nothing is checked over TCP, which finds the size of its segments itself.
+ * Nothing is checked over TCP, because the kernel chooses the size of its segments.
  *
  * Paths to JGroups members are not checked. They would log an error for each multicast PADDING, so
  * in a view that has one, the size of multicasts is tested with unicasts.

@@ -142,6 +142,7 @@ struct tcp_route {
   struct neap_timer stall_timer; /* Runs while a SYN or data is on its way, or if is_stalled. */
   uint64_t rtt;                  /* TCP's estimate when that timer last expired, or 0. */
   bool is_stalled;
+  uint32_t short_lived_stalls; /* Connections in a row that have stalled soon after they opened. */
   int error; /* The errno value of the last connect, or 0 once there is a connection. */
   uint64_t failing_since; /* Valid while there is an error or a stall. */
   bool warned;            /* The application knows of the error. */

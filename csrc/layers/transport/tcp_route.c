@@ -19,6 +19,7 @@ enum {
   COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
   FIFO_BYTES = 64000,   /* Up to this size, a queue keeps the order of frames of different lanes. */
   FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
+  STALLS_PER_WARNING = 4, /* They take about 4 s, so the warning precedes an exclusion. */
 };
 
 /* The delay before another connect doubles with each failure. The maximum is below the timeouts
@@ -455,11 +456,29 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
 }
 
+/* Warns if new connections keep opening and then stall, as they do if the path drops full segments
+ * and no ICMP error says so. */
+static void count_stall(struct tcp *tcp, struct tcp_route *r)
+{
+  char name[NEAP_ADDR_TEXT];
+  uint64_t now = neap_now(&tcp->t.layer);
+  struct neap_peer *member = tcp_member_at(tcp, &r->addr);
+  if (now - r->active->opened_at >= tcp->stall_timeout) r->short_lived_stalls = 0;
+  if (++r->short_lived_stalls != STALLS_PER_WARNING || !member ||
+      !neap_rate_limit_allow(&tcp->unreachable_warnings, now, TCP_WARNING_INTERVAL))
+    return;
+  neap_warn(&tcp->t.layer, member,
+    "connections to %.36s open, but their data is not acknowledged; check the path for heavy loss, "
+    "and check its MTU or set net.ipv4.tcp_mtu_probing to 1",
+    neap_peer_text(member, name));
+}
+
 /* Closes the active connection if it is stalled. Its bytes will be repaired on another, so TCP
  * must not go on sending them. */
 static void abandon_stalled(struct tcp *tcp, struct tcp_route *r)
 {
   if (!r->is_stalled || !is_connected(r) || examine_output(tcp, r) != NEAP_OUTPUT_STALLED) return;
+  count_stall(tcp, r);
   tcp_world(tcp)->stream_set_timeout(r->active->stream, NEAP_MS(1));
   tcp_close_connection(tcp, r->active);
 }

@@ -90,8 +90,8 @@ end
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
 ---@field mtu? neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
 ---  Ethernet. Members see the value for all links when they join, but not the value for one link.
----@field black_hole? neap.SizeLike silently drop larger datagrams and IP fragments (default
----  0: off)
+---@field black_hole? neap.SizeLike silently drop larger datagrams, IP fragments and TCP segments
+---  (default 0: off)
 ---@field multicast_black_hole? neap.SizeLike like `black_hole`, but for multicasts only
 ---@field buffer? neap.SizeLike default socket receive buffer size, for members that join
 ---  later
