@@ -75,10 +75,14 @@ bool neap_estimate_is_queued(const struct neap_estimate *e)
   return exceeds_jitter(e, e->rtt);
 }
 
+static double lifetime(const struct neap_estimate *e)
+{
+  return fmin(fmax(LIFETIME_ROUNDS * e->rtt, MIN_LIFETIME), MAX_LIFETIME);
+}
+
 double neap_estimate_queue_age(const struct neap_estimate *e, uint64_t now)
 {
-  double lifetime = fmin(fmax(LIFETIME_ROUNDS * e->rtt, MIN_LIFETIME), MAX_LIFETIME);
-  return neap_estimate_is_queued(e) ? (double)(now - e->unqueued_at) / lifetime : 0;
+  return neap_estimate_is_queued(e) ? (double)(now - e->unqueued_at) / lifetime(e) : 0;
 }
 
 double neap_estimate_queue_delay(const struct neap_estimate *e)
@@ -149,6 +153,9 @@ void neap_estimate_add_timing(
 {
   double bytes = (double)sample->bytes;
   e->packet = packet;
+  if (sample->is_app_limited && (double)(sample->now - e->updated_at) > lifetime(e) &&
+      exceeds_jitter(e, (double)sample->rtt))
+    e->samples = 0; /* The delay is measured afresh. */
   e->unconfirmed = is_unconfirmed(e, sample) ? e->unconfirmed + 1 : 0;
   if (!e->unconfirmed) add_rtt(e, sample, fmin(fmax(bytes / window, 0.25), 1));
   if (!sample->bytes) return;

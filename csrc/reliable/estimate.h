@@ -9,6 +9,9 @@
  * rise therefore counts only when further samples confirm it (compare the filter of RFC 6817,
  * section 2.4.2). Until then, its loss does not count as random either.
  *
+ * A light sender probes rarely and never drains the path. If its first sample after a long time is
+ * raised, the route is assumed to have become longer (compare the restart from idle in BBR).
+ *
  * A queue overflows only when it is full. Loss therefore counts as random only while the RTT is
  * near that of the empty path, or well below the RTTs of recent congestion (compare
  * TCP Veno, Fu and Liew 2003). Loss above the random rate accumulates in a cumulative sum (Page
@@ -42,6 +45,7 @@ struct neap_path_sample {
   bool is_retry;        /* The probe had no data to wait for, so it says nothing about late data. */
   bool follows_silence; /* Probes had been unanswered for several timeouts. */
   bool is_drained;      /* The probe was sent when any queue should have been empty. */
+  bool is_app_limited;  /* Nothing had waited for the pacer when the probing began. */
   bool was_limited;     /* The window has held the sender back. */
   bool may_grow;        /* That, or the window is too small for a burst. */
   uint32_t max_outliers; /* This many raised samples in a row may be reordered packets. */

@@ -532,6 +532,7 @@ static void send_probe(struct neap_pacer *p)
     if (!path->awaited_since) {
       path->awaited_since = now;
       path->unanswered = 0;
+      path->is_app_limited = !p->was_limited;
     }
     path->unanswered++;
   }
@@ -699,6 +700,7 @@ static void update_congestion(
     .is_retry = report->is_retry != 0,
     .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
     .is_drained = is_drained(p, report->time),
+    .is_app_limited = path->is_app_limited,
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
     .max_outliers = max_outliers(p),
@@ -740,6 +742,18 @@ static void update_queue_edge(struct neap_pacer *p)
     p->queue_edge = p->sent + excess(p->limit, *queued);
 }
 
+static uint64_t max_repair_bytes(const struct neap_pacer *p)
+{
+  return neap_max(2 * round_trip_bytes(p, p->window), MIN_BACKLOG);
+}
+
+/* Frees the waiting repairs. They count as lost, so the receivers' next NAKs bring them back. */
+static void drop_repairs(struct neap_pacer *p)
+{
+  p->repairs_sent += p->repairs.count;
+  neap_batch_free(&p->repairs);
+}
+
 bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const struct neap_msg *m)
 {
   struct neap_probe report;
@@ -775,6 +789,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   uint64_t edge = p->edge;
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
+  /* The window has shrunk. A repair that is lost now would be repeated only after all of these. */
+  if (batch_size(&p->repairs) > 2 * max_repair_bytes(p) + packet_size(p)) drop_repairs(p);
   /* Only the answer to a path's own probe is ahead of `probed`. */
   if (report.sent > p->probed && neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
     send_probe(p);
@@ -956,7 +972,7 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p)
 {
   /* Without paths, all would leave in one burst, and a large burst would be lost again. */
   if (!p->paths) return batch_size(&p->repairs) <= p->max_window / 8;
-  return batch_size(&p->repairs) < neap_max(2 * round_trip_bytes(p, p->window), MIN_BACKLOG);
+  return batch_size(&p->repairs) < max_repair_bytes(p);
 }
 
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
@@ -1016,8 +1032,7 @@ void neap_pacer_configure(
 void neap_pacer_clear(struct neap_pacer *p)
 {
   neap_batch_free(&p->queue);
-  p->repairs_sent += p->repairs.count; /* They count as lost. */
-  neap_batch_free(&p->repairs);
+  drop_repairs(p);
   p->queued_charge = 0;
   p->last_urgent = NULL;
   neap_timer_stop(&p->probe_timer);

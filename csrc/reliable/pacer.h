@@ -105,6 +105,7 @@ struct neap_path {
   uint64_t proven_bytes;  /* The largest backlog that it justifies; see neap_pacer_set_path(). */
   uint64_t awaited_since; /* Time of the first probe since the last report, or 0. */
   uint32_t unanswered;    /* Probes since then. */
+  bool is_app_limited;    /* No message had to wait before the first of those probes. */
   struct neap_return_path return_path;
   uint64_t recent_rtt; /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering

@@ -652,8 +652,8 @@ void neap_gaps_on_overheard_nak(
   uint64_t first = g->window->hd + 1, omitted = first, seqno = 0;
   while (omitted && neap_seqnos_next(&listed, &seqno) && !neap_seqno_after(seqno, omitted))
     if (seqno == omitted) omitted = neap_window_missing(g->window, seqno + 1, g->highest_known);
-  /* A gap above the last listed seqno may just be newer than the NAK, and one far below may be in an
-   * earlier packet of it. */
+  /* A gap above the last listed seqno may just be newer than the NAK, and one far below may be in
+   * an earlier packet of it. */
   if (omitted && neap_seqno_after(seqno, omitted) && seqno - omitted < g->repair->max_xmit_req_size)
     set_own_gaps(g, uses_echo(g));
   if (omitted == first || (omitted && !neap_seqno_after(omitted, g->highest_requested))) return;

@@ -237,6 +237,35 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_least(0.7, (goodput(10)))
     end)
 
+    it("does not throttle a light stream after its route has become longer", function()
+      for seed = 1, 4 do
+        if seed > 1 then sim:close() end
+        form({ mbits = 10, rtt_ms = 20, queue = "750kB", loss = 0.01 }, { seed = seed })
+        local sent, backlog = 0, 0
+        sim:spawn(function()
+          while members.ann:send(("x"):rep(1000), { to = to }) do
+            sent = sent + 1000
+            backlog = math.max(backlog, sent - received.ann)
+            neap.sleep "20ms"
+          end
+        end)
+        sim:run "10s"
+        sim:set { latency = "300ms" }
+        sim:run "100s"
+        at_most(150000, backlog) -- Three seconds of the stream.
+      end
+    end)
+
+    for _, case in ipairs { { 500, 1 }, { 1000, 10 } } do
+      it(("keeps delivering when %d Mbit/s fall to %d"):format(unpack(case)), function()
+        form { mbits = case[1], rtt_ms = 100, queue = case[1] * 12500 .. "B" }
+        flood("ann", to)
+        sim:run "3s"
+        sim:set { capacity = case[2] * 125000 .. "B", queue = "125kB" }
+        for _ = 1, 3 do assert.is_true(goodput(10) > 0) end
+      end)
+    end
+
     for _, case in ipairs { { 10, 50, 0.05 }, { 20, 30, 0.05 }, { 10, 50, 0.2 } } do
       local before, after, loss = unpack(case)
       it(("fills a route that goes from %d to %d ms and loss %g"):format(unpack(case)), function()
