@@ -334,7 +334,7 @@ describe("tcp after an outage", function()
   it("warns about the MTU if only small segments arrive", with_group(TWO, {}, function(g)
     g:run("3s").sim:set { mtu = "1472B", black_hole = "1172B" }
     flood(g, "ann", 10, 1000)
-    expect.has(g:run("6s").warnings[1], "connections to bob open, but their data is not ack")
+    expect.has(g:run("6s").warnings[1], "connections to bob keep opening and then stalling")
     g.sim:set { black_hole = 0 }
     assert_received(g:run "5s", "bob", 10, 1000)
   end))

@@ -2235,6 +2235,10 @@ return {
       to = "if (false)" },
   },
   ["csrc/layers/raft/machine.c"] = {
+    { id = 1801, specs = { "lua/why/raft_spec" },
+      doc = "Applying entries does not count as progress.",
+      from = "r->client.progress_at = raft_now(r);",
+      to = "" },
     { id = 29023, specs = { "layers/raft/proposals_spec" },
       doc = "A proposal that is in the log twice is delivered twice.",
       from = "entry->counter != session->counter + 1",

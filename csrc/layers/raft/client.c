@@ -355,7 +355,6 @@ void raft_client_on_committed(struct raft *r, uint64_t counter)
   struct raft_client *c = &r->client;
   c->committed = neap_max(c->committed, neap_min(counter, last_counter(c)));
   c->sent = neap_max(c->sent, c->committed);
-  c->progress_at = raft_now(r);
   if (c->timed.counter && c->timed.counter <= c->committed) update_window(r);
   for (struct request *q; (q = first_of(&c->sends)) && q->awaited <= c->committed;) {
     q->index = r->machine.index;

@@ -209,5 +209,8 @@ void raft_machine_advance(struct raft *r)
   }
   if (raft_is_stopped(r)) neap_batch_free(&batch);
   neap_pass_up(&r->layer, &batch);
-  if (!r->snapshot.needs_install) r->applied = r->receipts->applied - machine->jump;
+  uint64_t applied = r->receipts->applied - machine->jump;
+  if (r->snapshot.needs_install || applied == r->applied) return;
+  r->applied = applied;
+  r->client.progress_at = raft_now(r);
 }

@@ -392,7 +392,7 @@ static void add_id(struct neap_result *result, const char *name, uint64_t id)
   if (id) neap_result_string(result, name, text);
 }
 
-/* Adds `stalled_for` if neither repairs nor syncs explain the time since `progress_at`. */
+/* Adds `stalled_for` if `progress_at` is too long ago. The election timeout allows for syncs. */
 static void add_stall(const struct raft *r, struct neap_result *result, uint64_t progress_at)
 {
   enum { STALL_RTTS = 4 }; /* A commit and the repair of a loss. */

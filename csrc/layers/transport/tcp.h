@@ -174,7 +174,8 @@ struct tcp {
   struct neap_slab *read_slab; /* Owned, or NULL. A buffer with space for more input. */
   /* The connection whose frames are being decoded, or NULL. No connection closes meanwhile. */
   struct tcp_connection *reading;
-  struct neap_rate_limit reject_logs[TCP_FAULTS], unreachable_warnings, accept_warnings;
+  struct neap_rate_limit reject_logs[TCP_FAULTS], unreachable_warnings, stall_warnings,
+    accept_warnings;
   struct neap_timer port_timer, idle_timer, queue_timer;
 };
 

@@ -464,12 +464,13 @@ static void count_stall(struct tcp *tcp, struct tcp_route *r)
   uint64_t now = neap_now(&tcp->t.layer);
   struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   if (now - r->active->opened_at >= tcp->stall_timeout) r->short_lived_stalls = 0;
-  if (++r->short_lived_stalls != STALLS_PER_WARNING || !member ||
-      !neap_rate_limit_allow(&tcp->unreachable_warnings, now, TCP_WARNING_INTERVAL))
+  if (++r->short_lived_stalls < STALLS_PER_WARNING || !member ||
+      !neap_rate_limit_allow(&tcp->stall_warnings, now, TCP_WARNING_INTERVAL))
     return;
+  r->short_lived_stalls = 0;
   neap_warn(&tcp->t.layer, member,
-    "connections to %.36s open, but their data is not acknowledged; check the path for heavy loss, "
-    "and check its MTU or set net.ipv4.tcp_mtu_probing to 1",
+    "connections to %.36s keep opening and then stalling; the path has outages or heavy loss, or "
+    "it drops large packets (check the MTU, or set net.ipv4.tcp_mtu_probing to 1)",
     neap_peer_text(member, name));
 }
 

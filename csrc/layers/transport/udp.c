@@ -128,13 +128,16 @@ static void warn_losses(struct neap_layer *layer, struct neap_timer *timer)
   unsigned long long unsent = local_losses(&u->warned) - local_losses(&before) - overflow;
   if (*u->t.outage.text) unsent = 0; /* The outage explains these losses. */
   if (!unsent && !overflow) return;
+  unsigned long long seconds = u->warning_delay / NEAP_S(1);
   u->warned_at = neap_now(layer);
   u->warning_delay = neap_min(2 * u->warning_delay, MAX_WARNING_DELAY);
   if (unsent)
-    neap_warn(layer, NULL, "packets lost on this host: %llu not sent, the last to %s: %s", unsent,
-      neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
+    neap_warn(layer, NULL,
+      "packets lost on this host: %llu not sent in the past %llu s, the last to %s: %s", unsent,
+      seconds, neap_addr_text(&u->port->send_failed_to, text), strerror(u->port->send_errno));
   if (overflow)
-    neap_warn(layer, NULL, "packets lost on this host: %llu receive buffer full", overflow);
+    neap_warn(layer, NULL, "packets lost on this host: %llu receive buffer full in the past %llu s",
+      overflow, seconds);
 }
 
 static void start_loopback_timer(struct udp *u)

@@ -260,8 +260,10 @@ end)
 describe("udp's warning about lost packets", function()
   it("backs off while the losses continue, and starts over after a quiet minute", function()
     local m, sim = group.bare { with = { udp = { receive_buffer = "20KB" } } }
-    local counts = {}
-    m.bob:on("warning", function(warning) table.insert(counts, warning.text:match "%d+") end)
+    local counts, span = {}, nil
+    m.bob:on("warning", function(warning)
+      counts[#counts + 1], span = warning.text:match "(%d+) .* in the past (%d+) s"
+    end)
     local function overflow(seconds)
       for _ = 1, seconds do
         sim:pause "bob"
@@ -271,7 +273,7 @@ describe("udp's warning about lost packets", function()
       end
     end
     overflow(45)
-    assert.equal(5, #counts)
+    assert.same({ 5, "16" }, { #counts, span })
     sim:run "2min"
     overflow(2)
     assert.equal(7, #counts)

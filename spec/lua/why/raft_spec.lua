@@ -110,6 +110,17 @@ describe("why, on the raft stack #once", function()
     end
   end)
 
+  it("sees the progress of a barrier that waits for a slow application", function()
+    local sim, leader = new_cluster()
+    local dan = join(sim, "dan", { message = function() neap.sleep "10ms" end })
+    sim:run "1s"
+    for _ = 1, 1000 do assert(leader:send "x") end
+    sim:run "200ms"
+    sim:spawn(function() dan:read_barrier() end)
+    sim:run "3s"
+    expect.has(tostring(why(dan)), "1 read barrier at dan: waiting for its application\n")
+  end)
+
   it("blames an application that does not take its entries", function()
     local sim, leader = new_cluster()
     local dan = join(sim, "dan", {})
