@@ -241,18 +241,16 @@ for _, layer in ipairs { "nakack", "unicast" } do
       for seed = 1, 4 do
         if seed > 1 then sim:close() end
         form({ mbits = 10, rtt_ms = 20, queue = "750kB", loss = 0.01 }, { seed = seed })
-        local sent, backlog = 0, 0
+        local is_refused = false
         sim:spawn(function()
-          while members.ann:send(("x"):rep(1000), { to = to }) do
-            sent = sent + 1000
-            backlog = math.max(backlog, sent - received.ann)
-            neap.sleep "20ms"
-          end
+          local body, options = ("x"):rep(1000), { to = to, block = false }
+          while members.ann:send(body, options) do neap.sleep "20ms" end
+          is_refused = true
         end)
         sim:run "10s"
         sim:set { latency = "300ms" }
         sim:run "100s"
-        at_most(150000, backlog) -- Three seconds of the stream.
+        assert.is_false(is_refused)
       end
     end)
 
