@@ -116,7 +116,7 @@ static void start_test(struct update u, bool by_loss)
     .window = c->window,
     .plateau = c->plateau,
     .delivered = (uint64_t)delivered,
-    .rtt = u.e->rtt,
+    .rtt = fmax(u.e->rtt, u.e->latest_rtt), /* The mean lags behind a step of the route. */
     .max_loss = by_loss ? (random_loss + neap_loss_fraction(u.e->suspect)) / 2 : 1,
     .max_rtt = delay > 0 ? u.e->rtt - delay / 2 : INFINITY};
   /* A queue that has only just appeared may be a single late report. */

@@ -75,6 +75,15 @@ describe("a raft proposal", function()
     assert(c:run "55s":write(leader, "x=1", "4s"))
   end))
 
+  it("keeps flowing when the route becomes much longer", test({ empty = true }, function(c)
+    c.sim:set { mtu = "1472B", latency = "1ms", capacity = "2500kB", queue = "64kB" }
+    local leader, follower = c:start "ann":start "bob":start "cho":leader()
+    c:spawn(function() for n = 1, 100000 do c[follower]:send(n .. ("."):rep(10000)) end end)
+    c:run "1s".sim:set { latency = "300ms", queue = "1500kB" }
+    local before = c.states[leader].count
+    assert.is_true(c:run "30s".states[leader].count - before > 1500) -- A fifth of the capacity.
+  end))
+
   it("fills a long, lossy path although one voter is nearby", test({ voters = FIVE, empty = true },
     function(c)
       c.sim:set { mtu = "1472B", latency = "300ms", loss = 0.15 }
