@@ -78,9 +78,10 @@ local function multicast_lag(sender, address, receiver)
   local lag = { first = applied + 1, last = own.received, window = window, path = acks.congestion }
   -- A member applies its own multicasts at once, unless a layer or callback holds them. Those are
   -- examined separately.
-  if address == sender.address or sender.is_pacing and not (lag.path or {}).silent_for then
-    return lag
-  end
+  if address == sender.address then return lag end
+  -- Pacing explains why a receiver lacks the newest messages, but not why a gap stays open.
+  local has_gap = window and window.missing > 0
+  if sender.is_pacing and not has_gap and not (lag.path or {}).silent_for then return lag end
   if window then
     -- Both ends are visible, and progress at either one counts.
     lag.age = math.min(ns(window.idle_for), ns(acks.stalled_for) or math.huge)
@@ -106,10 +107,10 @@ local function unicast_lag(sender, address, receiver)
   local lag = { first = applied + 1, last = last, window = window, path = connection.congestion,
     is_unicast = true }
   local is_silent = (lag.path or {}).silent_for
-  -- Messages that congestion control has queued are not late, unless the receiver ignores probes.
-  -- In nak mode acks are rare, so only the receiver's own window can show a stall.
+  -- Messages that congestion control has queued are not late, unless the receiver ignores probes or
+  -- has a gap. In nak mode acks are rare, so only the receiver's own window can show a stall.
   local can_show_stall = receiver or send.mode == "ack"
-  if is_silent or not send.queued and can_show_stall then
+  if is_silent or not send.queued and can_show_stall or window and window.missing > 0 then
     lag.age = math.min(ns(send.stalled_for) or 0, window and ns(window.idle_for) or math.huge)
   end
   return lag

@@ -61,6 +61,19 @@ describe("why() with undelivered messages", function()
     assert.is_true(why(g.bob).stuck)
   end))
 
+  for _, to in ipairs { false, "bob" } do
+    it("reports a gap that stays open behind a backlog of " .. (to and "unicasts" or "multicasts"),
+      function()
+        local g, options = group.new { mtu = "1472B" }, { to = to or nil }
+        g.sim:set { capacity = "125kB" }
+        g.sim:drop { to = "bob", body = "lost" }
+        assert(g.ann:send("first", options) and g.ann:send("lost", options))
+        for _ = 1, 1000 do assert(g.ann:send(("x"):rep(1000), options)) end
+        g.sim:run "3s"
+        assert.matches("bob has not received[^\n]*with no progress", tostring(why(nil, g.ann)))
+      end)
+  end
+
   it("does not report steady traffic as stuck", group.modes(function()
     local g = group.new { latency = "20ms", loss = 0.02 }
     local seen = false
