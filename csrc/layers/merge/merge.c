@@ -320,6 +320,10 @@ static void send_view_rsp(struct merge *mg, struct neap_peer *to)
   if (neap_peer_is_neap(to))
     *neap_merge_ext_hdr_put(m, &mg->layer) =
       (struct neap_merge_ext_hdr){.type = NEAP_MERGE_LINKS, .acked_by = encoded_acks};
+  /* The path may have dropped the previous response for its size. The mark starts a check. */
+  struct merge_peer *requester = neap_peer_state_find(&mg->layer, to);
+  if (requester && requester->has_requested) m->marks |= NEAP_RETRANSMITTED;
+  if (requester) requester->has_requested = true;
   neap_pass_down_msg(&mg->layer, m);
 }
 

@@ -23,6 +23,7 @@ struct merge_peer {
   uint64_t info_received_at; /* When this member last received an INFO that it had to ack. */
   uint64_t ack_expires_at;   /* Expiry of the peer's latest ack of this member's INFO. */
 
+  bool has_requested;          /* It has sent this member a VIEW_REQ. */
   uint64_t last_request_check; /* The number of the latest check that sent it VIEW_REQ, or 0. */
 
   /* The peer's latest VIEW_RSP. It is valid until report_expires_at. */

@@ -234,8 +234,10 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, p)
     if (p->known && neap_peer_is_neap(p->peer) && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;
-  t->check_allowed_at =
-    neap_now(layer) + (layer->view ? layer->view->count : 0) * CHECK_INTERVAL_PER_MEMBER;
+  /* Routine checks are rare anyway, and must not delay one for a path that has just failed. */
+  if (t->has_retransmitted && layer->view)
+    t->check_allowed_at = neap_now(layer) + layer->view->count * CHECK_INTERVAL_PER_MEMBER;
+  t->has_retransmitted = false;
   update_limit(t);
 }
 
@@ -320,6 +322,7 @@ void neap_transport_path_sent(
   if (t->layer.stack->transport.over_streams) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
+  t->has_retransmitted |= retransmission;
   if (!retransmission && t->check_timer.armed) return;
   uint64_t now = neap_now(&t->layer);
   uint64_t due = now + (retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);

@@ -8,7 +8,7 @@
  *
  * Under packet loss, a packet of many segments rarely arrives in one attempt. Its id is therefore a
  * hash of its contents, so that the segments of successive retransmissions complete each other. The
- * hash also selects the receiver's reassembly slot and verifies the result. */
+ * hash also identifies the receiver's reassembly slot and verifies the result. */
 
 #include "layers/transport/transport.h"
 
@@ -58,6 +58,18 @@ void neap_transport_discard_segments(struct neap_transport *t)
   for (unsigned i = 0; i < NEAP_SEGMENT_SLOTS; i++) clear_slot(t, &t->segments[i]);
 }
 
+/* Returns the slot of the packet `id`, or else a free one, or else a random one. With a fixed slot
+ * for each id, two senders that retransmit in step could evict each other's packet every time. */
+static struct neap_segments *find_slot(struct neap_transport *t, uint32_t id)
+{
+  struct neap_segments *unused = NULL;
+  for (struct neap_segments *s = t->segments; s < t->segments + NEAP_SEGMENT_SLOTS; s++) {
+    if (s->slab && s->id == id) return s;
+    if (!s->slab) unused = s;
+  }
+  return unused ? unused : &t->segments[neap_layer_random(&t->layer, NEAP_SEGMENT_SLOTS)];
+}
+
 /* Validates and stores a segment. If it completes a packet, returns that as a slab which the caller
  * must free. Otherwise returns NULL. */
 struct neap_slab *neap_transport_add_segment(
@@ -68,7 +80,7 @@ struct neap_slab *neap_transport_add_segment(
     neap_transport_count_bad(t, NEAP_FAULT_LENGTH);
     return NULL;
   }
-  struct neap_segments *s = &t->segments[hdr->id % NEAP_SEGMENT_SLOTS];
+  struct neap_segments *s = find_slot(t, hdr->id);
   if (!s->slab || s->id != hdr->id || s->count != hdr->count || s->slab->used != hdr->size) {
     clear_slot(t, s);
     s->slab = neap_slab_new(neap_world_of(&t->layer), hdr->size);

@@ -86,6 +86,31 @@ describe("a path that starts to drop large packets", function()
     assert.equal(1, #warnings)
   end)
 
+  local function large_group(size)
+    local names = { "ann", "bob" }
+    for i = 3, size do names[i] = "m" .. i end
+    return group.empty { stack = "lan", mtu = "1472B" }:form(names), names
+  end
+
+  it("is found soon although all paths have just had a routine check", function()
+    local g = large_group(40)
+    send_sync(g:run "40s")
+    local checks = g.ann.udp.path_checks
+    g:run_until(function() return g.ann.udp.path_checks > checks end, "100ms", 400)
+    g:run("100ms").sim:set { from = "ann", to = "bob", black_hole = "1172B" }
+    assert(g:call(function() return g.ann:send(BODY, { rsvp = true, timeout = "3s" }) end))
+  end)
+
+  it("does not delay a merge whose view exceeds its limit", function()
+    local g, names = large_group(40)
+    g.sim:partition({ "ann" }, { unpack(names, 2) })
+    g:run "1min"
+    g.sim:set { black_hole = "548B" }
+    g.sim:heal()
+    g:run "15s"
+    assert.equal(40, #g.ann:view().members)
+  end)
+
   it("no longer limits the sender once its member has left", function()
     local g = new_group { mtu = "8972B" }
     g.sim:set { from = "ann", to = "bob", black_hole = "1472B" }
@@ -117,14 +142,29 @@ describe("a path check", function()
 end)
 
 describe("a segment", function()
+  local function inject_segment(g, fields)
+    fields.type = 4
+    g.sim:inject { from = "ann", to = "bob", bytes = dissect.encode { version = 0x2946,
+      messages = { { type = "bytes", flags = 0, src = g.ann.address, body = "12345",
+        headers = { { protocol = 1035, class = 1035, fields = fields } } } } } }
+  end
+
+  it("does not displace those of other packets while there is room", function()
+    local g = group.new {}
+    for index = 0, 1 do
+      for packet = 1, 2 do -- Reassembly reveals that the ids are not the hashes of the bytes.
+        inject_segment(g, { id = 61 * packet, index = index, count = 2, size = 10 })
+      end
+    end
+    g.sim:settle()
+    assert.equal(2, g.bob.udp.bad_value)
+  end)
+
   it("is dropped and counted if its position and length do not agree", function()
     local g = group.new {}
     local cases = { { 0, 0, 10 }, { 0, 2, 0 }, { 2, 2, 10 }, { 1, 2, 9 }, { 255, 255, 65535 } }
     for _, case in ipairs(cases) do
-      local fields = { type = 4, id = 1, index = case[1], count = case[2], size = case[3] }
-      g.sim:inject { from = "ann", to = "bob", bytes = dissect.encode { version = 0x2946,
-        messages = { { type = "bytes", flags = 0, src = g.ann.address, body = "12345",
-          headers = { { protocol = 1035, class = 1035, fields = fields } } } } } }
+      inject_segment(g, { id = 1, index = case[1], count = case[2], size = case[3] })
     end
     g.sim:settle()
     assert.equal(#cases, g.bob.udp.bad_length)
