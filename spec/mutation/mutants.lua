@@ -1778,9 +1778,9 @@ return {
   },
   ["csrc/layers/transport/path.c"] = {
     { id = 48001, specs = { "layers/transport/path_spec" },
-      doc = "A routine check delays the next one.",
-      from = "if (t->has_retransmitted && layer->view)",
-      to = "if (layer->view)" },
+      doc = "A check that has passed delays the next one.",
+      from = "CHECK_BURST = 3",
+      to = "CHECK_BURST = 1" },
     { id = 1352, specs = { "layers/transport/path_spec" },
       doc = "A few lost probes lower the packet size.",
       from = "c->round++ < MAX_ROUNDS",

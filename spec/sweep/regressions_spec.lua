@@ -54,7 +54,7 @@ describe("loss recovery #once", function()
       "mcast,members=5,size=2100000,mbit=361,rtt=140,jitter=10.4,loss=27.3,burst=7,reorder=13.9" },
     { "does not take jitter on the return path for a queue", "R3.goodput", limit = 1.8, seeds = 5,
       "mcast,ack,members=8,size=863000,mbit=388,rtt=1.05,jitter=6.43,loss=8.57,reorder=5.12" },
-    { "does not take a jitter of 20 ms for a queue", "R3.goodput", limit = 1.5, seeds = 5,
+    { "does not take a jitter of 20 ms for a queue", "R3.goodput", limit = 1.5, seeds = 15,
       "mcast,ack,members=8,size=30000,mbit=100,rtt=1.05,jitter=20,loss=8.57,reorder=5.12" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },

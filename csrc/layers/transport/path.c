@@ -40,13 +40,16 @@ enum {
   QUERY_TICKS = 4,        /* An unanswered query is repeated after this many ticks. */
   FIRST_QUERY_TICKS = 24, /* The same in round 0, which often runs on a slow, congested path. */
   TIMEOUT_TICKS = 80,     /* A check is abandoned after this many ticks without a report. */
+  /* Checks that may follow each other at once: a routine one, one that passes on packets from
+   * before a failure, and the one that finds it. */
+  CHECK_BURST = 3,
 };
 #define TICK NEAP_MS(25)
 /* Time from a large packet to its check. Both are guesses. */
 #define CHECK_DELAY NEAP_S(30)
 #define CHECK_DELAY_AFTER_XMIT NEAP_MS(500)
-/* Minimum time between checks, per member. On a congested network all members retransmit, and their
- * checks of all paths must not add much to the load. */
+/* Minimum mean time between checks, per member. On a congested network all members retransmit, and
+ * their checks of all paths must not add much to the load. */
 #define CHECK_INTERVAL_PER_MEMBER NEAP_MS(250)
 #define RAISE_INTERVAL NEAP_S(600) /* PMTU_RAISE_TIMER in RFC 8899. */
 /* Longer than a healthy member goes without a multicast at the default heartbeat interval, and
@@ -234,10 +237,10 @@ static void on_check_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_each_peer (layer, p)
     if (p->known && neap_peer_is_neap(p->peer) && !p->path.check.running) check_sizes(t, p);
   t->largest_multicast = 0;
-  /* Routine checks are rare anyway, and must not delay one for a path that has just failed. */
-  if (t->has_retransmitted && layer->view)
-    t->check_allowed_at = neap_now(layer) + layer->view->count * CHECK_INTERVAL_PER_MEMBER;
-  t->has_retransmitted = false;
+  uint64_t now = neap_now(layer);
+  uint64_t interval = (layer->view ? layer->view->count : 0) * CHECK_INTERVAL_PER_MEMBER;
+  uint64_t earliest = now - neap_min(now, (CHECK_BURST - 1) * interval);
+  t->check_allowed_at = neap_max(t->check_allowed_at, earliest) + interval;
   update_limit(t);
 }
 
@@ -322,7 +325,6 @@ void neap_transport_path_sent(
   if (t->layer.stack->transport.over_streams) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
-  t->has_retransmitted |= retransmission;
   if (!retransmission && t->check_timer.armed) return;
   uint64_t now = neap_now(&t->layer);
   uint64_t due = now + (retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);

@@ -236,7 +236,6 @@ struct neap_transport {
   uint32_t largest_multicast; /* Size of the largest multicast packet since the last path checks. */
   uint32_t heartbeats_skipped; /* By a member between two multicasts; see neap_view_stride(). */
   uint64_t check_allowed_at;   /* Earliest time for the next path checks. */
-  bool has_retransmitted;      /* A large packet, since the last path checks. */
   struct neap_timer check_timer, round_timer; /* Start path checks and run their rounds. */
   struct neap_slab *reassembled; /* Owned, or NULL. A packet whose last segment just arrived. */
   struct neap_segments segments[NEAP_SEGMENT_SLOTS];

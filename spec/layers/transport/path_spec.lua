@@ -75,6 +75,16 @@ describe("a path that starts to drop large packets", function()
     assert.same({ BODY }, g.bodies.bob)
   end)
 
+  it("is detected soon if unicasts repair the multicasts that it drops", function()
+    local g = new_group { mtu = "1472B" }
+    g.sim:set { from = "ann", to = "bob", multicast_black_hole = "1372B" }
+    for _ = 1, 30 do
+      send_sync(g)
+      g.sim:run "100ms"
+    end
+    assert.equal(1372, packet_size(g.ann))
+  end)
+
   it("keeps its limit until it carries large packets again", function()
     local g, warnings = new_group { mtu = "8972B", black_hole = "1472B" }
     send_sync(g)
@@ -99,6 +109,15 @@ describe("a path that starts to drop large packets", function()
     g:run_until(function() return g.ann.udp.path_checks > checks end, "100ms", 400)
     g:run("100ms").sim:set { from = "ann", to = "bob", black_hole = "1172B" }
     assert(g:call(function() return g.ann:send(BODY, { rsvp = true, timeout = "3s" }) end))
+  end)
+
+  it("is found soon although earlier packets let the first check pass", function()
+    local g = large_group(40)
+    send_sync(g:run "40s")
+    send_sync(g, "bob")
+    g.sim:set { from = "ann", to = "bob", black_hole = "1172B" }
+    local options = { to = "bob", rsvp = true, timeout = "3s" }
+    assert(g:call(function() return g.ann:send(BODY:sub(1, 1250), options) end))
   end)
 
   it("does not delay a merge whose view exceeds its limit", function()
