@@ -49,11 +49,12 @@ struct neap_receipts {
   struct neap_completion completion;
   /* The seqno after which tracking began when this tracker was created or last reset. */
   uint64_t start;
-  uint64_t applied;     /* All seqnos up to and including this one are processed. */
-  uint64_t advanced_at; /* When the tracker was created or `applied` last advanced. */
-  uint64_t highest;     /* Highest seqno processed, possibly out of order. */
-  uint64_t *bits;       /* Owned; bitmap of seqnos processed out of order, or NULL. */
-  uint32_t size;        /* Capacity of `bits` in seqnos; a power of two. */
+  uint64_t applied; /* All seqnos up to and including this one are processed. */
+  /* When the tracker was created, `applied` last advanced, or a reassembly took a fragment. */
+  uint64_t advanced_at;
+  uint64_t highest; /* Highest seqno processed, possibly out of order. */
+  uint64_t *bits;   /* Owned; bitmap of seqnos processed out of order, or NULL. */
+  uint32_t size;    /* Capacity of `bits` in seqnos; a power of two. */
 };
 
 /* Creates a tracker that records which messages from `peer` the application has finished

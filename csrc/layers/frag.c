@@ -702,6 +702,8 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     return NULL;
   }
   if (t->received == 1) abandon_older(f, t, m);
+  /* No seqno of the message is applied until it is whole. */
+  if (m->receipts) m->receipts->advanced_at = neap_now(&f->layer);
   bool from_jgroups = neap_peer_is_jgroups(m->from), is_mcast = !m->to;
   if (from_jgroups && !t->peer->unprocessed[is_mcast]) neap_byte_counter_detach(m);
   struct neap_msg *whole = NULL;

@@ -638,9 +638,9 @@ static void flush_check(const struct neap_layer *layer)
 static const struct neap_op flush_ops[] = {
   {"status",
     "Describes the running flush: phase (idle, blocking, reporting, fetching, quiescing, "
-    "ready, installing or leaving), view, installed (the last view passed up), age, requested "
-    "(this member has asked for another flush), waiting_for (member names) and "
-    "waiting_for_addresses.",
+    "ready, installing or leaving), view, installed (the last view passed up), age, "
+    "stalled_for (time without progress), requested (this member has asked for another flush), "
+    "waiting_for (member names) and waiting_for_addresses.",
     flush_op_status},
   {0},
 };

@@ -500,7 +500,14 @@ int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_
     neap_result_string(result, "view", neap_view_text(layer->view, text, sizeof text));
   if (f->installed)
     neap_result_string(result, "installed", neap_view_text(f->installed, text, sizeof text));
-  if (f->phase != FLUSH_IDLE) neap_result_duration(result, "age", neap_now(layer) - f->blocked_at);
+  if (f->phase != FLUSH_IDLE) {
+    uint64_t now = neap_now(layer), due = neap_max(f->blocked_at, flush_transfer_time(f));
+    /* The transfers of other members show only in a DRAINING per tick. */
+    uint64_t tick = f->phase == FLUSH_READY ? f->timeout / TICKS_PER_TIMEOUT : 0;
+    due = neap_max(due, f->progress_at + tick);
+    neap_result_duration(result, "age", now - f->blocked_at);
+    neap_result_duration(result, "stalled_for", now - neap_min(due, now));
+  }
   neap_result_bool(result, "requested", f->has_request);
   list_awaited(f, result, "waiting_for", neap_result_peer);
   list_awaited(f, result, "waiting_for_addresses", neap_result_address);

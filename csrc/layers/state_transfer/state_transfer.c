@@ -592,7 +592,10 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   const struct requester *r = &((const struct instance *)layer)->requester;
   const struct provider *p = &((const struct instance *)layer)->provider;
   neap_result_record(result, NULL);
-  if (r->provider) neap_result_peer(result, "provider", r->provider);
+  if (r->provider) {
+    neap_result_peer(result, "provider", r->provider);
+    neap_result_duration(result, "stalled_for", state_fetch_stall_time(r));
+  }
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
   if (r->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
@@ -607,7 +610,8 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
 static const struct neap_op state_transfer_ops[] = {
   {"status",
     "Returns the provider from which this member is fetching the state, and the requester to "
-    "which it is sending its own, if any. `awaits_flush` is set while its request waits for a "
+    "which it is sending its own, if any. `stalled_for` is the time since its fetch last made "
+    "progress. `awaits_flush` is set while its request waits for a "
     "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
     "`awaits_application` is set while its own application holds up the state that it fetches. "
     "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "

@@ -16,10 +16,6 @@ local text = require "neap.why.text"
 
 local delivery = {}
 
--- A stream is stalled after this long without progress, or after STALL_RTTS round trips if that is
--- longer. It allows for two retransmissions with the default settings.
-local STALL_NS, STALL_RTTS = 1e9, 4
-
 -- The gauges in which layers count the messages that they will pass on later. Lua layers need
 -- no entry, because member.findings lists the messages that they hold.
 local QUEUES = {
@@ -141,14 +137,10 @@ local function describe(lag, from, to, is_visible)
     lag.is_unicast and ("unicast %s from %s"):format(range, from) or from .. range)
 end
 
-local function is_stalled(lag)
-  return lag.age and lag.age >= math.max(STALL_NS, STALL_RTTS * (ns((lag.path or {}).rtt) or 0))
-end
-
 -- `from` and `to` have a name and an address, and are DeliveryReports if the member is visible.
 local function explain_lag(snapshot, lag, from, to, focus)
   local line = describe(lag, from.name, to.name, to.nakack ~= nil)
-  if not is_stalled(lag) then return Answer.ok("%s", line) end
+  if not (lag.age and member.is_stalled(lag.age, lag.path)) then return Answer.ok("%s", line) end
   local answer = Answer.problem("%s, with no progress for %s", line, text.elapsed(lag.age))
   local sender, receiver = snapshot.by_address[from.address], snapshot.by_address[to.address]
   local held = not lag.is_unicast and flush.held_multicasts(snapshot, receiver)

@@ -9,10 +9,6 @@ local text = require "neap.why.text"
 
 local flush = {}
 
--- A flush that has run this long counts as stuck even if no cause is found. The value is far above
--- the few round trips that a flush needs.
-local STUCK_AFTER = "1s"
-
 -- What a member waits for in each phase of flush:status(). A later phase has a higher rank.
 local PHASES = {
   blocking = { rank = 1, waits = "its own layers to stop sending" },
@@ -113,7 +109,8 @@ function flush.running(snapshot, channel)
   local status = status_of(snapshot, channel)
   if not PHASES[status.phase] then return nil end
   local answer = Answer.problem("%s", describe(channel, status))
-  answer.stuck = add_causes(answer, snapshot, channel) or status.age >= STUCK_AFTER
+  answer.stuck = add_causes(answer, snapshot, channel)
+    or member.is_stalled(status.stalled_for.ns, snapshot:longest_path(channel))
   if #status.waiting_for > 0 then
     answer:add("a member is excluded if a flush makes no progress for flush.timeout (%s)",
       snapshot:read(channel, "flush", "timeout"))

@@ -48,12 +48,12 @@ local function collect_stalls(answers, snapshot, channel)
   answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
   add(flush.requested(snapshot, channel))
   for _, request in ipairs(snapshot:pending_sends(channel)) do
-    add(send.explain(snapshot, channel, request))
+    answers[#answers + 1] = send.explain(snapshot, channel, request)
   end
   local blockages = send.blockages(snapshot, channel)
-  for _, answer in ipairs(blockages) do add(answer) end
+  for _, answer in ipairs(blockages) do answers[#answers + 1] = answer end
   for _, answer in ipairs(settings.pending(snapshot, channel)) do add(answer) end
-  add(state.pending(snapshot, channel))
+  answers[#answers + 1] = state.pending(snapshot, channel)
   if #blockages == 0 and has_high_retention(snapshot, channel) then
     add(purge.explain(snapshot, channel))
   end
@@ -160,6 +160,7 @@ local function diagnose_member(snapshot, channel, in_flight)
   local answer = merge_stuck(collect_stalls({}, snapshot, channel), in_flight)
   local findings = member.findings(snapshot, channel, channel.name)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
+  if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
   return summarize(answer)
 end
 

@@ -19,9 +19,12 @@ local text = require "neap.why.text"
 
 local member = {}
 
+-- A wait is stalled after this long without progress, or after STALL_RTTS round trips if that is
+-- longer. It allows for two retransmissions with the default settings.
+local STALL_NS, STALL_RTTS = 1e9, 4
+
 -- Thresholds for diagnosing a member. The values are guesses, not measurements.
 local SLOW_CALLBACK_NS = 100e6 -- A callback or state handler counts as slow after this long.
-local STALLED_CONNECTION_NS = 1e9 -- A connection that takes no bytes for this long is a fault.
 local HIGH_LOSS = 0.3 -- From this loss probability on, retransmission causes noticeable delay.
 local EXCLUSION_MARGIN = 1.2 -- Adds 20 % to the failure detection time for the view change.
 local RECENT_JOIN_NS = 60e9 -- For this long after its join, a member may be fetching the state.
@@ -64,19 +67,19 @@ local function check_interface(findings, snapshot, channel)
   end
 end
 
--- Reports the connections of the channel's tcp layer that fail or are backed up: the one to the
--- named member, or all if that is the channel itself.
+-- Reports the connections of the channel's tcp layer that fail or are stalled: the one to the
+-- named member, even if it is only backed up, or all if that is the channel itself.
 local function check_connections(findings, snapshot, channel, name)
   for _, entry in ipairs(snapshot:inspect(channel, "tcp", "list_connections")) do
     local peer = entry.member or entry.advertised_by
     local is_relevant = peer and (name == channel.name or name == peer)
+    local is_stalled = entry.blocked_for and member.is_stalled(entry.blocked_for.ns)
     if is_relevant and entry.error then
       local try = not snapshot.sim and "check that it is running, that firewalls allow TCP to that "
         .. "port, and its tcp.external_addr" or nil
       add_fault(findings, "network", try, "%s cannot connect to %s at %s: %s (for %s)",
         channel.name, peer, entry.address, entry.error, text.elapsed(entry.failing_for))
-    elseif is_relevant and entry.blocked_for then
-      local is_stalled = entry.blocked_for.ns >= STALLED_CONNECTION_NS
+    elseif is_relevant and is_stalled or name == peer and entry.blocked_for then
       add_fault(findings, is_stalled and "network" or nil,
         is_stalled and ("check whether %s is paused or cut off"):format(peer) or nil,
         "the connection from %s to %s is backed up: %s wait, stalled for %s, %d packets dropped",
@@ -502,6 +505,13 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
     check_remote(findings, snapshot, observer, name, address, is_jgroups)
   end
   return findings
+end
+
+--- Returns true if a wait counts as stalled.
+---@param idle_ns number the time without progress
+---@param path? table the congestion state of the path in question, if it has one
+function member.is_stalled(idle_ns, path)
+  return idle_ns >= math.max(STALL_NS, STALL_RTTS * (path and path.rtt and path.rtt.ns or 0))
 end
 
 --- Returns true if any of the observations about a member is a fault, not just progress data.

@@ -14,10 +14,6 @@ local text = require "neap.why.text"
 
 local send = {}
 
--- A synchronous send that has waited this long for acks counts as stuck even if no cause is found.
--- The value is far above a LAN round-trip time.
-local STUCK_AFTER = "1s"
-
 -- Names the receiver for whose congestion window messages wait in the layer `class`, if any. `to`
 -- restricts this to one member's name or address. Returns true if messages wait.
 local function explain_congestion(answer, snapshot, channel, class, to)
@@ -55,6 +51,15 @@ local function explain_laggard(snapshot, channel)
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
   answer.cause = answer.cause or LAG_CAUSES[cause]
   return answer
+end
+
+-- Returns true if the channel's multicasts or unicasts are moving towards one of the members.
+local function is_moving(snapshot, channel, addresses, is_unicast)
+  local idle = math.huge
+  for _, address in ipairs(addresses) do
+    idle = math.min(idle, snapshot:idle_time(channel, address, is_unicast))
+  end
+  return not member.is_stalled(idle, snapshot:longest_path(channel))
 end
 
 --- Explains a synchronous send that is waiting for acks.
@@ -99,7 +104,8 @@ function send.explain(snapshot, channel, request)
   else
     answer:add "the send is queued and has not reached the rsvp layer yet"
   end
-  answer.stuck = has_fault or request.age >= STUCK_AFTER
+  answer.stuck = has_fault or member.is_stalled(request.age.ns, snapshot:longest_path(channel))
+    and not is_moving(snapshot, channel, request.missing_addresses or {}, request.to)
   if not has_fault and snapshot.sim then
     answer:suggest 'sim:run "10ms" -- the message or its acks may still be in flight'
   end
@@ -230,6 +236,12 @@ local function explain_gate(snapshot, channel, to, name)
   end
   local queued = snapshot:queued_sends(channel, to)
   if queued > 1 then answer:add("%d sends are queued", queued) end
+  -- Backpressure from a busy link is normal.
+  answer.stuck = answer.cause ~= nil or #answer.responsible == 0
+  for _, awaited in ipairs(answer.responsible) do
+    answer.stuck = answer.stuck
+      or not is_moving(snapshot, channel, { snapshot:address_of(channel, awaited) }, to)
+  end
   return answer
 end
 

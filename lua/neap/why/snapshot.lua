@@ -146,6 +146,33 @@ function Snapshot:window(channel, sender)
   return self:inspect(channel, "nakack", "windows"):get(self:address_of(channel, sender) or sender)
 end
 
+--- Returns the nanoseconds since the channel's reliable multicasts or unicasts last moved towards
+--- a member of its view. The sender does not see what is queued in the network or the kernel, so
+--- the arrivals at a local receiver count too.
+function Snapshot:idle_time(channel, address, is_unicast)
+  local function since(observer, other, field)
+    local peer = observer and observer[PRIVATE].by_address[other]
+    if not peer then return math.huge end
+    local progress = is_unicast and peer.ucast_progress or peer.mcast_progress
+    if progress[field] == 0 then return math.huge end
+    return C.neap_bind_layer_now(introspect.layers(observer)[1]) - tonumber(progress[field])
+  end
+  return math.min(since(channel, address, "sent_at"),
+    since(self.by_address[address], channel.address, "received_at"))
+end
+
+--- Returns the congestion state of the channel's path with the longest round trip, or nil.
+function Snapshot:longest_path(channel)
+  local longest
+  for _, class in ipairs { "nakack", "unicast" } do
+    for _, window in ipairs(self:inspect(channel, class, "windows")) do
+      local path = window.congestion
+      if path and path.rtt and (not longest or path.rtt > longest.rtt) then longest = path end
+    end
+  end
+  return longest
+end
+
 --- Returns the channel's synchronous sends that await acks, oldest first.
 function Snapshot:pending_sends(channel)
   return self:inspect(channel, "rsvp", "list_pending")

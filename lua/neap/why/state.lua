@@ -1,6 +1,7 @@
 -- Explains why a state transfer has not completed, by checking the provider and the requester.
 
 local Answer = require "neap.why.answer"
+local flush = require "neap.why.flush"
 local member = require "neap.why.member"
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
@@ -75,6 +76,11 @@ function state.pending(snapshot, channel)
   answer:add_findings(member.local_findings(snapshot, channel))
   local restarts = snapshot:number(channel, "state_transfer", "restarts")
   if restarts > 0 then answer:add("transfers have restarted %s", text.count(restarts, "time")) end
+  if status.awaits_flush then
+    answer.stuck = answer.cause ~= nil or flush.explain(snapshot, channel).stuck
+  elseif status.stalled_for and not answer.cause and not status.provider_is_behind then
+    answer.stuck = member.is_stalled(status.stalled_for.ns, snapshot:longest_path(channel))
+  end
   return answer
 end
 

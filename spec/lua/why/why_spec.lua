@@ -247,7 +247,10 @@ describe("why.not_joined", function()
     has(why.not_joined(g.ann),
       "has not merged with cho: the link between bob and cho fails in at least one direction")
     has(why.not_joined(g.cho), "has not merged with ann and bob")
-    has(why(nil, g.ann).summary, "ann has not merged with cho: the link between bob and cho")
+    for _, answer in ipairs { why(nil, g.ann), why(g.ann) } do
+      assert.is_true(answer.stuck)
+      has(answer.summary, "ann has not merged with cho: the link between bob and cho")
+    end
   end)
 
   it("detects two groups on one multicast address", function()
@@ -378,7 +381,7 @@ describe("why, with the other members in other processes,", function()
     has(why(from_bob), "dee is fetching the state from ann")
     has(send.explain_handle(seen_by(g, g.ann), from_ann), "dee is fetching the state from ann")
     has(send.explain_handle(seen_by(g, g.bob), from_bob), "if it is still fetching the state")
-    has(why(dee), "dee holds 2 multicasts")
+    has(why.no_state(dee), "dee holds 2 multicasts")
     g.sim:run "50s"
     has(why(from_ann), "the send completed successfully")
   end)
