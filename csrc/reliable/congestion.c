@@ -50,6 +50,7 @@ struct update {
   struct neap_estimate *e;
   const struct neap_path_sample *sample;
   double packet;       /* The packet size, up to NEAP_MAX_COUNTED_PACKET. */
+  double oversize;     /* The bytes by which a packet exceeds that. */
   double previous_rtt; /* The mean RTT before this sample. */
 };
 
@@ -183,7 +184,8 @@ static bool is_queue_too_long(struct update u)
   if (!neap_estimate_is_lossy(u.e)) return false;
   /* Under heavy jitter, base_rtt is a lucky minimum, and a test would succeed by chance. */
   if (!neap_estimate_is_delayed(u.e) || !neap_estimate_is_queued(u.e)) return false;
-  return delay * neap_estimate_rate(u.e) > QUEUED_PACKETS * u.packet &&
+  /* A probe waits for the transmission of the packet before it even if there is no queue. */
+  return delay * neap_estimate_rate(u.e) > QUEUED_PACKETS * u.packet + u.oversize &&
          delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5);
 }
 
@@ -314,7 +316,8 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   const struct neap_path_sample *sample)
 {
   uint64_t window = c->window, packet = neap_min(limits->packet_size, NEAP_MAX_COUNTED_PACKET);
-  struct update u = {c, &c->estimate, sample, (double)packet, c->estimate.rtt};
+  struct update u = {c, &c->estimate, sample, (double)packet,
+    (double)(limits->packet_size - packet), c->estimate.rtt};
   double previous_min_rtt = u.e->min_rtt, previous_lateness = u.e->lateness;
   bool is_off = limits->mode == NEAP_CONGESTION_OFF;
   neap_estimate_add_timing(u.e, sample, (double)(is_off ? limits->max_window : window), u.packet);

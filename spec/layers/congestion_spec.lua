@@ -689,3 +689,26 @@ describe("a unicast that takes many timeouts to transmit", function()
     g.sim:close()
   end)
 end)
+
+describe("congestion control with packets of 60 kB", function()
+  it("does not take the transmission time of one packet for a queue", function()
+    local total, count = 0, 6
+    for seed = 1, count do
+      local arrived_at
+      sim = neap.sim { seed = seed, capacity = "500kB", queue = "128kB", checking = false }
+      local sender = sim:join("g", { stack = "lan", name = "ann" })
+      sim:run "2s"
+      for index = 1, 12 do
+        sim:join("g", { stack = "lan", name = "m" .. index,
+          on = { message = function() arrived_at = sim:now() end } })
+      end
+      sim:run "5s"
+      local started_at = sim:now()
+      sender:send(("x"):rep(4e6))
+      sim:run "60s"
+      total = total + 8e9 / (arrived_at - started_at)
+      sim:close()
+    end
+    at_least(0.55, total / count)
+  end)
+end)
