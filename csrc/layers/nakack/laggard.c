@@ -14,7 +14,7 @@
  * causes a backlog at all other members. A path does not count as slow while most others are busy.
  *
  * A receiver gains a point in each sample in which it stands out, and loses one in any other. It is
- * named when it reaches MAX_POINTS, until it has none left.
+ * named when it reaches MAX_POINTS, or half as many if it does not respond, until it has none left.
  *
  * JGroups members send no reports, so a view that contains one has no laggard.
  *
@@ -203,6 +203,7 @@ static bool is_lossy(const struct nakack *n, const struct stream *s)
  * of data. */
 static bool is_unresponsive(const struct nakack *n, const struct stream *s)
 {
+  if (s == n->own) return false;
   uint64_t since = s->peer->heard_at;
   if (s->path.awaited_since && n->pacer.probe_timer.armed &&
       !n->layer.stack->transport.over_streams)
@@ -233,11 +234,13 @@ static void warn(struct nakack *n, struct stream *s)
     n->laggard.cause, loss);
 }
 
-static void update_points(struct stream *s, bool stands_out)
+static void update_points(const struct nakack *n, struct stream *s, bool stands_out)
 {
   struct receiver_lag *lag = &s->lag;
   if (stands_out) {
     lag->samples++;
+    /* Once a silence has ended, it looks like loss or a slow link. */
+    if (lag->points >= MAX_POINTS / 2 && is_unresponsive(n, s)) lag->points = MAX_POINTS;
     lag->points += lag->points < MAX_POINTS;
     lag->is_named |= lag->points == MAX_POINTS;
   } else if (lag->points) {
@@ -278,7 +281,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct stream *named = NULL;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     struct stream *s = member_stream(n, i);
-    update_points(s, s == outlier);
+    update_points(n, s, s == outlier);
     has_points |= s->lag.points > 0;
     if (s->lag.is_named && (!named || s->lag.points > named->lag.points)) named = s;
   }

@@ -67,6 +67,18 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  it("is not blamed for loss or its link after a pause", function()
+    for pause = 4500, 6000, 500 do
+      local g = new_group("lan", "nak")
+      g.sim:set { capacity = "2MB" }
+      flood(g, "bob"):run("1s").sim:pause "cho"
+      g:run(pause .. "ms").sim:resume "cho"
+      g:run "5s"
+      assert.same({ "cho holds back this member's multicasts: no response" }, warnings(g))
+      g:close()
+    end
+  end)
+
   for _, row in ipairs { { "lan", "nak", "cho" }, { "lan", "ack", "cho" }, { "tcp", "nak", "cho" },
     { "total", "nak", "cho" }, { "total", "ack", "ann" } } do
     local stack, mode, slow = unpack(row)
