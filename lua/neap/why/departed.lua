@@ -67,6 +67,7 @@ function departed.compare(reports, focus)
     end
   end
   return answer and answer:add "no member retransmits the multicasts of one that has left the view"
+    :add "seqnos also count views and fragments, so the applications may have missed nothing"
     :suggest "the stack vsync, on which the remaining members deliver the same multicasts"
 end
 

@@ -74,7 +74,7 @@ local function add_faults(answer, snapshot, channel)
   local findings = member.findings(snapshot, channel, channel.name)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
   local is_active = not snapshot:stopped(channel.name) and channel:view()
-  if is_active and not join.is_complete(snapshot, channel) then
+  if is_active and not join.is_complete(snapshot, channel, true) then
     if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
     answer:add("%s", join.explain(snapshot, channel).summary)
     if #channel:view().members == 1 and discovery.has_fault(snapshot, channel) then

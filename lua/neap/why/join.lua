@@ -146,11 +146,13 @@ local function summary(snapshot, channel)
   return table.concat(parts)
 end
 
--- Returns the names of the local channels of the same group that are not in the view.
-local function missing_members(snapshot, channel)
+-- Returns the names of the local channels of the same group that are not in the view. With
+-- `only_running`, leaves out those that the simulator has stopped.
+local function missing_members(snapshot, channel, only_running)
   local names, in_view = {}, keys.set(member.view_members(channel))
   for _, other in ipairs(snapshot.channels) do
-    if other ~= channel and other.group == channel.group and not in_view[other.name] then
+    local is_missing = other ~= channel and other.group == channel.group and not in_view[other.name]
+    if is_missing and not (only_running and snapshot:stopped(other.name)) then
       names[#names + 1] = other.name
     end
   end
@@ -161,12 +163,13 @@ end
 --- group in this process, or its stack has no gms. A member that is alone in its view counts as
 --- joined only if it is the only channel in the process and its network works. No merge may be
 --- pending.
-function join.is_complete(snapshot, channel)
+---@param only_running? boolean does not expect the members that the simulator has stopped
+function join.is_complete(snapshot, channel, only_running)
   if not snapshot:layer_name(channel, "gms") then return true end
   local view, status = channel:view(), snapshot:transport_status(channel)
   local is_cut_off = status.outage or status.multicast_blocked or status.observed_address
     or discovery.has_fault(snapshot, channel)
-  return view ~= nil and #missing_members(snapshot, channel) == 0
+  return view ~= nil and #missing_members(snapshot, channel, only_running) == 0
     and (#view.members > 1 or #snapshot.channels == 1 and not is_cut_off)
     and not merge.is_pending(snapshot, channel)
 end

@@ -154,7 +154,8 @@ local function explain_credits(answer, snapshot, channel, to, class)
   -- its own max_credits, so a sender with a smaller max_credits may run out before then.
   local receiver = snapshot:member(name, channel.group, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
-  if not receiver and not snapshot.sim and not snapshot:is_jgroups(channel, name) then
+  local is_remote = not receiver and not snapshot.sim and not snapshot:is_jgroups(channel, name)
+  if is_remote and snapshot:read(channel, "nakack", "held_back_by") ~= name then
     answer:suggest("diff(%s, %q) -- check that max_credits is the same",
       text.variable(channel.name), name)
   elseif receiver_max and receiver_max ~= max_credits then
@@ -177,14 +178,21 @@ local function explain_multicast_window(answer, snapshot, channel)
       text.names(merge_awaits))
   end
   local has_backlog = explain_congestion(answer, snapshot, channel, "nakack")
+  local awaited, stalled = {}, {}
   for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
     local path = window.congestion or {}
     -- No member can ack the multicasts that wait for the slowest one.
     if window.unacked and (not has_backlog or path.waiting or path.silent_for) then
-      answer:blame(window.member):add("%s", member.ack_progress(snapshot, channel, window))
-      answer:add_findings(member.findings(snapshot, channel, window.member, own.received,
-        window.member_address))
+      table.insert(awaited, window)
+      if window.stalled_for and member.is_stalled(window.stalled_for.ns, path) then
+        table.insert(stalled, window)
+      end
     end
+  end
+  for _, window in ipairs(stalled[1] and stalled or awaited) do
+    answer:blame(window.member):add("%s", member.ack_progress(snapshot, channel, window))
+    answer:add_findings(member.findings(snapshot, channel, window.member, own.received,
+      window.member_address))
   end
 end
 

@@ -253,6 +253,15 @@ describe("why.not_joined", function()
     end
   end)
 
+  it("does not fault the members that have excluded a paused one", function()
+    local g = group.new {}
+    g.sim:pause "cho"
+    g.sim:run "15s"
+    local answer = why(nil, g.ann)
+    assert.matches("^cho is paused", answer.summary)
+    assert.same({ 'sim:resume "cho"' }, answer.try)
+  end)
+
   it("detects two groups on one multicast address", function()
     local g = group.new {}
     g.sim:join("caht", { stack = "lan", name = "dee" })
