@@ -880,6 +880,13 @@ static bool is_control(const struct neap_msg *m)
   return m->marks & NEAP_INTERNAL && m->len <= MAX_CONTROL_BYTES;
 }
 
+/* Over TCP, the next report can be a quarter of the window away, behind data that the receiver
+ * cannot deliver without the repair. Repairs may therefore exceed the window by that much. */
+static bool may_exceed_window(const struct neap_pacer *p)
+{
+  return p->layer->stack->transport.over_streams && excess(p->sent, p->edge) < p->max_probe_step;
+}
+
 void neap_pacer_run(struct neap_pacer *p)
 {
   for (;;) {
@@ -888,7 +895,7 @@ void neap_pacer_run(struct neap_pacer *p)
     else if (p->was_limited && p->sent - p->path_probed >= p->path_probe_step)
       transmit_probe(p, p->pacing_path->peer);
     uint64_t size = budget(p);
-    if (size && p->repairs.first)
+    if (p->repairs.first && (size || may_exceed_window(p)))
       send_repair(p);
     else if (p->queue.first && (size || is_control(p->queue.first)) && receive_window(p))
       send_queued(p, p->paths ? neap_min(size, excess(p->probed + probe_step(p), p->sent)) : size);
@@ -977,6 +984,8 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p)
 
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
 {
+  /* The backlog of a TCP route is of no use to the receiver until this message has arrived. */
+  if (p->layer->stack->transport.over_streams) m->marks |= NEAP_EXPEDITED;
   m->marks |= NEAP_RETRANSMITTED;
   neap_batch_push(&p->repairs, m);
 }

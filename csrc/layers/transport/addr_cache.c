@@ -36,9 +36,11 @@ static void report_reuse(
   if (!view || neap_in_view(view, newcomer)) return;
   for (uint32_t i = 0; i < view->count; i++) {
     const struct neap_addr_entry *p = neap_peer_state_find(&t->layer, view->members[i]);
-    if (p && p->known && neap_addr_equal(&p->physical_addr, addr))
-      neap_event_up(
-        &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .reused = true));
+    if (!p || !p->known || !neap_addr_equal(&p->physical_addr, addr)) continue;
+    /* The newcomer would otherwise wait behind the backlog of its predecessor. */
+    if (t->drop_queued) t->drop_queued(t, addr);
+    neap_event_up(
+      &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .reused = true));
   }
 }
 

@@ -155,6 +155,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   neap_transport_set_local_addr(t, &tcp->port->local);
   t->send_packet = tcp_send_packet;
   t->send_answer = tcp_send_answer;
+  t->drop_queued = tcp_drop_queued;
   t->flush = tcp_flush;
   t->seed_state = tcp_seed_state;
   t->fan_out = true;

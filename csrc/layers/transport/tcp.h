@@ -198,6 +198,7 @@ static inline bool tcp_is_silent(const struct tcp_connection *c)
 struct neap_peer *tcp_member_at(const struct tcp *tcp, const struct neap_addr *addr);
 void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background, enum neap_lane lane);
+void tcp_drop_queued(struct neap_transport *t, const struct neap_addr *to);
 void tcp_flush(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);

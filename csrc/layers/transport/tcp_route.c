@@ -90,15 +90,20 @@ static struct tcp_route *route_to(struct tcp *tcp, const struct neap_addr *addr)
   return r;
 }
 
-static void pop_frame(struct tcp *tcp, struct tcp_route *r)
+/* Frees a frame that has just been taken from either end of the queue. */
+static void free_frame(struct tcp *tcp, struct tcp_route *r, const struct tcp_frame *frame)
 {
-  const struct tcp_frame *frame = &r->frames[r->first++];
   r->queued_bytes -= frame->packet.len + FRAME_COST;
   tcp->queued_bytes -= frame->packet.len + FRAME_COST;
   neap_slab_free(neap_world_of(&tcp->t.layer), frame->slab);
   if (r->first < r->end) return;
   r->first = r->end = 0;
   memset(r->lane_end, 0, sizeof r->lane_end);
+}
+
+static void pop_frame(struct tcp *tcp, struct tcp_route *r)
+{
+  free_frame(tcp, r, &r->frames[r->first++]);
 }
 
 static void route_free(struct tcp *tcp, struct tcp_route *r)
@@ -223,6 +228,16 @@ void tcp_send_packet(struct neap_transport *t, const struct neap_addr *to, struc
   mark_dirty(tcp, r);
   if (is_writable(r) && r->queued_bytes >= neap_min(FLUSH_BYTES, tcp->send_queue / 4))
     t->bundler.urgent = true;
+}
+
+/* The transport's drop_queued. A frame that is partly written stays. */
+void tcp_drop_queued(struct neap_transport *t, const struct neap_addr *to)
+{
+  struct tcp *tcp = (struct tcp *)t;
+  struct tcp_route *r = *find_link(tcp, to);
+  if (!r || !neap_list_empty(&r->queued)) return; /* The connect queue needs a frame. */
+  while (r->end - r->first > (r->written ? 1u : 0u)) free_frame(tcp, r, &r->frames[--r->end]);
+  memset(r->lane_end, 0, sizeof r->lane_end);
 }
 
 static bool has_foreground_frame(const struct tcp_route *r)
@@ -397,12 +412,13 @@ static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route 
 }
 
 /* Called after output. Gives a non-member that has long sent nothing a last chance to answer. A
- * dead connection to another subgroup would otherwise prevent the merge for ever. */
+ * dead connection would otherwise prevent a merge for ever, or cut off a voter of raft, for which
+ * every peer is a non-member. */
 static void expire_if_silent(struct tcp *tcp, struct tcp_route *r)
 {
   struct neap_layer *layer = &tcp->t.layer;
   struct tcp_connection *c = r->active;
-  if (!layer->view || !is_writable(r) || c->timer.armed) return;
+  if (!is_writable(r) || c->timer.armed) return;
   if (neap_now(layer) - c->heard_at < tcp->stall_timeout || tcp_member_at(tcp, &r->addr)) return;
   c->doubted_at = neap_now(layer);
   neap_timer_start(layer, &c->timer, tcp->connect_timeout);
@@ -410,13 +426,15 @@ static void expire_if_silent(struct tcp *tcp, struct tcp_route *r)
 
 /* Starts a rescue if nothing has arrived from `member` for connect_timeout. That is also the time
  * that a new connection gets to prove itself. Any byte counts, so a slow link is left alone. So is
- * a blocked connection: its member may just be paused, and stall_timeout ends it otherwise. */
+ * a connection that has accepted nothing for that long: its member may just be paused, and
+ * stall_timeout ends it otherwise. One that keeps draining a backlog may lead to a proxy. */
 void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
 {
   const struct neap_addr_entry *p = neap_peer_state_find(&tcp->t.layer, member);
   struct tcp_route *r = p && p->known ? *find_link(tcp, &p->physical_addr) : NULL;
   uint64_t now = neap_now(&tcp->t.layer);
-  if (!r || !is_writable(r) || r->rescue) return;
+  if (!r || !is_connected(r) || r->is_stalled || r->rescue) return;
+  if (r->active->blocked && now - r->blocked_since >= tcp->connect_timeout) return;
   if (now - neap_max(r->active->heard_at, r->active->doubted_at) < tcp->connect_timeout) return;
   r->active->doubted_at = now;
   tcp_connect_rescue(tcp, r);

@@ -198,6 +198,8 @@ struct neap_transport {
   /* Sends the sealer's borrowed answer back the way that the packet being decoded has come. If this
    * is NULL, the answer is a unicast to `source`. */
   void (*send_answer)(struct neap_transport *t, const struct neap_buffer *answer, bool background);
+  /* Drops the packets that wait for `to`. NULL for a transport without such a queue. */
+  void (*drop_queued)(struct neap_transport *t, const struct neap_addr *to);
   /* Hands the packets that send_packet has queued to the network. */
   void (*flush)(struct neap_transport *t);
   /* The transport has no IP multicast, so a multicast is sent to each destination in turn. */
