@@ -2,7 +2,7 @@
  * response that describes members other than its sender is a "referral".
  *
  * A member may know only one seed, yet it needs the physical address of every member, and they
- * need its address. Four rules spread the addresses, all with ordinary discovery responses:
+ * need its address. Five rules spread the addresses, all with ordinary discovery responses:
  *
  *   1. A member that answers a joiner adds the coordinator's record. A joiner that answers one adds
  *      the record of the joiner that would found the group.
@@ -11,6 +11,8 @@
  *   3. The coordinator answers lookups for other members, and any member answers its lookups.
  *   4. A member that learns a non-member's address from a merge announcement sends that non-member
  *      the records of its view.
+ *   5. Without views, a member that is asked for its name adds the records of the members that it
+ *      has just heard. Stale records thus do not circulate.
  *
  * A record of another member never replaces a known address.
  *
@@ -100,6 +102,27 @@ static struct neap_peer *best_contact(const struct discovery *d)
   return lowest;
 }
 
+/* Returns true if `entry` has not had an introduction lately, and counts one. */
+static bool take_introduction(const struct discovery *d, struct discovery_peer *entry)
+{
+  if (neap_now(&d->layer) < entry->next_introduction) return false;
+  entry->next_introduction = neap_now(&d->layer) + INTRODUCTION_INTERVAL;
+  return true;
+}
+
+static void send_heard_members(struct discovery *d, struct neap_peer *to)
+{
+  const struct discovery_peer *entry;
+  struct referral r;
+  if (!take_introduction(d, neap_peer_state(&d->layer, to))) return;
+  begin(&r, d, to);
+  neap_each_peer (&d->layer, entry) {
+    uint64_t heard_at = entry->peer && !entry->peer->self ? entry->peer->heard_at : 0;
+    if (heard_at && neap_now(&d->layer) - heard_at < INTRODUCTION_INTERVAL) add(&r, entry->peer);
+  }
+  flush(&r);
+}
+
 /* Sends `from` the records of other members that it needs, given its request for `wanted`. */
 void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_slice wanted)
 {
@@ -107,6 +130,7 @@ void discovery_refer(struct discovery *d, struct neap_peer *from, struct neap_sl
   if (!wanted.at) {
     struct neap_peer *contact = best_contact(d);
     if (contact && !contact->self) send_records(d, from, &contact, 1);
+    if (!view && d->layer.stack->names.required) send_heard_members(d, from);
     return;
   }
   if (!view || !(view->members[0]->self || view->members[0] == from)) return;
@@ -148,10 +172,9 @@ void discovery_introduce(struct discovery *d, struct neap_peer *peer, const stru
   const struct neap_view *view = d->layer.view;
   if (!discovery_needs_referrals(d) || !view || peer->self || neap_in_view(view, peer)) return;
   struct discovery_peer *entry = neap_peer_state(&d->layer, peer);
-  if (d->leaving || neap_now(&d->layer) < entry->next_introduction) return;
+  if (d->leaving || !take_introduction(d, entry)) return;
   entry->peer = peer;
   entry->physical_addr = *addr;
-  entry->next_introduction = neap_now(&d->layer) + INTRODUCTION_INTERVAL;
   /* The transport needs the address before the response. */
   neap_event_down(
     &d->layer, &NEAP_EVENT(add_physical_addr, .peer = neap_peer_ref(peer), .addr = *addr));

@@ -2,6 +2,7 @@
 
 local discovery = require "support.discovery"
 local group = require "support.group"
+local neap = require "neap"
 local seeds = require "support.seeds"
 
 local NAMES = { "ann", "bob", "cho", "dee", "eve" }
@@ -226,5 +227,33 @@ describe("tcpping", function()
     g.sim:dns { name = "seed", records = { "10.9.9.2" } }
     assert.same({ "10.9.9.2:7800" }, g:run("60s").ann.stack.udp:list_seeds())
     g:close()
+  end)
+end)
+
+describe("tcpping without views", function()
+  it("connects the voters of raft that are not among the initial hosts", function()
+    for seed, hosts in ipairs { "m1", "m1,m2", "m1,m2,m3" } do
+      local stack = neap.stack(function(s)
+        return s.extend("raft", { s.over_tcp {}, s.raft { voters = "m1,m2,m3,m4,m5" },
+          s.tcpping { initial_hosts = hosts } })
+      end)
+      local sim, members = neap.sim { seed = seed }, {}
+      local function start(name) members[name] = sim:join("g", { stack = stack, name = name }) end
+      local function have_one_leader()
+        for _, member in pairs(members) do
+          if member.raft.leader ~= members.m1.raft.leader then return false end
+        end
+        return members.m1.raft.leader ~= ""
+      end
+      for index = 1, 6 do start("m" .. index) end
+      for _ = 1, 8 do
+        assert(sim:run_until(have_one_leader, "10s"))
+        local leader = members.m1.raft.leader
+        sim:run "1min"
+        sim:kill(leader)
+        start(leader)
+      end
+      sim:close()
+    end
   end)
 end)
