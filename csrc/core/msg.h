@@ -72,7 +72,7 @@ enum neap_mark {
   NEAP_OWN_PACKET = 1024,
   NEAP_IN_DOUBT = 2048,      /* A transferred state may already include the multicast's effect. */
   NEAP_REPLAY_TESTED = 4096, /* Set by neap_msg_is_replayed(). */
-  /* An unreliable unicast that overtakes the packets in a TCP send queue, as it overtakes the
+  /* A control message or repair that overtakes the packets in a TCP send queue, as it overtakes the
    * messages in a pacer. */
   NEAP_EXPEDITED = 8192,
   NEAP_LATER_FRAGMENT = 16384, /* A fragment that must not overtake the previous one. */

@@ -308,10 +308,11 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
     return;
   }
   /* Other multicasts must not go to the seeds with one that is meant for them, and other
-   * unicasts must not overtake a send queue. */
-  bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS) ||
-               (m->marks & NEAP_EXPEDITED && t->layer.stack->transport.over_streams);
-  if (alone && b->slab) packet_send(t, b);
+   * messages must not overtake a send queue. */
+  bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS);
+  bool changes_lane =
+    (m->marks ^ b->marks) & NEAP_EXPEDITED && t->layer.stack->transport.over_streams;
+  if ((alone || changes_lane) && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {
     packet_send(t, b);
@@ -339,6 +340,7 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
   struct neap_bundle *b = &t->bundler.bundles[0];
   const struct neap_msg *first = batch->first;
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loopback) return;
+  if ((b->marks | first->marks) & NEAP_EXPEDITED) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
   t->metrics.messages_sent += count;

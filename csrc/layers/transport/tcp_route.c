@@ -418,6 +418,8 @@ static void expire_if_silent(struct tcp *tcp, struct tcp_route *r)
 {
   struct neap_layer *layer = &tcp->t.layer;
   struct tcp_connection *c = r->active;
+  /* Without merges or lookups of names, nothing makes the receiver of a stream answer. */
+  if (!layer->view && !layer->stack->names.required) return;
   if (!is_writable(r) || c->timer.armed) return;
   if (neap_now(layer) - c->heard_at < tcp->stall_timeout || tcp_member_at(tcp, &r->addr)) return;
   c->doubted_at = neap_now(layer);

@@ -49,6 +49,16 @@ describe("a reset of the connections of a busy sender", function()
     end)
   end
 
+  it("is repaired in full packets", function()
+    local g = flood { size = 100 }
+    local packets = g.ann.tcp.packets_sent
+    g.sim:reset { from = "ann", to = "bob" }
+    g.sim:reset { from = "bob", to = "ann" }
+    g:run "5s"
+    assert(g.ann.nakack.xmit_rsps_sent > 300 and g.ann.tcp.packets_sent - packets < 100)
+    g:close()
+  end)
+
   it("is noticed although a proxy keeps draining the backlog", function()
     for _, size in ipairs { 1000, 30000, 1000000 } do
       local g = flood { size = size, middlebox = "proxy" }
