@@ -301,7 +301,9 @@ static void rsvp_check(const struct neap_layer *layer)
 static const struct neap_op rsvp_ops[] = {
   {"list_pending",
     "Lists the synchronous sends that await acks, oldest first: request_id, to (absent for a "
-    "multicast), seqno, age, expires_in, ack_on, missing (member names) and missing_addresses.",
+    "multicast), seqno, last_seqno (if fragmented), age, expires_in, ack_on, missing (member "
+    "names) "
+    "and missing_addresses.",
     neap_rsvp_list_pending},
   {0},
 };

@@ -447,15 +447,6 @@ static uint64_t idle_time(const struct requester *r)
   return neap_now(r->layer) - neap_max(r->progress_at, delayed_at);
 }
 
-/* Returns the time for which no part of the state, or data ahead of it, has arrived. Unlike the
- * timeout, this does not allow for a flush. */
-uint64_t state_fetch_stall_time(const struct requester *r)
-{
-  bool is_receiving = r->provider && !state_fetch_awaits_application(r);
-  uint64_t received_at = is_receiving ? r->provider->ucast_progress.received_at : 0;
-  return neap_now(r->layer) - neap_max(r->progress_at, received_at);
-}
-
 /* True if the local application must act next, so that another provider would not help. */
 bool state_fetch_awaits_application(const struct requester *r)
 {

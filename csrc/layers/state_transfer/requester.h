@@ -106,7 +106,6 @@ struct requester {
 void state_fetch_open(struct requester *r, struct state_transfer *shared);
 void state_fetch_close(struct requester *r);
 void state_fetch_check(const struct requester *r);
-uint64_t state_fetch_stall_time(const struct requester *r);
 bool state_fetch_awaits_application(const struct requester *r);
 bool state_fetch_needs_pause(const struct requester *r);
 void state_fetch_end_pause(struct requester *r, const char *reason);

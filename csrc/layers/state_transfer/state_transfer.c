@@ -594,7 +594,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   neap_result_record(result, NULL);
   if (r->provider) {
     neap_result_peer(result, "provider", r->provider);
-    neap_result_duration(result, "stalled_for", state_fetch_stall_time(r));
+    neap_result_duration(result, "stalled_for", neap_now(layer) - r->progress_at);
   }
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);

@@ -140,7 +140,8 @@ end
 -- `from` and `to` have a name and an address, and are DeliveryReports if the member is visible.
 local function explain_lag(snapshot, lag, from, to, focus)
   local line = describe(lag, from.name, to.name, to.nakack ~= nil)
-  if not (lag.age and member.is_stalled(lag.age, lag.path)) then return Answer.ok("%s", line) end
+  local is_stalled = lag.age and member.is_stalled(lag.age, ns((lag.path or {}).rtt))
+  if not is_stalled then return Answer.ok("%s", line) end
   local answer = Answer.problem("%s, with no progress for %s", line, text.elapsed(lag.age))
   local sender, receiver = snapshot.by_address[from.address], snapshot.by_address[to.address]
   local held = not lag.is_unicast and flush.held_multicasts(snapshot, receiver)

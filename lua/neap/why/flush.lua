@@ -110,7 +110,7 @@ function flush.running(snapshot, channel)
   if not PHASES[status.phase] then return nil end
   local answer = Answer.problem("%s", describe(channel, status))
   answer.stuck = add_causes(answer, snapshot, channel)
-    or member.is_stalled(status.stalled_for.ns, snapshot:longest_path(channel))
+    or member.is_stalled(status.stalled_for.ns, snapshot:round_trip(channel))
   if #status.waiting_for > 0 then
     answer:add("a member is excluded if a flush makes no progress for flush.timeout (%s)",
       snapshot:read(channel, "flush", "timeout"))

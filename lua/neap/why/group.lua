@@ -160,7 +160,7 @@ local function diagnose_member(snapshot, channel, in_flight)
   local answer = merge_stuck(collect_stalls({}, snapshot, channel), in_flight)
   local findings = member.findings(snapshot, channel, channel.name)
   if #findings > 0 then answer:blame(channel.name):add_findings(findings) end
-  if merge.is_pending(snapshot, channel) then merge.explain(answer, snapshot, channel) end
+  if merge.is_blocked(snapshot, channel) then merge.explain(answer, snapshot, channel) end
   return summarize(answer)
 end
 

@@ -509,9 +509,9 @@ end
 
 --- Returns true if a wait counts as stalled.
 ---@param idle_ns number the time without progress
----@param path? table the congestion state of the path in question, if it has one
-function member.is_stalled(idle_ns, path)
-  return idle_ns >= math.max(STALL_NS, STALL_RTTS * (path and path.rtt and path.rtt.ns or 0))
+---@param rtt_ns? number the round trip of the path in question
+function member.is_stalled(idle_ns, rtt_ns)
+  return idle_ns >= math.max(STALL_NS, STALL_RTTS * (rtt_ns or 0))
 end
 
 --- Returns true if any of the observations about a member is a fault, not just progress data.

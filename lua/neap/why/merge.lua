@@ -15,12 +15,21 @@ local OBSTACLES = {
   too_large = "the merged view would exceed gms.max_members",
   not_coordinator = "only {member} can start a merge for this subgroup",
 }
+local LASTING_OBSTACLES = { bad_link = true, backoff = true, too_large = true }
 
 --- Returns true if the channel sees another subgroup, or takes part in an unfinished merge.
 function merge.is_pending(snapshot, channel)
   local status = snapshot:inspect(channel, "gms", "status")
   return status.merge_awaits ~= nil or #(status.merge_unconfirmed or {}) > 0
     or #snapshot:inspect(channel, "merge", "subgroups") > 0
+end
+
+--- Returns true if an obstacle that is no step of an ordinary merge keeps the channel apart.
+function merge.is_blocked(snapshot, channel)
+  for _, subgroup in ipairs(snapshot:inspect(channel, "merge", "subgroups")) do
+    if LASTING_OBSTACLES[subgroup.obstacle] then return true end
+  end
+  return false
 end
 
 local function add_subgroup(answer, snapshot, channel, subgroup)

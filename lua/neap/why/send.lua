@@ -53,13 +53,45 @@ local function explain_laggard(snapshot, channel)
   return answer
 end
 
--- Returns true if the channel's multicasts or unicasts are moving towards one of the members.
-local function is_moving(snapshot, channel, addresses, is_unicast)
-  local idle = math.huge
-  for _, address in ipairs(addresses) do
-    idle = math.min(idle, snapshot:idle_time(channel, address, is_unicast))
+-- Returns true if the channel's multicasts or unicasts are moving towards a member. The sender does
+-- not see what is queued in the network or the kernel, so arrivals at a local receiver count too.
+local function is_moving(snapshot, channel, address, is_unicast)
+  local idle, receiver = snapshot:idle_time(channel, address, is_unicast, "sent_at"),
+    snapshot.by_address[address]
+  if receiver then
+    idle = math.min(idle, snapshot:idle_time(receiver, channel.address, is_unicast, "received_at"))
   end
-  return not member.is_stalled(idle, snapshot:longest_path(channel))
+  return not member.is_stalled(idle, snapshot:round_trip(channel))
+end
+
+-- Returns true if the stream has gone past the message of a synchronous send, so that its progress
+-- says nothing about that message.
+local function has_passed(snapshot, channel, request, address)
+  local last, high = request.last_seqno or request.seqno, nil
+  if request.to then
+    local connection = snapshot:inspect(channel, "unicast", "windows"):get(address)
+    high = connection and connection.send and connection.send.high
+  else
+    high = (snapshot:window(channel, channel.address) or {}).received
+  end
+  return last and high and high > last
+end
+
+-- Returns true if a synchronous send makes no progress towards a member whose ack is missing.
+local function is_stalled(snapshot, channel, request)
+  if not member.is_stalled(request.age.ns, snapshot:round_trip(channel)) then return false end
+  local has_others = false
+  for _, address in ipairs(request.missing_addresses or {}) do
+    if address ~= channel.address then -- With total order, the sender's own ack waits for others.
+      has_others = true
+      -- What else holds up a local member shows in its findings.
+      if not snapshot.by_address[address] and has_passed(snapshot, channel, request, address)
+        or not is_moving(snapshot, channel, address, request.to) then
+        return true
+      end
+    end
+  end
+  return not has_others
 end
 
 --- Explains a synchronous send that is waiting for acks.
@@ -104,8 +136,7 @@ function send.explain(snapshot, channel, request)
   else
     answer:add "the send is queued and has not reached the rsvp layer yet"
   end
-  answer.stuck = has_fault or member.is_stalled(request.age.ns, snapshot:longest_path(channel))
-    and not is_moving(snapshot, channel, request.missing_addresses or {}, request.to)
+  answer.stuck = has_fault or is_stalled(snapshot, channel, request)
   if not has_fault and snapshot.sim then
     answer:suggest 'sim:run "10ms" -- the message or its acks may still be in flight'
   end
@@ -184,7 +215,7 @@ local function explain_multicast_window(answer, snapshot, channel)
     -- No member can ack the multicasts that wait for the slowest one.
     if window.unacked and (not has_backlog or path.waiting or path.silent_for) then
       table.insert(awaited, window)
-      if window.stalled_for and member.is_stalled(window.stalled_for.ns, path) then
+      if window.stalled_for and member.is_stalled(window.stalled_for.ns, (path.rtt or {}).ns) then
         table.insert(stalled, window)
       end
     end
@@ -248,7 +279,7 @@ local function explain_gate(snapshot, channel, to, name)
   answer.stuck = answer.cause ~= nil or #answer.responsible == 0
   for _, awaited in ipairs(answer.responsible) do
     answer.stuck = answer.stuck
-      or not is_moving(snapshot, channel, { snapshot:address_of(channel, awaited) }, to)
+      or not is_moving(snapshot, channel, snapshot:address_of(channel, awaited), to)
   end
   return answer
 end

@@ -22,6 +22,9 @@ local result = require "neap.runtime.result"
 local Snapshot = {}
 Snapshot.__index = Snapshot
 
+-- A longer round trip is likelier a queue that has been there since the first measurement.
+local MAX_ROUND_TRIP_NS = 1e9
+
 --- Returns true if the channel is open and has a stack.
 function Snapshot.is_running(channel)
   return not channel[PRIVATE].closed and introspect.has_stack(channel)
@@ -146,31 +149,24 @@ function Snapshot:window(channel, sender)
   return self:inspect(channel, "nakack", "windows"):get(self:address_of(channel, sender) or sender)
 end
 
---- Returns the nanoseconds since the channel's reliable multicasts or unicasts last moved towards
---- a member of its view. The sender does not see what is queued in the network or the kernel, so
---- the arrivals at a local receiver count too.
-function Snapshot:idle_time(channel, address, is_unicast)
-  local function since(observer, other, field)
-    local peer = observer and observer[PRIVATE].by_address[other]
-    if not peer then return math.huge end
-    local progress = is_unicast and peer.ucast_progress or peer.mcast_progress
-    if progress[field] == 0 then return math.huge end
-    return C.neap_bind_layer_now(introspect.layers(observer)[1]) - tonumber(progress[field])
-  end
-  return math.min(since(channel, address, "sent_at"),
-    since(self.by_address[address], channel.address, "received_at"))
+--- Returns the nanoseconds since the reliable multicasts or unicasts between the channel and a
+--- member of its view last moved, or math.huge if they never have.
+---@param direction "sent_at"|"received_at" see struct neap_progress
+function Snapshot.idle_time(_, channel, address, is_unicast, direction)
+  local peer = channel[PRIVATE].by_address[address]
+  local at = peer and (is_unicast and peer.ucast_progress or peer.mcast_progress)[direction] or 0
+  return at == 0 and math.huge
+    or C.neap_bind_layer_now(introspect.layers(channel)[1]) - tonumber(at)
 end
 
---- Returns the congestion state of the channel's path with the longest round trip, or nil.
-function Snapshot:longest_path(channel)
-  local longest
-  for _, class in ipairs { "nakack", "unicast" } do
-    for _, window in ipairs(self:inspect(channel, class, "windows")) do
-      local path = window.congestion
-      if path and path.rtt and (not longest or path.rtt > longest.rtt) then longest = path end
-    end
+--- Returns the longest round trip to a member of the channel's view, without queues, in ns.
+function Snapshot.round_trip(_, channel)
+  local longest = 0
+  for _, address in ipairs((channel:view() or {}).addresses or {}) do
+    local peer = channel[PRIVATE].by_address[address]
+    longest = math.max(longest, peer and tonumber(peer.base_rtt) or 0)
   end
-  return longest
+  return math.min(longest, MAX_ROUND_TRIP_NS)
 end
 
 --- Returns the channel's synchronous sends that await acks, oldest first.

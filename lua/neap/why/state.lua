@@ -35,6 +35,17 @@ local function check_flush(answer, snapshot, channel)
   end
 end
 
+-- Behind a gap, the provider's unicasts count as progress. Otherwise they may be any others.
+local function is_stalled(snapshot, channel, status)
+  local idle = status.stalled_for.ns
+  local connection = snapshot:inspect(channel, "unicast", "windows"):get(status.provider)
+  if connection and connection.receive and connection.receive.missing > 0 then
+    idle = math.min(idle,
+      snapshot:idle_time(channel, connection.member_address, true, "received_at"))
+  end
+  return member.is_stalled(idle, snapshot:round_trip(channel))
+end
+
 --- Explains what the channel's pending state request is waiting for.
 ---@return neap.Answer|nil answer nil if no transfer is in progress
 function state.pending(snapshot, channel)
@@ -79,7 +90,7 @@ function state.pending(snapshot, channel)
   if status.awaits_flush then
     answer.stuck = answer.cause ~= nil or flush.explain(snapshot, channel).stuck
   elseif status.stalled_for and not answer.cause and not status.provider_is_behind then
-    answer.stuck = member.is_stalled(status.stalled_for.ns, snapshot:longest_path(channel))
+    answer.stuck = is_stalled(snapshot, channel, status)
   end
   return answer
 end

@@ -1,6 +1,9 @@
 -- `why` judges a wait by its progress, not by its length.
 
+local Snapshot = require "neap.why.snapshot"
 local neap = require "neap"
+local send = require "neap.why.send"
+local state = require "neap.why.state"
 local why = require "neap.why"
 
 local BODY = ("x"):rep(1e6) -- Takes 8 s.
@@ -60,5 +63,49 @@ describe("why, on a slow link,", function()
         run.sim:close()
       end)
     end
+  end
+end)
+
+describe("why, with the other members in other processes,", function()
+  local function seen_by(run, channel)
+    local world = { is_sim = false, list_channels = function() return { channel } end }
+    return Snapshot.of(setmetatable(world, { __index = run.sim.world }))
+  end
+
+  local function flood(channel, to)
+    neap.spawn(function()
+      for _ = 1, 5000 do channel:send(("x"):rep(1000), { to = to }) end
+    end)
+  end
+
+  for _, stack in ipairs { "state", "tcp" } do
+    it("does not let later traffic hide a missing ack on " .. stack, function()
+      for _, to in ipairs { false, "bob" } do
+        local handle
+        local run = start(function(m)
+          m.bob:on("message", function() neap.sleep "1h" end)
+          handle = m.ann:send("x", { to = to or nil, rsvp = true, timeout = "90s", wait = false })
+          flood(m.ann, to or nil)
+        end, stack, "1ms")
+        run.sim:run "6s"
+        assert.is_true(send.explain_handle(seen_by(run, run.members.ann), handle).stuck)
+        run.sim:close()
+      end
+    end)
+
+    it("does not let other unicasts hide a hung provider on " .. stack, function()
+      local run = start(function(m)
+        m.ann:on("state_request", function() neap.sleep "1h" end)
+        neap.spawn(function() m.bob:get_state { from = "ann" } end)
+        flood(m.bob, "cho")
+        for _ = 1, 100 do
+          m.ann:send("x", { to = "bob" })
+          neap.sleep "100ms"
+        end
+      end, stack, "1ms")
+      run.sim:run "6s"
+      assert.is_true(state.pending(seen_by(run, run.members.bob), run.members.bob).stuck)
+      run.sim:close()
+    end)
   end
 end)
