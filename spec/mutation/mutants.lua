@@ -802,7 +802,7 @@ return {
       to = "if (false && flush_is_installed_by_any(" },
     { id = 1309, specs = { "layers/flush/flush_spec" },
       doc = "The timeout has no effect.",
-      from = "% TICKS_PER_TIMEOUT == 0) on_timeout(f);",
+      from = "% ticks_per_timeout(f) == 0) on_timeout(f);",
       to = "== 0) on_timeout(f);" },
   },
   ["csrc/layers/frag.c"] = {

@@ -42,8 +42,9 @@ const struct neap_attr neap_flow_attrs[] = {
     .doc =
       "Maximum number of bytes sent to a receiver and not yet processed by it. Lowering it "
       "does not affect messages in flight. Use the same value at all members. A sender with a "
-      "much lower value runs out of credits before its receivers replenish them; the first "
-      "time, it blocks for `max_block_time`. The value `auto` (0) means 4MB. Among Neap "
+      "much lower value runs out of credits before its receivers replenish them; it "
+      "then blocks for `max_block_time`, once for each of them. The value `auto` (0) means 4MB. "
+      "Among Neap "
       "members, it grows to what the receivers process in three round trips and one more "
       "message, up to 64MB, except with virtual synchrony. Only a number at the sender "
       "prevents that. The last message sent can exceed the limit. So can those that arrive "

@@ -80,7 +80,7 @@ static const struct neap_attr flush_attrs[] = {
            "so excluded. Data that the flush waits for counts as progress while it arrives, at "
            "any member. A member that still responds gets three times as long if its report awaits "
            "retransmission, and four times once that has arrived. Senders stay blocked until a "
-           "flush succeeds. A change applies within a tenth of the old value."},
+           "flush succeeds. A change applies within a second."},
   {NEAP_GAUGE, "retained", AT(retained), "messages",
     .doc = "Number of multicasts kept for forwarding, because some member may lack them."},
   {NEAP_GAUGE, "retained_bytes", AT(retained_bytes), "bytes",

@@ -16,10 +16,10 @@
 #include "layers/flush/flush.h"
 
 enum {
-  /* The retry timer expires this many times per `timeout`. Counting its expirations, instead of
+  /* The retry timer expires at least this often per `timeout`. Counting expirations, instead of
    * reading the clock, keeps a member that was itself paused from suspecting the others. Each sends
    * a REPORTED, of which one must arrive; at 50 % loss, all are lost once in 1,000 slow flushes. */
-  TICKS_PER_TIMEOUT = 10,
+  MIN_TICKS_PER_TIMEOUT = 10,
   /* Timeouts for a member whose REPORT has been sent, and is only waiting for its repair. */
   REPAIR_TIMEOUTS = 3,
   /* Timeouts for a member that has reported. It may itself be waiting for a REPORT, and must have
@@ -29,10 +29,17 @@ enum {
   RANK_BITS = 10,
 };
 
+/* A tick takes at most a second, because its messages restart the timeouts of the other members,
+ * which may be much shorter than this member's. */
+static uint64_t ticks_per_timeout(const struct flush *f)
+{
+  return neap_max(MIN_TICKS_PER_TIMEOUT, (f->timeout + NEAP_S(1) - 1) / NEAP_S(1));
+}
+
 static void start_retry_timer(struct flush *f)
 {
   f->ticked_at = neap_now(&f->layer);
-  neap_timer_start(&f->layer, &f->retry_timer, f->timeout / TICKS_PER_TIMEOUT);
+  neap_timer_start(&f->layer, &f->retry_timer, f->timeout / ticks_per_timeout(f));
 }
 
 /* ---- Flush requests ---- */
@@ -420,7 +427,7 @@ static void on_timeout(struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     struct neap_peer *member = f->layer.view->members[i];
     if (!awaits(f, member)) continue;
-    if (f->idle_ticks < allowed_timeouts(f, member) * TICKS_PER_TIMEOUT)
+    if (f->idle_ticks < allowed_timeouts(f, member) * ticks_per_timeout(f))
       has_spared = true;
     else if (!member->self)
       suspect(f, member);
@@ -462,7 +469,7 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     flush_layers_send_quiesced(f);
   }
   /* While the application's queue is full, this member drops the others' reports itself. */
-  if (neap_rx_space(layer) && ++f->idle_ticks % TICKS_PER_TIMEOUT == 0) on_timeout(f);
+  if (neap_rx_space(layer) && ++f->idle_ticks % ticks_per_timeout(f) == 0) on_timeout(f);
   start_retry_timer(f);
 }
 
@@ -503,7 +510,7 @@ int flush_op_status(struct neap_layer *layer, const char *argument, struct neap_
   if (f->phase != FLUSH_IDLE) {
     uint64_t now = neap_now(layer), due = neap_max(f->blocked_at, flush_transfer_time(f));
     /* The transfers of other members show only in a DRAINING per tick. */
-    uint64_t tick = f->phase == FLUSH_READY ? f->timeout / TICKS_PER_TIMEOUT : 0;
+    uint64_t tick = f->phase == FLUSH_READY ? f->timeout / ticks_per_timeout(f) : 0;
     due = neap_max(due, f->progress_at + tick);
     neap_result_duration(result, "age", now - f->blocked_at);
     neap_result_duration(result, "stalled_for", now - neap_min(due, now));

@@ -28,6 +28,15 @@ describe("a flush behind a transfer", function()
     end
   end
 
+  it("keeps a sender whose own timeout is much longer", function()
+    form(THREE, "vsync", {})
+    g.cho.flush.timeout = "10min"
+    g.sim:set(SLOW)
+    assert(g.cho:send(LARGE:rep(4)))
+    g:run("1s"):join("dan"):wait_idle(FOUR)
+    assert_no_exclusion(FOUR)
+  end)
+
   for _, case in ipairs {
     { "a member's large multicast", stack = "vsync", senders = { "bob" } },
     { "the sequencer's large multicast", stack = "total", senders = { "ann" } },
