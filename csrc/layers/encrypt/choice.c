@@ -100,12 +100,14 @@ void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct 
 }
 
 /* Applies a change of key_id. The other members may have loaded that key after their replies, and a
- * group-wide change is refused unless they all have it. */
+ * group-wide change is refused unless they all have it. A stack without views has no such change,
+ * so there the operator vouches for all peers. */
 void encrypt_on_key_id(struct encrypt *e)
 {
   unsigned bit = encrypt_key_bit(e->keyring, encrypt_select_key(e->keyring, e->key_id));
+  bool has_no_views = !e->layer.view && e->layer.stack->names.required;
   for (struct encrypt_holder *h = NULL; (h = next_holder(e, h));)
-    if (strcmp(e->key_id, "auto") && is_member(e, h)) h->keys |= bit;
+    if (strcmp(e->key_id, "auto") && (has_no_views || is_member(e, h))) h->keys |= bit;
   encrypt_choose_keys(e);
 }
 

@@ -1,7 +1,8 @@
--- The rotation of keys by key files and restarts alone.
+-- The rotation of keys without a group-wide change.
 
 local Rng = require "swarm.rng"
 local group = require "support.group"
+local neap = require "neap"
 local sealing = require "support.sealing"
 
 local OLD, NEW, NEWER = sealing.new_key(), sealing.new_key(), sealing.new_key()
@@ -157,4 +158,36 @@ describe("key rotation by restarts", function()
       g.assert_sealed_with(NEWER)
     end))
   end
+end)
+
+describe("key rotation in the running members of raft", function()
+  it("keeps the leader once each member has set key_id", function()
+    local path, sim, members = sealing.write(nil, OLD), neap.sim {}, {}
+    local stack = neap.stack(function(s)
+      return s.extend("raft",
+        { s.raft { voters = "ann,bob,cho" }, s.encrypted { key_file = path } })
+    end)
+    local function at_each(action)
+      for _, member in ipairs(members) do
+        action(member)
+        sim:run "5s"
+      end
+    end
+    for index, name in ipairs(NAMES) do
+      members[index] = sim:join("g", { stack = stack, name = name })
+    end
+    sim:run "5s"
+    local leader = members[1].raft.leader
+    sealing.write(path, OLD, NEW)
+    at_each(function(member) assert(member.encrypt:reload()) end)
+    at_each(function(member) member.encrypt.key_id = NEW.id end)
+    sealing.write(path, NEW)
+    at_each(function(member)
+      assert(member.encrypt:reload())
+      sim:run "5s"
+      for _, other in ipairs(members) do assert.equal(leader, other.raft.leader) end
+    end)
+    assert.not_equal("", leader)
+    sim:close()
+  end)
 end)
