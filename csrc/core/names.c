@@ -19,8 +19,7 @@ static int find_discovery(const struct neap_stack *stack)
   return neap_find_provider(stack->layers, stack->count, "discovery");
 }
 
-/* Makes the discovery layer ask all members for their names, unless it has just done so. */
-static void look_up(struct neap_layer *layer)
+void neap_look_up_names(struct neap_layer *layer)
 {
   struct neap_stack *stack = layer->stack;
   if (neap_now(layer) < stack->names.next_lookup) return;
@@ -39,7 +38,7 @@ bool neap_require_names(struct neap_layer *layer)
   int position = find_discovery(stack);
   if (position <= layer->position) return false;
   stack->names.required = stack->layers[position]->bypass_disabled = true;
-  look_up(layer);
+  neap_look_up_names(layer);
   return true;
 }
 
@@ -61,7 +60,7 @@ struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name)
   if (peer) {
     bool is_silent =
       !peer->heard_at || neap_now(layer) - peer->heard_at > NEAP_NAME_LOOKUP_INTERVAL;
-    if (is_silent && !peer->self) look_up(layer);
+    if (is_silent && !peer->self) neap_look_up_names(layer);
     return peer;
   }
   struct neap_addr addr = placeholder_address(stack, name);
@@ -136,7 +135,7 @@ void neap_name_queue_take(struct neap_name_queue *queue, struct neap_batch *read
     }
   }
   if (!queue->count) return;
-  look_up(layer);
+  neap_look_up_names(layer);
   neap_timer_reduce(layer, &queue->timer, NEAP_NAME_LOOKUP_INTERVAL);
 }
 

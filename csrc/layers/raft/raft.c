@@ -15,6 +15,8 @@ enum {
   STREAM_PACKET_BODY = 1400,
 };
 #define WARNING_INTERVAL NEAP_S(30)
+/* Well below the time after which the transport forgets an unused address. */
+#define GREETING_INTERVAL NEAP_S(100)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
 #define MAX_TERM_STEP ((uint64_t)1 << 24)
 
@@ -326,6 +328,16 @@ static void send_hello(struct raft *r, struct raft_member *to)
   raft_send(r, to, hdr, (struct neap_slice){0});
 }
 
+/* Keeps the addresses of the voters known. A follower otherwise sends only to its leader, and when
+ * that fails, there may be no seed left through which to find the others. */
+static void greet_voters(struct raft *r)
+{
+  if (!r->layer.stack->transport.fan_out || r->role == RAFT_LEADER) return;
+  if (!neap_rate_limit_allow(&r->greeting_limit, raft_now(r), GREETING_INTERVAL)) return;
+  raft_each_member (r, member)
+    if (member->is_voter && member != r->self) send_hello(r, member);
+}
+
 static void announce_leader(struct raft *r)
 {
   const char *name = r->leader ? r->leader->name : "";
@@ -377,8 +389,10 @@ static void raft_end_turn(struct neap_layer *layer)
   else if (r->leader)
     raft_follower_ack(r);
   if ((!r->leader || is_leader_silent(r)) &&
-      neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval))
+      neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval)) {
+    if (!r->leader && layer->stack->transport.fan_out) neap_look_up_names(layer);
     send_hello(r, NULL);
+  }
   raft_stream_end_turn(r);
   if (raft_is_stopped(r)) return;
   raft_client_finish(r);
@@ -408,6 +422,7 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->leading.recent_commit[0] = r->commit;
   r->client.is_read_sent = false;
   if (is_leader_silent(r)) send_hello(r, r->leader); /* Its host refuses this after a crash. */
+  greet_voters(r);
   neap_stack_ready(layer->stack);
 }
 

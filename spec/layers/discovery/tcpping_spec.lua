@@ -230,30 +230,79 @@ describe("tcpping", function()
   end)
 end)
 
-describe("tcpping without views", function()
-  it("connects the voters of raft that are not among the initial hosts", function()
-    for seed, hosts in ipairs { "m1", "m1,m2", "m1,m2,m3" } do
-      local stack = neap.stack(function(s)
-        return s.extend("raft", { s.over_tcp {}, s.raft { voters = "m1,m2,m3,m4,m5" },
-          s.tcpping { initial_hosts = hosts } })
+for _, transport in ipairs { "tcp", "udp" } do
+  describe("tcpping with raft over " .. transport, function()
+    local sim, members, stack
+    after_each(function() sim:close() end)
+
+    local function start(name) members[name] = sim:join("g", { stack = stack, name = name }) end
+
+    -- Starts the members m1 to m<options.count>.
+    local function create(voters, hosts, options)
+      stack = neap.stack(function(s)
+        return s.extend("raft", { s.raft { voters = voters },
+          s.replace("ping", s.tcpping { initial_hosts = hosts }),
+          transport == "tcp" and s.over_tcp {} or s.udp { multicast = false, bind_port = 7800 },
+          options.encrypted and s.encrypted {} or nil })
       end)
-      local sim, members = neap.sim { seed = seed }, {}
-      local function start(name) members[name] = sim:join("g", { stack = stack, name = name }) end
-      local function have_one_leader()
-        for _, member in pairs(members) do
-          if member.raft.leader ~= members.m1.raft.leader then return false end
-        end
-        return members.m1.raft.leader ~= ""
-      end
-      for index = 1, 6 do start("m" .. index) end
-      for _ = 1, 8 do
-        assert(sim:run_until(have_one_leader, "10s"))
-        local leader = members.m1.raft.leader
-        sim:run "1min"
-        sim:kill(leader)
-        start(leader)
-      end
-      sim:close()
+      sim, members = neap.sim { seed = options.seed, latency = options.latency }, {}
+      for index = 1, options.count do start("m" .. index) end
     end
+
+    -- Waits until the running members agree on one of them as the leader, and returns its name.
+    local function await_leader()
+      local leader
+      assert(sim:run_until(function()
+        leader = nil
+        for _, member in pairs(members) do
+          leader = leader or member.raft.leader
+          if member.raft.leader ~= leader then return false end
+        end
+        return members[leader] ~= nil
+      end, "10s"))
+      return leader
+    end
+
+    for seed, hosts in ipairs { "m1", "m1,m2", "m1,m2,m3" } do
+      it("connects the voters that are not among " .. hosts, function()
+        create("m1,m2,m3,m4,m5", hosts, { count = 6, seed = seed })
+        for _ = 1, 8 do
+          local leader = await_leader()
+          sim:run "1min"
+          sim:kill(leader)
+          start(leader)
+        end
+      end)
+    end
+
+    it("replaces the only listed host as the leader after a long time", function()
+      create("m1,m2,m3", "m1", { count = 3 })
+      sim:run "10s"
+      local leader = await_leader()
+      if leader ~= "m1" then assert(members[leader].raft:transfer "m1") end
+      sim:run "12min"
+      assert.equal("m1", await_leader())
+      sim:kill "m1"
+      members.m1 = nil
+      await_leader()
+    end)
+
+    it("admits an unlisted member whose first request is lost", function()
+      create("m1,m2", "m1,m2", { count = 2 })
+      await_leader()
+      sim:partition({ "m3" }, { "m1", "m2" })
+      start "m3"
+      sim:run "3s"
+      sim:heal()
+      await_leader()
+    end)
+
+    it("admits an unlisted member after a long encryption handshake", function()
+      create("m1,m2", "m1,m2", { count = 2, encrypted = true, latency = "150ms" })
+      await_leader()
+      sim:run "15s"
+      start "m3"
+      await_leader()
+    end)
   end)
-end)
+end
