@@ -79,7 +79,7 @@ struct discovery_peer {
   /* This member has asked the peer for its name and physical address. When they arrive, a
    * peer_resolved event is sent up the stack. */
   bool lookup_sent;
-  uint64_t next_introduction; /* Earliest time at which the peer is sent this member's view. */
+  uint64_t next_introduction; /* Earliest time at which the peer is told of further members. */
 };
 
 /* Something that a source has failed to do, such as resolving a name. */

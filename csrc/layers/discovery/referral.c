@@ -23,7 +23,8 @@
 #include "base/minmax.h"
 #include "wire/payload.h"
 
-/* Minimum time between two introductions to the same non-member. A guess. */
+/* Minimum time between two introductions to the same non-member, and the time for which a member
+ * counts as just heard. A guess. */
 #define INTRODUCTION_INTERVAL NEAP_S(5)
 
 /* Upper bound on an encoded record that has no list of wanted members. */

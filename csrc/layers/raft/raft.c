@@ -17,6 +17,8 @@ enum {
 #define WARNING_INTERVAL NEAP_S(30)
 /* Well below the time after which the transport forgets an unused address. */
 #define GREETING_INTERVAL NEAP_S(100)
+/* All members answer each announcement of a name, so these are rarer than HELLOs. A guess. */
+#define ANNOUNCEMENT_INTERVAL NEAP_S(2)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
 #define MAX_TERM_STEP ((uint64_t)1 << 24)
 
@@ -338,6 +340,19 @@ static void greet_voters(struct raft *r)
     if (member->is_voter && member != r->self) send_hello(r, member);
 }
 
+/* Without IP multicast, the voters cannot ask a member that is not among their seeds for its name,
+ * and drop its messages until they know it. A voter that is heard knows this member. */
+static void announce_name(struct raft *r)
+{
+  if (r->leader || !r->layer.stack->transport.fan_out) return;
+  raft_each_member (r, member) {
+    bool is_heard = member->heard_at && raft_now(r) - member->heard_at < ANNOUNCEMENT_INTERVAL;
+    if (member->is_voter && member != r->self && is_heard) return;
+  }
+  if (neap_rate_limit_allow(&r->announcement_limit, raft_now(r), ANNOUNCEMENT_INTERVAL))
+    neap_look_up_names(&r->layer);
+}
+
 static void announce_leader(struct raft *r)
 {
   const char *name = r->leader ? r->leader->name : "";
@@ -389,10 +404,8 @@ static void raft_end_turn(struct neap_layer *layer)
   else if (r->leader)
     raft_follower_ack(r);
   if ((!r->leader || is_leader_silent(r)) &&
-      neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval)) {
-    if (!r->leader && layer->stack->transport.fan_out) neap_look_up_names(layer);
+      neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval))
     send_hello(r, NULL);
-  }
   raft_stream_end_turn(r);
   if (raft_is_stopped(r)) return;
   raft_client_finish(r);
@@ -423,6 +436,7 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->client.is_read_sent = false;
   if (is_leader_silent(r)) send_hello(r, r->leader); /* Its host refuses this after a crash. */
   greet_voters(r);
+  announce_name(r);
   neap_stack_ready(layer->stack);
 }
 

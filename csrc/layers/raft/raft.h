@@ -234,7 +234,7 @@ struct raft {
   uint64_t waiting_bytes; /* Of the messages that wait in the members' receivers. */
   struct neap_timer tick_timer, election_timer, probe_timer;
   uint64_t tick_due; /* A tick that is much later reveals a pause. */
-  struct neap_rate_limit hello_limit, greeting_limit;
+  struct neap_rate_limit hello_limit, greeting_limit, announcement_limit;
   struct neap_rate_limit member_warnings, voter_warnings, snapshot_warnings;
   bool is_leaving, is_stopped;
 };

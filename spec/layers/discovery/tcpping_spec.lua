@@ -287,6 +287,18 @@ for _, transport in ipairs { "tcp", "udp" } do
       await_leader()
     end)
 
+    it("does not make learners ask for names while a voter waits for a majority", function()
+      create("m1,m2,m3", "m1,m2,m3", { count = 8 })
+      await_leader()
+      sim:run "5s"
+      sim:kill "m1"
+      sim:kill "m2"
+      sim:run "10s"
+      local requests = members.m8.tcpping.requests_sent
+      sim:run "30s"
+      assert.equal(requests, members.m8.tcpping.requests_sent)
+    end)
+
     it("admits an unlisted member whose first request is lost", function()
       create("m1,m2", "m1,m2", { count = 2 })
       await_leader()
