@@ -275,7 +275,8 @@ static ALWAYS_INLINE uint32_t write_batch(const struct neap_pattern *p, struct n
   uint32_t count = 0;
   uint16_t all = NEAP_BACKGROUND;
   for (; m; m = m->next, count++) {
-    if (m->type != NEAP_TYPE_BYTES || m->marks & (NEAP_NULL_BODY | NEAP_TO_SEEDS | NEAP_OWN_PACKET))
+    if (m->type != NEAP_TYPE_BYTES ||
+        m->marks & (NEAP_NULL_BODY | NEAP_TO_SEEDS | NEAP_OWN_PACKET | NEAP_EXPEDITED))
       break;
     if (!write_message(p, &local, m, implicit, has_counter)) break;
     all &= m->marks;

@@ -3,7 +3,8 @@
  * A packet is sent when the next message does not fit, after a message flagged DONT_BUNDLE, and
  * when the stack has no more work queued. Each open packet occupies one of a fixed number of
  * bundles, so a packet is also sent when another destination needs its bundle. A message marked
- * NEAP_OWN_PACKET shares its packet with no other.
+ * NEAP_OWN_PACKET shares its packet with no other, and over TCP, an expedited one only with others
+ * of its kind.
  *
  *   slab   | earlier packet | version bits dest src cluster | count | message | message | free |
  *                           ^begin                  count_at^       ^first              ^w.at
@@ -340,7 +341,7 @@ static void send_batch_fast(struct neap_transport *t, struct neap_batch *batch)
   struct neap_bundle *b = &t->bundler.bundles[0];
   const struct neap_msg *first = batch->first;
   if (!first || !b->slab || first->to || first->from != t->layer.stack->self || t->loopback) return;
-  if ((b->marks | first->marks) & NEAP_EXPEDITED) return;
+  if (b->marks & NEAP_EXPEDITED) return;
   uint32_t count = neap_fastpath_write_batch(&t->tx_fastpath, &b->w, first, &b->background);
   b->count += count;
   t->metrics.messages_sent += count;
