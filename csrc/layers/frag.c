@@ -784,7 +784,7 @@ static enum neap_verdict frag_event(struct neap_layer *layer, struct neap_event 
     return NEAP_STOP;
   case NEAP_EVENT_SENT: /* Fragment 0 stands for the whole message. */
     if (!is_fragment(f, event->sent.msg)) break;
-    event->sent.later_fragments = header_of(f, event->sent.msg).count - 1;
+    event->sent.fragments = header_of(f, event->sent.msg).count;
     return header_of(f, event->sent.msg).index ? NEAP_STOP : NEAP_PASS;
   case NEAP_EVENT_STORED:
     if (!is_fragment(f, event->stored.msg)) break;

@@ -100,8 +100,8 @@ void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct 
 }
 
 /* Applies a change of key_id. The other members may have loaded that key after their replies, and a
- * group-wide change is refused unless they all have it. A stack without views has no such change,
- * so there the operator vouches for all peers. */
+ * group-wide change is refused unless they all have it. Members that are addressed by name have no
+ * such change, so there the operator vouches for all peers. */
 void encrypt_on_key_id(struct encrypt *e)
 {
   unsigned bit = encrypt_key_bit(e->keyring, encrypt_select_key(e->keyring, e->key_id));

@@ -44,9 +44,8 @@ const struct neap_attr neap_flow_attrs[] = {
       "does not affect messages in flight. Use the same value at all members. A sender with a "
       "much lower value runs out of credits before its receivers replenish them; it "
       "then blocks for `max_block_time`, once for each of them. The value `auto` (0) means 4MB. "
-      "Among Neap "
-      "members, it grows to what the receivers process in three round trips and one more "
-      "message, up to 64MB, except with virtual synchrony. Only a number at the sender "
+      "Among Neap members, it grows to what the receivers process in three round trips and one "
+      "more message, up to 64MB, except with virtual synchrony. Only a number at the sender "
       "prevents that. The last message sent can exceed the limit. So can those that arrive "
       "behind a lost one: by `max_credits`, or with `auto` up to the sender's `window_bytes`."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,

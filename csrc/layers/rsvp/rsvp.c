@@ -301,8 +301,7 @@ static void rsvp_check(const struct neap_layer *layer)
 static const struct neap_op rsvp_ops[] = {
   {"list_pending",
     "Lists the synchronous sends that await acks, oldest first: request_id, to (absent for a "
-    "multicast), seqno, last_seqno (if fragmented), age, expires_in, ack_on, missing (member "
-    "names) "
+    "multicast), seqno, fragments (if any), age, expires_in, ack_on, missing (member names) "
     "and missing_addresses.",
     neap_rsvp_list_pending},
   {0},

@@ -58,7 +58,7 @@ struct request {
    * it is never reused. */
   uint64_t number;
   uint64_t seqno;       /* Assigned to the message by the reliability layer; 0 if unknown. */
-  uint64_t last_seqno;  /* Of its last fragment, unless other messages overtake some. */
+  uint64_t fragments;   /* Of the message; 0 if it is whole, or has no seqno yet. */
   uint64_t view_number; /* The view from which the targets were taken. */
   uint64_t started_at;
   uint64_t timeout;  /* 0 for none. */

@@ -489,7 +489,7 @@ void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event)
     event->msg->request_id ? find_by_request_id(r, event->msg->request_id) : NULL;
   if (!req) return;
   req->seqno = event->seqno;
-  req->last_seqno = event->seqno + event->later_fragments;
+  req->fragments = event->fragments;
 }
 
 static void describe_request(struct rsvp *r, const struct request *req, struct neap_result *result)
@@ -500,7 +500,7 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   neap_result_uint(result, "request_id", req->request_id);
   if (req->to) neap_result_peer(result, "to", req->to);
   if (req->seqno) neap_result_uint(result, "seqno", req->seqno);
-  if (req->last_seqno > req->seqno) neap_result_uint(result, "last_seqno", req->last_seqno);
+  if (req->fragments) neap_result_uint(result, "fragments", req->fragments);
   neap_result_duration(result, "age", now - req->started_at);
   /* Omit expires_in if there is no deadline or it has passed. A request can outlive its deadline
    * while the member is paused, because timers do not fire then. */

@@ -64,17 +64,14 @@ local function is_moving(snapshot, channel, address, is_unicast)
   return not member.is_stalled(idle, snapshot:round_trip(channel))
 end
 
--- Returns true if the stream has gone past the message of a synchronous send, so that its progress
--- says nothing about that message.
-local function has_passed(snapshot, channel, request, address)
-  local last, high = request.last_seqno or request.seqno, nil
-  if request.to then
-    local connection = snapshot:inspect(channel, "unicast", "windows"):get(address)
-    high = connection and connection.send and connection.send.high
-  else
-    high = (snapshot:window(channel, channel.address) or {}).received
-  end
-  return last and high and high > last
+-- Returns true if what moves towards a member may be only later messages: the member has stopped
+-- acknowledging, although the message of the synchronous send is too small to explain that.
+local function is_passed_over(snapshot, channel, request, address)
+  if request.fragments or not request.seqno then return false end
+  local window = snapshot:inspect(channel, request.to and "unicast" or "nakack", "windows")
+    :get(address) or {}
+  local stalled_for = (request.to and window.send or window).stalled_for
+  return not stalled_for or member.is_stalled(stalled_for.ns, snapshot:round_trip(channel))
 end
 
 -- Returns true if a synchronous send makes no progress towards a member whose ack is missing.
@@ -85,7 +82,7 @@ local function is_stalled(snapshot, channel, request)
     if address ~= channel.address then -- With total order, the sender's own ack waits for others.
       has_others = true
       -- What else holds up a local member shows in its findings.
-      if not snapshot.by_address[address] and has_passed(snapshot, channel, request, address)
+      if not snapshot.by_address[address] and is_passed_over(snapshot, channel, request, address)
         or not is_moving(snapshot, channel, address, request.to) then
         return true
       end

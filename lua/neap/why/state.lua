@@ -35,11 +35,13 @@ local function check_flush(answer, snapshot, channel)
   end
 end
 
--- Behind a gap, the provider's unicasts count as progress. Otherwise they may be any others.
+-- The provider's unicasts count as progress behind a gap or within a large message, such as the
+-- state of a JGroups member. Otherwise they may be any others.
 local function is_stalled(snapshot, channel, status)
   local idle = status.stalled_for.ns
   local connection = snapshot:inspect(channel, "unicast", "windows"):get(status.provider)
-  if connection and connection.receive and connection.receive.missing > 0 then
+  local window = connection and connection.receive
+  if window and (window.missing > 0 or snapshot:number(channel, "frag", "partials") > 0) then
     idle = math.min(idle,
       snapshot:idle_time(channel, connection.member_address, true, "received_at"))
   end

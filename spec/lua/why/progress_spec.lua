@@ -79,6 +79,20 @@ describe("why, with the other members in other processes,", function()
   end
 
   for _, stack in ipairs { "state", "tcp" } do
+    it("does not call a large synchronous send stuck while it moves on " .. stack, function()
+      for _, to in ipairs { false, "bob" } do
+        local handle
+        local run = start(function(m)
+          handle = m.ann:send(BODY, { to = to or nil, rsvp = true, timeout = "90s", wait = false })
+        end, stack, "1ms")
+        for _ = 1, 7 do
+          run.sim:run "1s"
+          assert.is_false(send.explain_handle(seen_by(run, run.members.ann), handle).stuck)
+        end
+        run.sim:close()
+      end
+    end)
+
     it("does not let later traffic hide a missing ack on " .. stack, function()
       for _, to in ipairs { false, "bob" } do
         local handle
