@@ -133,6 +133,7 @@ describe("a finalizer of the application #once", function()
         collectgarbage() -- A cycle in progress could have marked the simulation but not the proxy.
       end
       jit.off()
+      jit.flush() -- In one run of 60, an earlier trace would keep the simulation alive.
       create_garbage()
       for _ = 1, 3 do collectgarbage() end
     ]])
