@@ -71,7 +71,10 @@ local function is_passed_over(snapshot, channel, request, address)
   local window = snapshot:inspect(channel, request.to and "unicast" or "nakack", "windows")
     :get(address) or {}
   local stalled_for = (request.to and window.send or window).stalled_for
-  return not stalled_for or member.is_stalled(stalled_for.ns, snapshot:round_trip(channel))
+  if not stalled_for then return true end
+  local first_unacked = (request.to and window.send.low or window.acked) + 1
+  return first_unacked >= request.seqno
+    and member.is_stalled(stalled_for.ns, snapshot:round_trip(channel))
 end
 
 -- Returns true if a synchronous send makes no progress towards a member whose ack is missing.

@@ -93,6 +93,24 @@ describe("why, with the other members in other processes,", function()
       end
     end)
 
+    it("does not call a small synchronous send stuck behind a backlog on " .. stack, function()
+      for _, to in ipairs { false, "bob" } do
+        local handle
+        local run = start(function(m)
+          m.ann:send(BODY, { to = to or nil })
+          handle = m.ann:send("x", { to = to or nil, rsvp = true, timeout = "90s", wait = false })
+        end, stack, "1ms")
+        run.sim:run "1s"
+        for _ = 1, 20 do
+          local snapshot = seen_by(run, run.members.ann)
+          assert.is_falsy(handle and send.explain_handle(snapshot, handle).stuck)
+          run.sim:run "1s"
+        end
+        assert.same({ true, 0 }, { handle ~= nil, #run.members.ann.rsvp:list_pending() })
+        run.sim:close()
+      end
+    end)
+
     it("does not let later traffic hide a missing ack on " .. stack, function()
       for _, to in ipairs { false, "bob" } do
         local handle
