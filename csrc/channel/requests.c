@@ -167,8 +167,9 @@ static int check_can_request(const struct neap_channel *channel, char *reason, s
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
   if (!neap_stack_provides(channel->stack, "settings")) {
-    snprintf(reason, size,
-      "a group-wide change requires the settings layer; add settings {} above gms in the stack");
+    snprintf(reason, size, "a group-wide change requires the settings layer; %s",
+      channel->has_membership ? "add settings {} above gms in the stack"
+                              : "this stack has no gms, so change each member separately");
     return NEAP_REFUSED;
   }
   return 0;

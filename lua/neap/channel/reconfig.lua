@@ -131,11 +131,15 @@ end
 ---@param channel neap.Channel
 ---@param options table from reconfig.check_options
 ---@return string[]|nil names
----@return string? code "closed", "not joined", or "refused" if a named member is not in the view
+---@return string? code "closed", "not joined", or "refused" if a named member is not in the view or
+---  the stack has no membership layer
 ---@return string? detail
 function reconfig.targets(channel, options)
   if not introspect.has_stack(channel) then return nil, "closed" end
   if not options.all then return { channel.name } end
+  if not introspect.has_membership(channel) then
+    return nil, "refused", "the stack has no membership layer; change each member separately"
+  end
   local view = introspect.newest_view(channel)
   if not view then return nil, "not joined" end
   for _, name in ipairs(options.members or {}) do

@@ -242,6 +242,28 @@ describe("stack:set", function()
     assert.equal("nak", pair.ann.nakack.retransmission)
   end)
 
+  it("with all = true is refused on raft, even if nothing differs at this member", function()
+    sim = neap.sim { seed = 1 }
+    local ann = sim:join("chat", { stack = "raft", name = "ann",
+      with = { raft = { voters = "ann" } } })
+    sim:run "1s"
+    local values, results = { raft = { timeout = "7s" } }, {}
+    assert(ann.stack:set(values))
+    sim:spawn(function()
+      results[1] = { ann.stack:set(values, { all = true }) }
+      results[2] = { ann.stack:set(values, { members = { "bob" } }) }
+      results[3] = { ann.stack:apply(neap.stack(function(s)
+        return s.extend("raft", { s.raft { voters = "ann", timeout = "7s" } })
+      end), { all = true }) }
+    end)
+    sim:run "1s"
+    for index = 1, 3 do
+      assert.equal("refused", results[index][2])
+      assert.matches("change each member separately", results[index][3])
+    end
+    sim:close()
+  end)
+
   it("with all = true succeeds or returns 'closed' if the requester leaves", function()
     local committed = 0
     for step = 1, 40 do
