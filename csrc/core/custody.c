@@ -113,6 +113,8 @@ static __attribute__((noinline)) void find_neighbors(struct neap_custodian *c)
     n->provides_reliable[kind] = find_provider(stack, at, at + 1, reliable[kind]);
     n->has_reliable_above[kind] = find_provider(stack, 0, at, reliable[kind]);
   }
+  if (!n->reliable_below[MCAST]) /* A replicated log delivers multicasts reliably too. */
+    n->reliable_below[MCAST] = find_provider(stack, at + 1, stack->count, "consensus");
   c->knows_neighbors = true;
 }
 
@@ -445,7 +447,8 @@ void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy)
 
 void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
 {
-  const uint16_t inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND;
+  const uint16_t inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND |
+                             NEAP_TO_SEEDS | NEAP_EXPEDITED | NEAP_RETRANSMITTED | NEAP_OWN_PACKET;
   if (m->custody || !original->custody) return;
   m->seqno = original->seqno;
   m->marks |= original->marks & inherited;

@@ -1,0 +1,92 @@
+-- Lua layers keep the guarantees of stacks without nakack or without IP multicast.
+
+local neap = require "neap"
+
+local NAMES = { "ann", "bob", "cho" }
+local layer_count = 0
+
+-- Starts three members of `base` with a layer above `position`. Returns the simulation, the members
+-- and the bodies that bob has received.
+local function start(base, position, definition, with)
+  layer_count = layer_count + 1
+  definition.doc = "A layer under test."
+  local layer = neap.layer("in_stack" .. layer_count) (definition)
+  local stack = neap.stack(function(s) return s.extend(base, { s.before(position, layer {}) }) end)
+  local sim, members, bodies = neap.sim { seed = 1 }, {}, {}
+  for _, name in ipairs(NAMES) do
+    members[name] = sim:join("chat", { stack = stack, name = name, with = with, on = {
+      message = function(m) if name == "bob" then bodies[#bodies + 1] = m.body end end } })
+    sim:run "3s"
+  end
+  return sim, members, bodies
+end
+
+describe("a Lua layer above raft", function()
+  -- Runs action(ann). Returns its results, and the bodies that bob has received.
+  local function run(definition, action)
+    local sim, members, bodies = start("raft", "raft", definition,
+      { raft = { voters = table.concat(NAMES, ",") } })
+    local results
+    sim:spawn(function() results = { action(members.ann) } end)
+    sim:run "30s"
+    sim:close()
+    return results, bodies
+  end
+
+  for _, delay in ipairs { "1ms", "20ms", "500ms" } do
+    local function delaying()
+      return { each_down = function(self, m)
+        self:hold(m)
+        self:after(delay, function() self:pass_down(m) end)
+      end }
+    end
+
+    it("makes flush_sent wait for a message that it holds for " .. delay, function()
+      local results = run(delaying(), function(ann)
+        local delivered = 0
+        ann:on("message", function() delivered = delivered + 1 end)
+        ann:send "x"
+        return ann:flush_sent(), delivered
+      end)
+      assert.same({ true, 1 }, results)
+    end)
+
+    it("loses no message that it holds for " .. delay .. " at a leave", function()
+      local results, bodies = run(delaying(), function(ann) return ann:send "x" and ann:leave() end)
+      assert.same({ { true }, { "x" } }, { results, bodies })
+    end)
+  end
+
+  it("fails a synchronous send that it drops", function()
+    local results = run({ provides = "filter", each_down = function() end },
+      function(ann) return ann:send("x", { rsvp = true, timeout = "2s" }) end)
+    assert.equal("refused", results[2])
+  end)
+end)
+
+describe("a Lua layer that sends each message inside a new one", function()
+  for _, base in ipairs { "tcp", "state" } do
+    it("lets the subgroups of " .. base .. " merge", function()
+      local sim, members = start(base, base == "tcp" and "tcp" or "udp", {
+        headers = { id = 3000 },
+        conflicts = "mcast_reliable ucast_reliable",
+        each_down = function(self, m)
+          local outer = self:new { to = m.to_address, body = self:pack(m), oob = m.oob,
+            background = m.background, loopback = not m.to and m.loopback or nil }
+          self:pass_down(self:put(outer, {}))
+        end,
+        each_up = function(self, m)
+          if not self:get(m) then return self:pass_up(m) end
+          self:pass_up(self:unpack(m.body, { from = m.from_address, to = m.to_address or false }))
+        end,
+      })
+      local function size() return #members.ann:view().members end
+      sim:partition({ "ann" }, { "bob", "cho" })
+      assert(sim:run_until(function() return size() == 1 end, "1min"))
+      sim:run "20s"
+      sim:heal()
+      assert(sim:run_until(function() return size() == 3 end, "2min"))
+      sim:close()
+    end)
+  end
+end)
