@@ -22,6 +22,8 @@
 /* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
  * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
 enum { SPARE_MIN = 8192 };
+/* A reliable layer retransmits a message that is too large for ever. */
+#define SIZE_WARNING_INTERVAL NEAP_S(30)
 
 enum {
   /* Bytes before the addresses in a single-message packet: the version (2), the packet flags (1)
@@ -294,10 +296,16 @@ static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struc
 {
   uint32_t capacity = b->slab->size - b->slab->used;
   b->w.end = b->begin + neap_min(capacity, t->max_datagram - neap_transport_overhead(t));
-  if (encode(t, b, m))
+  if (encode(t, b, m)) {
     t->metrics.oversize++;
-  else
+  } else {
     t->metrics.dropped_too_big++;
+    if (neap_rate_limit_allow(&t->size_warnings, neap_now(&t->layer), SIZE_WARNING_INTERVAL))
+      neap_warn(&t->layer, NULL,
+        "dropping a message with a body of %u bytes, which with its headers exceeds the largest "
+        "packet (%u bytes); if a layer enlarges messages, lower frag.frag_size",
+        (unsigned)m->len, (unsigned)t->max_datagram);
+  }
   packet_send(t, b);
 }
 

@@ -217,7 +217,7 @@ struct neap_transport {
     uint64_t heard_at;
   } other_clusters[4];
 
-  struct neap_rate_limit bad_logs[NEAP_FAULTS], peer_limit_warnings;
+  struct neap_rate_limit bad_logs[NEAP_FAULTS], peer_limit_warnings, size_warnings;
   const struct neap_addr *source; /* Borrowed; valid only while a packet is being decoded. */
 
   struct neap_addr local_addr;    /* The address to which the transport is bound. */

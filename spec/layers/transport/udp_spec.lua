@@ -101,10 +101,12 @@ describe("udp bundler", function()
       return s.stack "grown" { "Adds oversized messages.", grows {}, s.udp {} }
     end) }
     sim:run "1ms"
-    local large = ("z"):rep(40000)
-    send_all(sim, m.ann, { large, "b" })
-    assert.same({ large, "bb", "b" }, m.bodies.bob)
-    assert.equal(1, m.ann.udp.dropped_too_big)
+    local large, warnings = ("z"):rep(40000), {}
+    m.ann:on("warning", function(warning) warnings[#warnings + 1] = warning.text end)
+    send_all(sim, m.ann, { large, "b", large })
+    assert.same({ large, "bb", "b", large }, m.bodies.bob)
+    assert.same({ 2, 1 }, { m.ann.udp.dropped_too_big, #warnings })
+    assert.matches("body of 80000 bytes.*frag_size", warnings[1])
   end)
 
   it("loops multicasts back once if the stack has no reliable multicast layer", function()
