@@ -267,10 +267,11 @@ struct neap_world_class {
   int (*stream_listen)(struct neap_layer *layer, const struct neap_addr *local,
     neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
   /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen, and
-   * sets errno on failure. NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED reports the outcome. */
+   * sets errno on failure. NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED reports the outcome.
+   * `max_segment` limits the segments in both directions, in bytes, unless it is 0. */
   int (*stream_connect)(struct neap_layer *layer, const struct neap_addr *local,
-    const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-    struct neap_error *err);
+    const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+    struct neap_stream **stream, struct neap_error *err);
   /* Copies as many bytes of `pieces` as fit into the stream's bounded send buffer, and returns
    * their number. NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the
    * connection is not established. A real socket holds little beyond the data in flight. */

@@ -246,8 +246,8 @@ void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
 int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
   neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
 int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-  struct neap_error *err);
+  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+  struct neap_stream **stream, struct neap_error *err);
 uint32_t neap_real_stream_write(
   struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
 void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);

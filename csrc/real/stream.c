@@ -185,12 +185,14 @@ static bool start_socket(int fd, const struct neap_addr *local, const struct nea
 }
 
 static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-  struct neap_error *err)
+  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+  struct neap_stream **stream, struct neap_error *err)
 {
   char text[NEAP_ADDR_TEXT];
   int family = local->size == 16 ? AF_INET6 : AF_INET;
   int fd = socket(family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+  if (fd >= 0 && max_segment)
+    setsockopt(fd, IPPROTO_TCP, TCP_MAXSEG, &(int){max_segment}, sizeof(int));
   bool is_started = fd >= 0 && start_socket(fd, local, to);
   int error = is_started ? ENOMEM : errno;
   if (!is_started && fd >= 0) close(fd);
@@ -210,16 +212,16 @@ static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
 int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
   neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
 {
-  return open_stream(layer, local, NULL, callback, stream, err);
+  return open_stream(layer, local, NULL, 0, callback, stream, err);
 }
 
 int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-  struct neap_error *err)
+  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+  struct neap_stream **stream, struct neap_error *err)
 {
   struct neap_addr any_port = *local;
   any_port.port = 0;
-  return open_stream(layer, &any_port, to, callback, stream, err);
+  return open_stream(layer, &any_port, to, max_segment, callback, stream, err);
 }
 
 uint32_t neap_real_stream_write(

@@ -98,7 +98,8 @@ struct connection {
   struct neap_link link; /* Node in sim->connections or sim->listeners. */
   struct neap_addr addr; /* The listening address. */
   struct end client, server;
-  uint64_t active_at; /* When a segment last arrived. */
+  uint64_t active_at;   /* When a segment last arrived. */
+  uint16_t max_segment; /* See stream_connect. Only a black hole depends on it. */
   bool is_forgotten;
 };
 
@@ -394,8 +395,9 @@ static bool is_forgotten(struct connection *c)
 static bool hits_black_hole(const struct end *e)
 {
   const struct net_config *config = config_of(e);
-  return config->black_hole && e->other->host != e->host &&
-         neap_min(e->sent.bytes - e->arrived.bytes, config->mtu) > config->black_hole;
+  uint64_t segment = neap_min(e->sent.bytes - e->arrived.bytes, config->mtu);
+  if (e->connection->max_segment) segment = neap_min(segment, e->connection->max_segment);
+  return config->black_hole && e->other->host != e->host && segment > config->black_hole;
 }
 
 static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -466,8 +468,8 @@ int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *loc
 }
 
 int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-  struct neap_error *err)
+  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+  struct neap_stream **stream, struct neap_error *err)
 {
   struct sim *sim = neap_sim_of(neap_world_of(layer));
   const struct end *listener = find_listener(sim, to);
@@ -475,6 +477,7 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
   open_end(&c->client, layer, callback, CONNECTING);
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
   c->server.host_addr = listener ? listener->host_addr : *to;
+  c->max_segment = max_segment;
   c->client.stream.addr = *to;
   c->client.written.syn = true;
   send_segment(&c->client, 0);

@@ -99,8 +99,8 @@ static int wire_listen(struct neap_layer *layer, const struct neap_addr *local,
 }
 
 static int wire_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, neap_stream_fn *callback, struct neap_stream **stream,
-  struct neap_error *err)
+  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
+  struct neap_stream **stream, struct neap_error *err)
 {
   return wire_listen(layer, local, callback, stream, err);
 }

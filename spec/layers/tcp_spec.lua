@@ -339,6 +339,17 @@ describe("tcp after an outage", function()
     assert_received(g:run "5s", "bob", 10, 1000)
   end))
 
+  for _, limit in ipairs { "1040B", "1272B", "1420B" } do
+    it("continues with small segments to a member whose paths end at " .. limit,
+      with_group(THREE, {}, function(g)
+        g:run("3s").sim:set { mtu = "1472B" }
+        for _, name in ipairs(TWO) do g.sim:set { from = name, to = "cho", black_hole = limit } end
+        flood(g, "ann", 100, 3000)
+        assert_received(g:run "8s", "cho", 100, 3000)
+        g:run("30s"):wait(THREE, 1e6)
+      end))
+  end
+
   it("does not blame the MTU for separate outages", with_group(TWO, {}, function(g)
     for _ = 1, 6 do
       g:run("6s").sim:partition({ "ann" }, { "bob" })

@@ -402,7 +402,7 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
     send_frame(f, c, FD_SOCK_CONNECT);
     return true;
   }
-  if (world_of(f)->stream_connect(&f->layer, &f->local, to, on_stream, &stream, &ignored))
+  if (world_of(f)->stream_connect(&f->layer, &f->local, to, 0, on_stream, &stream, &ignored))
     return false;
   f->neighbor_conn = add_connection(f, stream);
   f->neighbor_conn->remote = *to;

@@ -143,7 +143,8 @@ struct tcp_route {
   uint64_t rtt;                  /* TCP's estimate when that timer last expired, or 0. */
   bool is_stalled;
   uint32_t short_lived_stalls; /* Connections in a row that have stalled soon after they opened. */
-  int error; /* The errno value of the last connect, or 0 once there is a connection. */
+  uint16_t max_segment; /* The segment size of new connections, or 0 for the kernel's choice. */
+  int error;            /* The errno value of the last connect, or 0 once there is a connection. */
   uint64_t failing_since; /* Valid while there is an error or a stall. */
   bool warned;            /* The application knows of the error. */
   bool has_connected;     /* A connect has succeeded. */

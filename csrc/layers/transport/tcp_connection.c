@@ -383,7 +383,7 @@ static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r
   struct neap_stream *stream;
   struct neap_error err = {""};
   while (tcp_world(tcp)->stream_connect(
-    &tcp->t.layer, &tcp->t.local_addr, &r->addr, tcp_on_stream, &stream, &err)) {
+    &tcp->t.layer, &tcp->t.local_addr, &r->addr, r->max_segment, tcp_on_stream, &stream, &err)) {
     *error = errno;
     if (*error != EMFILE || !evict_unidentified(tcp)) return NULL;
   }

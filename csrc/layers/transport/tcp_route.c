@@ -19,7 +19,8 @@ enum {
   COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
   FIFO_BYTES = 64000,   /* Up to this size, a queue keeps the order of frames of different lanes. */
   FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
-  STALLS_PER_WARNING = 4, /* They take about 4 s, so the warning precedes an exclusion. */
+  BLACK_HOLE_STALLS = 4, /* They take about 4 s, which is well before an exclusion. */
+  SAFE_SEGMENT = 1024,   /* A size that nearly every path carries (RFC 4821, section 7.2). */
 };
 
 /* The delay before another connect doubles with each failure. The maximum is below the timeouts
@@ -476,22 +477,23 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
 }
 
-/* Warns if new connections keep opening and then stall, as they do if the path drops full segments
- * and no ICMP error says so. */
+/* Lowers the segment size and warns if new connections keep opening and then stall, as they do if
+ * the path drops full segments and no ICMP error says so (RFC 2923, section 2.1). A connection is
+ * replaced before the kernel's own detection would act. */
 static void count_stall(struct tcp *tcp, struct tcp_route *r)
 {
   char name[NEAP_ADDR_TEXT];
   uint64_t now = neap_now(&tcp->t.layer);
   struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   if (now - r->active->opened_at >= tcp->stall_timeout) r->short_lived_stalls = 0;
-  if (++r->short_lived_stalls < STALLS_PER_WARNING || !member ||
-      !neap_rate_limit_allow(&tcp->stall_warnings, now, TCP_WARNING_INTERVAL))
-    return;
+  if (++r->short_lived_stalls < BLACK_HOLE_STALLS) return;
+  r->max_segment = SAFE_SEGMENT;
+  if (!member || !neap_rate_limit_allow(&tcp->stall_warnings, now, TCP_WARNING_INTERVAL)) return;
   r->short_lived_stalls = 0;
   neap_warn(&tcp->t.layer, member,
     "connections to %.36s keep opening and then stalling; the path has outages or heavy loss, or "
-    "it drops large packets (check the MTU, or set net.ipv4.tcp_mtu_probing to 1)",
-    neap_peer_text(member, name));
+    "it drops large packets (check the MTU); using segments of %d bytes",
+    neap_peer_text(member, name), SAFE_SEGMENT);
 }
 
 /* Closes the active connection if it is stalled. Its bytes will be repaired on another, so TCP
