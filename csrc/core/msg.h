@@ -230,7 +230,8 @@ static inline void neap_msg_free(struct neap_msg *m)
 NEAP_EXPORT struct neap_msg *neap_msg_clone(const struct neap_msg *m);
 
 /* Makes `m`, which a Lua layer or plug-in has created, count as a clone of `original`, which it has
- * received and still holds. Use it for a message that is unpacked from another, or replaces it. */
+ * received and still holds. Use it for a message that is unpacked from another, or replaces it.
+ * `m` also gets the marks that tell the transport how to send `original`. */
 NEAP_EXPORT void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original);
 
 /* Returns a message that the caller can send while it keeps `m` stored, for example for

@@ -22,7 +22,7 @@
 /* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
  * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
 enum { SPARE_MIN = 8192 };
-/* A reliable layer retransmits a message that is too large for ever. */
+/* A reliable layer keeps retransmitting a message that is too large. */
 #define SIZE_WARNING_INTERVAL NEAP_S(30)
 
 enum {
