@@ -42,6 +42,9 @@ NEAP_EXPORT struct neap_peer *neap_peer_find_named(struct neap_stack *stack, con
 
 /* ---- For the transport and the discovery layer ---- */
 
+/* Returns the destination of a packet that is for any member with this name. */
+struct neap_addr neap_name_address(const char *name);
+
 enum { NEAP_NAME_QUEUE_MESSAGES = 256, NEAP_NAME_QUEUE_BYTES = 1 << 20 };
 
 /* Messages that wait for the address of their destination or the name of their sender. */

@@ -7,7 +7,7 @@
 #include <stdio.h>
 
 enum {
-  HELLO_TICKS = 4,    /* Heartbeat intervals between multicasts of HELLO. */
+  HELLO_TICKS = 4,    /* Heartbeat intervals between HELLOs. */
   MAX_HELD = 256,     /* Further messages are dropped while the hard state is not durable. */
   HEADER_BYTES = 120, /* At most, on the wire. */
   /* Over TCP, a message is as small as over Ethernet. On a slow link, a few large ones would take
@@ -15,10 +15,10 @@ enum {
   STREAM_PACKET_BODY = 1400,
 };
 #define WARNING_INTERVAL NEAP_S(30)
-/* Well below the time after which the transport forgets an unused address. */
-#define GREETING_INTERVAL NEAP_S(100)
-/* All members answer each announcement of a name, so these are rarer than HELLOs. A guess. */
-#define ANNOUNCEMENT_INTERVAL NEAP_S(2)
+/* Between searches; see search_for_voters(). All members answer a search, so a learner that hears a
+ * voter, and probably only waits for an election, seldom makes one. Both are guesses. */
+#define SEARCH_INTERVAL NEAP_S(2)
+#define LONG_SEARCH_INTERVAL NEAP_S(30)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
 #define MAX_TERM_STEP ((uint64_t)1 << 24)
 
@@ -165,26 +165,33 @@ static struct neap_peer *route_to(struct raft *r, const struct raft_member *memb
   return peer && !peer->self ? peer : NULL;
 }
 
-/* Completes the header and sends a message; a NULL `to` multicasts it. Copies the body. `marks`
- * apply to a unicast. */
-void raft_send_marked(struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr,
+/* Completes the header and sends a message; a NULL `to` multicasts it. Copies the body. */
+static void send_to_peer(struct raft *r, struct neap_peer *to, struct neap_raft_hdr hdr,
   struct neap_slice body, uint16_t marks)
 {
-  struct neap_peer *peer = to ? route_to(r, to) : NULL;
-  if (raft_is_stopped(r) || (to && !peer) || r->held.count == MAX_HELD) return;
-  struct neap_msg *m = neap_msg_new_internal(&r->layer, peer, NEAP_NO_RELIABILITY);
+  if (raft_is_stopped(r) || r->held.count == MAX_HELD) return;
+  struct neap_msg *m = neap_msg_new_internal(&r->layer, to, NEAP_NO_RELIABILITY);
   if (body.len) neap_msg_init_body(m, body.at, body.len);
-  m->marks |= to ? marks : NEAP_TO_SEEDS | NEAP_NO_LOOPBACK;
-  if (to) to->receiver.is_report_due = true; /* It can share the packet. */
+  m->marks |= marks;
   hdr.cluster = r->state.cluster;
   hdr.storage = r->state.storage;
-  hdr.target = to ? to->storage : 0;
   hdr.term = r->state.term;
   *neap_raft_hdr_put(m, &r->layer) = hdr;
   if (raft_is_state_durable(r))
     neap_pass_down_msg(&r->layer, m);
   else
     neap_batch_push(&r->held, m);
+}
+
+/* Sends a message to a member, whose name is looked up if it is silent. Copies the body. */
+void raft_send_marked(struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr,
+  struct neap_slice body, uint16_t marks)
+{
+  struct neap_peer *peer = route_to(r, to);
+  if (!peer) return;
+  to->receiver.is_report_due = true; /* It can share the packet. */
+  hdr.target = to->storage;
+  send_to_peer(r, peer, hdr, body, marks);
 }
 
 /* The same, without marks. */
@@ -323,34 +330,59 @@ static bool is_leader_silent(const struct raft *r)
          raft_now(r) - r->following.heard_at > r->heartbeat_interval + r->heartbeat_interval / 4;
 }
 
-static void send_hello(struct raft *r, struct raft_member *to)
+static void send_hello(struct raft *r, struct neap_peer *to)
 {
   struct neap_raft_hdr hdr = {NEAP_RAFT_HELLO, .listed = raft_voters_hash(&r->listed)};
   if (r->state.founders.count) hdr.accepted = raft_voters_hash(&r->state.founders);
-  raft_send(r, to, hdr, (struct neap_slice){0});
+  send_to_peer(r, to, hdr, (struct neap_slice){0}, to ? 0 : NEAP_TO_SEEDS | NEAP_NO_LOOPBACK);
 }
 
-/* Keeps the addresses of the voters known. A follower otherwise sends only to its leader, and when
- * that fails, there may be no seed left through which to find the others. */
-static void greet_voters(struct raft *r)
+static const struct raft_voters *presumed_voters(const struct raft *r)
 {
-  if (!r->layer.stack->transport.fan_out || r->role == RAFT_LEADER) return;
-  if (!neap_rate_limit_allow(&r->greeting_limit, raft_now(r), GREETING_INTERVAL)) return;
-  raft_each_member (r, member)
-    if (member->is_voter && member != r->self) send_hello(r, member);
+  return r->voters.count ? &r->voters : &r->listed;
 }
 
-/* Without IP multicast, the voters cannot ask a member that is not among their seeds for its name,
- * and drop its messages until they know it. A voter that is heard knows this member. */
-static void announce_name(struct raft *r)
+/* Without IP multicast, a learner leaves out the other learners, which have no use for a HELLO. */
+static void ask_for_leader(struct raft *r)
 {
-  if (r->leader || !r->layer.stack->transport.fan_out) return;
-  raft_each_member (r, member) {
-    bool is_heard = member->heard_at && raft_now(r) - member->heard_at < ANNOUNCEMENT_INTERVAL;
-    if (member->is_voter && member != r->self && is_heard) return;
+  const struct raft_voters *voters = presumed_voters(r);
+  if (!r->layer.stack->transport.fan_out || raft_voters_find(voters, r->state.name)) {
+    send_hello(r, NULL);
+    return;
   }
-  if (neap_rate_limit_allow(&r->announcement_limit, raft_now(r), ANNOUNCEMENT_INTERVAL))
-    neap_look_up_names(&r->layer);
+  for (uint32_t i = 0; i < voters->count; i++) {
+    struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voters->list[i].name);
+    if (peer) send_hello(r, peer);
+  }
+}
+
+/* Returns true if the transport has an address for `peer`. Asking keeps it from expiring. */
+static bool keep_address(struct raft *r, struct neap_peer *peer)
+{
+  struct neap_event query = NEAP_EVENT(get_physical_addr, .peer = neap_peer_ref(peer));
+  neap_ask_down(&r->layer, &query);
+  neap_peer_unref(peer);
+  return !neap_addr_none(&query.get_physical_addr.addr);
+}
+
+/* Without IP multicast, a member needs the addresses of all voters before its leader fails, because
+ * no seed may be left then. It searches while it lacks one, or a leader. That also tells its name
+ * to voters that have restarted, and reaches a leader that it does not know to be a voter. */
+static void search_for_voters(struct raft *r)
+{
+  const struct raft_voters *voters = presumed_voters(r);
+  bool knows_all = true, hears_voter = false;
+  for (uint32_t i = 0; i < voters->count; i++) {
+    struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voters->list[i].name);
+    knows_all &= peer && keep_address(r, peer);
+    hears_voter |= peer && peer->heard_at && raft_now(r) - peer->heard_at < SEARCH_INTERVAL;
+  }
+  if (r->leader && knows_all) r->searched_at = raft_now(r);
+  bool is_urgent = !r->leader && (!hears_voter || raft_voters_find(voters, r->state.name));
+  if (raft_now(r) - r->searched_at < (is_urgent ? SEARCH_INTERVAL : LONG_SEARCH_INTERVAL)) return;
+  r->searched_at = raft_now(r);
+  neap_look_up_names(&r->layer);
+  if (!r->leader) send_hello(r, NULL);
 }
 
 static void announce_leader(struct raft *r)
@@ -405,7 +437,7 @@ static void raft_end_turn(struct neap_layer *layer)
     raft_follower_ack(r);
   if ((!r->leader || is_leader_silent(r)) &&
       neap_rate_limit_allow(&r->hello_limit, raft_now(r), HELLO_TICKS * r->heartbeat_interval))
-    send_hello(r, NULL);
+    ask_for_leader(r);
   raft_stream_end_turn(r);
   if (raft_is_stopped(r)) return;
   raft_client_finish(r);
@@ -434,9 +466,8 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->leading.recent_commit[1] = r->leading.recent_commit[0];
   r->leading.recent_commit[0] = r->commit;
   r->client.is_read_sent = false;
-  if (is_leader_silent(r)) send_hello(r, r->leader); /* Its host refuses this after a crash. */
-  greet_voters(r);
-  announce_name(r);
+  if (is_leader_silent(r)) send_hello(r, r->leader->peer); /* Refused after a crash. */
+  if (layer->stack->transport.fan_out) search_for_voters(r);
   neap_stack_ready(layer->stack);
 }
 
@@ -479,7 +510,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
     raft_close(layer);
     return code;
   }
-  r->self->heard_at = raft_now(r);
+  r->self->heard_at = r->searched_at = raft_now(r);
   layer->stack->max_body = RAFT_MAX_PROPOSAL;
   neap_require_names(layer);
   raft_election_open(r);

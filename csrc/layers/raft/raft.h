@@ -20,7 +20,8 @@
  *
  * A member is a name together with the random id of its storage, so one that has lost its disk is a
  * different member. The layer uses no views and no reliable layer. A member that lacks a leader
- * multicasts HELLO, and all other messages are unicasts.
+ * multicasts HELLO; without IP multicast, a learner sends it to each voter instead. All other
+ * messages are unicasts.
  *
  * Handlers mostly record what they learn. At the end of each turn, raft.c lets every part act on
  * it, so that entries, acks and syncs are batched.
@@ -233,9 +234,9 @@ struct raft {
   struct neap_batch held; /* Owned; messages that wait for the hard state to become durable. */
   uint64_t waiting_bytes; /* Of the messages that wait in the members' receivers. */
   struct neap_timer tick_timer, election_timer, probe_timer;
-  uint64_t tick_due; /* A tick that is much later reveals a pause. */
-  struct neap_rate_limit hello_limit, greeting_limit, announcement_limit;
-  struct neap_rate_limit member_warnings, voter_warnings, snapshot_warnings;
+  uint64_t tick_due;    /* A tick that is much later reveals a pause. */
+  uint64_t searched_at; /* Or when this member last had no reason to search for voters. */
+  struct neap_rate_limit hello_limit, member_warnings, voter_warnings, snapshot_warnings;
   bool is_leaving, is_stopped;
 };
 

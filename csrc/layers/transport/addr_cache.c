@@ -166,9 +166,12 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   }
   if (event->kind == NEAP_EVENT_GET_PHYSICAL_ADDR && event->query) {
     struct neap_get_physical_addr_event *query = &event->get_physical_addr;
-    const struct neap_addr_entry *p = query->peer ? neap_peer_state_find(layer, query->peer) : NULL;
+    struct neap_addr_entry *p = query->peer ? neap_peer_state_find(layer, query->peer) : NULL;
     if (!query->peer || query->peer->self) query->addr = t->physical_addr;
-    if (p && p->known) query->addr = p->physical_addr;
+    if (p && p->known) {
+      query->addr = p->physical_addr;
+      p->last_used = neap_now(layer);
+    }
     query->local_addr = t->local_addr;
     query->bind_port = (uint32_t)t->bind_port;
     query->version = t->version;

@@ -101,8 +101,10 @@ static inline bool is_other_cluster(struct neap_transport *t, struct neap_slice 
 
 static bool is_other_target(const struct neap_transport *t, const struct neap_addr *dest)
 {
-  return !neap_addr_none(dest) && !neap_addr_equal(dest, &t->layer.stack->self->addr) &&
-         !neap_addr_equal(dest, &t->physical_addr);
+  const struct neap_peer *self = t->layer.stack->self;
+  if (neap_addr_none(dest) || neap_addr_equal(dest, &self->addr)) return false;
+  struct neap_addr name = neap_name_address(self->name);
+  return !neap_addr_equal(dest, &t->physical_addr) && !neap_addr_equal(dest, &name);
 }
 
 /* Returns NEAP_FAULT_NONE if a decoded message is meant for this cluster and this member. Otherwise

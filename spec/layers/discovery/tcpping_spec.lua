@@ -287,7 +287,7 @@ for _, transport in ipairs { "tcp", "udp" } do
       await_leader()
     end)
 
-    it("does not make learners ask for names while a voter waits for a majority", function()
+    it("makes learners seldom ask for names while a voter waits for a majority", function()
       create("m1,m2,m3", "m1,m2,m3", { count = 8 })
       await_leader()
       sim:run "5s"
@@ -296,7 +296,83 @@ for _, transport in ipairs { "tcp", "udp" } do
       sim:run "10s"
       local requests = members.m8.tcpping.requests_sent
       sim:run "30s"
-      assert.equal(requests, members.m8.tcpping.requests_sent)
+      assert.is_true(members.m8.tcpping.requests_sent <= requests + 1)
+    end)
+
+    for _, count in ipairs { 10, 24 } do
+      it(("keeps %d members from all calling each other without a leader"):format(count), function()
+        create("m1,m2,m3", "m1,m2,m3", { count = count, seed = count })
+        await_leader()
+        sim:run "5s"
+        sim:kill "m1"
+        sim:kill "m2"
+        sim:run "10s"
+        local received = members.m8[transport].messages_received
+        sim:run "1min"
+        local rate = (members.m8[transport].messages_received - received) / 60
+        assert(rate < 10 + count / 5, rate .. " messages per second")
+      end)
+    end
+
+    for seed, pause in ipairs { "1s", "10min" } do
+      it("finds voters that restart after " .. pause .. " while the only seed is down", function()
+        create("m2,m3,m4", "m1", { count = 5, seed = seed, encrypted = seed == 2 })
+        await_leader()
+        sim:run "10s"
+        for index = 1, 4 do sim:kill("m" .. index) end
+        members.m1 = nil
+        sim:run(pause)
+        for index = 2, 4 do start("m" .. index) end
+        await_leader()
+      end)
+
+      it("finds the leader for a learner that hears a voter cut off for " .. pause, function()
+        create("m1,m2,m3", "m1,m2,m3", { count = 4, seed = seed })
+        sim:run "10s"
+        sim:partition({ "m1", "m4" }, { "m2", "m3" })
+        sim:run "5s"
+        for index = 2, 3 do sim:kill("m" .. index) start("m" .. index) end
+        sim:run(pause)
+        sim:heal()
+        sim:partition({ "m1" }, { "m2", "m3" })
+        local since = sim:now()
+        assert(sim:run_until(function() return members.m4.raft.leader ~= "" end, "200s"))
+        assert(sim:now() - since < 35e9, (sim:now() - since) / 1e9 .. " s")
+      end)
+    end
+
+    it("sends no discovery requests while the cluster works", function()
+      create("m1,m2,m3,m4,m5", "m1", { count = 7 })
+      local leader = await_leader()
+      sim:run "1min"
+      sim:kill(leader == "m5" and "m4" or "m5")
+      local requests = members.m7.tcpping.requests_sent
+      sim:run "8min"
+      assert.equal(requests, members.m7.tcpping.requests_sent)
+    end)
+
+    it("keeps the address of a voter that was a learner for a long time", function()
+      create("m1,m2", "m1", { count = 4 })
+      local leader = await_leader()
+      if leader ~= "m1" then sim:run "1s" assert(members[leader].raft:transfer "m1") end
+      sim:run "10min"
+      assert(members.m1.raft:add_voter "m3")
+      sim:run "10min"
+      sim:kill "m1"
+      members.m1 = nil
+      await_leader()
+    end)
+
+    it("admits a learner whose list of voters lacks the leader", function()
+      create("m1,m2", "m1", { count = 3 })
+      local leader = await_leader()
+      sim:run "1s"
+      assert(members[leader].raft:add_voter "m3")
+      sim:run "1s"
+      assert(members[leader].raft:transfer "m3")
+      sim:run "1min"
+      start "m4"
+      assert.equal("m3", await_leader())
     end)
 
     it("admits an unlisted member whose first request is lost", function()
