@@ -154,6 +154,14 @@ static struct request *add_request(
   return request;
 }
 
+/* Returns NULL if the send is not synchronous, has timed out, or has been proposed already. */
+static struct request *find_announced(struct raft_client *c, uint32_t id)
+{
+  for (struct neap_link *at = c->announced.next; id && at != &c->announced; at = at->next)
+    if (((struct request *)at)->id == id) return (struct request *)at;
+  return NULL;
+}
+
 static void finish_request(struct raft *r, struct request *request, int code)
 {
   neap_event_up(&r->layer, &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
@@ -167,7 +175,8 @@ static void finish_request(struct raft *r, struct request *request, int code)
 static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
-  struct neap_link *lists[] = {&r->client.applying, &r->client.sends, &r->client.reads};
+  struct raft_client *c = &r->client;
+  struct neap_link *lists[] = {&c->applying, &c->sends, &c->announced, &c->reads};
   uint64_t next_deadline = UINT64_MAX;
   for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
     for (struct neap_link *at = lists[i]->next, *next; at != lists[i]; at = next) {
@@ -194,7 +203,8 @@ void raft_client_finish(struct raft *r)
   struct raft_client *c = &r->client;
   finish_applied(r, &c->applying);
   if (!r->snapshot.needs_install) finish_applied(r, &c->reads); /* It may be half installed. */
-  if (!first_of(&c->sends) && !first_of(&c->applying) && !first_of(&c->reads))
+  if (!first_of(&c->announced) && !first_of(&c->sends) && !first_of(&c->applying) &&
+      !first_of(&c->reads))
     neap_timer_stop(&c->deadline_timer);
   uint64_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
   uint64_t entries = last_counter(c) - c->committed;
@@ -215,8 +225,13 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
 {
   struct raft_client *c = &r->client;
   uint32_t done = 0, max_len = raft_body_limit(r) - RAFT_ENTRY_OVERHEAD;
+  struct request *request = find_announced(c, m->request_id);
   if (m->len > RAFT_MAX_PROPOSAL) { /* The channel refuses those of the application. */
-    raft_stop(r, NEAP_CONFIG, "a layer above it has sent a multicast of more than 1 MiB");
+    neap_warn(&r->layer, NULL,
+      "dropping a multicast of %u bytes from a layer above; an entry has at most %d",
+      (unsigned)m->len, RAFT_MAX_PROPOSAL);
+    c->has_lost_proposals |= !request;
+    if (request) finish_request(r, request, NEAP_TOO_BIG);
     return;
   }
   if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
@@ -228,7 +243,10 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
     done += len;
   } while (done < m->len);
   time_proposal(r);
-  if (m->request_id) add_request(r, &c->sends, m->request_id, c->next_timeout, last_counter(c));
+  if (!request) return;
+  request->awaited = last_counter(c);
+  neap_link_remove(&request->link);
+  neap_link_insert_before(&c->sends, &request->link);
 }
 
 static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *event)
@@ -250,7 +268,7 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
 {
   struct raft_client *c = &r->client;
   if (event->kind == NEAP_EVENT_RSVP_REQUEST) {
-    c->next_timeout = event->rsvp_request.timeout;
+    add_request(r, &c->announced, event->rsvp_request.request_id, event->rsvp_request.timeout, 0);
   } else if (event->kind == NEAP_EVENT_FLUSH_SENT) {
     on_flush_sent(r, &event->flush_sent);
   } else if (event->kind == NEAP_EVENT_READ_BARRIER) {
@@ -258,8 +276,8 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
     add_request(r, &c->reads, event->read_barrier.request_id, event->read_barrier.timeout, 0);
     c->has_new_reads = true;
   } else if (event->kind == NEAP_EVENT_MSG_DROPPED && event->msg_dropped.msg->request_id) {
-    uint32_t id = event->msg_dropped.msg->request_id;
-    finish_request(r, add_request(r, &c->sends, id, 0, 0), NEAP_REFUSED);
+    struct request *request = find_announced(c, event->msg_dropped.msg->request_id);
+    if (request) finish_request(r, request, NEAP_REFUSED);
   } else {
     return false;
   }
@@ -405,6 +423,7 @@ void raft_client_open(struct raft *r)
 {
   struct raft_client *c = &r->client;
   neap_timer_init(&r->layer, &c->deadline_timer, on_deadline);
+  neap_link_init(&c->announced);
   neap_link_init(&c->sends);
   neap_link_init(&c->applying);
   neap_link_init(&c->reads);
@@ -416,10 +435,11 @@ void raft_client_open(struct raft *r)
 
 void raft_client_close(struct raft *r)
 {
-  struct neap_link *lists[] = {&r->client.applying, &r->client.sends, &r->client.reads};
+  struct raft_client *c = &r->client;
+  struct neap_link *lists[] = {&c->applying, &c->sends, &c->announced, &c->reads};
   for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
     for (struct request *request; (request = first_of(lists[i])); free(request))
       neap_link_remove(&request->link);
   }
-  raft_segment_free(&r->client.proposals);
+  raft_segment_free(&c->proposals);
 }

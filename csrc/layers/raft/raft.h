@@ -159,13 +159,12 @@ struct raft_client {
   /* When the proposals and barriers began to wait, or last came closer to their end. */
   uint64_t progress_at;
   struct neap_timer deadline_timer;
-  /* Requests of the application, oldest first: sends that are uncommitted, those that are not
-   * applied yet, and read barriers. */
-  struct neap_link sends, applying, reads;
+  /* Requests of the application, oldest first: sends whose message a layer above still has, those
+   * that are uncommitted, those that are not applied yet, and read barriers. */
+  struct neap_link announced, sends, applying, reads;
   uint64_t finished_requests;
-  uint64_t next_timeout;   /* From the rsvp_request event of the next synchronous send. */
   uint64_t read_id;        /* Of the latest READ. */
-  bool has_lost_proposals; /* With an expired session, since the last flush_sent. */
+  bool has_lost_proposals; /* Since the last flush_sent. */
   bool awaits_read, is_read_sent, has_new_reads;
 };
 

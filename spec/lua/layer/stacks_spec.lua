@@ -57,6 +57,51 @@ describe("a Lua layer above raft", function()
     end)
   end
 
+  for _, timeouts in ipairs { { "5s", "100ms" }, { "100ms", "5s" }, { "900ms", "1s" } } do
+    it("leaves each held send its own timeout of " .. table.concat(timeouts, " or "), function()
+      local results, bodies = run({ each_down = function(self, m)
+        self:hold(m)
+        self:after("950ms", function() self:pass_down(m) end)
+      end }, function(ann)
+        local handles, codes = {}, {}
+        for n, timeout in ipairs(timeouts) do
+          handles[n] = ann:send("x" .. n, { rsvp = true, wait = false, timeout = timeout })
+        end
+        for n, handle in ipairs(handles) do
+          local ok, code = handle:wait()
+          codes[n] = ok or code
+        end
+        return unpack(codes)
+      end)
+      for n, timeout in ipairs(timeouts) do
+        assert.equal(timeout:find "ms" and "timeout" or true, results[n])
+      end
+      assert.same({ "x1", "x2" }, bodies)
+    end)
+  end
+
+  for _, extra in ipairs { 4, 100000 } do
+    for _, rsvp in ipairs { true, false } do
+      local kind = rsvp and "a synchronous" or "an ordinary"
+      it(("fails only %s send that it makes %d bytes too big"):format(kind, extra), function()
+        local warnings = {}
+        local results, bodies = run({ each_down = function(self, m)
+          if #m.body > 10 then m = self:clone(m, { body = m.body .. ("y"):rep(extra) }) end
+          self:pass_down(m)
+        end }, function(ann)
+          ann:on("warning", function(warning) table.insert(warnings, warning.text) end)
+          ann:send "before"
+          local _, code = ann:send(("x"):rep(2 ^ 20), { rsvp = rsvp })
+          ann:send "after"
+          return code or select(2, ann:flush_sent()), ann:flush_sent(), ann:is_open()
+        end)
+        assert.same({ rsvp and "too big" or "reset", true, true }, results)
+        assert.same({ "before", "after" }, bodies)
+        assert.matches(("%d bytes"):format(2 ^ 20 + extra), warnings[1])
+      end)
+    end
+  end
+
   it("fails a synchronous send that it drops", function()
     local results = run({ provides = "filter", each_down = function() end },
       function(ann) return ann:send("x", { rsvp = true, timeout = "2s" }) end)
