@@ -103,7 +103,9 @@ static const struct neap_constraint raft_constraints[] = {
 static const struct neap_op raft_ops[] = {
   {"status",
     "Returns the role, term, leader and positions, and the known members. `stalled_for` is set if "
-    "this member's requests, or its messages to that member, make no progress.",
+    "this member's requests, or its messages to that member, make no progress, and "
+    "`leaderless_for` if no leader has committed an entry for longer than an election takes. A "
+    "voter is `reachable` if any packet has lately come from a process with its name.",
     raft_op_status},
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter. The field `changing` of "
@@ -330,6 +332,14 @@ static bool is_leader_silent(const struct raft *r)
          raft_now(r) - r->following.heard_at > r->heartbeat_interval + r->heartbeat_interval / 4;
 }
 
+/* Returns true if the leader has committed an entry in its term, or this member lags too far to
+ * tell. Leaders that are replaced before that do not count. */
+static bool has_working_leader(struct raft *r)
+{
+  if (!r->leader) return false;
+  return r->following.commit > r->commit || raft_log_term(r, r->commit) == r->state.term;
+}
+
 static void send_hello(struct raft *r, struct neap_peer *to)
 {
   struct neap_raft_hdr hdr = {NEAP_RAFT_HELLO, .listed = raft_voters_hash(&r->listed)};
@@ -466,6 +476,7 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->leading.recent_commit[1] = r->leading.recent_commit[0];
   r->leading.recent_commit[0] = r->commit;
   r->client.is_read_sent = false;
+  if (has_working_leader(r)) r->led_at = raft_now(r);
   if (is_leader_silent(r)) send_hello(r, r->leader->peer); /* Refused after a crash. */
   if (layer->stack->transport.fan_out) search_for_voters(r);
   neap_stack_ready(layer->stack);
@@ -510,7 +521,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
     raft_close(layer);
     return code;
   }
-  r->self->heard_at = r->searched_at = raft_now(r);
+  r->self->heard_at = r->searched_at = r->led_at = raft_now(r);
   layer->stack->max_body = RAFT_MAX_PROPOSAL;
   neap_require_names(layer);
   raft_election_open(r);

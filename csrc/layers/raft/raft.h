@@ -234,6 +234,7 @@ struct raft {
   uint64_t waiting_bytes; /* Of the messages that wait in the members' receivers. */
   struct neap_timer tick_timer, election_timer, probe_timer;
   uint64_t tick_due;    /* A tick that is much later reveals a pause. */
+  uint64_t led_at;      /* When this member last had a working leader; see has_working_leader(). */
   uint64_t searched_at; /* Or when this member last had no reason to search for voters. */
   struct neap_rate_limit hello_limit, member_warnings, voter_warnings, snapshot_warnings;
   bool is_leaving, is_stopped;

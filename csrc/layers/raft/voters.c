@@ -21,6 +21,7 @@
 
 enum {
   LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
+  ELECTION_TIMEOUTS = 3, /* An election takes fewer, even with a split vote. */
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };
 
@@ -402,6 +403,15 @@ static void add_stall(const struct raft *r, struct neap_result *result, uint64_t
     neap_result_duration(result, "stalled_for", waited);
 }
 
+/* A voter that has a leader ignores a campaign, but answers the lookups that its silence causes. */
+static bool is_reachable(struct raft *r, const struct raft_member *voter)
+{
+  const struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voter->name);
+  uint64_t limit = neap_max(r->election_timeout, 3 * NEAP_NAME_LOOKUP_INTERVAL);
+  limit += 2 * r->metrics.sync_time.smoothed; /* No campaign runs while a term or vote is synced. */
+  return peer && peer->heard_at && raft_now(r) - peer->heard_at < limit;
+}
+
 static void add_members(struct raft *r, struct neap_result *result)
 {
   raft_each_member (r, member) {
@@ -410,6 +420,7 @@ static void add_members(struct raft *r, struct neap_result *result)
     add_id(result, "storage", member->storage);
     neap_result_bool(result, "voter", member->is_voter);
     if (member == r->self) neap_result_bool(result, "self", true);
+    if (member->is_voter && is_reachable(r, member)) neap_result_bool(result, "reachable", true);
     if (member->peer) neap_result_duration(result, "silent_for", raft_now(r) - member->heard_at);
     if (!raft_stream_is_idle(member)) add_stall(r, result, member->sender.progress_at);
     if (r->role == RAFT_LEADER)
@@ -451,6 +462,8 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   neap_result_uint(
     result, "proposals", proposals->first + proposals->count - 1 - r->client.committed);
   if (raft_client_is_waiting(r)) add_stall(r, result, r->client.progress_at);
+  if (r->tick_due - r->led_at > ELECTION_TIMEOUTS * r->election_timeout) /* Not by a pause. */
+    neap_result_duration(result, "leaderless_for", raft_now(r) - r->led_at);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
   neap_result_list(result, "members");
   (r->state.cluster ? add_members : add_founders)(r, result);

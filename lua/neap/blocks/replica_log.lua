@@ -101,16 +101,23 @@ end
 function Log:describe_wait()
   local layer, silent = self.channel.raft, {}
   local status, patience = layer:status(), quantity.ns(layer.election_timeout)
-  if status.leader and status.applied_index < status.commit_index then
+  local leader = not status.leaderless_for and status.leader
+  -- Under load, some entries are always being applied.
+  local awaits_apply = status.applied_index < status.commit_index
+    and (status.proposals == 0 or status.stalled_for)
+  if leader and awaits_apply then
     return "this member has committed entries that it has not applied; does apply or watch wait?"
-  elseif status.leader and status.role ~= "leader" then
-    return ("no answer from the leader %s"):format(status.leader)
+  elseif leader and status.role ~= "leader" then
+    return ("no answer from the leader %s"):format(leader)
+  elseif status.leader and not leader then
+    return ("no working leader for %s"):format(status.leaderless_for)
   end
   for _, member in ipairs(status.members) do
-    local is_heard = member.self or member.silent_for and quantity.ns(member.silent_for) < patience
+    local is_heard = member.self or not leader and member.reachable
+      or member.silent_for and quantity.ns(member.silent_for) < patience
     if member.voter and not is_heard then table.insert(silent, member.name) end
   end
-  return (status.leader and "no majority" or "no leader")
+  return (leader and "no majority" or "no leader")
     .. (silent[1] and "; no answer from " .. table.concat(silent, ", ") or "")
 end
 

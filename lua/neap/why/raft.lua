@@ -2,9 +2,11 @@
 -- voters, or its own application.
 --
 -- Only a leader hears from all members regularly. A follower can judge only its leader, and a
--- member without a leader hears the others that have none.
+-- member without a leader hears the others that have none. A voter that it does not hear may thus
+-- be healthy, and follow a leader that this member cannot reach.
 
 local Answer = require "neap.why.answer"
+local discovery = require "neap.why.discovery"
 local member = require "neap.why.member"
 local text = require "neap.why.text"
 
@@ -12,6 +14,8 @@ local raft = {}
 
 -- A follower has lost touch with its leader after this many heartbeat intervals. A guess.
 local MISSED_HEARTBEATS = 4
+-- Recovery can lose entries, so it is mentioned only after more time than a reboot takes.
+local RECOVERY_HINT_NS = 600e9
 
 -- Returns the records of the voters that the member has not heard lately, and the number of voters.
 local function missing_voters(snapshot, channel, status)
@@ -32,6 +36,15 @@ local function names_of(records)
   return text.names(names)
 end
 
+local function voters_of(status)
+  local voters = {}
+  for _, other in ipairs(status.members) do
+    if other.voter then table.insert(voters, other) end
+  end
+  table.sort(voters, function(a, b) return a.name < b.name end)
+  return voters
+end
+
 local function has_new_storage(status, voter)
   for _, other in ipairs(status.members) do
     if other.name == voter.name and not other.voter then return true end
@@ -39,8 +52,10 @@ local function has_new_storage(status, voter)
   return false
 end
 
-local function add_missing(answer, snapshot, channel, status, voter)
-  local name = voter.name
+-- Adds what is known about a voter. One that `may_be_healthy` is left out unless it has a fault.
+local function add_voter(answer, snapshot, channel, status, voter, may_be_healthy)
+  local name, findings = voter.name, member.findings(snapshot, channel, voter.name)
+  if may_be_healthy and not member.has_fault(findings) then return end
   answer:blame(name)
   if has_new_storage(status, voter) then
     answer.cause = answer.cause or "restarted"
@@ -53,7 +68,7 @@ local function add_missing(answer, snapshot, channel, status, voter)
   if voter.silent_for then
     answer:add("%s last heard from %s %s ago", channel.name, name, text.elapsed(voter.silent_for))
   end
-  answer:add_findings(member.findings(snapshot, channel, name))
+  answer:add_findings(findings)
 end
 
 local function without_cluster(status, name, missing)
@@ -67,21 +82,60 @@ local function without_cluster(status, name, missing)
   return Answer.problem("%s is not a listed voter, and no leader has contacted it", name)
 end
 
-local function without_leader(status, name, missing, count)
-  local majority = math.floor(count / 2) + 1
-  if count - #missing >= majority then
-    return Answer.ok("%s has no leader in term %d; an election is under way", name, status.term)
+-- A learner asks no voter for an answer, so it can only miss the one that it heard last.
+local function learner_without_leader(status, name, missing)
+  local last
+  for _, voter in ipairs(missing) do
+    if voter.silent_for and (not last or voter.silent_for.ns < last.silent_for.ns) then
+      last = voter
+    end
   end
-  return Answer.problem("%s has no leader in term %d: it hears %d of %s and needs %d; missing: %s",
-    name, status.term, count - #missing, text.count(count, "voter"), majority, names_of(missing))
-    :add "if a majority of the voters is lost for good, see `neap help recover`"
+  return Answer.problem("%s is a learner without a leader in term %d; it does not hear %s", name,
+    status.term, names_of(missing)), { last }
+end
+
+local function without_leader(snapshot, channel, status, silent, count)
+  local name, majority, missing, reachable = channel.name, math.floor(count / 2) + 1, {}, {}
+  for _, voter in ipairs(silent) do
+    local is_reachable = voter.reachable and not has_new_storage(status, voter)
+    table.insert(is_reachable and reachable or missing, voter)
+  end
+  local answer
+  if not status.leader and count - #silent < majority and missing[1] then
+    if status.role == "learner" then return learner_without_leader(status, name, missing) end
+    answer = Answer.problem(
+      "%s has no leader in term %d: it hears %d of %s and needs %d; missing: %s", name, status.term,
+      count - #silent, text.count(count, "voter"), majority, names_of(missing))
+    if reachable[1] then
+      answer:add("%s can be reached, and may follow a leader that %s does not hear",
+        names_of(reachable), name)
+    elseif status.leaderless_for and status.leaderless_for.ns > RECOVERY_HINT_NS then
+      answer:add "if a majority of the voters is lost for good, see `neap help recover`"
+    end
+    return answer, missing
+  end
+  if not status.leaderless_for then
+    return Answer.ok("%s has no leader in term %d; an election is under way", name, status.term),
+      missing
+  end
+  answer = Answer.problem("%s has had no working leader for %s, and is in term %d", name,
+    text.elapsed(status.leaderless_for), status.term)
+  answer:add("a leader needs answers from %d of the voters %s within raft.election_timeout (%s)",
+    majority, names_of(voters_of(status)), snapshot:read(channel, "raft", "election_timeout"))
+  answer:add("that takes a round trip and a sync, which takes %s at %s",
+    text.elapsed(snapshot:number(channel, "raft", "sync_time")), name)
+  -- Under a leader, a follower does not hear the other voters, and a new leader has yet to.
+  return answer:suggest "check the network and the disks, or raise raft.election_timeout",
+    status.leader and {} or missing
 end
 
 -- Returns the problem with the voters or the leader, if any, and the members that are missing.
 local function explain_quorum(snapshot, channel, status)
   local name, missing, count = channel.name, missing_voters(snapshot, channel, status)
   if status.role == "founding" then return without_cluster(status, name, missing), missing end
-  if not status.leader then return without_leader(status, name, missing, count), missing end
+  if not status.leader or status.leaderless_for then
+    return without_leader(snapshot, channel, status, missing, count)
+  end
   if status.role == "leader" then
     return missing[1] and Answer.problem("%s leads term %d with %d of %s%s; missing: %s", name,
       status.term, count - #missing, text.count(count, "voter"),
@@ -98,6 +152,25 @@ local function explain_quorum(snapshot, channel, status)
     if is_leader and other.silent_for and other.silent_for.ns > limit then
       return Answer.problem("%s no longer hears its leader %s", name, other.name), { other }
     end
+  end
+end
+
+-- Adds the voters that are missing, and the faults of the others if there is no working leader.
+local function add_voters(answer, snapshot, channel, status, missing)
+  local is_alone = false
+  if not status.leader and missing[1] and not snapshot:transport_status(channel).multicast then
+    is_alone = not snapshot:inspect(channel, snapshot:transport(channel), "list_addresses")[1]
+    if is_alone then
+      answer:add("%s has discovered no other member, so it cannot tell which voters run",
+        channel.name)
+    end
+    discovery.explain(answer, snapshot, channel)
+  end
+  for _, voter in ipairs(missing) do
+    add_voter(answer, snapshot, channel, status, voter, is_alone)
+  end
+  for _, voter in ipairs(status.leaderless_for and voters_of(status) or {}) do
+    if not voter.self then add_voter(answer, snapshot, channel, status, voter, true) end
   end
 end
 
@@ -155,9 +228,7 @@ function raft.explain(snapshot, channel)
   answer = answer or explain_streams(snapshot, channel, status)
   if answer then
     if waits then answer:add("%s", waits) end
-    for _, voter in ipairs(missing or {}) do
-      add_missing(answer, snapshot, channel, status, voter)
-    end
+    add_voters(answer, snapshot, channel, status, missing or {})
   elseif waits and status.stalled_for then
     answer = Answer.problem("%s, with no progress for %s", waits, text.elapsed(status.stalled_for))
   elseif waits then
@@ -185,13 +256,8 @@ end
 function raft.describe(snapshot, channel)
   local status = snapshot:inspect(channel, "raft", "status")
   if not status.leader then return nil end
-  local voters = {}
-  for _, other in ipairs(status.members) do
-    if other.voter then table.insert(voters, other.name) end
-  end
-  table.sort(voters)
   local answer = Answer.ok("%s leads term %d; the voters are %s", status.leader, status.term,
-    text.names(voters))
+    names_of(voters_of(status)))
   if not snapshot:member(status.leader, channel.group) then
     answer:add("only %s knows whether all of them respond", status.leader)
   end

@@ -67,6 +67,44 @@ describe("a replicated state machine", function()
     assert.equal(3, (g:call(function() return g.ann:submit(2) end)))
   end)
 
+  -- Returns the detail with which a write at `name` times out.
+  local function time_out(g, name)
+    return (select(3, g:call(function() return g[name]:submit(1, { timeout = "730ms" }) end)))
+  end
+
+  local function leader_and_followers(g)
+    local names = { replicas.leader(g) }
+    for _, name in ipairs(g.names) do names[#names + 1] = name ~= names[1] and name or nil end
+    return unpack(names)
+  end
+
+  case("names only the leader if the link to it is cut", {}, function(g)
+    local leader, follower = leader_and_followers(g)
+    g.sim:partition({ leader }, { follower })
+    g:run "3s"
+    assert.equal("no leader; no answer from " .. leader, time_out(g, follower))
+  end)
+
+  case("says that leaders do not last", {}, function(g)
+    g.sim:drop { layer = "raft", type = "ack" }
+    g:run "10s"
+    for _ = 1, 10 do
+      local detail = time_out(g, "ann")
+      assert(detail:find "^no leader" or detail:find "^no working leader for ", detail)
+    end
+  end)
+
+  case("blames apply only if a write waits for it",
+    { before_apply = function(_, amount) neap.sleep(amount == 2 and "20ms" or "10s") end },
+    function(g)
+      local leader, follower, other = leader_and_followers(g)
+      g.sim:cut { from = follower, to = leader }
+      for _ = 1, 50 do g.sim:spawn(function() g[other]:submit(2) end) end
+      expect.has(time_out(g, follower), "no answer from the leader " .. leader)
+      g:run "1s"
+      expect.has(time_out(g, other), "does apply or watch wait?")
+    end)
+
   case("refuses a write or a lock's name that no entry can hold", {}, function(g)
     local text, map = ("x"):rep(2 ^ 20), g.ann:map "m"
     assert.equal("too big", (select(2, g:call(function() return g.ann:submit(text) end))))

@@ -6,9 +6,9 @@ local why = require "neap.why"
 
 local NAMES = { "ann", "bob", "cho" }
 
-local function join(sim, name, on)
-  return sim:join("g", { stack = "raft", name = name, with = { raft = { voters = "ann,bob,cho" } },
-    on = on or { message = function() end } })
+local function join(sim, name, on, stack)
+  return sim:join("g", { stack = stack or "raft", name = name,
+    with = { raft = { voters = "ann,bob,cho" } }, on = on or { message = function() end } })
 end
 
 local function new_sim(options)
@@ -52,6 +52,8 @@ describe("why, on the raft stack #once", function()
     expect.has(why(leader).summary, "with 2 of 3 voters; missing: " .. follower.name)
     assert.equal("paused", why(leader).cause)
     assert.is_false(why(other).stuck)
+    sim:run "10s"
+    assert.is_nil(tostring(why(follower)):find "working leader")
   end)
 
   it("says what proposals and barriers wait for without a majority", function()
@@ -71,6 +73,87 @@ describe("why, on the raft stack #once", function()
     sim:run "3s"
     assert.is_false(why(nil, leader).stuck)
   end)
+
+  local ENDLESS_ELECTIONS = {
+    ["votes are lost"] = function(sim) sim:drop { layer = "raft", type = "vote_ok" } end,
+    ["acks are lost"] = function(sim) sim:drop { layer = "raft", type = "ack" } end,
+    ["syncs are too slow"] = function(sim) sim:set { sync_time = "3s" } end,
+    ["the latency is too high"] = function(sim) sim:set { latency = "1500ms" } end,
+  }
+  for cause, inject in pairs(ENDLESS_ELECTIONS) do
+    it("reports elections that never end because " .. cause, function()
+      local sim, leader, follower = new_cluster { seed = #cause }
+      inject(sim)
+      assert(leader.raft:transfer())
+      sim:run "20s"
+      for _ = 1, 40 do
+        sim:run "270ms"
+        local answer = why(follower)
+        assert(answer.stuck, tostring(answer))
+        expect.has(answer.summary, "has had no working leader for ")
+        expect.has(tostring(answer), "election_timeout")
+        if not cause:find "lost" then assert.same({}, answer.responsible) end
+      end
+    end)
+  end
+
+  for seed = 1, 3 do
+    it("does not call an ordinary election stuck, with seed " .. seed, function()
+      local sim, leader, follower = new_cluster { seed = seed, latency = seed * 10 .. "ms" }
+      sim:kill(leader)
+      for _ = 1, 100 do
+        sim:run "50ms"
+        local text = tostring(why(follower))
+        assert(not text:find "working leader", text)
+      end
+    end)
+
+    it("blames only the leader if the link to it is cut, with seed " .. seed, function()
+      local sim, leader, follower, other = new_cluster { seed = seed }
+      local dan = join(sim, "dan")
+      sim:run "1s"
+      sim:partition({ leader.name }, { follower.name, "dan" })
+      sim:run "2s"
+      for _ = 1, 20 do
+        sim:run "770ms"
+        assert.same({ leader.name }, why(follower).responsible)
+        assert.same({ leader.name }, why(dan).responsible)
+        expect.has(tostring(why(follower)), other.name .. " can be reached")
+      end
+    end)
+  end
+
+  it("mentions recovery only after a long time without a majority", function()
+    local sim, leader, follower, other = new_cluster()
+    sim:kill(leader)
+    sim:kill(other)
+    sim:run "1min"
+    assert.is_nil(tostring(why(follower)):find "recover")
+    sim:run "10min"
+    expect.has(tostring(why(follower)), "neap help recover")
+  end)
+
+  for transport, outcome in pairs { tcp = "refuses connections", udp = "has not answered" } do
+    it("says that the only seed is down, over " .. transport, function()
+      local sim, members = new_sim(), {}
+      local stack = neap.stack(function(s)
+        return s.extend("raft", { s.replace("ping", s.tcpping { initial_hosts = "ann" }),
+          transport == "tcp" and s.over_tcp {} or s.udp { multicast = false, bind_port = 7800 } })
+      end)
+      for _, name in ipairs(NAMES) do join(sim, name, nil, stack) end
+      sim:run "3s"
+      for _, name in ipairs(NAMES) do sim:kill(name) end
+      for _, name in ipairs { "bob", "cho", "dan" } do
+        members[name] = join(sim, name, nil, stack)
+      end
+      sim:run "10s"
+      for _, name in ipairs { "bob", "dan" } do
+        local answer = why(members[name])
+        expect.has(tostring(answer), "seed 10.0.0.1:7800 " .. outcome)
+        assert.same({ "ann" }, answer.responsible)
+      end
+    end)
+  end
 
   it("does not call a proposal stuck that is on its way", function()
     local _, leader = new_cluster()
