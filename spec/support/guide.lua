@@ -69,8 +69,8 @@ end
 
 local function run_command(run, command)
   local output, status
-  command.line = command.line:gsub("^kill %%(%d)$", function(job)
-    return "kill " .. run.pids[tonumber(job)]
+  command.line = command.line:gsub("^kill .*", function(line)
+    return (line:gsub("%%(%d)", function(job) return run.pids[tonumber(job)] end))
   end)
   if run.hosts then command.line = run.hosts.prefix(command.host) .. " " .. command.line end
   if command.line:find "&$" then
