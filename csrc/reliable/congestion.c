@@ -323,7 +323,8 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   neap_estimate_add_timing(u.e, sample, (double)(is_off ? limits->max_window : window), u.packet);
   if (is_off) return;
   scale_windows(c, neap_estimate_round_trip(u.e) / (u.e->rtt + previous_lateness));
-  if (u.e->min_rtt > previous_min_rtt) c->plateau = 0; /* A longer route holds more. */
+  /* A longer route holds more. */
+  if (u.e->min_rtt > previous_min_rtt + u.e->deviation) c->plateau = 0;
   if (!sample->bytes) return;
   /* Data that was sent before a reduction says nothing about its effect. */
   if (c->sampled_at >= c->reduced_at) adjust_window(u, limits->mode);

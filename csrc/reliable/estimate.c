@@ -139,6 +139,9 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   if (is_first || (sample->is_drained && neap_estimate_is_outdated(e, sample->now))) {
     e->min_rtt = e->base_rtt = rtt_envelope(e);
     e->safe_rtt = 0;
+  } else if (sample->is_drained && rtt_envelope(e) > e->min_rtt) {
+    e->min_rtt = fmin(e->min_rtt + e->deviation / DEVIATION_SAMPLES, rtt_envelope(e));
+    e->base_rtt = fmax(e->base_rtt, e->min_rtt);
   }
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
   /* If the route has become shorter, so has the RTT at a full queue. */

@@ -1,5 +1,6 @@
 -- Points of the sweep at which the rate once collapsed.
 
+local Member = require "sweep.member"
 local Simulated = require "sweep.simulated"
 local points = require "sweep.points"
 local properties = require "sweep.properties"
@@ -69,6 +70,27 @@ describe("loss recovery #once", function()
       table.sort(results, function(a, b) return a.ratio < b.ratio end)
       local median = results[(#results + 1) / 2]
       assert(median.ratio <= case.limit, median.text)
+    end)
+  end
+
+  -- The sweep's trials are too short to meet the rare lucky samples that lower the path's RTT.
+  for _, name in ipairs { "mbit=200,rtt=5,jitter=18,loss=20,burst=8",
+    "mbit=100,rtt=10,jitter=40,loss=10,burst=4" } do
+    it("keeps its rate for 1,200 round trips at " .. name, function()
+      for seed = 1, 3 do
+        local point = points.parse(("ucast,size=30000,%s,seed=%d"):format(name, seed))
+        local sender, seconds = Member.roles(point), 600 * points.round_trip(point)
+        local bed = Simulated.open(point, { with = {}, senders = { sender } })
+        bed:set_faults(point.loss, point.reorder)
+        bed:send(sender, { size = point.size })
+        bed:run(seconds)
+        local before = bed:status(bed.target).bytes[sender]
+        bed:run(seconds)
+        local rate = (bed:status(bed.target).bytes[sender] - before) / seconds
+        bed:close()
+        local share = rate / points.capacity(point) / (1 - point.loss / 100)
+        assert(share >= 0.7, ("seed %d: %.2f of the usable capacity"):format(seed, share))
+      end
     end)
   end
 end)
