@@ -38,6 +38,7 @@ struct request {
   uint64_t deadline;
   uint64_t awaited; /* The counter of a send's last entry, or a barrier's read id, or 0. */
   uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
+  int code;         /* Its result at that time. */
 };
 
 static struct request *first_of(const struct neap_link *list)
@@ -194,7 +195,7 @@ static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
 static void finish_applied(struct raft *r, struct neap_link *list)
 {
   for (struct request *q; (q = first_of(list)) && q->index && q->index <= r->applied;)
-    finish_request(r, q, 0);
+    finish_request(r, q, q->code);
 }
 
 /* Ends the requests whose entries have been applied, and lets the application make more. */
@@ -254,10 +255,10 @@ static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *ev
   struct raft_client *c = &r->client;
   struct request *request =
     add_request(r, &c->sends, event->request_id, event->timeout, last_counter(c));
-  if (c->has_lost_proposals)
-    finish_request(r, request, NEAP_RESET);
-  else if (!last_counter(c))
-    finish_request(r, request, 0);
+  /* A leave relies on this wait, so the other proposals are committed even if some were lost. */
+  request->code = c->has_lost_proposals ? NEAP_RESET : 0;
+  if (!last_counter(c))
+    finish_request(r, request, request->code);
   else if (last_counter(c) == c->committed)
     raft_client_on_committed(r, c->committed);
   c->has_lost_proposals = false;

@@ -102,6 +102,20 @@ describe("a Lua layer above raft", function()
     end
   end
 
+  it("lets a leave commit the sends that follow one which it has made too big", function()
+    local _, bodies = run({ each_down = function(self, m)
+      self:pass_down(#m.body > 1000 and self:clone(m, { body = m.body .. "y" }) or m)
+    end }, function(ann)
+      if ann.raft.leader == "ann" then assert(ann.raft:transfer "cho") end
+      ann:on("warning", function() end)
+      ann:send(("x"):rep(2 ^ 20))
+      neap.sleep "5s"
+      for _ = 1, 50 do ann:send(("x"):rep(1000)) end
+      return ann:leave()
+    end)
+    assert.equal(50, #bodies)
+  end)
+
   it("fails a synchronous send that it drops", function()
     local results = run({ provides = "filter", each_down = function() end },
       function(ann) return ann:send("x", { rsvp = true, timeout = "2s" }) end)
