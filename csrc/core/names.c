@@ -42,12 +42,15 @@ bool neap_require_names(struct neap_layer *layer)
   return true;
 }
 
-struct neap_addr neap_name_address(const char *name)
+struct neap_addr neap_name_address(const struct neap_stack *stack, const char *name)
 {
   struct neap_addr addr = {.kind = NEAP_ADDR_UUID};
   uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a */
   for (; *name; name++) hash = (hash ^ (uint8_t)*name) * 0x100000001b3u;
-  for (int i = 0; i < 8; i++) addr.bytes[8 + i] = (uint8_t)(hash >> 8 * i);
+  for (int i = 0; i < 8; i++) {
+    addr.bytes[i] = (uint8_t)(stack->names.scope >> 8 * i);
+    addr.bytes[8 + i] = (uint8_t)(hash >> 8 * i);
+  }
   return addr;
 }
 
@@ -63,7 +66,7 @@ struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name)
     if (is_silent && !peer->self) neap_look_up_names(layer);
     return peer;
   }
-  struct neap_addr addr = neap_name_address(name);
+  struct neap_addr addr = neap_name_address(stack, name);
   addr.words[0] = stack->self->addr.words[0]; /* The prefix of a Neap member. */
   if (!(peer = neap_peer_intern(stack, &addr))) return NULL;
   peer->is_placeholder = true;

@@ -42,8 +42,8 @@ NEAP_EXPORT struct neap_peer *neap_peer_find_named(struct neap_stack *stack, con
 
 /* ---- For the transport and the discovery layer ---- */
 
-/* Returns the destination of a packet that is for any member with this name. */
-struct neap_addr neap_name_address(const char *name);
+/* Returns the destination of a packet for any member with this name and stack->names.scope. */
+struct neap_addr neap_name_address(const struct neap_stack *stack, const char *name);
 
 enum { NEAP_NAME_QUEUE_MESSAGES = 256, NEAP_NAME_QUEUE_BYTES = 1 << 20 };
 

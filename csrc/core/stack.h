@@ -274,6 +274,7 @@ struct neap_stack {
   struct {
     bool required; /* See neap_require_names(). */
     uint64_t next_lookup;
+    uint64_t scope; /* Identifies the installation in which the names are unique; 0 if unknown. */
   } names;
 
   /* The first rule of core/layer.h that a layer has broken while world->checking was set. `check`

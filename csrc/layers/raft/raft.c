@@ -523,6 +523,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   }
   r->self->heard_at = r->searched_at = r->led_at = raft_now(r);
   layer->stack->max_body = RAFT_MAX_PROPOSAL;
+  layer->stack->names.scope = r->state.cluster;
   neap_require_names(layer);
   raft_election_open(r);
   neap_timer_init_background(layer, &r->tick_timer, on_tick);

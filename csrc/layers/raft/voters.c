@@ -238,7 +238,7 @@ static uint64_t accepted_set(const struct raft *r)
 static void join_cluster(struct raft *r, uint64_t cluster)
 {
   NEAP_ASSERT(!r->state.cluster && !r->log.last);
-  r->state.cluster = cluster;
+  r->layer.stack->names.scope = r->state.cluster = cluster;
   r->state.term = 1;
   raft_log_promise(r);
   if (cluster != accepted_set(r)) return;

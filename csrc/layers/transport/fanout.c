@@ -17,8 +17,8 @@
  * An address can pass to a process of another installation, which must not be drawn into the group.
  * Unless a configured seed has the same address, a search therefore goes to a cached, former or
  * recorded address as a unicast to the member that had it. Any other member drops that packet, also
- * if it runs JGroups. In a stack that has names instead of views, the packet to a cached address is
- * for that name, so that it still arrives after a restart.
+ * if it runs JGroups. If the stack knows the scope of its names, as with raft, the packet to a
+ * cached address is for that name in that scope, so that it still arrives after a restart.
  *
  * Invariant: a multicast goes to the view that was current when it entered the bundler. */
 
@@ -157,8 +157,9 @@ static void collect_search(struct neap_transport *t)
   collect_seeds(t);
   neap_each_peer (&t->layer, p) {
     if (!p->known || (p->is_leaving && !neap_in_view(t->fan_out_view, p->peer))) continue;
-    bool is_named = t->layer.stack->names.required && !t->fan_out_view && p->peer->name[0];
-    struct neap_addr member = is_named ? neap_name_address(p->peer->name) : p->peer->addr;
+    bool is_named = t->layer.stack->names.scope && p->peer->name[0];
+    struct neap_addr member =
+      is_named ? neap_name_address(t->layer.stack, p->peer->name) : p->peer->addr;
     add_to_search(t, (struct neap_seed){p->physical_addr, member, UINT64_MAX});
   }
   if (!t->search.count) return;

@@ -103,7 +103,7 @@ static bool is_other_target(const struct neap_transport *t, const struct neap_ad
 {
   const struct neap_peer *self = t->layer.stack->self;
   if (neap_addr_none(dest) || neap_addr_equal(dest, &self->addr)) return false;
-  struct neap_addr name = neap_name_address(self->name);
+  struct neap_addr name = neap_name_address(t->layer.stack, self->name);
   return !neap_addr_equal(dest, &t->physical_addr) && !neap_addr_equal(dest, &name);
 }
 

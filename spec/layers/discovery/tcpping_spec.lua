@@ -326,6 +326,19 @@ for _, transport in ipairs { "tcp", "udp" } do
         await_leader()
       end)
 
+      it("ignores a namesake that takes the address of a voter after " .. pause, function()
+        create("m1,m2,m3", "m1", { count = 3, seed = seed })
+        await_leader()
+        sim:run "10s"
+        sim:kill "m3"
+        sim:wipe "m3"
+        sim:run(pause)
+        local other = sim:join("g", { stack = stack, name = "m3",
+          with = { raft = { voters = "m3,x,y" }, tcpping = { initial_hosts = "m3" } } })
+        sim:run "2min"
+        assert.equal("", other.raft.leader)
+      end)
+
       it("finds the leader for a learner that hears a voter cut off for " .. pause, function()
         create("m1,m2,m3", "m1,m2,m3", { count = 4, seed = seed })
         sim:run "10s"
