@@ -139,8 +139,10 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   if (is_first || (sample->is_drained && neap_estimate_is_outdated(e, sample->now))) {
     e->min_rtt = e->base_rtt = rtt_envelope(e);
     e->safe_rtt = 0;
-  } else if (sample->is_drained && rtt_envelope(e) > e->min_rtt) {
-    e->min_rtt = fmin(e->min_rtt + e->deviation / DEVIATION_SAMPLES, rtt_envelope(e));
+  } else if (sample->is_drained) {
+    /* The envelope would be too high, since the deviation may stem from the drained queue. */
+    double rise = fmin(e->rtt + e->deviation / 2 - e->min_rtt, e->deviation / DEVIATION_SAMPLES);
+    e->min_rtt += fmax(rise, 0);
     e->base_rtt = fmax(e->base_rtt, e->min_rtt);
   }
   e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
