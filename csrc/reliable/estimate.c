@@ -38,7 +38,7 @@ enum {
 #define LOSS_THRESHOLD 0.02
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
-#define MAX_EXCUSED_LOSS 0.1    /* Above the random loss, after MAX_SUSPECT_PACKETS. */
+#define MAX_EXCUSED_LOSS 0.1    /* Of MAX_SUSPECT_PACKETS, beyond the random loss. */
 #define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
 
 /* Adds `loss` to `sum`, of which the fraction `keep` remains. */
@@ -225,7 +225,7 @@ double neap_estimate_suspicion(const struct neap_estimate *e)
     struct neap_loss known = {e->before_suspect.sent + burst, e->before_suspect.lost + burst / 2};
     /* A sender near the capacity adds nothing to `random`, so an empty history would excuse heavy
      * loss for ever. Doubting it at once would make a sender that starts late starve. */
-    double max = e->suspect.sent > sent ? p + MAX_EXCUSED_LOSS : 1;
+    double max = e->suspect.sent > sent ? p + MAX_EXCUSED_LOSS * sent / e->suspect.sent : 1;
     p = fmin(fmin(neap_loss_fraction(known), max), NEAP_MAX_RANDOM_LOSS);
     sent *= 1 + fmin(sent / known.sent, 1);
     /* A fast sender meets rare long bursts more often. A path without loss has shown none. */

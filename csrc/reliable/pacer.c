@@ -53,11 +53,12 @@
 /* A shorter delay on the return path may be jitter. Subtracting it would make the RTTs too uniform,
  * and the controller would take the jitter that remains for a queue. */
 #define MIN_RETURN_DELAY NEAP_MS(20)
-#define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
-#define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
-#define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
-#define MIN_COAST_LOSS 0.005   /* With less random loss, reports are rarely missing. */
-#define MAX_PROBED_LOSS 0.05   /* More may be an overflow, which reports would worsen. A guess. */
+#define REPLY_TIME_DECAY 0.875   /* Per report; the gain of RFC 6298. */
+#define SHRINKING_GAIN 0.7       /* Of the delivery rate, while a queue shrinks. */
+#define COAST_GAIN 1.25          /* Of the measured rate, which a stall may have lowered. */
+#define MIN_COAST_LOSS 0.005     /* With less random loss, reports are rarely missing. */
+#define MIN_PATH_COAST_LOSS 0.05 /* The same for a path that has probes of its own. */
+#define MAX_PROBED_LOSS 0.05     /* More may be an overflow, which reports would worsen. A guess. */
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -85,7 +86,7 @@ enum {
   PACED_PROBES_PER_WINDOW = 8,
   /* Coasting lasts for this many probes, or if MAX_COAST_TIME is too short, for half as many. */
   COAST_PROBES = 24,
-  /* The probes to a whole group that fit into the smallest flight, and into the coasting. */
+  /* The probes that fit into the smallest flight of a group, and into the coasting. */
   GROUP_PROBES = 3,
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
@@ -127,9 +128,9 @@ static uint64_t preferred_probe_step(const struct neap_pacer *p)
   return PACKETS_PER_REPORT * counted_packet_size(p) * p->path_count;
 }
 
-/* Returns the bytes that may be in flight on `path`. If that is more than its congestion window,
- * only the pacing rate enforces the latter. A smaller amount would need so many probes that, in a
- * large group, the reports would outweigh the data. */
+/* Returns the bytes that may be in flight on `path` between probes to the whole group. That can be
+ * more than its congestion window. A smaller amount would need so many probes that, in a large
+ * group, the reports would outweigh the data. */
 static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *path)
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
@@ -231,13 +232,30 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   uint64_t rtt = neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * base_rtt(path)));
   if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * base_rtt(path));
   double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
-  if (path->congestion.window < window) /* Only the rate can enforce so small a window. */
+  if (path->congestion.window < window) /* The flight alone would not enforce this window. */
     ns_per_byte = 1 / window_rate(path, counted_packet_size(p));
   else if (rtt <= BURST_TIME)
     return;
   if (ns_per_byte <= p->ns_per_byte) return;
   p->ns_per_byte = ns_per_byte;
   p->pacing_path = path;
+}
+
+/* Restricts the flight to the congestion window of the path that gets probes of its own. A rate
+ * that is derived from the RTT lags behind a queue, and alone would make it oscillate and overflow.
+ * What was sent before the path got those probes is reported late, and does not count. */
+static void follow_pacing_path(struct neap_pacer *p)
+{
+  const struct neap_path *path = p->pacing_path;
+  uint64_t edge = neap_max(path->cleared, p->paced_from) +
+                  neap_max(path->congestion.window, GROUP_PROBES * p->path_probe_step);
+  if (edge >= p->edge) return;
+  p->edge = edge;
+  p->slowest = path;
+  if (neap_estimate_random_loss(&path->congestion.estimate) > MIN_PATH_COAST_LOSS)
+    limit_coasting(p, path, edge - path->cleared);
+  else
+    p->coast_edge = edge;
 }
 
 /* Returns the most bytes that may be in flight. Paced data is spread over the round trip, so a
@@ -285,6 +303,7 @@ static inline double current_ns_per_byte(const struct neap_pacer *p)
 static void follow_paths(struct neap_pacer *p)
 {
   double old_ns_per_byte = current_ns_per_byte(p);
+  const struct neap_path *old_pacing_path = p->pacing_path;
   p->slowest = p->pacing_path = NULL;
   p->edge = p->coast_edge = UINT64_MAX;
   p->cleared = p->sent;
@@ -320,7 +339,11 @@ static void follow_paths(struct neap_pacer *p)
   uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
   p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
   p->path_probe_step = neap_max(step, PACKETS_PER_REPORT * counted_packet_size(p));
-  if (!p->pacing_path || 2 * p->path_probe_step > p->probe_step) p->path_probe_step = UINT64_MAX;
+  if (p->pacing_path != old_pacing_path) p->paced_from = p->sent;
+  if (p->pacing_path && 2 * p->path_probe_step <= p->probe_step)
+    follow_pacing_path(p);
+  else
+    p->path_probe_step = UINT64_MAX;
 }
 
 /* Ends or drops the drain. Its period stays, so that the next one continues the backoff. */
@@ -791,9 +814,12 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
   /* The window has shrunk. A repair that is lost now would be repeated only after all of these. */
   if (batch_size(&p->repairs) > 2 * max_repair_bytes(p) + packet_size(p)) drop_repairs(p);
-  /* Only the answer to a path's own probe is ahead of `probed`. */
-  if (report.sent > p->probed && neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
-    send_probe(p);
+  if (report.sent > p->probed) { /* This answers a path's own probe. */
+    if (neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
+      send_probe(p);
+    else if (p->edge > edge && p->cleared >= p->probed)
+      neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
+  }
   neap_pacer_run(p);
   return true;
 }

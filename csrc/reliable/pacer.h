@@ -39,9 +39,10 @@
  * pacer follows the slowest path (compare pgmcc, Rizzo 2000). It stops waiting for a receiver that
  * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
  * Such a receiver still blocks the application once max_window bytes are unreported. A large group
- * is probed rarely, so the path that sets the rate gets further probes of its own. If these find no
- * congestion, the group is probed once per round trip. Windows that have all been reduced would
- * otherwise recover one after another.
+ * is probed rarely, so the path that sets the rate gets further probes of its own, and its reports
+ * open the window, like those of pgmcc's acker. If they show no congestion, the group is probed
+ * once per round trip. Windows that have all been reduced would otherwise recover one after
+ * another.
  *
  * JGroups members do not answer probes, so a pacer that sends to them has no paths. It then holds
  * back only the messages that would not fit their receive windows.
@@ -148,6 +149,7 @@ struct neap_pacer {
   uint64_t sent, direct;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
   uint64_t path_probed;             /* The same, including the probes to a single path. */
+  uint64_t paced_from;              /* `sent` when `pacing_path` last changed. */
   uint64_t probed_at;               /* Time of the last probe to all paths. */
   uint64_t limited_at;              /* Time of the last probe before which a message had to wait. */
   uint64_t gated;                   /* `transmitted` at the last neap_pacer_set_gate(). */
