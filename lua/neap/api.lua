@@ -240,7 +240,9 @@ neap.metrics = {}
 function neap.metrics.text(channel)
   if channel == nil then return core.metrics_text(world_for("metrics.text").handle) end
   introspect.check_channel("metrics.text", channel)
-  if not channel:is_open() then errors.raise("metrics.text: %s is closed", channel.name) end
+  if not introspect.is_alive(channel) then
+    errors.raise("metrics.text: %s is closed", channel.name)
+  end
   local world, id = introspect.world(channel)
   return core.metrics_text(world.handle, id)
 end

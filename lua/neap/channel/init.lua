@@ -500,6 +500,7 @@ local function leave(channel)
   private.is_leaving = true
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
   if private.closed then return true, private.unconfirmed end
+  if private.layer_error then return nil, "closed", private.layer_error end
   private.world:input { "leave", private.label, waited }
   private.pointer.max_leave_extension = private.world.max_leave_extension
   core.leave(private.world.handle, private.id, waited)
@@ -549,12 +550,13 @@ function methods:close()
   return true
 end
 
---- Tests whether the channel is open. It is also open while joining or rejoining.
+--- Tests whether the channel is open. It is also open while joining or rejoining. It is not once a
+--- layer's error has stopped the stack, which stays available to `why` until channel:close.
 ---@api channel:is_open
 ---@return boolean open
 function methods:is_open()
   local private = private_of(self, "is_open")
-  return not private.closed and private.pointer.state ~= C.NEAP_CHANNEL_CLOSED
+  return introspect.is_alive(self) and not private.layer_error
 end
 
 -- ---- Events from the stack ----------------------------------------------------------------------

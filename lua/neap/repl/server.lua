@@ -9,6 +9,7 @@ local commands = require "neap.repl.commands"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local frames = require "neap.repl.frames"
+local introspect = require "neap.runtime.introspect"
 local live_rules = require "neap.repl.live_rules"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
@@ -46,7 +47,7 @@ end
 local function names_of(world)
   local names = {}
   for _, channel in ipairs(world:list_channels()) do
-    if channel:is_open() then names[#names + 1] = channel.name end
+    if introspect.is_alive(channel) then names[#names + 1] = channel.name end
   end
   return table.concat(names, " ")
 end

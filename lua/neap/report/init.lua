@@ -73,7 +73,7 @@ end
 local function open_channels(sim)
   local list = {}
   for _, channel in ipairs(sim.world:list_channels()) do
-    if channel:is_open() then list[#list + 1] = channel end
+    if introspect.is_alive(channel) then list[#list + 1] = channel end
   end
   return list
 end

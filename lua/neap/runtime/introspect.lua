@@ -47,6 +47,14 @@ function introspect.layer_error(channel)
   return channel[PRIVATE].layer_error, channel[PRIVATE].failed_layer
 end
 
+--- Tests whether the channel has yet to be closed. Unlike channel:is_open, this stays true after a
+--- layer's error, because the stopped stack can still be inspected.
+---@return boolean
+function introspect.is_alive(channel)
+  local private = channel[PRIVATE]
+  return not private.closed and private.pointer.state ~= C.NEAP_CHANNEL_CLOSED
+end
+
 --- Tests whether the channel has a stack. It has none once closed, or between attempts to rejoin.
 ---@return boolean
 function introspect.has_stack(channel)

@@ -70,6 +70,7 @@ local conformance = require "neap.scenario.conformance"
 local errors = require "neap.base.errors"
 local explain = require "neap.scenario.explain"
 local fs = require "neap.base.fs"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local luajit = require "neap.base.luajit"
@@ -133,7 +134,7 @@ end
 local function explain_stall(run)
   for _, name in ipairs(run.names) do
     local member = run.channels[name]
-    if member:is_open() then
+    if introspect.is_alive(member) then
       local ok, answer = pcall(require "neap.why", nil, member)
       return ok and answer.stuck and "why: " .. tostring(answer) or nil
     end

@@ -11,6 +11,7 @@ local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
 local keys = require "neap.base.keys"
 local errors = require "neap.base.errors"
+local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -154,7 +155,7 @@ function schedule.perform(step, run)
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
   local channel = run.channels[step[2]]
   if not channel then errors.raise("schedule step '%s': unknown member '%s'", action, step[2]) end
-  if channel:is_open() then return channel_actions[action](channel, unpack(step, 3)) end
+  if introspect.is_alive(channel) then return channel_actions[action](channel, unpack(step, 3)) end
 end
 
 -- ---- Formatting ---------------------------------------------------------------------------------

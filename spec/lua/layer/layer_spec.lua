@@ -459,6 +459,41 @@ describe("an error in a Lua layer", function()
     assert.is_false(m.bob:is_open())
   end)
 
+  it("ends is_open, and can be inspected until the channel is closed", function()
+    local sim, m = start_pair(bomb("bomb4", function() error "exploded" end))
+    m.bob:on("error", function() end)
+    m.ann:send("boom", { loopback = false })
+    sim:run "1s"
+    assert.is_false(m.bob:is_open())
+    assert.equal("layer error", require "neap.why"(m.bob).cause)
+    assert.matches("neap_udp_", neap.metrics.text(m.bob))
+    local open_channels = sim.world.open_channels
+    m.bob:close()
+    assert.equal(open_channels - 1, sim.world.open_channels)
+    fails("bob is closed", neap.metrics.text, m.bob)
+    sim:close()
+  end)
+
+  it("ends a leave that waits for queued sends", function()
+    neap.layer "fuse" { doc = "Fails on request.", ops = { light = { doc = "Fails soon.",
+      run = function(self) self:after("10ms", function() error "exploded" end) end } } }
+    local sim = neap.sim()
+    local stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", s.fuse {}) }) end)
+    local ann, result = sim:join("g", { stack = stack, name = "ann" }), nil
+    sim:join("g", { stack = stack, name = "bob" })
+    sim:run "3s"
+    sim:pause "bob"
+    ann:on("error", function() end)
+    ann:on("message", function() end)
+    sim:spawn(function() while ann:send(("x"):rep(50000)) do end end)
+    sim:run "200ms"
+    sim:spawn(function() result = { ann:leave() } end)
+    ann.fuse:light()
+    sim:run "1s"
+    assert.equal("closed", result[2])
+    sim:close()
+  end)
+
   it("is raised by sim:run if there is no error handler", function()
     local sim, m = start_pair(bomb("bomb2", function() error "exploded" end))
     m.ann:send("boom", { loopback = false })

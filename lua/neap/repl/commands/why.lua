@@ -46,7 +46,8 @@ function group.register(session, define)
       if value ~= nil then return why[query](resolve(value)) end
       local first_answer
       for _, name in ipairs(session.names()) do
-        local answer = session.members[name]:is_open() and why[query](session.members[name])
+        local member = session.members[name]
+        local answer = introspect.is_alive(member) and why[query](member)
         if answer and answer.stuck then return answer end
         first_answer = first_answer or answer
       end
