@@ -36,12 +36,14 @@ local function check_flush(answer, snapshot, channel)
 end
 
 -- The provider's unicasts count as progress behind a gap or within a large message, such as the
--- state of a JGroups member. Otherwise they may be any others.
+-- state of a JGroups member. Any others may be ahead of the state in the queue, but may also hide a
+-- provider that hangs. They count only if the provider is local, where its findings show that.
 local function is_stalled(snapshot, channel, status)
   local idle = status.stalled_for.ns
   local connection = snapshot:inspect(channel, "unicast", "windows"):get(status.provider)
   local window = connection and connection.receive
-  if window and (window.missing > 0 or snapshot:number(channel, "frag", "partials") > 0) then
+  if window and (window.missing > 0 or snapshot:number(channel, "frag", "partials") > 0
+    or snapshot.by_address[connection.member_address]) then
     idle = math.min(idle,
       snapshot:idle_time(channel, connection.member_address, true, "received_at"))
   end

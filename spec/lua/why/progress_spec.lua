@@ -64,6 +64,24 @@ describe("why, on a slow link,", function()
       end)
     end
   end
+
+  for _, stack in ipairs { "state", "tcp" } do
+    it("does not call a state transfer stuck behind small unicasts on " .. stack, function()
+      local run = start(function(m)
+        m.ann:on("state_request", function() return "state" end)
+        for _ = 1, 800 do m.ann:send(("x"):rep(1000), { to = "bob" }) end
+        return m.bob:get_state { from = "ann" }
+      end, stack, "1ms")
+      for _ = 1, 10 do
+        run.sim:run "500ms"
+        local answer = why.no_state(run.members.bob)
+        assert(not run.result and not answer.stuck, tostring(answer))
+      end
+      run.sim:run "5s"
+      assert(run.result[1])
+      run.sim:close()
+    end)
+  end
 end)
 
 describe("why, with the other members in other processes,", function()
