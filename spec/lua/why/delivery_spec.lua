@@ -191,6 +191,26 @@ describe("why with members in other processes", function()
     assert.matches("^bob has not acknowledged ann#%d+, with no progress", answer.summary)
   end)
 
+  for _, to in ipairs { false, "ann" } do
+    local layer = to and "unicast" or "nakack"
+    it("measures a stall of " .. layer .. " from the gap, not from the last delivery", function()
+      local g = group.new {}
+      local function ask() return from_own_process(g, function(ann) return why(nil, ann) end) end
+      g.bob:send("first", { to = to or nil })
+      g.sim:run "20s"
+      g.sim:set { from = "bob", to = "ann", black_hole = "300B" }
+      g.bob:send(("x"):rep(1000), { to = to or nil })
+      g.sim:run "1ms"
+      g.bob:send("last", { to = to or nil })
+      for _, time in ipairs { "1ms", "10ms", "500ms" } do
+        g.sim:run(time)
+        assert(not ask().stuck, tostring(ask()))
+      end
+      g.sim:run "2s"
+      assert.matches("^ann has not received all of .*, with no progress for %d%.", ask().summary)
+    end)
+  end
+
   it("does not blame a member that has not been asked for an ack yet", function()
     local g = group.new { with = { nakack = { xmit_interval = "5s" } } }
     g.ann:send "x"
