@@ -1837,7 +1837,7 @@ return {
   ["csrc/layers/transport/tcp_route.c"] = {
     { id = 1800, specs = { "layers/tcp_spec" },
       doc = "Separate outages add up to a warning about the MTU.",
-      from = "if (now - r->active->opened_at >= tcp->stall_timeout) r->short_lived_stalls = 0;",
+      from = "if (!is_young(tcp, r->active)) r->short_lived_stalls = 0;",
       to = "" },
     { id = 1777, specs = { "layers/tcp_spec" },
       doc = "A joiner does not allow for the round trip of a seed.",

@@ -250,7 +250,8 @@ static const struct neap_op tcp_ops[] = {
     "Lists the addresses in use: address, member, state (connecting, connected, "
     "closed or unreachable), outgoing, queued_bytes and dropped (packets). A backed-up connection "
     "has blocked_for, and an unreachable address has error, failing_for and, if it is "
-    "that of a non-member which this member tries to reach, advertised_by.",
+    "that of a non-member which this member tries to reach, advertised_by. A new connection "
+    "has max_segment if earlier ones kept stalling.",
     tcp_list_connections},
   {0},
 };

@@ -477,6 +477,12 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   }
 }
 
+/* Returns true if `c` has not yet lasted long enough to show that the path works. */
+static bool is_young(const struct tcp *tcp, const struct tcp_connection *c)
+{
+  return neap_now(&tcp->t.layer) - c->opened_at < tcp->stall_timeout;
+}
+
 /* Lowers the segment size and warns if new connections keep opening and then stall, as they do if
  * the path drops full segments and no ICMP error says so (RFC 2923, section 2.1). A connection is
  * replaced before the kernel's own detection would act. */
@@ -485,7 +491,7 @@ static void count_stall(struct tcp *tcp, struct tcp_route *r)
   char name[NEAP_ADDR_TEXT];
   uint64_t now = neap_now(&tcp->t.layer);
   struct neap_peer *member = tcp_member_at(tcp, &r->addr);
-  if (now - r->active->opened_at >= tcp->stall_timeout) r->short_lived_stalls = 0;
+  if (!is_young(tcp, r->active)) r->short_lived_stalls = 0;
   if (++r->short_lived_stalls < BLACK_HOLE_STALLS) return;
   r->max_segment = SAFE_SEGMENT;
   if (!member || !neap_rate_limit_allow(&tcp->stall_warnings, now, TCP_WARNING_INTERVAL)) return;
@@ -792,6 +798,8 @@ int tcp_list_connections(struct neap_layer *layer, const char *argument, struct 
     neap_result_uint(result, "dropped", r->dropped);
     if (r->active && r->active->blocked)
       neap_result_duration(result, "blocked_for", neap_now(layer) - r->blocked_since);
+    if (r->max_segment && r->active && is_young(tcp, r->active))
+      neap_result_uint(result, "max_segment", r->max_segment);
     if (r->error) {
       neap_result_string(result, "error", strerror(r->error));
       neap_result_duration(result, "failing_for", neap_now(layer) - r->failing_since);

@@ -86,6 +86,11 @@ local function check_connections(findings, snapshot, channel, name)
         channel.name, peer, tostring(quantity.size(entry.queued_bytes)),
         text.elapsed(entry.blocked_for), entry.dropped)
     end
+    if is_relevant and entry.max_segment then
+      add_fault(findings, "network", "check the MTU of the hosts and the path",
+        "connections from %s to %s have kept stalling, as they do if large packets are dropped, so "
+          .. "it sends segments of %d bytes", channel.name, peer, entry.max_segment)
+    end
   end
 end
 

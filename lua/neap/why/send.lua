@@ -47,8 +47,11 @@ local function explain_laggard(snapshot, channel)
   local name = snapshot:read(channel, "nakack", "held_back_by")
   if not name or name == "" then return nil end
   local cause = snapshot:read(channel, "nakack", "held_back_cause")
-  local answer = Answer.problem("%s holds back the multicasts of %s: %s", name, channel.name, cause)
-  answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  local findings = member.findings(snapshot, channel, name)
+  -- nakack assumes a slow link if it sees no other cause.
+  local answer = Answer.problem("%s holds back the multicasts of %s%s", name, channel.name,
+    cause == "slow link" and member.has_fault(findings) and "" or ": " .. cause)
+  answer:blame(name):add_findings(findings)
   answer.cause = answer.cause or LAG_CAUSES[cause]
   return answer
 end

@@ -82,6 +82,23 @@ describe("why, on a slow link,", function()
       run.sim:close()
     end)
   end
+
+  it("does not blame the bandwidth if TCP stalls on large segments", function()
+    for _, limit in ipairs { "400B", "1172B" } do
+      local run = start(function(m) while m.ann:send(("x"):rep(2000)) do end end, "tcp", "1ms")
+      run.sim:set { capacity = "2MB" }
+      run.sim:set { from = "ann", to = "cho", black_hole = limit }
+      run.sim:run "6s"
+      local answer = why(run.members.ann)
+      assert.equal("network", answer.cause, tostring(answer))
+      assert.matches("MTU", tostring(answer))
+      assert.not_matches("slow link", tostring(answer))
+      run.sim:set { from = "ann", to = "cho", black_hole = 0 }
+      run.sim:run "20s"
+      assert.not_matches("MTU", tostring(why(run.members.ann)))
+      run.sim:close()
+    end
+  end)
 end)
 
 describe("why, with the other members in other processes,", function()
