@@ -2287,8 +2287,8 @@ return {
       to = "else if (false)" },
     { id = 29027, specs = { "layers/raft/safety_spec" },
       doc = "A barrier shares a READ that was sent before it began.",
-      from = "event->read_barrier.timeout, 0); c->has_new_reads = true;",
-      to = [[event->read_barrier.timeout, c->awaits_read ? c->read_id : 0);
+      from = "event->read_barrier.timeout); c->has_new_reads = true;",
+      to = [[event->read_barrier.timeout)->awaited = c->awaits_read ? c->read_id : 0;
         c->has_new_reads = true;]] },
     { id = 29028, specs = { "layers/raft/safety_spec" },
       doc = "A barrier takes the answer to an earlier READ.",

@@ -141,11 +141,11 @@ bool raft_client_is_waiting(const struct raft *r)
 }
 
 static struct request *add_request(
-  struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout, uint64_t awaited)
+  struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout)
 {
   struct request *request = malloc(sizeof *request);
   NEAP_ASSERT(request);
-  *request = (struct request){.id = id, .deadline = UINT64_MAX, .awaited = awaited};
+  *request = (struct request){.id = id, .deadline = UINT64_MAX};
   neap_link_insert_before(list, &request->link);
   if (timeout == UINT64_MAX) timeout = r->timeout;
   if (timeout && timeout < RAFT_NUMBER_LIMIT) {
@@ -253,8 +253,8 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
 static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *event)
 {
   struct raft_client *c = &r->client;
-  struct request *request =
-    add_request(r, &c->sends, event->request_id, event->timeout, last_counter(c));
+  struct request *request = add_request(r, &c->sends, event->request_id, event->timeout);
+  request->awaited = last_counter(c);
   /* A leave relies on this wait, so the other proposals are committed even if some were lost. */
   request->code = c->has_lost_proposals ? NEAP_RESET : 0;
   if (!last_counter(c))
@@ -269,12 +269,12 @@ bool raft_client_on_event(struct raft *r, const struct neap_event *event)
 {
   struct raft_client *c = &r->client;
   if (event->kind == NEAP_EVENT_RSVP_REQUEST) {
-    add_request(r, &c->announced, event->rsvp_request.request_id, event->rsvp_request.timeout, 0);
+    add_request(r, &c->announced, event->rsvp_request.request_id, event->rsvp_request.timeout);
   } else if (event->kind == NEAP_EVENT_FLUSH_SENT) {
     on_flush_sent(r, &event->flush_sent);
   } else if (event->kind == NEAP_EVENT_READ_BARRIER) {
     if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
-    add_request(r, &c->reads, event->read_barrier.request_id, event->read_barrier.timeout, 0);
+    add_request(r, &c->reads, event->read_barrier.request_id, event->read_barrier.timeout);
     c->has_new_reads = true;
   } else if (event->kind == NEAP_EVENT_MSG_DROPPED && event->msg_dropped.msg->request_id) {
     struct request *request = find_announced(c, event->msg_dropped.msg->request_id);
