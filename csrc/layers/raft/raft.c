@@ -380,6 +380,7 @@ static bool keep_address(struct raft *r, struct neap_peer *peer)
  * to voters that have restarted, and reaches a leader that it does not know to be a voter. */
 static void search_for_voters(struct raft *r)
 {
+  if (!neap_rate_limit_allow(&r->search_limit, raft_now(r), SEARCH_INTERVAL)) return;
   const struct raft_voters *voters = presumed_voters(r);
   bool knows_all = true, hears_voter = false;
   for (uint32_t i = 0; i < voters->count; i++) {

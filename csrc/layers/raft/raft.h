@@ -236,7 +236,8 @@ struct raft {
   uint64_t tick_due;    /* A tick that is much later reveals a pause. */
   uint64_t led_at;      /* When this member last had a working leader; see has_working_leader(). */
   uint64_t searched_at; /* Or when this member last had no reason to search for voters. */
-  struct neap_rate_limit hello_limit, member_warnings, voter_warnings, snapshot_warnings;
+  struct neap_rate_limit hello_limit, search_limit, member_warnings, voter_warnings,
+    snapshot_warnings;
   bool is_leaving, is_stopped;
 };
 

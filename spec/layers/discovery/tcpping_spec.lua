@@ -364,6 +364,17 @@ for _, transport in ipairs { "tcp", "udp" } do
       assert.equal(requests, members.m7.tcpping.requests_sent)
     end)
 
+    it("asks the transport for the voters' addresses only once per search interval", function()
+      local queries = 0
+      local counter = neap.layer("address_queries_" .. transport) { doc = "Counts queries.",
+        event = function(_, e) queries = queries + (e.kind == "get_physical_addr" and 1 or 0) end }
+      create("m1,m2,m3", "m1", { count = 3 })
+      await_leader()
+      assert(members.m2.stack:insert(counter, { above = "tcpping" }))
+      sim:run "20s"
+      assert.near(3 * 10, queries, 3)
+    end)
+
     it("keeps the address of a voter that was a learner for a long time", function()
       create("m1,m2", "m1", { count = 4 })
       local leader = await_leader()
