@@ -2229,7 +2229,7 @@ return {
       doc = "Entries that replace durable ones count as durable.",
       from = "limit_durable(log, last);",
       to = "" },
-    { id = 29054, specs = { "swarm/raft_spec" },
+    { id = 29054, specs = { "layers/raft/safety_spec" },
       doc = "A sync is taken to cover the entries that were appended while it ran.",
       from = "log->durable = log->syncing;",
       to = "log->durable = log->syncing; log->durable.index = log->last;" },

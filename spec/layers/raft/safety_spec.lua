@@ -232,3 +232,17 @@ describe("a lock on raft", function()
     assert.equal(g[holder].channel.raft.commit_index, second.token)
   end))
 end)
+
+describe("a sync", function()
+  it("does not cover the entries that are appended while it runs", raft.test({ voters = { "ann" } },
+    function(c)
+      assert(c:write("ann", "y=0")) -- Opens the session.
+      c:set_sync_time("ann", "100ms")
+      c.ann:send "x=1"
+      c:run "10ms"
+      c.ann:send "x=2"
+      c:run_until("the first entry", function() return c.states.ann.values.x end)
+      assert.equal("1", c.states.ann.values.x)
+      c:converge()
+    end))
+end)
