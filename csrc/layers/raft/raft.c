@@ -15,8 +15,9 @@ enum {
   STREAM_PACKET_BODY = 1400,
 };
 #define WARNING_INTERVAL NEAP_S(30)
-/* Between searches; see search_for_voters(). All members answer a search, so a learner that hears a
- * voter, and probably only waits for an election, seldom makes one. Both are guesses. */
+/* Between searches; see search_for_voters(). All members answer a search, so a learner that knows
+ * all voters and hears one, and probably only waits for an election, seldom makes one. Both are
+ * guesses. */
 #define SEARCH_INTERVAL NEAP_S(2)
 #define LONG_SEARCH_INTERVAL NEAP_S(30)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
@@ -377,7 +378,8 @@ static bool keep_address(struct raft *r, struct neap_peer *peer)
 
 /* Without IP multicast, a member needs the addresses of all voters before its leader fails, because
  * no seed may be left then. It searches while it lacks one, or a leader. That also tells its name
- * to voters that have restarted, and reaches a leader that it does not know to be a voter. */
+ * to voters that have restarted, and reaches a leader that it does not know to be a voter. The
+ * leader always searches, because a seed that is a learner may know no other member. */
 static void search_for_voters(struct raft *r)
 {
   if (!neap_rate_limit_allow(&r->search_limit, raft_now(r), SEARCH_INTERVAL)) return;
@@ -388,8 +390,9 @@ static void search_for_voters(struct raft *r)
     knows_all &= peer && keep_address(r, peer);
     hears_voter |= peer && peer->heard_at && raft_now(r) - peer->heard_at < SEARCH_INTERVAL;
   }
-  if (r->leader && knows_all) r->searched_at = raft_now(r);
-  bool is_urgent = !r->leader && (!hears_voter || raft_voters_find(voters, r->state.name));
+  if (r->leader && r->leader != r->self && knows_all) r->searched_at = raft_now(r);
+  bool is_urgent =
+    !r->leader && (!hears_voter || !knows_all || raft_voters_find(voters, r->state.name));
   if (raft_now(r) - r->searched_at < (is_urgent ? SEARCH_INTERVAL : LONG_SEARCH_INTERVAL)) return;
   r->searched_at = raft_now(r);
   neap_look_up_names(&r->layer);

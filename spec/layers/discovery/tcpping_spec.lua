@@ -399,6 +399,28 @@ for _, transport in ipairs { "tcp", "udp" } do
       assert.equal("m3", await_leader())
     end)
 
+    it("finds the only listed host if that is a learner and returns late", function()
+      create("m1,m2", "m3", { count = 3 })
+      await_leader()
+      sim:kill "m3"
+      sim:run "1min"
+      start "m3"
+      sim:run "35s"
+      await_leader()
+    end)
+
+    it("keeps a learner searching that hears a voter, but lacks the others' addresses", function()
+      create("m1,m2,m3", "m1", { count = 3 })
+      await_leader()
+      sim:partition({ "m1", "m4" }, { "m2", "m3" })
+      sim:run "10s" -- m1 then refers nobody to the others.
+      start "m4"
+      sim:run "1s"
+      local requests = members.m4.tcpping.requests_sent
+      sim:run "10s"
+      assert.near(5, members.m4.tcpping.requests_sent - requests, 1)
+    end)
+
     it("admits an unlisted member whose first request is lost", function()
       create("m1,m2", "m1,m2", { count = 2 })
       await_leader()
