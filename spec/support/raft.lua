@@ -22,10 +22,14 @@ Cluster.__index = Cluster
 
 local stacks = {}
 
-local function stack_for(is_tcp, is_encrypted)
-  local key = tostring(is_tcp) .. tostring(is_encrypted)
+local function stack_for(is_tcp, is_encrypted, hosts)
+  local key = tostring(is_tcp) .. tostring(is_encrypted) .. tostring(hosts)
   stacks[key] = stacks[key] or checkers.add_to(neap.stack(function(s)
     local edits = { "The raft stack over another transport." }
+    if hosts then
+      table.insert(edits, s.replace("ping", s.tcpping { initial_hosts = hosts }))
+      if not is_tcp then table.insert(edits, s.udp { multicast = false, bind_port = 7800 }) end
+    end
     if is_tcp then table.insert(edits, s.over_tcp {}) end
     if is_encrypted then table.insert(edits, s.encrypted {}) end
     return s.extend("raft", edits)
@@ -96,14 +100,15 @@ end
 
 --- Creates a cluster without members.
 ---@param options? table `voters` (default ann, bob, cho), `raft` (parameters), `tcp`, `encrypted`,
----  `padding` (of snapshots), `log` (as for neap.sim) and `seed`
+---  `hosts` (initial_hosts, in place of IP multicast), `padding` (of snapshots), `log` (as for
+---  neap.sim) and `seed`
 function raft.empty(options)
   options = options or {}
   local parameters, seed = keys.copy(options.raft or {}), options.seed or 1
   parameters.voters = table.concat(options.voters or { "ann", "bob", "cho" }, ",")
   return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0, log = options.log },
     group = "g",
-    stack = stack_for(options.tcp, options.encrypted), parameters = parameters,
+    stack = stack_for(options.tcp, options.encrypted, options.hosts), parameters = parameters,
     padding = options.padding or 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
 end
 
@@ -136,9 +141,9 @@ function Cluster:run(time)
 end
 
 --- Runs in steps of `step` (default 1 ms) until `condition` returns a true value, and returns that.
---- Raises an error that includes `what` after 30 s.
-function Cluster:run_until(what, condition, step)
-  local deadline = self.sim:now() + 30e9
+--- Raises an error that includes `what` after `limit_ns` (default 30 s).
+function Cluster:run_until(what, condition, step, limit_ns)
+  local deadline = self.sim:now() + (limit_ns or 30e9)
   while self.sim:now() < deadline do
     local value = condition()
     if value then return value end

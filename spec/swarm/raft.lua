@@ -24,6 +24,8 @@ local swarm = {}
 local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
 local TIMEOUT_MS = 100 -- The election timeout.
 local LEASE_MS = 300
+-- Without IP multicast, a member that has a leader searches only every 30 s, and that can be lost.
+local SEARCH_LIMIT_NS = 300e9
 local METRICS = { "term", "elections", "commit_index", "snapshots_taken", "snapshots_installed",
   "rewinds", "retransmissions", "follower_lag" }
 local RECEIVED = { "prevote", "vote", "vote", "vote_ok", "vote_ok", "append", "ack", "snapshot",
@@ -35,6 +37,15 @@ local TYPES = { "prevote", "vote", "vote_ok", "append", "ack", "snapshot", "prop
   "report" }
 
 local function ms(value) return ("%dus"):format(value * 1000) end
+
+-- Returns the initial_hosts for a run without IP multicast, or nil. They are the first voters, or
+-- only one member, which may be a learner. A generator of its own leaves the other draws unchanged.
+local function draw_hosts(plan)
+  local rng = Rng.new(plan.seed * 101)
+  if not rng:chance(plan.tcp and 0.6 or 0.3) then return nil end
+  if rng:chance(0.5) then return table.concat(NAMES, ",", 1, plan.voters) end
+  return NAMES[rng:between(1, plan.count)]
+end
 
 --- Draws the settings of a seed.
 function swarm.plan(seed)
@@ -55,6 +66,7 @@ function swarm.plan(seed)
     sync_time = rng:pick { "200us", "2ms", "15ms" } }
   plan.net.mtu = rng:pick { "1472B", "1472B", "9000B" }
   plan.churn = rng:chance(0.4)
+  plan.hosts = draw_hosts(plan)
   if plan.tcp then plan.net.loss = math.min(plan.net.loss, 0.02) end
   plan.with = { heartbeat_interval = ms(TIMEOUT_MS / 5), election_timeout = ms(TIMEOUT_MS),
     snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
@@ -62,7 +74,8 @@ function swarm.plan(seed)
 end
 
 function swarm.describe(plan)
-  return ("%d voters of %d members%s%s%s, loss %s: %s"):format(plan.voters, plan.count,
+  return ("%d voters of %d members%s%s%s%s, loss %s: %s"):format(plan.voters, plan.count,
+    plan.hosts and ", initial hosts " .. plan.hosts or "",
     plan.tcp and ", tcp" or "", plan.encrypted and ", encrypted" or "",
     plan.churn and ", churn" or "", plan.net.loss, table.concat(plan.kinds, " "))
 end
@@ -333,6 +346,28 @@ end
 
 -- ---- Checks -------------------------------------------------------------------------------------
 
+-- A listed learner may have to wait for the leader's search.
+function Run:await_listed_learner()
+  local c, name = self.c, self.plan.hosts
+  if not name or name:find "," then return end
+  c:run_until("the leader to find " .. name,
+    function() return c:is_up(name) and c[name].raft.leader ~= "" end, "10ms", SEARCH_LIMIT_NS)
+end
+
+-- Voters that are not among the initial hosts can do without those once they have found each other.
+function Run:await_addresses(voters)
+  local c, transport = self.c, self.plan.tcp and "tcp" or "udp"
+  for name in voters:gmatch "%a+" do
+    for other in voters:gmatch "%a+" do
+      if other ~= name and self.plan.hosts and not self.plan.hosts:find(other) then
+        c:run_until(name .. " to find " .. other,
+          function() return c[name][transport]:list_addresses():get(other) end, "100ms",
+          SEARCH_LIMIT_NS)
+      end
+    end
+  end
+end
+
 -- Proposals may still be on their way, so this first waits for those of each member.
 function Run:converge()
   local c = self.c
@@ -399,11 +434,13 @@ function Run:recover()
     if not c:is_up(name) or self.has_disk_faults then self:restart(name) end
   end
   sim:run "1ms"
+  self:await_listed_learner()
   c:run_until("the wiped voter to be replaced", function() return self:replace_wiped() end, "10ms")
   self:converge()
   local digest = c.states.ann.digest
   faults.blackout(self)
   sim:run "1ms"
+  self:await_listed_learner()
   c:converge()
   assert(c.states.ann.digest == digest, "the state has changed in a power failure")
 end
@@ -412,6 +449,7 @@ end
 function Run:check_majority()
   local c, majority = self.c, {}
   local voters = c:voters((c:leader()))
+  self:await_addresses(voters)
   for _, name in ipairs(self:shuffled()) do
     if voters:find(name) and 2 * #majority <= (#voters + 1) / 4 then
       table.insert(majority, name)
@@ -464,6 +502,7 @@ function Run:run()
     self.sim:run(ms(self.rng:between(1, 20)))
     self:restart(self.rng:pick(c.names))
   end
+  self:await_listed_learner()
   c:run_until("all members to join the cluster", function()
     for _, name in ipairs(c.names) do
       if not c:is_up(name) or c[name].raft.commit_index == 0 then return false end
@@ -499,7 +538,7 @@ function swarm.try(seed, verbose)
   local plan = swarm.plan(seed)
   plan.verbose = verbose
   local c = raft.empty { seed = seed, voters = { unpack(NAMES, 1, plan.voters) }, raft = plan.with,
-    tcp = plan.tcp, encrypted = plan.encrypted, padding = plan.padding }
+    tcp = plan.tcp, encrypted = plan.encrypted, hosts = plan.hosts, padding = plan.padding }
   local kinds = " " .. table.concat(plan.kinds, " ")
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
     history = history.new(), values = 0, locks = {}, failing = {}, token = 0,
