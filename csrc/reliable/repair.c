@@ -470,6 +470,13 @@ void neap_gaps_request(struct neap_gaps *g)
   neap_gaps_update(g);
 }
 
+uint64_t neap_gaps_stalled_since(const struct neap_gaps *g, uint64_t applied, uint64_t advanced_at)
+{
+  if (!g->timer.armed || applied != g->window->hd) return advanced_at;
+  /* A stream that waits only for a gap may have been quiet until that opened. */
+  return g->first_nak_at ? neap_max(advanced_at, g->first_nak_at) : now_of(g);
+}
+
 /* ---- Backpressure ---- */
 
 struct neap_gate_position neap_repair_receive_window(const struct neap_repair *r,

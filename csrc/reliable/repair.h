@@ -218,6 +218,11 @@ static inline uint64_t neap_gaps_count(const struct neap_gaps *gaps)
 /* Returns true if the next NAK goes to all members. */
 bool neap_gaps_multicasts_nak(const struct neap_gaps *gaps);
 
+/* Returns the time since which a stream has been stalled. The application has applied its messages
+ * up to seqno `applied`, the last one at `advanced_at`. */
+uint64_t neap_gaps_stalled_since(
+  const struct neap_gaps *gaps, uint64_t applied, uint64_t advanced_at);
+
 /* Returns true if NAKs wait for space in the application's queue. */
 static inline bool neap_gaps_are_suspended(const struct neap_gaps *gaps)
 {

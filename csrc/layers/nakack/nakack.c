@@ -564,10 +564,8 @@ static void describe_stream(
   neap_result_uint(result, "acked", own ? nakack_ackable(s) : s->remote.highest_acked);
   neap_result_bool(result, "unrecoverable", s->unrecoverable);
   neap_result_bool(result, "full", neap_gaps_are_suspended(&s->gaps));
-  uint64_t idle = neap_now(&n->layer) - s->receipts->advanced_at;
-  /* A stream that waits only for a gap may have been quiet until that opened. */
-  if (s->gaps.timer.armed && s->receipts->applied == s->win.hd)
-    idle = s->gaps.first_nak_at ? neap_min(idle, neap_now(&n->layer) - s->gaps.first_nak_at) : 0;
+  uint64_t idle = neap_now(&n->layer) -
+                  neap_gaps_stalled_since(&s->gaps, s->receipts->applied, s->receipts->advanced_at);
   neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
   neap_pacer_describe(&n->pacer, &s->path, result);
   if (own && n->announce.first_request_time) {

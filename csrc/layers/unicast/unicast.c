@@ -498,12 +498,9 @@ static void describe_receiver(struct neap_result *result, const struct recv_conn
   neap_result_uint(result, "missing", neap_gaps_count(&in->gaps));
   neap_result_uint(result, "acked", in->highest_acked);
   neap_result_bool(result, "closing", in->closing);
-  const struct neap_layer *layer = in->receipts->completion.layer;
-  uint64_t since = in->receipts->advanced_at;
-  /* A stream that waits only for a gap may have been quiet until that opened. */
-  if (in->gaps.timer.armed && in->receipts->applied == in->window.hd)
-    since = in->gaps.first_nak_at ? neap_max(since, in->gaps.first_nak_at) : neap_now(layer);
-  neap_result_duration(result, "idle_for", elapsed(layer, since));
+  uint64_t since =
+    neap_gaps_stalled_since(&in->gaps, in->receipts->applied, in->receipts->advanced_at);
+  neap_result_duration(result, "idle_for", elapsed(in->receipts->completion.layer, since));
   neap_result_end(result);
 }
 
