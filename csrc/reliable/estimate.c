@@ -122,8 +122,9 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   double rtt = (double)sample->rtt;
   if (e->samples < DEVIATION_SAMPLES) e->samples++;
   bool is_first = e->samples == 1, was_queued = neap_estimate_is_queued(e);
-  /* The first sample may be a lucky one, so much jitter is assumed. */
-  double difference = is_first ? MAX_DEVIATION : fabs(rtt - e->latest_rtt);
+  /* The first sample may be a lucky one, so jitter is assumed, as in RFC 6298. More would hide the
+   * whole queue of a short path, whose overflow would then be learned as random loss. */
+  double difference = is_first ? fmin(rtt / 2, MAX_DEVIATION) : fabs(rtt - e->latest_rtt);
   double max = MAX_DEVIATION * (neap_estimate_rate(e) * FAST_PACKET_TIME > e->packet ? 2 : 1);
   e->deviation += (fmin(difference, max) - e->deviation) / e->samples;
   e->latest_rtt = rtt;
