@@ -96,6 +96,8 @@ static void start_test(struct update u, bool by_loss)
   struct neap_congestion *c = u.c;
   neap_estimate_mark_congested(u.e, !c->plateau);
   double used = used_window(u), random_loss = neap_estimate_random_loss(u.e);
+  double passed = (double)neap_min(c->max_passed, c->window);
+  if (!by_loss) used = fmax(used, passed); /* A late report also lowers the measured rate. */
   double delay = neap_estimate_is_delayed(u.e) ? neap_estimate_queue_delay(u.e) : 0;
   double lost = fmax(u.e->recent.lost - UNCOUNTED_LOSSES * u.packet, 0);
   /* The lower limits keep an outage or a much longer route from closing the window. */
@@ -108,7 +110,6 @@ static void start_test(struct update u, bool by_loss)
   double delivered = used * arrived * unqueued;
   /* A burst of random loss, or a reduction for another path, does not lower the capacity. */
   if (by_loss && !neap_estimate_is_queued(u.e)) {
-    double passed = (double)neap_min(c->max_passed, c->window);
     capacity = fmax(capacity, passed);
     delivered = fmax(delivered, FURTHER_BETA * passed * (1 - random_loss));
   }

@@ -649,9 +649,10 @@ static void expire_quiet_data(struct neap_pacer *p)
 /* Returns how many of `sent` bytes the receiver has not counted since its previous report. */
 static uint64_t count_lost(struct neap_path *path, const struct neap_probe *report, uint64_t sent)
 {
-  /* The receiver's count has an unknown origin at first, and again after it has lost its state. */
-  if (!path->round_start || report->received < path->counted) return 0;
-  uint64_t received = report->received - path->counted + path->surplus;
+  /* The receiver's count has an unknown origin at first, and again after it has lost its state.
+   * After a late probe, it can also fall by up to the surplus. */
+  bool is_known = path->round_start && report->received + path->surplus >= path->counted;
+  uint64_t received = is_known ? report->received + path->surplus - path->counted : sent;
   path->surplus = neap_min(excess(received, sent), path->congestion.window);
   return excess(sent, received);
 }

@@ -45,6 +45,8 @@ describe("loss recovery #once", function()
       seeds = 3, "mcast,ack,members=20,size=212753,mbit=13.9,rtt=0.236" },
     { "sees the queue of a short path in slow start", "R2.lossless", limit = 0.6, seeds = 3,
       "mcast,nak,members=26,size=1877,mbit=20.2,rtt=1.43" },
+    { "does not take the rate at a late report for the capacity", "R3.goodput", limit = 2,
+      "ucast,members=3,size=217000,mbit=445,rtt=278,jitter=0.147,loss=8.3,reorder=17.7" },
     { "does not take an outage for congestion", "R1", limit = 1,
       "mcast,ack,members=7,size=287151,rtt=542,outage=4.5,rate=294,mbit=18,loss=1.24,late=3.93" },
     { "does not take late data for the capacity", "R1", limit = 1,
