@@ -3,7 +3,6 @@
 #include "core/names.h"
 
 #include "base/array.h"
-#include "base/minmax.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -13,8 +12,6 @@
  * a protocol that repairs its own losses. */
 #define MAX_WAIT NEAP_S(2)
 #define WARNING_INTERVAL NEAP_S(60)
-/* Lookups of a silent peer back off to this fraction of its silence, up to MAX_WAIT. A guess. */
-enum { SILENCE_DIVISOR = 8 };
 
 /* Returns the position of the discovery layer, or -1. */
 static int find_discovery(const struct neap_stack *stack)
@@ -32,17 +29,6 @@ void neap_look_up_names(struct neap_layer *layer)
   neap_mailbox_push_event(stack, stack->layers[position]->down_box,
     &NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(stack->self), .refresh = true));
   neap_stack_ready(stack);
-}
-
-/* Asks for names on behalf of `peer`. All members answer, so it backs off if `peer` does not. */
-static void look_up_peer(struct neap_layer *layer, struct neap_peer *peer)
-{
-  uint64_t now = neap_now(layer);
-  if (!peer->wanted_at) peer->wanted_at = now;
-  uint64_t silence = now - neap_max(peer->heard_at, peer->wanted_at);
-  uint64_t interval = neap_min(silence / SILENCE_DIVISOR, MAX_WAIT);
-  if (now + NEAP_NAME_LOOKUP_INTERVAL >= layer->stack->names.next_lookup + interval)
-    neap_look_up_names(layer);
 }
 
 bool neap_require_names(struct neap_layer *layer)
@@ -77,7 +63,7 @@ struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name)
   if (peer) {
     bool is_silent =
       !peer->heard_at || neap_now(layer) - peer->heard_at > NEAP_NAME_LOOKUP_INTERVAL;
-    if (is_silent && !peer->self) look_up_peer(layer, peer);
+    if (is_silent && !peer->self) neap_look_up_names(layer);
     return peer;
   }
   struct neap_addr addr = neap_name_address(stack, name);
@@ -150,10 +136,11 @@ void neap_name_queue_take(struct neap_name_queue *queue, struct neap_batch *read
     } else {
       queue->waits[queue->count++] = wait;
       queue->bytes += wait.m->len;
-      look_up_peer(layer, is_outgoing(wait.m) ? wait.m->to : wait.m->from);
     }
   }
-  if (queue->count) neap_timer_reduce(layer, &queue->timer, NEAP_NAME_LOOKUP_INTERVAL);
+  if (!queue->count) return;
+  neap_look_up_names(layer);
+  neap_timer_reduce(layer, &queue->timer, NEAP_NAME_LOOKUP_INTERVAL);
 }
 
 void neap_name_queue_close(struct neap_name_queue *queue)

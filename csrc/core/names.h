@@ -8,8 +8,7 @@
  * an older one answers a lookup. A name without an address gets a placeholder, a local peer. The
  * transport holds the messages to a placeholder, and the discovery layer those from a sender
  * without a name, while discovery asks all members for their names. It also asks when a name is
- * used whose member has been silent, because that member may have restarted. These requests become
- * rarer while the silence lasts.
+ * used whose member has been silent, because that member may have restarted.
  *
  * Names are not authenticated beyond what the encrypt layer does. */
 

@@ -56,8 +56,7 @@ struct neap_peer {
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
   uint64_t arrival;
-  uint64_t heard_at;  /* Time of the peer's last packet, or 0. Set by the transport. */
-  uint64_t wanted_at; /* When the peer first caused a lookup of names, or 0. */
+  uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
   /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition.
    * `tcp` also sets it while a frame arrives slowly. */

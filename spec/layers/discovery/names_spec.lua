@@ -144,29 +144,6 @@ describe("addressing by name #once", function()
     assert.matches("ann:3 ann:4 ann:5 ann:6 ann:7 ann:8 ann:9 $", heard.bob)
   end)
 
-  for _, was_heard in ipairs { true, false } do
-    it("looks up a silent name less and less often, if heard: " .. tostring(was_heard), function()
-      local ann = join("ann", stack_of())
-      if was_heard then join("bob", stack_of()) end
-      sim:run "1s"
-      if was_heard then sim:kill("bob", { silent = true }) end
-      local function count_lookups(seconds)
-        local before = ann.ping.requests_sent
-        for _ = 1, 20 * seconds do
-          ann.by_name:tell("bob", "x")
-          sim:run "50ms"
-        end
-        return ann.ping.requests_sent - before
-      end
-      assert(count_lookups(2) >= 6)
-      count_lookups(20)
-      assert.near(10, count_lookups(20), 1)
-      join("bob", stack_of(), { by_name = { announce = false } })
-      count_lookups(3)
-      assert.matches("^ann:x", heard.bob)
-    end)
-  end
-
   it("bounds the messages to a name that nobody has, and warns once", function()
     local ann = join("ann", stack_of())
     for _ = 1, 300 do ann.by_name:tell("bbo", "x") end
