@@ -36,9 +36,10 @@ enum {
 #define MAX_LIFETIME ((double)NEAP_S(10))
 /* The loss that is tolerated above the random loss unless a queue is seen; BBRLossThresh. */
 #define LOSS_THRESHOLD 0.02
+/* A sender that has measured no random loss may lose this fraction of MAX_SUSPECT_PACKETS. */
+#define MAX_EXCUSED_LOSS 0.1
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
-#define MAX_EXCUSED_LOSS 0.1    /* Of MAX_SUSPECT_PACKETS, beyond the random loss. */
 #define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
 
 /* Adds `loss` to `sum`, of which the fraction `keep` remains. */

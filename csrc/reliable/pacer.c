@@ -53,12 +53,14 @@
 /* A shorter delay on the return path may be jitter. Subtracting it would make the RTTs too uniform,
  * and the controller would take the jitter that remains for a queue. */
 #define MIN_RETURN_DELAY NEAP_MS(20)
-#define REPLY_TIME_DECAY 0.875   /* Per report; the gain of RFC 6298. */
-#define SHRINKING_GAIN 0.7       /* Of the delivery rate, while a queue shrinks. */
-#define COAST_GAIN 1.25          /* Of the measured rate, which a stall may have lowered. */
-#define MIN_COAST_LOSS 0.005     /* With less random loss, reports are rarely missing. */
-#define MIN_PATH_COAST_LOSS 0.05 /* The same for a path that has probes of its own. */
-#define MAX_PROBED_LOSS 0.05     /* More may be an overflow, which reports would worsen. A guess. */
+#define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
+#define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
+#define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
+#define MIN_COAST_LOSS 0.005   /* With less random loss, reports are rarely missing. */
+#define MAX_PROBED_LOSS 0.05   /* More may be an overflow, which reports would worsen. A guess. */
+/* MIN_COAST_LOSS for a path with probes of its own. These are frequent, and less loss is often an
+ * overflow that was taken for random. */
+#define MIN_PATH_COAST_LOSS 0.05
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -87,7 +89,7 @@ enum {
   /* Coasting lasts for this many probes, or if MAX_COAST_TIME is too short, for half as many. */
   COAST_PROBES = 24,
   /* The probes that fit into the smallest flight of a group, and into the coasting. */
-  GROUP_PROBES = 3,
+  FLIGHT_PROBES = 3,
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
@@ -135,7 +137,7 @@ static uint64_t window_of(const struct neap_pacer *p, const struct neap_path *pa
 {
   if (p->mode == NEAP_CONGESTION_OFF) return p->max_window;
   uint64_t min_flight = NEAP_MIN_FLIGHT_PACKETS * counted_packet_size(p);
-  uint64_t probes = p->path_count > 1 ? GROUP_PROBES : 1;
+  uint64_t probes = p->path_count > 1 ? FLIGHT_PROBES : 1;
   if (path->recent_rtt > BURST_TIME)
     min_flight = neap_max(min_flight, probes * preferred_probe_step(p));
   return neap_min(neap_max(path->congestion.window, min_flight), p->max_window);
@@ -200,7 +202,7 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
     bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
     bytes = neap_max(bytes, COAST_PROBES / 2 * PACKETS_PER_REPORT * counted_packet_size(p));
-    bytes = neap_min(neap_max(bytes, GROUP_PROBES * step), p->max_window - window);
+    bytes = neap_min(neap_max(bytes, FLIGHT_PROBES * step), p->max_window - window);
   }
   p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
 }
@@ -241,15 +243,16 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Restricts the flight to the congestion window of the path that gets probes of its own. A rate
- * that is derived from the RTT lags behind a queue, and alone would make it oscillate and overflow.
- * What was sent before the path got those probes is reported late, and does not count. */
+/* Enforces the congestion window of the path that gets probes of its own, counting from the first
+ * one that is unanswered. A rate that is derived from the RTT lags behind a queue, and alone would
+ * make it oscillate and overflow. */
 static void follow_pacing_path(struct neap_pacer *p)
 {
   const struct neap_path *path = p->pacing_path;
-  uint64_t edge = neap_max(path->cleared, p->paced_from) +
-                  neap_max(path->congestion.window, GROUP_PROBES * p->path_probe_step);
-  if (edge >= p->edge) return;
+  uint64_t next_probe = neap_max(path->cleared, p->paced_from) + p->path_probe_step;
+  uint64_t edge =
+    next_probe + neap_max(path->congestion.window, FLIGHT_PROBES * p->path_probe_step);
+  if (edge >= p->edge || !p->was_limited) return; /* Only a limited sender sends those probes. */
   p->edge = edge;
   p->slowest = path;
   if (neap_estimate_random_loss(&path->congestion.estimate) > MIN_PATH_COAST_LOSS)
@@ -818,7 +821,7 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   if (report.sent > p->probed) { /* This answers a path's own probe. */
     if (neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
       send_probe(p);
-    else if (p->edge > edge && p->cleared >= p->probed)
+    else if (p->edge > edge && p->cleared >= p->probed) /* The group need not be probed again. */
       neap_timer_start(p->layer, &p->probe_timer, probe_timeout(p));
   }
   neap_pacer_run(p);
