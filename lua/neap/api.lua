@@ -240,7 +240,7 @@ neap.metrics = {}
 function neap.metrics.text(channel)
   if channel == nil then return core.metrics_text(world_for("metrics.text").handle) end
   introspect.check_channel("metrics.text", channel)
-  if not introspect.is_alive(channel) then
+  if introspect.is_closed(channel) then
     errors.raise("metrics.text: %s is closed", channel.name)
   end
   local world, id = introspect.world(channel)

@@ -229,7 +229,10 @@ return function(join, group, options)
   given.on = handlers_of(map, options.on or {})
   local channel, code, detail = join(group, given)
   if not channel then return nil, code, detail end
-  if not channel:is_open() then return nil, "closed", "the channel was closed while joining" end
+  if not channel:is_open() then
+    channel:close() -- A layer's error may have stopped it.
+    return nil, "closed", "the channel was closed while joining"
+  end
   if not keys.set(channel.stack:layers()).state_transfer then
     channel:close()
     errors.raise("map: the stack must contain state_transfer; use stack = \"state\"")

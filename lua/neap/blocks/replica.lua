@@ -170,7 +170,10 @@ return function(join, group, options)
   local channel, code, detail = group, nil, nil
   if not is_channel then channel, code, detail = open_channel(join, group, options) end
   if not channel then return nil, code, detail end
-  if not channel:is_open() then return nil, "closed", "the channel is closed" end
+  if not channel:is_open() then
+    if not is_channel then channel:close() end -- A layer's error may have stopped it.
+    return nil, "closed", "the channel is closed"
+  end
   if not keys.set(channel.stack:layers()).raft then
     if not is_channel then channel:close() end
     errors.raise "replicate: the stack must contain the raft layer; use stack = \"raft\""

@@ -12,6 +12,7 @@ local PRIVATE = require "neap.runtime.private"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 
@@ -182,7 +183,7 @@ end
 
 --- Implements stack:effect.
 function effect.of(channel, n)
-  if not channel:is_open() then return nil, "closed", channel.name .. " is closed" end
+  if introspect.is_closed(channel) then return nil, "closed", channel.name .. " is closed" end
   local journal = reconfig.journal(channel)
   local entry = find_entry(journal, n)
   if not entry then

@@ -556,7 +556,7 @@ end
 ---@return boolean open
 function methods:is_open()
   local private = private_of(self, "is_open")
-  return introspect.is_alive(self) and not private.layer_error
+  return not introspect.is_closed(self) and not private.layer_error
 end
 
 -- ---- Events from the stack ----------------------------------------------------------------------

@@ -56,7 +56,7 @@ end
 local function check_counter(sim, member, layer, counter)
   local channel
   for _, open in ipairs(sim.world:list_channels()) do
-    if open.name == member and open:is_open() then channel = open end
+    if open.name == member and not introspect.is_closed(open) then channel = open end
   end
   if not channel then errors.raise("stop_when: unknown member '%s'", member) end
   local value = channel.stack[layer][counter] -- Raises for an unknown layer or attribute.

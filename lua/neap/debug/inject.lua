@@ -6,6 +6,7 @@ local Recorder = require "neap.runtime.recorder"
 local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
@@ -112,7 +113,7 @@ end
 function inject.packet(world, from, to, options)
   local channels, addresses = {}, {}
   for _, channel in ipairs(world:list_channels()) do
-    if channel:is_open() then
+    if not introspect.is_closed(channel) then
       channels[channel.name], addresses[channel.name] = channel, channel.address
     end
   end

@@ -58,7 +58,7 @@ local function check_channel(what, channel)
     errors.raise("%s: this method is for a real network; a simulation has sim:log, sim:follow and "
       .. "sim:report", what)
   end
-  if not introspect.is_alive(channel) then errors.raise("%s: %s is closed", what, channel.name) end
+  if introspect.is_closed(channel) then errors.raise("%s: %s is closed", what, channel.name) end
   return world
 end
 

@@ -47,7 +47,7 @@ end
 local function names_of(world)
   local names = {}
   for _, channel in ipairs(world:list_channels()) do
-    if introspect.is_alive(channel) then names[#names + 1] = channel.name end
+    if not introspect.is_closed(channel) then names[#names + 1] = channel.name end
   end
   return table.concat(names, " ")
 end

@@ -64,7 +64,7 @@ end
 local function default_member(self)
   local names = self.names()
   for _, name in ipairs(names) do
-    if introspect.is_alive(self.members[name]) then return self.members[name] end
+    if not introspect.is_closed(self.members[name]) then return self.members[name] end
   end
   return self.members[names[1]]
 end
@@ -134,8 +134,8 @@ local function refresh_members(self)
   for _, channel in ipairs(world and world:list_channels() or {}) do
     local name = channel.name
     if not self.members[name] then self.order[#self.order + 1] = name end
-    if introspect.is_alive(channel) or not found[name] then
-      found[name] = introspect.is_alive(channel)
+    if not introspect.is_closed(channel) or not found[name] then
+      found[name] = not introspect.is_closed(channel)
       self.members[name] = channel
     end
   end

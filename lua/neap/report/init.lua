@@ -73,7 +73,7 @@ end
 local function open_channels(sim)
   local list = {}
   for _, channel in ipairs(sim.world:list_channels()) do
-    if introspect.is_alive(channel) then list[#list + 1] = channel end
+    if not introspect.is_closed(channel) then list[#list + 1] = channel end
   end
   return list
 end

@@ -47,12 +47,12 @@ function introspect.layer_error(channel)
   return channel[PRIVATE].layer_error, channel[PRIVATE].failed_layer
 end
 
---- Tests whether the channel has yet to be closed. Unlike channel:is_open, this stays true after a
---- layer's error, because the stopped stack can still be inspected.
+--- Tests whether the channel has been closed. After a layer's error it is neither open nor closed,
+--- because the stopped stack can still be inspected.
 ---@return boolean
-function introspect.is_alive(channel)
+function introspect.is_closed(channel)
   local private = channel[PRIVATE]
-  return not private.closed and private.pointer.state ~= C.NEAP_CHANNEL_CLOSED
+  return private.closed or private.pointer.state == C.NEAP_CHANNEL_CLOSED
 end
 
 --- Tests whether the channel has a stack. It has none once closed, or between attempts to rejoin.

@@ -134,7 +134,7 @@ end
 local function explain_stall(run)
   for _, name in ipairs(run.names) do
     local member = run.channels[name]
-    if introspect.is_alive(member) then
+    if not introspect.is_closed(member) then
       local ok, answer = pcall(require "neap.why", nil, member)
       return ok and answer.stuck and "why: " .. tostring(answer) or nil
     end

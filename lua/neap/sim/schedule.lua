@@ -155,7 +155,8 @@ function schedule.perform(step, run)
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
   local channel = run.channels[step[2]]
   if not channel then errors.raise("schedule step '%s': unknown member '%s'", action, step[2]) end
-  if introspect.is_alive(channel) then return channel_actions[action](channel, unpack(step, 3)) end
+  if introspect.is_closed(channel) then return end
+  return channel_actions[action](channel, unpack(step, 3))
 end
 
 -- ---- Formatting ---------------------------------------------------------------------------------

@@ -8,6 +8,7 @@
 
 local errors = require "neap.base.errors"
 local format_arguments = require("neap.base.format").arguments
+local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local text = require "neap.why.text"
 
@@ -464,8 +465,8 @@ end
 ---@return Finding[] findings
 function member.findings(snapshot, observer, name, expected_seqno, address)
   local findings = {}
-  local channel = not address and name == observer.name and observer:is_open() and observer
-    or snapshot:member(name, observer.group, address)
+  local is_observer = not address and name == observer.name and not introspect.is_closed(observer)
+  local channel = is_observer and observer or snapshot:member(name, observer.group, address)
   local is_replaced = address and (snapshot:address_of(observer, name) or address) ~= address
   if not channel and (is_replaced or snapshot:member(name, observer.group)) then
     add_fault(findings, "restarted", suggest_exclusion(snapshot, observer),

@@ -148,7 +148,7 @@ local function register_members(session, define)
   define("join", function(name)
     if type(name) ~= "string" then errors.raise("join: expected a name, as in join \"dee\"") end
     local existing = session.members[name]
-    if existing and introspect.is_alive(existing) then
+    if existing and not introspect.is_closed(existing) then
       errors.raise("join: member '%s' already exists", name)
     end
     check_name(session, name)

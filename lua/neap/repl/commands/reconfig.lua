@@ -2,6 +2,7 @@
 
 local Options = require "neap.base.options"
 local ffi = require "ffi"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local remote = require "neap.repl.commands.remote"
 
@@ -40,7 +41,7 @@ local function last_changed(session)
   local found, latest
   for _, name in ipairs(session.names()) do
     local member = session.members[name]
-    for _, entry in ipairs(member:is_open() and member.stack:journal() or {}) do
+    for _, entry in ipairs(not introspect.is_closed(member) and member.stack:journal() or {}) do
       if entry.mine and not entry.undo and not entry.undone and
         (not latest or entry.time >= latest) then
         found, latest = member, entry.time

@@ -208,7 +208,7 @@ local function properties(session, member)
   local results = {}
   member = session.unwrap(member)
   local is_remote = member.params ~= nil
-  if not (is_remote or introspect.is_alive(member)) then
+  if not is_remote and introspect.is_closed(member) then
     errors.raise("%s is closed", member.name)
   end
   local params = is_remote and member:params() or inspector.answer(member, "params")
@@ -224,7 +224,7 @@ local function open_names(session)
   local names = {}
   for _, name in ipairs(all_names(session)) do
     local channel = session.members[name]
-    if not channel or introspect.is_alive(channel) then names[#names + 1] = name end
+    if not channel or not introspect.is_closed(channel) then names[#names + 1] = name end
   end
   return names
 end

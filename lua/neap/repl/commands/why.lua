@@ -47,7 +47,7 @@ function group.register(session, define)
       local first_answer
       for _, name in ipairs(session.names()) do
         local member = session.members[name]
-        local answer = introspect.is_alive(member) and why[query](member)
+        local answer = not introspect.is_closed(member) and why[query](member)
         if answer and answer.stuck then return answer end
         first_answer = first_answer or answer
       end
