@@ -30,9 +30,10 @@
 /* A receiver that answers no request for acks for this long is described as not responding. */
 #define SILENT_TIME NEAP_S(3)
 #define WARNING_INTERVAL NEAP_S(60)
-/* The weight of earlier samples in the loss rate. The overflow that ends slow start has faded by
- * the time of the warning. */
-#define LOSS_DECAY 0.8
+/* The weight of earlier samples in the loss rate and the excess delay. The overflow that ends slow
+ * start has faded by the time of the warning. */
+#define DECAY 0.8
+#define MIN_EXCESS_DELAY ((double)NEAP_MS(5)) /* Less may be caused by the hosts. A guess. */
 #define MIN_LOSS 0.15 /* Less loss than this hardly slows a sender down. A guess. */
 /* Less loss is taken for the remainder of an old one, which never decays to 0. A guess. */
 #define MIN_RECENT_LOSS 0.002
@@ -66,11 +67,9 @@ static double round_trip(const struct nakack *n, const struct stream *s)
   return (double)s->path.rtt.smoothed;
 }
 
-/* Counts from min_rtt: on a path that does not limit the pacer, base_rtt absorbs a queue. */
 static double excess_delay(const struct nakack *n, const struct stream *s)
 {
-  const struct neap_estimate *e = &s->path.congestion.estimate;
-  return e->rtt - e->min_rtt;
+  return s->excess_delay;
 }
 
 static double recent_loss(const struct nakack *n, const struct stream *s)
@@ -166,8 +165,8 @@ static struct stream *find_worst_path(const struct nakack *n)
              s == find_outlier(n, recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
     return s;
   /* The pacer keeps queues short, so on a long path a slow link hardly raises the round trip. */
-  if (s && neap_estimate_is_delayed(&s->path.congestion.estimate) && !is_own_link_busy(n, s) &&
-      s == find_slow_path(n, excess_delay, 0, BACKLOG_FACTOR))
+  if (s && !is_own_link_busy(n, s) &&
+      s == find_slow_path(n, excess_delay, MIN_EXCESS_DELAY, BACKLOG_FACTOR))
     return s;
   /* A distant receiver is not to blame while much more data waits at another. */
   double max_backlog = 0;
@@ -249,15 +248,20 @@ static void update_points(const struct nakack *n, struct stream *s, bool stands_
   if (!lag->points) *lag = (struct receiver_lag){.warning_limit = lag->warning_limit};
 }
 
-/* Adds what the path has reported since the previous call to the loss rate of `s`. */
-static void update_loss(struct stream *s)
+/* Adds what the path has reported since the previous call to the delay and loss rate of `s`. */
+static void update_means(struct stream *s)
 {
+  /* The pacer empties the queue of a slow link again and again, so only the mean shows it. This
+   * counts from min_rtt, which includes two deviations; base_rtt can absorb a queue. */
+  const struct neap_estimate *e = &s->path.congestion.estimate;
+  s->excess_delay += (1 - DECAY) * (e->rtt + 2 * e->deviation - e->min_rtt - s->excess_delay);
+
   struct receiver_loss *loss = &s->loss;
   uint64_t sent = s->path.expected, received = s->path.counted;
   /* The totals have an unknown origin at first, and again after the path has restarted. */
   if (loss->total_sent && sent > loss->total_sent && received >= loss->total_received) {
-    loss->sent = LOSS_DECAY * loss->sent + (double)(sent - loss->total_sent);
-    loss->received = LOSS_DECAY * loss->received + (double)(received - loss->total_received);
+    loss->sent = DECAY * loss->sent + (double)(sent - loss->total_sent);
+    loss->received = DECAY * loss->received + (double)(received - loss->total_received);
   }
   loss->total_sent = sent;
   loss->total_received = received;
@@ -276,7 +280,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct nakack *n = (struct nakack *)layer;
   bool is_waiting = neap_gate_has_waiter(layer, NULL) || neap_pacer_has_backlog(&n->pacer);
   bool has_points = false;
-  for (uint32_t i = 0; layer->view && i < layer->view->count; i++) update_loss(member_stream(n, i));
+  for (uint32_t i = 0; layer->view && i < layer->view->count; i++)
+    update_means(member_stream(n, i));
   const struct stream *outlier = is_waiting ? find_laggard(n) : NULL;
   struct stream *named = NULL;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {

@@ -187,6 +187,7 @@ struct stream {
   struct remote_receiver remote;
   struct receiver_lag lag;
   struct receiver_loss loss;
+  double excess_delay;   /* The recent mean of the RTT above that of the empty path, in ns. */
   struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
   struct neap_gaps gaps;
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.

@@ -151,6 +151,19 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  for _, path in ipairs { { "40ms", "2ms", 0.005, 2500 }, { "30ms", "10ms", 0, 500 } } do
+    local latency, jitter, loss, kilobytes = unpack(path)
+    it(("is named if its queue comes and goes, with %s of jitter"):format(jitter), function()
+      local g = new_group("lan", "nak", { "ann", "bob", "cho", "dee", "eve", "fay" })
+      g.sim:set { latency = latency, jitter = jitter, loss = loss, capacity = "25MB" }
+      set_links(g, "cho", "capacity", kilobytes .. "kB")
+      set_links(g, "cho", "queue", kilobytes * 0.08 .. "kB")
+      flood(g, "bob"):run "10s"
+      assert.same({ "cho holds back this member's multicasts: slow link" }, warnings(g))
+      g:close()
+    end)
+  end
+
   it("is named among receivers that are slow too, but much less so", function()
     local g = new_group("lan", "nak")
     for _, name in ipairs(g.names) do set_delay(g, name, name == "cho" and "40ms" or "4ms") end
