@@ -614,6 +614,14 @@ describe("an unidentified tcp connection", function()
     assert.equal(1, g:total("tcp", "connects"))
   end))
 
+  it("stays open while its first frame is arriving", with_group(TWO, {}, function(g)
+    local slow = tcp_peer.new(g.sim, "eve"):connect(ANN, greeting(NOBODY) .. tcp_peer.u32(1000))
+    for _ = 1, 6 do slow:write("x").sim:run "1s" end
+    assert.equal(0, tcp(g, "ann").rejected_timeout)
+    g:run "3s"
+    assert.equal(1, tcp(g, "ann").rejected_timeout)
+  end))
+
   it("gets no output while the member cannot be reached",
     with_group(TWO, { stack = NO_FD_SOCK }, function(g)
       g.ann.stack.verify_suspect.timeout = "10s" -- Keeps bob in the view despite the refusals.

@@ -1813,7 +1813,7 @@ return {
       to = "" },
   },
   ["csrc/layers/transport/tcp_connection.c"] = {
-    { id = 1788, specs = { "layers/gms/backlog_spec" },
+    { id = 1788, specs = { "layers/tcp_spec" },
       doc = "A connection is closed before its slow first frame has arrived.",
       from = "is_arriving &= c->pending &&",
       to = "is_arriving &= false &&" },
