@@ -135,7 +135,7 @@ describe("a receiver that holds back a sender", function()
 
   it("is not a joiner that waits for the backlog like the others", function()
     local g = group.new { stack = "lan", mtu = "1472B", checking = false, message = function() end }
-    g.sim:set { capacity = "125kB", queue = "32kB" }
+    g.sim:set { capacity = "60kB", queue = "32kB" }
     flood(g, "bob"):run "2s":join "dan"
     assert.same({}, warnings(g:run "15s"))
     g:close()
