@@ -267,9 +267,7 @@ static void follow_pacing_path(struct neap_pacer *p)
 static uint64_t find_max_window(const struct neap_pacer *p)
 {
   if (!p->is_auto) return p->limit;
-  uint64_t rtt = SHORT_RTT;
-  for (const struct neap_path *path = p->paths; path; path = path->next)
-    rtt = neap_max(rtt, base_rtt(path));
+  uint64_t rtt = neap_max(p->base_rtt, SHORT_RTT);
   uint64_t lan_window = neap_min(p->limit, NEAP_MAX_LAN_WINDOW);
   uint64_t window =
     (uint64_t)fmin((double)lan_window * (double)rtt / SHORT_RTT, NEAP_MAX_AUTO_WINDOW_BYTES);
@@ -312,10 +310,12 @@ static void follow_paths(struct neap_pacer *p)
   p->cleared = p->sent;
   p->proven_bytes = UNRESTRICTED;
   p->has_exempt_path = false;
+  p->base_rtt = 0;
   for (const struct neap_path *path = p->paths; path; path = path->next) {
     p->cleared = neap_min(p->cleared, path->cleared);
     p->proven_bytes = neap_min(p->proven_bytes, path->exempt_messages ? 0 : path->proven_bytes);
     p->has_exempt_path |= path->exempt_messages != 0;
+    p->base_rtt = neap_max(p->base_rtt, base_rtt(path));
   }
   p->window = p->rate_window = p->max_window = find_max_window(p);
   p->rtt = 0;
@@ -1018,6 +1018,25 @@ void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m)
   if (p->layer->stack->transport.over_streams) m->marks |= NEAP_EXPEDITED;
   m->marks |= NEAP_RETRANSMITTED;
   neap_batch_push(&p->repairs, m);
+}
+
+struct neap_gate_position neap_pacer_send_window(
+  const struct neap_pacer *p, struct neap_gate_position configured)
+{
+  struct neap_gate_position window = {NEAP_AUTO_WINDOW_BYTES, NEAP_AUTO_WINDOW_MESSAGES};
+  if (p->paths && neap_window_may_grow(p->layer->stack, p->paths->peer)) {
+    const uint64_t flights = NEAP_AUTO_WINDOW_BYTES / NEAP_MAX_LAN_WINDOW;
+    /* On a slow path, more small messages would only wait for longer. */
+    uint64_t carried =
+      p->base_rtt > SHORT_RTT ? (uint64_t)(p->measured_rate * (double)p->base_rtt) : 0;
+    window.bytes =
+      neap_min(neap_max(flights * p->max_window, window.bytes), NEAP_MAX_AUTO_WINDOW_BYTES);
+    window.messages = neap_min(neap_max(flights * carried / neap_pacer_size(0, 1), window.messages),
+      NEAP_MAX_AUTO_WINDOW_MESSAGES);
+  }
+  if (configured.bytes) window.bytes = configured.bytes;
+  if (configured.messages) window.messages = configured.messages;
+  return window;
 }
 
 void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t transmitted,

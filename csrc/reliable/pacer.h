@@ -66,6 +66,7 @@ enum {
    * to recover from two losses. It also covers two stability rounds of JGroups' udp.xml, at 4 MB
    * each, and its 4 MB of credits. */
   NEAP_AUTO_WINDOW_BYTES = 12000000,
+  NEAP_AUTO_WINDOW_MESSAGES = 16384,
 };
 
 /* Reordering that has not been seen for this long is forgotten. A guess. */
@@ -178,7 +179,7 @@ struct neap_pacer {
   uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
-  uint64_t rtt, timeout;           /* The highest of any path. */
+  uint64_t rtt, base_rtt, timeout; /* The highest of any path. */
   uint64_t probe_step;             /* Bytes between probes while messages have to wait. */
   uint64_t max_probe_step;         /* The same while they do not. */
   double answer_rate;              /* The fraction of probes that the lossiest path answers. */
@@ -205,15 +206,12 @@ static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
   return p->queue.first || p->repairs.first;
 }
 
-/* Returns the size of a send window that is configured as `auto`. A message stays in it until it
- * has been repaired and acknowledged, so it is proportional to the bytes that may be in flight. */
-static inline uint64_t neap_pacer_auto_window(const struct neap_pacer *p)
-{
-  if (!p->paths || !neap_window_may_grow(p->layer->stack, p->paths->peer))
-    return NEAP_AUTO_WINDOW_BYTES;
-  uint64_t bytes = p->max_window * (NEAP_AUTO_WINDOW_BYTES / NEAP_MAX_LAN_WINDOW);
-  return neap_min(neap_max(bytes, NEAP_AUTO_WINDOW_BYTES), NEAP_MAX_AUTO_WINDOW_BYTES);
-}
+/* Returns the limits of a send window, which are `configured` as 0 where they are `auto`. A message
+ * stays in the window until it has been repaired and acknowledged. On a long path, an automatic
+ * limit therefore covers several round trips: in bytes of all that may be in flight, and in
+ * messages of as many empty ones as the measured rate would carry. */
+struct neap_gate_position neap_pacer_send_window(
+  const struct neap_pacer *p, struct neap_gate_position configured);
 
 /* Initializes a zeroed pacer. Call neap_pacer_configure() next. */
 void neap_pacer_init(

@@ -14,7 +14,7 @@ local properties = {}
 properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
-local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 16384 -- The largest default send window.
+local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 65536 -- The largest default send window.
 local LARGE_GROUP = 32 -- From this size on, NAKs and all repairs are multicast.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.

@@ -56,13 +56,15 @@ void nakack_request_jgroups_votes(struct nakack *n)
 uint64_t nakack_jgroups_window_end(const struct nakack *n)
 {
   const struct neap_view *view = n->layer.view;
-  uint64_t limit = UINT64_MAX;
+  /* sender.window may still have the size that it had before a JGroups member joined. */
+  uint64_t limit = UINT64_MAX,
+           capacity = neap_pacer_send_window(&n->pacer, n->params.window).messages;
   for (uint32_t i = 0; view && i < view->count; i++) {
     if (!neap_peer_is_jgroups(view->members[i])) continue;
     const struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     /* A joiner has acked nothing yet, but its window starts after the purged multicasts. */
     uint64_t start = neap_max(s->remote.highest_acked, n->own->win.low);
-    limit = neap_min(limit, start + n->params.window_messages);
+    limit = neap_min(limit, start + capacity);
   }
   return limit;
 }
@@ -198,7 +200,7 @@ static void request_missing(
 static void probe_sender(struct nakack *n, struct stream *s)
 {
   uint64_t last = s->gaps.highest_known;
-  request_missing(n, s, &s->win, last - neap_min(last, n->params.window_messages), last - 1);
+  request_missing(n, s, &s->win, last - neap_min(last, n->sender.window.messages), last - 1);
   request_missing(n, s, &(struct neap_window){0}, last, last);
   s->late_start->highest_probed = last;
 }

@@ -131,7 +131,7 @@ static const struct neap_attr nakack_attrs[] = {
            "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
            "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible. A "
            "sender in ack mode asks for missing acks after four times this delay."},
-  {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
+  {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
            "this limit. Lowering it discards nothing. The value `auto` (0) means six times "
@@ -149,9 +149,11 @@ static const struct neap_attr nakack_attrs[] = {
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
            "congestion control while the view has a JGroups member."},
-  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 16384, 8,
-    NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW,
+  {NEAP_PARAM, "window_messages", AT(params.window.messages), "messages", 0, 8,
+    NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
+           "The value `auto` (0) means 16384. On a long, fast path it grows up to 65536, except "
+           "with virtual synchrony or a JGroups member. "
            "In ack mode, also the number of fragments that JGroups members have room for."},
   {NEAP_PARAM, "max_xmit_req_size", AT(repair.max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 64,
     NEAP_SEQNOS_MAX, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
@@ -192,9 +194,12 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "members",
     .doc = "Number of members that have not yet acked the latest change of the `retransmission` "
            "parameter."},
-  {NEAP_GAUGE, "effective_window_bytes", AT(sender.max_bytes), "bytes",
+  {NEAP_GAUGE, "effective_window_bytes", AT(sender.window.bytes), "bytes",
     .doc = "Current size limit of the send window: the `window_bytes` parameter, or the computed "
            "value if that is `auto`."},
+  {NEAP_GAUGE, "effective_window_messages", AT(sender.window.messages), "messages",
+    .doc = "Current limit on the number of multicasts in the send window: the `window_messages` "
+           "parameter, or the computed value if that is `auto`."},
   {NEAP_GAUGE, "in_flight_limit", AT(sender.in_flight_limit), "bytes",
     .doc = "Current limit on multicast bytes sent but not yet received by every member: the "
            "`max_in_flight_bytes` parameter, or the computed value if that is `auto`. It never "
@@ -791,8 +796,8 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   struct nakack *n = (struct nakack *)layer;
   if (attr->at == AT(params.retransmission)) {
     change_mode(n);
-  } else if (attr->at == AT(params.window_bytes) || attr->at == AT(params.max_in_flight_bytes) ||
-             attr->at == AT(params.window_messages) || attr->at == AT(params.congestion)) {
+  } else if (attr->at == AT(params.window.bytes) || attr->at == AT(params.max_in_flight_bytes) ||
+             attr->at == AT(params.window.messages) || attr->at == AT(params.congestion)) {
     nakack_update_limits(n);
   } else if (attr->at == AT(repair.xmit_interval)) {
     nakack_restart_announcements(n);

@@ -203,7 +203,8 @@ struct stream {
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_params {
   uint64_t protocol, retransmission, mode_timeout, announce_delay, ack_delay, hold_timeout;
-  uint64_t window_bytes, window_messages, max_in_flight_bytes, congestion;
+  struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
+  uint64_t max_in_flight_bytes, congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t use_mcast_xmit_req, become_server_queue_size, first_seqno;
   bool use_mcast_xmit, resend_last_seqno, force;
@@ -239,10 +240,8 @@ struct nakack_sender {
   uint32_t epoch;
   uint64_t sent;                     /* Number of seqnos assigned so far. */
   uint64_t retained, retained_bytes; /* Messages and bytes in the send window. */
-  /* Size limit of the send window: the window_bytes parameter, or a computed size if that is
-   * `auto`. */
-  uint64_t max_bytes;
-  uint64_t in_flight_limit; /* The smaller of max_bytes and the largest congestion window. */
+  struct neap_gate_position window;  /* The limits of the send window, with `auto` resolved. */
+  uint64_t in_flight_limit; /* The smaller of window.bytes and the largest congestion window. */
   struct neap_gate_position released; /* Total bytes and messages sent and no longer retained. */
   /* All other members have confirmed this member's multicasts up to this seqno. UINT64_MAX if there
    * is no other member. */

@@ -75,8 +75,7 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
 
 static struct neap_gate_position receive_window(const struct nakack *n, const struct stream *s)
 {
-  struct neap_gate_position send_window = {n->sender.max_bytes, n->params.window_messages};
-  return neap_repair_receive_window(&n->repair, s->peer, send_window, !n->params.window_bytes);
+  return neap_repair_receive_window(&n->repair, s->peer, n->sender.window, n->params.window);
 }
 
 /* Returns true if `bytes` more, with seqnos up to `last`, may be buffered behind a gap. */
@@ -681,7 +680,7 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
              (!neap_seqno_after(s->ack.due_seqno, ackable) || sender_may_block)) {
     send_ack(n, s);
   } else if (s->mode == NAKACK_ACK && neap_seqno_after(ackable, s->ack.last_seqno)) {
-    if (ackable - s->ack.last_seqno >= n->params.window_messages / 8 || sender_may_block)
+    if (ackable - s->ack.last_seqno >= n->sender.window.messages / 8 || sender_may_block)
       send_ack(n, s);
     else
       neap_timer_reduce(&n->layer, &s->ack.timer, staggered_ack_delay(n));

@@ -67,11 +67,10 @@ static uint64_t transmitted_charge(const struct nakack *n)
 void nakack_update_gate(struct neap_pacer *pacer)
 {
   struct nakack *n = (struct nakack *)pacer->layer;
-  n->sender.max_bytes =
-    n->params.window_bytes ? n->params.window_bytes : neap_pacer_auto_window(pacer);
-  n->sender.in_flight_limit = neap_min(n->sender.max_bytes, pacer->max_window);
-  struct neap_gate_position limit = {n->sender.released.bytes + n->sender.max_bytes,
-    n->sender.released.messages + n->params.window_messages};
+  n->sender.window = neap_pacer_send_window(pacer, n->params.window);
+  n->sender.in_flight_limit = neap_min(n->sender.window.bytes, pacer->max_window);
+  struct neap_gate_position limit = {n->sender.released.bytes + n->sender.window.bytes,
+    n->sender.released.messages + n->sender.window.messages};
   if (n->merge.hold) {
     limit.bytes = neap_min(limit.bytes, n->merge.limit.bytes);
     limit.messages = neap_min(limit.messages, n->merge.limit.messages);
@@ -120,8 +119,8 @@ void nakack_update_limits(struct nakack *n)
 /* Returns true if the send window is more than half full, in bytes or in messages. */
 static bool near_send_limit(const struct nakack *n)
 {
-  return n->sender.retained_bytes > n->sender.max_bytes / 2 ||
-         n->sender.retained > n->params.window_messages / 2;
+  return n->sender.retained_bytes > n->sender.window.bytes / 2 ||
+         n->sender.retained > n->sender.window.messages / 2;
 }
 
 /* ---- Announcements ----
@@ -523,7 +522,7 @@ static void poll_for_acks(struct nakack *n)
     return;
   }
   uint64_t bytes = transmitted_charge(n);
-  uint64_t message_step = n->params.window_messages / 8, byte_step = n->sender.in_flight_limit / 4;
+  uint64_t message_step = n->sender.window.messages / 8, byte_step = n->sender.in_flight_limit / 4;
   if (n->announce.poll_seqno && high - n->announce.poll_seqno < message_step &&
       bytes - n->announce.poll_bytes < byte_step)
     return;

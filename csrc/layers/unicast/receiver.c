@@ -74,8 +74,7 @@ void neap_unicast_deliver_ready(
 
 static struct neap_gate_position receive_window(const struct unicast *u, const struct peer *p)
 {
-  struct neap_gate_position send_window = {max_bytes(u, p), u->params.window_messages};
-  return neap_repair_receive_window(&u->repair, p->peer, send_window, !u->params.window_bytes);
+  return neap_repair_receive_window(&u->repair, p->peer, send_window(u, p), u->params.window);
 }
 
 /* Returns true if the caller must drop `m` because it is too far ahead. That is the case if
@@ -353,11 +352,12 @@ static bool reached_ack_threshold(const struct unicast *u, const struct peer *p)
 {
   const struct recv_conn *in = &p->in;
   uint64_t count = in->receipts->applied - in->highest_acked;
+  struct neap_gate_position window = send_window(u, p);
   if (in->mode == NEAP_UNI_ACK_MODE)
     return count >= u->params.ack_threshold ||
-           in->bytes_since_ack >= max_bytes(u, p) / ACK_MODE_DIVISOR;
-  return count >= u->params.window_messages / NAK_MODE_DIVISOR ||
-         in->bytes_since_ack >= max_bytes(u, p) / NAK_MODE_DIVISOR;
+           in->bytes_since_ack >= window.bytes / ACK_MODE_DIVISOR;
+  return count >= window.messages / NAK_MODE_DIVISOR ||
+         in->bytes_since_ack >= window.bytes / NAK_MODE_DIVISOR;
 }
 
 void neap_unicast_on_applied(struct unicast *u, struct peer *p)

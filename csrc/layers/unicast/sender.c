@@ -35,11 +35,18 @@ enum { NON_MEMBER_TAIL_BYTES = 4000 };
 
 /* ---- Limiting the application's sends ---- */
 
+/* Returns window_messages for a peer whose path has not been measured. */
+static uint64_t initial_messages(const struct unicast *u)
+{
+  return u->params.window.messages ? u->params.window.messages : NEAP_AUTO_WINDOW_MESSAGES;
+}
+
 void neap_unicast_update_gate(struct unicast *u, struct peer *p)
 {
   if (!p->is_member) return; /* The channel rejects sends to non-members. */
+  struct neap_gate_position window = send_window(u, p);
   struct neap_gate_position limit = {
-    p->out.freed.bytes + max_bytes(u, p), p->out.freed.messages + u->params.window_messages};
+    p->out.freed.bytes + window.bytes, p->out.freed.messages + window.messages};
   neap_pacer_set_gate(&p->pacer, p->peer, p->out.charged.bytes, limit);
 }
 
@@ -47,21 +54,21 @@ void neap_unicast_update_limits(struct unicast *u, struct peer *p)
 {
   bool is_paced = takes_announcements(p) && !p->peer->self;
   uint64_t max_window = neap_window_auto(&u->layer);
-  if (u->params.window_bytes) /* The user has chosen how much the receiver must take. */
-    max_window = 2 * neap_pacer_size(u->params.window_bytes, u->params.window_messages);
-  if (!is_paced) max_window = max_bytes(u, p);
+  if (u->params.window.bytes) /* The user has chosen how much the receiver must take. */
+    max_window = 2 * neap_pacer_size(u->params.window.bytes, initial_messages(u));
+  if (!is_paced) max_window = send_window(u, p).bytes;
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
   neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window,
-    is_paced && !u->params.window_bytes);
+    is_paced && !u->params.window.bytes);
 }
 
 void neap_unicast_limit_new_peer(struct neap_layer *layer, struct neap_peer *peer)
 {
   const struct unicast *u = (const struct unicast *)layer;
   if (!neap_in_view(layer->view, peer) || neap_peer_state_find(layer, peer)) return;
-  uint64_t bytes = u->params.window_bytes;
+  uint64_t bytes = u->params.window.bytes;
   if (!bytes) bytes = neap_min(neap_window_auto(layer), NEAP_MAX_LAN_WINDOW);
-  neap_gate_set_limit(layer, peer, bytes, u->params.window_messages);
+  neap_gate_set_limit(layer, peer, bytes, initial_messages(u));
 }
 
 void neap_unicast_limit_new_peers(struct unicast *u)
@@ -239,7 +246,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   const struct unicast *u = (const struct unicast *)pacer->layer;
   const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
   if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
-  return u->params.window_messages - neap_min(p->out.window.stored, u->params.window_messages);
+  return initial_messages(u) - neap_min(p->out.window.stored, initial_messages(u));
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {
@@ -369,9 +376,9 @@ static bool is_acked_unasked(const struct send_conn *out)
 static bool awaits_ack(const struct unicast *u, const struct peer *p)
 {
   const struct send_conn *out = &p->out;
-  return is_acked_unasked(out) || out->requested_seqno > out->window.low ||
-         out->window.bytes > max_bytes(u, p) / 2 ||
-         out->window.stored > u->params.window_messages / 2;
+  if (is_acked_unasked(out) || out->requested_seqno > out->window.low) return true;
+  struct neap_gate_position window = send_window(u, p);
+  return out->window.bytes > window.bytes / 2 || out->window.stored > window.messages / 2;
 }
 
 /* True if the next announcement comes before the ack is due. On a long path, waiting for the ack

@@ -88,12 +88,13 @@ static const struct neap_attr unicast_attrs[] = {
            "`timestamp`, it asks the sender for the first unacked seqno, as in UNICAST3. With "
            "`handshake`, it also negotiates a new connection id. Senders support both methods; "
            "`timestamp` is always used with JGroups members."},
-  {NEAP_PARAM, "window_messages", AT(params.window_messages), "messages", 16384, 1,
-    NEAP_UNI_MESSAGES_MAX, .live = NEAP_NOW,
+  {NEAP_PARAM, "window_messages", AT(params.window.messages), "messages", 0, 1,
+    NEAP_UNI_MESSAGES_MAX, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
-           "not affect messages in flight. With UNICAST4, also the number of fragments that a "
-           "JGroups member has room for."},
-  {NEAP_PARAM, "window_bytes", AT(params.window_bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
+           "not affect messages in flight. The value `auto` (0) means 16384. On a long, fast "
+           "path it grows up to 65536, except with virtual synchrony or for a JGroups "
+           "member. With UNICAST4, also the number of fragments that such a member has room for."},
+  {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc =
       "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
@@ -924,7 +925,7 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   neap_unicast_limit_new_peers(u);
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
-    if (attr->at == AT(params.window_messages) || attr->at == AT(params.window_bytes) ||
+    if (attr->at == AT(params.window.messages) || attr->at == AT(params.window.bytes) ||
         attr->at == AT(params.congestion))
       neap_unicast_update_limits(u, p);
     neap_gaps_update(&p->in.gaps);

@@ -229,7 +229,8 @@ struct peer {
 /* Parameters, described in the attribute table in unicast.c. */
 struct unicast_params {
   uint64_t protocol, retransmission, mode_timeout, sync, congestion;
-  uint64_t window_messages, window_bytes, tail_delay, ack_delay;
+  struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
+  uint64_t tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, sync_min_interval;
   uint64_t first_seqno, first_conn_id, first_timestamp;
   uint64_t conn_expiry_timeout, conn_close_timeout, max_retransmit_time;
@@ -311,12 +312,13 @@ static inline void arm_timer(struct neap_layer *layer, struct neap_timer *timer,
   neap_timer_reduce(layer, timer, delay);
 }
 
-/* Returns the limit on the unacked payload bytes in either direction. Without a pacer, only this
- * limit protects the receiver's socket buffer, which is assumed to equal ours. */
-static inline uint64_t max_bytes(const struct unicast *u, const struct peer *p)
+/* Returns the limits on the unacked payload bytes and messages in either direction. Without a
+ * pacer, only these protect the receiver's socket buffer, which is assumed to equal ours. */
+static inline struct neap_gate_position send_window(const struct unicast *u, const struct peer *p)
 {
-  if (u->params.window_bytes) return u->params.window_bytes;
-  return p->path.peer ? neap_pacer_auto_window(&p->pacer) : neap_window_auto(&u->layer);
+  struct neap_gate_position window = neap_pacer_send_window(&p->pacer, u->params.window);
+  if (!p->path.peer && !u->params.window.bytes) window.bytes = neap_window_auto(&u->layer);
+  return window;
 }
 
 /* True if the peer learns of a lost last message from an announcement instead of from a copy. */

@@ -8,8 +8,9 @@ local MB = 1e6
 -- Returns a group in which ann floods bob over `path`. Setting g.delay (in ms) slows bob's
 -- application down, g.is_stopped blocks it, and g.is_idle pauses the flood.
 local function flood(path, to, with, stack)
-  local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, mtu = "1472B",
-    with = with, latency = path.rtt_ms / 2 .. "ms", checking = path.checking or false }
+  local g = group.new { stack = stack or "lan", names = { "ann", "bob" }, with = with,
+    mtu = path.mtu or "1472B", latency = path.rtt_ms / 2 .. "ms",
+    checking = path.checking or false }
   g.sim:set { from = "ann", to = "bob", capacity = path.rate / MB .. "MB", loss = path.loss,
     queue = path.rate * path.rtt_ms / 1000 .. "B" }
   g.sim:set { tcp_window = path.tcp_window }
@@ -67,6 +68,27 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
         at_least(0.9 * path.rate, rate(g, 4))
         assert.equal(0, g.ann.tcp.send_dropped)
       end)
+    end
+
+    for _, case in ipairs { { "lan", rate = 20 * MB }, { "tcp", rate = 20 * MB },
+      { "lan", rate = 40 * MB, loss = 0.01, mtu = "9000B" } } do
+      it(("keeps over 16,384 small messages under way on %s, loss %g"):format(case[1],
+        case.loss or 0), function()
+        g = flood({ rate = case.rate, rtt_ms = 400, size = 100, loss = case.loss, mtu = case.mtu,
+          tcp_window = "32MB" }, to, nil, case[1])
+        local old_limit = 16384 * 100 / 0.4 / (case.loss and 2.5 or 1) -- Repairs take round trips.
+        at_least(2 * old_limit, rate(g:run "7s", 3))
+        assert.equal(0, g.bob[carrier].dropped_out_of_window)
+      end)
+    end
+
+    for _, case in ipairs { { "lan", rate = 0.03 * MB }, { "tcp", rate = 0.03 * MB },
+      { "vsync", rate = 20 * MB } } do
+      it(("lets at most 16,384 messages wait on %s at %g MB/s"):format(case[1], case.rate / MB),
+        function()
+          g = flood({ rate = case.rate, rtt_ms = 400, size = 1 }, to, nil, case[1])
+          for _ = 1, 20 do at_most(16384, g:run "400ms".sent - g.processed) end
+        end)
     end
 
     for _, case in ipairs { { "lan", size = 5 * MB }, { "tcp", size = 5 * MB },
