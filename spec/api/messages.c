@@ -299,3 +299,20 @@ CASE(runs_lua_layers_and_reports_their_warnings_and_errors)
   CONTAINS(ann.reason, "boom");
   EQUAL(neap_step(neap, 0), 0);
 }
+
+CASE(closes_a_member_whose_lua_layer_fails_in_a_leave)
+{
+  join(&ann, "ann", SCRIPTED);
+  EQUAL(send_text(&ann, "fail in leave", 0), 0);
+  RUN_UNTIL(ann.calls[ON_MESSAGE]);
+  EQUAL(neap_leave(ann.member), 0); /* Without others, the stack closes in the same turn. */
+  RUN_UNTIL(!ann.member);
+  CONTAINS(ann.reason, "boom");
+  join_pair(&bob, &cho, SCRIPTED);
+  EQUAL(send_text(&cho, "fail in leave", 0), 0);
+  RUN_UNTIL(cho.calls[ON_MESSAGE]);
+  EQUAL(neap_leave(cho.member), 0);
+  RUN_UNTIL(!cho.member);
+  CONTAINS(cho.reason, "boom");
+  neap_close(bob.member);
+}

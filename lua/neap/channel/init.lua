@@ -499,8 +499,11 @@ local function leave(channel)
   if private.on_leave then private.on_leave() end
   private.is_leaving = true
   local waited = channel:is_open() and send_queued_before_leave(channel) or nil
+  if private.layer_error then
+    channel:close()
+    return nil, "closed", private.layer_error
+  end
   if private.closed then return true, private.unconfirmed end
-  if private.layer_error then return nil, "closed", private.layer_error end
   private.world:input { "leave", private.label, waited }
   private.pointer.max_leave_extension = private.world.max_leave_extension
   core.leave(private.world.handle, private.id, waited)
@@ -523,7 +526,8 @@ end
 ---@return true|nil ok
 ---@return table|string|nil unconfirmed If the leave gave up waiting, `{ missing, unsent }`: the
 ---  names of the members that may lack messages, and the number of sends from message callbacks
----  that were still queued, if any. The code "closed" if a Lua layer fails in the meantime.
+---  that were still queued, if any. The code "closed" if a Lua layer fails in the meantime, which
+---  closes the channel too.
 ---@return string? detail
 function methods:leave(options)
   local private = private_of(self, "leave")
@@ -801,7 +805,7 @@ function Channel:on_event(event)
 end
 
 --- Called by the world after a Lua layer has raised an error. Pending requests fail. The stack has
---- stopped, but stays allocated so that it can be inspected.
+--- stopped, but stays allocated so that it can be inspected, unless the channel is leaving.
 ---@package
 ---@param text string error message
 ---@param layer string name of the layer
@@ -813,6 +817,7 @@ function Channel:on_layer_failure(text, layer)
   wake_all(private.joiners, nil, "closed", text)
   wake_all(private.leavers, nil, "closed", text)
   private.dispatcher:report(text)
+  if private.is_leaving then self:close() end
 end
 
 -- ---- Closing ------------------------------------------------------------------------------------

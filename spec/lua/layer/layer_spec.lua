@@ -491,8 +491,32 @@ describe("an error in a Lua layer", function()
     ann.fuse:light()
     sim:run "1s"
     assert.equal("closed", result[2])
+    assert.equal(1, sim.world.open_channels)
     sim:close()
   end)
+
+  for _, wait in ipairs { true, false } do
+    it("closes a channel that is leaving with wait = " .. tostring(wait), function()
+      local is_armed, errors, sim = false, 0, neap.sim()
+      local layer = neap.layer("leave_bomb_" .. tostring(wait)) { doc = "Fails once it is armed.",
+        each_down = function(self, m) self:pass_down(assert(not is_armed and m, "exploded")) end }
+      local stack = neap.stack(function(s)
+        return s.extend("lan", { s.before("udp", layer {}) })
+      end)
+      local ann = sim:join("g", { stack = stack, name = "ann" })
+      sim:join("g", { stack = stack, name = "bob" })
+      sim:run "3s"
+      sim:pause "bob"
+      ann:on("error", function() errors = errors + 1 end)
+      is_armed = true
+      sim:spawn(function() ann:leave { wait = wait } end)
+      sim:run "10ms"
+      assert.same({ 1, 1 }, { errors, sim.world.open_channels })
+      fails("ann is closed", neap.metrics.text, ann)
+      is_armed = false
+      sim:close()
+    end)
+  end
 
   it("is raised by sim:run if there is no error handler", function()
     local sim, m = start_pair(bomb("bomb2", function() error "exploded" end))
