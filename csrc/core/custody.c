@@ -73,7 +73,9 @@ struct neap_custodian {
   bool is_lazy, is_closed, knows_neighbors;
   struct neighbors neighbors;
   uint64_t arrivals;
-  uint32_t copies;                    /* The messages that the layer holds. */
+  uint32_t copies; /* The messages that the layer holds. */
+  uint32_t max_body_in,
+    max_body_out; /* Of the messages that it has taken and released downwards. */
   struct neap_link pending[2][KINDS]; /* The pending records of reliable messages, oldest first. */
   struct neap_link deferred[2];       /* Owned, oldest first. */
   uint32_t deferred_count;
@@ -197,6 +199,36 @@ static void check_substitute(struct neap_custodian *c)
     counting->name, counting->name);
 }
 
+/* Returns an estimate of the bytes that the layer has added to the outgoing message `m`. */
+static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_msg *m)
+{
+  const struct neap_stack *stack = c->layer->stack;
+  bool is_above_frag = find_provider(stack, c->layer->position + 1u, stack->count, "frag");
+  uint32_t added = 0;
+  if (!is_above_frag && c->max_body_out > c->max_body_in) added = c->max_body_out - c->max_body_in;
+  for (uint64_t left = m->present & c->layer->hdr_mask; left; left &= left - 1) {
+    const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
+    added += neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
+  }
+  return added;
+}
+
+void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m)
+{
+  bool is_retransmitted = neap_stack_provides(stack, m->to ? "ucast_reliable" : "mcast_reliable") ||
+                          neap_stack_provides(stack, "consensus");
+  if (!is_retransmitted || m->flags & NEAP_NO_RELIABILITY) return;
+  struct neap_custodian *worst = NULL;
+  for (unsigned i = 0; i < stack->count; i++) {
+    struct neap_custodian *c = stack->layers[i]->custodian;
+    if (c && added_bytes(c, m) > (worst ? added_bytes(worst, m) : 0)) worst = c;
+  }
+  if (worst)
+    report_broken_rule(worst,
+      "has made a message too large for a packet, so that later ones wait for it for ever; put the "
+      "layer above frag and add only to the body, or lower frag.frag_size");
+}
+
 /* ---- Deferred output ---- */
 
 static struct deferred *deferred_at(struct neap_link *link)
@@ -272,7 +304,14 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   bool up = !neap_list_empty(&c->deferred[true]);
   const struct deferred *first = deferred_at(c->deferred[up].next);
   const char *event = first->is_event ? neap_event_name(first->event.kind) : NULL;
+  bool is_snapshot = up && first->event.kind == NEAP_EVENT_AWAIT_QUEUED && !first->event.answered;
   forward_deferred(c, true);
+  if (is_snapshot) {
+    report_broken_rule(c,
+      "has kept a snapshot waiting too long, by holding an incoming message or a clone in its "
+      "place; if it waits for later messages, declare conflicts = \"state consensus\"");
+    return;
+  }
   report_broken_rule(c,
     "has kept %s%s waiting too long, by holding an %s message or a clone in its place; pass on or "
     "free held messages sooner%s",
@@ -374,6 +413,7 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
     else
       neap_msg_free(shared);
   }
+  if (!up && m->len > c->max_body_in) c->max_body_in = m->len;
   /* The send window above releases the charge, and may have done so already. */
   if (!up && neighbors_of(c)->has_reliable_above[kind_of(m->to)]) m->charge = m->charge_count = 0;
   bool has_credits = up && neighbors_of(c)->has_flow_above && m->len && neap_msg_is_reliable(m);
@@ -609,14 +649,16 @@ static void originate_down(struct neap_layer *layer, struct neap_msg *m)
 void neap_custody_release(struct neap_layer *layer, struct neap_msg *m, bool up)
 {
   struct neap_custody *r = m->custody;
+  struct neap_custodian *c = layer->custodian;
   bool continues = r && r->up == up;
   NEAP_ASSERT(!r || r->layer == layer);
+  if (!up && m->len > c->max_body_out) c->max_body_out = m->len;
   m->marks &= (uint16_t)~NEAP_REPLAY_TESTED;
   if (continues) hand_over(r, m);
   if (up && (!continues || m->from != r->from || !m->to != !r->to)) originate_up(layer, m);
   if (!up && (!continues || !m->from->self || neap_msg_is_reliable(m))) originate_down(layer, m);
   /* A message has room for one receipt, which a reliable layer above will need. */
-  const bool *above = neighbors_of(layer->custodian)->has_reliable_above;
+  const bool *above = neighbors_of(c)->has_reliable_above;
   if (up && m->receipts && (above[MCAST] || above[UCAST])) m->origin = move_trackers(m);
   if (!r) return;
   r->is_forwarded = true;

@@ -391,6 +391,32 @@ describe("the simulator names a layer that", function()
       "#" .. ("x"):rep(100000))
   end)
 
+  for _, base in ipairs { "lan", "tcp" } do
+    it("makes a fragment too large for a packet of " .. base, function()
+      local function pad(self, m)
+        self:pass_down(is_comment(m) and self:set_body(m, m.body .. ("p"):rep(66000)) or m)
+      end
+      for _, above in ipairs { "ufc", base == "lan" and "udp" or "tcp" } do
+        fails("has made a message too large", group_with(base, above, { each_down = pad }))
+      end
+    end)
+  end
+
+  it("adds too large a header to a fragment, and no other layer", function()
+    local function adding(name, id, size)
+      return neap.layer("adds_" .. name) { doc = "Adds a header.",
+        headers = { id = id, { "text", "bytes" } },
+        each_down = function(self, m)
+          self:pass_down(m.len > 1000 and self:put(m, { text = ("h"):rep(size) }) or m)
+        end } { as = name }
+    end
+    local stack = neap.stack(function(s)
+      return s.extend("lan", { s.before("rsvp", adding("upper", 3000, 10)),
+        s.before("frag", adding("mine", 3001, 20000)), s.before("udp", adding("lower", 3002, 10)) })
+    end)
+    fails("has made a message too large", group.new { stack = stack }, ("x"):rep(100000))
+  end)
+
   it("drops a message that flush or sequencer counts", function()
     fails("that flush counts", group_with("vsync", "frag", { each_down = filter "pass_down" }))
     fails("that flush counts", group_with("vsync", "gms", { each_up = filter "pass_up" }))

@@ -138,6 +138,7 @@ struct raft_snapshot {
   uint64_t credit;             /* The limit in the last state_credit event. */
   uint64_t log_bytes;          /* The size of the entries applied since the last snapshot. */
   bool needs_install;          /* The application lacks the stored snapshot. */
+  bool awaits_processing;      /* One is due, but delivered messages are unprocessed. */
   uint64_t state_offset;       /* Where the application's state begins in that. */
   uint64_t install_offset;     /* How much of it has been passed up. */
 };

@@ -300,10 +300,15 @@ bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event)
 void raft_snapshot_advance(struct raft *r)
 {
   struct raft_snapshot *s = &r->snapshot;
-  if (s->phase == RAFT_SNAPSHOT_IDLE && !r->receipts->completion.outstanding) {
+  bool is_needed = s->phase == RAFT_SNAPSHOT_IDLE && (s->needs_install || is_due(r));
+  bool must_wait = is_needed && r->receipts->completion.outstanding;
+  /* Nothing more is delivered meanwhile. The engine names a layer that holds up this event. */
+  if (must_wait && !s->awaits_processing) neap_query_up(&r->layer, &NEAP_EVENT(await_queued));
+  s->awaits_processing = must_wait;
+  if (is_needed && !must_wait) {
     if (s->needs_install)
       begin_install(r);
-    else if (is_due(r))
+    else
       begin_taking(r);
   }
   if (is_taking(s)) grant_credit(r);

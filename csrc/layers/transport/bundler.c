@@ -18,6 +18,7 @@
 #include "layers/transport/transport.h"
 
 #include "base/minmax.h"
+#include "core/custody.h"
 
 /* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
  * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
@@ -300,6 +301,7 @@ static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struc
     t->metrics.oversize++;
   } else {
     t->metrics.dropped_too_big++;
+    neap_custody_on_too_big(t->layer.stack, m);
     if (neap_rate_limit_allow(&t->size_warnings, neap_now(&t->layer), SIZE_WARNING_INTERVAL))
       neap_warn(&t->layer, NULL,
         "dropping a message with a body of %u bytes, which with its headers exceeds the largest "

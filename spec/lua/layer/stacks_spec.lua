@@ -1,5 +1,6 @@
 -- Lua layers keep the guarantees of stacks without nakack or without IP multicast.
 
+local expect = require "support.expect"
 local neap = require "neap"
 
 local NAMES = { "ann", "bob", "cho" }
@@ -114,6 +115,45 @@ describe("a Lua layer above raft", function()
       return ann:leave()
     end)
     assert.equal(50, #bodies)
+  end)
+
+  -- Sends enough for several snapshots. Returns the number of messages that bob has received.
+  local function count_across_snapshots(definition)
+    local sim, members, bodies = start("raft", "raft", definition,
+      { raft = { voters = table.concat(NAMES, ","), snapshot_bytes = "4kB" } })
+    for _, name in ipairs(NAMES) do
+      members[name]:on("state_request", function() return "" end)
+      members[name]:on("state", function() end)
+    end
+    sim:spawn(function() for _ = 1, 100 do members.ann:send(("x"):rep(1000)) end end)
+    sim:run "30s"
+    assert.is_true(members.bob.raft.snapshots_taken > 1)
+    sim:close()
+    return #bodies
+  end
+
+  it("is named if a snapshot waits for a piece that it holds", function()
+    expect.fails('conflicts = "state consensus"', count_across_snapshots, {
+      each_down = function(self, m)
+        self:pass_down(self:clone(m, { body = m.body:sub(2) }))
+        self:pass_down(self:set_body(m, m.body:sub(1, 1)))
+      end,
+      each_up = function(self, m, p)
+        if m.len > 1 then
+          p.first = self:hold(m)
+        else
+          self:pass_up(self:set_body(p.first, m.body .. p.first.body))
+        end
+      end,
+      peer = function() return {} end,
+    })
+  end)
+
+  it("may delay a snapshot by holding messages for a while", function()
+    assert.equal(100, count_across_snapshots { each_up = function(self, m)
+      self:hold(m)
+      self:after("500ms", function() self:pass_up(m) end)
+    end })
   end)
 
   it("fails a synchronous send that it drops", function()
