@@ -69,6 +69,8 @@ struct neap_peer {
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
+  /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
+  uint64_t stalled_at;
 
   /* The remaining fields belong to the channel. */
   /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */

@@ -210,19 +210,33 @@ static bool is_unresponsive(const struct nakack *n, const struct stream *s)
   return neap_now(&n->layer) - since >= SILENT_TIME;
 }
 
-/* Returns the value of the held_back_cause gauge for `s`, or NULL if `s` is not to blame. */
-static const char *cause_of(const struct nakack *n, const struct stream *s)
+/* True if TCP gets nothing through to `s`; over UDP, is_unresponsive covers that. Stalls alone also
+ * occur under loss, and a slow link alone can delay all reports. */
+static bool is_black_hole(const struct nakack *n, const struct stream *s)
 {
-  if (s == n->own) return "slow application";
-  if (is_unresponsive(n, s)) return "no response";
-  if (is_lossy(n, s)) return "loss";
-  if (2 * s->lag.path_samples < s->lag.samples) return "slow application";
+  return s->peer->stalled_at > s->lag.received_at &&
+         neap_now(&n->layer) - s->lag.received_at >= SILENT_TIME;
+}
+
+/* Returns LAG_NONE if `s` is not to blame. */
+static enum lag_cause cause_of(const struct nakack *n, const struct stream *s)
+{
+  if (s == n->own) return LAG_SLOW_APPLICATION;
+  if (is_unresponsive(n, s)) return LAG_NO_RESPONSE;
+  if (is_lossy(n, s)) return LAG_LOSS;
+  if (2 * s->lag.path_samples < s->lag.samples) return LAG_SLOW_APPLICATION;
   /* A single path can be compared with nothing, and is always full at full speed. */
-  return n->pacer.path_count > 1 ? "slow link" : NULL;
+  if (n->pacer.path_count <= 1) return LAG_NONE;
+  return is_black_hole(n, s) ? LAG_NOTHING_ARRIVES : LAG_SLOW_LINK;
 }
 
 static void warn(struct nakack *n, struct stream *s)
 {
+  static const char *const causes[] = {[LAG_LOSS] = "loss",
+    [LAG_SLOW_LINK] = "slow link",
+    [LAG_SLOW_APPLICATION] = "slow application",
+    [LAG_NO_RESPONSE] = "no response",
+    [LAG_NOTHING_ARRIVES] = "nothing arrives"};
   char loss[48] = "";
   if (s->lag.warned ||
       !neap_rate_limit_allow(&s->lag.warning_limit, neap_now(&n->layer), WARNING_INTERVAL))
@@ -230,12 +244,15 @@ static void warn(struct nakack *n, struct stream *s)
   s->lag.warned = true;
   if (is_lossy(n, s)) snprintf(loss, sizeof loss, " (%.0f%% of the data)", 100 * recent_loss(n, s));
   neap_warn(&n->layer, s->peer, "%.36s holds back this member's multicasts: %s%s", n->laggard.name,
-    n->laggard.cause, loss);
+    causes[n->laggard.cause], loss);
 }
 
 static void update_points(const struct nakack *n, struct stream *s, bool stands_out)
 {
   struct receiver_lag *lag = &s->lag;
+  if (!lag->points || lag->highest_received != s->remote.highest_received)
+    lag->received_at = neap_now(&n->layer);
+  lag->highest_received = s->remote.highest_received;
   if (stands_out) {
     lag->samples++;
     /* Once a silence has ended, it looks like loss or a slow link. */
@@ -267,12 +284,12 @@ static void update_means(struct stream *s)
   loss->total_received = received;
 }
 
-static void set_gauges(struct nakack *n, const struct stream *s, const char *cause)
+static void set_gauges(struct nakack *n, const struct stream *s, enum lag_cause cause)
 {
   char name[NEAP_ADDR_TEXT];
   snprintf(n->laggard.name_buffer, sizeof n->laggard.name_buffer, "%s",
     cause ? neap_peer_text(s->peer, name) : "");
-  n->laggard.cause = cause ? cause : "";
+  n->laggard.cause = cause;
 }
 
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -290,7 +307,7 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
     has_points |= s->lag.points > 0;
     if (s->lag.is_named && (!named || s->lag.points > named->lag.points)) named = s;
   }
-  const char *cause = named ? cause_of(n, named) : NULL;
+  enum lag_cause cause = named ? cause_of(n, named) : LAG_NONE;
   set_gauges(n, named, cause);
   if (cause) {
     n->laggard.time += is_waiting ? SAMPLE_INTERVAL : 0;
@@ -307,7 +324,6 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 void nakack_laggard_init(struct nakack *n)
 {
   n->laggard.name = n->laggard.name_buffer;
-  n->laggard.cause = "";
   neap_timer_init_background(&n->layer, &n->laggard.timer, on_timer);
 }
 

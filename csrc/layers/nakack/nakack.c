@@ -184,9 +184,12 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "held_back_by", AT(laggard.name), "member", .type = NEAP_TEXT,
     .doc = "The receiver for which this member's multicasts have been waiting for several seconds; "
            "empty if they do not wait, or wait for all receivers alike."},
-  {NEAP_GAUGE, "held_back_cause", AT(laggard.cause), "", .type = NEAP_TEXT,
-    .doc = "Why the member in `held_back_by` lags: loss, slow link, slow application or no "
-           "response. Over TCP, loss looks like a slow link."},
+  {NEAP_GAUGE, "held_back_cause", AT(laggard.cause), "", .type = NEAP_CHOICE,
+    .choices = "none loss slow_link slow_application no_response nothing_arrives",
+    .doc =
+      "Why the member in `held_back_by` lags. With `nothing_arrives`, TCP keeps stalling on the "
+      "way to it. `slow_link` is assumed if no other cause shows; over TCP, that includes "
+      "moderate loss."},
   {NEAP_COUNTER, "held_back_time", AT(laggard.time), "ns",
     .doc = "Time for which multicasts have waited for a member named in `held_back_by`."},
   {NEAP_GAUGE, "highest_purged", AT(metrics.highest_purged), "seqno",

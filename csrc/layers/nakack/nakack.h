@@ -108,6 +108,8 @@ struct receiver_lag {
   /* The number of samples in which the member has stood out since it last had no points, and the
    * number of those in which its path was the reason. */
   uint64_t samples, path_samples;
+  /* What it had received at the latest sample, and since which of those samples. */
+  uint64_t highest_received, received_at;
   struct neap_rate_limit warning_limit;
 };
 
@@ -313,10 +315,21 @@ struct nakack_receiver {
   struct neap_timer stability_timer;
 };
 
+/* The values of the gauge held_back_cause, in the order of its choices. */
+enum lag_cause {
+  LAG_NONE,
+  LAG_LOSS,
+  LAG_SLOW_LINK,
+  LAG_SLOW_APPLICATION,
+  LAG_NO_RESPONSE,
+  LAG_NOTHING_ARRIVES,
+};
+
 /* The receiver that holds back this member's multicasts; see laggard.c. */
 struct nakack_laggard {
-  const char *name, *cause; /* The gauges held_back_by and held_back_cause. */
-  uint64_t time;            /* The counter held_back_time. */
+  const char *name; /* The gauge held_back_by. */
+  uint64_t cause;   /* enum lag_cause */
+  uint64_t time;    /* The counter held_back_time. */
   char name_buffer[NEAP_NAME_MAX];
   uint64_t idle_samples; /* Consecutive samples in which multicasts waited and no probe was due. */
   struct neap_timer timer;

@@ -468,6 +468,8 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (output == NEAP_OUTPUT_STALLED && may_rescue(tcp, r)) {
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
+    struct neap_peer *member = tcp_member_at(tcp, &r->addr);
+    if (member) member->stalled_at = neap_now(layer);
     if (r->rescue) tcp_close_connection(tcp, r->rescue);
     tcp_connect_rescue(tcp, r);
     mark_dirty(tcp, r);

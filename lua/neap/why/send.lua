@@ -37,9 +37,9 @@ local function explain_congestion(answer, snapshot, channel, class, to)
   return has_backlog
 end
 
--- The `cause` of an answer, by the value of nakack.held_back_cause.
-local LAG_CAUSES = { loss = "loss", ["slow link"] = "slow link",
-  ["slow application"] = "slow callback" }
+-- The `cause` of an answer, by the choices of nakack.held_back_cause.
+local LAG_CAUSES = { loss = "loss", slow_link = "slow link", slow_application = "slow callback",
+  nothing_arrives = "network" }
 
 -- Names the receiver that has been holding back the channel's multicasts, even if they do not block
 -- at this moment. Returns nil if there is none.
@@ -50,7 +50,7 @@ local function explain_laggard(snapshot, channel)
   local findings = member.findings(snapshot, channel, name)
   -- nakack assumes a slow link if it sees no other cause.
   local answer = Answer.problem("%s holds back the multicasts of %s%s", name, channel.name,
-    cause == "slow link" and member.has_fault(findings) and "" or ": " .. cause)
+    cause == "slow_link" and member.has_fault(findings) and "" or ": " .. cause:gsub("_", " "))
   answer:blame(name):add_findings(findings)
   answer.cause = answer.cause or LAG_CAUSES[cause]
   return answer

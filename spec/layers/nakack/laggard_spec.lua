@@ -67,6 +67,31 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  for _, setting in ipairs { { loss = 1 }, { black_hole = "400B" } } do
+    it("is not said to have a slow link if TCP gets nothing through: " .. next(setting), function()
+      local g = group.new { stack = "tcp", mtu = "1472B", checking = false,
+        message = function() end }
+      g.sim:set { capacity = "2MB" }
+      flood(g, "bob"):run("1s").sim:set { from = "bob", to = "cho", loss = setting.loss,
+        black_hole = setting.black_hole }
+      g:run_until(function() return warnings(g)[1] end, "100ms", 100)
+      assert.same({ "cho holds back this member's multicasts: nothing arrives" }, warnings(g))
+      assert.equal("nothing_arrives", g.bob.nakack.held_back_cause)
+      expect.has(tostring(why(g.bob)), "cho holds back the multicasts of bob: nothing arrives")
+      g:close()
+    end)
+  end
+
+  it("has a slow link, not a black hole, if one TCP frame takes many seconds", function()
+    local g = group.new { stack = "tcp", mtu = "1472B", checking = false, message = function() end }
+    g.sim:set { capacity = "2MB" }
+    g.sim:spawn(function() while g.bob:send(("x"):rep(60000)) do end end)
+    g:run("1s").sim:set { from = "bob", to = "cho", capacity = "10kB" }
+    g:run "6s"
+    for _ = 1, 8 do assert.equal("slow_link", g:run("500ms").bob.nakack.held_back_cause) end
+    g:close()
+  end)
+
   it("is not blamed for loss or its link after a pause", function()
     for pause = 4500, 6000, 500 do
       local g = new_group("lan", "nak")
@@ -85,7 +110,8 @@ describe("a receiver that holds back a sender", function()
     for _, fault in ipairs(FAULTS) do
       it(("is named on %s in %s mode: %s at %s"):format(stack, mode, fault.cause, slow), function()
         local g = new_group(stack, mode)
-        local cause = stack == "tcp" and fault.cause == "loss" and "slow link" or fault.cause
+        -- So much loss stalls TCP for seconds.
+        local cause = stack == "tcp" and fault.cause == "loss" and "nothing arrives" or fault.cause
         fault.apply(g, slow)
         flood(g, "bob"):run "3s"
         assert.same({}, warnings(g))
@@ -204,7 +230,7 @@ describe("a receiver that holds back a sender", function()
     expect.has(info_labels(g.bob), 'value=""')
     g.stopped = false
     assert.equal("cho", flood(g, "bob"):run("8s").bob.nakack.held_back_by)
-    assert.equal("no response", g:kill("cho"):run("5s").bob.nakack.held_back_cause)
+    assert.equal("no_response", g:kill("cho"):run("5s").bob.nakack.held_back_cause)
     g.stopped = true
     g:wait({ "ann", "bob" }, 12e9)
     assert.equal("", g:run("1s").bob.nakack.held_back_by)
