@@ -35,19 +35,18 @@ local function check_flush(answer, snapshot, channel)
   end
 end
 
--- The provider's unicasts count as progress behind a gap or within a large message, such as the
--- state of a JGroups member. Any others may be ahead of the state in the queue, but may also hide a
--- provider that hangs. They count only if the provider is local, where its findings show that.
-local function is_stalled(snapshot, channel, status)
-  local idle = status.stalled_for.ns
+-- Returns true if the transfer may be queued behind unicasts that are arriving from the provider.
+-- They do not hide a provider that hangs, because its own diagnosis shows that. A JGroups member
+-- has none, so its unicasts count only behind a gap or within a large message, such as its state.
+local function may_be_queued(snapshot, channel, status)
   local connection = snapshot:inspect(channel, "unicast", "windows"):get(status.provider)
   local window = connection and connection.receive
-  if window and (window.missing > 0 or snapshot:number(channel, "frag", "partials") > 0
-    or snapshot.by_address[connection.member_address]) then
-    idle = math.min(idle,
-      snapshot:idle_time(channel, connection.member_address, true, "received_at"))
+  if not window or status.from_jgroups and window.missing == 0
+    and snapshot:number(channel, "frag", "partials") == 0 then
+    return false
   end
-  return member.is_stalled(idle, snapshot:round_trip(channel))
+  local idle = snapshot:idle_time(channel, connection.member_address, true, "received_at")
+  return not member.is_stalled(idle, snapshot:round_trip(channel))
 end
 
 --- Explains what the channel's pending state request is waiting for.
@@ -94,7 +93,15 @@ function state.pending(snapshot, channel)
   if status.awaits_flush then
     answer.stuck = answer.cause ~= nil or flush.explain(snapshot, channel).stuck
   elseif status.stalled_for and not answer.cause and not status.provider_is_behind then
-    answer.stuck = is_stalled(snapshot, channel, status)
+    answer.stuck = member.is_stalled(status.stalled_for.ns, snapshot:round_trip(channel))
+    if answer.stuck and may_be_queued(snapshot, channel, status) then
+      answer.stuck = false
+      answer:add("unicasts from %s are arriving, and the state may be among or behind them",
+        provider)
+      if not status.from_jgroups and not snapshot:member(provider, channel.group) then
+        answer:suggest('on(%q, "why") -- shows whether its state handler hangs', provider)
+      end
+    end
   end
   return answer
 end

@@ -1,6 +1,8 @@
 -- `why` judges a wait by its progress, not by its length.
 
 local Snapshot = require "neap.why.snapshot"
+local Survey = require "neap.why.survey"
+local group = require "neap.why.group"
 local neap = require "neap"
 local send = require "neap.why.send"
 local state = require "neap.why.state"
@@ -160,6 +162,24 @@ describe("why, with the other members in other processes,", function()
       end
     end)
 
+    it("does not call a state transfer stuck behind small unicasts on " .. stack, function()
+      local run = start(function(m)
+        m.ann:on("state_request", function() return "state" end)
+        for _ = 1, 800 do m.ann:send(("x"):rep(1000), { to = "bob" }) end
+        return m.bob:get_state { from = "ann" }
+      end, stack, "1ms")
+      run.sim:run "2s"
+      for _ = 1, 6 do
+        local answer = state.pending(seen_by(run, run.members.bob), run.members.bob)
+        assert(not answer.stuck, tostring(answer))
+        assert.matches("unicasts from ann are arriving", tostring(answer))
+        run.sim:run "500ms"
+      end
+      run.sim:run "5s"
+      assert(run.result[1])
+      run.sim:close()
+    end)
+
     it("does not let other unicasts hide a hung provider on " .. stack, function()
       local run = start(function(m)
         m.ann:on("state_request", function() neap.sleep "1h" end)
@@ -171,6 +191,12 @@ describe("why, with the other members in other processes,", function()
         end
       end, stack, "1ms")
       run.sim:run "6s"
+      -- Only the provider can tell that its state is not merely queued behind them.
+      local answer = state.pending(seen_by(run, run.members.bob), run.members.bob)
+      assert.matches('on%("ann", "why"%)', tostring(answer))
+      answer = group.explain_member(seen_by(run, run.members.ann), run.members.ann, Survey.NONE)
+      assert.same({ true, "slow callback" }, { answer.stuck, answer.cause })
+      run.sim:run "12s" -- The unicasts have ended.
       assert.is_true(state.pending(seen_by(run, run.members.bob), run.members.bob).stuck)
       run.sim:close()
     end)
