@@ -208,6 +208,11 @@ static enum neap_unseal_result unseal(struct neap_sealer *sealer, enum neap_expe
     return NEAP_UNSEAL_REJECTED;
   }
   packet.key = encrypt_keyring_find(e->keyring, header->key_id);
+  /* A sender that does not know this member's keys adds copies with others; see choice.c. */
+  if (!packet.key && encrypt_is_heard(e, header->session)) {
+    e->dropped[ENCRYPT_UNKNOWN_KEY]++;
+    return NEAP_UNSEAL_REJECTED;
+  }
   if (!packet.key) return reject(e, ENCRYPT_UNKNOWN_KEY, from, header->key_id);
 
   /* The sealed bytes may be shared, so they are decrypted into another buffer. */

@@ -146,6 +146,7 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
 
 enum neap_unseal_result encrypt_on_packet(
   struct encrypt *e, const struct encrypt_packet *packet, struct neap_buffer *answer);
+bool encrypt_is_heard(struct encrypt *e, const uint8_t *session_id);
 void encrypt_reset_handshakes(struct encrypt *e);
 void encrypt_free_sessions(struct encrypt *e);
 void encrypt_check_sessions(const struct encrypt *e);

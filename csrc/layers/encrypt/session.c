@@ -36,6 +36,9 @@ enum {
 /* An unconfirmed session is not evicted for this long. It then has time to answer, and a recording
  * with more sessions than the table holds cannot cause challenges at will. */
 #define MIN_UNCONFIRMED_LIFETIME NEAP_S(1)
+/* A session counts as heard for this long after an accepted packet. That bridges the loss of some
+ * heartbeats. A guess. */
+#define HEARD_TIME NEAP_S(2)
 
 /* The counters that have been accepted. Bit n % 64 of word n / 64 % WINDOW_WORDS stands for n. */
 struct window {
@@ -87,6 +90,13 @@ static struct encrypt_session **find_link(struct encrypt *e, const uint8_t *id)
   struct encrypt_session **link = &e->buckets[(id[0] << 8 | id[1]) % ENCRYPT_BUCKETS];
   while (*link && memcmp((*link)->id, id, NEAP_SESSION_BYTES)) link = &(*link)->next;
   return link;
+}
+
+/* Returns true if a packet of the session has been accepted recently. */
+bool encrypt_is_heard(struct encrypt *e, const uint8_t *session_id)
+{
+  const struct encrypt_session *s = *find_link(e, session_id);
+  return s && s->windows && neap_now(&e->layer) - s->holder.heard_at < HEARD_TIME;
 }
 
 static void remove_session(struct encrypt *e, struct encrypt_session *s)

@@ -161,8 +161,8 @@ describe("key rotation by restarts", function()
 end)
 
 describe("key rotation in the running members of raft", function()
-  it("keeps the leader once each member has set key_id", function()
-    local path, sim, members = sealing.write(nil, OLD), neap.sim {}, {}
+  it("keeps the leader once each member has set key_id, and causes no warning", function()
+    local path, sim, members, warnings = sealing.write(nil, OLD), neap.sim {}, {}, {}
     local stack = neap.stack(function(s)
       return s.extend("raft",
         { s.raft { voters = "ann,bob,cho" }, s.encrypted { key_file = path } })
@@ -174,7 +174,8 @@ describe("key rotation in the running members of raft", function()
       end
     end
     for index, name in ipairs(NAMES) do
-      members[index] = sim:join("g", { stack = stack, name = name })
+      members[index] = sim:join("g", { stack = stack, name = name,
+        on = { warning = function(warning) table.insert(warnings, warning.text) end } })
     end
     sim:run "5s"
     local leader = members[1].raft.leader
@@ -188,6 +189,28 @@ describe("key rotation in the running members of raft", function()
       for _, other in ipairs(members) do assert.equal(leader, other.raft.leader) end
     end)
     assert.not_equal("", leader)
+    assert.same({}, warnings)
+    sim:close()
+  end)
+
+  it("warns at a member that is cut off because it has not reloaded", function()
+    local path, sim, members, warnings = sealing.write(nil, OLD), neap.sim {}, {}, {}
+    local stack = neap.stack(function(s)
+      return s.extend("raft",
+        { s.raft { voters = "ann,bob,cho" }, s.encrypted { key_file = path } })
+    end)
+    for _, name in ipairs(NAMES) do
+      members[name] = sim:join("g", { stack = stack, name = name })
+    end
+    members.cho:on("warning", function(warning) table.insert(warnings, warning.text) end)
+    sim:run "5s"
+    sealing.write(path, OLD, NEW)
+    for _, name in ipairs { "ann", "bob" } do
+      assert(members[name].encrypt:reload())
+      members[name].encrypt.key_id = NEW.id
+    end
+    sim:run "5s"
+    assert.matches("they need key " .. NEW.id, table.concat(warnings, "\n"), 1, true)
     sim:close()
   end)
 end)

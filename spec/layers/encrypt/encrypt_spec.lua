@@ -137,7 +137,7 @@ describe("encrypt", function()
     local bytes = intercept(g)
     g.sim:pause "ann"
     g.sim:pause "cho"
-    g.sim:run "10ms"
+    g.sim:run "3s" -- An unknown key causes a warning only if its sender is not heard.
     local received, warnings = g.bob.udp.messages_received, sealing.warnings(g.bob)
     for at = 1, #bytes do
       for _, mask in ipairs { 1, 2, 128 } do
