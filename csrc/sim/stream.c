@@ -2,7 +2,7 @@
  *
  * A connection has two ends. Each end produces a SYN, then bytes, then a FIN or RST. Three
  * positions in that output record how much has been written, has been sent and has arrived. All
- * that was written since the last arrival travels as one segment:
+ * that was written since the last arrival travels as one segment, up to a second's worth:
  *
  *   - It takes the link's latency and jitter, and its size divided by the link's capacity.
  *   - If it is lost, or meets a cut or a black hole, it is retransmitted with the timeouts of
@@ -302,10 +302,14 @@ static void send_segment(struct end *e, uint64_t delay)
   if (!len && !e->written.end_code && e->written.syn == e->arrived.syn) return;
   const struct net_config *config = config_of(e);
   delay += config->latency + neap_random_below(&sim->kernel_random, config->jitter + 1);
+  e->sent = e->written;
+  if (config->capacity && len > config->capacity) { /* A slow link must not look like a dead one. */
+    len = (uint32_t)config->capacity;
+    e->sent = (struct position){e->written.syn, e->arrived.bytes + len, 0};
+  }
   if (config->capacity) delay += len * NEAP_S(1) / config->capacity;
   if (config->tcp_window && !e->arrived.syn && e->other->host && e->other->host != e->host)
     delay += neap_sim_queue_delay(sim, e->host, e->other->host);
-  e->sent = e->written;
   if (!e->retries) e->sent_at = sim->world.now;
   e->segment_timer.background_now =
     len ? !has_foreground_output(e) : sim->world.background || e->retries;

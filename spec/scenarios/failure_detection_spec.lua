@@ -111,6 +111,15 @@ describe("a live member", function()
     end
   end
 
+  for _, capacity in ipairs { "4kB", "10kB" } do
+    it(("stays while a flood fills a link of %s/s on tcp"):format(capacity),
+      keeps_view("tcp", 3, function(g)
+        g.sim:set { from = "ann", to = "cho", capacity = capacity }
+        g.sim:spawn(function() for _ = 1, 20 do g.ann:send(("x"):rep(60000)) end end)
+        g:run "60s"
+      end))
+  end
+
   for _, case in ipairs { { "125kB", 3e5 }, { "125kB", 1e6 }, { "1MB", 3e6 } } do
     local capacity, size = unpack(case)
     it(("stays if its connection is reset while %d B wait for a link of %s/s to it"):format(size,
