@@ -56,11 +56,6 @@ static double fitting_part(double old, double added, double memory)
 
 /* ---- Delay and rate ---- */
 
-static double rtt_envelope(const struct neap_estimate *e)
-{
-  return e->rtt + 2 * e->deviation;
-}
-
 static bool exceeds_jitter(const struct neap_estimate *e, double rtt)
 {
   return rtt > e->min_rtt + e->min_rtt / 32 + 3 * e->deviation + RESOLUTION;
@@ -108,7 +103,7 @@ void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
 
 void neap_estimate_accept_delay(struct neap_estimate *e, double max)
 {
-  e->base_rtt = fmax(e->base_rtt, fmin(rtt_envelope(e), max));
+  e->base_rtt = fmax(e->base_rtt, fmin(neap_estimate_rtt_envelope(e), max));
 }
 
 /* Returns true if `sample` is raised, but too few before it were to show a queue. */
@@ -139,7 +134,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
     e->latest_lateness = lateness;
   }
   if (is_first || (sample->is_drained && neap_estimate_is_outdated(e, sample->now))) {
-    e->min_rtt = e->base_rtt = rtt_envelope(e);
+    e->min_rtt = e->base_rtt = neap_estimate_rtt_envelope(e);
     e->safe_rtt = 0;
   } else if (sample->is_drained) {
     /* The envelope would be too high, since the deviation may stem from the drained queue. */
@@ -147,7 +142,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
     e->min_rtt += fmax(rise, 0);
     e->base_rtt = fmax(e->base_rtt, e->min_rtt);
   }
-  e->base_rtt = fmin(e->base_rtt, rtt_envelope(e));
+  e->base_rtt = fmin(e->base_rtt, neap_estimate_rtt_envelope(e));
   /* If the route has become shorter, so has the RTT at a full queue. */
   e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
   e->min_rtt = fmin(e->min_rtt, e->base_rtt);

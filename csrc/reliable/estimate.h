@@ -105,6 +105,12 @@ void neap_estimate_add_timing(
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
   double memory, bool is_below_capacity);
 
+/* Returns the RTT with the allowance for jitter that min_rtt and base_rtt include. */
+static inline double neap_estimate_rtt_envelope(const struct neap_estimate *e)
+{
+  return e->rtt + 2 * e->deviation;
+}
+
 /* Returns the part of the RTT that is above base_rtt. */
 double neap_estimate_queue_delay(const struct neap_estimate *e);
 

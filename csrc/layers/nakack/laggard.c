@@ -269,9 +269,9 @@ static void update_points(const struct nakack *n, struct stream *s, bool stands_
 static void update_means(struct stream *s)
 {
   /* The pacer empties the queue of a slow link again and again, so only the mean shows it. This
-   * counts from min_rtt, which includes two deviations; base_rtt can absorb a queue. */
+   * counts from min_rtt, because base_rtt can absorb a queue. */
   const struct neap_estimate *e = &s->path.congestion.estimate;
-  s->excess_delay += (1 - DECAY) * (e->rtt + 2 * e->deviation - e->min_rtt - s->excess_delay);
+  s->excess_delay += (1 - DECAY) * (neap_estimate_rtt_envelope(e) - e->min_rtt - s->excess_delay);
 
   struct receiver_loss *loss = &s->loss;
   uint64_t sent = s->path.expected, received = s->path.counted;
