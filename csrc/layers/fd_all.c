@@ -34,7 +34,8 @@
  *                 unicast for half a timeout. If it has sent that peer none either, it waits
  *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
- *                 counts as both, and so does a part of one that arrives slowly.
+ *                 counts as both, and so does a part of one that arrives slowly. A member also
+ *                 answers a non-member that has a newer view, which it may be about to receive.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
  *                 the cohort of the oldest members, or from the coordinator of a large group to
  *                 all, and raises a silent_links event at each.
@@ -498,6 +499,7 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
 {
   uint64_t now = neap_now(&f->layer);
   struct neap_link_hdr probe = {.type = NEAP_LINK_PROBE,
+    .view = f->layer.view->number,
     .wants_heartbeat = now >= multicast_deadline(f, p) && !f->layer.stack->transport.over_streams};
   bool was_bad = is_bad(f, p);
   p->silent_for = is_silent(p) && seems_alive(f, p) ? p->silent_for + interval : 0;
@@ -762,6 +764,17 @@ static void on_non_member(struct fd_all *f, struct neap_peer *peer)
   raise_unsuspect_event(f, peer, "traffic received");
 }
 
+/* Answers a non-member's probe if that member seems to have joined in a view that is still on its
+ * way here. Over TCP, the view can wait behind the coordinator's data for longer than a timeout. */
+static void on_non_member_link_message(
+  struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
+{
+  if (hdr->type == NEAP_LINK_PROBE && f->coordinator && seems_alive(f, f->coordinator) &&
+      hdr->view > f->layer.view->number)
+    on_probe(f, from, hdr);
+  on_non_member(f, from);
+}
+
 /* Records that the sender of `m` is alive, and raises an unsuspect event if it was suspected. */
 static void on_traffic(struct fd_all *f, const struct neap_msg *m)
 {
@@ -801,7 +814,7 @@ static void fd_all_up(struct neap_layer *layer, struct neap_batch *batch)
     else if (neap_in_view(layer->view, m->from))
       on_link_message(f, m->from, link);
     else
-      on_non_member(f, m->from);
+      on_non_member_link_message(f, m->from, link);
     if (!neap_heartbeat_hdr_get(m, layer)) {
       neap_batch_push(&out, m);
       continue;

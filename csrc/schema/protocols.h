@@ -386,7 +386,7 @@ NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
   WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for")      \
   WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad")                 \
   WHEN(clong, timeout, type, NEAP_IN(3), "the sender's failure timeout in ns")                     \
-  WHEN(clong, view, type, NEAP_IN(3), "number of the sender's view")
+  WHEN(clong, view, type, NEAP_IN(1) | NEAP_IN(3), "number of the sender's view")
 NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
 
 enum { NEAP_LINK_PROBE = 1, NEAP_LINK_REPLY = 2, NEAP_LINK_REPORT = 3, NEAP_LINK_VOUCH = 4 };

@@ -241,6 +241,19 @@ describe("gms with a backlog", function()
     assert.same({ 0, 0 }, { g.ann.gms.hold_timeouts, g.ann.gms.holds })
   end)
 
+  it("keeps a joiner while its view waits in TCP's buffers towards another member", function()
+    form "tcp"
+    g.sim:set { tcp_window = "4MB" }
+    for _, name in ipairs { "cho", "dan" } do
+      g.sim:set { from = "ann", to = name, capacity = "100MB" }
+    end
+    assert(g.ann:send(BACKLOG:rep(2)))
+    g:run("200ms"):join("dan"):run "20s"
+    assert.same(THREE, g.bob:view().members)
+    g:wait(FOUR, 30e9)
+    assert.equal(1, #g.views.dan)
+  end)
+
   it("keeps a TCP link whose probes would wait behind unicasts", function()
     form("tcp", { fd_all = { timeout = "4s" } })
     assert(g.bob:send(BACKLOG, { to = "ann" }))
