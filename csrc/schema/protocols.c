@@ -127,7 +127,7 @@ static const char *const stream[] = {
 static const char *const settings[] = {
   "status", "request", "prepare", "vote", "commit", "done", "abort", "table", "result", NULL};
 static const char *const flush[] = {"report", "ready", "request", "fetch", "forward", "stable",
-  "quiesced", "draining", "reported", NULL};
+  "quiesced", "draining", "reported", "unreported", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",
   "snapshot", "ack", "reject", "propose", "report", "read", "read_ok", "timeout_now", "probe",

@@ -564,8 +564,9 @@ enum neap_flush_type {
   NEAP_FLUSH_FORWARD,
   NEAP_FLUSH_STABLE,
   NEAP_FLUSH_QUIESCED,
-  NEAP_FLUSH_DRAINING, /* The sender is still receiving data that its READY must wait for. */
-  NEAP_FLUSH_REPORTED, /* The sender's REPORT is queued behind its data, or has been sent. */
+  NEAP_FLUSH_DRAINING,   /* The sender is still receiving data that its READY must wait for. */
+  NEAP_FLUSH_REPORTED,   /* The sender's REPORT is queued behind its data, or has been sent. */
+  NEAP_FLUSH_UNREPORTED, /* Over TCP, answers a REPORTED if the sender has no REPORT to send yet. */
 };
 
 /* The messages of the flush protocol. layers/flush/report.c describes the body of REPORT. The body

@@ -36,7 +36,9 @@
  * FORWARD and QUIESCED can wait behind any amount of data, so it restarts while that data moves
  * (struct neap_progress). A member that waits for such data multicasts DRAINING, which restarts the
  * timeouts of the members that wait for its READY. In a slow flush, each member also repeats
- * REPORTED, which overtakes its data. Without that, its data may be new and have no end.
+ * REPORTED, which overtakes its data. Without that, its data may be new and have no end. Nothing
+ * overtakes in the kernel's TCP buffers, so there a member that has not reported says UNREPORTED,
+ * and all data that precedes either message counts.
  *
  * Invariants: between REPORT and the end of the flush, no reliable multicast is delivered except a
  * pending cut. A copy is freed only when all members of its view have the multicast, or with the
@@ -395,8 +397,9 @@ static void on_control(
   struct flush *f, struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
   bool is_unicast_type = hdr->type == NEAP_FLUSH_REQUEST || hdr->type == NEAP_FLUSH_FETCH ||
-                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED;
-  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_REPORTED ||
+                         hdr->type == NEAP_FLUSH_FORWARD || hdr->type == NEAP_FLUSH_QUIESCED ||
+                         hdr->type == NEAP_FLUSH_UNREPORTED;
+  if (hdr->type < NEAP_FLUSH_REPORT || hdr->type > NEAP_FLUSH_UNREPORTED ||
       is_unicast_type == !m->to) {
     f->malformed++;
   } else if (m->marks & NEAP_REPLAYED || !neap_in_view(f->layer.view, m->from)) {

@@ -29,6 +29,10 @@ enum {
   RANK_BITS = 10,
 };
 
+/* The data in a TCP connection is assumed to arrive within this time, as 4 MB do at 7 kB/s. It ends
+ * the wait for a member whose flush messages are all dropped, for example by a faulty layer. */
+#define MAX_STREAM_DELAY NEAP_S(600)
+
 /* A tick takes at most a second, because its messages restart the timeouts of the other members,
  * which may be much shorter than this member's. */
 static uint64_t ticks_per_timeout(const struct flush *f)
@@ -105,11 +109,21 @@ static bool has_reported(const struct flush *f, const struct neap_peer *member)
   return p && flush_same_view(p->reported, f->reported);
 }
 
+/* Returns true if the data that `member` has sent over TCP may still be ahead of its REPORTED. */
+static bool may_be_behind_data(const struct flush *f, const struct neap_peer *member)
+{
+  const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
+  return f->layer.stack->transport.over_streams && !member->self && !has_reported(f, member) &&
+         !(p && flush_same_view(p->unreported, f->reported)) &&
+         neap_now(&f->layer) - f->proposed_at < MAX_STREAM_DELAY;
+}
+
 /* Returns the time until which the multicasts of `member` count as progress towards its REPORT.
- * Once its REPORTED is overdue, they may be new ones, which have no end. */
+ * Once its REPORTED is overdue and cannot be behind them, they may be new ones without an end. */
 uint64_t flush_backlog_end(const struct flush *f, const struct neap_peer *member)
 {
-  return has_reported(f, member) ? UINT64_MAX : f->proposed_at + f->timeout;
+  return has_reported(f, member) || may_be_behind_data(f, member) ? UINT64_MAX
+                                                                  : f->proposed_at + f->timeout;
 }
 
 /* Returns the time of the last progress of the data that is ahead of the messages for which this
@@ -122,11 +136,14 @@ uint64_t flush_transfer_time(const struct flush *f)
   for (uint32_t i = 0; i < f->layer.view->count; i++) {
     const struct neap_peer *member = f->layer.view->members[i];
     if (!awaits(f, member)) continue;
-    if (f->phase == FLUSH_REPORTING)
-      latest = neap_max(
-        latest, neap_min(member->mcast_progress.received_at, flush_backlog_end(f, member)));
-    else /* The FETCH can also wait behind this member's own unicasts. */
+    if (f->phase == FLUSH_FETCHING) { /* The FETCH can also wait behind this member's unicasts. */
       latest = neap_max(latest, neap_progress_at(member->ucast_progress));
+      continue;
+    }
+    latest =
+      neap_max(latest, neap_min(member->mcast_progress.received_at, flush_backlog_end(f, member)));
+    if (may_be_behind_data(f, member))
+      latest = neap_max(latest, member->ucast_progress.received_at);
   }
   return latest;
 }
@@ -331,7 +348,19 @@ void flush_install_pending(struct flush *f)
 
 /* ---- Control messages ---- */
 
-/* Handles a REPORT, REPORTED, READY, QUIESCED, DRAINING or REQUEST. */
+/* Sends REPORTED or UNREPORTED about `view`. They are unreliable, so that they overtake data. */
+static void send_status(
+  struct flush *f, struct neap_peer *to, uint8_t type, struct flush_view_id view)
+{
+  struct neap_msg *m =
+    neap_msg_new_internal(&f->layer, to, NEAP_NO_FC | NEAP_OOB | NEAP_NO_RELIABILITY);
+  m->marks |= NEAP_EXPEDITED;
+  *neap_flush_control_hdr_put(m, &f->layer) =
+    (struct neap_flush_control_hdr){.type = type, .creator = view.creator, .view = view.number};
+  neap_pass_down_msg(&f->layer, m);
+}
+
+/* Handles a REPORT, REPORTED, UNREPORTED, READY, QUIESCED, DRAINING or REQUEST. */
 void flush_on_control(
   struct flush *f, const struct neap_msg *m, const struct neap_flush_control_hdr *hdr)
 {
@@ -352,6 +381,13 @@ void flush_on_control(
   struct flush_view_id view = {hdr->creator, hdr->view, true}, previous = {0};
   if (hdr->type == NEAP_FLUSH_REPORTED) {
     p->reported = view;
+    bool is_late = view.number >= f->reported.number && !flush_same_view(view, f->reported);
+    if (is_late && f->layer.stack->transport.over_streams)
+      send_status(f, m->from, NEAP_FLUSH_UNREPORTED, view);
+    return;
+  }
+  if (hdr->type == NEAP_FLUSH_UNREPORTED) {
+    p->unreported = view;
     return;
   }
   if (hdr->type == NEAP_FLUSH_READY) {
@@ -435,17 +471,6 @@ static void on_timeout(struct flush *f)
   if (has_spared) verify_members(f);
 }
 
-/* REPORTED is unreliable, so that it overtakes this member's multicasts. */
-static void send_reported(struct flush *f)
-{
-  if (!flush_same_view(f->reported, flush_view_id_of(f->layer.view))) return;
-  struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_REPORTED};
-  struct neap_msg *m = flush_control_new(f, NULL, f->layer.view, hdr);
-  m->flags |= NEAP_OOB | NEAP_NO_RELIABILITY;
-  m->marks |= NEAP_EXPEDITED;
-  neap_pass_down_msg(&f->layer, m);
-}
-
 void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct flush *f = (struct flush *)layer;
@@ -458,7 +483,8 @@ void flush_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
     serve_requests(f);
     return;
   }
-  send_reported(f);
+  if (flush_same_view(f->reported, flush_view_id_of(layer->view)))
+    send_status(f, NULL, NEAP_FLUSH_REPORTED, f->reported);
   if (flush_transfer_time(f) > f->ticked_at) {
     struct neap_flush_control_hdr hdr = {.type = NEAP_FLUSH_DRAINING};
     neap_pass_down_msg(layer, flush_control_new(f, NULL, layer->view, hdr));

@@ -112,6 +112,42 @@ describe("a flush behind a transfer", function()
     end)
   end
 
+  for _, case in ipairs { { "ann", "bob" }, { "bob", "ann" }, { "ann", "bob", to = "bob" },
+    { "bob", "ann", to = "ann" }, { "bob" } } do
+    it(("waits for %s's %s in TCP's buffers towards %s"):format(case[1],
+      case.to and "unicasts" or "multicasts", case[2] or "all"), function()
+      form(THREE, TOTAL_OVER_TCP)
+      g.sim:set { tcp_window = "4MB" }
+      g.sim:set { from = case[2] and case[1], to = case[2], capacity = SLOW.capacity }
+      for _ = 1, 100 do assert(g[case[1]]:send(LARGE:sub(1, 15000), { to = case.to })) end
+      g:run("200ms"):join("dan"):wait_idle(FOUR)
+      assert.is_true(g.cho.flush.last_duration > neap.duration "8s")
+      assert_no_exclusion(FOUR)
+    end)
+  end
+
+  for _, to in ipairs { false, "ann" } do
+    it(("excludes a member that keeps sending %s over TCP and does not report"):format(
+      to and "unicasts" or "multicasts"), function()
+      form(THREE, TOTAL_OVER_TCP)
+      g.sim:spawn(function()
+        repeat neap.sleep "100ms" until not g.bob:send("x", { to = to or nil })
+      end)
+      g.sim:drop { to = "bob", layer = "gms" }
+      g:kill("cho"):run_until(function() return g:phase "ann" == "reporting" end)
+      assert(g:wait({ "ann" }, 5e9) > 2e9)
+    end)
+  end
+
+  it("excludes a member that keeps sending over TCP and gets no flush message", function()
+    form(THREE, TOTAL_OVER_TCP)
+    g.sim:spawn(function() repeat neap.sleep "500ms" until not g.bob:send "x" end)
+    for _, layer in ipairs { "gms", "flush" } do g.sim:drop { to = "bob", layer = layer } end
+    g:kill("cho"):run_until(function() return g:phase "ann" == "reporting" end)
+    g:run "610s"
+    assert.same({ "ann" }, g.views.ann[4].members)
+  end)
+
   it("does not wait for a backlog of unicasts over TCP", function()
     form(THREE, TOTAL_OVER_TCP, {})
     g.sim:set { capacity = SLOW.capacity }
