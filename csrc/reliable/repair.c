@@ -480,15 +480,15 @@ uint64_t neap_gaps_stalled_since(const struct neap_gaps *g, uint64_t applied, ui
 /* ---- Backpressure ---- */
 
 struct neap_gate_position neap_repair_receive_window(const struct neap_repair *r,
-  const struct neap_peer *sender, struct neap_gate_position send_window,
-  struct neap_gate_position configured)
+  const struct neap_peer *sender, struct neap_gate_position send_window, bool is_auto)
 {
   const struct neap_stack *stack = r->layer->stack;
   struct neap_gate_position window = {2 * send_window.bytes, 2 * send_window.messages};
   if (!neap_in_view(r->layer->view, sender)) return window; /* Non-members can be many. */
   if (neap_window_may_grow(stack, sender)) {
-    if (!configured.bytes) window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
-    if (!configured.messages) window.messages = 2 * NEAP_MAX_AUTO_WINDOW_MESSAGES;
+    if (is_auto) window.bytes = NEAP_MAX_AUTO_WINDOW_BYTES;
+    if (send_window.messages >= NEAP_AUTO_WINDOW_MESSAGES)
+      window.messages = neap_max(window.messages, 2 * NEAP_MAX_AUTO_WINDOW_MESSAGES);
   }
   /* The send gate lets one message of any size exceed the window. If its fragments were dropped,
    * their repeated repairs would delay or displace the one that fills the gap. */

@@ -117,10 +117,10 @@ static inline bool neap_repair_has_space(struct neap_repair *repair, uint64_t by
 
 /* Returns the most bytes to buffer behind a gap in the stream from `sender`, and how far ahead of
  * the gap their seqnos may be. The sender is assumed to have this member's `send_window`, which
- * grows on a long path in each limit that is `configured` as 0. */
+ * grows on a long path: in bytes if it `is_auto`, and in messages unless it has fewer than
+ * NEAP_AUTO_WINDOW_MESSAGES. */
 struct neap_gate_position neap_repair_receive_window(const struct neap_repair *repair,
-  const struct neap_peer *sender, struct neap_gate_position send_window,
-  struct neap_gate_position configured);
+  const struct neap_peer *sender, struct neap_gate_position send_window, bool is_auto);
 
 /* Resumes the suspended streams if the application's queue has space. Call this when the
  * application has processed messages; a timer notices the space that other layers free. */

@@ -129,8 +129,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "ack_delay", AT(params.ack_delay), "ns", NEAP_MS(5), 0, NEAP_S(60), .live = NEAP_NOW,
     .doc = "Maximum time that a receiver in ack mode delays an ack so that it covers more "
            "multicasts. The ack is sent earlier once the unacked multicasts reach 1/8 of "
-           "`window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as possible. A "
-           "sender in ack mode asks for missing acks after four times this delay."},
+           "`effective_window_messages` or 1/4 of `in_flight_limit`. 0 sends it as soon as "
+           "possible. A sender in ack mode asks for missing acks after four times this delay."},
   {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 0, NAKACK_MAX_WINDOW_BYTES,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "

@@ -75,7 +75,7 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
 
 static struct neap_gate_position receive_window(const struct nakack *n, const struct stream *s)
 {
-  return neap_repair_receive_window(&n->repair, s->peer, n->sender.window, n->params.window);
+  return neap_repair_receive_window(&n->repair, s->peer, n->sender.window, !n->params.window.bytes);
 }
 
 /* Returns true if `bytes` more, with seqnos up to `last`, may be buffered behind a gap. */
@@ -593,7 +593,7 @@ void nakack_receive_early(struct nakack *n)
 /* ---- Sending acks ----
  *
  * Acks are cumulative. In ack mode, one is sent within ack_delay after the application processes a
- * message. It is sent at once if it covers an eighth of window_messages or a quarter of the bytes
+ * message. It is sent at once if it covers an eighth of the send window or a quarter of the bytes
  * allowed in transit. In both ack and nak mode, a receiver also acks when the sender asks it to,
  * and to confirm that the sender has switched modes. */
 

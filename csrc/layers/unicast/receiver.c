@@ -74,7 +74,8 @@ void neap_unicast_deliver_ready(
 
 static struct neap_gate_position receive_window(const struct unicast *u, const struct peer *p)
 {
-  return neap_repair_receive_window(&u->repair, p->peer, send_window(u, p), u->params.window);
+  return neap_repair_receive_window(
+    &u->repair, p->peer, send_window(u, p), !u->params.window.bytes);
 }
 
 /* Returns true if the caller must drop `m` because it is too far ahead. That is the case if

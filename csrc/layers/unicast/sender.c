@@ -35,8 +35,8 @@ enum { NON_MEMBER_TAIL_BYTES = 4000 };
 
 /* ---- Limiting the application's sends ---- */
 
-/* Returns window_messages for a peer whose path has not been measured. */
-static uint64_t initial_messages(const struct unicast *u)
+/* Returns window_messages without the growth on a long path. */
+static uint64_t base_messages(const struct unicast *u)
 {
   return u->params.window.messages ? u->params.window.messages : NEAP_AUTO_WINDOW_MESSAGES;
 }
@@ -55,7 +55,7 @@ void neap_unicast_update_limits(struct unicast *u, struct peer *p)
   bool is_paced = takes_announcements(p) && !p->peer->self;
   uint64_t max_window = neap_window_auto(&u->layer);
   if (u->params.window.bytes) /* The user has chosen how much the receiver must take. */
-    max_window = 2 * neap_pacer_size(u->params.window.bytes, initial_messages(u));
+    max_window = 2 * neap_pacer_size(u->params.window.bytes, base_messages(u));
   if (!is_paced) max_window = send_window(u, p).bytes;
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
   neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window,
@@ -68,7 +68,7 @@ void neap_unicast_limit_new_peer(struct neap_layer *layer, struct neap_peer *pee
   if (!neap_in_view(layer->view, peer) || neap_peer_state_find(layer, peer)) return;
   uint64_t bytes = u->params.window.bytes;
   if (!bytes) bytes = neap_min(neap_window_auto(layer), NEAP_MAX_LAN_WINDOW);
-  neap_gate_set_limit(layer, peer, bytes, initial_messages(u));
+  neap_gate_set_limit(layer, peer, bytes, base_messages(u));
 }
 
 void neap_unicast_limit_new_peers(struct unicast *u)
@@ -246,7 +246,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   const struct unicast *u = (const struct unicast *)pacer->layer;
   const struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
   if (!neap_peer_is_jgroups(p->peer) || p->variant != NEAP_UNI_VARIANT_4) return UINT64_MAX;
-  return initial_messages(u) - neap_min(p->out.window.stored, initial_messages(u));
+  return base_messages(u) - neap_min(p->out.window.stored, base_messages(u));
 }
 
 const struct neap_pacer_ops neap_unicast_pacer_ops = {

@@ -134,7 +134,7 @@ static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "ack_threshold", AT(params.ack_threshold), "messages", 100, 1, 65536,
     .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Number of processed messages after which a receiver acks without delay. If the "
-           "sender's `retransmission` parameter is `nak`, a quarter of `window_messages` is used "
+           "sender's `retransmission` parameter is `nak`, a quarter of the send window is used "
            "instead."},
   {NEAP_PARAM, "sync_min_interval", AT(params.sync_min_interval), "ns", NEAP_S(2), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,

@@ -76,8 +76,9 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
         case.loss or 0), function()
         g = flood({ rate = case.rate, rtt_ms = 400, size = 100, loss = case.loss, mtu = case.mtu,
           tcp_window = "32MB" }, to, nil, case[1])
-        local old_limit = 16384 * 100 / 0.4 / (case.loss and 2.5 or 1) -- Repairs take round trips.
-        at_least(2 * old_limit, rate(g:run "7s", 3))
+        if case.loss then g.bob[carrier].window_messages = 16384 end
+        local fixed_limit = 16384 * 100 / 0.4 / (case.loss and 2.5 or 1)
+        at_least(2 * fixed_limit, rate(g:run "7s", 3))
         assert.equal(0, g.bob[carrier].dropped_out_of_window)
       end)
     end
