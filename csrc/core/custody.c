@@ -199,13 +199,18 @@ static void check_substitute(struct neap_custodian *c)
     counting->name, counting->name);
 }
 
-/* Returns an estimate of the bytes that the layer has added to the outgoing message `m`. */
-static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_msg *m)
+/* Returns a lower bound on the bytes that the layer has added to the outgoing message `m`. `*len`
+ * is the length of the body below the layer, and is changed to that above it. */
+static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_msg *m, uint32_t *len)
 {
   const struct neap_stack *stack = c->layer->stack;
   bool is_above_frag = find_provider(stack, c->layer->position + 1u, stack->count, "frag");
   uint32_t added = 0;
-  if (!is_above_frag && c->max_body_out > c->max_body_in) added = c->max_body_out - c->max_body_in;
+  /* The maxima concern `m` only if it is the largest message that the layer has released. */
+  if (!is_above_frag && *len == c->max_body_out && *len > c->max_body_in) {
+    added = *len - c->max_body_in;
+    *len = c->max_body_in;
+  }
   for (uint64_t left = m->present & c->layer->hdr_mask; left; left &= left - 1) {
     const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
     added += neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
@@ -213,18 +218,28 @@ static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_ms
   return added;
 }
 
-void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m)
+static bool is_retransmitted(const struct neap_stack *stack, const struct neap_msg *m)
 {
-  bool is_retransmitted = neap_stack_provides(stack, m->to ? "ucast_reliable" : "mcast_reliable") ||
-                          neap_stack_provides(stack, "consensus");
-  if (!is_retransmitted || m->flags & NEAP_NO_RELIABILITY) return;
-  struct neap_custodian *worst = NULL;
-  for (unsigned i = 0; i < stack->count; i++) {
+  return !(m->flags & NEAP_NO_RELIABILITY) &&
+         (has_header_of(m, find_provider(stack, 0, stack->count, "mcast_reliable")) ||
+           has_header_of(m, find_provider(stack, 0, stack->count, "ucast_reliable")) ||
+           has_header_of(m, find_provider(stack, 0, stack->count, "consensus")));
+}
+
+void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m, int64_t excess)
+{
+  if (!is_retransmitted(stack, m)) return;
+  struct neap_custodian *culprit = NULL;
+  uint32_t len = m->len;
+  for (unsigned i = stack->count; i--;) {
     struct neap_custodian *c = stack->layers[i]->custodian;
-    if (c && added_bytes(c, m) > (worst ? added_bytes(worst, m) : 0)) worst = c;
+    uint32_t added = c ? added_bytes(c, m, &len) : 0;
+    if (!added || added < excess) continue;
+    if (culprit) return; /* One of the two may be innocent. */
+    culprit = c;
   }
-  if (worst)
-    report_broken_rule(worst,
+  if (culprit)
+    report_broken_rule(culprit,
       "has made a message too large for a packet, so that later ones wait for it for ever; put the "
       "layer above frag and add only to the body, or lower frag.frag_size");
 }
@@ -304,19 +319,15 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   bool up = !neap_list_empty(&c->deferred[true]);
   const struct deferred *first = deferred_at(c->deferred[up].next);
   const char *event = first->is_event ? neap_event_name(first->event.kind) : NULL;
-  bool is_snapshot = up && first->event.kind == NEAP_EVENT_AWAIT_QUEUED && !first->event.answered;
+  const char *hint = event ? ", at the latest when that event arrives" : "";
+  if (up && find_provider(layer->stack, layer->position + 1u, layer->stack->count, "consensus"))
+    hint = ", or declare conflicts = \"state consensus\"";
   forward_deferred(c, true);
-  if (is_snapshot) {
-    report_broken_rule(c,
-      "has kept a snapshot waiting too long, by holding an incoming message or a clone in its "
-      "place; if it waits for later messages, declare conflicts = \"state consensus\"");
-    return;
-  }
   report_broken_rule(c,
     "has kept %s%s waiting too long, by holding an %s message or a clone in its place; pass on or "
     "free held messages sooner%s",
     event ? "the event " : "a protocol message of a higher layer", event ? event : "",
-    up ? "incoming" : "outgoing", event ? ", at the latest when that event arrives" : "");
+    up ? "incoming" : "outgoing", hint);
 }
 
 /* Stores a copy of `d` at its place in the order of arrival. */

@@ -73,9 +73,10 @@ void neap_custody_strip_lower_headers(const struct neap_layer *layer, struct nea
 NEAP_EXPORT const char *neap_custody_reliable_below(
   struct neap_layer *layer, const struct neap_msg *m);
 
-/* Called by the transport when it drops `m` as too large for a packet. If `m` is reliable, reports
- * the Lua layer or plug-in that has added most to it. Borrows `m`. */
-void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m);
+/* Called by the transport when it drops `m` as about `excess` bytes too large for a packet. If `m`
+ * is reliable, and exactly one Lua layer or plug-in is known to have added that much to it, reports
+ * that layer. Borrows `m`. */
+void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m, int64_t excess);
 
 /* ---- Called by the engine ---- */
 

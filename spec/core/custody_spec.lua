@@ -417,6 +417,60 @@ describe("the simulator names a layer that", function()
     fails("has made a message too large", group.new { stack = stack }, ("x"):rep(100000))
   end)
 
+  -- Returns a group on lan with two layers below frag: "other" above "mine", unless `is_swapped`.
+  local function group_with_pair(other, mine, is_swapped)
+    local function layer(name, each_down)
+      layers_defined = layers_defined + 1
+      return neap.layer("custody" .. layers_defined) { doc = "Enlarges messages.",
+        each_down = each_down } { as = name }
+    end
+    return group.new { stack = neap.stack(function(s)
+      return s.extend("lan", { s.before(is_swapped and "udp" or "ufc", layer("other", other)),
+        s.before("mfc", layer("mine", mine)) })
+    end) }
+  end
+
+  local function enlarging(size)
+    return function(self, m)
+      self:pass_down(m.len > 50000 and self:set_body(m, m.body .. ("p"):rep(size)) or m)
+    end
+  end
+
+  it("enlarges a fragment, and not one that has sent a large message before", function()
+    local g = group_with_pair(function(self, m)
+      if m.body == "1" then self:pass_down(self:new { body = ("g"):rep(10000) }) end
+      self:pass_down(m)
+    end, enlarging(8000))
+    g.ann:send "1"
+    fails("has made a message too large", g:run "1s", ("x"):rep(60000))
+  end)
+
+  it("enlarges a fragment, and not one that adds a few bytes before or after it", function()
+    for _, is_swapped in ipairs { false, true } do
+      local g = group_with_pair(enlarging(10), enlarging(8000), is_swapped)
+      fails("has made a message too large", g, ("x"):rep(60000))
+    end
+  end)
+
+  it("enlarges a fragment only if no other layer is as much to blame", function()
+    for _, size in ipairs { 3000, 8000 } do
+      local g = group_with_pair(enlarging(size), enlarging(size + 1))
+      g.ann:send(("x"):rep(60000))
+      assert.is_true(g:run("10ms").ann.udp.dropped_too_big > 0)
+    end
+  end)
+
+  it("sends too large a message only if that is retransmitted", function()
+    local definition = { each_down = function(self, m)
+      if m.body == "#" then self:pass_down(self:new { body = ("p"):rep(70000) }) end
+      self:pass_down(m)
+    end }
+    local g = group_with("lan", "udp", definition)
+    g.ann:send "#"
+    assert.equal(1, g:run("1s").ann.udp.dropped_too_big)
+    fails("has made a message too large", group_with("lan", "ufc", definition))
+  end)
+
   it("drops a message that flush or sequencer counts", function()
     fails("that flush counts", group_with("vsync", "frag", { each_down = filter "pass_down" }))
     fails("that flush counts", group_with("vsync", "gms", { each_up = filter "pass_up" }))

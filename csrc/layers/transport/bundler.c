@@ -301,7 +301,8 @@ static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struc
     t->metrics.oversize++;
   } else {
     t->metrics.dropped_too_big++;
-    neap_custody_on_too_big(t->layer.stack, m);
+    int64_t size = neap_packet_size(&t->layer.stack->registry, m);
+    neap_custody_on_too_big(t->layer.stack, m, size - (b->w.end - b->w.at));
     if (neap_rate_limit_allow(&t->size_warnings, neap_now(&t->layer), SIZE_WARNING_INTERVAL))
       neap_warn(&t->layer, NULL,
         "dropping a message with a body of %u bytes, which with its headers exceeds the largest "
