@@ -225,9 +225,9 @@ static enum lag_cause cause_of(const struct nakack *n, const struct stream *s)
   if (is_unresponsive(n, s)) return LAG_NO_RESPONSE;
   if (is_lossy(n, s)) return LAG_LOSS;
   if (2 * s->lag.path_samples < s->lag.samples) return LAG_SLOW_APPLICATION;
+  if (is_black_hole(n, s)) return LAG_NOTHING_ARRIVES;
   /* A single path can be compared with nothing, and is always full at full speed. */
-  if (n->pacer.path_count <= 1) return LAG_NONE;
-  return is_black_hole(n, s) ? LAG_NOTHING_ARRIVES : LAG_SLOW_LINK;
+  return n->pacer.path_count > 1 ? LAG_SLOW_LINK : LAG_NONE;
 }
 
 static void warn(struct nakack *n, struct stream *s)

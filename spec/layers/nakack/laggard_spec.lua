@@ -82,6 +82,16 @@ describe("a receiver that holds back a sender", function()
     end)
   end
 
+  it("is named in a group of two if TCP gets nothing through", function()
+    local g = group.new { stack = "tcp", names = { "bob", "cho" }, mtu = "1472B", checking = false,
+      message = function() end }
+    g.sim:set { capacity = "2MB" }
+    flood(g, "bob"):run("1s").sim:set { from = "bob", to = "cho", black_hole = "400B" }
+    g:run_until(function() return warnings(g)[1] end, "100ms", 100)
+    assert.same({ "cho holds back this member's multicasts: nothing arrives" }, warnings(g))
+    g:close()
+  end)
+
   it("has a slow link, not a black hole, if one TCP frame takes many seconds", function()
     local g = group.new { stack = "tcp", mtu = "1472B", checking = false, message = function() end }
     g.sim:set { capacity = "2MB" }
