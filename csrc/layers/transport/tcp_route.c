@@ -443,18 +443,18 @@ void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
   tcp_connect_rescue(tcp, r);
 }
 
-/* True if a stall of `r` justifies a rescue. JGroups may refuse a second connection, so only Neap
- * members and routes without any connection qualify.
+/* True if a stall of `r`, which leads to `member` or to none, justifies a rescue. JGroups may
+ * refuse a second connection, so only Neap members and routes without any connection qualify.
  *
  * A joiner would found its own group before TCP repeats a lost SYN. An address that has already
  * failed is spared, because a stack without views is a joiner for ever. */
-static bool may_rescue(const struct tcp *tcp, const struct tcp_route *r)
+static bool may_rescue(
+  const struct tcp *tcp, const struct tcp_route *r, const struct neap_peer *member)
 {
   if (!tcp->t.layer.view) {
     bool has_room = 2 * tcp->seed_connect_count <= TCP_MAX_SEED_CONNECTS;
     return r->active && !is_connected(r) && !r->spare && !r->error && has_room;
   }
-  const struct neap_peer *member = tcp_member_at(tcp, &r->addr);
   return member && neap_peer_is_neap(member);
 }
 
@@ -465,10 +465,10 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   enum neap_stream_output output = examine_output(tcp, r);
   if (output != NEAP_OUTPUT_DELIVERED) start_stall_timer(tcp, r);
   expire_if_silent(tcp, r);
-  if (output == NEAP_OUTPUT_STALLED && may_rescue(tcp, r)) {
+  struct neap_peer *member = output == NEAP_OUTPUT_STALLED ? tcp_member_at(tcp, &r->addr) : NULL;
+  if (output == NEAP_OUTPUT_STALLED && may_rescue(tcp, r, member)) {
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
-    struct neap_peer *member = tcp_member_at(tcp, &r->addr);
     if (member) member->stalled_at = neap_now(layer);
     if (r->rescue) tcp_close_connection(tcp, r->rescue);
     tcp_connect_rescue(tcp, r);
