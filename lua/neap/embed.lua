@@ -109,7 +109,7 @@ end
 ---@return string|nil reason
 function embed.failure(id)
   local private = world.channels[id][PRIVATE]
-  pcall(world.raise_errors, world) -- A layer may have failed in the turn that closed the stack.
+  world:report_layer_failures() -- A layer may have failed in the turn that closed the stack.
   return private.layer_error or private.join_failure and private.join_failure.reason
 end
 

@@ -537,18 +537,18 @@ function World:report_error(text, channel)
   self.logger:flush()
 end
 
--- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.
-local function report_layer_failures(world)
-  while #world.layer_failures > 0 do
-    local failure = table.remove(world.layer_failures, 1)
-    local channel = world.channels[failure.channel]
+--- Reports the errors that Lua layers have raised. C has already paused their protocol stacks.
+function World:report_layer_failures()
+  while #self.layer_failures > 0 do
+    local failure = table.remove(self.layer_failures, 1)
+    local channel = self.channels[failure.channel]
     local cause = failure.layer and "layer " .. failure.layer or "an invariant check"
     local text = ("%s stopped its stack: %s"):format(cause, failure.text)
-    world.has_failed_layer = true
-    world.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
+    self.has_failed_layer = true
+    self.logger:write("error", "layer_failed", text:match "[^\n]*", channel,
       { layer = failure.layer })
-    world.logger:flush()
-    if channel then channel:on_layer_failure(text, failure.layer) else world:report_error(text) end
+    self.logger:flush()
+    if channel then channel:on_layer_failure(text, failure.layer) else self:report_error(text) end
   end
 end
 
@@ -556,7 +556,7 @@ end
 --- others, and forgets them all. Does nothing if there are none.
 function World:raise_errors()
   -- A Lua layer may have raised an error while closing, after World:drain last checked.
-  report_layer_failures(self)
+  self:report_layer_failures()
   local unhandled = self.unhandled
   if #unhandled == 0 then return end
   local more = self.unhandled_count > 1 and ("\n(and %d more)"):format(self.unhandled_count - 1)
@@ -592,7 +592,7 @@ function World:drain()
     if self.player then self.player:play_due() end
   end
   self.draining = false
-  if #self.layer_failures > 0 then report_layer_failures(self) end
+  if #self.layer_failures > 0 then self:report_layer_failures() end
 end
 
 --- Passes pending events and messages to the application and runs the coroutines that are ready.
