@@ -34,8 +34,9 @@
  *                 unicast for half a timeout. If it has sent that peer none either, it waits
  *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
  *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
- *                 counts as both, and so does a part of one that arrives slowly. A member also
- *                 answers a non-member that has a newer view, which it may be about to receive.
+ *                 counts as both, and so does a part of one that arrives slowly.
+ *   TCP_PROBE     Replaces PROBE over TCP. It has the sender's view number, and a member also
+ *                 answers a non-member with a newer view, which it may be about to receive.
  *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
  *                 the cohort of the oldest members, or from the coordinator of a large group to
  *                 all, and raises a silent_links event at each.
@@ -498,9 +499,10 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
 static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
 {
   uint64_t now = neap_now(&f->layer);
-  struct neap_link_hdr probe = {.type = NEAP_LINK_PROBE,
-    .view = f->layer.view->number,
-    .wants_heartbeat = now >= multicast_deadline(f, p) && !f->layer.stack->transport.over_streams};
+  struct neap_link_hdr probe = {
+    .type = NEAP_LINK_PROBE, .wants_heartbeat = now >= multicast_deadline(f, p)};
+  if (f->layer.stack->transport.over_streams)
+    probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
   bool was_bad = is_bad(f, p);
   p->silent_for = is_silent(p) && seems_alive(f, p) ? p->silent_for + interval : 0;
   p->unanswered_probes++;
@@ -674,13 +676,13 @@ static void on_link_message(
   struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
   struct fd_peer *p = link_with(f, from);
-  if (!p || hdr->type < NEAP_LINK_PROBE || hdr->type > NEAP_LINK_VOUCH) {
+  if (!p || hdr->type < NEAP_LINK_PROBE || hdr->type > NEAP_LINK_TCP_PROBE) {
     f->malformed++;
     return;
   }
   record_unicast(f, p);
   record_alive(f, p, neap_now(&f->layer));
-  if (hdr->type == NEAP_LINK_PROBE) on_probe(f, from, hdr);
+  if (hdr->type == NEAP_LINK_PROBE || hdr->type == NEAP_LINK_TCP_PROBE) on_probe(f, from, hdr);
   if (hdr->type == NEAP_LINK_REPORT) on_report(f, from, hdr);
   if (hdr->type == NEAP_LINK_VOUCH) on_vouch(f, hdr);
 }
@@ -769,7 +771,7 @@ static void on_non_member(struct fd_all *f, struct neap_peer *peer)
 static void on_non_member_link_message(
   struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
-  if (hdr->type == NEAP_LINK_PROBE && f->coordinator && seems_alive(f, f->coordinator) &&
+  if (hdr->type == NEAP_LINK_TCP_PROBE && f->coordinator && seems_alive(f, f->coordinator) &&
       hdr->view > f->layer.view->number)
     on_probe(f, from, hdr);
   on_non_member(f, from);

@@ -381,15 +381,21 @@ NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
 
 /* Neap's extension of the heartbeat, for the unicasts that monitor the links within a view. */
 #define NEAP_LINK_HDR(FIELD, WHEN)                                                                 \
-  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch")                                           \
+  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch, 5 probe over TCP")                         \
   WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too")       \
   WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for")      \
   WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad")                 \
   WHEN(clong, timeout, type, NEAP_IN(3), "the sender's failure timeout in ns")                     \
-  WHEN(clong, view, type, NEAP_IN(1) | NEAP_IN(3), "number of the sender's view")
+  WHEN(clong, view, type, NEAP_IN(3) | NEAP_IN(5), "number of the sender's view")
 NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
 
-enum { NEAP_LINK_PROBE = 1, NEAP_LINK_REPLY = 2, NEAP_LINK_REPORT = 3, NEAP_LINK_VOUCH = 4 };
+enum {
+  NEAP_LINK_PROBE = 1,
+  NEAP_LINK_REPLY,
+  NEAP_LINK_REPORT,
+  NEAP_LINK_VOUCH,
+  NEAP_LINK_TCP_PROBE
+};
 
 /* Verification of a suspected member. */
 #define NEAP_VERIFY_HDR(FIELD, WHEN)                                                               \
