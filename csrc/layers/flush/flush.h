@@ -101,8 +101,8 @@ struct flush_transition {
 /* What a member has last sent. Its messages can arrive before the view that they refer to. */
 struct flush_peer {
   struct flush_report *report; /* Owned, or NULL. */
-  struct flush_view_id reported, unreported, ready,
-    quiesced;                     /* From the messages with these names. */
+  /* From the messages with these names. */
+  struct flush_view_id reported, unreported, ready, quiesced;
   struct neap_peer *blocked_peer; /* The member (borrowed) while unicasts to it are blocked. */
   bool suspected;                 /* By this layer's timeout. */
 };
