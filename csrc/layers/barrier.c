@@ -309,7 +309,7 @@ static enum neap_verdict barrier_event(struct neap_layer *layer, struct neap_eve
     send_close_result(b, event->drained.code);
     return NEAP_STOP;
   case NEAP_EVENT_AWAIT_QUEUED:
-    if (!b->queue.first) return NEAP_PASS;
+    if (up || !b->queue.first) return NEAP_PASS;
     defer_answer(b, event);
     return NEAP_STOP;
   default:
