@@ -282,6 +282,7 @@ static uint64_t send_naks(struct neap_gaps *g, uint64_t from, uint64_t to)
     struct neap_msg *m = r->ops->new_nak(g, uses_echo(g) ? &echo : NULL);
     uint64_t last =
       neap_seqnos_write_missing(m, g->window, from, to, (uint32_t)r->max_xmit_req_size);
+    if (r->ops->extend_nak && uses_echo(g)) r->ops->extend_nak(g, m, from, last);
     r->xmit_reqs_sent++;
     r->xmit_seqnos_requested += count_missing(g, from, &last, UINT64_MAX);
     if (!m->to) time_nak(g, echo.time, false);
@@ -746,6 +747,14 @@ static struct neap_repair_record *find_record(
     free(log->records);
     *log = larger;
   }
+}
+
+bool neap_repair_log_add(
+  struct neap_repair_log *log, const struct neap_window *window, uint64_t seqno)
+{
+  if (log->size && log->records[seqno % log->size].seqno == seqno) return false;
+  find_record(log, window, seqno);
+  return true;
 }
 
 enum neap_repair_method neap_repair_log_request(struct neap_repair_log *log,

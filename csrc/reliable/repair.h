@@ -81,6 +81,8 @@ struct neap_repair_ops {
   /* Sends the answer to a congestion probe. */
   void (*send_report)(struct neap_gaps *gaps, const struct neap_probe *report);
   bool is_multicast; /* Other members may miss the same messages, so NAKs are delayed at random. */
+  /* Optional. May add to the NAK `m`, which has an echo and lists the gaps in [from, to]. */
+  void (*extend_nak)(struct neap_gaps *gaps, struct neap_msg *m, uint64_t from, uint64_t to);
 };
 
 /* What all incoming streams of a layer have in common. */
@@ -286,6 +288,11 @@ struct neap_nak {
 };
 
 enum neap_repair_method { NEAP_REPAIR_NONE, NEAP_REPAIR_UNICAST, NEAP_REPAIR_MULTICAST };
+
+/* Records that `seqno`, which is in the send window `window`, has been requested. Returns true if
+ * this is the first request. */
+bool neap_repair_log_add(
+  struct neap_repair_log *log, const struct neap_window *window, uint64_t seqno);
 
 /* Decides how to answer the request of `nak` for `seqno`, which is in the send window `window`.
  * Unless the result is NEAP_REPAIR_NONE, the caller must add the repair to `pacer` next. */

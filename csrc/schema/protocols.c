@@ -50,7 +50,7 @@ const struct neap_header neap_known_headers[] = {
   NEAP_CORRELATOR_HEADERS,
   NEAP_HEADER_DEF("fork", NEAP_P_FORK, 83, neap_fork_hdr, "message of a fork channel"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices, receive windows and checkpoints"),
+    "mode changes, purge notices, receive windows, checkpoints and parity"),
   NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
     "mode changes, announcements, checkpoints, NAK-mode acks and sync handshakes"),
   NEAP_HEADER_DEF(
@@ -98,8 +98,8 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 
 /* These names must stay in the order of the type values in protocols.h. */
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
-static const char *const nak_ext[] = {
-  "mode", "purged", "window", "echo", "checkpoint", "start", NULL};
+static const char *const nak_ext[] = {"mode", "purged", "window", "echo", "checkpoint", "start",
+  "parity", "parity_echo", "parity_offer", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};

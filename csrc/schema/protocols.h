@@ -302,10 +302,11 @@ enum neap_nak_type {
 };
 enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT_4 };
 
-/* The fields of struct neap_checkpoint, for the two header types that carry it. */
-#define NEAP_CHECKPOINT_FIELDS(WHEN, echo, checkpoint)                                             \
-  WHEN(clong, time, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "clock of the NAK's sender in ns")  \
-  WHEN(clong, repairs, type, NEAP_IN(echo) | NEAP_IN(checkpoint), "retransmissions sent so far")   \
+/* The fields of struct neap_checkpoint, for the set of header types `echoes` and the type
+ * `checkpoint`. */
+#define NEAP_CHECKPOINT_FIELDS(WHEN, echoes, checkpoint)                                           \
+  WHEN(clong, time, type, echoes | NEAP_IN(checkpoint), "clock of the NAK's sender in ns")         \
+  WHEN(clong, repairs, type, echoes | NEAP_IN(checkpoint), "retransmissions sent so far")          \
   WHEN(flag, deferred, type, NEAP_IN(checkpoint), "true if the NAK should be repeated")            \
   WHEN(u8, spacing, type, NEAP_IN(checkpoint), "time between NAKs, in quarters of the RTT")
 
@@ -313,9 +314,12 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
  * starting at the seqno of the message that carries it. PURGED answers a NAK for messages that are
  * no longer stored. WINDOW accompanies an ack and advertises the receive window. ECHO
  * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. START tells a new member
- * which messages it does not need. */
+ * which messages it does not need. PARITY repairs any one message of a block. PARITY_OFFER offers
+ * such repairs, and PARITY_ECHO is an ECHO that accepts them; see layers/nakack/parity.c. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
-  FIELD(u8, type, "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START")                     \
+  FIELD(u8, type,                                                                                  \
+    "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START, 7 PARITY, 8 PARITY_ECHO, "         \
+    "9 PARITY_OFFER")                                                                              \
   WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(6),                                     \
     "mode epoch, incremented by every mode change")                                                \
   WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(6), "0 nak, 1 ack")                                    \
@@ -325,7 +329,10 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
   WHEN(clong, bytes, type, NEAP_IN(3), "receive window per sender, in bytes")                      \
   WHEN(clong, received, type, NEAP_IN(3), "highest seqno received from the destination")           \
   WHEN(u8, votes, type, NEAP_IN(3), "takes part in stability rounds: 1 yes, 2 no, 0 unspecified")  \
-  NEAP_CHECKPOINT_FIELDS(WHEN, 4, 5)
+  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(4) | NEAP_IN(8), 5)                                         \
+  WHEN(clong, first, type, NEAP_IN(7), "first seqno of the block")                                 \
+  WHEN(clong, last, type, NEAP_IN(7), "last seqno that the parity can repair")                     \
+  WHEN(bytes, held, type, NEAP_IN(8), "per block of the NAK: parity received, or 255 to decline")
 NEAP_HEADER(neap_nak_ext_hdr, NEAP_NAK_EXT_HDR)
 
 enum {
@@ -335,7 +342,16 @@ enum {
   NEAP_NAK_ECHO = 4,
   NEAP_NAK_CHECKPOINT = 5,
   NEAP_NAK_START = 6,
+  NEAP_NAK_PARITY = 7,
+  NEAP_NAK_PARITY_ECHO = 8,
+  NEAP_NAK_PARITY_OFFER = 9,
 };
+
+/* Returns true if `ext`, which may be NULL, is the header that accompanies a NAK. */
+static inline bool neap_nak_has_echo(const struct neap_nak_ext_hdr *ext)
+{
+  return ext && (ext->type == NEAP_NAK_ECHO || ext->type == NEAP_NAK_PARITY_ECHO);
+}
 
 /* Reliable unicast. The variants are UNICAST3 and UNICAST4. */
 enum neap_uni_variant { NEAP_UNI_VARIANT_3, NEAP_UNI_VARIANT_4 };
@@ -373,7 +389,7 @@ enum neap_uni_type {
     clong, high, type, NEAP_IN(3) | NEAP_IN(6) | NEAP_IN(9) | NEAP_IN(13), "highest seqno sent")   \
   WHEN(flag, first, type, NEAP_IN(13), "true if the receive window may start after `low`")         \
   WHEN(flag, wants_ack, type, NEAP_IN(13), "true if the receiver should ack")                      \
-  NEAP_CHECKPOINT_FIELDS(WHEN, 11, 12)
+  NEAP_CHECKPOINT_FIELDS(WHEN, NEAP_IN(11), 12)
 NEAP_HEADER(neap_uni_ext_hdr, NEAP_UNI_EXT_HDR)
 
 /* Heartbeat of the fd_all failure detector. */

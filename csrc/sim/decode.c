@@ -129,8 +129,7 @@ static bool is_omitted(const struct neap_header *header, const char *field, cons
 /* Returns true for the header that adds an echo to a NAK, which summaries omit as a detail. */
 static bool is_echo(const struct neap_header *header, const void *hdr)
 {
-  if (header->protocol == NEAP_EXT_NAKACK)
-    return ((const struct neap_nak_ext_hdr *)hdr)->type == NEAP_NAK_ECHO;
+  if (header->protocol == NEAP_EXT_NAKACK) return neap_nak_has_echo(hdr);
   return header->protocol == NEAP_EXT_UNICAST &&
          neap_header_type_matches(header, ((const struct neap_uni_ext_hdr *)hdr)->type, "echo");
 }

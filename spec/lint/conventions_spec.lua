@@ -25,6 +25,7 @@ local MAY_ALLOCATE = {
   ["nakack/digest.c"] = "each stream that is replayed after a state transfer",
   ["nakack/holds.c"] = "each hold",
   ["nakack/jgroups.c"] = "each stream that waits for a JGroups member after a join or merge",
+  ["nakack/parity.c"] = "each stream and block that is repaired by parity",
   ["raft/client.c"] = "each synchronous send and read barrier",
   ["raft/machine.c"] = "each proposal that has several parts, and the sessions in a snapshot",
   ["raft/snapshot.c"] = "the sessions in a snapshot",

@@ -73,7 +73,7 @@ function flush.plan(seed)
   -- Without loopback, a provider's state would lack its own multicasts.
   has.states = has.states or rng:chance(0.05)
   has.no_loopback = has.no_loopback and not has.states
-  if rng:chance(0.35) then keep_connected(plan) end
+  if rng:chance(0.35) and not has.parity then keep_connected(plan) end
   plan.drops_packets = has.loss or has.low_bandwidth or has.bottlenecks or has.black_holes
     or has.lossy_member
     or has.small_inboxes and has.stalled_callbacks -- A full inbox can hold up a flush for long.
@@ -82,7 +82,7 @@ function flush.plan(seed)
   plan.state_modes = (stack == "total" or has.sequencer_changes) and { "flush" }
     or { "flush", "applied", "barrier" }
   if plan.always_total then has.oob, has.no_loopback = false, false end
-  plan.count = rng:pick { 3, 4, 4, 4, 4, 5 }
+  plan.count = has.parity and 6 or rng:pick { 3, 4, 4, 4, 4, 5 }
   plan.sends = rng:pick { 5, 15, 25 }
   plan.fault_seconds = has.long_partitions and 50 or 20
   local spread = plan.fault_seconds * 1800 / plan.sends

@@ -69,7 +69,7 @@ local FEATURES = {
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
 local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings",
-  "slow_links", "large_messages", "lossy_member" }
+  "slow_links", "large_messages", "lossy_member", "parity" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
@@ -180,10 +180,10 @@ end
 --- The fraction of plans that have state transfers, crashes at specific protocol messages,
 --- retransmission by members other than the sender, and different settings at each member.
 --- merge_points, faults at the messages of a merge, is a fraction of those with long partitions.
---- The last three are those of add_bad_links.
+--- The last four are those of add_bad_links and add_parity.
 --- These use separate generators, so changing a value does not shift the main random sequence.
 swarm.probabilities = { states = 0.3, crash_points = 0.3, merge_points = 0.6, mixed_settings = 0.2,
-  slow_links = 0.25, large_messages = 0.2, lossy_member = 0.2 }
+  slow_links = 0.25, large_messages = 0.2, lossy_member = 0.2, parity = 0.05 }
 
 local function add_states(plan)
   local rng = Rng.new(plan.seed + 0.5)
@@ -218,6 +218,19 @@ local function add_bad_links(plan)
   plan.lossy_member = { loss = rng:pick { 0.3, 0.4, 0.5 }, member = rng:real() }
   -- The bytes of all large messages, as received by all members. This bounds the CPU time.
   plan.large_bytes = rng:pick { 4e6, 4e6, 12e6, 32e6 }
+  if not has.parity then return end
+  has.slow_links, has.large_messages = true, true
+  plan.net.loss, plan.slow_links, plan.large_bytes = 0.2, { rate = 1250e3 }, 32e6
+end
+
+-- Repair by parity needs a backlog in a lossy group that stays together, which is rare by chance.
+-- Such a plan keeps only a few of its other features.
+local function add_parity(plan)
+  local rng, has = Rng.new(plan.seed + 0.6875), plan.has
+  has.parity = rng:chance(swarm.probabilities.parity)
+  if not has.parity then return end
+  for _, kind in ipairs(FEATURES) do has[kind] = has[kind] and rng:chance(0.3) end
+  has.loss, has.small_packets, has.small_windows, has.congestion_modes = true, true, false, false
 end
 
 -- Returns random stack overrides for the enabled features.
@@ -273,8 +286,9 @@ function swarm.plan(seed)
   for _, kind in ipairs(FEATURES) do
     plan.has[kind] = rng:chance(RARE[kind] or 0.5)
   end
+  add_parity(plan)
   plan.has.partitions = plan.has.partitions or plan.has.long_partitions
-  plan.count = rng:between(2, 8)
+  plan.count = rng:between(plan.has.parity and 6 or 2, 8)
   plan.stack = plan.has.table_losses and swarm.resets_stack
     or plan.has.lua_layers and swarm.lua_stack or swarm.stack
   plan.net = network(plan.has, rng)

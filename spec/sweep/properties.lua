@@ -15,7 +15,6 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 65536 -- The largest default send window.
-local LARGE_GROUP = 32 -- From this size on, NAKs and all repairs are multicast.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
@@ -32,24 +31,8 @@ local function buffer_rate(point, bytes, seconds)
   return bytes / (seconds + repairs * points.round_trip(point))
 end
 
--- Returns the share of the capacity that is left for first transmissions. A packet is multicast
--- again while three receivers lack it, or one in a large group, and each copy takes every downlink.
-local function new_data_share(point)
-  local count, copies = point.bad == "all" and points.receivers(point) or 1, 1
-  for sent = 1, 20 do
-    local lacks = (point.loss / 100) ^ sent
-    local has = 1 - lacks
-    local too_few = has ^ count
-    if point.members < LARGE_GROUP then
-      too_few = too_few * (1 + count * lacks / has + count * (count - 1) / 2 * (lacks / has) ^ 2)
-    end
-    copies = copies + math.max(1 - too_few, lacks)
-  end
-  return 1 / copies
-end
-
--- Returns what limits each of the `senders` most, if that keeps it below `rate`.
-local function rate_limit(point, rate, senders)
+-- Returns what limits a sender most, if that keeps it below `rate`.
+local function rate_limit(point, rate)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
@@ -59,8 +42,6 @@ local function rate_limit(point, rate, senders)
     local limit = buffer_rate(point, buffer[2], buffer[3])
     if limit < rate then name, rate = buffer[1], limit end
   end
-  local limit = not is_tcp and new_data_share(point) * points.capacity(point) / senders
-  if limit and limit < rate then name, rate = "repair by multicast", limit end
   return name and ("%s allows about %s"):format(name, mbits(rate))
 end
 
@@ -110,7 +91,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    rate_limit(point, bound, 1)
+    rate_limit(point, bound)
 end
 
 local function check_fairness(trials, point)
@@ -120,7 +101,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    rate_limit(point, bound, 2)
+    rate_limit(point, bound)
 end
 
 local function check_parity(trials, point)

@@ -14,7 +14,7 @@ Simulated.__index = Simulated
 local LAN_LATENCY, ETHERNET_MTU = "100us", "1472B"
 local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
 local LOG_SIZE = 500000
-local DATA_TYPES = { nakack = { "msg", "xmit_rsp" }, unicast = { "data" } }
+local DATA_TYPES = { nakack = { "msg", "xmit_rsp", "parity" }, unicast = { "data" } }
 
 local function duration(seconds) return ("%.0fns"):format(seconds * 1e9) end
 

@@ -36,6 +36,7 @@
  *
  * - The mode can be changed at run time.
  * - Gaps are requested within milliseconds instead of by a periodic task.
+ * - Parity repairs different losses at many receivers at once (parity.c).
  * - A NAK for purged messages is answered with a PURGED notice.
  * - The data in flight is limited by congestion control and by the members' receive windows.
  * - A receiver whose application is far behind drops messages and requests them again later. */
@@ -58,7 +59,7 @@ static const struct neap_header nakack_headers[] = {
   NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr,
     "NAKACK4 (ack mode): data, NAKs, announcements and acks"),
   NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices, receive windows and checkpoints"),
+    "mode changes, purge notices, receive windows, checkpoints and parity"),
   {0},
 };
 
@@ -161,7 +162,8 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "use_mcast_xmit", AT(params.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Retransmit a message by multicast when three or more members request it or the path "
-           "is congested, instead of by unicast to each. Ignored without IP multicast."},
+           "is congested, instead of by unicast to each. If several members lose much of a "
+           "backlog, multicast parity instead. Ignored without IP multicast."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(params.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,
@@ -257,6 +259,12 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Number of messages retransmitted in response to a NAK."},
   {NEAP_COUNTER, "xmit_rsps_multicast", AT(metrics.xmit_rsps_multicast), "messages",
     .doc = "Number of retransmissions sent by multicast."},
+  {NEAP_COUNTER, "parity_sent", AT(metrics.parity_sent), "messages",
+    .doc = "Number of retransmissions that were parity messages, each of which can replace a "
+           "different multicast at every receiver."},
+  {NEAP_COUNTER, "parity_failures", AT(metrics.parity_failures), "blocks",
+    .doc = "Number of blocks of multicasts that parity could not repair, because they differ "
+           "between the sender and this member. They are retransmitted instead."},
   {NEAP_COUNTER, "xmit_rsps_received", AT(metrics.xmit_rsps_received), "messages",
     .doc = "Number of retransmissions received by unicast."},
   {NEAP_COUNTER, "xmit_suppressed", AT(repair.xmit_suppressed), "messages",
@@ -334,6 +342,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   neap_pacer_set_path(&n->pacer, &s->path, NULL);
   n->metrics.buffered -= s->win.waiting;
   neap_gaps_reset(&s->gaps);
+  nakack_parity_free(s);
   neap_timer_stop(&s->ack.timer);
   if (s->merge_repair) neap_timer_stop(&s->merge_repair->timer);
   if (s->late_start) neap_timer_stop(&s->late_start->timer);
@@ -849,6 +858,7 @@ static void check_remote(const struct nakack *n, const struct stream *s)
   NEAP_ASSERT(s->win.low == s->win.hd);
   NEAP_ASSERT(!neap_seqno_after(s->receipts->applied, s->win.hd));
   neap_gaps_check(&s->gaps);
+  if (s->parity) nakack_parity_check(s);
   /* If an ack is due, the ack timer is running. An ack for processed messages becomes due only once
    * this layer has been notified of the application's progress (`notified`). */
   NEAP_ASSERT(!s->ack.solicited || s->ack.timer.armed);

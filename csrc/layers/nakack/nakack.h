@@ -3,6 +3,7 @@
  *     nakack.c     attributes, views, mode changes, operations, invariants, layer callbacks
  *     sender.c     send window, pacing, announcements, incoming acks, retransmission
  *     receiver.c   ordering, delivery, outgoing NAKs and acks
+ *     parity.c     repair by parity
  *     digest.c     digests, replay during a state transfer
  *     holds.c      requests not to purge the messages that follow a digest
  *     laggard.c    naming the receiver that holds back the sender
@@ -192,6 +193,7 @@ struct stream {
   double excess_delay;   /* The recent mean of the RTT above that of the empty path, in ns. */
   struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
   struct neap_gaps gaps;
+  struct parity *parity; /* Owned; NULL unless the stream is being repaired by parity. */
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
    * It reveals lost messages that no later message follows. */
   uint64_t stability_high;
@@ -227,7 +229,7 @@ struct nakack_metrics {
   uint64_t announcements_sent, announcements_received, stability_requests, hold_timeouts;
   uint64_t acks_sent, acks_received, acks_non_member;
   uint64_t xmit_reqs_received;
-  uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast;
+  uint64_t xmit_rsps_sent, xmit_rsps_received, xmit_rsps_multicast, parity_sent, parity_failures;
   uint64_t xmit_not_found, purge_notices_sent, purge_notices_received;
   uint64_t dropped_out_of_window, dropped_early, dropped_non_member, dropped_alone;
   uint64_t malformed;
@@ -254,6 +256,12 @@ struct nakack_sender {
     uint64_t due, waiting;
     struct neap_timer timer;
   } delayed_purge;
+  /* The recent traffic, from which parity.c decides whether to use parity. */
+  struct nakack_parity_sample {
+    uint64_t started_at, sent, seqno;  /* With the bytes multicast and the seqno by then. */
+    uint64_t requested_bytes, max_len; /* Of the messages that were requested for the first time. */
+  } parity_sample;
+  uint64_t fast_until;      /* Until then, the stream counts as too fast for parity. */
   uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
@@ -376,6 +384,12 @@ static inline uint8_t nakack_variant(const struct nakack *n, uint8_t mode)
   return mode == NAKACK_ACK ? NEAP_NAK_VARIANT_4 : NEAP_NAK_VARIANT_2;
 }
 
+/* Returns the seqno of this member's last multicast that has left the pacer. */
+static inline uint64_t nakack_highest_transmitted(const struct nakack *n)
+{
+  return n->own->win.high - n->pacer.queue.count;
+}
+
 /* Changes the type in the nakack header of `m`, keeping the header's variant and seqno. */
 static inline void nakack_set_type(struct nakack *n, struct neap_msg *m, int8_t type)
 {
@@ -462,6 +476,45 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest);
 /* Timer callbacks. The ack timer sends a delayed ack. The stability timer schedules NAKs for
  * missing messages that a stability round has revealed. */
 neap_timer_fn nakack_on_ack_timer, nakack_on_stability_timer;
+
+/* ---- parity.c ---- */
+
+/* What a NAK says about parity, and the last block for which that has been answered. */
+struct parity_request {
+  struct neap_slice held;
+  const struct block *answered;
+};
+
+/* Returns `held` for the NAK `m`, which has an echo; it is empty unless parity is in use. Offers
+ * parity to a requester that does not expect it yet. */
+struct neap_slice nakack_parity_on_nak(struct nakack *n, const struct neap_msg *m);
+
+/* Queues the parity that `nak` needs for `seqno`, which is in the send window and is followed by
+ * the `rest` of the list, or leaves it to a later NAK. Returns false if the message must be
+ * retransmitted instead. */
+bool nakack_parity_repair(struct nakack *n, struct neap_nak *nak, struct parity_request *request,
+  uint64_t seqno, const struct neap_seqnos *rest);
+
+/* Starts to keep the blocks of `s`, whose sender has offered parity. */
+void nakack_parity_on_offer(struct nakack *n, struct stream *s);
+
+/* Process the PARITY message `m`, and the message `seqno` that has just entered the window. Both
+ * append the multicasts that can now be decoded to `recovered`. */
+void nakack_parity_receive(
+  struct nakack *n, struct stream *s, const struct neap_msg *m, struct neap_batch *recovered);
+void nakack_parity_on_data(
+  struct nakack *n, struct stream *s, uint64_t seqno, struct neap_batch *recovered);
+
+/* Lets the NAK `m`, which has an echo and lists the gaps in [from, to], accept parity. */
+void nakack_parity_extend_nak(
+  struct nakack *n, struct stream *s, struct neap_msg *m, uint64_t from, uint64_t to);
+
+/* Free the blocks that the window has passed, and all of s->parity. */
+void nakack_parity_purge(struct nakack *n, struct stream *s);
+void nakack_parity_free(struct stream *s);
+
+/* Asserts the invariants of s->parity, which must exist. */
+void nakack_parity_check(const struct stream *s);
 
 /* ---- digest.c ---- */
 

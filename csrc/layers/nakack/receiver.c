@@ -73,6 +73,12 @@ static struct neap_msg *new_nak(struct neap_gaps *gaps, const struct neap_checkp
   return m;
 }
 
+static void extend_nak(struct neap_gaps *gaps, struct neap_msg *m, uint64_t from, uint64_t to)
+{
+  struct stream *s = stream_of_gaps(gaps);
+  nakack_parity_extend_nak((struct nakack *)gaps->repair->layer, s, m, from, to);
+}
+
 static struct neap_gate_position receive_window(const struct nakack *n, const struct stream *s)
 {
   return neap_repair_receive_window(&n->repair, s->peer, n->sender.window, !n->params.window.bytes);
@@ -113,7 +119,7 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
 }
 
 const struct neap_repair_ops nakack_repair_ops = {
-  new_nak, max_requestable, send_report, .is_multicast = true};
+  new_nak, max_requestable, send_report, .is_multicast = true, .extend_nak = extend_nak};
 
 /* No sender can be more than NAKACK_MAX_WINDOW_SPAN ahead, so this limits a forged seqno. */
 static uint64_t clamp_seqno(const struct stream *s, uint64_t seqno)
@@ -332,8 +338,12 @@ static void on_data(
       buffer_message(n, s, m, seqno);
       if (seqno != w->hd + 1) notify_if_rsvp(n, m, false, true);
     }
+    struct neap_batch recovered = {0};
+    if (s->parity) nakack_parity_on_data(n, s, seqno, &recovered);
     if (seqno == w->hd + 1) deliver_buffered(n, s, true, out);
     neap_gaps_on_data(&s->gaps, seqno, is_xmit);
+    /* The decoder knows these already, so they recover no further messages. */
+    while (recovered.first) on_data(n, s, neap_batch_pop(&recovered), true, out);
   }
 }
 
@@ -369,9 +379,10 @@ void nakack_on_early_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_batch_free(&n->receiver.early);
 }
 
-/* Processes and frees `m`, a sender's answer to a NAK or an ack: a checkpoint, START, or the notice
- * that it has purged a requested message. */
-static void on_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
+/* Processes and frees `m`, a sender's answer to a NAK or an ack: a checkpoint, parity, START, or
+ * the notice that it has purged a requested message. */
+static void on_notice(
+  struct nakack *n, struct stream *s, struct neap_msg *m, struct neap_batch *out)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   bool is_remote = s && s->is_open && s != n->own;
@@ -379,6 +390,12 @@ static void on_notice(struct nakack *n, struct stream *s, struct neap_msg *m)
     struct neap_checkpoint checkpoint = {ext->time, ext->repairs, ext->deferred, ext->spacing};
     if (is_remote) neap_gaps_on_checkpoint(&s->gaps, &checkpoint, !m->to);
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
+  } else if (ext->type == NEAP_NAK_PARITY_OFFER) {
+    if (is_remote) nakack_parity_on_offer(n, s);
+  } else if (ext->type == NEAP_NAK_PARITY) {
+    struct neap_batch recovered = {0};
+    if (is_remote && n->layer.view) nakack_parity_receive(n, s, m, &recovered);
+    while (recovered.first) on_data(n, s, neap_batch_pop(&recovered), true, out);
   } else if (ext->type == NEAP_NAK_START && m->to) {
     if (is_remote) nakack_on_start(n, s, ext);
   } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
@@ -439,7 +456,7 @@ static void dispatch(struct nakack *n, struct neap_msg *m, struct neap_batch *ou
 
   if (!hdr && has_header(n, m, NAKACK_EXT_HDR)) {
     neap_pass_up(&n->layer, out); /* The notice can release messages that follow these. */
-    on_notice(n, s, m);
+    on_notice(n, s, m, out);
   } else if (!hdr) {
     neap_batch_push(out, m); /* Unicasts and unreliable multicasts pass through. */
   } else if (hdr->type != NEAP_NAK_MSG && hdr->type != NEAP_NAK_XMIT_RSP) {
@@ -538,7 +555,7 @@ static bool try_fast_path(
   const struct neap_msg *m = batch->first;
   const struct neap_nak_hdr *hdr = m ? neap_nak_hdr_get(m, &n->layer) : NULL;
   const struct neap_window *w = &s->win;
-  if (!hdr || m->to || neap_oob(m) || n->awaiting_state) return false;
+  if (!hdr || m->to || neap_oob(m) || n->awaiting_state || s->parity) return false;
 
   uint64_t seqno = hdr->seqno;
   uint64_t hdr_bit = (uint64_t)1 << n->layer.slots[NAKACK_HDR];
@@ -574,6 +591,7 @@ void nakack_receive(struct nakack *n, struct neap_batch *batch)
   }
   neap_pass_up(&n->layer, &out);
   if (s && s->is_open && s != n->own) notify_backlog(n, s);
+  if (s && s->parity) nakack_parity_purge(n, s);
   if (n->awaiting_state) nakack_on_transfer_progress(n);
 }
 
@@ -748,6 +766,7 @@ void nakack_on_stable(struct nakack *n, const struct neap_digest *digest)
       nakack_on_acked_by_all(n, entry->delivered);
       continue;
     }
+    nakack_parity_purge(n, s); /* Nothing else does so for an idle sender. */
     on_highest_sent(n, entry->peer, entry->received);
   }
 }

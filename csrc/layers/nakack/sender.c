@@ -26,7 +26,7 @@ enum {
  * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). Its window never exceeds
  * the smallest socket receive buffer in the group, however large the send window is.
  *
- *     win.low                          highest_transmitted()      win.high
+ *     win.low                   nakack_highest_transmitted()      win.high
  *        |--- arrived or lost ---|=== in flight ===|--- waiting ---|
  *
  * A waiting message has a seqno and was delivered locally, but is neither announced nor
@@ -41,19 +41,14 @@ static uint64_t total_bytes_sent(const struct nakack *n)
   return n->sender.released.bytes + n->sender.retained_bytes;
 }
 
-static uint64_t highest_transmitted(const struct nakack *n)
-{
-  return n->own->win.high - n->pacer.queue.count;
-}
-
 /* Removes the waiting multicasts from a stability vote. Other members would take them for lost. */
 void nakack_lower_to_transmitted(const struct nakack *n, struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < digest->count; i++) {
     struct neap_digest_entry *entry = &digest->entries[i];
     if (!entry->peer->self) continue;
-    entry->delivered = neap_min(entry->delivered, highest_transmitted(n));
-    entry->received = neap_min(entry->received, highest_transmitted(n));
+    entry->delivered = neap_min(entry->delivered, nakack_highest_transmitted(n));
+    entry->received = neap_min(entry->received, nakack_highest_transmitted(n));
   }
 }
 
@@ -283,7 +278,7 @@ static struct neap_msg *new_announcement(struct nakack *n, bool solicits_ack)
   uint8_t variant = nakack_variant(n, n->sender.mode);
   if (solicits_ack && (n->all_neap || variant != NEAP_NAK_VARIANT_4)) m->flags |= NEAP_RSVP;
   *neap_nak_hdr_put_variant(m, &n->layer, variant) =
-    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = highest_transmitted(n)};
+    (struct neap_nak_hdr){.type = NEAP_NAK_HIGHEST, .seqno = nakack_highest_transmitted(n)};
   n->metrics.announcements_sent++;
   return m;
 }
@@ -516,7 +511,7 @@ static void release_unreliable(struct nakack *n, struct neap_msg *m, struct neap
  * each time another quarter of the data allowed in transit has been sent. */
 static void poll_for_acks(struct nakack *n)
 {
-  uint64_t high = highest_transmitted(n);
+  uint64_t high = nakack_highest_transmitted(n);
   if (!near_send_limit(n)) {
     n->announce.poll_seqno = 0;
     return;
@@ -568,7 +563,7 @@ static uint64_t receive_window(const struct neap_pacer *pacer)
   const struct nakack *n = (const struct nakack *)pacer->layer;
   if (n->all_neap || n->sender.mode != NAKACK_ACK) return UINT64_MAX;
   uint64_t limit = nakack_jgroups_window_end(n);
-  return limit - neap_min(limit, highest_transmitted(n));
+  return limit - neap_min(limit, nakack_highest_transmitted(n));
 }
 
 const struct neap_pacer_ops nakack_pacer_ops = {
@@ -638,6 +633,7 @@ void nakack_purge(struct nakack *n)
   n->sender.released.bytes += bytes;
   n->sender.released.messages += messages;
   n->metrics.highest_purged = w->low;
+  nakack_parity_purge(n, n->own);
   /* A purge counts as this member's own ack, so a joiner's digest cannot start before it. */
   n->own->highest_published = neap_max(n->own->highest_published, to);
   /* If sends are still close to blocking, more acks are needed. The purge shows that the receivers
@@ -763,8 +759,8 @@ void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m,
   if (!n->all_neap) nakack_probe_jgroups_joiner(n, s);
   nakack_offer_start(n, s);
   /* A new member can start beyond multicasts that still wait here. */
-  if (s->path.peer && s->remote.highest_acked > highest_transmitted(n))
-    neap_pacer_exempt(&n->pacer, &s->path, s->remote.highest_acked - highest_transmitted(n));
+  if (s->path.peer && s->remote.highest_acked > nakack_highest_transmitted(n))
+    neap_pacer_exempt(&n->pacer, &s->path, s->remote.highest_acked - nakack_highest_transmitted(n));
   if (m->len && !neap_pacer_on_report(&n->pacer, &s->path, m)) n->metrics.malformed++;
 }
 
@@ -859,16 +855,19 @@ static void answer_nak(struct nakack *n, const struct neap_msg *m, struct neap_s
     echo ? *echo : (struct neap_checkpoint){.repairs = n->pacer.repairs_sent},
     multicast_threshold(n, m)};
   uint64_t seqno;
+  struct parity_request parity = {0};
+  if (echo) parity.held = nakack_parity_on_nak(n, m);
   bool any_purged = false, any_unknown = false;
   while (neap_pacer_accepts_repair(&n->pacer) && neap_seqnos_next(seqnos, &seqno)) {
     /* A digest can reveal messages that still wait for their first transmission. */
-    if (n->pacer.queue.first && neap_seqno_after(seqno, highest_transmitted(n))) break;
+    if (n->pacer.queue.first && neap_seqno_after(seqno, nakack_highest_transmitted(n))) break;
     const struct neap_msg *stored = neap_window_get(w, seqno);
     if (!stored) {
       any_unknown |= neap_seqno_after(seqno, w->low);
       any_purged |= !neap_seqno_after(seqno, w->low);
       continue;
     }
+    if (nakack_parity_repair(n, &nak, &parity, seqno, seqnos)) continue;
     enum neap_repair_method method =
       neap_repair_log_request(&n->repair_log, w, &n->pacer, &nak, seqno);
     if (method == NEAP_REPAIR_NONE)
@@ -889,7 +888,7 @@ void nakack_on_nak(struct nakack *n, struct neap_msg *m, const struct neap_nak_h
   struct neap_peer *sender = neap_peer_find(n->layer.stack, &hdr->sender);
   struct stream *stream = sender ? neap_peer_state_find(&n->layer, sender) : NULL;
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
-  bool has_echo = ext && ext->type == NEAP_NAK_ECHO && neap_peer_is_neap(m->from);
+  bool has_echo = neap_nak_has_echo(ext) && neap_peer_is_neap(m->from);
   struct neap_checkpoint echo = {0};
   struct neap_seqnos seqnos;
   if (!stream || !stream->is_open || m->from->self) return;

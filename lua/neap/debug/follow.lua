@@ -334,11 +334,24 @@ local function add_naks(self, packet, message)
   if not is_sender(self, header.fields.sender or message.dest) then return end
   for _, seqno in ipairs(type(list) == "table" and list.value or {}) do
     if in_range(self, seqno) then
+      self.seen["requested " .. packet.from] = true
       local fragment = self.fragments and " for " .. fragment_label(self, seqno):sub(1, -2) or ""
       add(self, packet.sent, packet.from,
         ("sent a NAK to %s%s, %s"):format(packet.to, fragment, outcome(packet)))
     end
   end
+end
+
+-- Adds the first parity message that can repair the multicast at a member that has requested it.
+local function add_parity(self, packet, message)
+  local header = message.by_name[self.stream.header]
+  if not header or header.type_name ~= "parity" or not is_sender(self, message.src) then return end
+  local first, last = header.fields.first, header.fields.last
+  if packet.from ~= self.target.from or last < self.first or first > self.last then return end
+  if not self.seen["requested " .. packet.to] or packet.lost then return end
+  add_once(self, "parity " .. packet.to, packet.sent, packet.from,
+    ("first parity for #%s..#%s to %s, %s"):format(tostring(first), tostring(last), packet.to,
+      outcome(packet)), ORDER.packet)
 end
 
 local function add_ack_or_announcement(self, packet, message)
@@ -549,6 +562,7 @@ function follow.timeline(target, source)
     add_rule_drops(self, packet)
     for _, message in ipairs(packet.messages) do
       add_naks(self, packet, message)
+      add_parity(self, packet, message)
       add_ack_or_announcement(self, packet, message)
       add_stability(self, packet, message)
     end

@@ -251,7 +251,7 @@ local CONGESTION_ROLES = { highest = "congestion probe", ack = "congestion repor
 local function role(packet)
   local has, congestion_role = {}, nil
   for _, message in ipairs(packet.summaries) do
-    has.xmit_rsp = has.xmit_rsp or message.is_repair
+    has.xmit_rsp = has.xmit_rsp or message.is_repair or message.types.nakack == "parity"
     local carried = message.body_len > 0 and CONGESTION_ROLES[message.types.nakack]
     if carried then
       congestion_role = carried

@@ -11,6 +11,7 @@ local message = {}
 
 local MAX_PACKETS = 12 -- Most packets listed in a diagnosis, to leave room for other evidence.
 local KINDS = { msg = "sent", xmit_rsp = "retransmitted" } -- By the type of the nakack header.
+local PARITY = "first parity for its block"
 
 -- Checks whether member `name` has finished processing the sender's multicast `seqno`. If not, adds
 -- that member's progress and the likely causes to the diagnosis `answer`, and returns true.
@@ -36,7 +37,7 @@ local function check_receiver(answer, snapshot, sender, name, address, seqno)
   return true
 end
 
--- Returns "sent" or "retransmitted" if a logged packet carries the sender's multicast, else nil.
+-- Returns how a logged packet carries the sender's multicast, such as "sent", or nil.
 local function transmission_kind(packet, sender, seqno)
   local bundle = dissect.packet(packet.plaintext or packet.bytes)
   for _, decoded in ipairs(bundle.messages) do
@@ -45,15 +46,20 @@ local function transmission_kind(packet, sender, seqno)
       local kind = header.name == "nakack" and header.fields.seqno == seqno
         and KINDS[header.type_name]
       if kind then return kind end
+      if header.name == "nakack" and header.type_name == "parity" and header.fields.first <= seqno
+        and seqno <= header.fields.last then
+        return PARITY
+      end
     end
   end
 end
 
 local function add_packets(answer, sim, sender, seqno)
-  local lines = {}
+  local lines, awaits_parity = {}, {}
   for _, packet in ipairs(sim:log()) do
     local kind = packet.to ~= packet.from and transmission_kind(packet, sender, seqno)
-    if kind then
+    if kind and (kind ~= PARITY or awaits_parity[packet.to]) then
+      awaits_parity[packet.to] = kind ~= PARITY and packet.lost
       lines[#lines + 1] = ("%s from %s to %s at %.1f ms%s"):format(kind, packet.from, packet.to,
         packet.sent / 1e6, packet.lost and ", did not arrive: " .. packet.lost or "")
     end
