@@ -123,6 +123,11 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   double difference = is_first ? fmin(rtt / 2, MAX_DEVIATION) : fabs(rtt - e->latest_rtt);
   double max = MAX_DEVIATION * (neap_estimate_rate(e) * FAST_PACKET_TIME > e->packet ? 2 : 1);
   e->deviation += (fmin(difference, max) - e->deviation) / e->samples;
+  /* Slow start only lengthens a queue, so an early fall is jitter that min_rtt may not include. */
+  if (e->samples < DEVIATION_SAMPLES && rtt < e->latest_rtt) {
+    e->min_rtt = fmax(e->min_rtt, fmin(e->min_rtt + 2 * fmin(difference, max), e->latest_rtt));
+    e->base_rtt = fmax(e->base_rtt, e->min_rtt);
+  }
   e->latest_rtt = rtt;
   /* A queue can vanish at once, whereas a rise may be a single stall. */
   bool has_fallen = e->rtt - rtt > 4 * e->deviation + RESOLUTION;

@@ -65,6 +65,10 @@ describe("loss recovery #once", function()
       "mcast,ack,members=8,size=863000,mbit=388,rtt=1.05,jitter=6.43,loss=8.57,reorder=5.12" },
     { "does not take a jitter of 20 ms for a queue", "R3.goodput", limit = 1.5, seeds = 15,
       "mcast,ack,members=8,size=30000,mbit=100,rtt=1.05,jitter=20,loss=8.57,reorder=5.12" },
+    { "does not take one receiver's lucky first RTT for its empty path", "R3.goodput", limit = 1.2,
+      "mcast,ack,members=16,size=8410,mbit=256,rtt=0.286,jitter=15.2,loss=1.55,seed=729" },
+    { "corrects a lucky first RTT also under bursts of loss", "R3.goodput", limit = 1.2,
+      "mcast,members=24,size=30000,mbit=50,rtt=0.6,jitter=9,loss=1,burst=4,seed=2" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
   } do
