@@ -5,8 +5,8 @@
  * differ, whereas a queue changes slowly. The RTT of the empty path is therefore the lowest value
  * of the mean plus twice the deviation, which hardly depends on the load. A few lucky samples can
  * make it too low, and in a long transfer some will. Samples of the drained path therefore raise it
- * to about their mean, each by a fraction of the deviation. So does a fall among the first samples,
- * which precede any estimate of the deviation.
+ * to about their mean, each by a fraction of the deviation. Among the first few samples, a fall
+ * raises it by twice the difference, because the deviation is not known yet.
  *
  * A reordered packet raises a single sample, but a queue raises all. On a network that reorders, a
  * rise therefore counts only when further samples confirm it (compare the filter of RFC 6817,

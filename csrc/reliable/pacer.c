@@ -774,8 +774,7 @@ static uint64_t max_repair_bytes(const struct neap_pacer *p)
   return neap_max(2 * round_trip_bytes(p, p->window), MIN_BACKLOG);
 }
 
-/* Frees the waiting repairs. They count as lost, so the receivers' next NAKs bring them back. */
-static void drop_repairs(struct neap_pacer *p)
+void neap_pacer_drop_repairs(struct neap_pacer *p)
 {
   p->repairs_sent += p->repairs.count;
   neap_batch_free(&p->repairs);
@@ -817,7 +816,8 @@ bool neap_pacer_on_report(struct neap_pacer *p, struct neap_path *path, const st
   follow_paths(p);
   if (p->cleared > cleared || p->edge > edge) p->stalled_since = 0;
   /* The window has shrunk. A repair that is lost now would be repeated only after all of these. */
-  if (batch_size(&p->repairs) > 2 * max_repair_bytes(p) + packet_size(p)) drop_repairs(p);
+  if (batch_size(&p->repairs) > 2 * max_repair_bytes(p) + packet_size(p))
+    neap_pacer_drop_repairs(p);
   if (report.sent > p->probed) { /* This answers a path's own probe. */
     if (neap_pacer_has_backlog(p) && is_uncongested(path) && !is_paused(p))
       send_probe(p);
@@ -1090,7 +1090,7 @@ void neap_pacer_configure(
 void neap_pacer_clear(struct neap_pacer *p)
 {
   neap_batch_free(&p->queue);
-  drop_repairs(p);
+  neap_pacer_drop_repairs(p);
   p->queued_charge = 0;
   p->last_urgent = NULL;
   neap_timer_stop(&p->probe_timer);

@@ -256,6 +256,9 @@ bool neap_pacer_accepts_repair(const struct neap_pacer *p);
  * after the last one. */
 void neap_pacer_add_repair(struct neap_pacer *p, struct neap_msg *m);
 
+/* Frees the waiting repairs. They count as lost, so the receivers' next NAKs bring them back. */
+void neap_pacer_drop_repairs(struct neap_pacer *p);
+
 /* A retry spacing is a number of quarters of the RTT. At 50 % loss in both directions, one in four
  * requests is answered. */
 enum { NEAP_SPACING_RTT = 4, NEAP_SPACING_MAX = 16 };

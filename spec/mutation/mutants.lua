@@ -135,8 +135,8 @@ return {
   ["csrc/reliable/pacer.c"] = {
     { id = 1796, specs = { "layers/congestion_spec" },
       doc = "Repairs that were queued under a large window delay the first one for minutes.",
-      from = "+ packet_size(p)) drop_repairs(p);",
-      to = "+ packet_size(p)) p->was_limited = true;" },
+      from = "> 2 * max_repair_bytes(p) + packet_size(p))",
+      to = "== UINT64_MAX)" },
     { id = 1790, specs = { "layers/congestion_spec" },
       doc = "A dead member makes the sender probe all others without backoff.",
       from = "  if (delay) {",

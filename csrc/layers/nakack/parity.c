@@ -7,7 +7,7 @@
  *     sender                                     receiver
  *       |<--- NAK {7} ------------------------------|
  *       |---- PARITY_OFFER, 7 --------------------->|   starts to keep the blocks that follow
- *       |<--- NAK {300, 310, 320}, held {0} --------|   waits until the block has been sent
+ *       |<--- NAK {300, 310, 320}, held {0} --------|   answered once the block has been sent
  *       |---- PARITY, PARITY, PARITY -------------->|   by multicast; one is lost
  *       |<--- NAK {300, 310, 320}, held {2} --------|
  *       |---- PARITY ------------------------------>|   recovers all three
@@ -37,11 +37,11 @@
 /* Parity must save this many repairs per message. With less, some are unicasts that cost the other
  * receivers nothing, and simulations show a longer delay but hardly any gain. */
 #define MIN_SAVING 0.3
-/* The sender keeps using parity for this long after it was worthwhile, and a receiver expects more
- * for as long. Loss fluctuates, and each restart costs the retransmissions of a block. */
+/* The sender keeps using parity for at least this long after it was worthwhile, and a receiver
+ * expects more for as long. Loss fluctuates, and a restart costs the retransmissions of a block. */
 #define ACTIVE_TIME NEAP_S(5)
-/* Coding takes about 5 us per packet at each member, or a tenth of a core at this many bytes per
- * second. A faster stream may be limited by the CPUs, and parity would then halve its rate. */
+/* In bytes per second. Coding doubles the CPU time per packet, so it would halve the rate of a
+ * stream that the CPUs limit. A slower stream is assumed to leave them enough time. */
 #define MAX_RATE 20e6
 #define SAMPLE_TIME NEAP_MS(100) /* Long enough to even out bursts and scheduling. */
 /* On a slow link, a repair waits this long for the rest of its block. The next NAK then gets parity
@@ -446,7 +446,8 @@ void nakack_parity_receive(
     return;
   }
   s->gaps.received_size += neap_pacer_size(m->len, 1);
-  if (first > s->gaps.highest_known || !neap_window_missing(&s->win, first, last_of(first))) return;
+  if (first > s->gaps.highest_known || last_of(first) <= s->win.hd) return;
+  if (!neap_window_missing(&s->win, first, last_of(first))) return;
   activate(n, s, ACTIVE_TIME);
   struct block *b = find_block(n, s, first);
   if (!b) return;
@@ -463,14 +464,19 @@ void nakack_parity_receive(
 }
 
 /* Returns how many missing messages in [from, to] the symbols of `b` stand for. Those that are
- * missing outside the range use up symbols too. */
+ * missing outside the range use up symbols too. Returns NO_PARITY if parity includes a message that
+ * this member has skipped, or cannot encode. */
 static uint8_t count_held(const struct stream *s, const struct block *b, uint64_t from, uint64_t to)
 {
   uint64_t held = 0, unlisted = 0;
   for (uint64_t i = 0, seqno = b->first; i < NEAP_BLOCK_SIZE; i++, seqno++) {
-    if (!is_missing(s, seqno)) continue;
+    bool is_covered = b->covered[i / 64] >> i % 64 & 1;
+    if (!is_missing(s, seqno)) {
+      if (is_covered && !neap_block_source(&b->symbols, (unsigned)i)) return NO_PARITY;
+      continue;
+    }
     held += b->symbols.rows[i] != NULL;
-    unlisted += (seqno < from || seqno > to) && b->covered[i / 64] >> i % 64 & 1;
+    unlisted += (seqno < from || seqno > to) && is_covered;
   }
   return (uint8_t)neap_min(held - neap_min(unlisted, held), NO_PARITY);
 }

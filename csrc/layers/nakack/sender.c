@@ -96,6 +96,8 @@ void nakack_update_limits(struct nakack *n)
   const struct neap_view *view = n->layer.view;
   uint64_t min_capacity = UINT64_MAX;
   n->receiver.capacity = neap_window_auto(&n->layer);
+  /* The first JGroups member of the view would not understand the parity that is still waiting. */
+  if (!n->all_neap && n->pacer.paths) neap_pacer_drop_repairs(&n->pacer);
   for (uint32_t i = 0; view && i < view->count; i++) {
     struct stream *s = neap_peer_state_find(&n->layer, view->members[i]);
     if (!s || s == n->own) continue;
