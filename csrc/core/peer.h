@@ -51,11 +51,11 @@ struct neap_peer {
   uint8_t generation;
   bool self;           /* True for the local member. */
   bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
-  /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
-  char *departure;
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
   uint64_t arrival;
+  /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
+  char *departure;
   uint64_t heard_at; /* Time of the peer's last packet, or 0. Set by the transport. */
   /* When a message of the peer last reached a layer that detects failures, or 0. Unlike heard_at,
    * it excludes the messages that a lower layer has dropped, for example to imitate a partition.
@@ -65,21 +65,21 @@ struct neap_peer {
   /* Measured by a pacer, in ns, or 0: the round trip without queues, and the recent maximum of the
    * time to get a reply, with queues and the retries that loss requires. */
   uint64_t base_rtt, reply_time;
+  /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
+  uint64_t stalled_at;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
-  /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
-  uint64_t stalled_at;
 
   /* The remaining fields belong to the channel. */
-  /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
-  uint64_t unicasts_sent, unicasts_confirmed;
-  uint64_t shadowed_at; /* When a newer member with the same name appeared, or 0. */
-  bool name_reported;   /* A warning has said so. */
   /* A reply to the peer may be waiting at the gate, and another unicast has passed it; see
    * channel/serve.c. */
   bool has_blocked_reply, reply_was_overtaken;
+  bool name_reported;   /* A warning has said that a newer member has the same name. */
+  uint64_t shadowed_at; /* When that member appeared, or 0. */
+  /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
+  uint64_t unicasts_sent, unicasts_confirmed;
 };
 
 /* Returns true if `peer` runs Neap, and so understands its protocol extensions. */

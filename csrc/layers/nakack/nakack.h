@@ -92,13 +92,13 @@ struct remote_receiver {
   /* The member has reported that it takes no part in stability rounds. Nak mode relies on those
    * rounds to free sent messages, so a switch to nak mode is normally refused. */
   bool lacks_stable;
+  bool warned_late_start;    /* It has been reported to lack purged multicasts. */
+  uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
   uint64_t highest_reported; /* From its latest report; nothing is assumed at its join. */
   uint64_t start_seqno;      /* The member is told to skip up to here; see digest.c. */
-  bool warned_late_start;    /* It has been reported to lack purged multicasts. */
-  uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
