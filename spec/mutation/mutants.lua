@@ -1190,9 +1190,9 @@ return {
   },
   ["csrc/layers/nakack/nakack.c"] = {
     { id = 303, specs = { "layers/nakack/mode_spec" },
-      doc = "A mode switch is not acked when it is applied.",
-      from = "neap_receipt_release(s->receipts, seqno);",
-      to = "s->ack.due_seqno = 0; neap_receipt_release(s->receipts, seqno);" },
+      doc = "A mode switch is not acked when it arrives.",
+      from = "neap_msg_free(m);\n  nakack_schedule_solicited_ack(n, s);",
+      to = "neap_msg_free(m);" },
     { id = 880, specs = { "layers/nakack/mode_spec" }, asserts = true,
       doc = "A completed mode change keeps its seqno.",
       from = "if (!pending) n->mode_change.seqno = 0;",
