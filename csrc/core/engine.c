@@ -266,6 +266,11 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   if (stack->gate.backlog && !stack->layers[0]->down_box->first) neap_gate_clear_backlog(stack);
   if (!work_left && stack->collect_due) neap_peers_collect(stack);
   if (stack->removed && !stack->pending) neap_stack_free_removed(stack);
+  /* Otherwise each idle member of a simulation would gradually fill a slab of its own. */
+  if (stack->pools.body_slab && stack->pools.body_slab->refs == 1) {
+    neap_slab_free(world, stack->pools.body_slab);
+    stack->pools.body_slab = NULL;
+  }
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */
   if (world->checking && !work_left && !stack->closing && is_check_due(stack))

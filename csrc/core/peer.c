@@ -4,6 +4,7 @@
 
 #include "core/peer.h"
 
+#include "base/array.h"
 #include "base/minmax.h"
 #include "core/layer.h"
 
@@ -25,12 +26,12 @@ struct entry {
   struct neap_peer peer;
   uint64_t rank;       /* Of the peers with one name, the highest is taken to be the newest. */
   uint64_t expires_at; /* Outside the view. Postponed by every neap_peer_intern(). */
-  bool was_member;     /* The peer was in a view at the last collection. */
 };
 
 /* Peers by slot, with a hash index by address (linear probing, at most half full). */
 struct neap_peers {
-  struct entry *slots[PEERS_MAX];
+  struct entry **slots;   /* Owned. */
+  uint32_t capacity;      /* Of `slots`. */
   uint32_t used;          /* Highest slot ever used, plus 1. */
   uint32_t count;         /* Number of peers in the table. */
   uint32_t *index;        /* Each bucket holds a slot number plus 1 and a tag, or 0. */
@@ -112,6 +113,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
   entry->peer.stack = stack;
   entry->peer.slot = slot;
   entry->peer.generation = (uint8_t)neap_addr_generation(addr);
+  NEAP_ARRAY_RESERVE(peers->slots, peers->capacity, slot + 1);
   peers->slots[slot] = entry;
   if (slot == peers->used) peers->used++;
   if (++peers->count * 2 > peers->index_size)
@@ -305,12 +307,12 @@ void neap_peers_collect(struct neap_stack *stack)
     struct entry *entry = peers->slots[s];
     if (!entry || entry->peer.self) continue;
     if (in_some_view(stack, &entry->peer)) {
-      entry->was_member = true;
+      entry->peer.was_member = true;
       continue;
     }
     /* A member expires as soon as it leaves. If it is heard again, it is like any non-member. */
-    if (entry->was_member) entry->expires_at = now;
-    entry->was_member = false;
+    if (entry->peer.was_member) entry->expires_at = now;
+    entry->peer.was_member = false;
     peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
     if (now < entry->expires_at) continue;
     bool keep = false;
@@ -354,6 +356,7 @@ void neap_peers_free(struct neap_stack *stack)
     if (peers->slots[s]) free(peers->slots[s]->peer.departure);
     free(peers->slots[s]);
   }
+  free(peers->slots);
   free(peers->index);
   free(peers);
   stack->peers = NULL;

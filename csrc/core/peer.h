@@ -51,6 +51,7 @@ struct neap_peer {
   uint8_t generation;
   bool self;           /* True for the local member. */
   bool is_placeholder; /* Stands for a name whose address is unknown; see core/names.h. */
+  bool was_member;     /* Private to peer.c: the peer was in a view at the last collection. */
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
   uint64_t arrival;
