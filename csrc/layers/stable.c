@@ -110,7 +110,6 @@ struct stable {
   /* The digest being processed, with one entry per sender. It is either decoded from an incoming
    * message, or built locally as this member's stability vote. */
   struct progress *input;
-  uint8_t *scratch; /* Buffer for encoding a message. */
 
   /* The following fields describe the stability round in progress at the coordinator. In a round,
    * each member sends one vote: a digest of the multicasts that it has processed and received. */
@@ -262,25 +261,26 @@ static bool is_suspended(const struct stable *s)
   return s->suspended || (s->has_holds && s->view && !neap_view_all_neap(s->view));
 }
 
-/* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Arrays of
- * the same element type share one allocation. */
+/* Replaces the view and allocates zeroed per-member arrays for it; NULL only frees them. Only the
+ * coordinator has those of a round, which share one allocation per element type. */
 static void set_view(struct stable *s, struct neap_view *view)
 {
   free(s->combined);
   free(s->voted);
-  free(s->scratch);
+  free(s->input);
   neap_view_unref(s->view);
   s->view = neap_view_ref(view);
   s->combined = NULL;
   s->voted = NULL;
-  s->scratch = NULL;
+  s->input = NULL;
   if (!view) return;
-  s->combined = calloc(3 * (size_t)view->count, sizeof *s->combined);
+  s->input = calloc(view->count, sizeof *s->input);
+  NEAP_ASSERT(s->input);
+  if (!is_coordinator(s)) return;
+  s->combined = calloc(2 * (size_t)view->count, sizeof *s->combined);
   s->voted = calloc(5 * (size_t)view->count, sizeof *s->voted);
-  s->scratch = malloc(VIEW_ID_MAX + (size_t)view->count * ENTRY_MAX);
-  NEAP_ASSERT(s->combined && s->voted && s->scratch);
-  s->input = s->combined + view->count;
-  s->result = s->input + view->count;
+  NEAP_ASSERT(s->combined && s->voted);
+  s->result = s->combined + view->count;
   s->voted_at = s->voted + view->count;
   s->slowest = s->voted_at + view->count;
   s->result_slowest = s->slowest + view->count;
@@ -297,10 +297,10 @@ static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsi
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, flags);
   if (to) m->marks |= NEAP_EXPEDITED; /* Other members' send windows wait for it. */
-  struct neap_writer w = {
-    s->scratch, s->scratch + VIEW_ID_MAX + member_count(s) * ENTRY_MAX, false};
+  uint8_t bytes[VIEW_ID_MAX + NEAP_MEMBERS_MAX * ENTRY_MAX];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_view_id(&w, &s->view->creator, s->view->number);
-  uint32_t id = (uint32_t)(w.at - s->scratch);
+  uint32_t id = (uint32_t)(w.at - bytes);
   if (entries) {
     neap_write_u8(&w, 1); /* JGroups object encoding: a non-null marker, then the class id. */
     neap_write_u16(&w, CLASS_DIGEST_MUTABLE);
@@ -309,7 +309,7 @@ static struct neap_msg *new_message(struct stable *s, struct neap_peer *to, unsi
       neap_write_seq2(&w, entries[i].applied, entries[i].received);
   }
   NEAP_ASSERT(!w.full);
-  neap_msg_init_body(m, s->scratch, (uint32_t)(w.at - s->scratch));
+  neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   *view = (struct neap_slice){m->body, id};
   m->body += id;
   m->len -= id;
@@ -396,7 +396,7 @@ static void start_vote(struct stable *s)
 
 static void reset_round(struct stable *s)
 {
-  for (uint32_t i = 0; i < member_count(s); i++) s->voted[i] = 0;
+  for (uint32_t i = 0; s->voted && i < member_count(s); i++) s->voted[i] = 0;
   s->votes = 0;
   s->missing_votes = 0;
   s->collecting = false;
@@ -906,7 +906,7 @@ static void on_view(struct stable *s, struct neap_view *view)
   set_view(s, view);
   s->has_result = false;
   reset_round(s);
-  for (uint32_t i = 0; i < view->count; i++) s->voted_at[i] = neap_now(&s->layer) + 1;
+  for (uint32_t i = 0; s->voted && i < view->count; i++) s->voted_at[i] = neap_now(&s->layer) + 1;
   bool was_repeating = s->repeating_vote;
   s->repeating_vote = false;
   neap_timer_stop(&s->vote_timer);
@@ -1021,7 +1021,7 @@ static void stable_check(const struct neap_layer *layer)
 {
   const struct stable *s = (const struct stable *)layer;
   uint32_t votes = 0, count = member_count(s);
-  for (uint32_t i = 0; i < count; i++) votes += s->voted[i] != 0;
+  for (uint32_t i = 0; s->voted && i < count; i++) votes += s->voted[i] != 0;
   NEAP_ASSERT(votes == s->votes);
   NEAP_ASSERT(!count || votes < count); /* The last vote completes and resets the round. */
   NEAP_ASSERT(!s->votes || (!s->voted[0] && s->missing_votes == count - 1 - votes));

@@ -544,7 +544,7 @@ void settings_coordinator_on_view(struct settings *s)
   }
   s->view_installed_at = neap_now(&s->layer);
   s->missing_statuses = s->is_coordinator ? view->count : 0;
-  for (uint32_t i = 0; i < view->count; i++)
+  for (uint32_t i = 0; s->is_coordinator && i < view->count; i++)
     member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;
   s->prefers_first_part = false;
   /* Members can install a merge view before its coordinator, which then drops their statuses. */

@@ -215,13 +215,15 @@ int settings_prepare(struct settings *s, const struct table *table,
   settings_clear_prepared(s);
   s->validated++;
   s->merging = false;
-  settings_make_plan(s, table->text, &s->prepared.plan);
-  if (s->prepared.plan.problems.len) {
-    neap_text_add(reason, "%s", s->prepared.plan.problems_text);
+  if (!s->prepared.plan) s->prepared.plan = calloc(1, sizeof *s->prepared.plan);
+  NEAP_ASSERT(s->prepared.plan);
+  settings_make_plan(s, table->text, s->prepared.plan);
+  if (s->prepared.plan->problems.len) {
+    neap_text_add(reason, "%s", s->prepared.plan->problems_text);
     return NEAP_REFUSED;
   }
   s->prepared.set =
-    (struct neap_set){.changes = s->prepared.plan.changes, .count = s->prepared.plan.count};
+    (struct neap_set){.changes = s->prepared.plan->changes, .count = s->prepared.plan->count};
   int code = neap_stack_validate_set(s->layer.stack, &s->prepared.set, text, sizeof text);
   neap_text_add(reason, "%s", text);
   if (!code && layout->epoch)

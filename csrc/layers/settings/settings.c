@@ -423,6 +423,7 @@ static void settings_close(struct neap_layer *layer)
 {
   struct settings *s = (struct settings *)layer;
   settings_clear_prepared(s);
+  free(s->prepared.plan);
   settings_free_queue(s);
   neap_view_unref(s->unflushed);
 }

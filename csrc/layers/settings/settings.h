@@ -147,7 +147,7 @@ struct settings {
    * ends, stack->prepared points to `set`. The stack then rejects local parameter changes that
    * conflict with the promised change. */
   struct {
-    struct plan plan;
+    struct plan *plan; /* Owned; NULL before the first vote. */
     struct neap_set set;
     uint64_t deadline; /* When to stop waiting for COMMIT or ABORT; 0 if not waiting. */
   } prepared;
