@@ -25,6 +25,7 @@
 #include "base/minmax.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 
 #define SAMPLE_INTERVAL NEAP_MS(250)
 /* A receiver that answers no request for acks for this long is described as not responding. */
@@ -69,12 +70,13 @@ static double round_trip(const struct nakack *n, const struct stream *s)
 
 static double excess_delay(const struct nakack *n, const struct stream *s)
 {
-  return s->excess_delay;
+  return s->lag->excess_delay;
 }
 
 static double recent_loss(const struct nakack *n, const struct stream *s)
 {
-  return s->loss.sent > s->loss.received ? 1 - s->loss.received / s->loss.sent : 0;
+  return s->lag->loss.sent > s->lag->loss.received ? 1 - s->lag->loss.received / s->lag->loss.sent
+                                                   : 0;
 }
 
 static double seqnos_between(uint64_t low, uint64_t high)
@@ -182,7 +184,7 @@ static struct stream *find_laggard(const struct nakack *n)
   if (!n->pacer.paths) return NULL;
   struct stream *s = find_worst_path(n);
   if (s) {
-    s->lag.path_samples++;
+    s->lag->path_samples++;
     return s;
   }
   s = find_outlier(n, backlog, 0, BACKLOG_FACTOR);
@@ -214,8 +216,8 @@ static bool is_unresponsive(const struct nakack *n, const struct stream *s)
  * occur under loss, and a slow link alone can delay all reports. */
 static bool is_black_hole(const struct nakack *n, const struct stream *s)
 {
-  return s->peer->stalled_at > s->lag.received_at &&
-         neap_now(&n->layer) - s->lag.received_at >= SILENT_TIME;
+  return s->peer->stalled_at > s->lag->received_at &&
+         neap_now(&n->layer) - s->lag->received_at >= SILENT_TIME;
 }
 
 /* Returns LAG_NONE if `s` is not to blame. */
@@ -224,7 +226,7 @@ static enum lag_cause cause_of(const struct nakack *n, const struct stream *s)
   if (s == n->own) return LAG_SLOW_APPLICATION;
   if (is_unresponsive(n, s)) return LAG_NO_RESPONSE;
   if (is_lossy(n, s)) return LAG_LOSS;
-  if (2 * s->lag.path_samples < s->lag.samples) return LAG_SLOW_APPLICATION;
+  if (2 * s->lag->path_samples < s->lag->samples) return LAG_SLOW_APPLICATION;
   if (is_black_hole(n, s)) return LAG_NOTHING_ARRIVES;
   /* A single path can be compared with nothing, and is always full at full speed. */
   return n->pacer.path_count > 1 ? LAG_SLOW_LINK : LAG_NONE;
@@ -238,10 +240,10 @@ static void warn(struct nakack *n, struct stream *s)
     [LAG_NO_RESPONSE] = "no response",
     [LAG_NOTHING_ARRIVES] = "nothing arrives"};
   char loss[48] = "";
-  if (s->lag.warned ||
-      !neap_rate_limit_allow(&s->lag.warning_limit, neap_now(&n->layer), WARNING_INTERVAL))
+  if (s->lag->warned ||
+      !neap_rate_limit_allow(&s->lag->warning_limit, neap_now(&n->layer), WARNING_INTERVAL))
     return;
-  s->lag.warned = true;
+  s->lag->warned = true;
   if (is_lossy(n, s)) snprintf(loss, sizeof loss, " (%.0f%% of the data)", 100 * recent_loss(n, s));
   neap_warn(&n->layer, s->peer, "%.36s holds back this member's multicasts: %s%s", n->laggard.name,
     causes[n->laggard.cause], loss);
@@ -249,7 +251,7 @@ static void warn(struct nakack *n, struct stream *s)
 
 static void update_points(const struct nakack *n, struct stream *s, bool stands_out)
 {
-  struct receiver_lag *lag = &s->lag;
+  struct receiver_lag *lag = s->lag;
   if (!lag->points || lag->highest_received != s->remote.highest_received)
     lag->received_at = neap_now(&n->layer);
   lag->highest_received = s->remote.highest_received;
@@ -262,18 +264,23 @@ static void update_points(const struct nakack *n, struct stream *s, bool stands_
   } else if (lag->points) {
     lag->points--;
   }
-  if (!lag->points) *lag = (struct receiver_lag){.warning_limit = lag->warning_limit};
+  if (lag->points) return;
+  lag->is_named = lag->warned = false;
+  lag->samples = lag->path_samples = 0;
 }
 
 /* Adds what the path has reported since the previous call to the delay and loss rate of `s`. */
 static void update_means(struct stream *s)
 {
+  if (!s->lag) s->lag = calloc(1, sizeof *s->lag);
+  NEAP_ASSERT(s->lag);
   /* The pacer empties the queue of a slow link again and again, so only the mean shows it. This
    * counts from min_rtt, because base_rtt can absorb a queue. */
   const struct neap_estimate *e = &s->path.congestion.estimate;
-  s->excess_delay += (1 - DECAY) * (neap_estimate_rtt_envelope(e) - e->min_rtt - s->excess_delay);
+  s->lag->excess_delay +=
+    (1 - DECAY) * (neap_estimate_rtt_envelope(e) - e->min_rtt - s->lag->excess_delay);
 
-  struct receiver_loss *loss = &s->loss;
+  struct receiver_loss *loss = &s->lag->loss;
   uint64_t sent = s->path.expected, received = s->path.counted;
   /* The totals have an unknown origin at first, and again after the path has restarted. */
   if (loss->total_sent && sent > loss->total_sent && received >= loss->total_received) {
@@ -304,8 +311,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     struct stream *s = member_stream(n, i);
     update_points(n, s, s == outlier);
-    has_points |= s->lag.points > 0;
-    if (s->lag.is_named && (!named || s->lag.points > named->lag.points)) named = s;
+    has_points |= s->lag->points > 0;
+    if (s->lag->is_named && (!named || s->lag->points > named->lag->points)) named = s;
   }
   enum lag_cause cause = named ? cause_of(n, named) : LAG_NONE;
   set_gauges(n, named, cause);

@@ -348,6 +348,8 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   if (s->late_start) neap_timer_stop(&s->late_start->timer);
   free(s->merge_repair);
   free(s->late_start);
+  free(s->lag);
+  free(s->ack.report);
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
    * transfer. nakack_end_replay() has passed ownership of it to the sender's regular stream. */

@@ -77,7 +77,7 @@ struct ack_state {
   bool solicited;
   /* The answer to the sender's last probe, which the next ack carries, and when the probe came. */
   bool has_report;
-  struct neap_probe report;
+  struct neap_probe *report; /* Owned; NULL before the first probe. */
   uint64_t probed_at;
   struct neap_timer timer;
 };
@@ -102,6 +102,12 @@ struct remote_receiver {
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
 };
 
+/* How many of the bytes that this member has sent have reached a member; see laggard.c. */
+struct receiver_loss {
+  uint64_t total_sent, total_received; /* The totals of its path at the latest sample. */
+  double sent, received;               /* Sums in which earlier samples count less. */
+};
+
 /* The evidence that a member holds back this member's multicasts; see laggard.c. */
 struct receiver_lag {
   uint32_t points;
@@ -112,12 +118,8 @@ struct receiver_lag {
   /* What it had received at the latest sample, and since which of those samples. */
   uint64_t highest_received, received_at;
   struct neap_rate_limit warning_limit;
-};
-
-/* How many of the bytes that this member has sent have reached a member; see laggard.c. */
-struct receiver_loss {
-  uint64_t total_sent, total_received; /* The totals of its path at the latest sample. */
-  double sent, received;               /* Sums in which earlier samples count less. */
+  struct receiver_loss loss;
+  double excess_delay; /* The recent mean of the RTT above that of the empty path, in ns. */
 };
 
 /* A stream whose sender may have purged multicasts before it learned that this member had joined;
@@ -188,10 +190,8 @@ struct stream {
 
   struct ack_state ack;
   struct remote_receiver remote;
-  struct receiver_lag lag;
-  struct receiver_loss loss;
-  double excess_delay;   /* The recent mean of the RTT above that of the empty path, in ns. */
-  struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
+  struct receiver_lag *lag; /* Owned; NULL until the receivers are first compared. */
+  struct neap_path path;    /* Congestion state of this member's multicasts to the peer. */
   struct neap_gaps gaps;
   struct parity *parity; /* Owned; NULL unless the stream is being repaired by parity. */
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.

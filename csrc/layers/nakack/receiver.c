@@ -16,6 +16,8 @@
 #include "core/guarantee.h"
 #include "layers/nakack/nakack.h"
 
+#include <stdlib.h>
+
 /* An OOB message is passed up on arrival. A copy with this header type stays in the receive window,
  * so that the message is neither requested nor delivered again. The type is never sent. */
 enum { TYPE_PLACEHOLDER = 0 };
@@ -112,7 +114,9 @@ static void send_report(struct neap_gaps *gaps, const struct neap_probe *report)
 {
   struct nakack *n = (struct nakack *)gaps->repair->layer;
   struct stream *s = stream_of_gaps(gaps);
-  s->ack.report = *report;
+  if (!s->ack.report) s->ack.report = malloc(sizeof *report);
+  NEAP_ASSERT(s->ack.report);
+  *s->ack.report = *report;
   s->ack.probed_at = neap_now(&n->layer);
   s->ack.has_report = true;
   nakack_schedule_solicited_ack(n, s);
@@ -650,8 +654,8 @@ static void send_ack(struct nakack *n, struct stream *s)
   add_window_header(n, s, m);
   if (s->ack.has_report) {
     s->ack.has_report = false;
-    s->ack.report.time += neap_now(&n->layer) - s->ack.probed_at;
-    neap_probe_write(&s->ack.report, m);
+    s->ack.report->time += neap_now(&n->layer) - s->ack.probed_at;
+    neap_probe_write(s->ack.report, m);
   }
   s->ack.last_seqno = ackable;
   s->highest_published = neap_max(s->highest_published, ackable);
