@@ -109,6 +109,7 @@ struct fd_peer {
   bool warned;
 
   /* The link with a Neap member. */
+  bool is_used;            /* An upper layer has sent it a unicast since last_unicast. */
   uint32_t stride;         /* Intervals between its multicasts; 0 counts as 1. */
   uint64_t joined_at;      /* When the peer entered the view, or began to owe more heartbeats. */
   uint64_t joined_in;      /* The number of the view that it entered. */
@@ -118,7 +119,6 @@ struct fd_peer {
   uint64_t missed_since;   /* Start of a silence that only a coordinator would have seen, or 0. */
   uint64_t last_multicast; /* Time of its last multicast since it joined, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since it joined, or 0. */
-  bool is_used;            /* An upper layer has sent it a unicast since then. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   /* Probes sent since the link last worked. They decide whether it is silent. */
   uint64_t unanswered_probes;

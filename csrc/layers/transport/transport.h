@@ -91,9 +91,9 @@ struct neap_transport_path {
   uint32_t largest_received[NEAP_KINDS];
   uint32_t last_query_id;
   uint32_t limit;         /* Largest packet known to arrive if larger ones do not; otherwise 0. */
+  bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
   uint64_t raise_at;      /* Time at which to test whether `limit` still applies. */
   uint64_t multicast_due; /* Time by which the peer's next multicast is expected, or 0. */
-  bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
   /* The source of the peer's packets, if it differs from the advertised address. */
   struct neap_addr source;
   struct neap_rate_limit address_checks; /* Checks of the advertised address. */
@@ -150,11 +150,11 @@ struct neap_addr_entry {
    * none. */
   uint8_t bundle;
   uint8_t lookups;    /* Lookups so far, until their interval has reached its maximum. */
+  bool relay_pending; /* This address has refused a datagram, and relay_timer is running. */
   uint64_t last_used; /* Time at which the address was last learned or used. */
   /* Time at which the discovery layer was last asked for this address, or 0. Used to limit the rate
    * of lookups. */
   uint64_t last_lookup;
-  bool relay_pending;  /* This address has refused a datagram, and relay_timer is running. */
   uint64_t next_relay; /* Earliest time at which another refusal is relayed. */
   struct neap_transport_path path;
 };
