@@ -47,6 +47,7 @@ static struct neap_slab *take_slab(struct neap_transport *t, bool fresh)
   struct neap_slab *slab = t->bundler.spare_slab;
   if (!slab || fresh) return neap_slab_new(neap_world_of(&t->layer), NEAP_SLAB_BYTES);
   t->bundler.spare_slab = NULL;
+  if (slab->refs == 1) slab->used = 0; /* A quiet member then touches only the first pages. */
   return slab;
 }
 
