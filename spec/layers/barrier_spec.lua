@@ -82,6 +82,28 @@ describe("barrier", function()
     assert.same({ LARGE, "next" }, g.bodies.bob)
   end)
 
+  it("lets await_queued from a lower layer pass while it buffers messages", function()
+    local answers = 0
+    local layer = neap.layer "query_below_barrier" { doc = "Sends a query after each message.",
+      each_up = function(self, m)
+        local is_trigger = m.body == "trigger"
+        self:pass_up(m)
+        if is_trigger then self:event_up("await_queued", { query = true }) end
+      end,
+      event = function(_, e)
+        if e.kind == "await_queued" and e.answered then answers = answers + 1 end
+      end }
+    local g = members { stack = group.stack_with(layer {}, "barrier", "state") }
+    g.bob.barrier:close()
+    g.ann:send("trigger", { to = "bob" })
+    g:run "1s"
+    assert.same({ 1, 1 }, { g.bob.barrier.buffered, answers })
+    g.bob.barrier:open()
+    g:run "1s"
+    assert.same({ "trigger", 1 }, { g:received "bob", answers })
+    g:close()
+  end)
+
   it("completes a fragmented multicast whose sender merges while it is closed", function()
     local g = close_within_message()
     g.sim:partition({ "ann", "bob" }, { "cho" })

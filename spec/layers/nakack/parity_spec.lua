@@ -1,7 +1,10 @@
 -- Repair by parity, for receivers that lose different multicasts.
 
+local dissect = require "neap.wire.dissect"
+local foreign = require "fixtures.jgroups_member"
 local group = require "support.group"
 local neap = require "neap"
+local sim_inject = require "neap.debug.inject"
 local why = require "neap.why"
 
 -- Forms a group of `count` members, each behind a lossy link of 10 Mbit/s.
@@ -31,6 +34,39 @@ local function expect_delivery(g, bodies)
     assert(g.sim:run_until(function() return #g.bodies[name] >= #bodies end, "60s"), name)
     assert(table.concat(g.bodies[name], "|") == table.concat(bodies, "|"), name)
   end
+end
+
+-- Returns the bitmap of a parity message that includes the given offsets in its block.
+local function bitmap(...)
+  local bytes = { ("\0"):rep(32):byte(1, -1) }
+  for _, offset in ipairs { ... } do
+    local at = bit.bxor(math.floor(offset / 8), 7) + 1 -- The words are big-endian.
+    bytes[at] = bytes[at] + 2 ^ (offset % 8)
+  end
+  return string.char(unpack(bytes))
+end
+
+local function parity_packet(g, block, body)
+  return sim_inject.packet(g.sim.world, "m1", "m2",
+    { body = body, nakack = { type = "parity", first = 256 * block, last = 256 * block + 255 } })
+end
+
+local function forge_parity(g, block, sources, size)
+  g.sim:inject { from = "m1", to = "m2",
+    bytes = parity_packet(g, block, sources .. ("\1"):rep(size)) }
+end
+
+-- Returns the fields of the logged headers of one type.
+local function sent_headers(g, type_name)
+  local found = {}
+  for _, packet in ipairs(g.sim:log()) do
+    for _, message in ipairs(dissect.packet(packet.bytes).messages) do
+      for _, header in ipairs(message.headers) do
+        if header.type_name == type_name then table.insert(found, header.fields) end
+      end
+    end
+  end
+  return found
 end
 
 describe("repair by parity", function()
@@ -139,6 +175,81 @@ describe("repair by parity", function()
       expect_delivery(g, flood(g, 600))
       assert.equal(2, g.m2.nakack.malformed)
       assert.equal(1, g.m2.nakack.parity_failures)
+    end)
+  end)
+
+  it("ignores a block that is half the seqno space behind", function()
+    group.each_seed(1, function()
+      local with = { nakack = { first_seqno = "9223372036854775808" } }
+      local g = group.new { names = { "m0", "m1" }, with = with }
+      -- The joiner's window for m1 starts just above 2^63, and has no ring yet.
+      g:send("m1", 1, 3):run("1s"):join("m2", { with = with }):run "2s"
+      forge_parity(g, 0, bitmap(0), 400)
+      assert.equal("4", g:run("1s"):send("m1", 4, 4):run("1s"):received "m2")
+    end)
+  end)
+
+  it("keeps at most 64 MB of a sender's parity #once", function()
+    group.each_seed(1, function()
+      local g = group.new { names = { "m1", "m2" }, checking = false }
+      -- Stores 2.3 MB per block, which is one symbol too few to decode anything. For speed, the
+      -- symbols are empty until the last one enlarges them all.
+      local function fill(from, to)
+        for block = from, to do
+          local headers = parity_packet(g, block, bitmap()):sub(1, -33)
+          for offset = 0, 253 do
+            g.sim:inject { from = "m1", to = "m2", bytes = headers .. bitmap(offset, 254) }
+          end
+          forge_parity(g, block, bitmap(254, 255), 9000)
+          g:run "10ms"
+        end
+      end
+      local function is_decoded(block)
+        local before = g.m2.nakack.parity_failures
+        forge_parity(g, block, bitmap(0), 400)
+        return g:run("10ms").m2.nakack.parity_failures > before
+      end
+      g.sim:inject { from = "m1", to = "m2", body = "",
+        nakack = { type = "highest", seqno = 8000 } }
+      fill(1, 27)
+      assert.is_true(is_decoded(29))
+      fill(28, 28)
+      assert.is_false(is_decoded(30))
+    end)
+  end)
+
+  it("drops the waiting parity when a JGroups member joins", function()
+    group.each_seed(2, function(seed)
+      local g = form(5, { seed = seed })
+      flood(g, 2000)
+      -- One NAK queues a burst of parity, of which the pacer sends about one message per ms.
+      g:run_until(function()
+        local before = g.m1.nakack.parity_sent
+        return g:run("1ms").m1.nakack.parity_sent > before + 30
+      end, 0)
+      local fay = foreign.new(g.sim, "fay", "chat")
+      g.sim:set { from = "fay", to = "m1", loss = 0, latency = "100us" }
+      fay:join(g.m1.address)
+      fay:stop()
+      local rule = g.sim:drop { to = "m2", layer = "nakack", type = "parity" }
+      g:run_until(function() return g.m1.gms.members == 6 end, "10us")
+      local hits = g:run("100ms").sim:hits(rule)
+      assert(hits <= 2, tostring(hits)) -- The pacer may release some just before the view.
+    end)
+  end)
+
+  it("is declined for a block with a message that the receiver cannot encode", function()
+    group.each_seed(1, function()
+      local g = form(2, { loss = 0, log = 100 })
+      local function held_after_parity(...)
+        forge_parity(g, 1, bitmap(...), 400)
+        local naks = sent_headers(g:run "2s", "parity_echo")
+        return naks[#naks].held:byte(-1)
+      end
+      g.sim:inject { from = "m1", to = "m2", body = "too short",
+        nakack = { type = "msg", seqno = 256 + 9 } }
+      assert.equal(1, held_after_parity(0, 1))
+      assert.equal(255, held_after_parity(2, 9))
     end)
   end)
 
