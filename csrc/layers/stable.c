@@ -270,9 +270,8 @@ static void set_view(struct stable *s, struct neap_view *view)
   free(s->input);
   neap_view_unref(s->view);
   s->view = neap_view_ref(view);
-  s->combined = NULL;
-  s->voted = NULL;
-  s->input = NULL;
+  s->combined = s->result = s->input = NULL;
+  s->voted = s->voted_at = s->slowest = s->result_slowest = s->stalled_since = NULL;
   if (!view) return;
   s->input = calloc(view->count, sizeof *s->input);
   NEAP_ASSERT(s->input);
