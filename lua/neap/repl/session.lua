@@ -353,6 +353,16 @@ local STOPPED = {
 
 local function stopped_text(self, reason) return STOPPED[reason]:format(tostring(self.limit)) end
 
+-- Reports that the guard has stopped `co`. Neap's own code is not aborted, so a command in the
+-- foreground may have reached its next wait instead.
+local function report_stop(self, co, reason)
+  if reason == "interrupted" and self.foreground and co == self.foreground
+    and coroutine.status(co) == "suspended" then
+    return session.interrupt(self)
+  end
+  self.print(self.paint("error", stopped_text(self, reason)))
+end
+
 -- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it.
 function guard_coroutine(self, co)
   local world = self.world
@@ -361,7 +371,7 @@ function guard_coroutine(self, co)
     local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
       errors.source_prefix, coroutine.resume, ...)
     if not stopped then return ok, err end
-    self.print(self.paint("error", stopped_text(self, stopped)))
+    report_stop(self, co, stopped)
     return true
   end
 end
@@ -512,7 +522,7 @@ function session.run(self, text)
   self.printed = 0 -- Reset the output limit, so that the final status is always printed.
   if stopped then
     self.failed = true
-    self.print(self.paint("error", stopped_text(self, stopped)))
+    report_stop(self, self.last_chunk, stopped)
   elseif not ok then
     self.failed = true
     self.print(self.paint("error", tostring(finished)))

@@ -97,6 +97,20 @@ describe("the REPL's screen #real #once", function()
       assert.equal(1, count(screen, "text = "), screen)
     end)
 
+    for frame = 1, kind == "live" and 2 or 0 do
+      it("ends a watch if Ctrl-C arrives while it draws frame " .. frame, function()
+        start(kind, 100, 20)
+        -- A frame's title is made after its value has been computed.
+        window:type("ffi = require 'ffi'; ffi.cdef 'int raise(int);'; n = 0; "
+          .. "debug.getregistry()._LOADED.os.date = function() "
+          .. ("if n == %d then ffi.C.raise(2) end end"):format(frame), "Enter")
+        window:type("watch(function() n = n + 1 end, '50ms')", "Enter")
+        window:await "interrupted\nneap>"
+        window:type("neap.sleep '200ms'; print('frames ' .. n)", "Enter")
+        has(window:await "frames %d", "frames " .. frame)
+      end)
+    end
+
     it("redraws a watch in place, below other output, until Ctrl-C, " .. kind, function()
       start(kind, 60, 12)
       window:type("n = 0; function f() n = n + 1; if n < 4 then print('note' .. n) end "
