@@ -106,7 +106,7 @@ end
 
 local function check_parity(trials, point)
   local function rate(cast)
-    return trials:saturation(points.with(point, { members = 2, cast = cast }))[1]
+    return trials:saturation(points.with(point, { members = 2, cast = cast }), { brief = true })[1]
   end
   local multicast, unicast = rate "mcast", rate "ucast"
   return ratio_of(math.max(multicast, unicast) / 2, math.min(multicast, unicast)),

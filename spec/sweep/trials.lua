@@ -24,7 +24,8 @@ Trials.PACKET = PACKET
 local HEADERS = 100 -- Upper bound for the headers of a message that is sent alone.
 
 --- Prepares the trials of one point.
----@param options table `testbed`, stack parameters in `with`, and `verbose`
+---@param options table `testbed`, stack parameters in `with`, `verbose`, and `brief`, with which
+---  all saturation trials end soon after slow start
 function Trials.new(options)
   return setmetatable({ options = options, saturated = {} }, Trials)
 end
@@ -126,14 +127,20 @@ local WARM_UP_RATE = 20
 local MAX_DRIFT, LENGTHS = 1.5, { 1, 2, 4 }
 local MAX_DELIVERIES = 500000 -- A trial that has cost this much does not continue.
 local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Half of the largest default window.
+-- In-order delivery stalls for several round trips at a time, and then catches up at once. Over a
+-- few flights, its rate can therefore be half or 1.5 times what the link carries.
+local PRECISE_FLIGHTS, PRECISE_MESSAGES = 40, 6
 
--- Returns the limits of a saturation trial. It ends at the first that it reaches.
+-- Returns the limits of a saturation trial, in bytes and in seconds. It ends at the first that it
+-- reaches. The third result is the bytes that a comparison with the link's capacity needs.
 local function saturation_limits(point)
   local round_trip, capacity = points.round_trip(point), points.capacity(point)
   local flight = math.min(capacity * round_trip, MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES * point.size)
   -- Slow start takes two flights. 30 MB include several rounds of credits and of stability.
   local bytes = math.max(8 * flight, math.min(affordable_bytes(point, 150000), 30e6))
-  return bytes, math.max(10, 80 * round_trip, 3000 * PACKET / capacity)
+  local precise = math.max(PRECISE_FLIGHTS * flight, PRECISE_MESSAGES * point.size)
+  return bytes, math.max(10, 80 * round_trip, 3000 * PACKET / capacity),
+    math.min(precise, affordable_bytes(point, MAX_DELIVERIES))
 end
 
 -- Returns the least-squares slope of a sender's bytes. After a loss, delivery advances in steps,
@@ -177,42 +184,49 @@ local function is_steady(samples)
   return true
 end
 
-local function saturate(trials, bed)
+local function saturate(trials, bed, is_brief)
   local point = bed.point
-  local max_bytes, max_seconds = saturation_limits(point)
+  local max_bytes, max_seconds, precise_bytes = saturation_limits(point)
   bed:set_faults(point.loss, point.reorder)
   warm_up(bed, math.min(point.size, 1000), WARM_UP_RATE)
   for _, sender in ipairs(bed.senders) do bed:send(sender, { size = point.size }) end
   local samples = { sample(bed) }
-  for _, length in ipairs(LENGTHS) do
-    repeat
-      local elapsed = bed:now() - samples[1].time
-      bed:run(math.max(points.round_trip(point) / 3, elapsed / 40))
+  local function run_until(bytes, seconds)
+    while bed:now() - samples[1].time < seconds
+      and samples[#samples].bytes - samples[1].bytes < bytes do
+      bed:run(math.max(points.round_trip(point) / 3, (bed:now() - samples[1].time) / 40))
       table.insert(samples, sample(bed))
-      local bytes = samples[#samples].bytes - samples[1].bytes
-    until elapsed >= length * max_seconds or bytes >= length * max_bytes
+    end
+  end
+  for _, length in ipairs(LENGTHS) do
+    run_until(length * max_bytes, length * max_seconds)
     if is_steady(samples) or length * max_bytes > affordable_bytes(point, MAX_DELIVERIES) then
       break
     end
   end
+  -- A longer trial must not dilute the retransmissions of slow start.
+  local early = retransmissions(samples[1], samples[#samples])
+  if point.mbit > 0 and not is_brief then run_until(precise_bytes, max_seconds) end
   show_progress(trials, samples)
-  local first = steady_start(samples)
-  local result = { retransmissions = retransmissions(samples[1], samples[#samples]) }
+  local first, total = steady_start(samples), retransmissions(samples[1], samples[#samples])
+  local result = { retransmissions = math.max(early, total) }
   for index in ipairs(bed.senders) do result[index] = slope(samples, first, #samples, index) end
   return result
 end
 
 --- Sends as fast as possible, with the point's loss but without its outages.
----@param options? table `two_senders`, or a value for the parameter `congestion`
+---@param options? table `two_senders`, `brief` for a rough rate, or a value for `congestion`
 ---@return table result each sender's steady goodput in bytes per second, and the `retransmissions`
 ---  per message of the first
 function Trials:saturation(point, options)
   options, point = options or {}, points.with(point, { outage = 0, rate = 50 })
   local title = options.two_senders and "two senders"
-    or options.congestion and "congestion " .. options.congestion or "saturation"
+    or options.congestion and "congestion " .. options.congestion
+    or options.brief and point.mbit > 0 and "brief saturation" or "saturation"
+  local is_brief = options.brief or self.options.brief
   local key = title .. points.name(point)
   self.saturated[key] = self.saturated[key]
-    or run(self, title, point, options, function(bed) return saturate(self, bed) end)
+    or run(self, title, point, options, function(bed) return saturate(self, bed, is_brief) end)
   return self.saturated[key]
 end
 
