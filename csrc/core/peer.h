@@ -63,9 +63,9 @@ struct neap_peer {
    * `tcp` also sets it while a frame arrives slowly. */
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
-  /* Measured by a pacer, in ns, or 0: the round trip without queues, and the recent maximum of the
-   * time to get a reply, with queues and the retries that loss requires. */
-  uint64_t base_rtt, reply_time;
+  /* Measured by a pacer, in ns, or 0: the round trip without queues, the same with the retries
+   * that random loss requires, and the recent maximum with both queues and retries. */
+  uint64_t base_rtt, base_reply_time, reply_time;
   /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
   uint64_t stalled_at;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that

@@ -25,9 +25,9 @@ enum {
   RATE_PACKETS = 64,      /* A smaller window gives too noisy a rate to be limited by it. */
 };
 
-/* A test starts at this fraction of the capacity. After loss, the plateau is there too. */
+/* After loss, a test starts at this fraction of the capacity, and the plateau is there too. */
 #define BETA 0.85
-/* After a delay, the plateau is at this fraction, because a queue shows the capacity better. */
+/* The same after a delay. It is higher because a queue shows the capacity better. */
 #define DELAY_BETA 0.95
 /* Fast growth ends at this many bandwidth-delay products: BBR's cwnd_gain times the pacing gain. */
 #define WINDOW_GAIN 2.2
@@ -41,6 +41,8 @@ enum {
 #define SHORT_OUTAGE_WINDOW 0.75
 #define DRAIN_LOSS 0.08     /* Less random loss is trusted without a drain. */
 #define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
+/* With more random loss, overflows cause the smaller part of all losses. A guess. */
+#define NEGLIGIBLE_LOSS 0.02
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
 
@@ -133,7 +135,7 @@ static void start_test(struct update u, bool by_loss)
   c->plateau = (uint64_t)fmax((by_loss ? BETA : DELAY_BETA) * capacity, min) + 1;
   c->state = NEAP_CONGESTION_TESTING;
   c->is_congested = by_loss;
-  reduce(u, fmax(BETA * (by_loss ? delivered : capacity), min));
+  reduce(u, fmax(by_loss ? BETA * delivered : DELAY_BETA * capacity, min));
 }
 
 static void update_testing(struct update u)
@@ -337,6 +339,12 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
                           ? packet / MIN_WINDOW_DIVISOR
                           : neap_min(2 * window, NEAP_MIN_FLIGHT_PACKETS * packet);
   c->window = neap_min(neap_max(c->window, min_window), limits->max_window);
+}
+
+bool neap_congestion_is_overflowing(const struct neap_congestion *c)
+{
+  return c->is_congested && (c->state == NEAP_CONGESTION_TESTING ||
+                              neap_estimate_random_loss(&c->estimate) < NEGLIGIBLE_LOSS);
 }
 
 bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now)

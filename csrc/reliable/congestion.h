@@ -102,6 +102,9 @@ void neap_congestion_init(struct neap_congestion *c, uint64_t packet_size);
 void neap_congestion_update(struct neap_congestion *c, const struct neap_congestion_limits *limits,
   const struct neap_path_sample *sample);
 
+/* Returns true if a packet that is missing now was probably dropped by a full queue. */
+bool neap_congestion_is_overflowing(const struct neap_congestion *c);
+
 /* Returns true if the controller needs samples that are marked `is_drained`. */
 bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now);
 

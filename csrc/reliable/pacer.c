@@ -190,6 +190,13 @@ static double window_rate(const struct neap_path *path, uint64_t packet)
     fmin(window / (double)neap_max(base_rtt(path), 1), SHRINKING_GAIN * delivered));
 }
 
+/* Returns the fraction of probes that are answered, if reports are lost as often as data. */
+static double answer_rate_of(const struct neap_path *path)
+{
+  double delivered = 1 - neap_estimate_random_loss(&path->congestion.estimate);
+  return delivered * delivered;
+}
+
 /* Restricts coasting to what `path` allows beyond its `window`. */
 static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, uint64_t window)
 {
@@ -202,16 +209,12 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
     bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
     bytes = neap_max(bytes, COAST_PROBES / 2 * PACKETS_PER_REPORT * counted_packet_size(p));
-    bytes = neap_min(neap_max(bytes, FLIGHT_PROBES * step), p->max_window - window);
+    /* The unluckiest of the paths has usually missed this many probes in a row. */
+    double missed = log(p->path_count) / -log(1 - answer_rate_of(path));
+    bytes = neap_max(bytes, (uint64_t)((FLIGHT_PROBES + missed) * (double)step));
+    bytes = neap_min(bytes, p->max_window - window);
   }
   p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
-}
-
-/* Returns the fraction of probes that are answered, if reports are lost as often as data. */
-static double answer_rate_of(const struct neap_path *path)
-{
-  double delivered = 1 - neap_estimate_random_loss(&path->congestion.estimate);
-  return delivered * delivered;
 }
 
 /* Restricts the pacer to what `path` allows. */
@@ -375,6 +378,7 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   *path = (struct neap_path){0};
   p->path_count--;
   p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
+  if (p->pacing_path == path) p->pacing_path = NULL;
   if (p->drain.path == path) cancel_drain(p);
 }
 
@@ -749,6 +753,7 @@ static void sample_rtt(
     path->peer->reply_time = (uint64_t)fmin(time, MAX_SLOW_TIMEOUT);
   }
   path->peer->base_rtt = base_rtt(path);
+  path->peer->base_reply_time = (uint64_t)((double)base_rtt(path) / answer_rate_of(path));
   path->recent_rtt =
     neap_min(path->recent_rtt, report->is_retry ? neap_max(rtt, base_rtt(path)) : rtt);
   if (report->is_retry && path->round_start) return;
@@ -1047,6 +1052,9 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
     if (p->rtt) backlog = p->window * neap_max(BACKLOG_TIME / p->rtt, 1);
     if (p->ns_per_byte > 0) {
       uint64_t paced = (uint64_t)((double)BACKLOG_TIME / p->ns_per_byte);
+      /* While a slow link's queue is empty, the pacing rate can be many times its capacity. */
+      if (p->was_limited && p->pacing_path && p->pacing_path->congestion.plateau)
+        paced = neap_min(paced, (uint64_t)(p->measured_rate * (double)BACKLOG_TIME));
       backlog = neap_min(neap_max(backlog, paced), MAX_BACKLOG_FACTOR * paced);
     }
     backlog = neap_min(neap_max(neap_min(backlog, p->proven_bytes), MIN_BACKLOG), p->max_window);

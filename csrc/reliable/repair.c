@@ -29,10 +29,23 @@ enum {
   ISOLATED_SEQNOS = 100,
   /* With fewer streams than this, unicast NAKs cost more on a shared medium than they save. */
   MANY_STREAMS = 3,
+  /* After this many lost repairs of a message, each further one has up to MAX_COPIES copies. With
+   * independent losses, they add under 1 % to the traffic at 20 % loss, and under 10 % at 50 %. */
+  LOSSES_BEFORE_COPIES = 3,
+  MAX_COPIES = 3,
+  MAX_HELD_PROBES = 32, /* Those of a round trip at 50 % loss. */
   MAX_NAK_PACKETS = 32, /* Sent at a time; they cover 64 MB at the Ethernet MTU. */
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
   MAX_JGROUPS_OUTSTANDING = 2048,
+};
+
+/* A congestion probe that has overtaken data or follows a loss. */
+struct neap_held_probe {
+  struct neap_held_probe *next;
+  struct neap_probe probe;
+  uint64_t at, seqno; /* When it arrived, and the last message before it. */
+  bool awaits_seqno;  /* Otherwise it follows repairs, and waits for control_lead. */
 };
 
 static uint64_t now_of(const struct neap_gaps *g)
@@ -118,16 +131,33 @@ static uint64_t find_echo(struct neap_gaps *g)
   return i > g->matured ? evidence_at(g, i - 1)->repairs : g->echo;
 }
 
-/* Answers the probe that waits in `e`, if any. The time `held` is not part of the round trip. */
-static void release_probe(struct neap_gaps *g, struct neap_evidence *e, uint64_t held)
+static void answer_probe(struct neap_gaps *g, struct neap_probe probe, uint64_t lateness)
 {
-  if (!e->probe.time) return;
-  e->probe.time += held;
-  e->probe.lateness = now_of(g) - e->probe_at - held;
-  e->probe.received = g->received_size;
-  e->probe.clock = neap_pacer_sync_clock(g->repair->layer, e->probe.clock);
-  g->repair->ops->send_report(g, &e->probe);
-  e->probe.time = 0;
+  probe.lateness = lateness;
+  probe.received = g->received_size;
+  probe.clock = neap_pacer_sync_clock(g->repair->layer, probe.clock);
+  g->repair->ops->send_report(g, &probe);
+}
+
+/* Answers and removes the probe at `link`. Its wait is part of the round trip up to `max_wait`. */
+static void release_probe(struct neap_gaps *g, struct neap_held_probe **link, uint64_t max_wait)
+{
+  struct neap_held_probe *held = *link;
+  uint64_t waited = now_of(g) - held->at, lateness = neap_min(waited, max_wait);
+  *link = held->next;
+  held->probe.time += waited - lateness;
+  answer_probe(g, held->probe, lateness);
+  free(held);
+}
+
+/* Appends `probe` to those that wait. If there are too many, it replaces the last. */
+static void hold_probe(struct neap_gaps *g, struct neap_held_probe probe)
+{
+  struct neap_held_probe **link = &g->probes;
+  for (unsigned count = 1; *link && count < MAX_HELD_PROBES; count++) link = &(*link)->next;
+  if (!*link) *link = malloc(sizeof **link);
+  NEAP_ASSERT(*link);
+  **link = probe;
 }
 
 static void sample_control_lead(struct neap_gaps *g, uint64_t lead)
@@ -138,18 +168,18 @@ static void sample_control_lead(struct neap_gaps *g, uint64_t lead)
 /* Answers the probes that were waiting for message `seqno`, or have waited for control_lead. */
 static void release_probes(struct neap_gaps *g, uint64_t seqno)
 {
-  for (uint64_t i = g->matured; i < g->added; i++) {
-    struct neap_evidence *e = evidence_at(g, i);
-    uint64_t waited = now_of(g) - e->probe_at;
-    if (!e->probe.time) continue;
-    if (e->probe_awaits_seqno ? neap_seqno_after(e->seqno, seqno) : waited < g->control_lead)
+  for (struct neap_held_probe **link = &g->probes, *held; (held = *link);) {
+    uint64_t waited = now_of(g) - held->at;
+    if (held->awaits_seqno ? neap_seqno_after(held->seqno, seqno) : waited < g->control_lead) {
+      link = &held->next;
       continue;
-    if (e->probe_awaits_seqno) sample_control_lead(g, waited);
-    release_probe(g, e, 0);
+    }
+    if (held->awaits_seqno) sample_control_lead(g, waited);
+    release_probe(g, link, waited);
   }
 }
 
-/* Acts on the evidence that is at least `age` old. */
+/* Acts on the evidence and the probes that are at least `age` old. */
 static void mature(struct neap_gaps *g, uint64_t age)
 {
   uint64_t now = now_of(g);
@@ -158,8 +188,8 @@ static void mature(struct neap_gaps *g, uint64_t age)
     e->matured_at = e->at + neap_min(now - e->at, reorder_window(g));
     g->highest_lost = e->seqno;
     g->echo = e->repairs;
-    release_probe(g, e, now - neap_min(now, e->probe_at + g->control_lead));
   }
+  while (g->probes && now - g->probes->at >= age) release_probe(g, &g->probes, g->control_lead);
 }
 
 /* Returns the entry in which to record what has just arrived. */
@@ -418,8 +448,7 @@ void neap_gaps_update(struct neap_gaps *g)
   uint64_t at =
     uses_ticks(g) ? now + g->repair->xmit_interval : neap_min(retry_time(g), first_request_time(g));
   if (at == UINT64_MAX) return; /* The gap has been filled, and the layer is still delivering. */
-  for (uint64_t i = g->matured; i < g->added; i++)
-    if (evidence_at(g, i)->probe.time) at = neap_min(at, evidence_at(g, i)->at + reorder_window(g));
+  if (g->probes) at = neap_min(at, g->probes->at + reorder_window(g));
   neap_timer_reduce(layer, &g->timer, at - neap_min(at, now));
   if (!neap_world_of(layer)->background) neap_timer_promote(&g->timer);
 }
@@ -626,14 +655,12 @@ void neap_gaps_on_probe(struct neap_gaps *g, const struct neap_probe *probe, uin
   if (follows_new_data && !awaits_seqno) sample_control_lead(g, 0);
   bool waits = g->timer.armed && !uses_ticks(g) &&
                (awaits_seqno || (!follows_new_data && g->control_lead > g->repair->gap_delay));
-  struct neap_evidence at_once, *e = waits ? add_evidence(g) : &at_once;
-  e->probe = *probe;
-  e->probe_at = now_of(g);
-  e->probe_awaits_seqno = awaits_seqno;
-  if (waits)
-    neap_gaps_update(g);
-  else
-    release_probe(g, e, 0);
+  if (!waits) {
+    answer_probe(g, *probe, 0);
+    return;
+  }
+  hold_probe(g, (struct neap_held_probe){NULL, *probe, now_of(g), seqno, awaits_seqno});
+  neap_gaps_update(g);
 }
 
 void neap_gaps_on_checkpoint(
@@ -707,6 +734,7 @@ void neap_gaps_reset(struct neap_gaps *g)
   g->added = g->matured = 1;
   free(g->evidence);
   g->evidence = NULL;
+  for (struct neap_held_probe *held; (held = g->probes); free(held)) g->probes = held->next;
   neap_gaps_update(g);
 }
 
@@ -726,6 +754,8 @@ struct neap_repair_record {
   /* The members that got a unicast since the last multicast, by slot modulo 64. Members that share
    * a bit only delay each other's repairs by a round trip. */
   uint64_t members;
+  /* How many of those unicasts were lost, and how many copies of the latest may still be sent. */
+  uint32_t losses, copies;
 };
 
 /* Returns the record of `seqno`. Grows the log until no other message of `w` has its place. */
@@ -757,6 +787,15 @@ bool neap_repair_log_add(
   return true;
 }
 
+/* Returns true if a copy of the repair of `seqno` would displace no new message, or if so many
+ * messages wait for that repair that a default send window may fill up. */
+static bool is_copy_worthwhile(
+  const struct neap_window *w, const struct neap_pacer *p, uint64_t seqno)
+{
+  if (p->slowest && neap_congestion_is_overflowing(&p->slowest->congestion)) return false;
+  return !p->queue.first || w->high - seqno >= p->queue.count + NEAP_AUTO_WINDOW_MESSAGES / 2;
+}
+
 enum neap_repair_method neap_repair_log_request(struct neap_repair_log *log,
   const struct neap_window *window, const struct neap_pacer *pacer, struct neap_nak *nak,
   uint64_t seqno)
@@ -767,17 +806,20 @@ enum neap_repair_method neap_repair_log_request(struct neap_repair_log *log,
   if (latest > pacer->repairs_sent) return NEAP_REPAIR_NONE; /* It still waits in the pacer. */
   if (latest > nak->checkpoint.repairs) {
     nak->checkpoint.deferred = true;
-    return NEAP_REPAIR_NONE;
-  }
-  uint64_t next = pacer->repairs_sent + pacer->repairs.count + 1;
-  r->members |= member;
-  if (!nak->multicast_threshold ||
-      (unsigned)__builtin_popcountll(r->members) < nak->multicast_threshold) {
-    r->unicast = next;
+    if (!r->copies || !is_copy_worthwhile(window, pacer, seqno)) return NEAP_REPAIR_NONE;
+    r->copies--;
     return NEAP_REPAIR_UNICAST;
   }
-  r->multicast = next;
-  r->members = 0;
+  uint64_t next = pacer->repairs_sent + pacer->repairs.count + 1;
+  r->losses += (r->members & member) != 0;
+  r->members |= member;
+  unsigned requesters = (unsigned)__builtin_popcountll(r->members);
+  if (!nak->multicast_threshold || requesters < nak->multicast_threshold) {
+    r->unicast = next;
+    r->copies = r->losses >= LOSSES_BEFORE_COPIES * requesters ? MAX_COPIES : 0;
+    return NEAP_REPAIR_UNICAST;
+  }
+  *r = (struct neap_repair_record){.seqno = seqno, .multicast = next};
   return NEAP_REPAIR_MULTICAST;
 }
 

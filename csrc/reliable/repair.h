@@ -25,6 +25,11 @@
  * record of single requests, and it repeats the NAK several times per round trip in case it was
  * lost. Only the sender's pacer (reliable/pacer.h) limits the rate of repairs.
  *
+ * There is one exception. Delivery is in order, so all messages wait for the unluckiest, and at
+ * 50 % loss one in 10,000 needs 13 repairs. When several unicast repairs of a message have been
+ * lost, the sender also answers a few repeated NAKs. Those are spread over the round trip, so the
+ * copies rarely share a packet or a burst of loss.
+ *
  * In a large group, NAKs are multicast after a random delay, and a member that overhears a NAK for
  * its own gaps suppresses its NAK (RFC 5740, section 5.3). If overheard NAKs omit some of its
  * gaps in several streams, the losses differ between members, and its next NAKs go to the senders
@@ -133,10 +138,6 @@ void neap_repair_resume(struct neap_repair *repair);
 struct neap_evidence {
   uint64_t at, matured_at;
   uint64_t seqno, repairs; /* The end of the newest gap, and the count of the newest checkpoint. */
-  /* A congestion probe that has overtaken data or follows a loss; `time` is 0 if there is none. */
-  struct neap_probe probe;
-  uint64_t probe_at;
-  bool probe_awaits_seqno; /* Otherwise it follows repairs, and waits for control_lead. */
 };
 
 /* An entry covers an eighth of the reordering window, so this many span at least two windows. */
@@ -161,6 +162,7 @@ struct neap_gaps {
   /* A ring. `added` counts the entries ever added, and `matured` those that have matured. */
   struct neap_evidence *evidence; /* Owned, or NULL until the second entry is added. */
   uint64_t added, matured;
+  struct neap_held_probe *probes;        /* Owned list, oldest first; see neap_gaps_on_probe(). */
   uint64_t echo;                         /* `repairs` of the last entry that matured. */
   uint64_t reorder_window, reordered_at; /* The learned part, and when it was last needed. */
   uint64_t losses_in_order;              /* Messages lost since then. */
@@ -248,8 +250,8 @@ void neap_gaps_on_data(struct neap_gaps *gaps, uint64_t seqno, bool is_repair);
 void neap_gaps_on_duplicate(struct neap_gaps *gaps, uint64_t seqno, uint32_t len, bool is_repair);
 
 /* Answers a congestion probe that was sent after message `seqno`. If that message is missing, the
- * answer waits until it arrives or counts as lost. The sender thus measures the loss and the delay
- * of its data, even if probes overtake it. */
+ * answer waits until it arrives, but at most for the reordering window. The sender thus measures
+ * the loss and the delay of its data, even if probes overtake it. */
 void neap_gaps_on_probe(struct neap_gaps *gaps, const struct neap_probe *probe, uint64_t seqno);
 
 /* Processes a checkpoint. One that came `by_multicast` may answer the NAK of another member. */

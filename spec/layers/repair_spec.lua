@@ -206,6 +206,23 @@ for _, layer in ipairs(LAYERS) do
         end
       end)
 
+      it("sends copies of a repair that has been lost several times", function()
+        for _, one_way in ipairs { 20, 150 } do
+          local g = new(mode)
+          g.sim:set { latency = one_way .. "ms" }
+          for _ = 1, 60 do assert(g.ann:send(("x"):rep(1000), layer.options)) end
+          g:run "20s" -- The window has grown, so that NAKs may be frequent.
+          local xmits = increase(g, "ann", "xmit_rsps_sent", function()
+            send_and_lose(g, "lost", 13)
+            local round_trips = await(g, 61) / (2 * one_way)
+            assert(round_trips < 14, round_trips)
+            g:run "10s"
+          end)
+          assert(xmits <= 13 + 3, xmits)
+          g:close()
+        end
+      end)
+
       it("repairs losses after forged echoes, checkpoints and announcements", function()
         local HUGE = { 0, 2ULL ^ 40, 2ULL ^ 63 - 1, 2ULL ^ 63, 0ULL - 1 }
         local FIELDS = { { "xmit_req", "time" }, { "xmit_req", "repairs" },

@@ -71,19 +71,56 @@ describe("loss recovery #once", function()
       "mcast,members=24,size=30000,mbit=50,rtt=0.6,jitter=9,loss=1,burst=4,seed=2" },
     { "ends a drain although most reports are lost", "R3.goodput", limit = 5,
       "ucast,ack,size=503000,mbit=78.2,rtt=389,loss=46,reorder=6.82,late=5.64,rate=15" },
+    { "grows the credits although many of them are lost", "R3.goodput", limit = 1, seeds = 3,
+      is_long = true, "ucast,size=30000,mbit=120,rtt=250,loss=48,burst=3,reorder=5" },
+    { "does not wait for the unluckiest reports of a large group", "R3.goodput", limit = 1.6,
+      seeds = 3, "mcast,members=32,size=80000,mbit=4,rtt=250,loss=42" },
   } do
     it(case[1], function()
       local check, results = case[2], {}
       for seed = 1, case.seeds or 1 do
         local point = points.parse(case[3] .. (case.seeds and ",seed=" .. seed or ""))
-        results[seed] = properties.measure(point,
-          { testbed = Simulated, checks = { [check] = true }, with = case.with })[check]
+        results[seed] = properties.measure(point, { testbed = Simulated,
+          checks = { [check] = true }, with = case.with, brief = not case.is_long })[check]
       end
       table.sort(results, function(a, b) return a.ratio < b.ratio end)
       local median = results[(#results + 1) / 2]
       assert(median.ratio <= case.limit, median.text)
     end)
   end
+
+  -- Saturates a point for twice `seconds`. Returns how much the sender's counter `part` has grown
+  -- in the second half, as a fraction of the counter `whole`.
+  local function share_of(name, seconds, part, whole)
+    local point = points.parse(name)
+    local sender = Member.roles(point)
+    local bed = Simulated.open(point, { with = {}, senders = { sender } })
+    local layer = bed.members[sender].channel.stack.nakack
+    bed:set_faults(point.loss, point.reorder)
+    bed:send(sender, { size = point.size })
+    bed:run(seconds)
+    local part_before, whole_before = layer[part], layer[whole]
+    bed:run(seconds)
+    local share = (layer[part] - part_before) / (layer[whole] - whole_before)
+    bed:close()
+    return share
+  end
+
+  it("stops multicasting the repairs of random losses after an overflow", function()
+    for seed = 1, 3 do
+      local share = share_of("members=4,size=30000,mbit=100,rtt=1,loss=9,late=30,seed=" .. seed, 2,
+        "xmit_rsps_multicast", "xmit_rsps_sent")
+      assert(share < 0.4, share)
+    end
+  end)
+
+  it("answers each probe that overtakes data, also with a long reordering window", function()
+    for seed = 1, 3 do
+      local share = share_of("size=3000,mbit=200,rtt=6,reorder=5,late=16,seed=" .. seed, 1,
+        "acks_received", "announcements_sent")
+      assert(share > 0.8, share)
+    end
+  end)
 
   -- The sweep's trials are too short to meet the rare lucky samples that lower the path's RTT.
   for _, name in ipairs { "mbit=200,rtt=5,jitter=18,loss=20,burst=8",

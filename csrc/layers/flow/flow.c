@@ -44,7 +44,8 @@ const struct neap_attr neap_flow_attrs[] = {
       "does not affect messages in flight. Use the same value at all members. A sender with a "
       "much lower value runs out of credits before its receivers replenish them; it "
       "then blocks for `max_block_time`, once for each of them. The value `auto` (0) means 4MB. "
-      "Among Neap members, it grows to what the receivers process in three round trips and one "
+      "Among Neap members, it grows to what the receivers process in three round trips, "
+      "including the retries that loss requires, and one "
       "more message, up to 64MB, except with virtual synchrony. Only a number at the sender "
       "prevents that. The last message sent can exceed the limit. So can those that arrive "
       "behind a lost one: by `max_credits`, or with `auto` up to the sender's `window_bytes`."},
@@ -248,15 +249,19 @@ static bool is_low_on_credits(
   return credits_left(s, limit + s->overdraft) < (int64_t)neap_max(low, half);
 }
 
-/* Returns the longest round trip to the receivers of `s`, or 0 if they must not be overdrawn. */
-static uint64_t round_trip(const struct neap_flow *f, const struct flow_stream *s)
+/* Returns the longest round trip to the receivers of `s`, or 0 if they must not be overdrawn.
+ * Raises *reply_time to the longest that includes retries. */
+static uint64_t round_trip(
+  const struct neap_flow *f, const struct flow_stream *s, uint64_t *reply_time)
 {
   const struct neap_view *view = f->layer.view;
-  if (s->peer) return may_overdraw(f, s->peer) ? s->peer->base_rtt : 0;
+  uint32_t count = s->peer ? 1 : view ? view->count : 0;
   uint64_t rtt = 0;
-  for (uint32_t i = 0; view && i < view->count; i++) {
-    if (!may_overdraw(f, view->members[i])) return 0;
-    rtt = neap_max(rtt, view->members[i]->base_rtt);
+  for (uint32_t i = 0; i < count; i++) {
+    const struct neap_peer *peer = s->peer ? s->peer : view->members[i];
+    if (!may_overdraw(f, peer)) return 0;
+    rtt = neap_max(rtt, peer->base_rtt);
+    *reply_time = neap_max(*reply_time, peer->base_reply_time);
   }
   return rtt;
 }
@@ -271,14 +276,15 @@ static void reset_overdraft(struct flow_stream *s)
 static void update_overdraft(struct neap_flow *f, struct flow_stream *s, uint64_t limit)
 {
   if (s->round_limit == limit) return;
-  uint64_t now = neap_now(&f->layer), rtt = round_trip(f, s);
+  uint64_t now = neap_now(&f->layer), reply_time = 0, rtt = round_trip(f, s, &reply_time);
   if (!rtt) return;
   struct neap_gate_position admitted = neap_gate_admitted(&f->layer, s->peer);
   if (s->round_start) {
     double rounds = (double)(now - s->round_start) / (double)rtt;
     if (rounds <= 1) return;
     double per_round = (double)(int64_t)(limit - s->round_limit) / rounds;
-    double needed = AUTO_ROUNDS * per_round;
+    /* Credits stay out while their data, or the message that returns them, is being repaired. */
+    double needed = AUTO_ROUNDS * per_round * (double)reply_time / (double)rtt;
     /* The credits of a message return all at once. Unless the overdraft covers one of the mean
      * size, the path is idle for a round trip before each large message. */
     if (rounds < MAX_MESSAGE_ROUNDS && admitted.messages > s->round_admitted.messages)

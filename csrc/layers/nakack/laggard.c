@@ -16,6 +16,8 @@
  * A receiver gains a point in each sample in which it stands out, and loses one in any other. It is
  * named when it reaches MAX_POINTS, or half as many if it does not respond, until it has none left.
  *
+ * The loss rates of these samples also help to decide about repair by parity.
+ *
  * JGroups members send no reports, so a view that contains one has no laggard.
  *
  * Invariant: the timer is running while a receiver has points. */
@@ -73,10 +75,10 @@ static double excess_delay(const struct nakack *n, const struct stream *s)
   return s->lag->excess_delay;
 }
 
-static double recent_loss(const struct nakack *n, const struct stream *s)
+double nakack_recent_loss(const struct nakack *n, const struct stream *s)
 {
-  return s->lag->loss.sent > s->lag->loss.received ? 1 - s->lag->loss.received / s->lag->loss.sent
-                                                   : 0;
+  if (!s->lag || s->lag->loss.sent <= s->lag->loss.received) return 0;
+  return 1 - s->lag->loss.received / s->lag->loss.sent;
 }
 
 static double seqnos_between(uint64_t low, uint64_t high)
@@ -158,13 +160,13 @@ static struct stream *find_worst_path(const struct nakack *n)
   struct stream *s = find_outlier(n, path_usage, 1.0 / PATH_FACTOR, PATH_FACTOR);
   /* The windows of equal paths drift apart. A worse path also holds more data or loses more. */
   if (s && (s == find_slow_path(n, in_flight, 0, PATH_FACTOR) ||
-             s == find_outlier(n, recent_loss, MIN_RECENT_LOSS, BACKLOG_FACTOR)))
+             s == find_outlier(n, nakack_recent_loss, MIN_RECENT_LOSS, BACKLOG_FACTOR)))
     return s;
   /* In a large group, only the pacing rate enforces a small window, and little is in flight. */
   const struct neap_path *limit = neap_pacer_limiting_path(&n->pacer);
   s = limit ? neap_peer_state_find(&n->layer, limit->peer) : NULL;
   if (s && (s == find_slow_path(n, round_trip, 0, BACKLOG_FACTOR) ||
-             s == find_outlier(n, recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
+             s == find_outlier(n, nakack_recent_loss, MIN_LOSS, BACKLOG_FACTOR)))
     return s;
   /* The pacer keeps queues short, so on a long path a slow link hardly raises the round trip. */
   if (s && !is_own_link_busy(n, s) &&
@@ -197,7 +199,7 @@ static struct stream *find_laggard(const struct nakack *n)
 
 static bool is_lossy(const struct nakack *n, const struct stream *s)
 {
-  return !n->layer.stack->transport.over_streams && recent_loss(n, s) >= MIN_LOSS;
+  return !n->layer.stack->transport.over_streams && nakack_recent_loss(n, s) >= MIN_LOSS;
 }
 
 /* A receiver that gets nothing may still send heartbeats. Over TCP, a probe can wait behind seconds
@@ -244,7 +246,8 @@ static void warn(struct nakack *n, struct stream *s)
       !neap_rate_limit_allow(&s->lag->warning_limit, neap_now(&n->layer), WARNING_INTERVAL))
     return;
   s->lag->warned = true;
-  if (is_lossy(n, s)) snprintf(loss, sizeof loss, " (%.0f%% of the data)", 100 * recent_loss(n, s));
+  if (is_lossy(n, s))
+    snprintf(loss, sizeof loss, " (%.0f%% of the data)", 100 * nakack_recent_loss(n, s));
   neap_warn(&n->layer, s->peer, "%.36s holds back this member's multicasts: %s%s", n->laggard.name,
     causes[n->laggard.cause], loss);
 }

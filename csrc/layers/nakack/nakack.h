@@ -260,6 +260,7 @@ struct nakack_sender {
   struct nakack_parity_sample {
     uint64_t started_at, sent, seqno;  /* With the bytes multicast and the seqno by then. */
     uint64_t requested_bytes, max_len; /* Of the messages that were requested for the first time. */
+    double requested;                  /* Their mean fraction in the earlier samples. */
   } parity_sample;
   uint64_t fast_until;      /* Until then, the stream counts as too fast for parity. */
   uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
@@ -568,6 +569,10 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
 
 void nakack_laggard_init(struct nakack *n);
 void nakack_laggard_on_wait(struct nakack *n);
+
+/* Returns the fraction of this member's recent multicasts that the member of `s` has lost, for any
+ * reason. It is measured only while the sender has to wait, and is 0 before. */
+double nakack_recent_loss(const struct nakack *n, const struct stream *s);
 
 /* ---- holds.c ---- */
 

@@ -61,6 +61,7 @@ enum {
   /* A receiver that holds none of this many parity messages probably cannot get them. */
   MAX_LOST_PARITY = 48,
   SAMPLE_MESSAGES = NEAP_BLOCK_SIZE / 2,     /* Fewer say too little about the loss. */
+  SMOOTHED_SAMPLES = 3,                      /* More would delay the start of parity. */
   MIN_WINDOW_MESSAGES = 4 * NEAP_BLOCK_SIZE, /* A smaller send window fills while repairs wait. */
   MAX_BLOCKS = NEAP_MAX_AUTO_WINDOW_MESSAGES / NEAP_BLOCK_SIZE,
   SPARE_PARITY = 2, /* Added to each answer, because a random symbol can be redundant. */
@@ -245,27 +246,31 @@ static void queue_parity(struct nakack *n, struct block *b)
   n->metrics.parity_sent++;
 }
 
-/* Returns true if parity would have raised the goodput of the `count` messages in the sample. */
-static bool is_worthwhile(const struct nakack *n, uint64_t count)
+/* Returns true if parity would have raised the goodput of the recent samples. */
+static bool is_worthwhile(const struct nakack *n)
 {
   const struct nakack_parity_sample *sample = &n->sender.parity_sample;
   const struct neap_path *limiting = neap_pacer_limiting_path(&n->pacer);
-  if (!limiting || !limiting->congestion.reduced_at || !sample->max_len) return false;
+  if (!limiting || !sample->max_len) return false;
   if (neap_min(n->sender.window.messages, n->sender.window.bytes / sample->max_len) <
       MIN_WINDOW_MESSAGES)
     return false;
   double sum = 0, max = 0;
+  bool has_bottleneck = false;
   for (const struct neap_path *path = n->pacer.paths; path; path = path->next) {
     double loss = neap_estimate_random_loss(&path->congestion.estimate);
     sum += loss;
     max = fmax(max, loss);
+    has_bottleneck |= path->congestion.reduced_at != 0;
   }
-  /* A slow receiver with little loss would have to carry the parity for the others. */
-  if (neap_estimate_random_loss(&limiting->congestion.estimate) < max / 4) return false;
+  if (!has_bottleneck) return false;
+  /* A slow receiver with little loss would have to carry the parity for the others. Its random
+   * loss cannot tell, because that is not sampled behind a queue. */
+  double limiting_loss = nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer));
+  if (limiting_loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.
    * Requests beyond `sum` are due to an overflow, which receivers usually have in common. */
-  double requested = (double)sample->requested_bytes / (double)(count * sample->max_len);
-  return fmin(requested, sum) - max > MIN_SAVING;
+  return fmin(sample->requested, sum) - fmax(max, limiting_loss) > MIN_SAVING;
 }
 
 /* If the sample is complete, decides whether to use parity, and starts the next one. */
@@ -276,10 +281,13 @@ static void evaluate_sample(struct nakack *n)
   uint64_t seqno = nakack_highest_transmitted(n), count = seqno - sample->seqno;
   uint64_t sent = n->pacer.sent - n->pacer.direct;
   if (elapsed < SAMPLE_TIME || count < SAMPLE_MESSAGES) return;
+  /* Requests come in bursts, and often belong to the messages of the previous sample. */
+  double requested = (double)sample->requested_bytes / (double)neap_max(count * sample->max_len, 1);
+  sample->requested += (requested - sample->requested) / SMOOTHED_SAMPLES;
   if ((double)(sent - sample->sent) > MAX_RATE * (double)elapsed / NEAP_S(1)) {
     n->sender.fast_until = now + ACTIVE_TIME;
     nakack_parity_free(n->own);
-  } else if (now >= n->sender.fast_until && is_worthwhile(n, count)) {
+  } else if (now >= n->sender.fast_until && is_worthwhile(n)) {
     /* On a slow link, a sample takes several seconds. */
     activate(n, n->own, ACTIVE_TIME + 2 * neap_min(elapsed, ACTIVE_TIME));
   }
@@ -287,6 +295,7 @@ static void evaluate_sample(struct nakack *n)
   *sample = (struct nakack_parity_sample){.max_len = sample->max_len - sample->max_len / 8,
     .started_at = now,
     .sent = sent,
+    .requested = sample->requested,
     .seqno = seqno};
 }
 

@@ -797,7 +797,8 @@ static unsigned multicast_threshold(const struct nakack *n, const struct neap_ms
 {
   const struct stream *s = neap_peer_state_find(&n->layer, nak->from);
   if (!n->params.use_mcast_xmit || n->layer.stack->transport.fan_out) return 0;
-  return !nak->to || (s && s->path.congestion.is_congested) ? 1 : MULTICAST_THRESHOLD;
+  bool is_overflow = s && neap_congestion_is_overflowing(&s->path.congestion);
+  return !nak->to || is_overflow ? 1 : MULTICAST_THRESHOLD;
 }
 
 /* Queues a copy of `m` for `to`, or for all members if `by_multicast`. */
