@@ -38,6 +38,8 @@
 #define UNRESTRICTED (UINT64_MAX / 2)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
+/* The rate of a silent receiver applies for this long, which is less than an exclusion takes. */
+#define MAX_OUTAGE NEAP_S(5)
 /* Coasting for longer would prolong an overflow or an outage too much. */
 #define MAX_COAST_TIME NEAP_MS(400)
 /* A drain lasts for this many round trips. The queue has emptied after the first. */
@@ -246,6 +248,14 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
+/* Keeps to the rate of a silent `path` that is known to have a bottleneck. Often only its reports
+ * are missing, and at the rate of the other paths it would lose nearly everything. */
+static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
+{
+  if (!path->congestion.reduced_at || neap_now(p->layer) - path->awaited_since > MAX_OUTAGE) return;
+  p->ns_per_byte = fmax(p->ns_per_byte, 1 / window_rate(path, counted_packet_size(p)));
+}
+
 /* Enforces the congestion window of the path that gets probes of its own, counting from the first
  * one that is unanswered. A rate that is derived from the RTT lags behind a queue, and alone would
  * make it oscillate and overflow. */
@@ -330,6 +340,9 @@ static void follow_paths(struct neap_pacer *p)
     if (!is_silent(p, path) && !path->exempt_messages) follow_path(p, path);
   if (!p->slowest) /* If all are silent, the network is down and sending more is useless. */
     for (const struct neap_path *path = p->paths; path; path = path->next) follow_path(p, path);
+  else
+    for (const struct neap_path *path = p->paths; path; path = path->next)
+      if (is_silent(p, path)) follow_silent_path(p, path);
   p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, p->ns_per_byte);
   if (current_ns_per_byte(p) <
       old_ns_per_byte) { /* The old rate may stem from a stalled receiver. */

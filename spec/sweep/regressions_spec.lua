@@ -75,6 +75,8 @@ describe("loss recovery #once", function()
       is_long = true, "ucast,size=30000,mbit=120,rtt=250,loss=48,burst=3,reorder=5" },
     { "does not wait for the unluckiest reports of a large group", "R3.goodput", limit = 1.6,
       seeds = 3, "mcast,members=32,size=80000,mbit=4,rtt=250,loss=42" },
+    { "does not flood a slow member whose reports are lost in bursts", "R2.lossy", limit = 0.9,
+      seeds = 9, "mcast,one,members=4,size=578,mbit=1.76,rtt=7,loss=10,burst=7" },
   } do
     it(case[1], function()
       local check, results = case[2], {}
