@@ -40,6 +40,8 @@
 #define SILENT_TIME NEAP_MS(250)
 /* The rate of a silent receiver applies for this long, which is less than an exclusion takes. */
 #define MAX_OUTAGE NEAP_S(5)
+/* A path that limits the sender usually reduces its window within this time. A guess. */
+#define CONGESTION_MEMORY NEAP_S(10)
 /* Coasting for longer would prolong an overflow or an outage too much. */
 #define MAX_COAST_TIME NEAP_MS(400)
 /* A drain lasts for this many round trips. The queue has emptied after the first. */
@@ -248,12 +250,15 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Keeps to the rate of a silent `path` that is known to have a bottleneck. Often only its reports
+/* Keeps to the rate of a silent `path` whose bottleneck was recently full. Often only its reports
  * are missing, and at the rate of the other paths it would lose nearly everything. */
 static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
 {
-  if (!path->congestion.reduced_at || neap_now(p->layer) - path->awaited_since > MAX_OUTAGE) return;
-  p->ns_per_byte = fmax(p->ns_per_byte, 1 / window_rate(path, counted_packet_size(p)));
+  uint64_t reduced_at = path->congestion.reduced_at;
+  if (!reduced_at || excess(path->awaited_since, reduced_at) > CONGESTION_MEMORY) return;
+  if (neap_now(p->layer) - path->awaited_since > MAX_OUTAGE) return;
+  /* The window may just have been reduced. At twice its rate, equal paths are not held back. */
+  p->ns_per_byte = fmax(p->ns_per_byte, 0.5 / window_rate(path, counted_packet_size(p)));
 }
 
 /* Enforces the congestion window of the path that gets probes of its own, counting from the first
@@ -391,7 +396,6 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   *path = (struct neap_path){0};
   p->path_count--;
   p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
-  if (p->pacing_path == path) p->pacing_path = NULL;
   if (p->drain.path == path) cancel_drain(p);
 }
 
@@ -973,6 +977,7 @@ static void on_pacing_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void enqueue(struct neap_pacer *p, struct neap_batch *batch)
 {
   for (const struct neap_msg *m = batch->first; m; m = m->next) p->queued_charge += m->charge;
+  if (!p->queue.first) p->queued_since = neap_now(p->layer);
   neap_batch_append(&p->queue, batch);
   /* On a slow link, any later probe would measure the queue that these messages cause. */
   if (p->paths && !p->rtt && !p->probe_timer.armed) send_probe(p);
@@ -1008,6 +1013,7 @@ void neap_pacer_send_urgent(struct neap_pacer *p, struct neap_msg *m)
     p->ops->transmit(p, &batch);
     return;
   }
+  if (!p->queue.first) p->queued_since = neap_now(p->layer);
   struct neap_msg **link = p->last_urgent ? &p->last_urgent->next : &p->queue.first;
   struct neap_msg *rest = *link, *last = p->queue.last;
   *link = NULL;
@@ -1065,8 +1071,10 @@ void neap_pacer_set_gate(struct neap_pacer *p, struct neap_peer *peer, uint64_t 
     if (p->rtt) backlog = p->window * neap_max(BACKLOG_TIME / p->rtt, 1);
     if (p->ns_per_byte > 0) {
       uint64_t paced = (uint64_t)((double)BACKLOG_TIME / p->ns_per_byte);
-      /* While a slow link's queue is empty, the pacing rate can be many times its capacity. */
-      if (p->was_limited && p->pacing_path && p->pacing_path->congestion.plateau)
+      /* While a slow link's queue is empty, the pacing rate can be many times its capacity. The
+       * measured rate is a better bound, but only after it has covered more than a short burst. */
+      if (p->queue.first &&
+          neap_now(p->layer) - p->queued_since > MAX_BACKLOG_FACTOR * BACKLOG_TIME + p->rtt)
         paced = neap_min(paced, (uint64_t)(p->measured_rate * (double)BACKLOG_TIME));
       backlog = neap_min(neap_max(backlog, paced), MAX_BACKLOG_FACTOR * paced);
     }

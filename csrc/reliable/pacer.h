@@ -147,6 +147,7 @@ struct neap_pacer {
   struct neap_batch queue, repairs; /* Waiting new messages and retransmissions; owned. */
   struct neap_msg *last_urgent;     /* The last message of `queue` that has overtaken, or NULL. */
   uint64_t queued_charge;           /* Total gate charge of `queue`. */
+  uint64_t queued_since;            /* When `queue` was last empty. */
   uint64_t sent, direct;            /* See struct neap_probe. */
   uint64_t probed;                  /* `sent` at the last probe. */
   uint64_t path_probed;             /* The same, including the probes to a single path. */

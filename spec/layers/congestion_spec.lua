@@ -491,6 +491,22 @@ describe("congestion control", function()
     end
   end)
 
+  it("accepts bursts above the capacity from a sender that has once filled the link", function()
+    form { mbits = 40, rtt_ms = 50, queue = "64kB" }
+    local body, options = ("x"):rep(1000), { block = false }
+    for _ = 1, 200 do
+      while members.ann:send(body, options) do end
+      sim:run "10ms"
+    end
+    for _ = 1, 20 do
+      sim:run "2s"
+      for _ = 1, 60 do
+        for _ = 1, 10 do assert(members.ann:send(body, options)) end
+        sim:run "1ms"
+      end
+    end
+  end)
+
   -- Forms a group of `count` members whose packets all cross one link, and returns their names.
   local function form_on_one_link(count)
     local names = { "ann", "bob", "cho" }
