@@ -38,7 +38,7 @@
 #define UNRESTRICTED (UINT64_MAX / 2)
 /* A receiver is silent after this time plus SILENT_TIMEOUTS probe timeouts. A guess. */
 #define SILENT_TIME NEAP_MS(250)
-/* The rate of a silent receiver applies for this long, which is less than an exclusion takes. */
+/* The rate of a silent receiver applies for this long. By default, an exclusion takes longer. */
 #define MAX_OUTAGE NEAP_S(5)
 /* A path that limits the sender usually reduces its window within this time. A guess. */
 #define CONGESTION_MEMORY NEAP_S(10)
@@ -250,8 +250,8 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Keeps to the rate of a silent `path` whose bottleneck was recently full. Often only its reports
- * are missing, and at the rate of the other paths it would lose nearly everything. */
+/* Keeps to twice the rate of a silent `path` whose bottleneck was recently full. Often only its
+ * reports are missing, and at the rate of the other paths it would lose nearly everything. */
 static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t reduced_at = path->congestion.reduced_at;

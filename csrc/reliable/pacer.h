@@ -38,7 +38,7 @@
  * Each path has its own controller, so independent losses at many receivers do not add up. The
  * pacer follows the slowest path (compare pgmcc, Rizzo 2000). It stops waiting for a receiver that
  * stays silent while others report, so a dead member cannot hold up a view or a retransmission.
- * Such a receiver still limits the rate for a few seconds, and blocks the application once
+ * Such a receiver may still limit the rate for a few seconds, and blocks the application once
  * max_window bytes are unreported. A large group is probed rarely, so the path that sets the rate
  * gets further probes of its own, and its reports open the window, like those of pgmcc's acker. If
  * they show no congestion, the group is probed once per round trip. Windows that have all been
