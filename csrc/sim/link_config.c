@@ -50,9 +50,11 @@ const struct neap_attr neap_sim_attrs[] = {
     .doc = "Mean number of consecutive packets that `loss` drops; their share stays the same. A "
            "burst also ends when the link is idle for 100ms. With 0, losses are independent."},
   {NEAP_PARAM, "tcp_window", AT(tcp_window), "bytes", 0, 0, 1000000000, .live = NEAP_NOW,
-    .doc = "Bytes that a TCP connection may have in flight or unread. It then shares the link's "
-           "queue, which only the windows limit, and repairs a random loss in one round trip. With "
-           "0, it sends one segment of up to 64KiB at a time, and every loss costs a timeout."},
+    .doc =
+      "Bytes that a TCP connection may have in flight or unread. It then shares the link's "
+      "queue, which only the windows limit, and repairs a random loss in one round trip. Bytes "
+      "that wait for such a repair do not count, up to a total of 4MiB. With 0, it sends one "
+      "segment of up to 64KiB at a time, and every loss costs a timeout."},
   {NEAP_PARAM, "middlebox", AT(middlebox), "", MIDDLEBOX_FIREWALL, 0, MIDDLEBOX_PROXY,
     .live = NEAP_NOW, .words = "firewall=0 proxy=1",
     .doc = "What happens to a forgotten TCP connection that was opened over this link. A firewall "

@@ -564,7 +564,7 @@ uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *t
   return neap_max(queue_of(sim, link, spec)->free_at, sim->world.now) - sim->world.now;
 }
 
-uint64_t neap_sim_transmit_segment(
+struct segment_times neap_sim_transmit_segment(
   struct sim *sim, struct host *from, struct host *to, uint32_t len)
 {
   struct link *link = neap_sim_link(sim, from, to);
@@ -585,7 +585,8 @@ uint64_t neap_sim_transmit_segment(
     out = queue->free_at = neap_max(queue->free_at, now) + bytes * NEAP_S(1) / spec->capacity;
   }
   uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);
-  return out + neap_max(delay + rounds * (2 * spec->latency + spec->jitter), LOOPBACK_DELAY);
+  uint64_t at = out + neap_max(delay, LOOPBACK_DELAY);
+  return (struct segment_times){at, at + rounds * (2 * spec->latency + spec->jitter)};
 }
 
 struct endpoint *neap_sim_route_refusal(

@@ -288,10 +288,14 @@ bool neap_sim_reachable(struct sim *sim, struct host *from, struct host *to);
 /* Returns the time for which a packet would now wait in the queue of the link between two hosts. */
 uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *to);
 
-/* Sends `len` bytes of a TCP connection over a link with a `tcp_window`, and returns their arrival
- * time. Each random loss delays them by a round trip. They never overflow the queue, because the
- * window limits them. */
-uint64_t neap_sim_transmit_segment(
+struct segment_times {
+  uint64_t passed_at;    /* When each packet has arrived or was lost. */
+  uint64_t completed_at; /* When the lost ones have arrived too. */
+};
+
+/* Sends `len` bytes of a TCP connection over a link with a `tcp_window`. Each random loss delays
+ * them by a round trip. They never overflow the queue, because the window limits them. */
+struct segment_times neap_sim_transmit_segment(
   struct sim *sim, struct host *from, struct host *to, uint32_t len);
 /* Decides whether a TCP segment or an ICMP error gets from one host to another. */
 bool neap_sim_kernel_packet_arrives(struct sim *sim, struct host *from, struct host *to);

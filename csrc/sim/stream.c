@@ -13,7 +13,8 @@
  *
  * That limits a connection to 64 KiB per latency. On a link with a `tcp_window`, bytes instead
  * travel in a pipeline of many segments, as with an ideal TCP: it shares the link's queue, repairs
- * a random loss in one round trip, and is slowed down by its window alone. A segment that meets any
+ * a random loss in one round trip, and is slowed down by its window alone. Bytes that wait for such
+ * a repair have left the window (RFC 6675), but not the kernel's buffers. A segment that meets any
  * other fault empties the pipeline, and its bytes are retransmitted as above. The handshake waits
  * in the same queue.
  *
@@ -37,6 +38,7 @@
 
 enum { BUFFER_BYTES = 65536 }; /* Unread bytes per direction, unless `tcp_window` is set. */
 enum { PIPELINE_SEGMENT_BYTES = 8192 }; /* Several IP packets, to save events. */
+enum { MAX_BUFFER_BYTES = 4 << 20 };    /* The default maximum of tcp_wmem in Linux. */
 
 /* The retransmission timeouts and limits of Linux; see tcp(7). */
 #define SYN_RTO NEAP_S(1)
@@ -61,7 +63,8 @@ struct position {
 struct segment {
   struct segment *next;
   uint32_t len;
-  uint64_t sent_at, arrives_at;
+  uint64_t sent_at;
+  struct segment_times times;
 };
 
 enum end_state {
@@ -83,6 +86,8 @@ struct end {
   uint8_t *buffer; /* Owned. From `start` on, written bytes that the other end has not read. */
   uint32_t start, capacity;
   struct segment *pipeline, *pipeline_last; /* Owned list, in the order of the bytes. */
+  struct segment *in_transit; /* The first of those that has not passed the link, or NULL. */
+  uint32_t passed_bytes;      /* Of the segments before it. */
   struct position written, sent, arrived;
   uint32_t foreground; /* Offset in the buffer after the last byte of foreground work. */
   unsigned retries;
@@ -132,11 +137,13 @@ static const struct net_config *config_of(const struct end *e)
   return link && link->config ? link->config : &sim->defaults;
 }
 
-/* Returns the number of bytes that `e` may have written and the other end not yet read. */
+/* Returns the number of bytes that `e` may have written and the other end not yet read. It is
+ * higher while a loss is repaired. */
 static uint32_t window_of(const struct end *e)
 {
   uint64_t window = config_of(e)->tcp_window;
-  return window ? (uint32_t)window : BUFFER_BYTES;
+  if (!window) return BUFFER_BYTES;
+  return (uint32_t)neap_max(window, neap_min(window + e->passed_bytes, MAX_BUFFER_BYTES));
 }
 
 /* True if a blocked writer may continue. With a pipeline it waits until an eighth of its window is
@@ -246,26 +253,29 @@ static void await_pipeline(struct end *e)
   struct neap_world *world = &e->connection->sim->world;
   e->sent_at = e->pipeline->sent_at;
   e->segment_timer.background_now = !has_foreground_output(e);
-  neap_timers_start(
-    &world->timers, &e->segment_timer, neap_max(e->pipeline->arrives_at, world->now));
+  uint64_t at = e->pipeline->times.completed_at;
+  if (e->in_transit) at = neap_min(at, e->in_transit->times.passed_at);
+  neap_timers_start(&world->timers, &e->segment_timer, neap_max(at, world->now));
 }
 
 /* Appends the bytes that have not been sent to the pipeline. */
 static void fill_pipeline(struct end *e)
 {
   struct sim *sim = e->connection->sim;
+  bool had_passed = !e->in_transit;
   if (!e->pipeline) e->sent = e->arrived;
   while (e->sent.bytes < e->written.bytes) {
     struct segment *segment = calloc(1, sizeof *segment);
     NEAP_ASSERT(segment);
     segment->len = (uint32_t)neap_min(e->written.bytes - e->sent.bytes, PIPELINE_SEGMENT_BYTES);
     segment->sent_at = sim->world.now;
-    segment->arrives_at = neap_sim_transmit_segment(sim, e->host, e->other->host, segment->len);
+    segment->times = neap_sim_transmit_segment(sim, e->host, e->other->host, segment->len);
     *(e->pipeline ? &e->pipeline_last->next : &e->pipeline) = segment;
     e->pipeline_last = segment;
+    if (!e->in_transit) e->in_transit = segment;
     e->sent.bytes += segment->len;
   }
-  if (!e->segment_timer.armed) await_pipeline(e);
+  if (!e->segment_timer.armed || had_passed) await_pipeline(e);
 }
 
 /* Removes the first segment from the pipeline, and returns its length. */
@@ -274,8 +284,21 @@ static uint32_t pop_segment(struct end *e)
   struct segment *first = e->pipeline;
   uint32_t len = first->len;
   e->pipeline = first->next;
+  if (e->in_transit == first)
+    e->in_transit = first->next;
+  else
+    e->passed_bytes -= len;
   free(first);
   return len;
+}
+
+/* Takes a segment out of the window while the first one waits for its repair. */
+static void pass_segment(struct end *e)
+{
+  e->passed_bytes += e->in_transit->len;
+  e->in_transit = e->in_transit->next;
+  if (e->awaiting_writable && is_writable(e)) schedule_callback(e);
+  await_pipeline(e);
 }
 
 static void clear_pipeline(struct end *e)
@@ -420,6 +443,10 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
       !(e->pipeline ? neap_sim_reachable(c->sim, e->host, to->host)
                     : neap_sim_kernel_packet_arrives(c->sim, e->host, to->host))) {
     on_segment_lost(e);
+    return;
+  }
+  if (e->pipeline && e->pipeline->times.completed_at > c->sim->world.now) {
+    pass_segment(e);
     return;
   }
   bool is_syn = e == &c->client && !e->arrived.syn;

@@ -372,6 +372,12 @@ describe("a TCP connection with a window", function()
     assert.near(1 / 0.8, transfer(path, { "ann" }), 0.1)
   end)
 
+  it("keeps sending while a loss is repaired", function()
+    local path = { latency = "20ms", capacity = "1MB", tcp_window = "40kB", mtu = "1472B",
+      loss = 0.1 }
+    assert.near(2 / 0.9, transfer(path, { "ann" }), 0.3)
+  end)
+
   it("continues after a short outage, when its timeout expires", function()
     local seconds = transfer({ capacity = "2MB", tcp_window = "100kB" }, { "ann" }, function(sim)
       sim:cut { from = "ann", to = "cho" }

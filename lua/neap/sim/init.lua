@@ -97,8 +97,8 @@ end
 ---  later
 ---@field tcp_window? neap.SizeLike Bytes that a TCP connection may have in flight or unread.
 ---  It then shares the link's queue, which only the windows limit, and repairs a random loss in one
----  round trip. With 0, the default, it sends one segment of up to 64 KiB at a time, and every loss
----  costs a timeout.
+---  round trip. Bytes that wait for such a repair do not count, up to a total of 4 MiB. With 0, the
+---  default, it sends one segment of up to 64 KiB at a time, and every loss costs a timeout.
 ---@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
 ---@field middlebox? string What happens to a forgotten TCP connection: a "firewall" (default) drops
 ---  its segments, and a "proxy" acknowledges and discards them, so that TCP notices nothing.
