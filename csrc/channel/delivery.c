@@ -22,8 +22,10 @@ enum { MSG_OVERHEAD = 256 };
 /* On a long path, a sender's window is several times rx_limit. If that did not fit, a pause of the
  * application would stop the other senders, and lose the messages of a member that leaves. What a
  * Neap member has queued beyond NEAP_RX_PER_SENDER is therefore exempt from the limit. The maximum
- * for all senders together is the payload of the largest default multicast and unicast windows. */
-enum { MAX_EXEMPT = 2 * NEAP_MAX_AUTO_WINDOW_BYTES };
+ * for all senders together is the largest default multicast and unicast windows. */
+enum {
+  MAX_EXEMPT = 2 * (NEAP_MAX_AUTO_WINDOW_BYTES + NEAP_MAX_AUTO_WINDOW_MESSAGES * MSG_OVERHEAD)
+};
 
 /* Further requests for inspection wait in their inboxes, whose size is limited. */
 enum { MAX_QUEUED_INSPECTIONS = 256 };

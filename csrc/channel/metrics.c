@@ -190,7 +190,7 @@ static void visit_channel(const struct visitor *visitor, const struct neap_chann
       "Size of the received messages that wait for the application, including overhead."},
     {NEAP_GAUGE, "undelivered_limit_bytes", channel->rx_capacity,
       "Size of the undelivered messages above which further ones are dropped. Without virtual "
-      "synchrony or raft, a Neap member's reliable messages beyond 3MB do not count, up to 128MB "
+      "synchrony or raft, a Neap member's reliable messages beyond 3MB do not count, up to 934MB "
       "in all."},
     {NEAP_COUNTER, "dropped_messages", channel->rx_dropped,
       "Number of unreliable messages dropped because the application was not keeping up."},

@@ -36,7 +36,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 16 };
+enum { NEAP_ABI = 17 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -293,9 +293,9 @@ void neap_layer_after_sweep(struct neap_layer *layer, void (*callback)(struct ne
  * from the local socket receive buffer, assuming that other members have buffers of that size. */
 NEAP_EXPORT uint64_t neap_window_auto(const struct neap_layer *layer);
 
-/* The most to which an automatic window or credit limit grows: 1 Gbit/s for half a second, in
- * messages of about 1 kB. */
-enum { NEAP_MAX_AUTO_WINDOW_BYTES = 64000000, NEAP_MAX_AUTO_WINDOW_MESSAGES = 65536 };
+/* The most to which an automatic window or credit limit grows: 1 Gbit/s for three seconds, in
+ * messages of about one packet. */
+enum { NEAP_MAX_AUTO_WINDOW_BYTES = 400000000, NEAP_MAX_AUTO_WINDOW_MESSAGES = 262144 };
 
 /* Returns true if the windows and credits between this member and `peer` may grow on a long path,
  * and the application's receive queue with them. A flush would have to wait for them to drain, so

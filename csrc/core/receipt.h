@@ -63,8 +63,8 @@ NEAP_EXPORT struct neap_receipts *neap_receipts_new(
   struct neap_layer *layer, struct neap_peer *peer, uint64_t applied);
 
 /* Limit on how far a seqno may be ahead of the highest contiguously processed seqno. It bounds the
- * bitmap that records the messages processed out of order. */
-enum { NEAP_RECEIPTS_SPAN = 1 << 20 };
+ * bitmap that records the messages processed out of order. No window may span more. */
+enum { NEAP_RECEIPTS_SPAN = 1 << 21 };
 
 /* Returns true if `seqno` is less than NEAP_RECEIPTS_SPAN ahead of the highest contiguously
  * processed seqno. A receiver must check this before it tracks a message. Otherwise a sender that

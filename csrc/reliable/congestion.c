@@ -14,6 +14,8 @@ enum {
   LOSS_MEMORY_PACKETS = 512, /* Loss is averaged over this many, or over eight windows. */
   /* Delay reduces a window only if this many of its packets are queued (compare TCP Vegas). */
   QUEUED_PACKETS = 3,
+  /* Under random loss, this many stay queued. They keep the link busy while reports are missing. */
+  RESERVE_PACKETS = 2,
   /* This many lost packets do not deepen a reduction, which would hit the smallest sender most. */
   UNCOUNTED_LOSSES = 2,
   DRAIN_PACKETS = 5, /* Fewer random losses need no drain. */
@@ -22,6 +24,7 @@ enum {
   MAX_TEST_ROUNDS = 4,
   RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
+  SHARE_PACKETS = 8,      /* Ordinary growth soon evens out this difference between two windows. */
   RATE_PACKETS = 64,      /* A smaller window gives too noisy a rate to be limited by it. */
 };
 
@@ -31,11 +34,14 @@ enum {
 #define DELAY_BETA 0.95
 /* Fast growth ends at this many bandwidth-delay products: BBR's cwnd_gain times the pacing gain. */
 #define WINDOW_GAIN 2.2
-#define FURTHER_BETA 0.6  /* Each further reduction in a test leaves this fraction. */
-#define GROWTH 0.4        /* Of the distance from the plateau, per round trip. */
-#define MIN_GROWTH 0.1    /* Of the square root of the window in packets, per round trip. */
-#define OVERLOAD_LOSS 0.7 /* Clearly above NEAP_MAX_RANDOM_LOSS. */
-#define OUTAGE_LOSS 0.75  /* More, during a silence, says nothing about the capacity. */
+#define FURTHER_BETA 0.6    /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4          /* Of the distance from the plateau, per round trip. */
+#define MIN_GROWTH 0.1      /* Of the square root of the window in packets, per round trip. */
+#define CATCH_UP_GAIN 0.1   /* Of the distance from a faster sender, per round trip. */
+#define CATCH_UP_DECAY 0.75 /* Of that gain, per test by which the sender has not yielded. */
+#define YIELDED_RATE 0.97   /* It has yielded if its rate has fallen below this fraction. */
+#define OVERLOAD_LOSS 0.7   /* Clearly above NEAP_MAX_RANDOM_LOSS. */
+#define OUTAGE_LOSS 0.75    /* More, during a silence, says nothing about the capacity. */
 /* A short outage has more loss than this, in a sample that covers this part of the window. */
 #define SHORT_OUTAGE_LOSS 0.5
 #define SHORT_OUTAGE_WINDOW 0.75
@@ -45,6 +51,8 @@ enum {
 #define NEGLIGIBLE_LOSS 0.02
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
+/* Limits RESERVE_PACKETS, which would otherwise fill a queue that many senders share. */
+#define MAX_RESERVE_DELAY ((double)NEAP_MS(30))
 
 /* The controller while it processes a sample. */
 struct update {
@@ -78,6 +86,14 @@ static double passed_part(struct update u)
   return fmin((1 - neap_loss_fraction(u.e->recent)) / (1 - neap_estimate_random_loss(u.e)), 1);
 }
 
+/* Returns the bytes per round trip by which another sender is clearly faster, or 0. */
+static double deficit(struct update u)
+{
+  if (!u.c->plateau) return 0;
+  double other = u.sample->other_rate * neap_estimate_round_trip(u.e);
+  return fmax(other - (double)u.c->window - SHARE_PACKETS * u.packet, 0);
+}
+
 static void reduce(struct update u, double window)
 {
   u.c->window = neap_min(u.c->window, (uint64_t)window);
@@ -93,9 +109,25 @@ static double rounds_since_reduction(struct update u)
 
 /* ---- Testing ---- */
 
+/* Gives up catching up with a faster sender if that does not slow it down. The two then have
+ * different bottlenecks, and the gain would be at the expense of other traffic. */
+static void review_catch_up(struct update u)
+{
+  struct neap_congestion *c = u.c;
+  bool is_behind = c->other_peak * neap_estimate_round_trip(u.e) > (double)c->window;
+  if (!is_behind || !(c->min_other_peak > 0) || c->other_peak < YIELDED_RATE * c->min_other_peak) {
+    c->min_other_peak = is_behind ? c->other_peak : 0;
+    c->catch_up_gain = CATCH_UP_GAIN;
+  } else {
+    c->catch_up_gain *= CATCH_UP_DECAY;
+  }
+  c->other_peak = 0;
+}
+
 static void start_test(struct update u, bool by_loss)
 {
   struct neap_congestion *c = u.c;
+  review_catch_up(u);
   neap_estimate_mark_congested(u.e, !c->plateau);
   double used = used_window(u), random_loss = neap_estimate_random_loss(u.e);
   double passed = (double)neap_min(c->max_passed, c->window);
@@ -104,8 +136,13 @@ static void start_test(struct update u, bool by_loss)
   double lost = fmax(u.e->recent.lost - UNCOUNTED_LOSSES * u.packet, 0);
   /* The lower limits keep an outage or a much longer route from closing the window. */
   double arrived = fmax(1 - lost / u.e->recent.sent, 0.125);
+  /* One burst takes much of a small window. An overflow is mostly due to the faster sender. */
+  if (deficit(u) > used) arrived = fmax(arrived, 1 - random_loss);
   double unqueued =
     fmax(1 - delay / neap_estimate_round_trip(u.e), delay > MAX_QUEUE_DELAY ? 0.25 : 0);
+  double reserve =
+    fmin(RESERVE_PACKETS * u.packet / used, MAX_RESERVE_DELAY / neap_estimate_round_trip(u.e));
+  if (random_loss > NEGLIGIBLE_LOSS) unqueued = fmin(unqueued + reserve, 1);
   double capacity = by_loss ? used : used * unqueued;
   if (neap_estimate_suspicion(u.e) > SUSPICIOUS)
     capacity *= fmin(fmax(arrived / (1 - random_loss), 0.25), 1);
@@ -221,6 +258,8 @@ static void grow(struct update u, double suspicion)
   /* These steps favour small windows, so that senders converge to equal shares. A whole packet per
    * round trip, as in RFC 9002, would be too much for many senders with a few packets each. */
   step += MIN_GROWTH * sqrt(window * u.packet) + fmin(u.packet, window / 16);
+  /* With large windows, those steps alone would take hundreds of round trips. */
+  step += u.c->catch_up_gain * fmin(deficit(u), window);
   double rounds = (double)u.sample->bytes * (1 - neap_loss_fraction(u.sample->loss)) / window;
   u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));
 }
@@ -234,6 +273,7 @@ static void update_growing(struct update u)
    * path has had a test of loss without a queue, such loss counts for as little as half. */
   if (c->doubted_at && !neap_estimate_is_queued(u.e))
     suspicion /= fmin(1 + 4 * neap_estimate_random_loss(u.e), 2);
+  c->other_peak = fmax(c->other_peak, u.sample->other_rate);
   /* The value halves in about five round trips. */
   c->max_passed -= neap_min(u.sample->bytes, c->max_passed) / 8;
   c->max_passed = neap_max(c->max_passed, (uint64_t)(used_window(u) * passed_part(u)));
@@ -272,8 +312,10 @@ static void update_aimd(struct update u)
 static bool leaves_capacity(struct update u)
 {
   if (u.c->state != NEAP_CONGESTION_GROWING) return true;
-  if (u.c->plateau) return u.c->window <= u.c->plateau + u.c->plateau / 8;
-  return !neap_estimate_is_queued(u.e) && !neap_estimate_is_delayed(u.e);
+  bool is_empty = !neap_estimate_is_queued(u.e) && !neap_estimate_is_delayed(u.e);
+  if (!u.c->plateau) return is_empty;
+  /* A sender that has fallen behind is mostly above its plateau, and would never learn its loss. */
+  return u.c->window <= u.c->plateau + u.c->plateau / 8 || (is_empty && deficit(u) > 0);
 }
 
 /* Returns true if the loss of the sample says nothing about the capacity. */
@@ -328,9 +370,14 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   scale_windows(c, neap_estimate_round_trip(u.e) / (u.e->rtt + previous_lateness));
   /* A longer route holds more. */
   if (u.e->min_rtt > previous_min_rtt + u.e->deviation) c->plateau = 0;
+  c->was_delayed |= neap_estimate_is_delayed(u.e);
   if (!sample->bytes) return;
   /* Data that was sent before a reduction says nothing about its effect. */
-  if (c->sampled_at >= c->reduced_at) adjust_window(u, limits->mode);
+  if (c->sampled_at >= c->reduced_at)
+    adjust_window(u, limits->mode);
+  else if (sample->loss.lost > 0 && neap_estimate_is_queued(u.e) &&
+           neap_estimate_random_loss(u.e) < NEGLIGIBLE_LOSS)
+    c->is_congested = true; /* The queue that caused a test of delay has overflowed too. */
   c->sampled_at = neap_max(c->sampled_at, sample->sent_at);
 
   /* Only a queue or a test justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller

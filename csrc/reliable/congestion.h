@@ -22,6 +22,10 @@
  * (compare RFC 9438, section 4.9). Otherwise the window returns quickly to a plateau just below the
  * capacity, and then grows the faster the further it gets beyond that (RFC 9438, section 4.2).
  *
+ * A report also tells the rate of another sender to the same receiver. The slower one grows faster
+ * and backs off less, so that unequal shares even out within a few tests. The faster growth ends if
+ * the other sender does not slow down in turn.
+ *
  * Loss that comes without a queue and ends by itself is mostly a burst, or data that was late.
  * It lowers the plateau only if it recurs soon, as it does at a policer or a very short queue.
  *
@@ -77,11 +81,17 @@ struct neap_congestion {
   struct neap_estimate estimate;
   enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING } state;
   bool is_congested;      /* The latest loss was probably an overflow. */
+  bool was_delayed;       /* The path has shown a queue that delays data before it overflows. */
   bool follows_outage;    /* The previous sample was taken for an outage. */
   uint64_t doubted_at;    /* The latest test of loss that came without a queue, or 0. */
   uint64_t reduced_at;    /* When the window was last reduced. */
   uint64_t sampled_at;    /* `sent_at` of the previous sample. */
   uint64_t delayed_since; /* Since when the queue has been too long, or 0. */
+
+  /* The highest rate of another sender since the latest test, and the lowest such peak since this
+   * sender fell behind. */
+  double other_peak, min_other_peak;
+  double catch_up_gain; /* The part of its deficit that this sender makes up per round trip. */
 
   /* The test in progress. */
   struct neap_congestion_test {

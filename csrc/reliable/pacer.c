@@ -42,8 +42,10 @@
 #define MAX_OUTAGE NEAP_S(5)
 /* A path that limits the sender usually reduces its window within this time. A guess. */
 #define CONGESTION_MEMORY NEAP_S(10)
-/* Coasting for longer would prolong an overflow or an outage too much. */
-#define MAX_COAST_TIME NEAP_MS(400)
+/* Coasting lasts up to COAST_TIME for each probe that a report takes on average. More would prolong
+ * an overflow or an outage too much. */
+#define COAST_TIME NEAP_MS(400)
+#define MAX_COAST_TIME NEAP_S(1)
 /* A drain lasts for this many round trips. The queue has emptied after the first. */
 #define DRAIN_ROUNDS 2.5
 #define MAX_DRAIN_RTT NEAP_S(1) /* A longer round trip is likelier a stall than a queue. */
@@ -90,13 +92,19 @@ enum {
   /* A paced flow stays smooth only if its window opens in small steps. */
   PROBES_PER_WINDOW = 4,
   PACED_PROBES_PER_WINDOW = 8,
-  /* Coasting lasts for this many probes, or if MAX_COAST_TIME is too short, for half as many. */
+  /* Coasting lasts for this many probes, or if its time limit is too short, for half as many. */
   COAST_PROBES = 24,
   /* The probes that fit into the smallest flight of a group, and into the coasting. */
   FLIGHT_PROBES = 3,
   /* Every receiver answers a probe. Where the window permits, probes are therefore at least this
    * many packets per receiver apart. */
   PACKETS_PER_REPORT = 2,
+  /* The largest flight. A send window grows to this size even if the stream is slower. */
+  MAX_FLIGHT_BYTES = 64000000, /* 1 Gbit/s for half a second. */
+  MAX_FLIGHT_MESSAGES = 65536, /* The same in messages of about 1 kB. */
+  /* A message stays in the send window until all earlier ones have been repaired. On a fast path
+   * with 25 % loss, that takes this many round trips. */
+  REPAIR_ROUNDS = 12,
   /* Bytes that may wait even on the slowest path, so that short bursts do not block. */
   MIN_BACKLOG = 64000,
   /* Protocol messages up to this size are control traffic. Larger ones carry state or payloads. */
@@ -210,7 +218,9 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
     double rate = fmin(COAST_GAIN * fmax(p->measured_rate, neap_estimate_rate(e)),
       (double)path->congestion.window / neap_estimate_round_trip(e));
     p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, 1 / rate);
-    bytes = neap_min((uint64_t)(rate * (double)MAX_COAST_TIME),
+    /* At a short queue, much of the loss that looks random can be an overflow. */
+    double probes = path->congestion.was_delayed ? 1 / answer_rate_of(path) : 1;
+    bytes = neap_min((uint64_t)(rate * fmin(COAST_TIME * probes, MAX_COAST_TIME)),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
     bytes = neap_max(bytes, COAST_PROBES / 2 * PACKETS_PER_REPORT * counted_packet_size(p));
     /* The unluckiest of the paths has usually missed this many probes in a row. */
@@ -287,8 +297,7 @@ static uint64_t find_max_window(const struct neap_pacer *p)
   if (!p->is_auto) return p->limit;
   uint64_t rtt = neap_max(p->base_rtt, SHORT_RTT);
   uint64_t lan_window = neap_min(p->limit, NEAP_MAX_LAN_WINDOW);
-  uint64_t window =
-    (uint64_t)fmin((double)lan_window * (double)rtt / SHORT_RTT, NEAP_MAX_AUTO_WINDOW_BYTES);
+  uint64_t window = (uint64_t)fmin((double)lan_window * (double)rtt / SHORT_RTT, MAX_FLIGHT_BYTES);
   if (p->layer->stack->transport.over_streams)
     return neap_max(p->limit, neap_min(window, excess(p->queue_edge, p->cleared)));
   return p->mode == NEAP_CONGESTION_OFF ? lan_window : window;
@@ -395,7 +404,8 @@ void neap_pacer_set_path(struct neap_pacer *p, struct neap_path *path, struct ne
   *link = path->next;
   *path = (struct neap_path){0};
   p->path_count--;
-  p->path_probe_step = UINT64_MAX; /* `pacing_path` may be this one. */
+  if (p->pacing_path == path) p->pacing_path = NULL;
+  p->path_probe_step = UINT64_MAX;
   if (p->drain.path == path) cancel_drain(p);
 }
 
@@ -513,6 +523,7 @@ bool neap_probe_read(struct neap_probe *probe, const struct neap_msg *m)
   probe->lateness = neap_read_clong(&r);
   probe->received = neap_read_clong(&r);
   probe->clock = neap_read_clong(&r);
+  probe->rate = neap_reader_remaining(&r) ? neap_read_clong(&r) : 0;
   return !r.fault;
 }
 
@@ -529,6 +540,7 @@ void neap_probe_write(const struct neap_probe *probe, struct neap_msg *m)
   neap_write_clong(&w, probe->lateness);
   neap_write_clong(&w, probe->received);
   neap_write_clong(&w, probe->clock);
+  if (probe->rate) neap_write_clong(&w, probe->rate);
   neap_msg_init_body(m, body, (uint32_t)(w.at - body));
 }
 
@@ -543,6 +555,8 @@ uint8_t neap_pacer_retry_spacing(const struct neap_pacer *p)
 
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
+  /* Over TCP, a late first report means a long path rather than a loss. */
+  if (!p->rtt && p->layer->stack->transport.over_streams) return MAX_TIMEOUT;
   uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
   uint64_t min =
     neap_max(p->timeout / 2 * neap_pacer_retry_spacing(p) / NEAP_SPACING_RTT, MIN_TIMEOUT);
@@ -550,6 +564,15 @@ static uint64_t probe_timeout(const struct neap_pacer *p)
                        ? (neap_now(p->layer) - p->stalled_since) / RETRY_DIVISOR
                        : (uint64_t)((double)p->timeout * p->answer_rate * p->answer_rate);
   return neap_min(neap_max(timeout, min), max);
+}
+
+/* Returns the bytes per second with which this sender competes for a queue, or 0. It is 0 at a
+ * short queue too, where catching up with others would only add to the overflows. */
+static uint64_t competing_rate(const struct neap_pacer *p)
+{
+  if (!p->layer->view || p->layer->view->count <= 2) return 0; /* There is no other sender. */
+  if (!p->was_limited || !p->pacing_path || !p->pacing_path->congestion.was_delayed) return 0;
+  return (uint64_t)(fmin(p->measured_rate, 1 / p->ns_per_byte) * NEAP_S(1));
 }
 
 /* Sends a probe to the receiver `to`, or to all if that is NULL. */
@@ -564,7 +587,8 @@ static void transmit_probe(struct neap_pacer *p, struct neap_peer *to)
                      .rtt = p->rtt,
                      .repairs = p->repairs_sent,
                      .is_retry = p->stalled_since != 0,
-                     .clock = common_clock(p->layer)},
+                     .clock = common_clock(p->layer),
+                     .rate = competing_rate(p)},
     m);
   neap_pass_down_msg(p->layer, m);
   if (p->was_limited) p->limited_at = now;
@@ -752,6 +776,7 @@ static void update_congestion(
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
     .max_outliers = max_outliers(p),
+    .other_rate = (double)report->rate / NEAP_S(1),
   };
   neap_congestion_update(&path->congestion,
     &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);
@@ -1053,10 +1078,16 @@ struct neap_gate_position neap_pacer_send_window(
     /* On a slow path, more small messages would only wait for longer. */
     uint64_t carried =
       p->base_rtt > SHORT_RTT ? (uint64_t)(p->measured_rate * (double)p->base_rtt) : 0;
-    window.bytes =
-      neap_min(neap_max(flights * p->max_window, window.bytes), NEAP_MAX_AUTO_WINDOW_BYTES);
-    window.messages = neap_min(neap_max(flights * carried / neap_pacer_size(0, 1), window.messages),
-      NEAP_MAX_AUTO_WINDOW_MESSAGES);
+    window.bytes = neap_min(neap_max(flights * p->max_window, window.bytes), MAX_FLIGHT_BYTES);
+    if (p->base_rtt > SHORT_RTT && p->mode != NEAP_CONGESTION_OFF) {
+      uint64_t held = REPAIR_ROUNDS * round_trip_bytes(p, p->rate_window);
+      window.bytes = neap_min(neap_max(held, window.bytes), NEAP_MAX_AUTO_WINDOW_BYTES);
+    }
+    uint64_t max_messages =
+      neap_min(MAX_FLIGHT_MESSAGES * neap_max(window.bytes, MAX_FLIGHT_BYTES) / MAX_FLIGHT_BYTES,
+        NEAP_MAX_AUTO_WINDOW_MESSAGES);
+    window.messages =
+      neap_min(neap_max(flights * carried / neap_pacer_size(0, 1), window.messages), max_messages);
   }
   if (configured.bytes) window.bytes = configured.bytes;
   if (configured.messages) window.messages = configured.messages;

@@ -83,6 +83,9 @@ struct neap_probe {
   uint64_t lateness; /* In a report: how long the probe has waited for late data. */
   uint64_t received; /* In a report: total bytes received when the probe arrived. */
   uint64_t clock;    /* The common clock. */
+  /* The sender's bytes per second, if it competes for a queue. In a report: that of another
+   * such sender to the same receiver. It is omitted if it is 0. */
+  uint64_t rate;
 };
 
 /* The queue in which the reports of one receiver wait. */
@@ -210,7 +213,8 @@ static inline bool neap_pacer_has_backlog(const struct neap_pacer *p)
 /* Returns the limits of a send window, which are `configured` as 0 where they are `auto`. A message
  * stays in the window until it has been repaired and acknowledged. On a long path, an automatic
  * limit therefore covers several round trips: in bytes of all that may be in flight, and in
- * messages of as many empty ones as the measured rate would carry. */
+ * messages of as many empty ones as the measured rate would carry. Beyond 64 MB, it grows only
+ * with the congestion window, so that only a stream that needs the memory takes it. */
 struct neap_gate_position neap_pacer_send_window(
   const struct neap_pacer *p, struct neap_gate_position configured);
 

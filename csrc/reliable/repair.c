@@ -15,6 +15,7 @@
 #define JGROUPS_RETRY_INTERVAL NEAP_MS(100)
 /* The limit of the random delay that keeps unicast NAKs from arriving all at once. A guess. */
 #define MAX_JITTER NEAP_MS(10)
+#define MAX_RATE_AGE NEAP_S(2) /* A sender with a backlog probes at least this often. */
 
 enum {
   /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
@@ -34,7 +35,8 @@ enum {
   LOSSES_BEFORE_COPIES = 3,
   MAX_COPIES = 3,
   MAX_HELD_PROBES = 32, /* Those of a round trip at 50 % loss. */
-  MAX_NAK_PACKETS = 32, /* Sent at a time; they cover 64 MB at the Ethernet MTU. */
+  /* Sent at a time. Unless they cover a whole window, the repairs of a fast stream fall behind. */
+  MAX_NAKS = 2 * NEAP_MAX_AUTO_WINDOW_MESSAGES / NEAP_SEQNOS_MAX,
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
   MIN_OUTSTANDING = 16,
   MAX_JGROUPS_OUTSTANDING = 2048,
@@ -131,10 +133,21 @@ static uint64_t find_echo(struct neap_gaps *g)
   return i > g->matured ? evidence_at(g, i - 1)->repairs : g->echo;
 }
 
+/* Records the `rate` of this sender, and returns a recent one of another sender, or 0. */
+static uint64_t exchange_rate(struct neap_gaps *g, uint64_t rate)
+{
+  struct neap_repair *r = g->repair;
+  if (r->latest_rate.slot != g->sender->slot) r->other_rate = r->latest_rate;
+  uint64_t lifetime = neap_min(4 * neap_max(rtt_of(g), INITIAL_RTT), MAX_RATE_AGE);
+  r->latest_rate = (struct neap_sender_rate){g->sender->slot, rate, now_of(g) + lifetime};
+  return now_of(g) < r->other_rate.expires_at ? r->other_rate.rate : 0;
+}
+
 static void answer_probe(struct neap_gaps *g, struct neap_probe probe, uint64_t lateness)
 {
   probe.lateness = lateness;
   probe.received = g->received_size;
+  if (probe.rate) probe.rate = exchange_rate(g, probe.rate);
   probe.clock = neap_pacer_sync_clock(g->repair->layer, probe.clock);
   g->repair->ops->send_report(g, &probe);
 }
@@ -307,7 +320,7 @@ static uint64_t send_naks(struct neap_gaps *g, uint64_t from, uint64_t to)
 {
   struct neap_repair *r = g->repair;
   struct neap_checkpoint echo = {.time = now_of(g), .repairs = find_echo(g)};
-  for (unsigned i = 0; i < MAX_NAK_PACKETS; i++) {
+  for (unsigned i = 0; i < MAX_NAKS; i++) {
     if (!(from = neap_window_missing(g->window, from, to))) return to;
     struct neap_msg *m = r->ops->new_nak(g, uses_echo(g) ? &echo : NULL);
     uint64_t last =

@@ -99,7 +99,7 @@ const struct neap_header *neap_known_header(uint16_t protocol, uint16_t class)
 /* These names must stay in the order of the type values in protocols.h. */
 static const char *const nak[] = {"msg", "xmit_req", "xmit_rsp", "highest", "ack", NULL};
 static const char *const nak_ext[] = {"mode", "purged", "window", "echo", "checkpoint", "start",
-  "parity", "parity_echo", "parity_offer", NULL};
+  "parity", "parity_echo", "parity_offer", "parity_end", NULL};
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};

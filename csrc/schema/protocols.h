@@ -315,11 +315,12 @@ enum neap_nak_variant { NEAP_NAK_VARIANT_2, NEAP_NAK_VARIANT_3, NEAP_NAK_VARIANT
  * no longer stored. WINDOW accompanies an ack and advertises the receive window. ECHO
  * accompanies a NAK, and CHECKPOINT answers it; see reliable/repair.h. START tells a new member
  * which messages it does not need. PARITY repairs any one message of a block. PARITY_OFFER offers
- * such repairs, and PARITY_ECHO is an ECHO that accepts them; see layers/nakack/parity.c. */
+ * such repairs, PARITY_ECHO is an ECHO that accepts them, and PARITY_END withdraws the offer; see
+ * layers/nakack/parity.c. */
 #define NEAP_NAK_EXT_HDR(FIELD, WHEN)                                                              \
   FIELD(u8, type,                                                                                  \
     "1 MODE, 2 PURGED, 3 WINDOW, 4 ECHO, 5 CHECKPOINT, 6 START, 7 PARITY, 8 PARITY_ECHO, "         \
-    "9 PARITY_OFFER")                                                                              \
+    "9 PARITY_OFFER, 10 PARITY_END")                                                               \
   WHEN(u32, epoch, type, NEAP_IN(1) | NEAP_IN(3) | NEAP_IN(6),                                     \
     "mode epoch, incremented by every mode change")                                                \
   WHEN(u8, mode, type, NEAP_IN(1) | NEAP_IN(6), "0 nak, 1 ack")                                    \
@@ -345,6 +346,7 @@ enum {
   NEAP_NAK_PARITY = 7,
   NEAP_NAK_PARITY_ECHO = 8,
   NEAP_NAK_PARITY_OFFER = 9,
+  NEAP_NAK_PARITY_END = 10,
 };
 
 /* Returns true if `ext`, which may be NULL, is the header that accompanies a NAK. */

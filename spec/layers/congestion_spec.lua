@@ -576,6 +576,17 @@ describe("congestion control", function()
     at_least(0.8, bytes / 8 / 30 / rate)
   end)
 
+  it("stops catching up with a faster sender that has another bottleneck", function()
+    form({ mbits = 10, rtt_ms = 40, queue = "50kB" }, { names = { "cho", "ann", "bob", "dan" } })
+    sim:set { from = "dan", to = "cho", capacity = "2500kB", queue = "100kB" }
+    sim:set { from = "ann", to = "bob", bottleneck = 0 }
+    flood("ann", "cho")
+    flood("dan", "cho")
+    flood("bob", "ann")
+    sim:run "10s"
+    assert.near(0.44, (goodput(30)), 0.1)
+  end)
+
   -- Senders that take each other's overflow for random loss retransmit each message three times.
   for _, case in ipairs {
     { senders = 4, apart = 0, seconds = 60, mbits = 0.256, rtt_ms = 50, queue = "16kB" },

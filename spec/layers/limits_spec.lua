@@ -65,20 +65,19 @@ describe("a value that only one member has", function()
 end)
 
 describe("the largest send window", function()
-  local MIB = 2 ^ 20
   for _, case in ipairs { { "unicast", "ufc", "bob" }, { "nakack", "mfc" } } do
-    local size, layer, flow, to = 64, unpack(case)
+    local size, layer, flow, to = 400, unpack(case)
     it("has a seqno for each of the smallest fragments #once: " .. layer, function()
       local g = group.new { names = { "ann", "bob" }, with = { [flow] = { max_credits = "1GB" },
         frag = { frag_size = "256B" },
-        [layer] = { window_bytes = size .. "MiB", congestion = "off" } } }
-      assert.error_matches(function() g.ann[layer].window_bytes = size + 1 .. "MiB" end, "outside")
-      g.ann.nakack.max_in_flight_bytes = "64MiB"
-      local warnings, sent, body = {}, 0, ("x"):rep(16 * MIB - 1000)
+        [layer] = { window_bytes = size .. "MB", congestion = "off" } } }
+      assert.error_matches(function() g.ann[layer].window_bytes = size + 1 .. "MB" end, "outside")
+      g.ann.nakack.max_in_flight_bytes = size .. "MB"
+      local warnings, sent, body = {}, 0, ("x"):rep(16e6 - 1000)
       g.ann:on("warning", function(warning) table.insert(warnings, warning.text) end)
       g.sim:partition({ "ann" }, { "bob" })
       g.sim:spawn(function()
-        while sent < 20 and g.ann:send(body, { to = to, loopback = false }) do sent = sent + 1 end
+        while sent < 40 and g.ann:send(body, { to = to, loopback = false }) do sent = sent + 1 end
       end)
       g.sim:run "1ms"
       assert.same({ size / 16, 0, {} }, { sent, g.ann.unicast.resets, warnings })

@@ -27,7 +27,7 @@ points.DIMENSIONS = {
 }
 local DIMENSIONS = points.DIMENSIONS
 
-local MAX_TCP_WINDOW = 4 * 2 ^ 20 -- The default maximum of tcp_wmem in Linux.
+points.MAX_TCP_WINDOW = 4 * 2 ^ 20 -- The default maximum of tcp_wmem in Linux.
 local CANDIDATES = 20 -- For each point of the grid. More make it hardly any smaller.
 
 -- ---- Names --------------------------------------------------------------------------------------
@@ -214,9 +214,9 @@ function points.one_way(point) return (point.rtt / 2 + point.jitter) / 1000 end
 --- Returns the window of a TCP connection. Like a kernel's, it is just enough to fill the path and
 --- the queue.
 function points.tcp_window(point)
-  if point.mbit == 0 then return MAX_TCP_WINDOW end
+  if point.mbit == 0 then return points.MAX_TCP_WINDOW end
   local window = points.capacity(point) * points.one_way(point) + points.queue(point)
-  return math.min(MAX_TCP_WINDOW, window)
+  return math.min(points.MAX_TCP_WINDOW, window)
 end
 
 --- Returns the number of members, other than its sender, that get a message.

@@ -14,7 +14,7 @@ local properties = {}
 properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
-local WINDOW_BYTES, WINDOW_MESSAGES = 64e6, 65536 -- The largest default send window.
+local WINDOW_BYTES, WINDOW_MESSAGES = 400e6, 262144 -- The largest default send window.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
@@ -36,7 +36,7 @@ local function rate_limit(point, rate)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
-    is_tcp and { "the kernel's window", points.tcp_window(point), points.one_way(point) } or nil }
+    is_tcp and { "the kernel's window", points.MAX_TCP_WINDOW, points.one_way(point) } or nil }
   local name
   for _, buffer in ipairs(buffers) do
     local limit = buffer_rate(point, buffer[2], buffer[3])

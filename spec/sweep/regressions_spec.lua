@@ -77,6 +77,17 @@ describe("loss recovery #once", function()
       seeds = 3, "mcast,members=32,size=80000,mbit=4,rtt=250,loss=42" },
     { "does not flood a slow member whose reports are lost in bursts", "R2.lossy", limit = 0.9,
       seeds = 9, "mcast,one,members=4,size=578,mbit=1.76,rtt=7,loss=10,burst=7" },
+    { "grows the send window to cover the repairs of a long, fast path", "R3.goodput", limit = 1,
+      is_long = true, "ucast,ack,size=30000,mbit=450,rtt=400,loss=15,reorder=5" },
+    { "lets the slower of two senders catch up", "R3.fairness", limit = 1, seeds = 3,
+      is_long = true, "mcast,ack,members=3,size=30000,mbit=100,rtt=100,jitter=3,loss=10,burst=8,"
+        .. "reorder=2,late=10" },
+    { "keeps a slow link busy while most reports are lost", "R3.goodput", limit = 1, seeds = 15,
+      "ucast,size=30000,mbit=1,jitter=3,loss=50,reorder=2" },
+    { "multicasts the repairs of an overflow that follows a delay", "R2.lossless", limit = 1.3,
+      "mcast,ack,members=26,size=2440,mbit=11,rtt=406,jitter=16.5,burst=5,reorder=5.43,late=13.2" },
+    { "does not repeat the first probe of a long TCP path many times", "R5", limit = 0.7,
+      "tcp,ucast,one,members=3,size=724,mbit=113,rtt=184,rate=244" },
   } do
     it(case[1], function()
       local check, results = case[2], {}

@@ -126,7 +126,7 @@ local WARM_UP_RATE = 20
 -- limits. It would otherwise measure the recovery from slow start, or the wait for one repair.
 local MAX_DRIFT, LENGTHS = 1.5, { 1, 2, 4 }
 local MAX_DELIVERIES = 500000 -- A trial that has cost this much does not continue.
-local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Half of the largest default window.
+local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Larger flights cost too much.
 -- In-order delivery stalls for several round trips at a time, and then catches up at once. Over a
 -- few flights, its rate can therefore be half or 1.5 times what the link carries.
 local PRECISE_FLIGHTS, PRECISE_MESSAGES = 40, 6

@@ -46,7 +46,7 @@ const struct neap_attr neap_flow_attrs[] = {
       "then blocks for `max_block_time`, once for each of them. The value `auto` (0) means 4MB. "
       "Among Neap members, it grows to what the receivers process in three round trips, "
       "including the retries that loss requires, and one "
-      "more message, up to 64MB, except with virtual synchrony. Only a number at the sender "
+      "more message, up to 400MB, except with virtual synchrony. Only a number at the sender "
       "prevents that. The last message sent can exceed the limit. So can those that arrive "
       "behind a lost one: by `max_credits`, or with `auto` up to the sender's `window_bytes`."},
   {NEAP_PARAM, "min_threshold", AT(min_threshold), "", 400000, 0, 900000, .type = NEAP_REAL,

@@ -136,7 +136,8 @@ static const struct neap_attr nakack_attrs[] = {
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
     .doc = "Maximum total size of the sent multicasts retained for retransmission. Sends block at "
            "this limit. Lowering it discards nothing. The value `auto` (0) means six times "
-           "`max_in_flight_bytes`, from 12MB to 64MB, and 12MB with virtual synchrony."},
+           "`max_in_flight_bytes`, from 12MB to 64MB. On a long, fast path over UDP, it grows to "
+           "twelve congestion windows, up to 400MB. It is 12MB with virtual synchrony."},
   {NEAP_PARAM, "max_in_flight_bytes", AT(params.max_in_flight_bytes), "bytes", 0, 0,
     NAKACK_MAX_WINDOW_BYTES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of multicast bytes sent but not yet received by every member. Sends "
@@ -153,7 +154,7 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "window_messages", AT(params.window.messages), "messages", 0, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
-           "The value `auto` (0) means 16384. On a long, fast path it grows up to 65536, except "
+           "The value `auto` (0) means 16384. On a long, fast path it grows up to 262144, except "
            "with virtual synchrony or a JGroups member. "
            "In ack mode, also the number of fragments that JGroups members have room for."},
   {NEAP_PARAM, "max_xmit_req_size", AT(repair.max_xmit_req_size), "seqnos", NEAP_SEQNOS_MAX, 64,

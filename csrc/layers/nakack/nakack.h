@@ -47,13 +47,13 @@ enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
 
 enum {
   /* Upper limit of the parameters that are given in bytes, such as window_bytes. */
-  NAKACK_MAX_WINDOW_BYTES = 64 << 20,
+  NAKACK_MAX_WINDOW_BYTES = NEAP_MAX_AUTO_WINDOW_BYTES,
   /* Upper limit of window_messages. The slots of a window of this size take 2 MB. */
-  NAKACK_MAX_WINDOW_MESSAGES = 1 << 18,
+  NAKACK_MAX_WINDOW_MESSAGES = NEAP_MAX_AUTO_WINDOW_MESSAGES,
   /* Maximum range of seqnos in a send or receive window. A receiver accepts up to twice the largest
    * send window, and NEAP_FRAG_COUNT_MAX fragments. The rest is headroom for multicasts sent by
    * protocol layers, which never block. */
-  NAKACK_MAX_WINDOW_SPAN = 1 << 20,
+  NAKACK_MAX_WINDOW_SPAN = NEAP_RECEIPTS_SPAN,
 };
 _Static_assert(
   NEAP_GATE_SEQNOS(NAKACK_MAX_WINDOW_BYTES, NAKACK_MAX_WINDOW_MESSAGES) <= NAKACK_MAX_WINDOW_SPAN,
@@ -262,7 +262,14 @@ struct nakack_sender {
     uint64_t requested_bytes, max_len; /* Of the messages that were requested for the first time. */
     double requested;                  /* Their mean fraction in the earlier samples. */
   } parity_sample;
-  uint64_t fast_until;      /* Until then, the stream counts as too fast for parity. */
+  uint64_t fast_until; /* The stream may be limited by CPU time until then. */
+  /* The period for which such a stream keeps one method of repair. */
+  struct nakack_parity_phase {
+    enum { NAKACK_BASELINE, NAKACK_TRIAL, NAKACK_SETTLED, NAKACK_PHASES } kind; /* In turn. */
+    uint64_t count, time; /* The seqnos sent, and the time without pauses. */
+    double previous_rate; /* Seqnos per nanosecond in the phase before. */
+    bool uses_parity;
+  } parity_phase;
   uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */

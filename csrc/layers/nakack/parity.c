@@ -11,6 +11,8 @@
  *       |---- PARITY, PARITY, PARITY -------------->|   by multicast; one is lost
  *       |<--- NAK {300, 310, 320}, held {2} --------|
  *       |---- PARITY ------------------------------>|   recovers all three
+ *       |<--- NAK {900}, held {0} ------------------|   after the sender has stopped using parity
+ *       |---- PARITY_END, 900 --------------------->|   discards its blocks
  *
  * Parity messages are numbered like other repairs (reliable/repair.h), so the echo in a NAK shows
  * which of them may still arrive. A NAK still lists all that is missing. The sender can therefore
@@ -40,9 +42,10 @@
 /* The sender keeps using parity for at least this long after it was worthwhile, and a receiver
  * expects more for as long. Loss fluctuates, and a restart costs the retransmissions of a block. */
 #define ACTIVE_TIME NEAP_S(5)
-/* In bytes per second. Coding doubles the CPU time per packet, so it would halve the rate of a
- * stream that the CPUs limit. A slower stream is assumed to leave them enough time. */
-#define MAX_RATE 20e6
+/* In bytes per second. Coding doubles the CPU time per packet, so it halves the rate of a stream
+ * that the CPUs limit. A slower stream is assumed to leave them enough time. */
+#define FAST_RATE 20e6
+#define MIN_TRIAL_TIME (SMOOTHED_SAMPLES * SAMPLE_TIME) /* One sample is too noisy. */
 #define SAMPLE_TIME NEAP_MS(100) /* Long enough to even out bursts and scheduling. */
 /* On a slow link, a repair waits this long for the rest of its block. The next NAK then gets parity
  * for the part that has been sent. */
@@ -63,9 +66,13 @@ enum {
   SAMPLE_MESSAGES = NEAP_BLOCK_SIZE / 2,     /* Fewer say too little about the loss. */
   SMOOTHED_SAMPLES = 3,                      /* More would delay the start of parity. */
   MIN_WINDOW_MESSAGES = 4 * NEAP_BLOCK_SIZE, /* A smaller send window fills while repairs wait. */
-  MAX_BLOCKS = NEAP_MAX_AUTO_WINDOW_MESSAGES / NEAP_BLOCK_SIZE,
-  SPARE_PARITY = 2, /* Added to each answer, because a random symbol can be redundant. */
-  NO_PARITY = 255,  /* In `held`: the receiver cannot decode this block. */
+  /* The limits for the blocks of one sender. Beyond them, its messages are retransmitted. */
+  MAX_BLOCKS = 256,
+  MAX_BYTES = 64000000,
+  TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
+  TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
+  SPARE_PARITY = 2,    /* Added to each answer, because a random symbol can be redundant. */
+  NO_PARITY = 255,     /* In `held`: the receiver cannot decode this block. */
 };
 
 struct block {
@@ -170,7 +177,7 @@ static struct block *find_block(struct nakack *n, struct stream *s, uint64_t seq
   struct parity *p = s->parity;
   struct block **link = &p->blocks;
   uint64_t first = first_of(seqno);
-  if (p->bytes > NEAP_MAX_AUTO_WINDOW_BYTES) return NULL;
+  if (p->bytes > MAX_BYTES) return NULL;
   while (*link && (*link)->first > first) link = &(*link)->next;
   if (*link && (*link)->first == first) return (*link)->has_failed ? NULL : *link;
   if (!is_active(n, s) || (s != n->own && first <= s->win.hd)) return NULL;
@@ -273,6 +280,32 @@ static bool is_worthwhile(const struct nakack *n)
   return fmin(sample->requested, sum) - fmax(max, limiting_loss) > MIN_SAVING;
 }
 
+static uint64_t trial_time(const struct nakack *n)
+{
+  return neap_max(TRIAL_ROUNDS * n->pacer.base_rtt, MIN_TRIAL_TIME);
+}
+
+/* Returns true if a fast stream should use parity, given that its last `count` messages took
+ * `elapsed`. Only a trial shows whether the links or the CPUs limit it, so it regularly tries the
+ * other method, and keeps the faster one. */
+static bool choose_method(struct nakack *n, uint64_t count, uint64_t elapsed)
+{
+  struct nakack_parity_phase *phase = &n->sender.parity_phase;
+  if (phase->kind == NAKACK_BASELINE) phase->uses_parity = is_active(n, n->own);
+  if (elapsed > 2 * SAMPLE_TIME) return phase->uses_parity; /* The stream has paused. */
+  phase->count += count;
+  phase->time += elapsed;
+  if (phase->time < trial_time(n) * (phase->kind == NAKACK_SETTLED ? TRIAL_INTERVAL : 1))
+    return phase->uses_parity;
+  double rate = (double)phase->count / (double)phase->time;
+  bool switches =
+    phase->kind == NAKACK_BASELINE || (phase->kind == NAKACK_TRIAL && rate < phase->previous_rate);
+  *phase = (struct nakack_parity_phase){.kind = (phase->kind + 1) % NAKACK_PHASES,
+    .uses_parity = phase->uses_parity != switches,
+    .previous_rate = rate};
+  return phase->uses_parity;
+}
+
 /* If the sample is complete, decides whether to use parity, and starts the next one. */
 static void evaluate_sample(struct nakack *n)
 {
@@ -284,10 +317,14 @@ static void evaluate_sample(struct nakack *n)
   /* Requests come in bursts, and often belong to the messages of the previous sample. */
   double requested = (double)sample->requested_bytes / (double)neap_max(count * sample->max_len, 1);
   sample->requested += (requested - sample->requested) / SMOOTHED_SAMPLES;
-  if ((double)(sent - sample->sent) > MAX_RATE * (double)elapsed / NEAP_S(1)) {
-    n->sender.fast_until = now + ACTIVE_TIME;
+  /* Parity itself can make a stream slow, which must not prevent the next trial. */
+  if ((double)(sent - sample->sent) > FAST_RATE * (double)elapsed / NEAP_S(1))
+    n->sender.fast_until = now + ACTIVE_TIME + TRIAL_INTERVAL * trial_time(n);
+  bool saves_repairs = is_worthwhile(n);
+  if ((saves_repairs || is_active(n, n->own)) && now < n->sender.fast_until &&
+      !choose_method(n, count, elapsed)) {
     nakack_parity_free(n->own);
-  } else if (now >= n->sender.fast_until && is_worthwhile(n)) {
+  } else if (saves_repairs) {
     /* On a slow link, a sample takes several seconds. */
     activate(n, n->own, ACTIVE_TIME + 2 * neap_min(elapsed, ACTIVE_TIME));
   }
@@ -307,12 +344,13 @@ struct neap_slice nakack_parity_on_nak(struct nakack *n, const struct neap_msg *
       stack->transport.packet_body > MAX_BODY || !n->pacer.paths)
     return (struct neap_slice){0};
   evaluate_sample(n);
-  if (!is_active(n, n->own)) return (struct neap_slice){0};
-  if (ext->type == NEAP_NAK_PARITY_ECHO) return ext->held;
-  struct neap_msg *offer = neap_msg_new_internal(&n->layer, m->from, NEAP_OOB | NEAP_NO_FC);
-  *neap_nak_ext_hdr_put(offer, &n->layer) =
-    (struct neap_nak_ext_hdr){.type = NEAP_NAK_PARITY_OFFER};
-  neap_pass_down_msg(&n->layer, offer);
+  bool expects_parity = ext->type == NEAP_NAK_PARITY_ECHO;
+  if (expects_parity == is_active(n, n->own))
+    return expects_parity ? ext->held : (struct neap_slice){0};
+  struct neap_msg *notice = neap_msg_new_internal(&n->layer, m->from, NEAP_OOB | NEAP_NO_FC);
+  *neap_nak_ext_hdr_put(notice, &n->layer) =
+    (struct neap_nak_ext_hdr){.type = expects_parity ? NEAP_NAK_PARITY_END : NEAP_NAK_PARITY_OFFER};
+  neap_pass_down_msg(&n->layer, notice);
   return (struct neap_slice){0};
 }
 

@@ -396,6 +396,8 @@ static void on_notice(
     if (is_remote && s->replay) neap_gaps_on_checkpoint(&s->replay->gaps, &checkpoint, !m->to);
   } else if (ext->type == NEAP_NAK_PARITY_OFFER) {
     if (is_remote) nakack_parity_on_offer(n, s);
+  } else if (ext->type == NEAP_NAK_PARITY_END) {
+    if (is_remote) nakack_parity_free(s);
   } else if (ext->type == NEAP_NAK_PARITY) {
     struct neap_batch recovered = {0};
     if (is_remote && n->layer.view) nakack_parity_receive(n, s, m, &recovered);

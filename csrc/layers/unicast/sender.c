@@ -172,7 +172,13 @@ static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
  * requests and never acks can fill the window. The connection is reset in that case. */
 static void reserve_window(struct unicast *u, struct peer *p, uint32_t count)
 {
-  if (p->out.window.stored + p->pacer.queue.count + count > NEAP_UNI_SEQNOS)
+  /* Non-members can be many, and their automatic windows do not grow. */
+  uint64_t max = NEAP_UNI_SEQNOS;
+  if (!p->is_member) {
+    struct neap_gate_position window = send_window(u, p);
+    max = neap_max(max / 4, NEAP_GATE_SEQNOS(window.bytes, window.messages));
+  }
+  if (p->out.window.stored + p->pacer.queue.count + count > max)
     neap_unicast_close_send(u, p, true);
 }
 

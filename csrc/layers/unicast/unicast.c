@@ -92,7 +92,7 @@ static const struct neap_attr unicast_attrs[] = {
     NEAP_UNI_MESSAGES_MAX, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of unacked messages per peer; further sends block. Lowering it does "
            "not affect messages in flight. The value `auto` (0) means 16384. On a long, fast "
-           "path it grows up to 65536, except with virtual synchrony or for a JGroups "
+           "path it grows up to 262144, except with virtual synchrony or for a JGroups "
            "member. With UNICAST4, also the number of fragments that such a member has room for."},
   {NEAP_PARAM, "window_bytes", AT(params.window.bytes), "bytes", 0, 1000, NEAP_UNI_BYTES_MAX,
     .live = NEAP_NOW, .words = "auto=0", .visibility = NEAP_COMMON,
@@ -100,7 +100,8 @@ static const struct neap_attr unicast_attrs[] = {
       "Maximum unacked payload bytes per peer; further sends block. A receiver acks without "
       "delay once an eighth of this amount is unacked (a quarter in nak mode). The value "
       "`auto` (0) means six times the bytes that may be in flight (see "
-      "`nakack.max_in_flight_bytes`), from 12MB to 64MB, and 12MB with virtual synchrony. For a "
+      "`nakack.max_in_flight_bytes`), from 12MB to 64MB. On a long, fast path over UDP, it grows "
+      "to twelve congestion windows, up to 400MB. It is 12MB with virtual synchrony. For a "
       "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
   {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
     NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,

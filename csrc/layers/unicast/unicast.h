@@ -14,10 +14,13 @@
 #include "schema/protocols.h"
 
 /* Upper limits of the parameters window_bytes and window_messages. */
-enum { NEAP_UNI_BYTES_MAX = 64 << 20, NEAP_UNI_MESSAGES_MAX = 1 << 16 };
+enum {
+  NEAP_UNI_BYTES_MAX = NEAP_MAX_AUTO_WINDOW_BYTES,
+  NEAP_UNI_MESSAGES_MAX = NEAP_MAX_AUTO_WINDOW_MESSAGES,
+};
 
 /* Capacity of a send or receive window, in seqnos. Slots are allocated on demand. */
-enum { NEAP_UNI_SEQNOS = 1 << 19 };
+enum { NEAP_UNI_SEQNOS = NEAP_RECEIPTS_SPAN };
 _Static_assert(NEAP_GATE_SEQNOS(NEAP_UNI_BYTES_MAX, NEAP_UNI_MESSAGES_MAX) <= NEAP_UNI_SEQNOS,
   "application sends must not overflow the window");
 

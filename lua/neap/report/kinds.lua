@@ -31,7 +31,7 @@ kinds.doc = {
 local HEADER_KINDS = {
   nakack = { msg = "data", xmit_req = "request", xmit_rsp = "retransmission",
     highest = "announcement", ack = "ack", mode = "control", purged = "ack", checkpoint = "ack",
-    parity = "retransmission", parity_offer = "ack" },
+    parity = "retransmission", parity_offer = "ack", parity_end = "ack" },
   unicast = { data = "data", xmit_req = "request", send_first = "request", ack = "ack",
     stable = "ack", empty = "announcement", none = "ack", probe = "announcement", report = "ack",
     highest = "announcement", checkpoint = "ack", echo = false, [true] = "control" },

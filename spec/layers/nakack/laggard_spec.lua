@@ -120,13 +120,15 @@ describe("a receiver that holds back a sender", function()
     for _, fault in ipairs(FAULTS) do
       it(("is named on %s in %s mode: %s at %s"):format(stack, mode, fault.cause, slow), function()
         local g = new_group(stack, mode)
-        -- So much loss stalls TCP for seconds.
-        local cause = stack == "tcp" and fault.cause == "loss" and "nothing arrives" or fault.cause
         fault.apply(g, slow)
         flood(g, "bob"):run "3s"
         assert.same({}, warnings(g))
         g:run "12s"
         assert.equal(1, #warnings(g))
+        local cause = fault.cause
+        if stack == "tcp" and cause == "loss" then -- TCP then stalls or trickles by chance.
+          cause = warnings(g)[1]:match "nothing arrives" or "slow link"
+        end
         expect.has(warnings(g)[1], slow .. " holds back this member's multicasts: " .. cause)
         expect.has(info_labels(g.bob), ('value="%s"'):format(slow))
         assert.is_true(g.bob.nakack.held_back_time > 3e9)

@@ -15,7 +15,7 @@ end
 
 describe("nakack", function()
   it("rejoins when unacknowledged internal multicasts fill the send window #once", function()
-    local BURST, SPAN = 2 ^ 13, 2 ^ 20
+    local BURST, SPAN = 2 ^ 13, 2 ^ 21
     local g = start("flood", function(self)
       for _ = 1, BURST do self:pass_down(self:new { loopback = false }) end
     end)

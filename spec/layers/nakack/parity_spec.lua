@@ -102,6 +102,37 @@ describe("repair by parity", function()
     end)
   end
 
+  describe("on a fast link #once", function()
+    -- Returns the group after its first trial, and the share of parity among later repairs.
+    local function run(parity_delay)
+      local g = form(6, { capacity = "30MB", queue = "300kB", latency = "2ms", checking = false })
+      if parity_delay then g.sim:delay { layer = "nakack", type = "parity", by = parity_delay } end
+      local body, layer = ("x"):rep(1200), g.m1.nakack
+      g.sim:spawn(function() repeat until not g.m1:send(body) end)
+      g.sim:run "1.5s"
+      local parity, repairs = layer.parity_sent, layer.xmit_rsps_sent
+      assert.is_true(parity > 0)
+      g.sim:run "500ms"
+      return g, (layer.parity_sent - parity) / (layer.xmit_rsps_sent - repairs)
+    end
+
+    it("is kept if it is faster", function()
+      group.each_seed(1, function() assert.is_true(select(2, run()) > 0.9) end)
+    end)
+
+    it("ends at the sender and the receivers if it is slower", function()
+      group.each_seed(1, function()
+        local g, share = run "30ms"
+        assert.equal(0, share)
+        -- Only a receiver that has stopped coding can still request repairs.
+        g.sim:drop { layer = "nakack", type = "parity_echo" }
+        local count = #g.bodies.m2
+        g.sim:run "500ms"
+        assert.is_true(#g.bodies.m2 - count > 3000)
+      end)
+    end)
+  end)
+
   it("retransmits to a member that gets no parity", function()
     group.each_seed(2, function(seed)
       local g = form(5, { seed = seed })
