@@ -164,7 +164,7 @@ describe("repair by parity", function()
 
   it("does not wait for the end of a block that takes ten seconds", function()
     group.each_seed(2, function(seed)
-      local g = form(8, { seed = seed, capacity = "40kB", queue = "8kB", loss = 0.1 })
+      local g = form(12, { seed = seed, capacity = "40kB", queue = "8kB", loss = 0.1 })
       flood(g, 3000)
       g.sim:run "20s"
       for _ = 1, 12 do
