@@ -496,6 +496,8 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
   uint32_t size = (uint32_t)neap_max(f->effective_frag_size, (len - 1) / NEAP_FRAG_COUNT_MAX + 1);
   uint32_t charge = m->charge;
   uint32_t count = (len + size - 1) / size;
+  /* If the packets limit the size, fragments are equal. Parity would not cover a small one. */
+  if (size < f->frag_size) size = (len + count - 1) / count;
   struct neap_frag_hdr hdr = {
     .id = ++f->next_id, .count = count, .encoded = encoded, .type = m->type};
   NEAP_ASSERT(count <= NEAP_FRAG_COUNT_MAX);

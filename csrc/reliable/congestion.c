@@ -25,7 +25,11 @@ enum {
   RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
   SHARE_PACKETS = 8,      /* Ordinary growth soon evens out this difference between two windows. */
-  RATE_PACKETS = 64,      /* A smaller window gives too noisy a rate to be limited by it. */
+  /* Each confirmation of a plateau after the first allows this many more round trips of cruising.
+   * They delay the use of capacity that has become free. */
+  CRUISE_ROUNDS = 8,
+  MAX_CONFIRMATIONS = 5,
+  RATE_PACKETS = 64, /* A smaller window gives too noisy a rate to be limited by it. */
 };
 
 /* After loss, a test starts at this fraction of the capacity, and the plateau is there too. */
@@ -34,14 +38,18 @@ enum {
 #define DELAY_BETA 0.95
 /* Fast growth ends at this many bandwidth-delay products: BBR's cwnd_gain times the pacing gain. */
 #define WINDOW_GAIN 2.2
-#define FURTHER_BETA 0.6    /* Each further reduction in a test leaves this fraction. */
-#define GROWTH 0.4          /* Of the distance from the plateau, per round trip. */
-#define MIN_GROWTH 0.1      /* Of the square root of the window in packets, per round trip. */
-#define CATCH_UP_GAIN 0.1   /* Of the distance from a faster sender, per round trip. */
-#define CATCH_UP_DECAY 0.75 /* Of that gain, per test by which the sender has not yielded. */
-#define YIELDED_RATE 0.97   /* It has yielded if its rate has fallen below this fraction. */
-#define OVERLOAD_LOSS 0.7   /* Clearly above NEAP_MAX_RANDOM_LOSS. */
-#define OUTAGE_LOSS 0.75    /* More, during a silence, says nothing about the capacity. */
+#define FURTHER_BETA 0.6      /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4            /* Of the distance from the plateau, per round trip. */
+#define SLOW_GROWTH 0.02      /* Of the window: the most on a full path, and otherwise the least. */
+#define MIN_GROWTH 0.1        /* Of the square root of the window in packets, per round trip. */
+#define CATCH_UP_GAIN 0.1     /* Of the distance from a faster sender, per round trip. */
+#define CATCH_UP_DECAY 0.75   /* Of that gain, per test by which the sender has not yielded. */
+#define YIELDED_RATE 0.97     /* It has yielded if its rate has fallen below this fraction. */
+#define SAME_PLATEAU 0.5      /* The lowest ratio at which one plateau confirms another. */
+#define CRUISE_GAIN 1.08      /* Of the plateau; about halfway to the capacity. */
+#define CRUISE_LOSS (1 / 30.) /* Cruising ends when the overflow is this part of what was sent. */
+#define OVERLOAD_LOSS 0.7     /* Clearly above NEAP_MAX_RANDOM_LOSS. */
+#define OUTAGE_LOSS 0.75      /* More, during a silence, says nothing about the capacity. */
 /* A short outage has more loss than this, in a sample that covers this part of the window. */
 #define SHORT_OUTAGE_LOSS 0.5
 #define SHORT_OUTAGE_WINDOW 0.75
@@ -157,14 +165,17 @@ static void start_test(struct update u, bool by_loss)
     .window = c->window,
     .plateau = c->plateau,
     .delivered = (uint64_t)delivered,
+    .overflow = fmax(u.e->suspect.lost - random_loss * u.e->suspect.sent, 0),
     .rtt = fmax(u.e->rtt, u.e->latest_rtt), /* The mean lags behind a step of the route. */
     .max_loss = by_loss ? (random_loss + neap_loss_fraction(u.e->suspect)) / 2 : 1,
     .max_rtt = delay > 0 ? u.e->rtt - delay / 2 : INFINITY};
   /* A queue that has only just appeared may be a single late report. */
   if (by_loss && fmin(u.previous_rtt, u.e->rtt) <= u.e->base_rtt + u.e->base_rtt / 32) {
     double elapsed = (double)(u.sample->now - c->doubted_at);
+    bool has_cruised = c->confirmations > 1; /* That has delayed the recurrence. */
     c->test.is_doubtful =
-      !c->doubted_at || elapsed > RECURRENCE_ROUNDS * neap_estimate_round_trip(u.e);
+      !has_cruised &&
+      (!c->doubted_at || elapsed > RECURRENCE_ROUNDS * neap_estimate_round_trip(u.e));
     c->doubted_at = u.sample->now;
   }
   /* The first reduction is often caused by other senders, and must not make this one starve. */
@@ -173,6 +184,21 @@ static void start_test(struct update u, bool by_loss)
   c->state = NEAP_CONGESTION_TESTING;
   c->is_congested = by_loss;
   reduce(u, fmax(by_loss ? BETA * delivered : DELAY_BETA * capacity, min));
+}
+
+/* Decides how long the window stays at the plateau of the test that has just ended. */
+static void plan_cruise(struct neap_congestion *c, bool has_ended_loss)
+{
+  double low = (double)neap_min(c->plateau, c->test.plateau);
+  double high = (double)neap_max(c->plateau, c->test.plateau);
+  if (!has_ended_loss || low <= SAME_PLATEAU * high) {
+    c->confirmations /= 2;
+    c->cruise_bytes = 0;
+    return;
+  }
+  if (c->confirmations < MAX_CONFIRMATIONS) c->confirmations++;
+  c->cruise_bytes = neap_min((uint64_t)(c->test.overflow / CRUISE_LOSS),
+    CRUISE_ROUNDS * (c->confirmations - 1) * c->plateau);
 }
 
 static void update_testing(struct update u)
@@ -207,6 +233,7 @@ static void update_testing(struct update u)
     c->plateau = c->test.plateau;
     c->is_congested = false;
   }
+  plan_cruise(c, c->test.by_loss && !persists);
   if (c->test.is_doubtful && !neap_estimate_is_queued(e)) c->plateau = c->test.plateau;
   c->state = NEAP_CONGESTION_GROWING;
   c->delayed_since = 0;
@@ -249,18 +276,28 @@ static bool is_path_full(struct update u)
 static void grow(struct update u, double suspicion)
 {
   double window = (double)u.c->window, plateau = (double)u.c->plateau, step = plateau - window;
+  if (u.c->cruise_bytes && u.c->plateau && window >= CRUISE_GAIN * plateau && !(deficit(u) > 0)) {
+    u.c->cruise_bytes -= neap_min(u.sample->bytes, u.c->cruise_bytes);
+    return;
+  }
   if (window > plateau) {
     step = u.c->plateau ? GROWTH * (window - plateau) : window;
     /* Fast growth at a queue would only overflow it (compare HyStart++, RFC 9406). */
-    if (is_path_full(u)) step = fmin(step, window / (u.c->plateau ? 50 : 8));
+    if (is_path_full(u)) step = fmin(step, u.c->plateau ? SLOW_GROWTH * window : window / 8);
   }
-  if (suspicion > SUSPICIOUS) step = 0;
+  if (!is_path_full(u)) step = fmax(step, SLOW_GROWTH * window);
+  /* A small sender is often one of many, whose overflows look like random loss. */
+  bool is_large = window > RATE_PACKETS * u.packet;
+  bool seeks_bottleneck = is_large && !u.c->plateau && !neap_estimate_is_queued(u.e);
+  /* Without any sign of a bottleneck, growing settles a suspicion sooner than waiting does. */
+  if (suspicion > SUSPICIOUS) step = seeks_bottleneck ? step / 2 : 0;
   /* These steps favour small windows, so that senders converge to equal shares. A whole packet per
    * round trip, as in RFC 9002, would be too much for many senders with a few packets each. */
   step += MIN_GROWTH * sqrt(window * u.packet) + fmin(u.packet, window / 16);
   /* With large windows, those steps alone would take hundreds of round trips. */
   step += u.c->catch_up_gain * fmin(deficit(u), window);
   double rounds = (double)u.sample->bytes * (1 - neap_loss_fraction(u.sample->loss)) / window;
+  if (seeks_bottleneck) rounds /= 1 - neap_estimate_random_loss(u.e);
   u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));
 }
 
@@ -276,7 +313,9 @@ static void update_growing(struct update u)
   c->other_peak = fmax(c->other_peak, u.sample->other_rate);
   /* The value halves in about five round trips. */
   c->max_passed -= neap_min(u.sample->bytes, c->max_passed) / 8;
-  c->max_passed = neap_max(c->max_passed, (uint64_t)(used_window(u) * passed_part(u)));
+  double unqueued_rtt = fmin(u.e->base_rtt, u.e->rtt) + u.e->lateness;
+  double sent = fmin(neap_estimate_rate(u.e) * unqueued_rtt, (double)c->window);
+  c->max_passed = neap_max(c->max_passed, (uint64_t)(sent * passed_part(u)));
   if (!is_queue_too_long(u))
     c->delayed_since = 0;
   else if (!c->delayed_since)
@@ -369,7 +408,7 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (is_off) return;
   scale_windows(c, neap_estimate_round_trip(u.e) / (u.e->rtt + previous_lateness));
   /* A longer route holds more. */
-  if (u.e->min_rtt > previous_min_rtt + u.e->deviation) c->plateau = 0;
+  if (u.e->min_rtt > previous_min_rtt + u.e->deviation) c->plateau = c->confirmations = 0;
   c->was_delayed |= neap_estimate_is_delayed(u.e);
   if (!sample->bytes) return;
   /* Data that was sent before a reduction says nothing about its effect. */
@@ -394,9 +433,19 @@ bool neap_congestion_is_overflowing(const struct neap_congestion *c)
                               neap_estimate_random_loss(&c->estimate) < NEGLIGIBLE_LOSS);
 }
 
+bool neap_congestion_may_share_overflow(
+  const struct neap_congestion *c, const struct neap_congestion *other)
+{
+  /* A test without an earlier plateau ends slow start, whose overflow outweighs any random loss. */
+  return neap_congestion_is_overflowing(other) && other->window < other->plateau &&
+         (!other->test.plateau || neap_estimate_random_loss(&c->estimate) < NEGLIGIBLE_LOSS);
+}
+
 bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now)
 {
   const struct neap_estimate *e = &c->estimate;
   if (neap_estimate_queue_age(e, now) >= NEAP_DRAIN_QUEUE_AGE) return neap_estimate_is_lossy(e);
+  /* A queue that has been clearly longer was not full at those losses. */
+  if (e->safe_rtt > e->random_rtt + e->random_rtt / 16 + 2 * e->deviation) return false;
   return e->random.lost > DRAIN_PACKETS * e->packet && neap_loss_fraction(e->random) > DRAIN_LOSS;
 }

@@ -29,6 +29,11 @@
  * Loss that comes without a queue and ends by itself is mostly a burst, or data that was late.
  * It lowers the plateau only if it recurs soon, as it does at a policer or a very short queue.
  *
+ * Such a bottleneck gives no warning, and neither does a queue that jitter hides. Each attempt to
+ * exceed it loses dozens of packets. When several tests have found the same plateau, the window
+ * therefore cruises just above it until that loss is a small part of the traffic (compare
+ * ProbeBW_CRUISE in BBR). Capacity that becomes free is noticed up to 32 round trips later.
+ *
  * A sender that starts behind a full queue takes that for the empty path, and its overflow for
  * random loss. With much random loss, the controller therefore asks its user to drain the path, as
  * BBR does in ProbeRTT (draft-ietf-ccwg-bbr). So it does after seeing loss and a queue for a long
@@ -88,6 +93,9 @@ struct neap_congestion {
   uint64_t sampled_at;    /* `sent_at` of the previous sample. */
   uint64_t delayed_since; /* Since when the queue has been too long, or 0. */
 
+  uint32_t confirmations; /* The recent tests of loss that have found the same plateau again. */
+  uint64_t cruise_bytes;  /* What remains to be sent at the plateau before the window grows. */
+
   /* The highest rate of another sender since the latest test, and the lowest such peak since this
    * sender fell behind. */
   double other_peak, min_other_peak;
@@ -100,6 +108,7 @@ struct neap_congestion {
     uint32_t reductions;      /* After the first. */
     uint64_t window, plateau; /* The values to restore. */
     uint64_t delivered;       /* The part of the window that was neither lost nor queued. */
+    double overflow;          /* The bytes that were lost beyond the random loss. */
     double rtt;               /* At the start. */
     double max_loss, max_rtt; /* Above these, the symptom is still there. */
   } test;
@@ -114,6 +123,10 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
 
 /* Returns true if a packet that is missing now was probably dropped by a full queue. */
 bool neap_congestion_is_overflowing(const struct neap_congestion *c);
+
+/* Returns true if `other` is recovering from an overflow, which best explains a loss at `c`. */
+bool neap_congestion_may_share_overflow(
+  const struct neap_congestion *c, const struct neap_congestion *other);
 
 /* Returns true if the controller needs samples that are marked `is_drained`. */
 bool neap_congestion_needs_drain(const struct neap_congestion *c, uint64_t now);

@@ -38,6 +38,7 @@ enum {
 #define LOSS_THRESHOLD 0.02
 /* A sender that has measured no random loss may lose this fraction of MAX_SUSPECT_PACKETS. */
 #define MAX_EXCUSED_LOSS 0.1
+#define RARE_LOSS 0.05          /* With more random loss, bursts often coincide with high jitter. */
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
 #define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
@@ -59,6 +60,14 @@ static double fitting_part(double old, double added, double memory)
 static bool exceeds_jitter(const struct neap_estimate *e, double rtt)
 {
   return rtt > e->min_rtt + e->min_rtt / 32 + 3 * e->deviation + RESOLUTION;
+}
+
+/* Returns true if the mean RTT `rtt` is as high as at recent congestion, and somewhat above that of
+ * the empty path. A whole queue can be shorter than the jitter. */
+static bool may_hide_queue(const struct neap_estimate *e, double rtt)
+{
+  return e->safe_rtt > 0 && rtt > e->safe_rtt &&
+         rtt > e->min_rtt + e->min_rtt / 16 + HOST_DELAY + e->deviation / 2;
 }
 
 static bool may_overflow(const struct neap_estimate *e, double rtt)
@@ -203,7 +212,8 @@ void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, doub
     e->random_rtt = 0;
   }
   double rtt = fmax(e->rtt, previous_rtt); /* The loss may precede a drop of the RTT. */
-  if (!is_below_capacity || e->unconfirmed || may_overflow(e, rtt)) return;
+  if (!is_below_capacity || e->unconfirmed || may_overflow(e, rtt) || may_hide_queue(e, rtt))
+    return;
   accumulate(&e->random, loss, fitting_part(e->random.sent, loss.sent, memory));
   if (loss.lost > 0) e->random_rtt += (rtt - e->random_rtt) * loss.lost / e->random.lost;
 }
@@ -221,7 +231,7 @@ double neap_estimate_suspicion(const struct neap_estimate *e)
   double burst = BURST_PACKETS * e->packet, margin = e->packet / 2 + MIN_OVERFLOW * e->recent.sent;
   double sent = fmin(e->suspect.sent, MAX_SUSPECT_PACKETS * e->packet);
   double p = neap_estimate_random_loss(e);
-  if (!may_overflow(e, e->rtt)) {
+  if (!may_overflow(e, e->rtt) && !(p < RARE_LOSS && may_hide_queue(e, e->rtt))) {
     /* The suspect loss is then part of `random`, and is compared with what preceded it. Half a
      * burst stands for what a short history does not show. */
     struct neap_loss known = {e->before_suspect.sent + burst, e->before_suspect.lost + burst / 2};

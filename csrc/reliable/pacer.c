@@ -231,15 +231,28 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
   p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
 }
 
+/* Returns `window` with room for reports that jitter delays (compare extra_acked in BBR). Without
+ * it, a paced sender would pause for each of them, and overflow a short queue in between. */
+static uint64_t flight_of(const struct neap_pacer *p, const struct neap_path *path, uint64_t window)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  if (p->mode != NEAP_CONGESTION_AUTO || e->base_rtt < SHORT_RTT / 2 ||
+      neap_estimate_is_queued(e) ||
+      path->congestion.window <= QUIET_WINDOW_PACKETS * packet_size(p))
+    return window;
+  double room = (double)window * 2 * e->deviation / neap_estimate_round_trip(e);
+  return neap_min(window + (uint64_t)fmin(room, (double)window), p->max_window);
+}
+
 /* Restricts the pacer to what `path` allows. */
 static void follow_path(struct neap_pacer *p, const struct neap_path *path)
 {
-  uint64_t window = window_of(p, path);
-  if (path->cleared + window < p->edge) {
-    p->edge = path->cleared + window;
+  uint64_t window = window_of(p, path), flight = flight_of(p, path, window);
+  if (path->cleared + flight < p->edge) {
+    p->edge = path->cleared + flight;
     p->slowest = path;
   }
-  limit_coasting(p, path, window);
+  limit_coasting(p, path, flight);
   p->window = neap_min(p->window, window);
   p->rtt = neap_max(p->rtt, path->recent_rtt);
   p->timeout = neap_max(p->timeout, neap_rtt_timeout(&path->rtt, INITIAL_TIMEOUT));
@@ -705,6 +718,16 @@ static uint64_t count_lost(struct neap_path *path, const struct neap_probe *repo
   return excess(sent, received);
 }
 
+/* Returns the bytes that were still on their way when a probe was answered, if its `wait` for late
+ * data was shorter than usual. They are left to the next report, instead of counting as lost. */
+static uint64_t sample_overtaken(struct neap_path *path, uint64_t wait)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  uint64_t lead = excess(neap_min(path->mean_wait, (uint64_t)e->lateness), wait);
+  path->mean_wait = (7 * path->mean_wait + wait) / 8;
+  return (uint64_t)fmin(neap_estimate_rate(e) * (double)lead, MAX_FLIGHT_BYTES);
+}
+
 /* Returns how many raised RTTs in a row reordering may explain. A false alarm on any path slows the
  * whole group, so it is one more whenever the number of paths quadruples. Without reordering, even
  * one shows a queue, which many senders can fill and empty between two reports. */
@@ -753,8 +776,9 @@ static void update_congestion(
   }
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->sent - report->direct + path->direct_cleared;
-  uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
+  expected = excess(expected, sample_overtaken(path, lateness));
+  uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
   lateness += sample_return_delay(p, path, report, rtt - lateness);
   uint64_t window = path->congestion.window;
   uint64_t quiet = neap_max(2 * preferred_probe_step(p), QUIET_WINDOW_PACKETS * packet_size(p));

@@ -112,6 +112,7 @@ struct neap_path {
   uint32_t unanswered;    /* Probes since then. */
   bool is_app_limited;    /* No message had to wait before the first of those probes. */
   struct neap_return_path return_path;
+  uint64_t mean_wait;  /* Of a probe at the receiver, for the data that it has overtaken. */
   uint64_t recent_rtt; /* The lowest sample since the start of the previous round, or 0. */
   /* Bytes received in excess of those expected. They offset a later deficit, so that reordering
    * around probes does not keep counting as loss. */

@@ -401,6 +401,18 @@ describe("congestion control", function()
     at_most(1.5 * received.ann, bytes_sent())
   end)
 
+  for _, mode in ipairs { "nak", "ack" } do
+    it("announces no unicasts between the packets of a slow link in " .. mode .. " mode", function()
+      form({ mbits = 1, rtt_ms = 100, queue = "32kB" },
+        { with = { unicast = { retransmission = mode } } })
+      flood("ann", "cho")
+      sim:run "5s"
+      local before = members.ann.unicast.announcements_sent
+      at_least(0.8, (goodput(10)))
+      at_most(10, members.ann.unicast.announcements_sent - before)
+    end)
+  end
+
   it("stops retransmitting occasional unicasts on a long path", function()
     form { mbits = 10, rtt_ms = 300, queue = "64kB" }
     local function retransmissions_after(count)

@@ -86,6 +86,20 @@ describe("loss recovery #once", function()
       "ucast,size=30000,mbit=1,jitter=3,loss=50,reorder=2" },
     { "multicasts the repairs of an overflow that follows a delay", "R2.lossless", limit = 1.3,
       "mcast,ack,members=26,size=2440,mbit=11,rtt=406,jitter=16.5,burst=5,reorder=5.43,late=13.2" },
+    { "cruises below a queue that jitter hides", "R2.lossless", limit = 1, seeds = 3,
+      "mcast,size=30000,mbit=30,rtt=5,jitter=6,reorder=16" },
+    { "does not learn the overflow of such a queue as random loss", "R2.lossless", limit = 2,
+      seeds = 3, "mcast,members=6,size=30000,mbit=16,rtt=4.33,jitter=15.2,reorder=13.5" },
+    { "does not pause for the reports that jitter delays", "R3.goodput", limit = 0.92, seeds = 5,
+      "ucast,mbit=100,rtt=2,jitter=20" },
+    { "multicasts the repairs of an overflow that few have reported", "R2.lossless", limit = 1.8,
+      seeds = 3, "mcast,ack,members=30,size=215,mbit=1.38,rtt=108,jitter=1.97,reorder=12.3" },
+    { "uses parity for light loss if NAKs are multicast", "R3.goodput", limit = 0.92,
+      "mcast,members=36,size=30000,mbit=4,rtt=40,loss=0.8" },
+    { "covers both fragments of a message with parity", "R3.goodput", limit = 1.05,
+      "mcast,members=34,size=1450,mbit=5,rtt=20,loss=6" },
+    { "returns to the capacity although probes overtake data", "R3.goodput", limit = 1.1, seeds = 3,
+      is_long = true, "members=8,size=30000,mbit=300,jitter=20,reorder=20,late=120" },
     { "does not repeat the first probe of a long TCP path many times", "R5", limit = 0.7,
       "tcp,ucast,one,members=3,size=724,mbit=113,rtt=184,rate=244" },
   } do
@@ -125,6 +139,18 @@ describe("loss recovery #once", function()
         "xmit_rsps_multicast", "xmit_rsps_sent")
       assert(share < 0.4, share)
     end
+  end)
+
+  it("keeps using parity after slow start on a long, fast path", function()
+    local share = share_of("members=5,size=30000,mbit=250,rtt=50,loss=20", 1.5, "parity_sent",
+      "xmit_rsps_sent")
+    assert(share > 0.8, share)
+  end)
+
+  it("uses parity although no path has shown a bottleneck", function()
+    local share = share_of("members=8,size=30000,rtt=40,loss=15", 0.6, "parity_sent",
+      "xmit_rsps_sent")
+    assert(share > 0.2, share)
   end)
 
   it("answers each probe that overtakes data, also with a long reordering window", function()

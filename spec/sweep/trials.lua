@@ -200,9 +200,9 @@ local function saturate(trials, bed, is_brief)
   end
   for _, length in ipairs(LENGTHS) do
     run_until(length * max_bytes, length * max_seconds)
-    if is_steady(samples) or length * max_bytes > affordable_bytes(point, MAX_DELIVERIES) then
-      break
-    end
+    -- In a large group, the first length can be little more than slow start.
+    local is_costly = length * max_bytes > affordable_bytes(point, MAX_DELIVERIES)
+    if is_steady(samples) or is_costly and (length > 1 or is_brief) then break end
   end
   -- A longer trial must not dilute the retransmissions of slow start.
   local early = retransmissions(samples[1], samples[#samples])

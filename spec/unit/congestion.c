@@ -119,9 +119,39 @@ static void test_outliers(void)
   NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
 }
 
+/* A policer loses little, and capacity that becomes free is still used within 80 round trips. */
+static void test_cruising(void)
+{
+  for (unsigned rounds = 200; rounds < 250; rounds += 10) {
+    struct flow f = new_flow(100, 0);
+    run(&f, rounds);
+    run(&f, 400);
+    NEAP_ASSERT(f.delivered > 360 * f.pipe && f.overflowed < f.delivered / 30);
+    f.pipe *= 20;
+    NEAP_ASSERT(run(&f, 80) == MAX_WINDOW);
+  }
+}
+
+static void test_heavy_random_loss(void)
+{
+  struct flow f = new_flow(2000, 0); /* It hardly slows the start of a large window. */
+  f.loss_percent = 45;
+  for (int i = 0; i < 20 && f.c.window < 100 * PACKET; i++) run(&f, 1);
+  NEAP_ASSERT(run(&f, 4) == MAX_WINDOW);
+  NEAP_ASSERT(neap_congestion_needs_drain(&f.c, f.now));
+
+  f = new_flow(100, 200); /* It needs no drain if the queue has been longer than at the losses. */
+  f.loss_percent = 20;
+  run(&f, 60);
+  for (int i = 0; i < 40 && neap_estimate_is_queued(&f.c.estimate); i++) run(&f, 1);
+  NEAP_ASSERT(!neap_congestion_needs_drain(&f.c, f.now));
+}
+
 void test_congestion(void)
 {
   test_outliers();
+  test_cruising();
+  test_heavy_random_loss();
   struct flow f = new_flow(2000, 0);
   f.is_idle = true;
   NEAP_ASSERT(run(&f, 1) == 10 * PACKET);

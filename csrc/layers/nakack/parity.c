@@ -39,6 +39,7 @@
 /* Parity must save this many repairs per message. With less, some are unicasts that cost the other
  * receivers nothing, and simulations show a longer delay but hardly any gain. */
 #define MIN_SAVING 0.3
+#define MIN_MULTICAST_SAVING 0.1 /* The same if NAKs, and with them repairs, are multicast. */
 /* The sender keeps using parity for at least this long after it was worthwhile, and a receiver
  * expects more for as long. Loss fluctuates, and a restart costs the retransmissions of a block. */
 #define ACTIVE_TIME NEAP_S(5)
@@ -71,8 +72,9 @@ enum {
   MAX_BYTES = 64000000,
   TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
   TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
-  SPARE_PARITY = 2,    /* Added to each answer, because a random symbol can be redundant. */
-  NO_PARITY = 255,     /* In `held`: the receiver cannot decode this block. */
+  FIRST_TRIAL_DELAY = 5, /* In the same unit; slow start and the recovery from it. */
+  SPARE_PARITY = 2,      /* Added to each answer, because a random symbol can be redundant. */
+  NO_PARITY = 255,       /* In `held`: the receiver cannot decode this block. */
 };
 
 struct block {
@@ -263,21 +265,19 @@ static bool is_worthwhile(const struct nakack *n)
       MIN_WINDOW_MESSAGES)
     return false;
   double sum = 0, max = 0;
-  bool has_bottleneck = false;
   for (const struct neap_path *path = n->pacer.paths; path; path = path->next) {
     double loss = neap_estimate_random_loss(&path->congestion.estimate);
     sum += loss;
     max = fmax(max, loss);
-    has_bottleneck |= path->congestion.reduced_at != 0;
   }
-  if (!has_bottleneck) return false;
   /* A slow receiver with little loss would have to carry the parity for the others. Its random
    * loss cannot tell, because that is not sampled behind a queue. */
   double limiting_loss = nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer));
   if (limiting_loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.
    * Requests beyond `sum` are due to an overflow, which receivers usually have in common. */
-  return fmin(sample->requested, sum) - fmax(max, limiting_loss) > MIN_SAVING;
+  double saving = fmin(sample->requested, sum) - fmax(max, limiting_loss);
+  return saving > (n->repair.multicasts_naks ? MIN_MULTICAST_SAVING : MIN_SAVING);
 }
 
 static uint64_t trial_time(const struct nakack *n)
@@ -291,6 +291,13 @@ static uint64_t trial_time(const struct nakack *n)
 static bool choose_method(struct nakack *n, uint64_t count, uint64_t elapsed)
 {
   struct nakack_parity_phase *phase = &n->sender.parity_phase;
+  /* On a long path, slow start would last through the first baseline, and any trial would win. The
+   * method with fewer packets is therefore used until the rate has settled. */
+  bool is_first = !phase->time && !(phase->previous_rate > 0);
+  if (is_first && trial_time(n) > MIN_TRIAL_TIME)
+    *phase = (struct nakack_parity_phase){.kind = NAKACK_SETTLED,
+      .time = (TRIAL_INTERVAL - FIRST_TRIAL_DELAY) * trial_time(n),
+      .uses_parity = true};
   if (phase->kind == NAKACK_BASELINE) phase->uses_parity = is_active(n, n->own);
   if (elapsed > 2 * SAMPLE_TIME) return phase->uses_parity; /* The stream has paused. */
   phase->count += count;

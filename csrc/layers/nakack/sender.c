@@ -797,7 +797,12 @@ static unsigned multicast_threshold(const struct nakack *n, const struct neap_ms
 {
   const struct stream *s = neap_peer_state_find(&n->layer, nak->from);
   if (!n->params.use_mcast_xmit || n->layer.stack->transport.fan_out) return 0;
-  bool is_overflow = s && neap_congestion_is_overflowing(&s->path.congestion);
+  /* The path that sets the rate reports most often, so it is the first to show an overflow. */
+  const struct neap_path *pacing = n->pacer.pacing_path;
+  bool is_overflow =
+    s &&
+    (neap_congestion_is_overflowing(&s->path.congestion) ||
+      (pacing && neap_congestion_may_share_overflow(&s->path.congestion, &pacing->congestion)));
   return !nak->to || is_overflow ? 1 : MULTICAST_THRESHOLD;
 }
 

@@ -513,9 +513,13 @@ void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *tim
     arm_tail_timer(u, out, timeout - idle);
     return;
   }
+  /* While messages wait in the pacer, they or its probes will reveal a loss. A long stall may be
+   * due to the state of the connection, which only an announcement repeats. */
+  bool is_redundant = p->pacer.queue.first && takes_announcements(p) && out->confirmed &&
+                      timeout < u->repair.xmit_interval;
   if (out->syncing)
     neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, 0, out->nonce);
-  else
+  else if (!is_redundant)
     neap_unicast_probe_tail(u, p);
   /* Doubling would stall for long when loss is heavy, and an announcement costs little. */
   bool is_urgent = !out->syncing && takes_announcements(p) && awaits_ack(u, p);

@@ -186,7 +186,8 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       g:run "10s".is_idle = true
       g:run "20s".is_stopped = true
       g.is_idle = false
-      at_most(12 * MB, g:run "10s".sent - g.processed) -- The first burst precedes the check.
+      -- The first burst, of one congestion window, precedes the check. The overdraft was 30 MB.
+      at_most(13 * MB, g:run "10s".sent - g.processed)
     end)
 
     it("queues a whole overdraft for a stopped application, and admits other senders", function()
