@@ -59,6 +59,8 @@ enum {
 #define NEGLIGIBLE_LOSS 0.02
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
+/* With shorter round trips, a window leaves its plateau soon enough without SLOW_GROWTH. */
+#define LAN_RTT ((double)NEAP_MS(5))
 /* Limits RESERVE_PACKETS, which would otherwise fill a queue that many senders share. */
 #define MAX_RESERVE_DELAY ((double)NEAP_MS(30))
 
@@ -285,7 +287,8 @@ static void grow(struct update u, double suspicion)
     /* Fast growth at a queue would only overflow it (compare HyStart++, RFC 9406). */
     if (is_path_full(u)) step = fmin(step, u.c->plateau ? SLOW_GROWTH * window : window / 8);
   }
-  if (!is_path_full(u)) step = fmax(step, SLOW_GROWTH * window);
+  if (!is_path_full(u) && u.e->base_rtt + u.e->lateness > LAN_RTT)
+    step = fmax(step, SLOW_GROWTH * window);
   /* A small sender is often one of many, whose overflows look like random loss. */
   bool is_large = window > RATE_PACKETS * u.packet;
   bool seeks_bottleneck = is_large && !u.c->plateau && !neap_estimate_is_queued(u.e);
