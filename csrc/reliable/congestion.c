@@ -40,7 +40,7 @@ enum {
 #define WINDOW_GAIN 2.2
 #define FURTHER_BETA 0.6      /* Each further reduction in a test leaves this fraction. */
 #define GROWTH 0.4            /* Of the distance from the plateau, per round trip. */
-#define SLOW_GROWTH 0.02      /* Of the window: the most on a full path, and otherwise the least. */
+#define SLOW_GROWTH 0.02      /* Of the window: the most on a full path, the least on a long one. */
 #define MIN_GROWTH 0.1        /* Of the square root of the window in packets, per round trip. */
 #define CATCH_UP_GAIN 0.1     /* Of the distance from a faster sender, per round trip. */
 #define CATCH_UP_DECAY 0.75   /* Of that gain, per test by which the sender has not yielded. */
@@ -54,7 +54,7 @@ enum {
 #define SHORT_OUTAGE_LOSS 0.5
 #define SHORT_OUTAGE_WINDOW 0.75
 #define DRAIN_LOSS 0.08     /* Less random loss is trusted without a drain. */
-#define SUSPICIOUS (1 / 3.) /* Suspicion above this stops fast growth. */
+#define SUSPICIOUS (1 / 3.) /* Suspicion above this stops or halves fast growth. */
 /* With more random loss, overflows cause the smaller part of all losses. A guess. */
 #define NEGLIGIBLE_LOSS 0.02
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
