@@ -55,6 +55,11 @@ enum {
 #define SHORT_OUTAGE_WINDOW 0.75
 #define DRAIN_LOSS 0.08     /* Less random loss is trusted without a drain. */
 #define SUSPICIOUS (1 / 3.) /* Suspicion above this stops or halves fast growth. */
+/* After the first test, and after one that raises the plateau by this factor, a sender makes up a
+ * deficit of this many windows instead of one. That is nearly as fast as slow start. At a
+ * bottleneck of its own, the plateau stays the same, so that this costs one more overflow. */
+#define GAINED_PLATEAU 1.3
+#define MAX_DEFICIT_WINDOWS 8
 /* With more random loss, overflows cause the smaller part of all losses. A guess. */
 #define NEGLIGIBLE_LOSS 0.02
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
@@ -297,8 +302,9 @@ static void grow(struct update u, double suspicion)
   /* These steps favour small windows, so that senders converge to equal shares. A whole packet per
    * round trip, as in RFC 9002, would be too much for many senders with a few packets each. */
   step += MIN_GROWTH * sqrt(window * u.packet) + fmin(u.packet, window / 16);
+  bool is_gaining = plateau > GAINED_PLATEAU * (double)u.c->test.plateau;
   /* With large windows, those steps alone would take hundreds of round trips. */
-  step += u.c->catch_up_gain * fmin(deficit(u), window);
+  step += u.c->catch_up_gain * fmin(deficit(u), window * (is_gaining ? MAX_DEFICIT_WINDOWS : 1));
   double rounds = (double)u.sample->bytes * (1 - neap_loss_fraction(u.sample->loss)) / window;
   if (seeks_bottleneck) rounds /= 1 - neap_estimate_random_loss(u.e);
   u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));

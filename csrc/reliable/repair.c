@@ -405,12 +405,19 @@ static uint64_t answer_time(const struct neap_gaps *g)
   return rtt_of(g) + neap_max(4 * g->rtt.deviation, GRANULARITY) + echo_delay(g);
 }
 
+/* Returns xmit_interval, or more if the sender's window is so small that it asks for less than one
+ * NAK per round trip. NAKs to many such senders, and their answers, would fill a slow network. */
+static uint64_t max_nak_interval(const struct neap_gaps *g)
+{
+  return g->repair->xmit_interval * neap_max(g->spacing, NEAP_SPACING_RTT) / NEAP_SPACING_RTT;
+}
+
 /* Returns the earliest time at which all gaps may be requested again. */
 static uint64_t earliest_nak(const struct neap_gaps *g)
 {
   if (!g->first_nak_at || !uses_echo(g)) return 0;
   uint64_t interval = (rtt_of(g) + checkpoint_lead(g)) * g->spacing / NEAP_SPACING_RTT;
-  return g->nak_at + neap_min(interval, g->repair->xmit_interval);
+  return g->nak_at + neap_min(interval, max_nak_interval(g));
 }
 
 /* Returns when to repeat the last NAK, or UINT64_MAX if no requested message is missing. */
@@ -428,8 +435,8 @@ static uint64_t retry_time(const struct neap_gaps *g)
     at = neap_max(at, neap_max(earliest_nak(g), g->nak_at + waited / BACKOFF_DIVISOR));
   }
   /* The limit varies too, so that members which overheard the same NAK do not all repeat it. */
-  uint64_t max = g->repair->xmit_interval - neap_min(g->jitter, g->repair->xmit_interval) / 2;
-  return neap_min(at + g->jitter, g->nak_at + max);
+  uint64_t latest = neap_max(g->nak_at + g->repair->xmit_interval, earliest_nak(g));
+  return neap_min(at + g->jitter, latest - neap_min(g->jitter, g->repair->xmit_interval) / 2);
 }
 
 /* Returns when to request the oldest gap that has not been requested, or UINT64_MAX. */

@@ -599,6 +599,24 @@ describe("congestion control", function()
     assert.near(0.44, (goodput(30)), 0.1)
   end)
 
+  -- NAKs and the queries of path checks, if repeated at a fixed rate, leave no room for data.
+  for _, case in ipairs {
+    { senders = 16, mbits = 1, rtt_ms = 20, queue = "32kB" },
+    { senders = 10, mbits = 0.512, rtt_ms = 50, queue = "16kB" },
+    { senders = 8, mbits = 0.128, rtt_ms = 100, queue = "8kB", to = "cho" },
+  } do
+    it(("recovers when %d senders overload a medium of %g Mbit/s"):format(case.senders, case.mbits),
+      function()
+        local names = { "cho", "ann", "bob" }
+        for i = 3, case.senders do names[i + 1] = "m" .. i end
+        form(case, { names = names })
+        sim:set { bottleneck = 1 }
+        for i = 2, #names do flood(names[i], case.to) end
+        sim:run "120s"
+        at_least(0.25, total(received) / 120 / rate)
+      end)
+  end
+
   -- Senders that take each other's overflow for random loss retransmit each message three times.
   for _, case in ipairs {
     { senders = 4, apart = 0, seconds = 60, mbits = 0.256, rtt_ms = 50, queue = "16kB" },

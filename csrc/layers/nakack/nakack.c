@@ -93,7 +93,8 @@ static const struct neap_attr nakack_attrs[] = {
            "highest seqno while a Neap member may lack the last message. Other announcements back "
            "off to 16 times this interval. In nak mode, a sender that has been idle this long asks "
            "for one ack. With 0, NAKs and announcements are sent only by the `trigger_xmit` and "
-           "`announce_now` operations."},
+           "`announce_now` operations. A congested sender can ask for NAKs that are up to four "
+           "times as far apart."},
   {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, UINT64_MAX, .live = NEAP_NOW,
     .words = "tick=18446744073709551615",
     .doc = "Minimum time to wait for a missing message before sending a NAK, in case it was only "

@@ -261,6 +261,9 @@ struct nakack_sender {
     uint64_t started_at, sent, seqno;  /* With the bytes multicast and the seqno by then. */
     uint64_t requested_bytes, max_len; /* Of the messages that were requested for the first time. */
     double requested;                  /* Their mean fraction in the earlier samples. */
+    double rate;                       /* The mean bytes per second of those samples. */
+    uint64_t nak_at;                   /* When the latest NAK arrived. */
+    bool has_paused;                   /* There was a long time without NAKs. */
   } parity_sample;
   uint64_t fast_until; /* The stream may be limited by CPU time until then. */
   /* The period for which such a stream keeps one method of repair. */

@@ -271,8 +271,9 @@ static bool is_worthwhile(const struct nakack *n)
     max = fmax(max, loss);
   }
   /* A slow receiver with little loss would have to carry the parity for the others. Its random
-   * loss cannot tell, because that is not sampled behind a queue. */
-  double limiting_loss = nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer));
+   * loss is not sampled behind a queue, and its recent loss not in the first half second. */
+  double limiting_loss = fmax(neap_estimate_random_loss(&limiting->congestion.estimate),
+    nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer)));
   if (limiting_loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.
    * Requests beyond `sum` are due to an overflow, which receivers usually have in common. */
@@ -291,15 +292,14 @@ static uint64_t trial_time(const struct nakack *n)
 static bool choose_method(struct nakack *n, uint64_t count, uint64_t elapsed)
 {
   struct nakack_parity_phase *phase = &n->sender.parity_phase;
-  /* On a long path, slow start would last through the first baseline, and any trial would win. The
-   * method with fewer packets is therefore used until the rate has settled. */
-  bool is_first = !phase->time && !(phase->previous_rate > 0);
-  if (is_first && trial_time(n) > MIN_TRIAL_TIME)
+  /* Slow start can last through the first baseline, and any trial would then win. The method with
+   * fewer packets is therefore used until the rate has settled. */
+  if (!phase->time && !(phase->previous_rate > 0))
     *phase = (struct nakack_parity_phase){.kind = NAKACK_SETTLED,
       .time = (TRIAL_INTERVAL - FIRST_TRIAL_DELAY) * trial_time(n),
       .uses_parity = true};
   if (phase->kind == NAKACK_BASELINE) phase->uses_parity = is_active(n, n->own);
-  if (elapsed > 2 * SAMPLE_TIME) return phase->uses_parity; /* The stream has paused. */
+  if (n->sender.parity_sample.has_paused) return phase->uses_parity;
   phase->count += count;
   phase->time += elapsed;
   if (phase->time < trial_time(n) * (phase->kind == NAKACK_SETTLED ? TRIAL_INTERVAL : 1))
@@ -320,12 +320,18 @@ static void evaluate_sample(struct nakack *n)
   uint64_t now = neap_now(&n->layer), elapsed = now - sample->started_at;
   uint64_t seqno = nakack_highest_transmitted(n), count = seqno - sample->seqno;
   uint64_t sent = n->pacer.sent - n->pacer.direct;
+  /* Only the NAKs tell a pause from a time in which the sender has sent nothing but repairs. */
+  sample->has_paused |= now - sample->nak_at > 2 * (SAMPLE_TIME + n->pacer.rtt);
+  sample->nak_at = now;
   if (elapsed < SAMPLE_TIME || count < SAMPLE_MESSAGES) return;
   /* Requests come in bursts, and often belong to the messages of the previous sample. */
   double requested = (double)sample->requested_bytes / (double)neap_max(count * sample->max_len, 1);
   sample->requested += (requested - sample->requested) / SMOOTHED_SAMPLES;
+  /* The end of slow start can be several times faster than the stream. */
+  double rate = (double)(sent - sample->sent) * NEAP_S(1) / (double)elapsed;
+  sample->rate += (rate - sample->rate) / SMOOTHED_SAMPLES;
   /* Parity itself can make a stream slow, which must not prevent the next trial. */
-  if ((double)(sent - sample->sent) > FAST_RATE * (double)elapsed / NEAP_S(1))
+  if (sample->rate > FAST_RATE)
     n->sender.fast_until = now + ACTIVE_TIME + TRIAL_INTERVAL * trial_time(n);
   bool saves_repairs = is_worthwhile(n);
   if ((saves_repairs || is_active(n, n->own)) && now < n->sender.fast_until &&
@@ -338,7 +344,9 @@ static void evaluate_sample(struct nakack *n)
   /* A rare large message enlarges all parity of its block, but is not lost in every sample. */
   *sample = (struct nakack_parity_sample){.max_len = sample->max_len - sample->max_len / 8,
     .started_at = now,
+    .nak_at = now,
     .sent = sent,
+    .rate = sample->rate,
     .requested = sample->requested,
     .seqno = seqno};
 }

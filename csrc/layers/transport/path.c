@@ -37,8 +37,8 @@
 
 enum {
   MAX_ROUNDS = 24,        /* At 50 % random loss, one check in 16 million fails by mistake. */
-  QUERY_TICKS = 4,        /* An unanswered query is repeated after this many ticks. */
-  FIRST_QUERY_TICKS = 24, /* The same in round 0, which often runs on a slow, congested path. */
+  QUERY_TICKS = 4,        /* A query is repeated this many ticks after its report was due. */
+  FIRST_QUERY_TICKS = 24, /* The longest wait, and that of round 0, whose path is often slow. */
   TIMEOUT_TICKS = 80,     /* A check is abandoned after this many ticks without a report. */
   /* Checks that may follow each other at once: a routine one, one that passes on packets from
    * before a failure, and the one that finds it. */
@@ -206,7 +206,8 @@ static void on_round_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (c->size[NEAP_KIND_MULTICAST] && !neap_view_all_neap(layer->view))
       c->size[NEAP_KIND_MULTICAST] = 0;
     if (c->round && !c->ticks) send_paddings(t, p, &multicast);
-    if (c->ticks++ % (c->round ? QUERY_TICKS : FIRST_QUERY_TICKS) == 0) send_query(t, p);
+    uint64_t query_ticks = neap_min(QUERY_TICKS + p->peer->reply_time / TICK, FIRST_QUERY_TICKS);
+    if (c->ticks++ % (c->round ? query_ticks : FIRST_QUERY_TICKS) == 0) send_query(t, p);
     neap_timer_reduce(layer, timer, TICK);
   }
 }

@@ -112,7 +112,7 @@ static const struct neap_attr unicast_attrs[] = {
     NEAP_S(60), .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between announcements of the "
            "highest unacked seqno. In nak mode, a sender that has been idle this long asks for an "
-           "ack."},
+           "ack. A congested sender can ask for NAKs that are up to four times as far apart."},
   {NEAP_PARAM, "gap_delay", AT(repair.gap_delay), "ns", NEAP_MS(1), 0, NEAP_S(10),
     .live = NEAP_TICK,
     .doc = "Minimum time to wait for a reordered message before sending a NAK or a "
