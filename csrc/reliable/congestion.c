@@ -14,8 +14,6 @@ enum {
   LOSS_MEMORY_PACKETS = 512, /* Loss is averaged over this many, or over eight windows. */
   /* Delay reduces a window only if this many of its packets are queued (compare TCP Vegas). */
   QUEUED_PACKETS = 3,
-  /* Under random loss, this many stay queued. They keep the link busy while reports are missing. */
-  RESERVE_PACKETS = 2,
   /* This many lost packets do not deepen a reduction, which would hit the smallest sender most. */
   UNCOUNTED_LOSSES = 2,
   DRAIN_PACKETS = 5, /* Fewer random losses need no drain. */
@@ -62,12 +60,16 @@ enum {
 #define MAX_DEFICIT_WINDOWS 8
 /* With more random loss, overflows cause the smaller part of all losses. A guess. */
 #define NEGLIGIBLE_LOSS 0.02
+/* Tracking starts above this random loss. Reordering and hidden overflows can imitate less. */
+#define TRACKING_LOSS 0.04
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
 /* With shorter round trips, a window leaves its plateau soon enough without SLOW_GROWTH. */
 #define LAN_RTT ((double)NEAP_MS(5))
-/* Limits RESERVE_PACKETS, which would otherwise fill a queue that many senders share. */
-#define MAX_RESERVE_DELAY ((double)NEAP_MS(30))
+/* While tracking, a queue of this many targets starts a test after this many response times. */
+#define LONG_QUEUE 1.5
+#define LONG_QUEUE_PERIODS 3
+#define PROBING_RATE 1.25 /* Of the capacity. A higher rate may overflow a queue that is hidden. */
 
 /* The controller while it processes a sample. */
 struct update {
@@ -94,19 +96,23 @@ static double used_window(struct update u)
   return u.sample->was_limited ? fmax(used, window * (u.c->plateau ? 0.8 : 0.4)) : used;
 }
 
-/* Returns the fraction of the recent data that has passed the bottleneck, even if it was then lost
- * at random. */
-static double passed_part(struct update u)
-{
-  return fmin((1 - neap_loss_fraction(u.e->recent)) / (1 - neap_estimate_random_loss(u.e)), 1);
-}
-
 /* Returns the bytes per round trip by which another sender is clearly faster, or 0. */
 static double deficit(struct update u)
 {
   if (!u.c->plateau) return 0;
   double other = u.sample->other_rate * neap_estimate_round_trip(u.e);
   return fmax(other - (double)u.c->window - SHARE_PACKETS * u.packet, 0);
+}
+
+/* Returns the window that fills the path at its measured capacity, without a queue. */
+static double capacity_window(struct update u)
+{
+  return fmin(u.c->capacity.rate * (u.e->base_rtt + u.e->lateness), UINT32_MAX);
+}
+
+static void forget_capacity(struct neap_congestion *c)
+{
+  c->capacity = (struct neap_capacity){0};
 }
 
 static void reduce(struct update u, double window)
@@ -155,9 +161,6 @@ static void start_test(struct update u, bool by_loss)
   if (deficit(u) > used) arrived = fmax(arrived, 1 - random_loss);
   double unqueued =
     fmax(1 - delay / neap_estimate_round_trip(u.e), delay > MAX_QUEUE_DELAY ? 0.25 : 0);
-  double reserve =
-    fmin(RESERVE_PACKETS * u.packet / used, MAX_RESERVE_DELAY / neap_estimate_round_trip(u.e));
-  if (random_loss > NEGLIGIBLE_LOSS) unqueued = fmin(unqueued + reserve, 1);
   double capacity = by_loss ? used : used * unqueued;
   if (neap_estimate_suspicion(u.e) > SUSPICIOUS)
     capacity *= fmin(fmax(arrived / (1 - random_loss), 0.25), 1);
@@ -167,6 +170,7 @@ static void start_test(struct update u, bool by_loss)
     capacity = fmax(capacity, passed);
     delivered = fmax(delivered, FURTHER_BETA * passed * (1 - random_loss));
   }
+  if (c->state == NEAP_CONGESTION_TRACKING) delivered = fmax(delivered, BETA * capacity_window(u));
   c->max_passed = 0;
   c->test = (struct neap_congestion_test){.by_loss = by_loss,
     .window = c->window,
@@ -234,7 +238,10 @@ static void update_testing(struct update u)
 
   bool is_overflow = may_be_full && c->test.by_loss;
   /* Delay that remains after several reductions is attributed to the route or to other senders. */
-  if (delay_persists && !is_overflow) neap_estimate_accept_delay(e, c->test.rtt);
+  if (delay_persists && !is_overflow) {
+    neap_estimate_accept_delay(e, c->test.rtt);
+    forget_capacity(c);
+  }
   if (persists && !is_overflow) {
     c->window = c->test.window;
     c->plateau = c->test.plateau;
@@ -275,7 +282,8 @@ static bool is_overloaded(struct update u)
  * that about a round trip earlier, in which slow start would double the window again. */
 static bool is_path_full(struct update u)
 {
-  double product = neap_estimate_rate(u.e) * passed_part(u) * (u.e->base_rtt + u.e->lateness);
+  double product =
+    neap_estimate_rate(u.e) * neap_estimate_passed_part(u.e) * (u.e->base_rtt + u.e->lateness);
   return neap_estimate_is_delayed(u.e) ||
          (double)u.c->window > fmax(WINDOW_GAIN * product, RATE_PACKETS * u.packet);
 }
@@ -313,7 +321,7 @@ static void grow(struct update u, double suspicion)
 static void update_growing(struct update u)
 {
   struct neap_congestion *c = u.c;
-  if (!neap_estimate_has_excess_loss(u.e)) neap_estimate_clear_suspect(u.e);
+  c->state = NEAP_CONGESTION_GROWING;
   double suspicion = neap_estimate_suspicion(u.e);
   /* Under heavy random loss, a test often succeeds by chance, and so lowers the plateau. Once the
    * path has had a test of loss without a queue, such loss counts for as little as half. */
@@ -324,7 +332,7 @@ static void update_growing(struct update u)
   c->max_passed -= neap_min(u.sample->bytes, c->max_passed) / 8;
   double unqueued_rtt = fmin(u.e->base_rtt, u.e->rtt) + u.e->lateness;
   double sent = fmin(neap_estimate_rate(u.e) * unqueued_rtt, (double)c->window);
-  c->max_passed = neap_max(c->max_passed, (uint64_t)(sent * passed_part(u)));
+  c->max_passed = neap_max(c->max_passed, (uint64_t)(sent * neap_estimate_passed_part(u.e)));
   if (!is_queue_too_long(u))
     c->delayed_since = 0;
   else if (!c->delayed_since)
@@ -339,6 +347,53 @@ static void update_growing(struct update u)
   else if (u.sample->may_grow && !c->delayed_since)
     grow(u, suspicion);
 }
+
+/* ---- Tracking ---- */
+
+static bool may_track(struct update u)
+{
+  double min_loss = u.c->state == NEAP_CONGESTION_TRACKING ? NEGLIGIBLE_LOSS : TRACKING_LOSS;
+  return u.c->reduced_at && neap_estimate_random_loss(u.e) > min_loss &&
+         neap_capacity_is_known(&u.c->capacity, u.e);
+}
+
+static bool exceeds_capacity(struct update u)
+{
+  return (double)u.c->window > PROBING_RATE * u.c->capacity.rate * neap_estimate_round_trip(u.e);
+}
+
+static void update_tracking(struct update u)
+{
+  struct neap_congestion *c = u.c;
+  /* A long delay may be a longer route, so a test must be able to restore the plateau before it. */
+  if (neap_estimate_queue_delay(u.e) < LONG_QUEUE * neap_capacity_target(&c->capacity, u.e)) {
+    c->delayed_since = 0;
+    c->plateau = (uint64_t)capacity_window(u) + 1;
+  } else if (!c->delayed_since || c->state != NEAP_CONGESTION_TRACKING) {
+    c->delayed_since = u.sample->now;
+  }
+  c->state = NEAP_CONGESTION_TRACKING;
+  c->is_congested = false;
+  c->max_passed = 0;
+  neap_estimate_mark_safe(u.e, c->capacity.max_delay / 2);
+  double rate = neap_capacity_sending_rate(&c->capacity, u.e, u.sample->other_rate);
+  /* Reports that arrive in a bunch can suggest any rate. */
+  double max = fmax(2 * (double)c->window, INITIAL_PACKETS * u.packet);
+  c->window = (uint64_t)fmin(rate * neap_estimate_round_trip(u.e), max) + 1;
+
+  double delayed_for = c->delayed_since ? (double)(u.sample->now - c->delayed_since) : 0;
+  double suspicion = neap_estimate_suspicion(u.e);
+  if (suspicion > 1 && exceeds_capacity(u)) { /* The queue no longer warns of an overflow. */
+    start_test(u, true);
+    forget_capacity(c);
+  } else if (delayed_for > LONG_QUEUE_PERIODS * neap_capacity_response_time(&c->capacity, u.e)) {
+    start_test(u, false);
+  } else if ((suspicion > 2 && u.sample->loss.lost > 0) || is_overloaded(u)) {
+    start_test(u, true); /* At the capacity, an overflow is unlikely and needs more evidence. */
+  }
+}
+
+/* ---- Samples ---- */
 
 static void update_aimd(struct update u)
 {
@@ -359,7 +414,8 @@ static void update_aimd(struct update u)
 /* Returns true if the sender seems to leave some of the capacity unused. */
 static bool leaves_capacity(struct update u)
 {
-  if (u.c->state != NEAP_CONGESTION_GROWING) return true;
+  if (u.c->state == NEAP_CONGESTION_TESTING) return true;
+  if (u.c->state == NEAP_CONGESTION_TRACKING) return !exceeds_capacity(u);
   bool is_empty = !neap_estimate_is_queued(u.e) && !neap_estimate_is_delayed(u.e);
   if (!u.c->plateau) return is_empty;
   /* A sender that has fallen behind is mostly above its plateau, and would never learn its loss. */
@@ -390,10 +446,15 @@ static void adjust_window(struct update u, enum neap_congestion_mode mode)
   if (c->follows_outage) return;
   neap_estimate_add_loss(u.e, u.sample->loss, u.previous_rtt,
     fmax(LOSS_MEMORY_PACKETS * u.packet, 8 * (double)c->window), leaves_capacity(u));
-  if (c->state == NEAP_CONGESTION_GROWING)
-    update_growing(u);
-  else
+  if (c->state == NEAP_CONGESTION_TESTING) {
     update_testing(u);
+    return;
+  }
+  if (!neap_estimate_has_excess_loss(u.e)) neap_estimate_clear_suspect(u.e);
+  if (may_track(u))
+    update_tracking(u);
+  else
+    update_growing(u);
 }
 
 /* Multiplies all that is measured per round trip by `factor`. */
@@ -417,9 +478,16 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
   if (is_off) return;
   scale_windows(c, neap_estimate_round_trip(u.e) / (u.e->rtt + previous_lateness));
   /* A longer route holds more. */
-  if (u.e->min_rtt > previous_min_rtt + u.e->deviation) c->plateau = c->confirmations = 0;
+  if (u.e->min_rtt > previous_min_rtt + u.e->deviation) {
+    c->plateau = c->confirmations = 0;
+    forget_capacity(c);
+  }
   c->was_delayed |= neap_estimate_is_delayed(u.e);
   if (!sample->bytes) return;
+  if (sample->is_return_queued)
+    forget_capacity(c);
+  else
+    neap_capacity_update(&c->capacity, u.e, sample, (double)c->window);
   /* Data that was sent before a reduction says nothing about its effect. */
   if (c->sampled_at >= c->reduced_at)
     adjust_window(u, limits->mode);
@@ -428,8 +496,8 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
     c->is_congested = true; /* The queue that caused a test of delay has overflowed too. */
   c->sampled_at = neap_max(c->sampled_at, sample->sent_at);
 
-  /* Only a queue or a test justifies a window below NEAP_MIN_FLIGHT_PACKETS. Without one, a smaller
-   * window doubles with each sample. */
+  /* Only a queue, a test or tracking justifies a window below NEAP_MIN_FLIGHT_PACKETS. Otherwise a
+   * smaller window doubles with each sample. */
   uint64_t min_window = neap_estimate_is_queued(u.e) || c->state != NEAP_CONGESTION_GROWING
                           ? packet / MIN_WINDOW_DIVISOR
                           : neap_min(2 * window, NEAP_MIN_FLIGHT_PACKETS * packet);

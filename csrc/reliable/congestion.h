@@ -22,6 +22,11 @@
  * (compare RFC 9438, section 4.9). Otherwise the window returns quickly to a plateau just below the
  * capacity, and then grows the faster the further it gets beyond that (RFC 9438, section 4.2).
  *
+ * Under random loss, many reports are missing, and growth overflows the queue before a test can
+ * start. After a test and a queue on such a path, TRACKING replaces GROWING: the window stands
+ * for a rate that follows the measured capacity (reliable/capacity.h). A test is then needed only
+ * if that fails to end a long queue or an excess loss.
+ *
  * A report also tells the rate of another sender to the same receiver. The slower one grows faster
  * and backs off less, so that unequal shares even out within a few tests. The faster growth ends if
  * the other sender does not slow down in turn.
@@ -58,6 +63,7 @@
 #ifndef NEAP_RELIABLE_CONGESTION_H
 #define NEAP_RELIABLE_CONGESTION_H
 
+#include "reliable/capacity.h"
 #include "reliable/estimate.h"
 
 /* Values of the `congestion` parameter, in the order of NEAP_CONGESTION_CHOICES. */
@@ -70,10 +76,6 @@ enum { NEAP_MIN_FLIGHT_PACKETS = 4 };
 /* A larger packet counts as several. A few of the largest would fill a whole queue. */
 enum { NEAP_MAX_COUNTED_PACKET = 8192 };
 
-/* A queue of this neap_estimate_queue_age() needs a drain. All its senders then take part by the
- * time that the first would accept a longer route. */
-#define NEAP_DRAIN_QUEUE_AGE 0.25
-
 struct neap_congestion_limits {
   enum neap_congestion_mode mode;
   uint64_t packet_size, max_window;
@@ -84,7 +86,8 @@ struct neap_congestion {
   uint64_t plateau;    /* The window at which growth is slowest; 0 before the first congestion. */
   uint64_t max_passed; /* The most that has passed the bottleneck in a recent round trip. */
   struct neap_estimate estimate;
-  enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING } state;
+  struct neap_capacity capacity;
+  enum { NEAP_CONGESTION_GROWING, NEAP_CONGESTION_TESTING, NEAP_CONGESTION_TRACKING } state;
   bool is_congested;      /* The latest loss was probably an overflow. */
   bool was_delayed;       /* The path has shown a queue that delays data before it overflows. */
   bool follows_outage;    /* The previous sample was taken for an outage. */

@@ -9,6 +9,7 @@
 
 enum {
   DEVIATION_SAMPLES = 8,   /* The deviation is averaged over this many samples. */
+  FALL_SAMPLES = 16,       /* A fall of the RTT that may be jitter takes this many to count. */
   RATE_MEMORY_PACKETS = 8, /* The rate is averaged over this many, or over half a round trip. */
   BURST_PACKETS = 8,       /* Random losses are assumed to come in bursts of this mean length. */
   /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
@@ -39,6 +40,7 @@ enum {
 /* A sender that has measured no random loss may lose this fraction of MAX_SUSPECT_PACKETS. */
 #define MAX_EXCUSED_LOSS 0.1
 #define RARE_LOSS 0.05          /* With more random loss, bursts often coincide with high jitter. */
+#define HEAVY_LOSS 0.15         /* Less may be the overflow of a queue that base_rtt includes. */
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
 #define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
@@ -96,9 +98,14 @@ double neap_estimate_queue_delay(const struct neap_estimate *e)
   return e->latest_rtt > e->base_rtt ? fmax(e->rtt - e->deviation / 2 - e->base_rtt, 0) : 0;
 }
 
+double neap_estimate_delay_threshold(const struct neap_estimate *e)
+{
+  return HOST_DELAY + e->base_rtt / 16;
+}
+
 bool neap_estimate_is_delayed(const struct neap_estimate *e)
 {
-  return neap_estimate_queue_delay(e) > HOST_DELAY + e->base_rtt / 16;
+  return neap_estimate_queue_delay(e) > neap_estimate_delay_threshold(e);
 }
 
 void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
@@ -108,6 +115,11 @@ void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first)
   /* safe_rtt rises at once but falls slowly, because loss at a lower RTT may be random. */
   double rtt = e->rtt - queue / 2;
   e->safe_rtt = fmax(rtt, e->safe_rtt + (rtt - e->safe_rtt) * SAFE_RTT_GAIN);
+}
+
+void neap_estimate_mark_safe(struct neap_estimate *e, double delay)
+{
+  e->safe_rtt = fmax(e->safe_rtt, e->base_rtt + delay);
 }
 
 void neap_estimate_accept_delay(struct neap_estimate *e, double max)
@@ -120,6 +132,18 @@ static bool is_unconfirmed(const struct neap_estimate *e, const struct neap_path
 {
   return e->samples && exceeds_jitter(e, (double)sample->rtt) &&
          !exceeds_jitter(e, e->latest_rtt) && e->unconfirmed < sample->max_outliers;
+}
+
+/* Lowers base_rtt towards the envelope. Dense packets wait for the slowest before them, so under
+ * load, jitter shows as a high RTT with a small deviation. One lucky sample after a pause would
+ * then make that RTT a queue, and all random loss an overflow. */
+static void lower_base_rtt(struct neap_estimate *e)
+{
+  double rtt = neap_estimate_rtt_envelope(e);
+  if (rtt >= e->base_rtt) return;
+  if (e->samples == DEVIATION_SAMPLES && neap_estimate_random_loss(e) > HEAVY_LOSS)
+    rtt = fmin(e->base_rtt + (rtt - e->base_rtt) / FALL_SAMPLES, rtt + 4 * e->deviation);
+  e->base_rtt = rtt;
 }
 
 static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double gain)
@@ -156,7 +180,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
     e->min_rtt += fmax(rise, 0);
     e->base_rtt = fmax(e->base_rtt, e->min_rtt);
   }
-  e->base_rtt = fmin(e->base_rtt, neap_estimate_rtt_envelope(e));
+  lower_base_rtt(e);
   /* If the route has become shorter, so has the RTT at a full queue. */
   e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
   e->min_rtt = fmin(e->min_rtt, e->base_rtt);
@@ -200,6 +224,11 @@ double neap_estimate_random_loss(const struct neap_estimate *e)
 {
   struct neap_loss random = {e->random.sent + PRIOR_PACKETS * e->packet, e->random.lost};
   return fmin(neap_loss_fraction(random), NEAP_MAX_RANDOM_LOSS);
+}
+
+double neap_estimate_passed_part(const struct neap_estimate *e)
+{
+  return fmin((1 - neap_loss_fraction(e->recent)) / (1 - neap_estimate_random_loss(e)), 1);
 }
 
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,

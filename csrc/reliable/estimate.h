@@ -30,6 +30,9 @@
 
 /* More loss than this is never random: it is an outage, or a path that has become much slower. */
 #define NEAP_MAX_RANDOM_LOSS 0.6
+/* A queue of this neap_estimate_queue_age() needs a drain. All its senders then take part by the
+ * time that the first would accept a longer route. */
+#define NEAP_DRAIN_QUEUE_AGE 0.25
 
 /* Bytes sent, and how many of them were lost. */
 struct neap_loss {
@@ -48,9 +51,10 @@ struct neap_path_sample {
   bool is_retry;        /* The probe had no data to wait for, so it says nothing about late data. */
   bool follows_silence; /* Probes had been unanswered for several timeouts. */
   bool is_drained;      /* The probe was sent when any queue should have been empty. */
-  bool is_app_limited;  /* Nothing had waited for the pacer when the probing began. */
-  bool was_limited;     /* The window has held the sender back. */
-  bool may_grow;        /* That, or the window is too small for a burst. */
+  bool is_return_queued; /* Reports have had a queue of their own, which bunches them. */
+  bool is_app_limited;   /* Nothing had waited for the pacer when the probing began. */
+  bool was_limited;      /* The window has held the sender back. */
+  bool may_grow;         /* That, or the window is too small for a burst. */
   uint32_t max_outliers; /* This many raised samples in a row may be reordered packets. */
   double other_rate;     /* Of another sender to the same receiver, or 0. */
 };
@@ -116,7 +120,10 @@ static inline double neap_estimate_rtt_envelope(const struct neap_estimate *e)
 /* Returns the part of the RTT that is above base_rtt. */
 double neap_estimate_queue_delay(const struct neap_estimate *e);
 
-/* Returns true if that part is more than the hosts themselves may cause. */
+/* Returns how much of that the hosts themselves may cause. */
+double neap_estimate_delay_threshold(const struct neap_estimate *e);
+
+/* Returns true if the delay exceeds that threshold. */
 bool neap_estimate_is_delayed(const struct neap_estimate *e);
 
 /* Returns true if the RTT is further above min_rtt than jitter explains. */
@@ -138,6 +145,10 @@ bool neap_estimate_is_lossy(const struct neap_estimate *e);
  * few packets have been sampled. */
 double neap_estimate_random_loss(const struct neap_estimate *e);
 
+/* Returns the fraction of the recent data that has passed the bottleneck, even if it was then lost
+ * at random. */
+double neap_estimate_passed_part(const struct neap_estimate *e);
+
 /* Returns the excess loss in `suspect` as a multiple of what chance can explain. */
 double neap_estimate_suspicion(const struct neap_estimate *e);
 
@@ -150,6 +161,9 @@ void neap_estimate_clear_suspect(struct neap_estimate *e);
 /* Records that there is congestion at the current RTT. Before the first, the sender did not know
  * the capacity, so the suspect loss was wrongly counted as random. */
 void neap_estimate_mark_congested(struct neap_estimate *e, bool is_first);
+
+/* Records that the queue is not full at a queueing delay of `delay`. */
+void neap_estimate_mark_safe(struct neap_estimate *e, double delay);
 
 /* Raises base_rtt to the current RTT, but at most to `max`. */
 void neap_estimate_accept_delay(struct neap_estimate *e, double max);

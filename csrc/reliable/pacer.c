@@ -59,6 +59,7 @@
 /* A shorter delay on the return path may be jitter. Subtracting it would make the RTTs too uniform,
  * and the controller would take the jitter that remains for a queue. */
 #define MIN_RETURN_DELAY NEAP_MS(20)
+#define RETURN_QUEUE_SHARE 0.4 /* Of the RTT. Reordered reports rarely add up to more. */
 #define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
 #define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
@@ -190,6 +191,12 @@ static uint64_t base_rtt(const struct neap_path *path)
   return (uint64_t)(path->congestion.estimate.base_rtt + path->congestion.estimate.lateness);
 }
 
+/* True if the window of `path` stands for a rate, which the pacer has to keep exactly. */
+static bool is_tracking(const struct neap_path *path)
+{
+  return path->congestion.state == NEAP_CONGESTION_TRACKING;
+}
+
 /* Returns the bytes per nanosecond at which the congestion window of `path` would let data flow. */
 static double window_rate(const struct neap_path *path, uint64_t packet)
 {
@@ -197,7 +204,8 @@ static double window_rate(const struct neap_path *path, uint64_t packet)
   double window = (double)path->congestion.window;
   /* After a reduction, the measured RTT includes a queue that is already shrinking. */
   double delivered = neap_estimate_rate(e) * (1 - neap_loss_fraction(e->recent));
-  if (path->congestion.window < NEAP_MIN_FLIGHT_PACKETS * packet) delivered = 0;
+  if (path->congestion.window < NEAP_MIN_FLIGHT_PACKETS * packet || is_tracking(path))
+    delivered = 0;
   return fmax(window / fmax(neap_estimate_round_trip(e), 1),
     fmin(window / (double)neap_max(base_rtt(path), 1), SHRINKING_GAIN * delivered));
 }
@@ -217,6 +225,7 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
   if (p->mode != NEAP_CONGESTION_OFF && neap_estimate_random_loss(e) > MIN_COAST_LOSS) {
     double rate = fmin(COAST_GAIN * fmax(p->measured_rate, neap_estimate_rate(e)),
       (double)path->congestion.window / neap_estimate_round_trip(e));
+    if (is_tracking(path)) rate = window_rate(path, counted_packet_size(p));
     p->coast_ns_per_byte = fmax(p->coast_ns_per_byte, 1 / rate);
     /* At a short queue, much of the loss that looks random can be an overflow. */
     double probes = path->congestion.was_delayed ? 1 / answer_rate_of(path) : 1;
@@ -264,7 +273,8 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   uint64_t rtt = neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * base_rtt(path)));
   if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * base_rtt(path));
   double ns_per_byte = (double)rtt / (PACING_GAIN * (double)window);
-  if (path->congestion.window < window) /* The flight alone would not enforce this window. */
+  /* The flight alone enforces neither a rate nor a smaller congestion window. */
+  if (is_tracking(path) || path->congestion.window < window)
     ns_per_byte = 1 / window_rate(path, counted_packet_size(p));
   else if (rtt <= BURST_TIME)
     return;
@@ -762,6 +772,8 @@ static uint64_t sample_return_delay(
   /* With `aimd`, only the delay ends slow start before a whole window overflows. */
   if (p->mode == NEAP_CONGESTION_AIMD || delay < MIN_RETURN_DELAY) return 0;
   delay = excess(delay, FORWARD_QUEUE_WEIGHT * neap_min(queued - delay, MAX_RTT));
+  if (delay && back->share > RETURN_QUEUE_SHARE)
+    back->queued_until = neap_now(p->layer) + CONGESTION_MEMORY;
   return neap_min(delay, MAX_SLOW_TIMEOUT);
 }
 
@@ -796,6 +808,7 @@ static void update_congestion(
     .is_retry = report->is_retry != 0,
     .follows_silence = is_overdue(p, path, OUTAGE_TIMEOUTS),
     .is_drained = is_drained(p, report->time),
+    .is_return_queued = neap_now(p->layer) < path->return_path.queued_until,
     .is_app_limited = path->is_app_limited,
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
@@ -988,6 +1001,15 @@ static bool may_exceed_window(const struct neap_pacer *p)
   return p->layer->stack->transport.over_streams && excess(p->sent, p->edge) < p->max_probe_step;
 }
 
+/* Returns the time until the send queues should be examined again after a burst on a long TCP path,
+ * or 0. The reports on a burst can all arrive together, and would then allow only another one. */
+static uint64_t queue_check_delay(const struct neap_pacer *p)
+{
+  if (!p->layer->stack->transport.over_streams || p->base_rtt <= SHORT_RTT || p->stalled_since)
+    return 0;
+  return p->is_auto ? excess(p->probed_at + SHORT_RTT, neap_now(p->layer)) : 0;
+}
+
 void neap_pacer_run(struct neap_pacer *p)
 {
   for (;;) {
@@ -1009,6 +1031,8 @@ void neap_pacer_run(struct neap_pacer *p)
   else if (p->paths && neap_pacer_has_backlog(p) && p->sent < p->coast_edge)
     neap_timer_start(p->layer, &p->pacing_timer,
       neap_max(excess(p->busy_until, neap_now(p->layer) + burst_time(p) / 2), BURST_TIME / 2));
+  else if (queue_check_delay(p))
+    neap_timer_start(p->layer, &p->pacing_timer, queue_check_delay(p));
   else
     neap_timer_stop(&p->pacing_timer);
   if (needs_report(p))
@@ -1020,7 +1044,12 @@ void neap_pacer_run(struct neap_pacer *p)
 
 static void on_pacing_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
-  neap_pacer_run(NEAP_CONTAINER_OF(timer, struct neap_pacer, pacing_timer));
+  struct neap_pacer *p = NEAP_CONTAINER_OF(timer, struct neap_pacer, pacing_timer);
+  if (layer->stack->transport.over_streams) {
+    update_queue_edge(p);
+    follow_paths(p);
+  }
+  neap_pacer_run(p);
 }
 
 static void enqueue(struct neap_pacer *p, struct neap_batch *batch)

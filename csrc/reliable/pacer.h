@@ -93,6 +93,7 @@ struct neap_return_path {
   uint64_t base_time;          /* The one-way delay without a queue, by the common clock. */
   uint64_t fell_at, max_delay; /* When the queueing delay last halved, and its maximum since. */
   double share;                /* Its mean part of the RTT. */
+  uint64_t queued_until;       /* A long queue is expected to return until then. */
 };
 
 /* The sender's state for one receiver. */

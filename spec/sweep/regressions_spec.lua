@@ -100,6 +100,10 @@ describe("loss recovery #once", function()
       "mcast,members=34,size=1450,mbit=5,rtt=20,loss=6" },
     { "returns to the capacity although probes overtake data", "R3.goodput", limit = 1.1, seeds = 3,
       is_long = true, "members=8,size=30000,mbit=300,jitter=20,reorder=20,late=120" },
+    { "starts parity soon on a slow link with heavy loss", "R3.goodput", limit = 1.2, seeds = 5,
+      "mcast,members=12,size=112725,mbit=1.24,rtt=1.05,loss=42.1,reorder=18.6,late=2.82" },
+    { "grows a TCP window whose reports all arrive together", "R4", limit = 0.6,
+      "tcp,size=1240000,rtt=369" },
     { "does not repeat the first probe of a long TCP path many times", "R5", limit = 0.7,
       "tcp,ucast,one,members=3,size=724,mbit=113,rtt=184,rate=244" },
   } do

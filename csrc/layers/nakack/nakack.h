@@ -181,7 +181,7 @@ struct stream {
   uint64_t awaited_seqno;
 
   /* The sender's entry in the latest merge digest, or its START. Purged messages up to it may be
-   * skipped, and those that still arrive show that the sender makes progress. */
+   * skipped. */
   uint64_t merge_seqno;
   struct merge_repair *merge_repair; /* Owned, or NULL. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */

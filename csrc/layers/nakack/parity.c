@@ -48,6 +48,9 @@
 #define FAST_RATE 20e6
 #define MIN_TRIAL_TIME (SMOOTHED_SAMPLES * SAMPLE_TIME) /* One sample is too noisy. */
 #define SAMPLE_TIME NEAP_MS(100) /* Long enough to even out bursts and scheduling. */
+/* After this time, a sample needs fewer messages. A stream that consists mostly of repairs would
+ * otherwise take ten seconds and more to start parity. */
+#define SLOW_SAMPLE_TIME NEAP_MS(300)
 /* On a slow link, a repair waits this long for the rest of its block. The next NAK then gets parity
  * for the part that has been sent. */
 #define MAX_WAIT NEAP_S(1)
@@ -276,8 +279,9 @@ static bool is_worthwhile(const struct nakack *n)
     nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer)));
   if (limiting_loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.
-   * Requests beyond `sum` are due to an overflow, which receivers usually have in common. */
-  double saving = fmin(sample->requested, sum) - fmax(max, limiting_loss);
+   * Requests beyond `sum` are due to an overflow, which receivers usually have in common. A repair
+   * that is saved would have had to be repeated until it arrived. */
+  double saving = (fmin(sample->requested, sum) - fmax(max, limiting_loss)) / (1 - max);
   return saving > (n->repair.multicasts_naks ? MIN_MULTICAST_SAVING : MIN_SAVING);
 }
 
@@ -323,7 +327,8 @@ static void evaluate_sample(struct nakack *n)
   /* Only the NAKs tell a pause from a time in which the sender has sent nothing but repairs. */
   sample->has_paused |= now - sample->nak_at > 2 * (SAMPLE_TIME + n->pacer.rtt);
   sample->nak_at = now;
-  if (elapsed < SAMPLE_TIME || count < SAMPLE_MESSAGES) return;
+  uint64_t min_count = elapsed < SLOW_SAMPLE_TIME ? SAMPLE_MESSAGES : SAMPLE_MESSAGES / 4;
+  if (elapsed < SAMPLE_TIME || count < min_count) return;
   /* Requests come in bursts, and often belong to the messages of the previous sample. */
   double requested = (double)sample->requested_bytes / (double)neap_max(count * sample->max_len, 1);
   sample->requested += (requested - sample->requested) / SMOOTHED_SAMPLES;

@@ -314,8 +314,8 @@ static void on_data(
       neap_warn(&n->layer, s->peer, "discarding multicasts of %.32s, whose first_seqno is lower",
         s->peer->name);
     }
-    /* A merge skips the sender's backlog, but its later multicasts still wait behind that. */
-    if (m->len && !is_xmit && seqno > s->highest_skipped && seqno <= s->merge_seqno) {
+    /* A join or merge skips the sender's backlog, but later multicasts still wait behind that. */
+    if (m->len && !is_xmit && seqno > s->highest_skipped && seqno <= s->receipts->start) {
       s->highest_skipped = seqno;
       s->peer->mcast_progress.received_at = neap_now(&n->layer);
     }

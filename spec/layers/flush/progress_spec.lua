@@ -53,6 +53,16 @@ describe("a flush behind a transfer", function()
   end
 
   for _, stack in ipairs { "vsync", "total" } do
+    it("keeps a joiner that alone waits behind the coordinator's backlog, on " .. stack, function()
+      form({ "ann", "bob" }, stack)
+      g.sim:set(SLOW)
+      assert(g.ann:send(LARGE:rep(3)))
+      g:run("200ms"):join("dan"):run("3s"):kill("bob"):run "12s"
+      assert.equal("reporting", g:phase "dan")
+      g:wait_idle { "ann", "dan" }
+      assert.equal(0, g.dan.flush.timeouts)
+    end)
+
     it("delivers unicasts at the member whose multicast it waits for, on " .. stack, function()
       form(THREE, stack)
       g.sim:set(SLOW)
