@@ -67,7 +67,8 @@ bool neap_capacity_is_known(const struct neap_capacity *c, const struct neap_est
 static void add_queued(struct neap_capacity *c, const struct neap_estimate *e,
   const struct neap_path_sample *sample, double window, double time)
 {
-  double bytes = (double)sample->bytes, full = c->delay > FULL_DELAY * c->max_delay ? bytes : 0;
+  bool may_be_full = c->delay + 3 * e->deviation > FULL_DELAY * c->max_delay;
+  double bytes = (double)sample->bytes, full = may_be_full ? bytes : 0;
   double memory =
     fmax(MEMORY_PACKETS * packet_time(c, e) * c->rate, fmax(2 * MIN_PACKETS * e->packet, window));
   double keep = memory / (memory + bytes + c->unqueued);

@@ -4,7 +4,8 @@
  * While a bottleneck has a queue, data leaves it at its capacity. The bytes that were sent between
  * two probes, divided by the time between their arrivals, then measure that (Keshav, "A
  * Control-Theoretic Approach to Flow Control", 1991). Random loss does not disturb it.
- * Only a queue that is nearly full drops bytes itself, so there the received bytes count instead.
+ * Only a full queue drops bytes itself. Where the delay and its jitter allow for that, the received
+ * bytes count instead.
  *
  * The sending rate is the capacity, plus what brings the queue to a short target within a few
  * round trips. Unlike a window, it stays right while reports are missing. If the queue does not

@@ -21,6 +21,7 @@ enum {
   TEST_PACKETS = 16,
   MAX_TEST_ROUNDS = 4,
   RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
+  MAX_BURST_PACKETS = 64, /* On a lossy path, a larger excess of losses is not doubted. */
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
   SHARE_PACKETS = 8,      /* Ordinary growth soon evens out this difference between two windows. */
   /* Each confirmation of a plateau after the first allows this many more round trips of cruising.
@@ -36,18 +37,19 @@ enum {
 #define DELAY_BETA 0.95
 /* Fast growth ends at this many bandwidth-delay products: BBR's cwnd_gain times the pacing gain. */
 #define WINDOW_GAIN 2.2
-#define FURTHER_BETA 0.6      /* Each further reduction in a test leaves this fraction. */
-#define GROWTH 0.4            /* Of the distance from the plateau, per round trip. */
-#define SLOW_GROWTH 0.02      /* Of the window: the most on a full path, the least on a long one. */
-#define MIN_GROWTH 0.1        /* Of the square root of the window in packets, per round trip. */
-#define CATCH_UP_GAIN 0.1     /* Of the distance from a faster sender, per round trip. */
-#define CATCH_UP_DECAY 0.75   /* Of that gain, per test by which the sender has not yielded. */
-#define YIELDED_RATE 0.97     /* It has yielded if its rate has fallen below this fraction. */
-#define SAME_PLATEAU 0.5      /* The lowest ratio at which one plateau confirms another. */
-#define CRUISE_GAIN 1.08      /* Of the plateau; about halfway to the capacity. */
-#define CRUISE_LOSS (1 / 30.) /* Cruising ends when the overflow is this part of what was sent. */
-#define OVERLOAD_LOSS 0.7     /* Clearly above NEAP_MAX_RANDOM_LOSS. */
-#define OUTAGE_LOSS 0.75      /* More, during a silence, says nothing about the capacity. */
+#define FURTHER_BETA 0.6 /* Each further reduction in a test leaves this fraction. */
+#define GROWTH 0.4       /* Of the distance from the plateau, per round trip. */
+#define SLOW_GROWTH 0.02 /* Of the window: the most on a full path, the least on a long one. */
+#define UNCONFIRMED_GROWTH 0.05 /* The least after a test of loss that none has confirmed. */
+#define MIN_GROWTH 0.1          /* Of the square root of the window in packets, per round trip. */
+#define CATCH_UP_GAIN 0.1       /* Of the distance from a faster sender, per round trip. */
+#define CATCH_UP_DECAY 0.75     /* Of that gain, per test by which the sender has not yielded. */
+#define YIELDED_RATE 0.97       /* It has yielded if its rate has fallen below this fraction. */
+#define SAME_PLATEAU 0.5        /* The lowest ratio at which one plateau confirms another. */
+#define CRUISE_GAIN 1.08        /* Of the plateau; about halfway to the capacity. */
+#define CRUISE_LOSS (1 / 30.)   /* Cruising ends when the overflow is this part of what was sent. */
+#define OVERLOAD_LOSS 0.7       /* Clearly above NEAP_MAX_RANDOM_LOSS. */
+#define OUTAGE_LOSS 0.75        /* More, during a silence, says nothing about the capacity. */
 /* A short outage has more loss than this, in a sample that covers this part of the window. */
 #define SHORT_OUTAGE_LOSS 0.5
 #define SHORT_OUTAGE_WINDOW 0.75
@@ -184,8 +186,10 @@ static void start_test(struct update u, bool by_loss)
   if (by_loss && fmin(u.previous_rtt, u.e->rtt) <= u.e->base_rtt + u.e->base_rtt / 32) {
     double elapsed = (double)(u.sample->now - c->doubted_at);
     bool has_cruised = c->confirmations > 1; /* That has delayed the recurrence. */
+    /* Random loss hides an overflow for so long that a second one would be costly. */
+    bool is_heavy = random_loss > TRACKING_LOSS && c->test.overflow > MAX_BURST_PACKETS * u.packet;
     c->test.is_doubtful =
-      !has_cruised &&
+      !has_cruised && !is_heavy &&
       (!c->doubted_at || elapsed > RECURRENCE_ROUNDS * neap_estimate_round_trip(u.e));
     c->doubted_at = u.sample->now;
   }
@@ -300,10 +304,11 @@ static void grow(struct update u, double suspicion)
     /* Fast growth at a queue would only overflow it (compare HyStart++, RFC 9406). */
     if (is_path_full(u)) step = fmin(step, u.c->plateau ? SLOW_GROWTH * window : window / 8);
   }
-  if (!is_path_full(u) && u.e->base_rtt + u.e->lateness > LAN_RTT)
-    step = fmax(step, SLOW_GROWTH * window);
   /* A small sender is often one of many, whose overflows look like random loss. */
   bool is_large = window > RATE_PACKETS * u.packet;
+  bool is_unconfirmed = is_large && u.c->test.by_loss && !u.c->confirmations;
+  if (!is_path_full(u) && u.e->base_rtt + u.e->lateness > LAN_RTT)
+    step = fmax(step, (is_unconfirmed ? UNCONFIRMED_GROWTH : SLOW_GROWTH) * window);
   bool seeks_bottleneck = is_large && !u.c->plateau && !neap_estimate_is_queued(u.e);
   /* Without any sign of a bottleneck, growing settles a suspicion sooner than waiting does. */
   if (suspicion > SUSPICIOUS) step = seeks_bottleneck ? step / 2 : 0;

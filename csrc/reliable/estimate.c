@@ -15,6 +15,7 @@ enum {
   /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
    * no sample would correct what a few packets have suggested. */
   PRIOR_PACKETS = 24,
+  UNWEIGHTED_PACKETS = 64, /* The first samples count fully, or those packets would dominate. */
   /* A path counts as lossy for this many round trips after a loss. With a limit in bytes, the
    * largest sender would forget first, and fill the queue while the others yield to its delay. */
   LOSSY_ROUNDS = 128,
@@ -165,7 +166,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
   /* A queue can vanish at once, whereas a rise may be a single stall. */
   bool has_fallen = e->rtt - rtt > 4 * e->deviation + RESOLUTION;
   e->rtt += (rtt - e->rtt) * (is_first || has_fallen ? 1 : gain);
-  if (!sample->is_retry) {
+  if (!sample->is_retry && !sample->is_drained) { /* Those probes have no data to wait for. */
     double lateness = (double)sample->lateness;
     double confirmed = is_first ? lateness : fmin(lateness, e->latest_lateness);
     e->lateness += (confirmed - e->lateness) * gain;
@@ -200,6 +201,9 @@ void neap_estimate_add_timing(
   if (!e->unconfirmed) add_rtt(e, sample, fmin(fmax(bytes / window, 0.25), 1));
   if (!sample->bytes) return;
   double round_trip = neap_estimate_round_trip(e);
+  /* A probe waits for late messages by their seqno, but for late repairs only by the clock. */
+  double spread = fmin(e->lateness, 3 * e->deviation);
+  e->late_repairs = fmin((double)sample->repairs * packet, window * spread / round_trip);
   /* A sender that has used less than a quarter of its window was idle for a part of the time. */
   double time =
     fmin((double)(sample->now - e->updated_at), 4 * round_trip * fmax(bytes / window, 1));
@@ -231,6 +235,16 @@ double neap_estimate_passed_part(const struct neap_estimate *e)
   return fmin((1 - neap_loss_fraction(e->recent)) / (1 - neap_estimate_random_loss(e)), 1);
 }
 
+/* Returns how much a sample at the mean RTT `rtt` counts towards the random loss, from 0 to 1. */
+static double random_weight(const struct neap_estimate *e, double rtt)
+{
+  /* A queue that can be seen is known not to be full. */
+  if (exceeds_jitter(e, rtt) || e->random.sent < UNWEIGHTED_PACKETS * e->packet) return 1;
+  double noise = e->deviation + e->min_rtt / 32 + RESOLUTION;
+  double rise = fmax(rtt + e->deviation - e->base_rtt, 0) / noise;
+  return 1 / (1 + 2 * rise * rise);
+}
+
 void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, double previous_rtt,
   double memory, bool is_below_capacity)
 {
@@ -243,6 +257,8 @@ void neap_estimate_add_loss(struct neap_estimate *e, struct neap_loss loss, doub
   double rtt = fmax(e->rtt, previous_rtt); /* The loss may precede a drop of the RTT. */
   if (!is_below_capacity || e->unconfirmed || may_overflow(e, rtt) || may_hide_queue(e, rtt))
     return;
+  double weight = random_weight(e, rtt);
+  loss = (struct neap_loss){weight * loss.sent, weight * loss.lost};
   accumulate(&e->random, loss, fitting_part(e->random.sent, loss.sent, memory));
   if (loss.lost > 0) e->random_rtt += (rtt - e->random_rtt) * loss.lost / e->random.lost;
 }
@@ -272,6 +288,7 @@ double neap_estimate_suspicion(const struct neap_estimate *e)
     /* A fast sender meets rare long bursts more often. A path without loss has shown none. */
     margin = 2 * burst + fmin(8 * p, 1) * e->recent.sent / 2;
   }
+  margin = fmax(margin, e->late_repairs);
   /* In Gilbert's model, bursts multiply the variance by up to twice their length. */
   return excess_loss(e, p) /
          (margin + STANDARD_DEVIATIONS * sqrt(1.5 * burst * p * (1 - p) * sent));

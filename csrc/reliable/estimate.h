@@ -20,6 +20,9 @@
  * TCP Veno, Fu and Liew 2003). Loss above the random rate accumulates in a cumulative sum (Page
  * 1954), until it is either made up for or too large to be chance.
  *
+ * A whole queue can be shorter than the jitter. It still raises the mean RTT, so the random loss is
+ * learned mostly from the samples with the lowest RTT.
+ *
  * Sizes are in bytes and times in nanoseconds. A zeroed struct has no sample. */
 
 #ifndef NEAP_RELIABLE_ESTIMATE_H
@@ -44,6 +47,7 @@ struct neap_path_sample {
   uint64_t now, sent_at; /* When the report arrived, and when the last of the data was sent. */
   uint64_t bytes;        /* That have left the window. */
   struct neap_loss loss; /* Among those that were addressed to this receiver. */
+  uint64_t repairs;      /* The number of retransmitted messages among `bytes`. */
   uint64_t rtt;          /* Without `lateness`; not 0. */
   /* The delay that does not depend on this sender's rate: how long the report has waited for data
    * that its probe had overtaken, and in a queue on its way back. */
@@ -81,6 +85,7 @@ struct neap_estimate {
   double random_rtt;               /* The mean RTT at the losses in `random`. */
   struct neap_loss suspect;        /* The samples since the loss was last no more than random. */
   struct neap_loss before_suspect; /* `random` at that time. */
+  double late_repairs; /* The bytes that the latest sample may have counted as lost too soon. */
 };
 
 /* Returns the fraction of the bytes that was lost, or 0 if none were sent. */

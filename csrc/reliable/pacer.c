@@ -578,8 +578,10 @@ uint8_t neap_pacer_retry_spacing(const struct neap_pacer *p)
 
 static uint64_t probe_timeout(const struct neap_pacer *p)
 {
-  /* Over TCP, a late first report means a long path rather than a loss. */
-  if (!p->rtt && p->layer->stack->transport.over_streams) return MAX_TIMEOUT;
+  /* A late first report may mean a long path. Over TCP it cannot mean a loss, and without a backlog
+   * a loss does no harm. */
+  if (!p->rtt && (p->layer->stack->transport.over_streams || !neap_pacer_has_backlog(p)))
+    return MAX_TIMEOUT;
   uint64_t max = neap_min(neap_max(2 * p->rtt, MAX_TIMEOUT), MAX_SLOW_TIMEOUT);
   uint64_t min =
     neap_max(p->timeout / 2 * neap_pacer_retry_spacing(p) / NEAP_SPACING_RTT, MIN_TIMEOUT);
@@ -789,7 +791,7 @@ static void update_congestion(
   /* Total bytes addressed to this receiver: those sent to all, and its own retransmissions. */
   uint64_t expected = report->sent - report->direct + path->direct_cleared;
   uint64_t lateness = neap_min(report->lateness, neap_min(rtt - 1, MAX_SLOW_TIMEOUT));
-  expected = excess(expected, sample_overtaken(path, lateness));
+  if (!is_drained(p, report->time)) expected = excess(expected, sample_overtaken(path, lateness));
   uint64_t sent = path->round_start ? excess(expected, path->expected) : 0;
   lateness += sample_return_delay(p, path, report, rtt - lateness);
   uint64_t window = path->congestion.window;
@@ -803,6 +805,7 @@ static void update_congestion(
     .sent_at = neap_now(p->layer) - rtt,
     .bytes = report->sent - path->cleared,
     .loss = {(double)sent, (double)count_lost(path, report, sent)},
+    .repairs = excess(report->repairs, path->repairs),
     .rtt = neap_min(rtt - lateness, MAX_RTT),
     .lateness = lateness,
     .is_retry = report->is_retry != 0,
@@ -819,18 +822,22 @@ static void update_congestion(
     &(struct neap_congestion_limits){p->mode, packet_size(p), p->max_window}, &sample);
   path->expected = neap_max(path->expected, expected);
   path->counted = report->received;
+  path->repairs = report->repairs;
 }
 
 /* Updates the RTTs from which the timeouts and the pacing rate derive. */
 static void sample_rtt(
   struct neap_pacer *p, struct neap_path *path, const struct neap_probe *report, uint64_t rtt)
 {
-  neap_rtt_sample(&path->rtt, rtt);
-  if (!is_drained(p, report->time)) { /* The queue returns as soon as the drain ends. */
+  /* Late data and the queue return as soon as a drain ends. */
+  if (is_drained(p, report->time)) {
+    rtt += excess((uint64_t)path->congestion.estimate.lateness, report->lateness);
+  } else {
     double time =
       fmax((double)rtt / answer_rate_of(path), REPLY_TIME_DECAY * (double)path->peer->reply_time);
     path->peer->reply_time = (uint64_t)fmin(time, MAX_SLOW_TIMEOUT);
   }
+  neap_rtt_sample(&path->rtt, rtt);
   path->peer->base_rtt = base_rtt(path);
   path->peer->base_reply_time = (uint64_t)((double)base_rtt(path) / answer_rate_of(path));
   path->recent_rtt =

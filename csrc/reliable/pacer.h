@@ -120,6 +120,7 @@ struct neap_path {
   uint64_t surplus;
   /* At the last sample: total bytes addressed to this receiver, and those that it had counted. */
   uint64_t expected, counted;
+  uint64_t repairs; /* The number that had been sent before the probe of that sample. */
   /* A round ends with the first report on a probe that was sent after its start. */
   uint64_t round_start, round_rtt; /* 0 before the first report; the round's lowest sample. */
 };

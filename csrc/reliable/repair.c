@@ -21,6 +21,7 @@ enum {
   /* NAKs are at least this fraction of the time without a repair apart. With faster backoff, the
    * mean time to repair a message at 50 % loss would have no bound other than xmit_interval. */
   BACKOFF_DIVISOR = 8,
+  INITIAL_BACKOFF_DIVISOR = 2, /* Until the RTT is known, a long path is as likely as a loss. */
   /* Multicast NAKs are spread over up to this many round trips, which leaves under two per loss. */
   SUPPRESSION_RTTS = 10,
   /* A reordering window shrinks after this many losses without late data, as in RFC 8985. */
@@ -432,7 +433,8 @@ static uint64_t retry_time(const struct neap_gaps *g)
     at = (g->repair->multicasts_naks ? g->nak_at : g->first_nak_at) + answer_time(g);
     at = neap_max(at, g->nak_at + GRANULARITY);
     if (g->repeat_at) at = neap_min(at, g->repeat_at);
-    at = neap_max(at, neap_max(earliest_nak(g), g->nak_at + waited / BACKOFF_DIVISOR));
+    uint64_t backoff = waited / (g->rtt.smoothed ? BACKOFF_DIVISOR : INITIAL_BACKOFF_DIVISOR);
+    at = neap_max(at, neap_max(earliest_nak(g), g->nak_at + backoff));
   }
   /* The limit varies too, so that members which overheard the same NAK do not all repeat it. */
   uint64_t latest = neap_max(g->nak_at + g->repair->xmit_interval, earliest_nak(g));

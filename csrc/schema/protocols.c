@@ -103,7 +103,8 @@ static const char *const nak_ext[] = {"mode", "purged", "window", "echo", "check
 static const char *const uni[] = {"data", "ack", "send_first", "xmit_req", "close", NULL};
 static const char *const uni_ext[] = {"mode", "stable", "empty", "none", "sync", "sync_ok",
   "sync_ack", "epoch", "probe", "report", "echo", "checkpoint", "highest", NULL};
-static const char *const tp_ext[] = {"query", "report", "padding", "segment", "refusal", NULL};
+static const char *const tp_ext[] = {"query", "report", "padding", "segment", "refusal",
+  "unreachable", "leaving", "notice", "missed", NULL};
 static const char *const ping[] = {"request", "response", NULL};
 static const char *const rsvp[] = {"request", "beacon", "response", NULL};
 static const char *const fc[] = {"replenish", "request", NULL};

@@ -120,13 +120,16 @@ NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 /* A message from one Neap transport to another, always alone in its packet. */
 #define NEAP_TP_EXT_HDR(FIELD, WHEN)                                                               \
   FIELD(u8, type,                                                                                  \
-    "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable, 7 leaving")      \
+    "1 path query, 2 path report, 3 padding, 4 segment, 5 refusal, 6 unreachable, 7 leaving, "     \
+    "8 size notice, 9 size missed")                                                                \
   WHEN(u8, index, type, NEAP_TP_NUMBERED, "round of the check, or index of the segment")           \
-  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4), "largest unicast received, or whole packet size") \
+  WHEN(u16, size, type, NEAP_IN(2) | NEAP_IN(4) | NEAP_IN(8),                                      \
+    "largest unicast received, or size of a whole packet")                                         \
   WHEN(u16, multicast_size, type, NEAP_IN(2), "largest multicast received")                        \
   WHEN(u32, id, type, NEAP_TP_NUMBERED, "id of the check, or hash of the packet")                  \
   WHEN(u8, count, type, NEAP_IN(4), "total number of segments")                                    \
-  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2), "a multicast is requested, or was sent")    \
+  WHEN(flag, multicast, type, NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(8),                                \
+    "a multicast is requested, or was sent")                                                       \
   WHEN(addr, refused, type, NEAP_IN(5), "physical address that has refused a datagram")            \
   WHEN(addr, source, type, NEAP_IN(6), "address from which the receiver's packets arrive")
 #define NEAP_TP_NUMBERED (NEAP_IN(1) | NEAP_IN(2) | NEAP_IN(4))
@@ -140,6 +143,8 @@ enum {
   NEAP_TP_REFUSAL = 5,
   NEAP_TP_UNREACHABLE = 6,
   NEAP_TP_LEAVING = 7,
+  NEAP_TP_NOTICE = 8,
+  NEAP_TP_MISSED = 9,
 };
 
 /* Discovery request or response. The payload is a list of NEAP_PING_RECORD. */

@@ -1189,7 +1189,7 @@ return {
       to = "(unsigned)i)) continue;" },
     { id = 53006, specs = { "layers/nakack/parity_spec" },
       doc = "Only the number of blocks limits their memory.",
-      from = "if (p->bytes > MAX_BYTES) return NULL;",
+      from = "if (p->bytes > MAX_BYTES + s->win.bytes) return NULL;",
       to = "" },
     { id = 53001, specs = { "layers/nakack/parity_spec" },
       doc = "A recovered message is not verified.",

@@ -43,7 +43,7 @@ describe("loss recovery #once", function()
       "mcast,ack,members=12,size=31475,mbit=20,rtt=0.266" },
     { "does not coast past the window of a group with little loss", "R2.lossless", limit = 1,
       seeds = 3, "mcast,ack,members=20,size=212753,mbit=13.9,rtt=0.236" },
-    { "sees the queue of a short path in slow start", "R2.lossless", limit = 0.6, seeds = 3,
+    { "sees the queue of a short path in slow start", "R2.lossless", limit = 0.6, seeds = 7,
       "mcast,nak,members=26,size=1877,mbit=20.2,rtt=1.43" },
     { "does not take the rate at a late report for the capacity", "R3.goodput", limit = 2,
       "ucast,members=3,size=217000,mbit=445,rtt=278,jitter=0.147,loss=8.3,reorder=17.7" },
@@ -106,6 +106,16 @@ describe("loss recovery #once", function()
       "tcp,size=1240000,rtt=369" },
     { "does not repeat the first probe of a long TCP path many times", "R5", limit = 0.7,
       "tcp,ucast,one,members=3,size=724,mbit=113,rtt=184,rate=244" },
+    { "does not repeat the first probe of a slow stream many times", "R5", limit = 0.7,
+      "members=4,size=118,rtt=91.4,jitter=14.3,reorder=1.1,rate=122" },
+    { "does not repeat the first NAK of a long path many times", "R5", limit = 1.2,
+      "members=5,size=174,mbit=416,rtt=338,jitter=0.726,reorder=4.49,late=1.3,rate=9" },
+    { "keeps the coordinator of a large group quiet", "R5", limit = 1,
+      "members=40,size=137,rate=5" },
+    { "does not take late repairs for loss", "R3.goodput", limit = 1, seeds = 3, is_long = true,
+      "members=12,size=30000,mbit=500,jitter=20,reorder=20,late=120" },
+    { "does not learn the overflow of a hidden queue as random loss", "R2.lossy", limit = 1.05,
+      seeds = 9, "ucast,size=16300,mbit=16.5,rtt=2.65,jitter=11.2,loss=17.3,burst=6,reorder=12.9" },
   } do
     it(case[1], function()
       local check, results = case[2], {}

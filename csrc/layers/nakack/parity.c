@@ -70,9 +70,10 @@ enum {
   SAMPLE_MESSAGES = NEAP_BLOCK_SIZE / 2,     /* Fewer say too little about the loss. */
   SMOOTHED_SAMPLES = 3,                      /* More would delay the start of parity. */
   MIN_WINDOW_MESSAGES = 4 * NEAP_BLOCK_SIZE, /* A smaller send window fills while repairs wait. */
-  /* The limits for the blocks of one sender. Beyond them, its messages are retransmitted. */
-  MAX_BLOCKS = 256,
-  MAX_BYTES = 64000000,
+  /* The limits for the blocks of one sender. Beyond them, its messages are retransmitted. They
+   * cover the five round trips that a block can take at 1 Gbit/s and 400 ms. */
+  MAX_BLOCKS = 1024,
+  MAX_BYTES = 64000000, /* In addition to the copies of the messages in the window. */
   TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
   TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
   FIRST_TRIAL_DELAY = 5, /* In the same unit; slow start and the recovery from it. */
@@ -182,7 +183,7 @@ static struct block *find_block(struct nakack *n, struct stream *s, uint64_t seq
   struct parity *p = s->parity;
   struct block **link = &p->blocks;
   uint64_t first = first_of(seqno);
-  if (p->bytes > MAX_BYTES) return NULL;
+  if (p->bytes > MAX_BYTES + s->win.bytes) return NULL;
   while (*link && (*link)->first > first) link = &(*link)->next;
   if (*link && (*link)->first == first) return (*link)->has_failed ? NULL : *link;
   if (!is_active(n, s) || (s != n->own && first <= s->win.hd)) return NULL;

@@ -197,7 +197,7 @@ static void transmit(struct neap_transport *t, struct neap_bundle *b)
   else
     neap_packet_end_list(b->count_at, b->count);
   uint32_t len = (uint32_t)(b->w.at - begin), size = len + neap_transport_overhead(t);
-  if (size > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, size, b->marks & NEAP_RETRANSMITTED);
+  if (size > NEAP_PACKET_MIN) neap_transport_path_sent(t, to, size, b);
   if (should_segment(t, b->to, size))
     neap_transport_send_segments(t, to, (struct neap_slice){begin, len}, b->background);
   else

@@ -7,8 +7,12 @@
  *     round 0        QUERY ->                     <- REPORT(largest since the previous check)
  *     later rounds   PADDING, PADDING, QUERY ->   <- REPORT(largest since round 0)
  *
- * A check starts some time after large packets were sent, and sooner if they were retransmissions.
- * It succeeds as soon as the largest size sent of each kind has arrived, so a working path needs no
+ * A check starts after large packets were retransmitted. Other large packets are followed now and
+ * then by a NOTICE of their size. Only a receiver that has recently seen none so large answers,
+ * with MISSED, which starts a check too. Regular checks would cost a coordinator two packets per
+ * member. Notices are unicasts, and those of periodic multicasts go to one member at a time.
+ *
+ * A check succeeds when the largest size sent of each kind has arrived, so a working path needs no
  * PADDING packets. Otherwise each round sends two of the unconfirmed kind: one of that size, and
  * one that fills the next common MTU above the reported size. After MAX_ROUNDS answered rounds, the
  * reported size becomes the path's limit. Unanswered rounds do not count, so an outage lowers no
@@ -40,14 +44,20 @@ enum {
   QUERY_TICKS = 4,        /* A query is repeated this many ticks after its report was due. */
   FIRST_QUERY_TICKS = 24, /* The longest wait, and that of round 0, whose path is often slow. */
   TIMEOUT_TICKS = 80,     /* A check is abandoned after this many ticks without a report. */
-  /* Checks that may follow each other at once: a routine one, one that passes on packets from
+  /* Checks that may follow each other at once: one after a loss, one that passes on packets from
    * before a failure, and the one that finds it. */
   CHECK_BURST = 3,
+  /* BASE_PLPMTU in RFC 8899. Few paths drop smaller packets, so those of a join get no notice. */
+  BASE_SIZE = 1200,
+  NOTICE_COPIES = 3, /* Nothing confirms a notice. More would be too many in a slow stream. */
 };
 #define TICK NEAP_MS(25)
-/* Time from a large packet to its check. Both are guesses. */
-#define CHECK_DELAY NEAP_S(30)
-#define CHECK_DELAY_AFTER_XMIT NEAP_MS(500)
+/* The time between regular notices or checks, and that from a packet to those that it causes. Both
+ * are guesses. */
+#define ROUTINE_INTERVAL NEAP_S(30)
+#define CHECK_DELAY NEAP_MS(500)
+/* A receiver remembers a size for one to two of these, which outlasts the copies of its notice. */
+#define SIZE_PERIOD NEAP_S(3)
 /* Minimum mean time between checks, per member. On a congested network all members retransmit, and
  * their checks of all paths must not add much to the load. */
 #define CHECK_INTERVAL_PER_MEMBER NEAP_MS(250)
@@ -81,7 +91,7 @@ static void update_limit(struct neap_transport *t)
     if (p->known && p->path.limit && (!t->path_limit || p->path.limit < t->path_limit))
       t->path_limit = p->path.limit;
   neap_transport_update_max_packet(t);
-  if (t->path_limit) neap_timer_reduce(&t->layer, &t->check_timer, CHECK_DELAY);
+  if (t->path_limit) neap_timer_reduce(&t->layer, &t->check_timer, ROUTINE_INTERVAL);
 }
 
 /* ---- Unreachable addresses ---- */
@@ -317,19 +327,95 @@ void neap_transport_on_query(
   neap_transport_send_control(t, p, &report, (struct neap_slice){0}, true);
 }
 
+/* ---- Notices ---- */
+
+/* Counts one copy of `notice` as sent. Returns its size, or 0 if no copy remains. */
+static uint32_t take_copy(struct neap_transport *t, struct neap_size_notice *notice)
+{
+  if (!notice->copies) return 0;
+  if (--notice->copies) neap_timer_reduce(&t->layer, &t->notice_timer, CHECK_DELAY);
+  return (uint32_t)neap_min(notice->size, t->metrics.effective_max_packet);
+}
+
+/* Does nothing if `size` is 0, or if `p` is NULL or would not understand a notice. */
+static void send_notice(
+  struct neap_transport *t, const struct neap_addr_entry *p, uint32_t size, bool multicast)
+{
+  if (!size || !p || !p->known || !neap_peer_is_neap(p->peer)) return;
+  struct neap_tp_ext_hdr hdr = {
+    .type = NEAP_TP_NOTICE, .size = (uint16_t)size, .multicast = multicast};
+  neap_transport_send_control(t, p, &hdr, (struct neap_slice){0}, true);
+}
+
+static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_transport *t = (struct neap_transport *)layer;
+  const struct neap_view *view = layer->view;
+  struct neap_addr_entry *p;
+  uint32_t multicast = take_copy(t, &t->multicast_notice);
+  uint32_t periodic = take_copy(t, &t->periodic_notice);
+  neap_each_peer (layer, p) {
+    send_notice(t, p, take_copy(t, &p->path.notice), false);
+    if (p->known && neap_in_view(view, p->peer)) send_notice(t, p, multicast, true);
+  }
+  if (!periodic || !view) return;
+  struct neap_peer *next = view->members[t->notice_turn++ % view->count];
+  send_notice(t, neap_peer_state_find(layer, next), periodic, true);
+}
+
+/* Forgets the sizes that arrived before the previous period. */
+static void expire_sizes(struct neap_transport_path *path, uint64_t now)
+{
+  uint32_t period = (uint32_t)(now / SIZE_PERIOD);
+  for (int kind = 0; kind < NEAP_KINDS && period != path->period; kind++) {
+    path->earlier[kind] = period == path->period + 1 ? path->recent[kind] : 0;
+    path->recent[kind] = 0;
+  }
+  path->period = period;
+}
+
+void neap_transport_on_notice(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr)
+{
+  if (t->layer.stack->transport.over_streams) return;
+  int kind = hdr->multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST;
+  expire_sizes(&p->path, neap_now(&t->layer));
+  uint32_t size = (uint32_t)neap_max(p->path.recent[kind], p->path.earlier[kind]);
+  if (size >= hdr->size) return;
+  /* The check must not pass on older packets. */
+  if (size < p->path.largest_received[kind]) p->path.largest_received[kind] = size;
+  struct neap_tp_ext_hdr missed = {.type = NEAP_TP_MISSED};
+  neap_transport_send_control(t, p, &missed, (struct neap_slice){0}, true);
+}
+
+void neap_transport_on_missed(struct neap_transport *t, struct neap_addr_entry *p)
+{
+  if (!p->path.check.running &&
+      neap_rate_limit_allow(&p->path.missed_checks, neap_now(&t->layer), SIZE_PERIOD))
+    check_sizes(t, p);
+}
+
 /* ---- Observing traffic ---- */
 
-/* Schedules a check after a packet above NEAP_PACKET_MIN was sent. `to` is NULL for a multicast. */
+/* Records that `b` was sent, with more than NEAP_PACKET_MIN bytes. `to` is NULL for a multicast. */
 void neap_transport_path_sent(
-  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission)
+  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, const struct neap_bundle *b)
 {
   if (t->layer.stack->transport.over_streams) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
-  if (!retransmission && t->check_timer.armed) return;
+  struct neap_size_notice *notice = to ? &to->path.notice : &t->multicast_notice;
+  if (!to && b->background) notice = &t->periodic_notice;
   uint64_t now = neap_now(&t->layer);
-  uint64_t due = now + (retransmission ? CHECK_DELAY_AFTER_XMIT : CHECK_DELAY);
-  neap_timer_reduce(&t->layer, &t->check_timer, neap_max(due, t->check_allowed_at) - now);
+  if (!notice->due) *notice = (struct neap_size_notice){now + ROUTINE_INTERVAL, BASE_SIZE, 0};
+  if (b->marks & NEAP_RETRANSMITTED) {
+    uint64_t due = neap_max(now + CHECK_DELAY, t->check_allowed_at);
+    neap_timer_reduce(&t->layer, &t->check_timer, due - now);
+  } else if (!t->check_timer.armed && (len > notice->size || now >= notice->due)) {
+    *notice = (struct neap_size_notice){now + ROUTINE_INTERVAL, (uint16_t)len, NOTICE_COPIES};
+    if (to && b->background) notice->copies = 1; /* The next notice takes the place of a copy. */
+    neap_timer_reduce(&t->layer, &t->notice_timer, CHECK_DELAY);
+  }
 }
 
 /* Records the arrival of a packet of `len` bytes from a peer whose address is known. */
@@ -339,8 +425,10 @@ void neap_transport_path_received(
   if (t->layer.stack->transport.over_streams) return;
   struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
-  uint32_t *largest = &path->largest_received[multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST];
-  if (len > *largest) *largest = len;
+  int kind = multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST;
+  if (len > path->largest_received[kind]) path->largest_received[kind] = len;
+  expire_sizes(path, now);
+  if (len > path->recent[kind]) path->recent[kind] = (uint16_t)len;
   if (multicast) {
     path->multicast_blocked = path->check.awaiting_multicast = false;
   } else if (path->multicast_due) {
@@ -369,4 +457,5 @@ void neap_transport_path_open(struct neap_transport *t)
 {
   neap_timer_init_background(&t->layer, &t->check_timer, on_check_timer);
   neap_timer_init_background(&t->layer, &t->round_timer, on_round_timer);
+  neap_timer_init_background(&t->layer, &t->notice_timer, on_notice_timer);
 }

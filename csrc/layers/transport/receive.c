@@ -173,12 +173,14 @@ static void on_control(struct neap_transport *t, struct neap_msg *m)
     neap_peer_is_neap(m->from) ? neap_transport_resolve(t, m->from) : NULL;
   if (p && hdr->type == NEAP_TP_QUERY) neap_transport_on_query(t, p, hdr);
   if (p && hdr->type == NEAP_TP_REPORT) neap_transport_on_report(t, p, hdr);
+  if (p && hdr->type == NEAP_TP_NOTICE) neap_transport_on_notice(t, p, hdr);
+  if (p && hdr->type == NEAP_TP_MISSED) neap_transport_on_missed(t, p);
   if (p && hdr->type == NEAP_TP_REFUSAL) neap_transport_on_relayed_refusal(t, p, &hdr->refused);
   if (p && hdr->type == NEAP_TP_LEAVING) neap_transport_on_leaving(t, p);
   /* t->reassembled is set while that packet is decoded, so segments cannot nest. */
   if (p && hdr->type == NEAP_TP_SEGMENT && !t->reassembled)
     t->reassembled = neap_transport_add_segment(t, hdr, (struct neap_slice){m->body, m->len});
-  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_LEAVING)
+  if (hdr->type < NEAP_TP_QUERY || hdr->type > NEAP_TP_MISSED)
     neap_transport_count_bad(t, NEAP_FAULT_VALUE);
   neap_msg_free(m);
 }

@@ -84,12 +84,23 @@ struct neap_path_check {
   uint32_t reported[NEAP_KINDS]; /* The largest size that has arrived during the check. */
 };
 
+/* The latest notice of large packets to one peer, or of large multicasts; see path.c. */
+struct neap_size_notice {
+  uint64_t due; /* Until then, only a larger packet causes another notice. */
+  uint16_t size;
+  uint8_t copies; /* That remain to be sent. */
+};
+
 /* What is known about the network path to and from one peer. Sizes are in bytes. */
 struct neap_transport_path {
   uint32_t largest_sent; /* Largest unicast packet since the last check. */
   /* Largest packet since the peer began its check last_query_id. */
   uint32_t largest_received[NEAP_KINDS];
   uint32_t last_query_id;
+  /* Largest packet in the period with the number `period`, and in the one before. */
+  uint16_t recent[NEAP_KINDS], earlier[NEAP_KINDS];
+  uint32_t period;
+  struct neap_size_notice notice;
   uint32_t limit;         /* Largest packet known to arrive if larger ones do not; otherwise 0. */
   bool multicast_blocked; /* The peer's multicasts do not arrive, although its unicasts do. */
   uint64_t raise_at;      /* Time at which to test whether `limit` still applies. */
@@ -97,6 +108,7 @@ struct neap_transport_path {
   /* The source of the peer's packets, if it differs from the advertised address. */
   struct neap_addr source;
   struct neap_rate_limit address_checks; /* Checks of the advertised address. */
+  struct neap_rate_limit missed_checks;  /* Checks that the peer has asked for. */
   struct neap_path_check check;
 };
 
@@ -239,6 +251,9 @@ struct neap_transport {
   uint32_t heartbeats_skipped; /* By a member between two multicasts; see neap_view_stride(). */
   uint64_t check_allowed_at;   /* Earliest time for the next path checks. */
   struct neap_timer check_timer, round_timer; /* Start path checks and run their rounds. */
+  struct neap_timer notice_timer;
+  struct neap_size_notice multicast_notice, periodic_notice;
+  uint32_t notice_turn; /* The rank that gets the next copy of periodic_notice, modulo the view. */
   struct neap_slab *reassembled; /* Owned, or NULL. A packet whose last segment just arrived. */
   struct neap_segments segments[NEAP_SEGMENT_SLOTS];
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
@@ -462,7 +477,7 @@ void neap_transport_bundler_check(const struct neap_transport *t);
 void neap_transport_path_open(struct neap_transport *t);
 void neap_transport_path_view(struct neap_transport *t, const struct neap_view *view);
 void neap_transport_path_sent(
-  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, bool retransmission);
+  struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, const struct neap_bundle *b);
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast);
 void neap_transport_check_address(
@@ -473,7 +488,10 @@ void neap_transport_report_unreachable(struct neap_transport *t, const struct ne
 void neap_transport_on_unreachable(
   struct neap_transport *t, struct neap_peer *from, const struct neap_addr *source);
 
-/* Handle a path query or report from a peer whose address is known. */
+/* Handle the messages of path.c from a peer whose address is known. */
+void neap_transport_on_notice(
+  struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr);
+void neap_transport_on_missed(struct neap_transport *t, struct neap_addr_entry *p);
 void neap_transport_on_query(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr);
 void neap_transport_on_report(

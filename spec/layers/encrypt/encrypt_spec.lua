@@ -246,7 +246,7 @@ describe("encrypt", function()
     for _, packet in ipairs(g.sim:log()) do largest = math.max(largest, #packet.bytes) end
     assert.is_true(largest > 1450 and largest <= 1472)
     assert.same({ 0, 0, {} }, { g.sim:counts().fragmented, g.ann.udp.oversize, warnings })
-    assert.is_true(g.ann.udp.path_checks > 0)
+    assert.equal(0, g.ann.udp.path_checks) -- Both ends have counted the same sizes.
     assert.equal(1472, g.ann.udp.effective_max_packet.bytes)
   end)
 

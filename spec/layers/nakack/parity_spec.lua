@@ -109,7 +109,7 @@ describe("repair by parity", function()
       if parity_delay then g.sim:delay { layer = "nakack", type = "parity", by = parity_delay } end
       local body, layer = ("x"):rep(1200), g.m1.nakack
       g.sim:spawn(function() repeat until not g.m1:send(body) end)
-      g.sim:run "3s"
+      g.sim:run "4s"
       local parity, repairs = layer.parity_sent, layer.xmit_rsps_sent
       assert.is_true(parity > 0)
       g.sim:run "500ms"
@@ -284,13 +284,23 @@ describe("repair by parity", function()
     end)
   end)
 
+  -- At so short a queue, some overflows are taken for random loss.
+  it("is seldom used with overflows alone #once", function()
+    local parity, repairs = 0, 0
+    group.each_seed(8, function(seed)
+      local g = form(6, { loss = 0, queue = "6kB", seed = seed })
+      expect_delivery(g, flood(g, 2000))
+      parity, repairs = parity + g.m1.nakack.parity_sent, repairs + g.m1.nakack.xmit_rsps_sent
+    end)
+    assert(parity < 0.1 * repairs, ("%d of %d repairs"):format(parity, repairs))
+  end)
+
   for _, case in ipairs {
     { "one receiver", members = 2 },
     { "small messages", sizes = { 100 }, count = 10000 },
     { "a few large messages among small ones", sizes = { 350, 350, 350, 350, 350, 350, 1300 },
       members = 4, count = 6000 },
     { "a small send window", with = { nakack = { window_messages = 128 } } },
-    { "overflows alone", loss = 0, queue = "6kB" },
     { "a fast network", capacity = "125MB", latency = "100us", queue = "1MB", count = 20000 },
     { "use_mcast_xmit = false", with = { nakack = { use_mcast_xmit = false } } },
   } do

@@ -75,6 +75,18 @@ describe("a path that starts to drop large packets", function()
     assert.same({ BODY }, g.bodies.bob)
   end)
 
+  for _, case in ipairs { { "multicast" }, { "unicast", to = "bob" } } do
+    it("is detected by one unreliable " .. case[1] .. ", although older ones arrived", function()
+      local g = new_group { mtu = "8972B" }
+      for _ = 1, 3 do send_sync(g:run "5s", case.to) end
+      g:run("40s").sim:set { from = "ann", to = "bob", black_hole = "1472B" }
+      g.ann:send(BODY, { to = case.to, reliable = false })
+      g:run("400ms").sim:cut { from = "ann", to = "bob" } -- The first notice is lost.
+      g:run("200ms").sim:heal()
+      assert.equal(1472, packet_size(g:run("3s").ann))
+    end)
+  end
+
   it("is detected soon if unicasts repair the multicasts that it drops", function()
     local g = new_group { mtu = "1472B" }
     g.sim:set { from = "ann", to = "bob", multicast_black_hole = "1372B" }
@@ -102,10 +114,12 @@ describe("a path that starts to drop large packets", function()
     return group.empty { stack = "lan", mtu = "1472B" }:form(names), names
   end
 
-  it("is found soon although all paths have just had a routine check", function()
+  it("is found soon although all paths have just been checked", function()
     local g = large_group(40)
-    send_sync(g:run "40s")
-    local checks = g.ann.udp.path_checks
+    local checks = g:run("40s").ann.udp.path_checks
+    g.sim:cut { from = "ann", to = "bob" }
+    g.ann:send(BODY)
+    g:run("10ms").sim:heal()
     g:run_until(function() return g.ann.udp.path_checks > checks end, "100ms", 400)
     g:run("100ms").sim:set { from = "ann", to = "bob", black_hole = "1172B" }
     assert(g:call(function() return g.ann:send(BODY, { rsvp = true, timeout = "3s" }) end))
@@ -140,6 +154,12 @@ describe("a path that starts to drop large packets", function()
 end)
 
 describe("a path check", function()
+  it("is not needed while large packets arrive", function()
+    local g = new_group { mtu = "1472B" }
+    for round = 1, 20 do send_sync(g:run "7s", round % 2 == 0 and "bob" or nil) end
+    assert.equal(0, g.ann.udp.path_checks)
+  end)
+
   for name, options in pairs {
     ["random loss"] = { mtu = "1472B", loss = 0.4 },
     ["a full queue"] = { mtu = "1472B", capacity = "100KB", queue = "4KB" },
