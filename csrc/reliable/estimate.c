@@ -15,7 +15,7 @@ enum {
   /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
    * no sample would correct what a few packets have suggested. */
   PRIOR_PACKETS = 24,
-  UNWEIGHTED_PACKETS = 64, /* The first samples count fully, or those packets would dominate. */
+  UNWEIGHTED_PACKETS = 64, /* The first samples count fully, to outweigh PRIOR_PACKETS. */
   /* A path counts as lossy for this many round trips after a loss. With a limit in bytes, the
    * largest sender would forget first, and fill the queue while the others yield to its delay. */
   LOSSY_ROUNDS = 128,
@@ -238,7 +238,7 @@ double neap_estimate_passed_part(const struct neap_estimate *e)
 /* Returns how much a sample at the mean RTT `rtt` counts towards the random loss, from 0 to 1. */
 static double random_weight(const struct neap_estimate *e, double rtt)
 {
-  /* A queue that can be seen is known not to be full. */
+  /* The caller has already excluded a visible queue that may be full. */
   if (exceeds_jitter(e, rtt) || e->random.sent < UNWEIGHTED_PACKETS * e->packet) return 1;
   double noise = e->deviation + e->min_rtt / 32 + RESOLUTION;
   double rise = fmax(rtt + e->deviation - e->base_rtt, 0) / noise;

@@ -47,7 +47,7 @@ struct neap_path_sample {
   uint64_t now, sent_at; /* When the report arrived, and when the last of the data was sent. */
   uint64_t bytes;        /* That have left the window. */
   struct neap_loss loss; /* Among those that were addressed to this receiver. */
-  uint64_t repairs;      /* The number of retransmitted messages among `bytes`. */
+  uint64_t repairs;      /* The number sent to any receiver, or dropped, in the same time. */
   uint64_t rtt;          /* Without `lateness`; not 0. */
   /* The delay that does not depend on this sender's rate: how long the report has waited for data
    * that its probe had overtaken, and in a queue on its way back. */
