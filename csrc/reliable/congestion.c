@@ -23,7 +23,7 @@ enum {
   RECURRENCE_ROUNDS = 24, /* Loss that returns within this many round trips has recurred. */
   MAX_BURST_PACKETS = 64, /* On a lossy path, a larger excess of losses is not doubted. */
   MAX_REDUCTIONS = 2,     /* After the first of a test, while a queue remains. */
-  SHARE_PACKETS = 8,      /* Ordinary growth soon evens out this difference between two windows. */
+  SHARE_PACKETS = 4,      /* Ordinary growth soon evens out this difference between two windows. */
   /* Each confirmation of a plateau after the first allows this many more round trips of cruising.
    * They delay the use of capacity that has become free. */
   CRUISE_ROUNDS = 8,
@@ -45,6 +45,7 @@ enum {
 #define CATCH_UP_GAIN 0.1       /* Of the distance from a faster sender, per round trip. */
 #define CATCH_UP_DECAY 0.75     /* Of that gain, per test by which the sender has not yielded. */
 #define YIELDED_RATE 0.97       /* It has yielded if its rate has fallen below this fraction. */
+#define STARVED_RATE (1 / 3.)   /* Of this sender's; the other then has under a quarter. */
 #define SAME_PLATEAU 0.5        /* The lowest ratio at which one plateau confirms another. */
 #define CRUISE_GAIN 1.08        /* Of the plateau; about halfway to the capacity. */
 #define CRUISE_LOSS (1 / 30.)   /* Cruising ends when the overflow is this part of what was sent. */
@@ -64,6 +65,11 @@ enum {
 #define NEGLIGIBLE_LOSS 0.02
 /* Tracking starts above this random loss. Reordering and hidden overflows can imitate less. */
 #define TRACKING_LOSS 0.04
+/* A queue of this length, and of this many deviations of the RTT, warns of every overflow. The
+ * limits of loss for tracking are then divided by DEEP_QUEUE_DIVISOR. */
+#define DEEP_QUEUE ((double)NEAP_MS(25))
+#define DEEP_QUEUE_DEVIATIONS 8
+#define DEEP_QUEUE_DIVISOR 3
 /* Even without loss, this much queueing starts a test. It is below the membership timeouts. */
 #define MAX_QUEUE_DELAY ((double)NEAP_MS(300))
 /* With shorter round trips, a window leaves its plateau soon enough without SLOW_GROWTH. */
@@ -269,9 +275,13 @@ static bool is_queue_too_long(struct update u)
   if (!neap_estimate_is_lossy(u.e)) return false;
   /* Under heavy jitter, base_rtt is a lucky minimum, and a test would succeed by chance. */
   if (!neap_estimate_is_delayed(u.e) || !neap_estimate_is_queued(u.e)) return false;
+  /* A full queue drops mostly the packets of a much slower sender, unnoticed by this one. */
+  double other = u.sample->other_rate, rate = neap_estimate_rate(u.e);
+  bool starves_other = other > 0 && other < STARVED_RATE * rate;
   /* A probe waits for the transmission of the packet before it even if there is no queue. */
-  return delay * neap_estimate_rate(u.e) > QUEUED_PACKETS * u.packet + u.oversize &&
-         delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5);
+  return delay * rate > QUEUED_PACKETS * u.packet + u.oversize &&
+         (starves_other ||
+           delay > u.e->base_rtt * fmin(2 * sqrt(u.packet / (double)u.c->window), 0.5));
 }
 
 /* Returns true if far more is being lost than any path loses at random. Senders that all start
@@ -358,6 +368,8 @@ static void update_growing(struct update u)
 static bool may_track(struct update u)
 {
   double min_loss = u.c->state == NEAP_CONGESTION_TRACKING ? NEGLIGIBLE_LOSS : TRACKING_LOSS;
+  if (u.c->capacity.max_delay > fmax(DEEP_QUEUE, DEEP_QUEUE_DEVIATIONS * u.e->deviation))
+    min_loss /= DEEP_QUEUE_DIVISOR;
   return u.c->reduced_at && neap_estimate_random_loss(u.e) > min_loss &&
          neap_capacity_is_known(&u.c->capacity, u.e);
 }

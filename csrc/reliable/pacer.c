@@ -59,7 +59,7 @@
 /* A shorter delay on the return path may be jitter. Subtracting it would make the RTTs too uniform,
  * and the controller would take the jitter that remains for a queue. */
 #define MIN_RETURN_DELAY NEAP_MS(20)
-#define RETURN_QUEUE_SHARE 0.4 /* Of the RTT. Reordered reports rarely add up to more. */
+#define RETURN_QUEUE_SHARE 0.3 /* Of the RTT. Reordered reports rarely add up to more. */
 #define REPLY_TIME_DECAY 0.875 /* Per report; the gain of RFC 6298. */
 #define SHRINKING_GAIN 0.7     /* Of the delivery rate, while a queue shrinks. */
 #define COAST_GAIN 1.25        /* Of the measured rate, which a stall may have lowered. */
@@ -67,7 +67,7 @@
 #define MAX_PROBED_LOSS 0.05   /* More may be an overflow, which reports would worsen. A guess. */
 /* MIN_COAST_LOSS for a path with probes of its own. These are frequent, and less loss is often an
  * overflow that was taken for random. */
-#define MIN_PATH_COAST_LOSS 0.05
+#define MIN_PATH_COAST_LOSS 0.02
 
 enum {
   SILENT_TIMEOUTS = 4,
@@ -80,7 +80,7 @@ enum {
   PACKETS_PER_RETRY = 4,
   /* Unanswered probes are at least this fraction of the time waited apart. Doubling would stall for
    * long when loss is heavy or comes in bursts. */
-  RETRY_DIVISOR = 4,
+  RETRY_DIVISOR = 8,
   /* A window may grow to this size without being used. A sender that is not limited by it probes
    * twice per window, so its receivers report on fewer than one in 20 packets. */
   QUIET_WINDOW_PACKETS = 64,
@@ -217,12 +217,26 @@ static double answer_rate_of(const struct neap_path *path)
   return delivered * delivered;
 }
 
+static bool sees_reordering(const struct neap_pacer *p)
+{
+  return neap_now(p->layer) < p->reordered_until;
+}
+
+/* True if `path` has more random loss than `min_loss`, or if its reports may be overtaken. Those
+ * open the window no more than lost ones do. */
+static bool may_coast(const struct neap_pacer *p, const struct neap_path *path, double min_loss)
+{
+  const struct neap_estimate *e = &path->congestion.estimate;
+  return p->mode == NEAP_CONGESTION_AUTO && (neap_estimate_random_loss(e) > min_loss ||
+                                              (sees_reordering(p) && neap_estimate_rate(e) > 0));
+}
+
 /* Restricts coasting to what `path` allows beyond its `window`. */
 static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, uint64_t window)
 {
   const struct neap_estimate *e = &path->congestion.estimate;
   uint64_t bytes = 0, step = preferred_probe_step(p);
-  if (p->mode != NEAP_CONGESTION_OFF && neap_estimate_random_loss(e) > MIN_COAST_LOSS) {
+  if (may_coast(p, path, MIN_COAST_LOSS)) {
     double rate = fmin(COAST_GAIN * fmax(p->measured_rate, neap_estimate_rate(e)),
       (double)path->congestion.window / neap_estimate_round_trip(e));
     if (is_tracking(path)) rate = window_rate(path, counted_packet_size(p));
@@ -232,10 +246,10 @@ static void limit_coasting(struct neap_pacer *p, const struct neap_path *path, u
     bytes = neap_min((uint64_t)(rate * fmin(COAST_TIME * probes, MAX_COAST_TIME)),
       COAST_PROBES * neap_max(step, window / PACED_PROBES_PER_WINDOW));
     bytes = neap_max(bytes, COAST_PROBES / 2 * PACKETS_PER_REPORT * counted_packet_size(p));
-    /* The unluckiest of the paths has usually missed this many probes in a row. */
+    /* The unluckiest of the paths has usually missed this many probes in a row; 0 without loss. */
     double missed = log(p->path_count) / -log(1 - answer_rate_of(path));
     bytes = neap_max(bytes, (uint64_t)((FLIGHT_PROBES + missed) * (double)step));
-    bytes = neap_min(bytes, p->max_window - window);
+    bytes = neap_min(bytes, excess(p->max_window, window));
   }
   p->coast_edge = neap_min(p->coast_edge, path->cleared + window + bytes);
 }
@@ -283,12 +297,13 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Keeps to twice the rate of a silent `path` whose bottleneck was recently full. Often only its
- * reports are missing, and at the rate of the other paths it would lose nearly everything. */
+/* Keeps to twice the rate of a silent `path` whose bottleneck was recently full, or is not known
+ * yet. Often only its reports are missing, and at the rate of the other paths it would lose nearly
+ * everything. */
 static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t reduced_at = path->congestion.reduced_at;
-  if (!reduced_at || excess(path->awaited_since, reduced_at) > CONGESTION_MEMORY) return;
+  if (reduced_at && excess(path->awaited_since, reduced_at) > CONGESTION_MEMORY) return;
   if (neap_now(p->layer) - path->awaited_since > MAX_OUTAGE) return;
   /* The window may just have been reduced. At twice its rate, equal paths are not held back. */
   p->ns_per_byte = fmax(p->ns_per_byte, 0.5 / window_rate(path, counted_packet_size(p)));
@@ -306,7 +321,7 @@ static void follow_pacing_path(struct neap_pacer *p)
   if (edge >= p->edge || !p->was_limited) return; /* Only a limited sender sends those probes. */
   p->edge = edge;
   p->slowest = path;
-  if (neap_estimate_random_loss(&path->congestion.estimate) > MIN_PATH_COAST_LOSS)
+  if (may_coast(p, path, MIN_PATH_COAST_LOSS))
     limit_coasting(p, path, edge - path->cleared);
   else
     p->coast_edge = edge;
@@ -393,6 +408,10 @@ static void follow_paths(struct neap_pacer *p)
   uint64_t max_window = p->layer->stack->transport.over_streams ? p->limit : p->max_window;
   p->max_probe_step = neap_min(p->window / 2, max_window / 4) + 1;
   uint64_t step = (uint64_t)((double)(p->rate_window / probes) * p->answer_rate);
+  /* That keeps the mean distance between reports, but not the longest gaps. At a very short queue,
+   * still more probes would add to the overflows. */
+  if (p->pacing_path && p->pacing_path->congestion.was_delayed)
+    step = (uint64_t)((double)step * p->answer_rate);
   p->probe_step = neap_min(neap_max(step, preferred_probe_step(p)), p->max_probe_step);
   p->path_probe_step = neap_max(step, PACKETS_PER_REPORT * counted_packet_size(p));
   if (p->pacing_path != old_pacing_path) p->paced_from = p->sent;
@@ -746,7 +765,7 @@ static uint64_t sample_overtaken(struct neap_path *path, uint64_t wait)
 static uint32_t max_outliers(const struct neap_pacer *p)
 {
   uint32_t count = 0;
-  if (neap_now(p->layer) >= p->reordered_until) return 0;
+  if (!sees_reordering(p)) return 0;
   for (uint32_t paths = p->path_count; paths; paths /= 4) count++;
   return count;
 }

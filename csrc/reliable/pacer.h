@@ -19,8 +19,9 @@
  *     --- arrived or lost ---|=== in flight ===|--- may be sent ---|--- coasting ---|--- must wait
  *                         cleared             sent          edge = cleared + window   coast_edge
  *
- * On a lossy path, several reports in a row are often missing, which would close the window. The
- * pacer then coasts: it continues for a while at the highest rate that recent reports have shown.
+ * On a path that loses or reorders packets, several reports in a row are often missing, which would
+ * close the window. The pacer then coasts: it continues for a while at the highest rate that recent
+ * reports have shown.
  *
  * Over TCP, the window only keeps the transport's send queue from overflowing. On a long path, it
  * therefore grows while the kernel accepts the data.
@@ -183,7 +184,7 @@ struct neap_pacer {
   uint64_t proven_bytes;           /* The lowest of any path. */
   bool has_exempt_path;            /* A path has exempt_messages. */
   uint64_t edge;                   /* Messages wait while `sent` is at or above this. */
-  uint64_t coast_edge;             /* On a lossy path, they wait only from here on. */
+  uint64_t coast_edge;             /* While coasting, they wait only from here on. */
   uint64_t cleared, window;        /* The lowest of any path. */
   uint64_t rate_window;            /* The lowest congestion window, which `window` can exceed. */
   uint64_t rtt, base_rtt, timeout; /* The highest of any path. */

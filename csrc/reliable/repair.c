@@ -35,7 +35,9 @@ enum {
    * independent losses, they add under 1 % to the traffic at 20 % loss, and under 10 % at 50 %. */
   LOSSES_BEFORE_COPIES = 3,
   MAX_COPIES = 3,
-  MAX_HELD_PROBES = 32, /* Those of a round trip at 50 % loss. */
+  MAX_HELD_PROBES = 64, /* Those that arrive in a round trip at 50 % loss. */
+  /* A sender's rate is passed on for this many round trips. One that starves sends few probes. */
+  RATE_RTTS = 12,
   /* Sent at a time. Unless they cover a whole window, the repairs of a fast stream fall behind. */
   MAX_NAKS = 2 * NEAP_MAX_AUTO_WINDOW_MESSAGES / NEAP_SEQNOS_MAX,
   /* The range of the number of messages that are requested from a JGroups sender at a time. */
@@ -139,7 +141,7 @@ static uint64_t exchange_rate(struct neap_gaps *g, uint64_t rate)
 {
   struct neap_repair *r = g->repair;
   if (r->latest_rate.slot != g->sender->slot) r->other_rate = r->latest_rate;
-  uint64_t lifetime = neap_min(4 * neap_max(rtt_of(g), INITIAL_RTT), MAX_RATE_AGE);
+  uint64_t lifetime = neap_min(RATE_RTTS * neap_max(rtt_of(g), INITIAL_RTT), MAX_RATE_AGE);
   r->latest_rate = (struct neap_sender_rate){g->sender->slot, rate, now_of(g) + lifetime};
   return now_of(g) < r->other_rate.expires_at ? r->other_rate.rate : 0;
 }

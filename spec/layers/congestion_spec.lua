@@ -7,7 +7,7 @@ local why = require "neap.why"
 
 local LINKS = {
   { mbits = 10, rtt_ms = 50, queue = "64kB" },
-  { mbits = 10, rtt_ms = 50, queue = "16kB" },
+  { mbits = 10, rtt_ms = 50, queue = "16kB", seeds = 6 },
   { mbits = 100, rtt_ms = 10, queue = "128kB", seeds = 6 },
   { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01, seeds = 6 },
 }
@@ -361,6 +361,17 @@ describe("congestion control", function()
     assert.equal(3, #members.ann:view().members)
   end)
 
+  it("does not flood a slow member whose reports are lost before its link has been full", function()
+    form { mbits = 1000, rtt_ms = 0.2, queue = "1MB" }
+    sim:set { from = "ann", to = "cho", bottleneck = 2, capacity = "125kB", latency = "100ms" }
+    for _ = 1, 10 do assert(members.ann:send(("x"):rep(1000))) end
+    sim:run "1s"
+    sim:cut { from = "cho", to = "ann" }
+    flood "ann"
+    sim:run "2s"
+    at_most(1e6, bytes_sent())
+  end)
+
   it("backs off from probing the whole group for a dead member", function()
     form({ mbits = 1000, rtt_ms = 1, queue = "1MB" }, { stack = "tcp",
       with = { tcpping = { initial_hosts = "ann" } } })
@@ -520,10 +531,10 @@ describe("congestion control", function()
   end)
 
   -- Forms a group of `count` members whose packets all cross one link, and returns their names.
-  local function form_on_one_link(count)
+  local function form_on_one_link(count, seed)
     local names = { "ann", "bob", "cho" }
     for i = 4, count do names[i] = "m" .. i end
-    form({ mbits = 10, rtt_ms = 10, queue = "64kB" }, { names = names })
+    form({ mbits = 10, rtt_ms = 10, queue = "64kB" }, { names = names, seed = seed })
     sim:set { bottleneck = 1 }
     return names
   end
@@ -562,11 +573,16 @@ describe("congestion control", function()
   end)
 
   it("does not collapse when 24 senders all start behind a full queue #once", function()
-    for _, name in ipairs(form_on_one_link(24)) do flood(name) end
-    sim:run "5s"
-    local bytes = total(received)
-    sim:run "10s"
-    at_least(0.45, (total(received) - bytes) / 10 / rate)
+    local bytes = 0
+    seeds.all(4, function(seed)
+      if seed > 1 then sim:close() end
+      for _, name in ipairs(form_on_one_link(24, seed)) do flood(name) end
+      sim:run "5s"
+      received = {}
+      sim:run "10s"
+      bytes = bytes + total(received)
+    end)
+    at_least(0.5, bytes / 4 / 10 / rate)
   end)
 
   it("does not take the queue of 8 senders for reordering #once", function()

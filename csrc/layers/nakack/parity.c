@@ -38,7 +38,8 @@
 
 /* Parity must save this many repairs per message. With less, some are unicasts that cost the other
  * receivers nothing, and simulations show a longer delay but hardly any gain. */
-#define MIN_SAVING 0.3
+#define MIN_SAVING 0.18
+#define MIN_FAST_SAVING 0.3      /* The same above FAST_RATE. */
 #define MIN_MULTICAST_SAVING 0.1 /* The same if NAKs, and with them repairs, are multicast. */
 /* The sender keeps using parity for at least this long after it was worthwhile, and a receiver
  * expects more for as long. Loss fluctuates, and a restart costs the retransmissions of a block. */
@@ -77,7 +78,7 @@ enum {
   TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
   TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
   FIRST_TRIAL_DELAY = 5, /* In the same unit; slow start and the recovery from it. */
-  SPARE_PARITY = 2,      /* Added to each answer, because a random symbol can be redundant. */
+  SPARE_PARITY = 1,      /* Added to each answer, because a random symbol can be redundant. */
   NO_PARITY = 255,       /* In `held`: the receiver cannot decode this block. */
 };
 
@@ -283,7 +284,8 @@ static bool is_worthwhile(const struct nakack *n)
    * Requests beyond `sum` are due to an overflow, which receivers usually have in common. A repair
    * that is saved would have had to be repeated until it arrived. */
   double saving = (fmin(sample->requested, sum) - fmax(max, limiting_loss)) / (1 - max);
-  return saving > (n->repair.multicasts_naks ? MIN_MULTICAST_SAVING : MIN_SAVING);
+  if (n->repair.multicasts_naks) return saving > MIN_MULTICAST_SAVING;
+  return saving > (neap_now(&n->layer) < n->sender.fast_until ? MIN_FAST_SAVING : MIN_SAVING);
 }
 
 static uint64_t trial_time(const struct nakack *n)

@@ -109,7 +109,7 @@ describe("repair by parity", function()
       if parity_delay then g.sim:delay { layer = "nakack", type = "parity", by = parity_delay } end
       local body, layer = ("x"):rep(1200), g.m1.nakack
       g.sim:spawn(function() repeat until not g.m1:send(body) end)
-      g.sim:run "4s"
+      g.sim:run "5s"
       local parity, repairs = layer.parity_sent, layer.xmit_rsps_sent
       assert.is_true(parity > 0)
       g.sim:run "500ms"
