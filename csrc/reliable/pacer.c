@@ -303,6 +303,7 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
 static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
 {
   uint64_t reduced_at = path->congestion.reduced_at;
+  if (p->mode == NEAP_CONGESTION_OFF) return;
   if (reduced_at && excess(path->awaited_since, reduced_at) > CONGESTION_MEMORY) return;
   if (neap_now(p->layer) - path->awaited_since > MAX_OUTAGE) return;
   /* The window may just have been reduced. At twice its rate, equal paths are not held back. */

@@ -372,6 +372,20 @@ describe("congestion control", function()
     at_most(1e6, bytes_sent())
   end)
 
+  it("sets no rate for a silent member if it is switched off", function()
+    form({ mbits = 1000, rtt_ms = 100, queue = "8MB" },
+      { with = { nakack = { congestion = "off" } } })
+    local body = ("x"):rep(1e6)
+    assert(members.ann:send(body))
+    sim:run "1s"
+    sim:kill("bob", { silent = true })
+    assert(members.ann:send(body:sub(1, 6e5)))
+    sim:run "2s"
+    assert(members.ann:send(body))
+    sim:run "300ms"
+    assert.equal(2.6e6, received.ann)
+  end)
+
   it("backs off from probing the whole group for a dead member", function()
     form({ mbits = 1000, rtt_ms = 1, queue = "1MB" }, { stack = "tcp",
       with = { tcpping = { initial_hosts = "ann" } } })
