@@ -90,7 +90,7 @@ describe("loss recovery #once", function()
       "mcast,size=30000,mbit=30,rtt=5,jitter=6,reorder=16" },
     { "does not learn the overflow of such a queue as random loss", "R2.lossless", limit = 2,
       seeds = 3, "mcast,members=6,size=30000,mbit=16,rtt=4.33,jitter=15.2,reorder=13.5" },
-    { "does not pause for the reports that jitter delays", "R3.goodput", limit = 0.92, seeds = 5,
+    { "does not pause for the reports that jitter delays", "R3.goodput", limit = 0.92, seeds = 15,
       "ucast,mbit=100,rtt=2,jitter=20" },
     { "multicasts the repairs of an overflow that few have reported", "R2.lossless", limit = 1.8,
       seeds = 3, "mcast,ack,members=30,size=215,mbit=1.38,rtt=108,jitter=1.97,reorder=12.3" },
@@ -151,9 +151,10 @@ describe("loss recovery #once", function()
     return share
   end
 
+  -- These messages are too small for parity, which is always multicast.
   it("stops multicasting the repairs of random losses after an overflow", function()
     for seed = 1, 3 do
-      local share = share_of("members=4,size=30000,mbit=100,rtt=1,loss=9,late=30,seed=" .. seed, 2,
+      local share = share_of("members=4,size=300,mbit=100,rtt=1,loss=9,late=30,seed=" .. seed, 2,
         "xmit_rsps_multicast", "xmit_rsps_sent")
       assert(share < 0.4, share)
     end

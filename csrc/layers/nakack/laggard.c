@@ -130,6 +130,7 @@ static bool are_other_paths_busy(const struct nakack *n, const struct stream *wo
   if (n->pacer.mode == NEAP_CONGESTION_OFF) return false; /* Unpaced bursts queue on any path. */
   for (const struct neap_path *path = n->pacer.paths; path; path = path->next) {
     const struct neap_estimate *e = &path->congestion.estimate;
+    if (path->cleared == n->pacer.sent) continue; /* Its estimate dates from an earlier queue. */
     busy += path != &worst->path && neap_estimate_is_delayed(e) &&
             neap_estimate_queue_delay(e) * neap_estimate_rate(e) > e->packet;
   }
