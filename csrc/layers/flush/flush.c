@@ -131,6 +131,17 @@ struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   return m;
 }
 
+/* Passes down a REQUEST, FETCH or FORWARD, of which the receiver tolerates duplicates. NEAP_OOB
+ * overtakes only a pacer, so a TCP send queue takes a copy. Takes ownership of `m`. */
+void flush_send_urgent(struct flush *f, struct neap_msg *m)
+{
+  enum { MAX_COPY = 1200 }; /* The copies for one FETCH stay well below a send queue's size. */
+  if (f->layer.stack->transport.over_streams && m->len <= MAX_COPY)
+    neap_pass_down_expedited(&f->layer, m);
+  else
+    neap_pass_down_msg(&f->layer, m);
+}
+
 /* Returns true if a flush covers `m`: it is a multicast that its sender has not made unreliable. */
 static bool is_flushed(const struct neap_msg *m)
 {
@@ -339,7 +350,7 @@ static void on_fetch(struct flush *f, struct neap_peer *from, struct neap_flush_
     hdr.original_seqno = copy->seqno;
     struct neap_msg *m = flush_control_new(f, from, f->installed, hdr);
     flush_copy_encode(copy, m);
-    neap_pass_down_msg(&f->layer, m);
+    flush_send_urgent(f, m);
     *forwarded = hdr.count;
     f->forwarded++;
     f->idle_ticks = 0;

@@ -181,6 +181,7 @@ static inline bool flush_refers_to(
 
 /* ---- flush.c ---- */
 
+void flush_send_urgent(struct flush *f, struct neap_msg *m);
 struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
   const struct neap_view *view, struct neap_flush_control_hdr hdr);
 void flush_set_installed(struct flush *f, struct neap_view *view);

@@ -55,8 +55,8 @@ static void serve_requests(struct flush *f)
   if (f->phase != FLUSH_IDLE || !f->installed) return;
   struct neap_peer *coordinator = f->installed->members[0];
   if (!coordinator->self && f->has_request)
-    neap_pass_down_msg(&f->layer, flush_control_new(f, coordinator, f->installed,
-                                    (struct neap_flush_control_hdr){.type = NEAP_FLUSH_REQUEST}));
+    flush_send_urgent(f, flush_control_new(f, coordinator, f->installed,
+                           (struct neap_flush_control_hdr){.type = NEAP_FLUSH_REQUEST}));
   if (coordinator->self && (f->has_request || f->wanted_view_number == f->installed->number + 1))
     neap_event_down(&f->layer, &NEAP_EVENT(flush_request));
   if (f->has_request) start_retry_timer(f);
@@ -189,7 +189,7 @@ static bool fetch_cut(struct flush *f)
       .sender = f->installed->members[i]->addr,
       .count = stored + 1,
       .last = entry->requested};
-    neap_pass_down_msg(&f->layer, flush_control_new(f, entry->holder, f->installed, hdr));
+    flush_send_urgent(f, flush_control_new(f, entry->holder, f->installed, hdr));
   }
   return is_complete;
 }

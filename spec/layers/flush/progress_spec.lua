@@ -10,6 +10,7 @@ local SLOW = { capacity = "125kB", queue = "32kB" }
 local WITH = { flush = { timeout = "2s" } }
 local LARGE = ("x"):rep(1e6)
 
+local VSYNC_OVER_TCP = neap.stack(function(s) return s.extend("vsync", { s.over_tcp {} }) end)
 local TOTAL_OVER_TCP = neap.stack(function(s) return s.extend("total", { s.over_tcp {} }) end)
 
 describe("a flush behind a transfer", function()
@@ -158,7 +159,31 @@ describe("a flush behind a transfer", function()
     assert.same({ "ann" }, g.views.ann[4].members)
   end)
 
-  it("does not wait for a backlog of unicasts over TCP", function()
+  for _, pair in ipairs { { "bob", "cho" }, { "cho", "bob" }, { "bob", "ann" } } do
+    local function start_unicasts()
+      form(FOUR, VSYNC_OVER_TCP, {})
+      g.sim:set { capacity = SLOW.capacity }
+      assert(g[pair[1]]:send(LARGE:rep(3), { to = pair[2] }))
+      g:run "200ms"
+    end
+
+    it(("does not wait for %s's unicasts to %s over TCP"):format(unpack(pair)), function()
+      start_unicasts()
+      local elapsed, ok = g:timed(function() return g.bob:flush_group() end)
+      assert.is_true(ok and elapsed < 5000)
+    end)
+
+    it(("forwards ahead of %s's unicasts to %s over TCP"):format(unpack(pair)), function()
+      start_unicasts()
+      for _, name in ipairs { "ann", "bob" } do g.sim:cut { from = "dan", to = name } end
+      assert(g.dan:send "last")
+      g:run("100ms"):kill("dan").ann.gms:suspect "dan"
+      g:run "6s"
+      assert.same({ "last" }, g.bodies.bob)
+    end)
+  end
+
+  it("does not wait for a backlog of unicasts over TCP with total order", function()
     form(THREE, TOTAL_OVER_TCP, {})
     g.sim:set { capacity = SLOW.capacity }
     assert(g.bob:send(LARGE:rep(3), { to = "cho" }))
