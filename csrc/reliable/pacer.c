@@ -297,8 +297,8 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   p->pacing_path = path;
 }
 
-/* Keeps to twice the rate of a silent `path` whose bottleneck was recently full, or is not known
- * yet. Often only its reports are missing, and at the rate of the other paths it would lose nearly
+/* Keeps to twice the rate of a silent `path` whose bottleneck was recently full, or has never been
+ * full. Often only its reports are missing, and at the rate of the other paths it would lose nearly
  * everything. */
 static void follow_silent_path(struct neap_pacer *p, const struct neap_path *path)
 {

@@ -23,7 +23,7 @@ void neap_window_init(struct neap_window *w, uint64_t at, uint32_t max)
 
 void neap_window_deinit(struct neap_window *w)
 {
-  neap_window_purge(w, w->high, true);
+  neap_window_purge(w, w->high);
   NEAP_ASSERT(!w->stored && !w->waiting && !w->bytes);
   free(w->ring);
   w->ring = NULL;
@@ -158,9 +158,8 @@ void neap_window_release(struct neap_window *w, uint64_t seqno, uint64_t *bytes,
   maybe_shrink(w, steps);
 }
 
-void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force)
+void neap_window_purge(struct neap_window *w, uint64_t seqno)
 {
-  if (!force && neap_seqno_after(seqno, w->hd)) seqno = w->hd;
   if (!neap_seqno_after(seqno, w->low)) return;
   uint64_t last = neap_seqno_after(seqno, w->high) ? w->high : seqno;
   for (uint64_t s = w->low + 1; !neap_seqno_after(s, last); s++) {

@@ -123,9 +123,9 @@ static inline void neap_window_append(struct neap_window *w, struct neap_msg *m)
 /* Advances an empty window past `count` messages that were delivered without being stored. */
 NEAP_EXPORT void neap_window_skip(struct neap_window *w, uint64_t count);
 
-/* Frees the messages up to and including `seqno`, but not past hd (the highest delivered seqno).
- * With `force`, also frees undelivered messages and raises hd and high to at least `seqno`. */
-NEAP_EXPORT void neap_window_purge(struct neap_window *w, uint64_t seqno, bool force);
+/* Frees the messages up to and including `seqno`, even undelivered ones. Raises hd and high to at
+ * least `seqno`. */
+NEAP_EXPORT void neap_window_purge(struct neap_window *w, uint64_t seqno);
 
 /* Frees the messages of a send window up to and including `seqno`; all must be present and
  * delivered. Adds their flow control charges to *bytes and *messages, so that the caller can raise

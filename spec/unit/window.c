@@ -56,10 +56,9 @@ static void next(struct neap_window *w, struct model *model, bool keep)
   neap_msg_free(m);
 }
 
-static void purge(struct neap_window *w, struct model *model, uint64_t seqno, bool force)
+static void purge(struct neap_window *w, struct model *model, uint64_t seqno)
 {
-  neap_window_purge(w, seqno, force);
-  if (!force && seqno - model->at > model->hd - model->at) seqno = model->hd;
+  neap_window_purge(w, seqno);
   if (seqno - model->at <= model->low - model->at) return;
   for (uint64_t s = model->low + 1; s != seqno + 1; s++) *model_entry(model, s) = NULL;
   model->low = seqno;
@@ -105,9 +104,9 @@ static void run_random_operations(uint64_t seed, uint64_t at)
     else if (choice < 13)
       next(&w, model, keep);
     else if (choice < 15)
-      purge(&w, model, w.low + neap_random_below(r, 20), false);
+      purge(&w, model, w.low + neap_random_below(r, w.hd - w.low + 1));
     else
-      purge(&w, model, w.low + neap_random_below(r, 30), true);
+      purge(&w, model, w.low + neap_random_below(r, 30));
     compare(&w, model);
   }
   neap_window_deinit(&w);
@@ -152,7 +151,7 @@ void test_window(void)
   fixture_open(&p, 1);
   neap_window_init(&w, 0, 64);
   for (uint64_t s = 2; s <= 30; s += 2) neap_window_add(&w, s, msg(&p, 1));
-  neap_window_purge(&w, 15, true);
+  neap_window_purge(&w, 15);
   NEAP_ASSERT(w.low == 15 && w.hd == 15 && w.high == 30 && w.stored == 8);
   neap_window_deinit(&w);
   fixture_close(&p);

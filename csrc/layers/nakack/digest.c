@@ -358,7 +358,7 @@ static void skip_to(struct nakack *n, struct stream *s, uint64_t seqno)
   struct neap_window *w = &s->win;
   if (seqno <= w->hd || !neap_seqno_after(seqno, w->hd)) return;
   n->metrics.buffered -= w->waiting;
-  neap_window_purge(w, seqno, true);
+  neap_window_purge(w, seqno);
   n->metrics.buffered += w->waiting;
   neap_gaps_on_skip(&s->gaps);
   /* The messages that were passed up are no longer tracked, including later OOB messages. */
@@ -442,7 +442,6 @@ void nakack_on_start(struct nakack *n, struct stream *s, const struct neap_nak_e
     return;
   }
   skip_to(n, s, ext->low);
-  s->merge_seqno = ext->low;
   adopt_mode(n, s, ext->epoch, ext->mode);
   nakack_schedule_solicited_ack(n, s);
 }

@@ -201,7 +201,7 @@ static void probe_sender(struct nakack *n, struct stream *s)
 {
   uint64_t last = s->gaps.highest_known;
   request_missing(n, s, &s->win, last - neap_min(last, n->sender.window.messages), last - 1);
-  request_missing(n, s, &(struct neap_window){0}, last, last);
+  request_missing(n, s, &(struct neap_window){.hd = last - 1, .high = last - 1}, last, last);
   s->late_start->highest_probed = last;
 }
 

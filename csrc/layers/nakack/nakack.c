@@ -151,7 +151,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
            "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
            "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
-           "congestion control while the view has a JGroups member."},
+           "congestion control over TCP, or while the view has a JGroups member."},
   {NEAP_PARAM, "window_messages", AT(params.window.messages), "messages", 0, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
@@ -815,9 +815,7 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   } else if (attr->at == AT(params.window.bytes) || attr->at == AT(params.max_in_flight_bytes) ||
              attr->at == AT(params.window.messages) || attr->at == AT(params.congestion)) {
     nakack_update_limits(n);
-  } else if (attr->at == AT(repair.xmit_interval)) {
-    nakack_restart_announcements(n);
-  } else if (attr->at == AT(params.resend_last_seqno) ||
+  } else if (attr->at == AT(repair.xmit_interval) || attr->at == AT(params.resend_last_seqno) ||
              (attr->at == AT(params.resend_last_seqno_max_times) &&
                !n->params.resend_last_seqno_max_times)) {
     nakack_restart_announcements(n);

@@ -180,8 +180,7 @@ struct stream {
   /* An extended replay has not caught up until this seqno has been passed up. Otherwise 0. */
   uint64_t awaited_seqno;
 
-  /* The sender's entry in the latest merge digest, or its START. Purged messages up to it may be
-   * skipped. */
+  /* The sender's entry in the latest merge digest. Purged messages up to it may be skipped. */
   uint64_t merge_seqno;
   struct merge_repair *merge_repair; /* Owned, or NULL. */
   /* A reunited JGroups sender may also have purged messages that follow merge_seqno. */
@@ -454,7 +453,6 @@ void nakack_sender_on_view(struct nakack *n);
 bool nakack_solicits_acks(const struct nakack *n);
 bool nakack_may_request_acks(const struct nakack *n);
 bool nakack_announcement_needed(const struct nakack *n);
-void nakack_announce(struct nakack *n);
 void nakack_count_announcement(struct nakack *n);
 void nakack_request_acks(struct nakack *n);
 void nakack_request_stability(struct nakack *n);

@@ -404,7 +404,8 @@ static void on_notice(
     while (recovered.first) on_data(n, s, neap_batch_pop(&recovered), true, out);
   } else if (ext->type == NEAP_NAK_START && m->to) {
     if (is_remote) nakack_on_start(n, s, ext);
-  } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr)) {
+  } else if (ext->type != NEAP_NAK_PURGED || !neap_addr_equal(&ext->sender, &m->from->addr) ||
+             ext->low > NEAP_SEQNO_MAX) {
     n->metrics.malformed++;
   } else if (s && s->is_open) {
     on_purged(n, s, ext->low, ext->excluded);

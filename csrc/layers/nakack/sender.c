@@ -23,8 +23,8 @@ enum {
 
 /* ---- Pacing ----
  *
- * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). Its window never exceeds
- * the smallest socket receive buffer in the group, however large the send window is.
+ * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). On a LAN, its window stays
+ * within the smallest socket receive buffer in the group, however large the send window is.
  *
  *     win.low                   nakack_highest_transmitted()      win.high
  *        |--- arrived or lost ---|=== in flight ===|--- waiting ---|
@@ -300,7 +300,7 @@ void nakack_request_stability(struct nakack *n)
 
 /* Multicasts the highest sent seqno, so that receivers can detect lost messages. If the send window
  * is more than half full in nak mode, also requests a stability round to free space. */
-void nakack_announce(struct nakack *n)
+static void announce(struct nakack *n)
 {
   bool requests_acks = announcement_is_acked(n) && nakack_may_request_acks(n);
   if (requests_acks) n->announce.last_request_time = neap_now(&n->layer);
@@ -318,7 +318,7 @@ void nakack_request_acks(struct nakack *n)
 {
   if (!n->layer.view || !n->metrics.current_seqno) return;
   n->announce.requested_seqno = n->own->win.high;
-  nakack_announce(n);
+  announce(n);
   nakack_update_announce_timer(n);
 }
 
@@ -353,7 +353,7 @@ void nakack_on_announce_timer(struct neap_layer *layer, struct neap_timer *timer
   if (!should_announce(n)) return;
   /* While messages wait, the pacer's probes serve as announcements. */
   bool is_probing = n->pacer.queue.first && n->pacer.paths, yields = yields_announcement(n, idle);
-  if (!is_probing && !yields) nakack_announce(n);
+  if (!is_probing && !yields) announce(n);
   n->announce.count++;
   uint64_t rtt = yields ? 0 : neap_min(n->pacer.rtt, n->repair.xmit_interval);
   if (should_announce(n)) neap_timer_start(layer, timer, neap_max(next_announce_delay(n), rtt));
@@ -382,7 +382,7 @@ static void announce_after_send(struct nakack *n, uint64_t bytes)
   if (!n->params.resend_last_seqno_bytes || a->bytes_sent < n->params.resend_last_seqno_bytes)
     return;
   a->bytes_sent = 0;
-  nakack_announce(n);
+  announce(n);
 }
 
 /* Schedules an announcement of this member's highest sent seqno after new members have joined. It
@@ -525,7 +525,7 @@ static void poll_for_acks(struct nakack *n)
     return;
   n->announce.poll_seqno = high;
   n->announce.poll_bytes = bytes;
-  if (nakack_announcement_needed(n)) nakack_announce(n);
+  if (nakack_announcement_needed(n)) announce(n);
 }
 
 /* No receiver limits the rate of a member that is alone. Its multicasts could overload its link,

@@ -225,7 +225,7 @@ static void skip_to(struct unicast *u, struct peer *p, uint64_t low)
   struct recv_conn *in = &p->in;
   u->metrics.window_skips++;
   u->metrics.buffered -= in->window.waiting;
-  neap_window_purge(&in->window, low, true);
+  neap_window_purge(&in->window, low);
   u->metrics.buffered += in->window.waiting;
   neap_gaps_on_skip(&in->gaps);
   /* Stop tracking the messages that are still being processed; they have been acked already. */

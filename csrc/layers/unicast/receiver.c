@@ -226,7 +226,7 @@ bool neap_unicast_try_fast_path(struct unicast *u, struct peer *p, struct neap_b
     neap_receipt_attach(in->receipts, m, ++seqno);
     if (!(m->marks & NEAP_BACKGROUND)) in->last_foreground = seqno;
   }
-  neap_window_purge(&in->window, seqno, true); /* The window is empty; this only advances it. */
+  neap_window_purge(&in->window, seqno); /* The window is empty; this only advances it. */
   in->last_used = neap_now(&u->layer);
   in->bytes_since_ack += batch->bytes;
   u->repair.turn_bytes += batch->bytes;

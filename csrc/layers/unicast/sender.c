@@ -102,7 +102,7 @@ void neap_unicast_purge(struct unicast *u, struct peer *p, uint64_t seqno)
     u->metrics.unacked--;
     u->metrics.unacked_bytes -= m->len;
   }
-  neap_window_purge(&out->window, seqno, true);
+  neap_window_purge(&out->window, seqno);
   if (!out->window.stored) neap_repair_log_clear(&out->repair_log);
 }
 

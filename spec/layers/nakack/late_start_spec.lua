@@ -103,6 +103,24 @@ describe("a join through a NAKACK4 coordinator", function()
       .. "member's join"):format(bodies[1] - 1) }, warnings)
   end)
 
+  it("ignores a purge notice that would make seqnos wrap around", function()
+    join("bob", { fay.address, g.ann.address })
+    for _, low in ipairs { 0x7fffffffffffffffULL, -100ULL } do
+      g.sim:inject { from = "ann", to = "bob",
+        nakack = { type = "purged", sender = "ann", low = low } }
+      g.sim:run "10ms"
+    end
+    assert.equal(1, g.bob.nakack.malformed)
+  end)
+
+  it("probes a sender whose seqnos have reached 2^63", function()
+    join("bob", { fay.address }, { [fay.address] = 0x7fffffffffffffffULL })
+    announce(0x8000000000000000ULL, 7)
+    multicast(0x8000000000000000ULL)
+    g.sim:run "10ms"
+    assert.equal(1, #g.bodies.bob)
+  end)
+
   it("skips what a JGroups sender does not retransmit, and reports that", function()
     for _, seqno in ipairs { 1, 3, 5, 7, 8 } do multicast(seqno) end
     retain(7)
