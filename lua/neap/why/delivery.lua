@@ -81,12 +81,8 @@ local function multicast_lag(sender, address, receiver)
   if window then
     -- Both ends are visible, and progress at either one counts.
     lag.age = math.min(ns(window.idle_for), ns(acks.stalled_for) or math.huge)
-  elseif own.mode == "ack" or (lag.path or {}).silent_for then
-    -- The receiver owes a prompt ack or an answer to a probe, so its silence is a stall.
-    lag.age = ns(acks.stalled_for)
-  elseif acks.stalled_for and own.acks_requested_for then
-    -- In nak mode, receivers acknowledge only when the sender asks, which it does after a pause.
-    lag.age = math.min(ns(own.acks_requested_for), ns(acks.stalled_for))
+  else
+    lag.age = member.overdue_for(own, acks)
   end
   return lag
 end
@@ -141,8 +137,11 @@ end
 local function explain_lag(snapshot, lag, from, to, focus)
   local line = describe(lag, from.name, to.name, to.nakack ~= nil)
   local is_stalled = lag.age and member.is_stalled(lag.age, ns((lag.path or {}).rtt))
-  if not is_stalled then return Answer.ok("%s", line) end
-  local answer = Answer.problem("%s, with no progress for %s", line, text.elapsed(lag.age))
+  -- A stream in nak mode awaits no answer. A live survey would time out on such a receiver.
+  local is_dead = snapshot:stopped(to.name) == "killed"
+  if not (is_stalled or is_dead) then return Answer.ok("%s", line) end
+  if is_stalled then line = ("%s, with no progress for %s"):format(line, text.elapsed(lag.age)) end
+  local answer = Answer.problem("%s", line)
   local sender, receiver = snapshot.by_address[from.address], snapshot.by_address[to.address]
   local held = not lag.is_unicast and flush.held_multicasts(snapshot, receiver)
   if held then

@@ -394,13 +394,25 @@ local function is_transmitting(snapshot, sender, receiver)
   return false
 end
 
+--- Returns for how many ns a receiver has owed a sender an answer, or nil if it owes none. In nak
+--- mode, it does so only after a congestion probe or a request for acks.
+---@param own table the sender's record in its nakack:windows()
+---@param window table the receiver's record there
+function member.overdue_for(own, window)
+  local asked_for = own.mode == "ack" and window.stalled_for
+    or (window.congestion or {}).silent_for or own.acks_requested_for
+  if not (asked_for and window.stalled_for) then return nil end
+  return math.min(tonumber(asked_for.ns), tonumber(window.stalled_for.ns))
+end
+
 --- Describes how far a receiver has acknowledged the multicasts of a sender.
 ---@param window table the receiver's record in the sender's nakack:windows()
 ---@return string text
 function member.ack_progress(snapshot, sender, window)
   local line = ("%s has acknowledged up to #%d"):format(window.member, window.acked)
   if is_transmitting(snapshot, sender, window.member_address) then return line end
-  return ("%s, with no progress for %s"):format(line, text.elapsed(window.stalled_for or 0))
+  local age = member.overdue_for(snapshot:window(sender, sender.address), window)
+  return ("%s, with no progress for %s"):format(line, text.elapsed(age or window.stalled_for or 0))
 end
 
 local function check_view(findings, observer, channel)

@@ -218,7 +218,8 @@ local function explain_multicast_window(answer, snapshot, channel)
     -- No member can ack the multicasts that wait for the slowest one.
     if window.unacked and (not has_backlog or path.waiting or path.silent_for) then
       table.insert(awaited, window)
-      if window.stalled_for and member.is_stalled(window.stalled_for.ns, (path.rtt or {}).ns) then
+      local age = (path.silent_for or not has_backlog) and window.stalled_for
+      if age and member.is_stalled(age.ns, (path.rtt or {}).ns) then
         table.insert(stalled, window)
       end
     end

@@ -202,3 +202,32 @@ describe("why, with the other members in other processes,", function()
     end)
   end
 end)
+
+describe("why, after a host dies during a stream in nak mode,", function()
+  local run
+  before_each(function()
+    run = start(function(m)
+      while m.ann:send "tick" do neap.sleep "10ms" end
+    end, "lan", "40ms")
+    run.sim:set { capacity = "2.5MB" }
+    run.sim:run "12s"
+    run.sim:kill("cho", { silent = true })
+  end)
+  after_each(function() run.sim:close() end)
+
+  it("names it although no ack is due", function()
+    for _ = 1, 6 do
+      run.sim:run "1s"
+      assert.same({ "cho" }, why(nil, run.members.ann).responsible)
+    end
+  end)
+
+  it("counts only the time since then, and does not blame the bandwidth", function()
+    run.sim:spawn(function() assert(run.members.ann:send(BODY:rep(8))) end)
+    run.sim:run "3s"
+    local answer = tostring(why(nil, run.members.ann))
+    assert.matches("no progress for", answer)
+    for age in answer:gmatch "no progress for ([%d.]+) s" do assert(tonumber(age) <= 3, answer) end
+    assert.not_matches("bandwidth", answer)
+  end)
+end)
