@@ -191,8 +191,11 @@ static void deliver(struct sim *sim, struct datagram *datagram)
     return;
   }
   sim->counts.arrived++;
-  port->port.counts.packets_received++;
-  port->port.counts.bytes_received += datagram->len;
+  /* A real socket filters out the member's own multicasts before they are counted. */
+  if (!neap_addr_equal(&datagram->from, &port->port.local)) {
+    port->port.counts.packets_received++;
+    port->port.counts.bytes_received += datagram->len;
+  }
   neap_sim_hash_event(sim, SIM_ARRIVED, port->host, datagram->checksum);
   trace_datagram(sim, datagram, NEAP_TRACE_ARRIVED, NULL);
   sim->world.background = datagram->background;

@@ -85,7 +85,7 @@ end
 ---@field reorder? number probability that a packet is delayed so that later ones can overtake it
 ---@field capacity? neap.SizeLike bandwidth of each link in bytes per second (default 0:
 ---  unlimited)
----@field queue? neap.SizeLike queue size in bytes of a link with limited capacity
+---@field queue? neap.SizeLike queue size of a link with limited capacity (default 256 KiB)
 ---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
 ---@field mtu? neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
@@ -135,7 +135,7 @@ function Sim:set(settings)
         errors.raise("sim: unknown setting '%s'%s", tostring(name), suggest.nearest(name, names))
       end
       if name == "capacity" and tostring(settings[name]):find "[kKMG]b" then
-        errors.raise('sim: capacity is in bytes per second; for 2 Mbit/s, write "250kB"')
+        errors.raise('sim: capacity is in bytes per second; each Mbit/s is "125kB"')
       end
       local ok, problem = core.sim_set(self.handle, name, check_scalar(name, settings[name]),
         settings.from, settings.to)

@@ -46,6 +46,7 @@ describe("stack:effect", function()
     assert.near(2, ann.acks_received.after, 0.2)
     assert.near(1, bob.acks_sent.after, 0.1)
     assert.is_nil(ann.acks_sent.after)
+    assert.near(1, ann.packets.before, 0.4)
     assert.near(2, ann.packets.after - ann.packets.before, 0.7)
     assert.is_true(ann.retained.after < ann.retained.before / 10)
     assert.matches("nakack.retransmission nak %-> ack.*\n  acks per message sent +[%d.]+ +[%d.]+",
