@@ -70,7 +70,7 @@ local function show_progress(trials, samples)
 end
 
 -- Returns the result of f(testbed), with the first `exclusion` from a view. `trials.exclusion` is
--- the first of all trials, except for those in which outages break the links.
+-- the first of all trials. No outage is long enough to justify one.
 local function run(trials, title, point, options, f)
   local with = keys.copy(trials.options.with or {})
   if options.congestion then
@@ -88,7 +88,7 @@ local function run(trials, title, point, options, f)
       result.exclusion = result.exclusion
         or name and ("m%d's view lost %s in the trial '%s'"):format(index, name, title)
     end
-    if not options.has_outages then trials.exclusion = trials.exclusion or result.exclusion end
+    trials.exclusion = trials.exclusion or result.exclusion
     for _, name in ipairs(trials.options.verbose and { first, bed.target } or {}) do
       say(trials, "  %s: %s", name, bed:describe(name))
     end
@@ -234,13 +234,19 @@ end
 
 local MAX_BACKLOG_MESSAGES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SECONDS = 4000, 2e6, 5
 
+-- Returns a time after which the transfer of one message is under way, but has not ended.
+local function mid_transfer(point)
+  return math.min(points.round_trip(point) + point.size / points.capacity(point) / 2, 3)
+end
+
 -- Sends `count` messages during three outages. The short break before the last one lets repairs
 -- begin and fail.
 local function run_outages(bed, count)
   local long = bed.point.outage
   local outages = { { up = 1, down = long, both_ways = true }, { up = 2, down = long / 5 },
     { up = 0.2, down = long } }
-  local seconds = -long / 2 -- The last message is sent in the middle of the last outage.
+  -- The last message is sent in the middle of the last outage. A single one is interrupted by it.
+  local seconds = count > 1 and -long / 2 or -long - mid_transfer(bed.point)
   for _, outage in ipairs(outages) do seconds = seconds + outage.up + outage.down end
   bed:send(bed.senders[1], { size = bed.point.size, count = count, interval = seconds / count })
   for _, outage in ipairs(outages) do
@@ -259,7 +265,7 @@ local function run_without_outages(bed, count)
   bed:send(bed.senders[1], { size = bed.point.size, count = half, interval = seconds / half })
   bed:run(seconds)
   bed:send(bed.senders[1], { size = bed.point.size, count = count - half })
-  bed:run(round_trip)
+  bed:run(count > 1 and round_trip or mid_transfer(bed.point))
 end
 
 --- Offers messages during the point's faults, ends the faults, and waits for the backlog.
@@ -270,7 +276,7 @@ end
 function Trials:recovery(point, bound_of, patience)
   local bytes = math.min(MAX_BACKLOG_BYTES, MAX_BACKLOG_SECONDS * points.capacity(point))
   local count = math.min(MAX_BACKLOG_MESSAGES, math.ceil(bytes / point.size))
-  return run(self, "recovery", point, { has_outages = point.outage > 0 }, function(bed)
+  return run(self, "recovery", point, {}, function(bed)
     bed:set_faults(point.loss, point.reorder)
     if point.outage > 0 then run_outages(bed, count) else run_without_outages(bed, count) end
     bed:set_faults(0, 0)
@@ -338,6 +344,7 @@ function Trials:stream(point)
       samples[index] = sample(bed)
     end
     show_progress(self, samples)
+    assert(samples[11].bytes - samples[1].bytes >= count * point.size / 2, "the stream has stalled")
     local result = { rate = rate, retransmissions = retransmissions(samples[1], samples[11]) }
     if observes then
       local packets, example = count_feedback(bed)
