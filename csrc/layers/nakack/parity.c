@@ -103,6 +103,7 @@ struct parity {
   uint32_t count;
   uint64_t bytes; /* Of the symbols in all blocks. */
   uint64_t active_until;
+  uint64_t lowest; /* No block starts before this seqno. */
 };
 
 /* ---- Blocks ---- */
@@ -194,6 +195,7 @@ static struct block *find_block(struct nakack *n, struct stream *s, uint64_t seq
   b->first = b->end = first;
   b->next = *link;
   p->count++;
+  p->lowest = neap_min(p->lowest, first);
   for (unsigned i = 0; i < NEAP_BLOCK_SIZE && s != n->own; i++) add_source(n, s, b, first + i);
   return *link = b;
 }
@@ -221,8 +223,11 @@ void nakack_parity_purge(struct nakack *n, struct stream *s)
   struct block **link = &s->parity->blocks;
   /* An idle sender can rebuild its last block, unlike a receiver. */
   uint64_t low = s == n->own && !s->win.stored ? UINT64_MAX : s->win.low;
-  while (*link && last_of((*link)->first) > low) link = &(*link)->next;
-  free_blocks(s->parity, link);
+  if (last_of(s->parity->lowest) <= low) { /* This is called for each packet. */
+    for (; *link && last_of((*link)->first) > low; link = &(*link)->next)
+      s->parity->lowest = (*link)->first;
+    free_blocks(s->parity, link);
+  }
   if ((!s->parity->blocks || !s->win.stored) && !is_active(n, s)) nakack_parity_free(s);
 }
 
@@ -230,7 +235,7 @@ void nakack_parity_check(const struct stream *s)
 {
   uint64_t count = 0, bytes = 0;
   for (const struct block *b = s->parity->blocks; b; b = b->next, count++) {
-    NEAP_ASSERT(!b->next || b->next->first < b->first);
+    NEAP_ASSERT(b->next ? b->next->first < b->first : s->parity->lowest <= b->first);
     bytes += b->symbols.bytes;
   }
   NEAP_ASSERT(count == s->parity->count && bytes == s->parity->bytes);
