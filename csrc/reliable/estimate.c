@@ -10,6 +10,7 @@
 enum {
   DEVIATION_SAMPLES = 8,   /* The deviation is averaged over this many samples. */
   FALL_SAMPLES = 16,       /* A fall of the RTT that may be jitter takes this many to count. */
+  DENSE_PACKETS = 64,      /* A larger window makes a dense stream. */
   RATE_MEMORY_PACKETS = 8, /* The rate is averaged over this many, or over half a round trip. */
   BURST_PACKETS = 8,       /* Random losses are assumed to come in bursts of this mean length. */
   /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
@@ -42,6 +43,7 @@ enum {
 #define MAX_EXCUSED_LOSS 0.1
 #define RARE_LOSS 0.05          /* With more random loss, bursts often coincide with high jitter. */
 #define HEAVY_LOSS 0.15         /* Less may be the overflow of a queue that base_rtt includes. */
+#define LIGHT_LOSS 0.03         /* The same for a dense stream, which overflows by less. */
 #define SAFE_RTT_GAIN 0.25      /* Of the difference, when congestion is seen at a lower RTT. */
 #define MIN_OVERFLOW 0.05       /* Less of the recent data is not taken for an overflow. */
 #define STANDARD_DEVIATIONS 2.2 /* Of the loss, which chance is taken to explain. */
@@ -138,18 +140,19 @@ static bool is_unconfirmed(const struct neap_estimate *e, const struct neap_path
 /* Lowers base_rtt towards the envelope. Dense packets wait for the slowest before them, so under
  * load, jitter shows as a high RTT with a small deviation. One lucky sample after a pause would
  * then make that RTT a queue, and all random loss an overflow. */
-static void lower_base_rtt(struct neap_estimate *e)
+static void lower_base_rtt(struct neap_estimate *e, double window)
 {
   double rtt = neap_estimate_rtt_envelope(e);
   if (rtt >= e->base_rtt) return;
-  if (e->samples == DEVIATION_SAMPLES && neap_estimate_random_loss(e) > HEAVY_LOSS)
+  double min_loss = window > DENSE_PACKETS * e->packet ? LIGHT_LOSS : HEAVY_LOSS;
+  if (e->samples == DEVIATION_SAMPLES && neap_estimate_random_loss(e) > min_loss)
     rtt = fmin(e->base_rtt + (rtt - e->base_rtt) / FALL_SAMPLES, rtt + 4 * e->deviation);
   e->base_rtt = rtt;
 }
 
-static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double gain)
+static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *sample, double window)
 {
-  double rtt = (double)sample->rtt;
+  double rtt = (double)sample->rtt, gain = fmin(fmax((double)sample->bytes / window, 0.25), 1);
   if (e->samples < DEVIATION_SAMPLES) e->samples++;
   bool is_first = e->samples == 1, was_queued = neap_estimate_is_queued(e);
   /* The first sample may be a lucky one, so jitter is assumed, as in RFC 6298. More would hide the
@@ -181,7 +184,7 @@ static void add_rtt(struct neap_estimate *e, const struct neap_path_sample *samp
     e->min_rtt += fmax(rise, 0);
     e->base_rtt = fmax(e->base_rtt, e->min_rtt);
   }
-  lower_base_rtt(e);
+  lower_base_rtt(e, window);
   /* If the route has become shorter, so has the RTT at a full queue. */
   e->safe_rtt = fmax(e->safe_rtt - fmax(e->min_rtt - e->base_rtt, 0), 0);
   e->min_rtt = fmin(e->min_rtt, e->base_rtt);
@@ -198,7 +201,7 @@ void neap_estimate_add_timing(
       exceeds_jitter(e, (double)sample->rtt))
     e->samples = 0; /* The delay is measured afresh. */
   e->unconfirmed = is_unconfirmed(e, sample) ? e->unconfirmed + 1 : 0;
-  if (!e->unconfirmed) add_rtt(e, sample, fmin(fmax(bytes / window, 0.25), 1));
+  if (!e->unconfirmed) add_rtt(e, sample, window);
   if (!sample->bytes) return;
   double round_trip = neap_estimate_round_trip(e);
   /* A probe waits for late messages by their seqno, but for late repairs only by the clock. */

@@ -84,6 +84,7 @@ enum {
   /* A window may grow to this size without being used. A sender that is not limited by it probes
    * twice per window, so its receivers report on fewer than one in 20 packets. */
   QUIET_WINDOW_PACKETS = 64,
+  SMALL_WINDOW_PACKETS = 32, /* Ordinary growth soon catches up with such a window. */
   BURST_PACKETS = 4,
   /* A queue on the return path counts as congestion up to this many times the queue on the forward
    * path. With less, many senders on one medium overflow it twice as often. */
@@ -616,7 +617,11 @@ static uint64_t probe_timeout(const struct neap_pacer *p)
 static uint64_t competing_rate(const struct neap_pacer *p)
 {
   if (!p->layer->view || p->layer->view->count <= 2) return 0; /* There is no other sender. */
-  if (!p->was_limited || !p->pacing_path || !p->pacing_path->congestion.was_delayed) return 0;
+  if (!p->was_limited || !p->pacing_path) return 0;
+  /* On a fast LAN, even a queue of hundreds of packets can pass for the delay of the hosts. */
+  bool is_fast_lan = base_rtt(p->pacing_path) < SHORT_RTT &&
+                     p->rate_window > SMALL_WINDOW_PACKETS * counted_packet_size(p);
+  if (!p->pacing_path->congestion.was_delayed && !is_fast_lan) return 0;
   return (uint64_t)(fmin(p->measured_rate, 1 / p->ns_per_byte) * NEAP_S(1));
 }
 

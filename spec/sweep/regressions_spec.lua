@@ -9,6 +9,10 @@ describe("loss recovery #once", function()
   for _, case in ipairs {
     { "grows a window that holds only a few probes of a large group", "R3.unlimited", limit = 1,
       "mcast,one,members=30,size=41000,rtt=345" },
+    { "catches up with a sender that has never found the queue empty", "R3.fairness", limit = 1,
+      "one,members=9,size=30000,mbit=612,rtt=0.22,burst=6,reorder=1.94" },
+    { "keeps its random loss after a lucky sample in a dense stream", "R3.fairness", limit = 1,
+      "members=3,size=30000,mbit=293,rtt=7.25,jitter=11.4,reorder=7.6,loss=11.8" },
     { "does not take bursts of heavy loss for congestion", "R4", limit = 1,
       "ucast,size=9900,mbit=512,rtt=99.4,loss=38.5,burst=6,reorder=1.53,late=0.22",
       -- With more credits, both rates are still growing when the trial ends.
