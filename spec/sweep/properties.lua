@@ -15,6 +15,7 @@ properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
 local WINDOW_BYTES, WINDOW_MESSAGES = 400e6, 262144 -- The largest default send window.
+local MIN_EXPLAINED = 0.8 -- Of the estimated limit of a buffer. A lower rate has another cause.
 local PACKET = Trials.PACKET
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
@@ -31,8 +32,8 @@ local function buffer_rate(point, bytes, seconds)
   return bytes / (seconds + repairs * points.round_trip(point))
 end
 
--- Returns what limits a sender most, if that keeps it below `rate`.
-local function rate_limit(point, rate)
+-- Returns what limits a sender most, if that keeps it below `rate` and explains `measured`.
+local function rate_limit(point, rate, measured)
   local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
   local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
     { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
@@ -42,6 +43,7 @@ local function rate_limit(point, rate)
     local limit = buffer_rate(point, buffer[2], buffer[3])
     if limit < rate then name, rate = buffer[1], limit end
   end
+  if measured < MIN_EXPLAINED * rate then return nil end
   return name and ("%s allows about %s"):format(name, mbits(rate))
 end
 
@@ -91,7 +93,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    rate_limit(point, bound)
+    rate_limit(point, bound, rate)
 end
 
 local function check_fairness(trials, point)
@@ -101,7 +103,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    rate_limit(point, bound)
+    rate_limit(point, bound, math.min(rates[1], rates[2]))
 end
 
 local function check_parity(trials, point)
