@@ -16,8 +16,8 @@ enum {
 };
 #define WARNING_INTERVAL NEAP_S(30)
 /* Between searches; see search_for_voters(). All members answer a search, so a learner that knows
- * all voters and hears one, and probably only waits for an election, seldom makes one. Both are
- * guesses. */
+ * all voters and hears a minority, and probably only waits for an election, seldom makes one. Both
+ * are guesses. */
 #define SEARCH_INTERVAL NEAP_S(2)
 #define LONG_SEARCH_INTERVAL NEAP_S(30)
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
@@ -384,15 +384,18 @@ static void search_for_voters(struct raft *r)
 {
   if (!neap_rate_limit_allow(&r->search_limit, raft_now(r), SEARCH_INTERVAL)) return;
   const struct raft_voters *voters = presumed_voters(r);
-  bool knows_all = true, hears_voter = false;
+  bool knows_all = true;
+  uint32_t heard = 0;
   for (uint32_t i = 0; i < voters->count; i++) {
     struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voters->list[i].name);
     knows_all &= peer && keep_address(r, peer);
-    hears_voter |= peer && peer->heard_at && raft_now(r) - peer->heard_at < SEARCH_INTERVAL;
+    heard += peer && peer->heard_at && raft_now(r) - peer->heard_at < SEARCH_INTERVAL;
   }
   if (r->leader && r->leader != r->self && knows_all) r->searched_at = raft_now(r);
+  /* A majority should have a leader, which may have restarted unseen. */
+  bool hears_minority = heard && 2 * heard <= voters->count;
   bool is_urgent =
-    !r->leader && (!hears_voter || !knows_all || raft_voters_find(voters, r->state.name));
+    !r->leader && (!hears_minority || !knows_all || raft_voters_find(voters, r->state.name));
   if (raft_now(r) - r->searched_at < (is_urgent ? SEARCH_INTERVAL : LONG_SEARCH_INTERVAL)) return;
   r->searched_at = raft_now(r);
   neap_look_up_names(&r->layer);
