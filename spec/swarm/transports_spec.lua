@@ -16,3 +16,7 @@ for _, stacks in ipairs { "tcp", "secure" } do
     end)
   end)
 end
+
+it("the swarm accepts a joiner that two coordinators admit #once", function()
+  assert.is_nil((swarm.try(6110925, false, transports.secure_plan)))
+end)

@@ -235,6 +235,19 @@ static void check_entry(
         neap_peer_text(neap_self(remote->layer), member_name), (unsigned long long)b->seqno);
 }
 
+/* Returns true if the new view adds members of another view: by a merge, or because this member has
+ * answered the old request of a joiner that another coordinator has admitted since. */
+static bool is_reunion(struct neap_layer *layer)
+{
+  const struct neap_view *view = layer->view;
+  for (uint32_t i = 0; view->members[0]->self && i < view->joined_count; i++) {
+    const struct neap_checker *joiner = neap_checker_find(layer, &view->joined[i]->addr);
+    const struct neap_view *other = joiner ? joiner->layer->view : NULL;
+    if (other && !neap_addr_equal(&other->creator, &view->creator)) return true;
+  }
+  return view->reunited_count > 0;
+}
+
 static enum neap_verdict check_stable_event(
   struct neap_layer *layer, struct neap_event *event, bool up)
 {
@@ -243,7 +256,7 @@ static enum neap_verdict check_stable_event(
     on_consumed(c, &event->msg_consumed);
     return NEAP_STOP;
   }
-  if (event->kind == NEAP_EVENT_VIEW && layer->view->reunited_count && c->purged_attr)
+  if (event->kind == NEAP_EVENT_VIEW && is_reunion(layer) && c->purged_attr)
     c->purged_before_merge = neap_attr_get(c->purging_layer, c->purged_attr).number;
   if (event->kind == NEAP_EVENT_SKIPPED) {
     struct peer *p = neap_peer_state(layer, event->skipped.peer);
