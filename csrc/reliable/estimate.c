@@ -10,7 +10,8 @@
 enum {
   DEVIATION_SAMPLES = 8,   /* The deviation is averaged over this many samples. */
   FALL_SAMPLES = 16,       /* A fall of the RTT that may be jitter takes this many to count. */
-  DENSE_PACKETS = 64,      /* A larger window makes a dense stream. */
+  DENSE_PACKETS = 64,      /* A dense stream has a larger window than this. */
+  JITTER_PACKETS = 6,      /* It also sends more than this within one deviation of the RTT. */
   RATE_MEMORY_PACKETS = 8, /* The rate is averaged over this many, or over half a round trip. */
   BURST_PACKETS = 8,       /* Random losses are assumed to come in bursts of this mean length. */
   /* The random loss is estimated as if this many more packets had arrived. Behind a lasting queue,
@@ -144,7 +145,9 @@ static void lower_base_rtt(struct neap_estimate *e, double window)
 {
   double rtt = neap_estimate_rtt_envelope(e);
   if (rtt >= e->base_rtt) return;
-  double min_loss = window > DENSE_PACKETS * e->packet ? LIGHT_LOSS : HEAVY_LOSS;
+  double packets = window / e->packet;
+  bool is_dense = packets > DENSE_PACKETS && packets * e->deviation > JITTER_PACKETS * e->base_rtt;
+  double min_loss = is_dense ? LIGHT_LOSS : HEAVY_LOSS;
   if (e->samples == DEVIATION_SAMPLES && neap_estimate_random_loss(e) > min_loss)
     rtt = fmin(e->base_rtt + (rtt - e->base_rtt) / FALL_SAMPLES, rtt + 4 * e->deviation);
   e->base_rtt = rtt;

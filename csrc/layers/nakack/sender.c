@@ -23,7 +23,7 @@ enum {
 
 /* ---- Pacing ----
  *
- * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). On a LAN, its window stays
+ * Multicasts and retransmissions pass through a pacer (reliable/pacer.h). On a LAN, its window is
  * within the smallest socket receive buffer in the group, however large the send window is.
  *
  *     win.low                   nakack_highest_transmitted()      win.high
