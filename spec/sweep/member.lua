@@ -47,7 +47,8 @@ function Member:send(stream)
   local body, count, start = ("x"):rep(stream.size), stream.count or math.huge, neap.now()
   local options = { to = self.point.cast == "ucast" and select(3, Member.roles(self.point)) or nil }
   local sent, batch = 0, {}
-  while sent < count do
+  -- Without the slow member, an endless stream would take minutes to simulate.
+  while sent < count and (stream.count or not self.excluded) do
     local wait = start + (sent + 1) * (stream.interval or 0) * 1e9 - neap.now()
     if wait >= 1 then neap.sleep(("%.0fns"):format(wait)) end
     local size = stream.interval and 1 or math.min(count - sent, math.ceil(BATCH_BYTES / #body))
