@@ -68,6 +68,7 @@ struct neap_peer {
   uint64_t base_rtt, base_reply_time, reply_time;
   /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
   uint64_t stalled_at;
+  uint64_t resumed_at; /* When such a stall last ended, or 0. Not authenticated. */
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;

@@ -120,6 +120,7 @@ struct fd_peer {
   uint64_t last_multicast; /* Time of its last multicast since it joined, or 0. */
   uint64_t last_unicast;   /* Time of its last unicast since it joined, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
+  uint64_t excused_at;     /* When the end of a TCP stall last restarted the timeout, or 0. */
   /* Probes sent since the link last worked. They decide whether it is silent. */
   uint64_t unanswered_probes;
   uint64_t probe_allowed_at; /* Earliest time for the next of those probes. */
@@ -518,10 +519,21 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
     missing_traffic(f, p), p->peer->name);
 }
 
+/* Returns the time of the peer's last sign of life over TCP. The end of a stall is one, because a
+ * message may still be many round trips away. But a kernel also answers for a process that hangs or
+ * has been replaced, so it counts only once between two messages, and withdraws no suspicion. */
+static uint64_t find_sign_of_life(struct fd_peer *p)
+{
+  const struct neap_peer *peer = p->peer;
+  if (!p->suspected && peer->resumed_at > peer->alive_at && p->excused_at <= peer->alive_at)
+    return p->excused_at = peer->resumed_at;
+  return peer->alive_at;
+}
+
 /* Probes the peer if that is due. Returns the time at which to examine its link again. */
 static uint64_t examine_link(struct fd_all *f, struct fd_peer *p, uint64_t fast_interval)
 {
-  uint64_t now = neap_now(&f->layer), alive_at = p->peer->alive_at;
+  uint64_t now = neap_now(&f->layer), alive_at = find_sign_of_life(p);
   if (f->layer.stack->transport.over_streams &&
       alive_at > neap_max(p->last_unicast, p->joined_at)) {
     record_unicast(f, p);

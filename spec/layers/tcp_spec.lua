@@ -331,6 +331,27 @@ describe("tcp after an outage", function()
       g:wait({ "ann" }, 3e9)
     end))
 
+  it("excludes a member that hangs, however often its host answers again",
+    with_group(TWO, {}, function(g)
+      g:run("3s").sim:pause "bob"
+      for _ = 1, 5 do
+        g.sim:partition({ "ann" }, { "bob" })
+        flood(g, "ann", 1, 1000)
+        g:run("2s").sim:heal()
+        g:run "1s"
+      end
+      assert.same({ "ann" }, g.ann:view().members)
+    end))
+
+  it("soon replaces a member whose host has restarted", function()
+    for down = 5000, 10000, 250 do
+      with_group(THREE, { seeds = 2 }, function(g)
+        g:run("3s").sim:kill("cho", { silent = true })
+        g:run(down .. "ms"):join("cho"):wait(THREE, 4e9)
+      end)()
+    end
+  end)
+
   it("warns about the MTU if only small segments arrive", with_group(TWO, {}, function(g)
     g:run("3s").sim:set { mtu = "1472B", black_hole = "1172B" }
     flood(g, "ann", 10, 1000)
@@ -429,6 +450,12 @@ for _, middlebox in ipairs { "firewall", "proxy" } do
           assert.equal(6, g:total("tcp", "open_connections"))
         end))
     end
+
+    it("replaces forgotten connections in time on a long path", with_group(THREE, {}, function(g)
+      g.sim:set { middlebox = middlebox, latency = "300ms" }
+      forget_all(g:run "10s", THREE)
+      assert.equal("ann|2 {ann bob cho}", g:run("1min"):view "cho")
+    end))
 
     it("merges although the connection between the subgroups is dead",
       with_group(TWO, { seeds = 2 }, function(g)

@@ -184,6 +184,18 @@ describe("loss recovery #once", function()
     end
   end)
 
+  for _, name in ipairs { "rtt=600,loss=20,burst=8,outage=3.5", "rtt=600,loss=30,outage=3",
+    "rtt=350,loss=40,outage=4.5", "members=12,rtt=20,loss=50" } do
+    it("excludes no member over TCP at " .. name, function()
+      for seed = 1, 20 do
+        local point = points.parse(("tcp,mbit=1,%s,seed=%d"):format(name, seed))
+        local checks = { R1 = point.outage > 0, R6 = true }
+        local results = properties.measure(point, { testbed = Simulated, checks = checks })
+        assert(results.R6.ratio == 0, ("seed %d: %s"):format(seed, results.R6.text))
+      end
+    end)
+  end
+
   -- The sweep's trials are too short to meet the rare lucky samples that lower the path's RTT.
   for _, name in ipairs { "mbit=200,rtt=5,jitter=18,loss=20,burst=8",
     "mbit=100,rtt=10,jitter=40,loss=10,burst=4" } do

@@ -30,7 +30,8 @@
  * loss it can fall silent for longer than failure detection allows. A route to a Neap member is
  * therefore "stalled" once TCP backs off or a connect is overdue. It then keeps its frames, and
  * tries a new "rescue" connection several times a second. The first to work becomes active.
- * A joiner does the same for an overdue connect, unless that address has failed before.
+ * The attempts overlap (as in RFC 8305), so that a handshake may wait in a queue. A joiner makes
+ * one at a time for an overdue connect, unless that address has failed before.
  *
  * A proxy hides all that: it acknowledges data even if its own connection is dead. An active
  * connection is "silent" if nothing has arrived on it although something should have. The failure
@@ -74,6 +75,7 @@ enum {
   /* Beyond this number, each new connection evicts an unidentified one. */
   TCP_MAX_UNIDENTIFIED = 64,
   TCP_MAX_SEED_CONNECTS = 128, /* A small part of the usual limit of 1,024 descriptors. */
+  TCP_MAX_RESCUES = 8,         /* Of one route. They overlap, because a handshake may be slow. */
   /* Frame size limit for connections that anyone can open. It covers a bundle of JGroups. */
   TCP_UNTRUSTED_FRAME = 128000,
 };
@@ -128,8 +130,9 @@ struct tcp_route {
   struct neap_link queued; /* Node in tcp.connect_queue, or unlinked. */
   struct neap_addr addr;
   struct tcp_connection *active, *spare; /* Owned, or NULL. A spare requires an active one. */
-  struct tcp_connection *rescue;         /* Owned, or NULL. It is connecting. */
-  struct tcp_frame *frames;              /* Owned. The queue is frames[first] to frames[end - 1]. */
+  struct tcp_connection *rescues[TCP_MAX_RESCUES]; /* Owned and connecting; oldest first. */
+  uint32_t rescue_count;
+  struct tcp_frame *frames; /* Owned. The queue is frames[first] to frames[end - 1]. */
   uint32_t first, end, capacity;
   uint32_t written; /* Bytes of the first frame, with its prefix, that have been written. */
   uint64_t lane_end[NEAP_LANE_EXPEDITED]; /* Virtual end time of each lane's last frame. */
@@ -203,7 +206,7 @@ void tcp_drop_queued(struct neap_transport *t, const struct neap_addr *to);
 void tcp_flush(struct neap_transport *t);
 void tcp_route_activate(struct tcp *tcp, struct tcp_route *r, struct tcp_connection *c);
 bool tcp_route_on_identified(struct tcp *tcp, struct tcp_connection *c);
-bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r);
+bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_connection *c);
 void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member);
 void tcp_route_on_reached(struct tcp *tcp, const struct tcp_connection *c);
 void tcp_route_on_established(struct tcp *tcp, struct tcp_route *r);

@@ -110,7 +110,7 @@ static bool evict_unidentified(struct tcp *tcp)
 void tcp_fail_connect(struct tcp *tcp, struct tcp_connection *c, int error)
 {
   struct tcp_route *r = c->route;
-  bool is_rescue = c == r->rescue;
+  bool is_rescue = c != r->active;
   bool is_remote = !neap_addr_same_host(&r->addr, &tcp->t.physical_addr);
   if (error == ECONNREFUSED && is_remote && !is_rescue && !r->error) tcp_route_on_reached(tcp, c);
   tcp_close_connection(tcp, c);
@@ -408,17 +408,19 @@ void tcp_connect(struct tcp *tcp, struct tcp_route *r)
     tcp_route_on_connect_failed(tcp, r, error);
 }
 
-/* Starts the rescue connection of `r`, which has none. A failure is ignored. */
+/* Starts a rescue connection of `r`, which has room for one. A failure is ignored. */
 void tcp_connect_rescue(struct tcp *tcp, struct tcp_route *r)
 {
   int error;
-  r->rescue = start_connect(tcp, r, &error);
+  struct tcp_connection *c = start_connect(tcp, r, &error);
+  NEAP_ASSERT(r->rescue_count < TCP_MAX_RESCUES);
+  if (c) r->rescues[r->rescue_count++] = c;
 }
 
 static void on_connected(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
-  if (c == r->rescue && !tcp_route_accept_rescue(tcp, r)) return;
+  if (c != r->active && !tcp_route_accept_rescue(tcp, c)) return;
   tcp_route_on_reached(tcp, c);
   struct neap_writer w = {c->greeting, c->greeting + sizeof c->greeting, false};
   neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);

@@ -13,12 +13,14 @@ enum {
   MAX_ROUTES = NEAP_SEEDS_MAX + NEAP_FORMER_MEMBERS_MAX + NEAP_NONMEMBERS_MAX + NEAP_MEMBERS_MAX,
   /* Routes whose connection a non-member has opened. Beyond this, the longest unused is closed. */
   MAX_ACCEPTED_NONMEMBERS = 256,
+  MAX_OVERLAP_CONNECTIONS = 256, /* With more open, a route has one rescue, to save descriptors. */
   FRAME_COST = 96,       /* Bytes charged to the queue for each frame, apart from its packet. */
   QUEUE_RESERVE = 64000, /* Bytes beyond send_queue for heartbeats and other periodic traffic. */
   /* A packet below this size is copied if it has to wait, so that it does not pin a whole slab. */
   COPY_THRESHOLD = NEAP_SLAB_BYTES / 2,
   FIFO_BYTES = 64000,   /* Up to this size, a queue keeps the order of frames of different lanes. */
   FLUSH_BYTES = 256000, /* A queue of this size is written before the turn ends. */
+  REPAIR_ROUNDS = 4,    /* TCP may take this many round trips to repair a burst of loss. */
   BLACK_HOLE_STALLS = 4, /* They take about 4 s, which is well before an exclusion. */
   SAFE_SEGMENT = 1024,   /* A size that nearly every path carries (RFC 4821, section 7.2). */
 };
@@ -30,10 +32,10 @@ enum {
 /* The time for a connect to a seed while others wait. It lets one discovery round try all seeds,
  * and doubles with each failure, so that a distant seed is reached in the end. */
 #define SEED_CONNECT_TIME NEAP_MS(50)
-/* A stalled route tries a new connection after this time plus a round trip. It is the shortest
- * retransmission timeout of Linux. */
+/* A stalled route tries a new connection after this time plus a round trip, or a part of one if
+ * rescues overlap. It is the shortest retransmission timeout of Linux. */
 #define RESCUE_INTERVAL NEAP_MS(200)
-/* With this round trip, rescues are a second apart, like TCP's own SYNs (RFC 6298). */
+/* With this round trip, single rescues are a second apart, like TCP's own SYNs (RFC 6298). */
 #define MAX_ASSUMED_RTT NEAP_MS(800)
 /* Connects must fail for this long before a warning. A crashed member is excluded sooner. */
 #define WARNING_DELAY NEAP_S(3)
@@ -64,6 +66,20 @@ static struct tcp_route **find_link(struct tcp *tcp, const struct neap_addr *add
 static void mark_dirty(struct tcp *tcp, struct tcp_route *r)
 {
   if (neap_list_empty(&r->dirty)) neap_link_insert_before(&tcp->dirty, &r->dirty);
+}
+
+static void unlist_rescue(struct tcp_route *r, const struct tcp_connection *c)
+{
+  uint32_t count = 0;
+  for (uint32_t i = 0; i < r->rescue_count; i++)
+    if (r->rescues[i] != c) r->rescues[count++] = r->rescues[i];
+  r->rescue_count = count;
+}
+
+/* Closes all rescue connections but the `keep` newest. */
+static void close_rescues(struct tcp *tcp, struct tcp_route *r, uint32_t keep)
+{
+  while (r->rescue_count > keep) tcp_close_connection(tcp, r->rescues[0]);
 }
 
 static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -109,7 +125,7 @@ static void pop_frame(struct tcp *tcp, struct tcp_route *r)
 
 static void route_free(struct tcp *tcp, struct tcp_route *r)
 {
-  if (r->rescue) tcp_close_connection(tcp, r->rescue);
+  close_rescues(tcp, r, 0);
   while (r->active) tcp_close_connection(tcp, r->active);
   while (r->end) pop_frame(tcp, r);
   neap_timer_stop(&r->retry_timer);
@@ -168,10 +184,14 @@ static bool is_writable(const struct tcp_route *r)
 
 /* A route that has no round trip yet assumes that of another. On a long path, its connects would
  * otherwise all be overdue, and each rescue be given up before it can succeed. */
+static uint64_t assumed_rtt(const struct tcp *tcp, const struct tcp_route *r)
+{
+  return r->rtt ? r->rtt : tcp->latest_rtt;
+}
+
 static void start_stall_timer(struct tcp *tcp, struct tcp_route *r)
 {
-  neap_timer_start(
-    &tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + (r->rtt ? r->rtt : tcp->latest_rtt));
+  neap_timer_start(&tcp->t.layer, &r->stall_timer, RESCUE_INTERVAL + assumed_rtt(tcp, r));
 }
 
 /* Returns the virtual start time of a new frame of `len` bytes, and charges it to its lane. It is
@@ -396,8 +416,10 @@ void tcp_flush(struct neap_transport *t)
 
 static void end_stall(struct tcp *tcp, struct tcp_route *r)
 {
+  struct neap_peer *member = r->is_stalled ? tcp_member_at(tcp, &r->addr) : NULL;
+  if (member) member->resumed_at = neap_now(&tcp->t.layer);
   r->is_stalled = false;
-  if (r->rescue) tcp_close_connection(tcp, r->rescue);
+  close_rescues(tcp, r, 0);
   mark_dirty(tcp, r);
 }
 
@@ -427,18 +449,20 @@ static void expire_if_silent(struct tcp *tcp, struct tcp_route *r)
   neap_timer_start(layer, &c->timer, tcp->connect_timeout);
 }
 
-/* Starts a rescue if nothing has arrived from `member` for connect_timeout. That is also the time
- * that a new connection gets to prove itself. Any byte counts, so a slow link is left alone. So is
- * a connection that has accepted nothing for that long: its member may just be paused, and
- * stall_timeout ends it otherwise. One that keeps draining a backlog may lead to a proxy. */
+/* Starts a rescue if nothing has arrived from `member` for connect_timeout plus REPAIR_ROUNDS. That
+ * is also the time that a new connection gets to prove itself. Any byte counts, so a slow link is
+ * left alone. So is a connection that has accepted nothing for connect_timeout: its member may just
+ * be paused, and stall_timeout ends it otherwise. One that keeps draining a backlog may lead to a
+ * proxy. */
 void tcp_replace_if_silent(struct tcp *tcp, const struct neap_peer *member)
 {
   const struct neap_addr_entry *p = neap_peer_state_find(&tcp->t.layer, member);
   struct tcp_route *r = p && p->known ? *find_link(tcp, &p->physical_addr) : NULL;
   uint64_t now = neap_now(&tcp->t.layer);
-  if (!r || !is_connected(r) || r->is_stalled || r->rescue) return;
+  if (!r || !is_connected(r) || r->is_stalled || r->rescue_count) return;
   if (r->active->blocked && now - r->blocked_since >= tcp->connect_timeout) return;
-  if (now - neap_max(r->active->heard_at, r->active->doubted_at) < tcp->connect_timeout) return;
+  uint64_t max_silence = tcp->connect_timeout + REPAIR_ROUNDS * neap_min(r->rtt, MAX_ASSUMED_RTT);
+  if (now - neap_max(r->active->heard_at, r->active->doubted_at) < max_silence) return;
   r->active->doubted_at = now;
   tcp_connect_rescue(tcp, r);
 }
@@ -470,7 +494,10 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
     if (member) member->stalled_at = neap_now(layer);
-    if (r->rescue) tcp_close_connection(tcp, r->rescue);
+    bool may_overlap = member && tcp->open_connections < MAX_OVERLAP_CONNECTIONS;
+    close_rescues(tcp, r, may_overlap ? TCP_MAX_RESCUES - 1 : 0);
+    if (may_overlap)
+      neap_timer_reduce(layer, timer, RESCUE_INTERVAL + assumed_rtt(tcp, r) / TCP_MAX_RESCUES);
     tcp_connect_rescue(tcp, r);
     mark_dirty(tcp, r);
     if (!is_connected(r)) warn_unreachable(tcp, r);
@@ -514,11 +541,11 @@ static void abandon_stalled(struct tcp *tcp, struct tcp_route *r)
   tcp_close_connection(tcp, r->active);
 }
 
-/* Makes the rescue connection of `r`, which has just connected, the active one. Returns false,
+/* Makes the rescue connection `c`, which has just connected, the active one. Returns false,
  * after closing it, if the stall or the silence is over. */
-bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r)
+bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_connection *c)
 {
-  struct tcp_connection *c = r->rescue;
+  struct tcp_route *r = c->route;
   bool is_silent = is_connected(r) && tcp_is_silent(r->active);
   if (!is_silent && examine_output(tcp, r) != NEAP_OUTPUT_STALLED) {
     end_stall(tcp, r);
@@ -526,7 +553,7 @@ bool tcp_route_accept_rescue(struct tcp *tcp, struct tcp_route *r)
   }
   if (r->spare) tcp_close_connection(tcp, r->spare);
   abandon_stalled(tcp, r);
-  r->rescue = NULL;
+  unlist_rescue(r, c);
   tcp_route_activate(tcp, r, c);
   tcp->rescues++;
   return true;
@@ -695,8 +722,8 @@ static bool has_worked(const struct tcp *tcp, const struct tcp_connection *c)
 void tcp_route_detach(struct tcp *tcp, struct tcp_connection *c)
 {
   struct tcp_route *r = c->route;
-  if (c == r->rescue) {
-    r->rescue = NULL;
+  if (c != r->active && c->state == TCP_CONNECTING) {
+    unlist_rescue(r, c);
     return;
   }
   if (c == r->active) {
@@ -818,7 +845,7 @@ void tcp_check_routes(const struct tcp *tcp)
   for (const struct neap_link *l = tcp->routes.next; l != &tcp->routes; l = l->next) {
     const struct tcp_route *r = ROUTE_OF((uintptr_t)l);
     bytes += r->queued_bytes;
-    connections += (uint64_t)(r->active != NULL) + (r->spare != NULL) + (r->rescue != NULL);
+    connections += (uint64_t)(r->active != NULL) + (r->spare != NULL) + r->rescue_count;
     NEAP_ASSERT(!r->is_stalled || r->stall_timer.armed);
     NEAP_ASSERT(!r->written || (r->active && r->end));
     NEAP_ASSERT(!r->active || (r->active->route == r && r->active->state != TCP_UNIDENTIFIED));
