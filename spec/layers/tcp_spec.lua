@@ -409,6 +409,19 @@ describe("tcp joiners under loss", function()
   end
 end)
 
+describe("tcp without loss on a long path", function()
+  it("does not take a first connect between two members for overdue", function()
+    local g = group.empty { seed = 1, stack = "tcp", latency = "300ms",
+      with = { tcpping = { initial_hosts = "ann" } } }:form { "ann" }
+    local function unused() return g:total("tcp", "accepts") - g:total("tcp", "connects") end
+    g:join("bob"):join("cho"):wait(THREE, 30e9)
+    local before = unused()
+    g:run "10s"
+    assert.equal(6, g:total("tcp", "open_connections"))
+    assert.equal(before, unused())
+  end)
+end)
+
 describe("tcp with heavy loss on a long path", function()
   -- Most pairs of a new group have yet to connect, so they have no round trip of their own.
   for _, case in ipairs { { latency = "150ms", loss = 0.5 }, { latency = "300ms", loss = 0.4 } } do

@@ -1882,7 +1882,7 @@ return {
       from = "return r->active && !is_connected(r) && !r->spare && !r->error && has_room;",
       to = "return false;" },
     { id = 1775, specs = { "layers/tcp_spec" },
-      doc = "On a long path, a new route gives up each rescue before it can succeed.",
+      doc = "On a long path, each new route starts needless rescues.",
       from = "r->rtt ? r->rtt : tcp->latest_rtt",
       to = "r->rtt" },
     { id = 7802, specs = { "layers/tcp_spec" },

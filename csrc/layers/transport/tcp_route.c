@@ -183,7 +183,7 @@ static bool is_writable(const struct tcp_route *r)
 }
 
 /* A route that has no round trip yet assumes that of another. On a long path, its connects would
- * otherwise all be overdue, and each rescue be given up before it can succeed. */
+ * otherwise all be overdue, and a single rescue be given up before it can succeed. */
 static uint64_t assumed_rtt(const struct tcp *tcp, const struct tcp_route *r)
 {
   return r->rtt ? r->rtt : tcp->latest_rtt;
