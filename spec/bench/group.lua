@@ -199,7 +199,7 @@ end
 
 local function add(a, b) return a + b end
 
--- Waits for the current run. The result has the lowest rate of a receiver, the sum of the cores and
+-- Waits for the current run. The result has the lowest rate of a member, the sum of the cores and
 -- the drops, and the highest value of every other field.
 function Group:collect(case)
   local result = {}
@@ -216,7 +216,10 @@ function Group:collect(case)
   if case.paused then ffi.C.bench_kill(self[case.paused].pid, SIGCONT) end
   for rank = 1, case.senders > 0 and #self or 0 do
     local fields = group.parse(self:await(rank, "result", self.runs))
-    if rank == 1 and case.senders == 1 and case.program ~= "raw" then fields.rate = nil end
+    -- The sender of a stream counts too. If START waits behind a gap, a receiver gets most of the
+    -- run at once, and measures far more than was ever sent per second.
+    local is_stream = case.workload == "multicast" or case.program == "raw"
+    if rank == 1 and case.senders == 1 and not is_stream then fields.rate = nil end
     for name, value in pairs(fields) do
       merge(name, value, ({ rate = math.min, cores = add, drops = add })[name] or math.max)
     end
