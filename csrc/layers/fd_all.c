@@ -12,6 +12,7 @@
  * Source: FD_ALL3 in JGroups. Neap adds these rules:
  *
  *   - The timeout is extended while most members are silent; see effective_timeout().
+ *   - The end of a TCP stall restarts the timeout once; see find_sign_of_life().
  *   - A tick that is late by a whole interval means that this process was paused and could not
  *     receive. The time since the previous tick then does not count towards any timeout.
  *   - A multicast from a non-member raises an unsuspect event, at most once per interval, so that
