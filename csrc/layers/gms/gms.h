@@ -189,7 +189,8 @@ struct gms_join {
   uint64_t attempts;
   uint64_t unanswered;      /* Attempts that found a group, but got no answer from a coordinator. */
   uint64_t missing_since;   /* When discovery first found a group without its coordinator, or 0. */
-  struct neap_peer *target; /* Owned; the coordinator of the latest attempt, or NULL. */
+  /* Owned, or NULL. The coordinator of the latest attempt, and then the one that has admitted. */
+  struct neap_peer *target;
   /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
   struct neap_msg *response;
   bool has_waited;         /* A response has done so. */

@@ -14,6 +14,9 @@
  *
  * The join fails if the messages of a JGroups member show that its stack is incompatible.
  *
+ * A joiner that has asked several coordinators accepts one admission, and declines the others. The
+ * digest of each is valid only for its own view: in another, the senders may have purged more.
+ *
  * Members that miss each other found separate groups, which the merge layer unites later. */
 
 #include "layers/gms/gms.h"
@@ -385,10 +388,14 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     return;
   }
   if (joining) {
+    set_target(g, m->from);
     complete_join(g, m, view, &rsp);
     return;
   }
-  if (!neap_in_view(gms_view(g), m->from)) {
+  /* Among Neap members, only the coordinator that has admitted a member repeats the response. */
+  bool is_second_admission =
+    neap_peer_is_neap(m->from) && m->from != g->join.target && !g->last_merge.number;
+  if (is_second_admission || !neap_in_view(gms_view(g), m->from)) {
     decline_join(g, m);
   } else if (view->number > gms_view(g)->number && !g->last_merge.number) {
     complete_join(g, m, view, &rsp);

@@ -322,4 +322,31 @@ describe("gms choice of coordinator", function()
     assert.equal(1, g:gms("ann").leaves)
     g:close()
   end)
+
+  for _, lag in ipairs { "0ms", "20ms", "300ms" } do
+    it(("declines a second admission %s after the first"):format(lag), function()
+      local g = group.empty { with = { fd_all = { timeout = "30s" } } }:form { "ann", "bob" }
+      -- bob splits off, unnoticed by ann, and purges multicasts that her digest does not include.
+      local no_merge = g.sim:drop { layer = "merge" }
+      g.sim:cut { from = "bob", to = "ann" }
+      g.sim:inject_view("bob", { "bob" })
+      g.bob:send "alone"
+      g:run "6s"
+      local rules = {}
+      for _, name in ipairs { "ann", "bob" } do
+        rules[name] = g.sim:drop { layer = "gms", type = "join_rsp", from = name }
+      end
+      g:join "cho":run_until(function() return g:view "bob" == "bob|3 {bob cho}" end)
+      g.sim:clear(rules.ann)
+      g:run_until(function() return g.cho:view() end)
+      g:run(lag)
+      g.sim:clear(rules.bob)
+      g:run "1s"
+      assert.equal("bob|4 {bob}", g:view "bob")
+      g.sim:heal()
+      g.sim:clear(no_merge)
+      g:wait({ "ann", "bob", "cho" }, 30e9)
+      g:close()
+    end)
+  end
 end)
