@@ -63,6 +63,7 @@ enum {
 #define MAX_DEFICIT_WINDOWS 8
 /* With more random loss, overflows cause the smaller part of all losses. A guess. */
 #define NEGLIGIBLE_LOSS 0.02
+#define MISLEADING_LOSS 0.01 /* Less random loss is rarely mistaken for congestion. */
 /* Tracking starts above this random loss. Reordering and hidden overflows can imitate less. */
 #define TRACKING_LOSS 0.04
 /* A queue of this length, and of this many deviations of the RTT, warns of every overflow. The
@@ -333,11 +334,23 @@ static void grow(struct update u, double suspicion)
   u.c->window += (uint64_t)ceil(fmin(step * fmin(rounds, 2), window));
 }
 
+/* Returns the suspicion of the path, corrected for the number of paths with random loss. A false
+ * alarm on any of them slows the whole group. To keep their total rate constant, the threshold of a
+ * cumulative sum has to grow with the logarithm of that number: here by half for each doubling
+ * beyond two paths. A queue needs no such correction. Neither does an overflow that the paths
+ * share, which takes them out of the count. */
+static double group_suspicion(struct update u)
+{
+  double suspicion = neap_estimate_suspicion(u.e);
+  if (u.sample->lossy_paths <= 2 || neap_estimate_is_queued(u.e)) return suspicion;
+  return suspicion / (1 + log2(u.sample->lossy_paths / 2.) / 2);
+}
+
 static void update_growing(struct update u)
 {
   struct neap_congestion *c = u.c;
   c->state = NEAP_CONGESTION_GROWING;
-  double suspicion = neap_estimate_suspicion(u.e);
+  double suspicion = group_suspicion(u);
   /* Under heavy random loss, a test often succeeds by chance, and so lowers the plateau. Once the
    * path has had a test of loss without a queue, such loss counts for as little as half. */
   if (c->doubted_at && !neap_estimate_is_queued(u.e))
@@ -399,7 +412,7 @@ static void update_tracking(struct update u)
   c->window = (uint64_t)fmin(rate * neap_estimate_round_trip(u.e), max) + 1;
 
   double delayed_for = c->delayed_since ? (double)(u.sample->now - c->delayed_since) : 0;
-  double suspicion = neap_estimate_suspicion(u.e);
+  double suspicion = group_suspicion(u);
   if (suspicion > 1 && exceeds_capacity(u)) { /* The queue no longer warns of an overflow. */
     start_test(u, true);
     forget_capacity(c);
@@ -519,6 +532,12 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
                           ? packet / MIN_WINDOW_DIVISOR
                           : neap_min(2 * window, NEAP_MIN_FLIGHT_PACKETS * packet);
   c->window = neap_min(neap_max(c->window, min_window), limits->max_window);
+}
+
+bool neap_congestion_has_only_random_loss(const struct neap_congestion *c)
+{
+  return neap_estimate_random_loss(&c->estimate) > MISLEADING_LOSS &&
+         !neap_estimate_has_excess_loss(&c->estimate) && c->state != NEAP_CONGESTION_TESTING;
 }
 
 bool neap_congestion_is_overflowing(const struct neap_congestion *c)

@@ -127,6 +127,9 @@ void neap_congestion_update(struct neap_congestion *c, const struct neap_congest
 /* Returns true if a packet that is missing now was probably dropped by a full queue. */
 bool neap_congestion_is_overflowing(const struct neap_congestion *c);
 
+/* Returns true if the path has random loss, and currently loses no more than that. */
+bool neap_congestion_has_only_random_loss(const struct neap_congestion *c);
+
 /* Returns true if `other` is recovering from an overflow, which best explains a loss at `c`. */
 bool neap_congestion_may_share_overflow(
   const struct neap_congestion *c, const struct neap_congestion *other);

@@ -60,6 +60,7 @@ struct neap_path_sample {
   bool was_limited;      /* The window has held the sender back. */
   bool may_grow;         /* That, or the window is too small for a burst. */
   uint32_t max_outliers; /* This many raised samples in a row may be reordered packets. */
+  uint32_t lossy_paths;  /* How many of the sender's paths have only random loss. */
   double other_rate;     /* Of another sender to the same receiver, or 0. */
 };
 

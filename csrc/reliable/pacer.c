@@ -284,6 +284,7 @@ static void follow_path(struct neap_pacer *p, const struct neap_path *path)
   if (p->mode == NEAP_CONGESTION_OFF) return;
   p->rate_window = neap_min(p->rate_window, path->congestion.window);
   p->answer_rate = fmin(p->answer_rate, answer_rate_of(path));
+  p->lossy_paths += neap_congestion_has_only_random_loss(&path->congestion);
   /* On a short path, an RTT far above the base comes from a queue that can absorb bursts. */
   uint64_t rtt = neap_min(path->rtt.smoothed, neap_max(path->recent_rtt, 2 * base_rtt(path)));
   if (rtt < SHORT_RTT) rtt = neap_min(rtt, 2 * base_rtt(path));
@@ -389,6 +390,7 @@ static void follow_paths(struct neap_pacer *p)
   p->timeout = MIN_TIMEOUT;
   p->ns_per_byte = p->coast_ns_per_byte = 0;
   p->answer_rate = 1;
+  p->lossy_paths = 0;
   p->measured_rate = find_measured_rate(p);
   for (const struct neap_path *path = p->paths; path; path = path->next)
     if (!is_silent(p, path) && !path->exempt_messages) follow_path(p, path);
@@ -841,6 +843,7 @@ static void update_congestion(
     .was_limited = was_limited,
     .may_grow = was_limited || window < quiet,
     .max_outliers = max_outliers(p),
+    .lossy_paths = p->lossy_paths,
     .other_rate = (double)report->rate / NEAP_S(1),
   };
   neap_congestion_update(&path->congestion,

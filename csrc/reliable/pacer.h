@@ -191,6 +191,7 @@ struct neap_pacer {
   uint64_t probe_step;             /* Bytes between probes while messages have to wait. */
   uint64_t max_probe_step;         /* The same while they do not. */
   double answer_rate;              /* The fraction of probes that the lossiest path answers. */
+  uint32_t lossy_paths;            /* The number of paths with only random loss. */
   double measured_rate;            /* Bytes per nanosecond that have recently left the window. */
   const struct neap_path *pacing_path; /* The path that determines the pacing rate, or NULL. */
   uint64_t path_probe_step;            /* Bytes between probes to that path alone, or UINT64_MAX. */

@@ -276,9 +276,9 @@ static void on_late_data(struct neap_gaps *g, uint64_t seqno)
  * section 3.2.2).
  *
  * That wait is wasted on a member that loses messages alone. Each NAK of its own therefore halves
- * its range, and each one that it overhears widens it by a round trip (compare the adaptive timers
- * of SRM, Floyd et al. 1997). After a common loss, a member with several NAKs in a row tends to go
- * first. */
+ * its range. Each one that it overhears widens it by a round trip, unless the member still has to
+ * send its own (compare the adaptive timers of SRM, Floyd et al. 1997). After a common loss, a
+ * member with several NAKs in a row tends to go first. */
 static uint64_t draw_jitter(const struct neap_gaps *g)
 {
   const struct neap_repair *r = g->repair;
@@ -708,7 +708,7 @@ void neap_gaps_on_overheard_nak(
   struct neap_gaps *g, const struct neap_msg *m, const struct neap_checkpoint *echo)
 {
   struct neap_seqnos listed;
-  if (g->lead_rtts) g->lead_rtts--;
+  if (g->lead_rtts && !neap_gaps_exist(g)) g->lead_rtts--;
   if (!neap_gaps_exist(g) || uses_ticks(g) || !neap_seqnos_of(&listed, m)) return;
   if (echo) time_nak(g, echo->time, true);
   /* Find the first missing message that the NAK omits. */
@@ -720,6 +720,7 @@ void neap_gaps_on_overheard_nak(
   if (omitted && neap_seqno_after(seqno, omitted) && seqno - omitted < g->repair->max_xmit_req_size)
     set_own_gaps(g, uses_echo(g));
   if (omitted == first || (omitted && !neap_seqno_after(omitted, g->highest_requested))) return;
+  if (g->lead_rtts) g->lead_rtts--;
   g->repair->xmit_suppressed++;
   g->highest_requested = omitted ? omitted - 1 : g->highest_known;
   note_nak(g);

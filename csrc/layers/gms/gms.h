@@ -187,8 +187,8 @@ struct gms_metrics {
 struct gms_join {
   /* Join attempts so far. After max_join_attempts, this member forms its own group. */
   uint64_t attempts;
-  uint64_t unanswered;      /* Attempts that found a group, but got no answer from a coordinator. */
-  uint64_t missing_since;   /* When discovery first found a group without its coordinator, or 0. */
+  uint64_t unanswered;    /* Attempts that found a group, but got no answer from a coordinator. */
+  uint64_t missing_since; /* When discovery first found a group without its coordinator, or 0. */
   /* Owned, or NULL. The coordinator of the latest attempt, and then the one that has admitted. */
   struct neap_peer *target;
   /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */

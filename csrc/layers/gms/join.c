@@ -392,7 +392,8 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     complete_join(g, m, view, &rsp);
     return;
   }
-  /* Among Neap members, only the coordinator that has admitted a member repeats the response. */
+  /* Among Neap members, only the coordinator that has admitted a member repeats the response. A
+   * merge has set all streams anew, and makes every response obsolete. */
   bool is_second_admission =
     neap_peer_is_neap(m->from) && m->from != g->join.target && !g->last_merge.number;
   if (is_second_admission || !neap_in_view(gms_view(g), m->from)) {

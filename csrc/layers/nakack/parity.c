@@ -78,8 +78,10 @@ enum {
   TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
   TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
   FIRST_TRIAL_DELAY = 5, /* In the same unit; slow start and the recovery from it. */
-  SPARE_PARITY = 1,      /* Added to each answer, because a random symbol can be redundant. */
-  NO_PARITY = 255,       /* In `held`: the receiver cannot decode this block. */
+  /* Added to each answer, because a random symbol can be redundant. Each one about halves the
+   * chance that the requester needs another round, which is up to 23 % with this many. */
+  SPARE_PARITY = 2,
+  NO_PARITY = 255, /* In `held`: the receiver cannot decode this block. */
 };
 
 struct block {

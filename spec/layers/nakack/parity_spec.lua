@@ -91,6 +91,24 @@ describe("repair by parity", function()
     end)
   end
 
+  it("keeps the unluckiest of 34 members close to the sender #once", function()
+    local lag, samples = 0, 0
+    for seed = 1, 3 do
+      local g = form(34, { seed = seed, loss = 0.05, capacity = "5MB", queue = "150kB",
+        latency = "15ms" })
+      flood(g, 16000)
+      g.sim:run "2s"
+      for _ = 1, 20 do
+        g.sim:run "100ms"
+        local fewest = math.huge
+        for _, name in ipairs(g.names) do fewest = math.min(fewest, #g.bodies[name]) end
+        lag, samples = lag + g.m1.nakack.sent - fewest, samples + 1
+      end
+      g:close()
+    end
+    assert(lag / samples < 2300, ("%d messages behind"):format(lag / samples))
+  end)
+
   for _, stack in ipairs { "lan", "total" } do
     it("recovers messages of any size intact and in order on " .. stack, function()
       group.each_seed(3, function(seed)
@@ -105,7 +123,7 @@ describe("repair by parity", function()
   describe("on a fast link #once", function()
     -- Returns the group after its first trial, and the share of parity among later repairs.
     local function run(parity_delay)
-      local g = form(6, { capacity = "30MB", queue = "300kB", latency = "2ms", checking = false })
+      local g = form(6, { capacity = "40MB", queue = "400kB", latency = "2ms", checking = false })
       if parity_delay then g.sim:delay { layer = "nakack", type = "parity", by = parity_delay } end
       local body, layer = ("x"):rep(1200), g.m1.nakack
       g.sim:spawn(function() repeat until not g.m1:send(body) end)
