@@ -58,7 +58,7 @@ local function run_point(point)
   for _, check in ipairs(properties.CHECKS) do
     if results[check.name] then print(summary.line(check.name, results[check.name])) end
   end
-  return summary.worst { results = results } <= 1
+  return summary.worst({ results = results }, true) <= 1
 end
 
 local function run_child(point)

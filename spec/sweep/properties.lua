@@ -3,8 +3,9 @@
 -- A property with several clauses has one check for each, such as R3.goodput. A check returns nil
 -- where it does not apply. Otherwise it returns a ratio, which is at most 1 if the clause holds and
 -- else the factor by which it is missed, and a description of the measurement. A third result
--- names a limit outside loss recovery that rules the clause out. Such a point is still a miss.
+-- names a measured limit of the network that makes the clause impossible.
 
+local Simulated = require "sweep.simulated"
 local Trials = require "sweep.trials"
 local points = require "sweep.points"
 
@@ -14,37 +15,19 @@ local properties = {}
 properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
-local WINDOW_BYTES, WINDOW_MESSAGES = 400e6, 262144 -- The largest default send window.
-local MIN_EXPLAINED = 0.8 -- Of the estimated limit of a buffer. A lower rate has another cause.
-local PACKET = Trials.PACKET
+local MIN_EXPLAINED = 0.8 -- Of a bare connection's rate. A lower rate has another cause.
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
 local function mbits(rate) return ("%.3g Mbit/s"):format(rate / 125000) end
 
 local function ratio_of(a, b) return b > 0 and a / b or math.huge end
 
--- Returns the rate that a buffer allows if it holds each byte for `seconds`, and for another round
--- trip per retransmission. Delivery is in order, so all wait for the unluckiest packet.
-local function buffer_rate(point, bytes, seconds)
-  local loss = point.loss / 100
-  local packets = bytes / PACKET * (point.bad == "all" and points.receivers(point) or 1)
-  local repairs = loss > 0 and math.max(0, math.log(packets) / -math.log(loss) - 0.5) or 0
-  return bytes / (seconds + repairs * points.round_trip(point))
-end
-
--- Returns what limits a sender most, if that keeps it below `rate` and explains `measured`.
-local function rate_limit(point, rate, measured)
-  local round_trip, is_tcp = points.round_trip(point), point.transport == "tcp"
-  local buffers = { { "window_bytes", WINDOW_BYTES, round_trip },
-    { "window_messages", WINDOW_MESSAGES * point.size, round_trip },
-    is_tcp and { "the kernel's window", points.MAX_TCP_WINDOW, points.one_way(point) } or nil }
-  local name
-  for _, buffer in ipairs(buffers) do
-    local limit = buffer_rate(point, buffer[2], buffer[3])
-    if limit < rate then name, rate = buffer[1], limit end
-  end
-  if measured < MIN_EXPLAINED * rate then return nil end
-  return name and ("%s allows about %s"):format(name, mbits(rate))
+-- Describes the rate of a bare TCP connection, if that too is below `bound` and explains `rate`.
+local function connection_limit(point, bound, rate)
+  if point.transport ~= "tcp" or rate >= bound then return nil end
+  local limit = Simulated.connection_rate(point)
+  if limit >= bound or rate < MIN_EXPLAINED * limit then return nil end
+  return "a bare TCP connection carries " .. mbits(limit)
 end
 
 local function check_recovery(trials, point)
@@ -93,7 +76,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    rate_limit(point, bound, rate)
+    connection_limit(point, bound, rate)
 end
 
 local function check_fairness(trials, point)
@@ -103,7 +86,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    rate_limit(point, bound, math.min(rates[1], rates[2]))
+    connection_limit(point, bound, math.min(rates[1], rates[2]))
 end
 
 local function check_parity(trials, point)

@@ -15,6 +15,12 @@ local LAN_LATENCY, ETHERNET_MTU = "100us", "1472B"
 local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
 local LOG_SIZE = 500000
 local DATA_TYPES = { nakack = { "msg", "xmit_rsp", "parity" }, unicast = { "data" } }
+local CONNECTION_MESSAGE, WARM_UP_WINDOWS, MEASURED_WINDOWS = 30000, 4, 100
+-- With a port range, the queues for ports that nobody has opened would count in `queued_bytes`.
+local BARE_TCP = neap.stack(function(s)
+  return s.stack "bare_tcp" { "The TCP transport alone.",
+    s.tcpping { initial_hosts = "m1,m2", port_range = 0 }, s.tcp { send_queue = "32MB" } }
+end)
 
 local function duration(seconds) return ("%.0fns"):format(seconds * 1e9) end
 
@@ -25,6 +31,11 @@ local function seed_of(point)
   local seed = 0
   for char in points.name(point):gmatch "." do seed = (seed * 31 + char:byte()) % 2 ^ 31 end
   return seed
+end
+
+local function new_sim(point, log_size)
+  return neap.sim { seed = seed_of(point), checking = false, direct = true, mtu = ETHERNET_MTU,
+    latency = LAN_LATENCY, log = log_size }
 end
 
 -- Calls f(from, to, index of to) for each link that has the point's properties.
@@ -87,12 +98,44 @@ end
 function Simulated.open(point, options)
   local bed = setmetatable({ point = point, members = {}, senders = options.senders,
     target = select(3, Member.roles(point)) }, Simulated)
-  bed.sim = neap.sim { seed = seed_of(point), checking = false, direct = true, mtu = ETHERNET_MTU,
-    latency = LAN_LATENCY, log = options.observes and LOG_SIZE or 0 }
+  bed.sim = new_sim(point, options.observes and LOG_SIZE or 0)
   set_bad_links(bed, { latency = duration(point.rtt / 2000) })
   form_group(bed, options.with)
   add_path(bed)
   return bed
+end
+
+--- Returns the bytes per second that one TCP connection carries on a bad link of the point. The
+--- stack has no windows or flow control, and its send queue is never empty.
+function Simulated.connection_rate(point)
+  local sim = new_sim(point, 0)
+  local bed = setmetatable({ point = points.with(point, { members = 2, bad = "all" }), sim = sim },
+    Simulated)
+  local received, body = 0, ("x"):rep(CONNECTION_MESSAGE)
+  local sender = assert(sim:join("sweep", { stack = BARE_TCP, name = "m1" }))
+  assert(sim:join("sweep", { stack = BARE_TCP, name = "m2",
+    on = { message = function(msg) received = received + msg.len end } }))
+  bed:run(FOUNDING_SECONDS)
+  assert(sender:send(body))
+  assert(sim:run_until(function() return received > 0 end, "1min"))
+  set_bad_links(bed, { latency = duration(point.rtt / 2000) })
+  add_path(bed)
+  bed:set_faults(point.loss, 0)
+  local window = points.tcp_window(point)
+  local function transfer(windows)
+    local start, first = bed:now(), received
+    while received - first < windows * window do
+      for _ = sender.tcp.queued_bytes.bytes, 2 * points.MAX_TCP_WINDOW, #body do
+        assert(sender:send(body))
+      end
+      bed:run(points.round_trip(point) / 4)
+    end
+    return (received - first) / (bed:now() - start)
+  end
+  transfer(WARM_UP_WINDOWS)
+  local rate = transfer(MEASURED_WINDOWS)
+  sim:close()
+  return rate
 end
 
 function Simulated:now() return self.sim:now() / 1e9 end

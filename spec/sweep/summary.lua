@@ -31,9 +31,11 @@ local function tally(entries, ratio_of)
   return count, held, far, worst
 end
 
---- Tests whether the entries meet the criterion.
+local function worst_possible(entry) return summary.worst(entry, true) end
+
+--- Tests whether the entries meet the criterion, in the clauses that are possible.
 function summary.passes(entries)
-  local count, held, far = tally(entries, summary.worst)
+  local count, held, far = tally(entries, worst_possible)
   return held >= properties.MIN_SHARE * count and far == 0
 end
 
@@ -46,7 +48,7 @@ end
 --- Formats one result.
 function summary.line(name, result)
   return ("%7.2f  %-12s  %s%s"):format(result.ratio, name, result.text,
-    result.limit and result.ratio > 1 and " [" .. result.limit .. "]" or "")
+    result.limit and " [" .. result.limit .. "]" or "")
 end
 
 --- Lists the misses, with the worst last.
@@ -87,7 +89,7 @@ function summary.table(title, entries)
       return entry.point.transport == transport and summary.worst(entry)
     end)
   end
-  add("all, apart from [limits]", function(entry) return summary.worst(entry, true) end)
+  add("all, apart from [limits]", worst_possible)
   add("all", summary.worst)
   return table.concat(lines, "\n") .. "\n"
 end

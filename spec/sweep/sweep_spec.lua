@@ -109,6 +109,26 @@ describe("the sweep's checks #once", function()
       ratio("R3.goodput", "ucast,ack,size=16000000,mbit=1,rtt=2", never_idle), 0.04)
   end)
 
+  it("measure a bare TCP connection, which the link or the kernel's buffer limits", function()
+    local function rate(name) return Simulated.connection_rate(points.parse(name)) end
+    assert.near(0.9, rate "tcp,mbit=8,rtt=20,loss=10" / 1e6, 0.03)
+    -- A blocked writer continues when an eighth of the buffer is free.
+    assert.near(0.93, rate "tcp,mbit=1000,rtt=500" * 0.25 / points.MAX_TCP_WINDOW, 0.07)
+  end)
+
+  it("call R3 impossible only if a bare connection misses it by about as much", function()
+    local function limit(name, with)
+      local result = properties.measure(points.parse(name),
+        { testbed = Simulated, checks = { ["R3.goodput"] = true }, with = with })["R3.goodput"]
+      assert(result.ratio > 1, result.text)
+      return result.limit
+    end
+    local long_path = "tcp,size=30000,mbit=200,rtt=250,loss=10"
+    assert.matches("bare TCP connection", limit(long_path))
+    assert.is_nil(limit(long_path, { nakack = { max_in_flight_bytes = "1MB" } }))
+    assert.is_nil(limit("tcp,mbit=2,rtt=50", small_window))
+  end)
+
   it("do not apply where a property excludes the point", function()
     assert.is_nil(ratio("R2.lossy", "members=3,loss=5"))
     assert.is_nil(ratio("R3.unlimited", "loss=50"))
@@ -122,7 +142,7 @@ describe("the sweep's summary #once", function()
   local function entries_with(...)
     local entries = {}
     for index, point in ipairs(points.random(100, 1)) do
-      local result = { ratio = ({ ... })[index] or 1, text = "text", limit = "limit" }
+      local result = { ratio = ({ ... })[index] or 1, text = "text" }
       entries[index] = { id = "random " .. index, point = point, results = { R1 = result } }
     end
     return entries
@@ -135,8 +155,17 @@ describe("the sweep's summary #once", function()
     assert.is_false(summary.passes { { failure = "crashed", results = {} } })
   end)
 
+  it("lists an impossible clause, and judges its point by the other clauses", function()
+    local entries = entries_with(4)
+    entries[1].results.R1.limit = "limit"
+    assert.matches("4.00  R1 +text %[limit%]", summary.misses(entries))
+    assert.is_true(summary.passes(entries))
+    entries[1].results.R4 = { ratio = 4, text = "text" }
+    assert.is_false(summary.passes(entries))
+  end)
+
   it("lists the misses by factor, and counts them", function()
-    assert.matches("^ +1.50  R1 .*random 2 .* 4.00  R1 +text %[limit%]\n +random 1 [^\n]*\n$",
+    assert.matches("^ +1.50  R1 .*random 2 .* 4.00  R1 +text\n +random 1 [^\n]*\n$",
       summary.misses(entries_with(4, 1.5)))
     assert.matches("\nall +100 +98 +98.0 %% +1 +4.00\n",
       summary.table("Grid", entries_with(4, 1.5)))
