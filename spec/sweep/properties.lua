@@ -5,7 +5,6 @@
 -- else the factor by which it is missed, and a description of the measurement. A third result
 -- names a measured limit of the network that makes the clause impossible.
 
-local Simulated = require "sweep.simulated"
 local Trials = require "sweep.trials"
 local points = require "sweep.points"
 
@@ -15,19 +14,29 @@ local properties = {}
 properties.MIN_SHARE, properties.MAX_FACTOR = 0.98, 3
 
 local ANNOUNCEMENT_INTERVAL = 0.5 -- `xmit_interval` in the shipped stacks.
-local MIN_EXPLAINED = 0.8 -- Of a bare connection's rate. A lower rate has another cause.
+-- A rate below these fractions of a bare connection's, or of its estimate, has another cause.
+local MIN_OF_CONNECTION, MIN_OF_ESTIMATE = 0.85, 0.8
 local MAX_SHARED_SIZE = 30000 -- With two senders, only whole messages show each one's progress.
 
 local function mbits(rate) return ("%.3g Mbit/s"):format(rate / 125000) end
 
 local function ratio_of(a, b) return b > 0 and a / b or math.huge end
 
+-- Estimates the rate that the kernel's buffer allows a TCP connection; see README.md.
+local function buffer_rate(point)
+  local loss, packets = point.loss / 100, points.MAX_TCP_WINDOW / Trials.PACKET
+  local repairs = loss > 0 and math.max(0, math.log(packets) / -math.log(loss) - 0.5) or 0
+  return points.MAX_TCP_WINDOW / (points.one_way(point) + repairs * points.round_trip(point))
+end
+
 -- Describes the rate of a bare TCP connection, if that too is below `bound` and explains `rate`.
-local function connection_limit(point, bound, rate)
-  if point.transport ~= "tcp" or rate >= bound then return nil end
-  local limit = Simulated.connection_rate(point)
-  if limit >= bound or rate < MIN_EXPLAINED * limit then return nil end
-  return "a bare TCP connection carries " .. mbits(limit)
+-- Both use the layer `tcp`, so without the estimate, a fault in that layer would excuse itself.
+local function connection_limit(trials, point, bound, rate)
+  local measure = trials.options.testbed.connection_rate
+  if not measure or point.transport ~= "tcp" or rate >= bound then return nil end
+  local limit = measure(point)
+  if limit >= bound or limit < MIN_OF_ESTIMATE * buffer_rate(point) then return nil end
+  return rate >= MIN_OF_CONNECTION * limit and "a bare TCP connection has " .. mbits(limit) or nil
 end
 
 local function check_recovery(trials, point)
@@ -76,7 +85,7 @@ local function check_goodput(trials, point)
   if point.mbit == 0 or point.size < 1000 then return nil end
   local rate, bound = trials:saturation(point)[1], 0.7 * usable_capacity(point)
   return ratio_of(bound, rate), ("%s, bound %s"):format(mbits(rate), mbits(bound)),
-    connection_limit(point, bound, rate)
+    connection_limit(trials, point, bound, rate)
 end
 
 local function check_fairness(trials, point)
@@ -86,7 +95,7 @@ local function check_fairness(trials, point)
   local rates, bound = trials:saturation(point, { two_senders = true }), usable_capacity(point) / 4
   return ratio_of(bound, math.min(rates[1], rates[2])),
     ("%s and %s, bound %s"):format(mbits(rates[1]), mbits(rates[2]), mbits(bound)),
-    connection_limit(point, bound, math.min(rates[1], rates[2]))
+    connection_limit(trials, point, bound, math.min(rates[1], rates[2]))
 end
 
 local function check_parity(trials, point)

@@ -16,6 +16,7 @@ local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
 local LOG_SIZE = 500000
 local DATA_TYPES = { nakack = { "msg", "xmit_rsp", "parity" }, unicast = { "data" } }
 local CONNECTION_MESSAGE, WARM_UP_WINDOWS, MEASURED_WINDOWS = 30000, 4, 100
+local MAX_CONNECTION_SECONDS = 3600 -- At 600 ms and 50 % loss, those windows take about 700.
 -- With a port range, the queues for ports that nobody has opened would count in `queued_bytes`.
 local BARE_TCP = neap.stack(function(s)
   return s.stack "bare_tcp" { "The TCP transport alone.",
@@ -125,6 +126,7 @@ function Simulated.connection_rate(point)
   local function transfer(windows)
     local start, first = bed:now(), received
     while received - first < windows * window do
+      assert(bed:now() < MAX_CONNECTION_SECONDS, "the bare connection has stalled")
       for _ = sender.tcp.queued_bytes.bytes, 2 * points.MAX_TCP_WINDOW, #body do
         assert(sender:send(body))
       end

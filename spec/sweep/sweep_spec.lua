@@ -117,9 +117,9 @@ describe("the sweep's checks #once", function()
   end)
 
   it("call R3 impossible only if a bare connection misses it by about as much", function()
-    local function limit(name, with)
-      local result = properties.measure(points.parse(name),
-        { testbed = Simulated, checks = { ["R3.goodput"] = true }, with = with })["R3.goodput"]
+    local function limit(name, with, testbed)
+      local result = properties.measure(points.parse(name), { testbed = testbed or Simulated,
+        checks = { ["R3.goodput"] = true }, with = with })["R3.goodput"]
       assert(result.ratio > 1, result.text)
       return result.limit
     end
@@ -127,6 +127,8 @@ describe("the sweep's checks #once", function()
     assert.matches("bare TCP connection", limit(long_path))
     assert.is_nil(limit(long_path, { nakack = { max_in_flight_bytes = "1MB" } }))
     assert.is_nil(limit("tcp,mbit=2,rtt=50", small_window))
+    local slow_transport = { open = Simulated.open, connection_rate = function() return 1e6 end }
+    assert.is_nil(limit(long_path, nil, slow_transport))
   end)
 
   it("do not apply where a property excludes the point", function()

@@ -20,6 +20,7 @@ local Trials = {}
 Trials.__index = Trials
 
 local PACKET = 1400 -- Payload bytes in a full packet.
+Trials.PACKET = PACKET
 local HEADERS = 100 -- Upper bound for the headers of a message that is sent alone.
 
 --- Prepares the trials of one point.
