@@ -41,7 +41,9 @@ static double packet_time(const struct neap_capacity *c, const struct neap_estim
 
 double neap_capacity_target(const struct neap_capacity *c, const struct neap_estimate *e)
 {
-  return fmin(neap_estimate_delay_threshold(e) + TARGET_PACKETS * packet_time(c, e),
+  /* A probe waits for the transmission of the packet before it, even if there is no queue. */
+  double min = c->rate > 0 ? e->packet / c->rate : 0;
+  return fmin(neap_estimate_delay_threshold(e) + fmax(TARGET_PACKETS * packet_time(c, e), min),
     MAX_TARGET * c->max_delay);
 }
 

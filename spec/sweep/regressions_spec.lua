@@ -125,6 +125,8 @@ describe("loss recovery #once", function()
       seeds = 9, "ucast,size=16300,mbit=16.5,rtt=2.65,jitter=11.2,loss=17.3,burst=6,reorder=12.9" },
     { "coasts while the reports of one slow member are lost or overtaken", "R3.goodput", seeds = 5,
       limit = 0.84, "ack,one,members=20,size=30000,mbit=1,rtt=100,jitter=20,loss=5,reorder=20" },
+    { "does not take one packet on a very slow link for a queue", "R3.goodput", limit = 1,
+      seeds = 3, "one,members=12,size=30000,mbit=0.256,rtt=250,loss=10" },
     { "follows the capacity of a group with light loss", "R3.goodput", limit = 0.86, seeds = 5,
       "ack,members=14,size=4470,mbit=5,rtt=120,jitter=2.42,loss=2,late=8.98" },
   } do
