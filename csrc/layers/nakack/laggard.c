@@ -200,7 +200,9 @@ static struct stream *find_laggard(const struct nakack *n)
 
 static bool is_lossy(const struct nakack *n, const struct stream *s)
 {
-  return !n->layer.stack->transport.over_streams && nakack_recent_loss(n, s) >= MIN_LOSS;
+  /* On a slow link, the loss is measured over so few packets that the cause needs hysteresis. */
+  double min = n->laggard.cause == LAG_LOSS ? MIN_LOSS / 3 : MIN_LOSS;
+  return !n->layer.stack->transport.over_streams && nakack_recent_loss(n, s) >= min;
 }
 
 /* A receiver that gets nothing may still send heartbeats. Over TCP, a probe can wait behind seconds

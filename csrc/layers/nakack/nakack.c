@@ -211,9 +211,8 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Current limit on multicast bytes sent but not yet received by every member: the "
            "`max_in_flight_bytes` parameter, or the computed value if that is `auto`. It never "
            "exceeds the size of the send window."},
-  {NEAP_GAUGE, "congestion_window", AT(pacer.window), "bytes",
-    .doc =
-      "Smallest congestion window of any receiver: the bytes that may currently be in flight."},
+  {NEAP_GAUGE, "congestion_window", AT(pacer.rate_window), "bytes",
+    .doc = "Smallest congestion window of any receiver: the bytes that it may get per round trip."},
   {NEAP_GAUGE, "rtt", AT(pacer.rtt), "ns",
     .doc = "Longest recent round-trip time to any receiver. It is 0 until this member has sent "
            "enough for congestion control to measure it."},

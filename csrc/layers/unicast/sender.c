@@ -264,7 +264,7 @@ void neap_unicast_on_report(struct unicast *u, struct peer *p, const struct neap
     u->metrics.malformed++;
   } else if (p->pacer.rtt) {
     neap_rtt_sample(&p->rtt, p->pacer.rtt);
-    u->metrics.congestion_window = p->pacer.window;
+    u->metrics.congestion_window = p->pacer.rate_window;
     u->metrics.rtt = p->pacer.rtt;
   }
 }

@@ -382,16 +382,16 @@ local function check_state_transfer(findings, snapshot, observer, name, channel)
   end
 end
 
--- Returns true if the sender's multicasts are queued for congestion control, and both the slowest
--- receiver and the given one (a name or address) answer its probes, so that the queue is draining.
-local function is_transmitting(snapshot, sender, receiver)
+-- Returns the receiver for which congestion control queues the sender's multicasts. Returns nil
+-- unless both it and the given one (a name or address) answer probes, so that the queue drains.
+local function slowest_receiver(snapshot, sender, receiver)
   local target = snapshot:window(sender, receiver)
-  if not target or not target.congestion or target.congestion.silent_for then return false end
+  if not target or not target.congestion or target.congestion.silent_for then return nil end
   for _, window in ipairs(snapshot:inspect(sender, "nakack", "windows")) do
     local path = window.congestion
-    if path and path.waiting then return not path.silent_for end
+    if path and path.waiting then return not path.silent_for and window.member or nil end
   end
-  return false
+  return nil
 end
 
 --- Returns for how many ns a receiver has owed a sender an answer, or nil if it owes none. In nak
@@ -410,7 +410,7 @@ end
 ---@return string text
 function member.ack_progress(snapshot, sender, window)
   local line = ("%s has acknowledged up to #%d"):format(window.member, window.acked)
-  if is_transmitting(snapshot, sender, window.member_address) then return line end
+  if slowest_receiver(snapshot, sender, window.member_address) then return line end
   local age = member.overdue_for(snapshot:window(sender, sender.address), window)
   return ("%s, with no progress for %s"):format(line, text.elapsed(age or window.stalled_for or 0))
 end
@@ -501,8 +501,9 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   if snapshot:stopped(name) == "killed" then return findings end
 
   if expected_seqno then check_state_transfer(findings, snapshot, observer, name, channel) end
-  if expected_seqno and is_transmitting(snapshot, observer, address or name) then
-    add(findings, ("wait, or check the bandwidth of the links from %s"):format(observer.name),
+  local slowest = expected_seqno and slowest_receiver(snapshot, observer, address or name)
+  if slowest then
+    add(findings, ("wait, or check the bandwidth from %s to %s"):format(observer.name, slowest),
       "%s is still transmitting; its multicasts wait for the network", observer.name)
     if not channel then return findings end -- There is no reason to inspect the remote member.
   end

@@ -67,6 +67,33 @@ describe("a receiver that holds back a sender", function()
     g:close()
   end)
 
+  describe("behind a slow and lossy link", function()
+    local g
+    before_each(function()
+      g = new_group("lan", "nak")
+      g.sim:set { from = "bob", to = "cho", capacity = "32kB", queue = "32kB", loss = 0.22 }
+      flood(g, "bob"):run "30s"
+    end)
+    after_each(function() g:close() end)
+
+    it("keeps its cause while the measured loss varies", function()
+      local count = 0
+      for _ = 1, 200 do
+        count = count + (g:run("500ms").bob.nakack.held_back_cause == "loss" and 1 or 0)
+      end
+      assert(count >= 190, count)
+    end)
+
+    it("has its own congestion window in the sender's gauge", function()
+      assert.equal(g.bob.nakack:windows():get("cho").congestion.window,
+        g.bob.nakack.congestion_window.bytes)
+    end)
+
+    it("is named in the suggestion to check the bandwidth", function()
+      expect.has(table.concat(why.blocked(g.bob).try), "bandwidth from bob to cho")
+    end)
+  end)
+
   for _, setting in ipairs { { loss = 1 }, { black_hole = "400B" } } do
     it("is not said to have a slow link if TCP gets nothing through: " .. next(setting), function()
       local g = group.new { stack = "tcp", mtu = "1472B", checking = false,
