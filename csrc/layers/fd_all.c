@@ -51,7 +51,7 @@
  * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
  * is between one and two timeouts after it broke. A link that fails only for unicasts, and carries
  * none, takes up to (members + 8) / 6 timeouts. One that fails only for multicasts takes up to a
- * stride longer. The membership layer then removes one end.
+ * stride longer. Lost vouches add to these times. The membership layer then removes one end.
  *
  * False exclusions. About 100 probes in a row must fail before a member is suspected and verified,
  * and 136 before a link is bad. At 30% loss in each direction a probe fails with probability 0.51,
@@ -506,7 +506,8 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   if (f->layer.stack->transport.over_streams)
     probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
   bool was_bad = is_bad(f, p);
-  p->silent_for = is_silent(p) && seems_alive(f, p) ? p->silent_for + interval : 0;
+  /* Two lost vouches leave a gap in the signs of life, which must not restart the count. */
+  if (is_silent(p) && seems_alive(f, p)) p->silent_for += interval;
   p->unanswered_probes++;
   p->probe_allowed_at = now + interval;
   f->probes_sent++;

@@ -72,6 +72,16 @@ local function start_senders(g, names)
 end
 
 describe("a group with bad links", function()
+  it("removes one end of a cut within 3.5 timeouts although the other links lose 30 %", function()
+    seeds.each(20, function(seed)
+      local g = new_group(seed, { "ann", "bob", "cho" })
+      g.sim:set { loss = 0.3 }
+      cut(g, "ann", "cho")
+      assert(g.sim:run_until(function() return #g.bob:view().members < 3 end, "14s"))
+      g:close()
+    end)
+  end)
+
   -- The member that must go, and the links that are cut.
   for _, case in ipairs {
     { "the younger end of a one-way cut", "dee", "dee", "bob" },
