@@ -130,17 +130,23 @@ local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Larger flights cost
 -- In-order delivery stalls for several round trips at a time, and then catches up at once. Over a
 -- few flights, its rate can therefore be half or 1.5 times what the link carries.
 local PRECISE_FLIGHTS, PRECISE_MESSAGES = 40, 6
+local TCP_SEGMENT = 8192 -- The simulator moves this much at a time, which affords longer trials.
 
 -- Returns the limits of a saturation trial, in bytes and in seconds. It ends at the first that it
--- reaches. The third result is the bytes that a comparison with the link's capacity needs.
+-- reaches. Two more results are the limits for a comparison with the link's capacity.
 local function saturation_limits(point)
   local round_trip, capacity = points.round_trip(point), points.capacity(point)
   local flight = math.min(capacity * round_trip, MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES * point.size)
   -- Slow start takes two flights. 30 MB include several rounds of credits and of stability.
   local bytes = math.max(8 * flight, math.min(affordable_bytes(point, 150000), 30e6))
+  local seconds, length = math.max(10, 80 * round_trip, 3000 * PACKET / capacity), 1
+  if point.transport == "tcp" then
+    flight = math.min(flight, points.MAX_TCP_WINDOW)
+    length = math.max(1, math.min(point.size, TCP_SEGMENT) / PACKET)
+  end
   local precise = math.max(PRECISE_FLIGHTS * flight, PRECISE_MESSAGES * point.size)
-  return bytes, math.max(10, 80 * round_trip, 3000 * PACKET / capacity),
-    math.min(precise, affordable_bytes(point, MAX_DELIVERIES))
+  return bytes, seconds, math.min(precise, length * affordable_bytes(point, MAX_DELIVERIES)),
+    length * seconds
 end
 
 -- Returns the least-squares slope of a sender's bytes. After a loss, delivery advances in steps,
@@ -186,7 +192,7 @@ end
 
 local function saturate(trials, bed, is_brief)
   local point = bed.point
-  local max_bytes, max_seconds, precise_bytes = saturation_limits(point)
+  local max_bytes, max_seconds, precise_bytes, precise_seconds = saturation_limits(point)
   bed:set_faults(point.loss, point.reorder)
   warm_up(bed, math.min(point.size, 1000), WARM_UP_RATE)
   for _, sender in ipairs(bed.senders) do bed:send(sender, { size = point.size }) end
@@ -206,7 +212,7 @@ local function saturate(trials, bed, is_brief)
   end
   -- A longer trial must not dilute the retransmissions of slow start.
   local early = retransmissions(samples[1], samples[#samples])
-  if point.mbit > 0 and not is_brief then run_until(precise_bytes, max_seconds) end
+  if point.mbit > 0 and not is_brief then run_until(precise_bytes, precise_seconds) end
   show_progress(trials, samples)
   local first, total = steady_start(samples), retransmissions(samples[1], samples[#samples])
   local result = { retransmissions = math.max(early, total) }
