@@ -20,3 +20,7 @@ end
 it("the swarm accepts a joiner that two coordinators admit #once", function()
   assert.is_nil((swarm.try(6110925, false, transports.secure_plan)))
 end)
+
+it("check_rsvp accepts a multicast that was stored behind a gap before its view #once", function()
+  assert.is_nil((swarm.try(6401511, false, transports.tcp_plan)))
+end)

@@ -316,7 +316,10 @@ static struct record *get_record(struct check_rsvp *c, const struct neap_msg *m)
 
 static void on_stored(struct check_rsvp *c, const struct neap_stored_event *event)
 {
-  struct record *rec = event->is_new ? get_record(c, event->msg) : lookup_record(c, event->msg);
+  /* flush withholds the first event for a multicast that arrives before its view. Only an OOB
+   * message can have been processed, and its record freed, by the time of the second. */
+  bool is_pending = event->is_new || !neap_oob(event->msg);
+  struct record *rec = is_pending ? get_record(c, event->msg) : lookup_record(c, event->msg);
   if (rec) rec->in_order |= event->in_order;
 }
 
