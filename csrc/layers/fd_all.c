@@ -506,8 +506,12 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   if (f->layer.stack->transport.over_streams)
     probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
   bool was_bad = is_bad(f, p);
-  /* Two lost vouches leave a gap in the signs of life, which must not restart the count. */
-  if (is_silent(p) && seems_alive(f, p)) p->silent_for += interval;
+  /* Two lost vouches leave a gap in the signs of life, which must not restart the count. TCP loses
+   * none, so there a gap suggests queues, in which the replies may be waiting too. */
+  if (is_silent(p) && seems_alive(f, p))
+    p->silent_for += interval;
+  else if (f->layer.stack->transport.over_streams)
+    p->silent_for = 0;
   p->unanswered_probes++;
   p->probe_allowed_at = now + interval;
   f->probes_sent++;
