@@ -13,4 +13,8 @@ describe("the swarm on raft", function()
   it("upholds the guarantees that check_raft and the clients verify", function()
     seeds.each(20, run)
   end)
+
+  it("has a learner with an outdated list of voters find the leader #once", function()
+    run(6400754)
+  end)
 end)

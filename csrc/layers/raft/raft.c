@@ -396,7 +396,10 @@ static void search_for_voters(struct raft *r)
   bool hears_minority = heard && 2 * heard <= voters->count;
   bool is_urgent =
     !r->leader && (!hears_minority || !knows_all || raft_voters_find(voters, r->state.name));
-  if (raft_now(r) - r->searched_at < (is_urgent ? SEARCH_INTERVAL : LONG_SEARCH_INTERVAL)) return;
+  uint64_t interval = is_urgent ? SEARCH_INTERVAL : LONG_SEARCH_INTERVAL;
+  /* A learner's list of voters may be outdated, so it backs off gradually, fourfold each time. */
+  if (!r->leader) interval = neap_min(interval, (raft_now(r) - r->led_at) / 4 * 3);
+  if (raft_now(r) - r->searched_at < neap_max(interval, SEARCH_INTERVAL)) return;
   r->searched_at = raft_now(r);
   neap_look_up_names(&r->layer);
   if (!r->leader) send_hello(r, NULL);
