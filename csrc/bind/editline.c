@@ -466,7 +466,8 @@ static int line_insert(lua_State *L)
   return 0;
 }
 
-/* core.line_print_above(text): prints text and redraws the current line or frame below it. */
+/* core.line_print_above(text) -> boolean
+ * Prints text above the line being edited or the frame. Returns false if any output has failed. */
 static int line_print_above(lua_State *L)
 {
   size_t len;
@@ -474,7 +475,8 @@ static int line_print_above(lua_State *L)
   if (line.started || frame.text) erase();
   fwrite(text, 1, len, stdout);
   draw();
-  return 0;
+  lua_pushboolean(L, !ferror(stdout));
+  return 1;
 }
 
 /* core.line_frame(text): replaces the frame by `text`, whose lines each end in a newline and have

@@ -13,7 +13,7 @@
 #include <unistd.h>
 
 /* The step that sets this is followed by Server:serve of the same world, on the same thread. */
-static _Thread_local bool was_readable;
+static _Thread_local bool was_ready;
 
 /* Pushes a descriptor, or nil and a message if `fd` is a negated errno value. */
 static int push_fd(lua_State *L, int fd)
@@ -69,13 +69,17 @@ static int unix_connect(lua_State *L)
   return push_fd(L, neap_unix_connect(luaL_checkstring(L, 1)));
 }
 
-/* core.unix_send(fd, bytes) -> true | nothing: sends all bytes; returns nothing on failure. */
+/* core.unix_send(fd, bytes, offset) -> count | nothing
+ * Sends what fits of the bytes after `offset`, without blocking. Returns nothing on failure. */
 static int unix_send(lua_State *L)
 {
   size_t len;
   const char *bytes = luaL_checklstring(L, 2, &len);
-  if (neap_unix_send(luaL_checkint(L, 1), bytes, len) < 0) return 0;
-  lua_pushboolean(L, 1);
+  size_t offset = (size_t)luaL_checkinteger(L, 3);
+  luaL_argcheck(L, offset <= len, 3, "out of range");
+  ssize_t sent = neap_unix_send(luaL_checkint(L, 1), bytes + offset, len - offset);
+  if (sent < 0) return 0;
+  lua_pushinteger(L, sent);
   return 1;
 }
 
@@ -98,9 +102,9 @@ static int unix_close(lua_State *L)
   return 0;
 }
 
-static void on_input(void *context, int fd)
+static void on_ready(void *context, int fd)
 {
-  was_readable = true;
+  was_ready = true;
 }
 
 /* core.unix_watch(world, fd) -> watch | nothing
@@ -109,11 +113,19 @@ static int unix_watch(lua_State *L)
 {
   int fd = luaL_checkint(L, 2);
   struct neap_bind *bind = neap_bind_enter(L);
-  struct neap_watch *watch = neap_real_watch(bind->world, fd, on_input, NULL);
+  struct neap_watch *watch = neap_real_watch(bind->world, fd, on_ready, NULL);
   neap_bind_leave(bind);
   if (!watch) return 0;
   lua_pushlightuserdata(L, watch);
   return 1;
+}
+
+/* core.unix_watch_writable(watch, writable): see neap_real_watch_set_writable(). */
+static int unix_watch_writable(lua_State *L)
+{
+  luaL_checktype(L, 1, LUA_TLIGHTUSERDATA);
+  neap_real_watch_set_writable(lua_touserdata(L, 1), lua_toboolean(L, 2));
+  return 0;
 }
 
 /* core.unix_unwatch(watch): stops and frees a watcher that core.unix_watch returned. */
@@ -124,11 +136,11 @@ static int unix_unwatch(lua_State *L)
   return 0;
 }
 
-/* core.unix_was_readable() -> boolean: true if any socket watch fired since the previous call. */
-static int unix_was_readable(lua_State *L)
+/* core.unix_was_ready() -> boolean: true if any socket watch fired since the previous call. */
+static int unix_was_ready(lua_State *L)
 {
-  lua_pushboolean(L, was_readable);
-  was_readable = false;
+  lua_pushboolean(L, was_ready);
+  was_ready = false;
   return 1;
 }
 
@@ -142,7 +154,8 @@ const luaL_Reg neap_bind_unix_functions[] = {
   {"unix_wait", unix_wait},
   {"unix_close", unix_close},
   {"unix_watch", unix_watch},
+  {"unix_watch_writable", unix_watch_writable},
   {"unix_unwatch", unix_unwatch},
-  {"unix_was_readable", unix_was_readable},
+  {"unix_was_ready", unix_was_ready},
   {NULL, NULL},
 };

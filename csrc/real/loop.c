@@ -97,7 +97,7 @@ static void watch_call(struct neap_watch *watch)
   watch->ready(watch->context, watch->fd);
 }
 
-static void watch_readable(uv_poll_t *poll, int status, int events)
+static void watch_ready(uv_poll_t *poll, int status, int events)
 {
   /* The callback sees any error when it reads the descriptor. */
   watch_call(poll->data);
@@ -138,9 +138,15 @@ struct neap_watch *neap_real_watch(
     free(watch);
     return NULL;
   } else {
-    uv_poll_start(&watch->poll, UV_READABLE, watch_readable);
+    uv_poll_start(&watch->poll, UV_READABLE, watch_ready);
   }
   return watch;
+}
+
+void neap_real_watch_set_writable(struct neap_watch *watch, bool writable)
+{
+  NEAP_ASSERT(!watch->is_file);
+  uv_poll_start(&watch->poll, writable ? UV_WRITABLE : UV_READABLE, watch_ready);
 }
 
 void neap_real_watch_set_background(struct neap_watch *watch)

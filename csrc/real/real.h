@@ -35,6 +35,9 @@ typedef void neap_real_ready(void *context, int fd);
 struct neap_watch *neap_real_watch(
   struct neap_world *world, int fd, neap_real_ready *ready, void *context);
 
+/* Makes the watcher of a socket wait until it is writable instead of readable, or the reverse. */
+void neap_real_watch_set_writable(struct neap_watch *watch, bool writable);
+
 /* Lets a step return NEAP_STEP_IDLE even though this watcher is open. */
 void neap_real_watch_set_background(struct neap_watch *watch);
 

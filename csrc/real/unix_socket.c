@@ -3,7 +3,6 @@
 #include "real/unix_socket.h"
 
 #include <errno.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +11,7 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-enum { BACKLOG = 4, SEND_TIMEOUT_MS = 100 };
+enum { BACKLOG = 4 };
 
 static int ensure_private_directory(const char *path, const char **reason)
 {
@@ -89,18 +88,9 @@ int neap_unix_connect(const char *path)
   return fd;
 }
 
-int neap_unix_send(int fd, const char *bytes, size_t len)
+ssize_t neap_unix_send(int fd, const char *bytes, size_t len)
 {
-  while (len) {
-    ssize_t sent = send(fd, bytes, len, MSG_NOSIGNAL);
-    if (sent > 0) {
-      bytes += sent;
-      len -= (size_t)sent;
-      continue;
-    }
-    struct pollfd writable = {.fd = fd, .events = POLLOUT};
-    if (errno == EINTR) continue;
-    if (errno != EAGAIN || poll(&writable, 1, SEND_TIMEOUT_MS) <= 0) return -1;
-  }
-  return 0;
+  ssize_t sent = send(fd, bytes, len, MSG_NOSIGNAL);
+  if (sent >= 0) return sent;
+  return errno == EAGAIN || errno == EINTR ? 0 : -errno;
 }

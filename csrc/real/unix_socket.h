@@ -7,6 +7,7 @@
 #define NEAP_REAL_UNIX_SOCKET_H
 
 #include <stddef.h>
+#include <sys/types.h>
 
 /* Writes the socket directory to `path` and creates it if necessary. It is $XDG_RUNTIME_DIR/neap,
  * or /tmp/neap-UID without that variable. Returns 0, or -errno with a static string in `reason`. */
@@ -20,8 +21,7 @@ int neap_unix_accept(int fd);
 /* Connects to the socket at `path`. Returns a descriptor or -errno. */
 int neap_unix_connect(const char *path);
 
-/* Sends all `len` bytes, blocking for up to 100 ms each time the socket buffer is full.
- * Returns 0, or -1 on a timeout or a connection error. */
-int neap_unix_send(int fd, const char *bytes, size_t len);
+/* Sends as many bytes as fit into the socket buffer. Returns their number, or -errno. */
+ssize_t neap_unix_send(int fd, const char *bytes, size_t len);
 
 #endif

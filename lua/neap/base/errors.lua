@@ -7,6 +7,9 @@
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 
+-- Reporting an error must work even if the application reuses the names of these globals.
+local debug, getfenv, pcall, rawget, tostring, type = debug, getfenv, pcall, rawget, tostring, type
+
 local errors = {}
 
 --- The common prefix of the chunk names of Neap's modules, including the leading "@".
@@ -110,6 +113,19 @@ function errors.traceback(value) return debug.traceback(errors.text(value), 2) e
 ---@return string
 function errors.caught(text)
   return text == "error in error handling" and "stack overflow" or text
+end
+
+--- Passes the error of a callback to the REPL session in which the callback was typed, if any. Such
+--- an error is not a failure of the application.
+---@param callback? function|false
+---@param text string
+---@return boolean is_reported
+function errors.report_to_repl(callback, text)
+  local meta = type(callback) == "function" and debug.getmetatable(getfenv(callback))
+  local report = meta and rawget(meta, "report_repl_error")
+  if not report then return false end
+  report(text)
+  return true
 end
 
 local function call_results(ok, ...)

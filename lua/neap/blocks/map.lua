@@ -35,7 +35,9 @@ local function notify(map, key, value, before, writer)
   if value == before then return end
   for _, f in ipairs(replica.watchers) do
     local ok, problem = errors.pcall(f, key, value, before, writer)
-    if not ok then table.insert(replica.problems, problem) end
+    if not ok and not errors.report_to_repl(f, problem) then
+      table.insert(replica.problems, problem)
+    end
   end
 end
 

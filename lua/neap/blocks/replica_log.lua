@@ -72,7 +72,7 @@ function Log:start(f, ...) as_member(self, self.world.start, f, ...) end
 --- Calls a function of the application. Reports its error and returns false if it raises one.
 function Log:call(f, ...)
   local ok, problem = errors.pcall(f, ...)
-  if not ok then self.dispatcher:report(problem) end
+  if not ok then self.dispatcher:report(problem, f) end
   return ok
 end
 

@@ -61,7 +61,9 @@ end
 
 --- Passes an error to the channel's "error" handler, or to the world if there is no handler.
 ---@param text string
-function Dispatcher:report(text)
+---@param callback? function|false the callback that has raised the error
+function Dispatcher:report(text, callback)
+  if errors.report_to_repl(callback, text) then return end
   self.errors = self.errors + 1
   local handler = self.handlers.error
   if not handler then return self.world:report_error(text, self.channel) end
@@ -74,7 +76,7 @@ end
 ---@param ... any its arguments
 function Dispatcher:call(handler, ...)
   local ok, text = errors.pcall(handler, ...)
-  if not ok then self:report(text) end
+  if not ok then self:report(text, handler) end
 end
 
 --- Logs a warning that originates in Lua, and passes it on like Dispatcher:on_warning.
@@ -162,7 +164,7 @@ end
 
 -- Cleans up after a message callback: frees its messages and, unless `ok`, reports the error
 -- `text`. `token` identifies the delivery to the recorder, if the run is being recorded.
-local function end_delivery(self, worker, token, ok, text)
+local function end_delivery(self, worker, token, ok, text, handler)
   local delivery, recorder, player = worker.delivery, self.world.recorder, self.world.player
   if token then recorder:callback_returned(token) end
   if not ok and self.private.has_consensus then self.channel:close() end
@@ -170,7 +172,8 @@ local function end_delivery(self, worker, token, ok, text)
   worker.finished = worker.taken
   if worker.watches[1] then wake_watches(worker) end
   if player then player:after_delivery(self.private, delivery) end
-  if not ok then self:report(errors.caught(text)) end
+  -- The application must learn why its channel has closed, even if the callback is from a REPL.
+  if not ok then self:report(errors.caught(text), not self.private.has_consensus and handler) end
   if token then recorder:end_delivery(token) end
   return true
 end
@@ -195,7 +198,7 @@ local function deliver_one(self, worker, handler)
   local box = new_box(m, 0)
   local ok, text = xpcall(handler, traceback, box)
   box.m = nil
-  return end_delivery(self, worker, token, ok, text)
+  return end_delivery(self, worker, token, ok, text, handler)
 end
 
 -- Delivers a batch of the sender's messages; returns false if there are none. The handler may
@@ -224,7 +227,7 @@ local function deliver_batch(self, worker, handler)
   local ok, text = xpcall(handler, traceback, list)
   for index = 1, count do boxes[index].m = nil end
   if request and not worker.retired then deliver_request(self, request) end
-  return end_delivery(self, worker, token, ok, text)
+  return end_delivery(self, worker, token, ok, text, handler)
 end
 
 -- Tests whether the sender's next message is a request, which needs no message handler.

@@ -296,7 +296,11 @@ local function run_named(self, body, from)
   return text and 0 or C.NEAP_RAISED, text or problem
 end
 
-local function answer(self, id, run, body, from) self:reply(id, run(self, body, from)) end
+local function answer(self, id, run, body, from)
+  local ok, code, reply = pcall(run, self, body, from)
+  if not ok then code, reply = C.NEAP_RAISED, errors.text(code) end
+  self:reply(id, code, reply)
+end
 
 --- Starts the service for a request that the C channel has accepted.
 ---@param m ffi.cdata* struct neap_msg, borrowed

@@ -154,7 +154,7 @@ local function serve(self, session, handler)
   session.reading = nil
   if self.private.closed or session.stopped then return end
   if not ok then
-    self.private.dispatcher:report(result)
+    self.private.dispatcher:report(result, handler)
     self:send_event("state_stop", session.request_id, "the state_request handler raised an error")
     return
   end
@@ -216,7 +216,7 @@ local function try(self, name, f, ...)
   self.loading = new_call(self, name)
   local ok, text = errors.pcall(f, ...)
   self.loading = nil
-  if not ok then self.private.dispatcher:report(text) end
+  if not ok then self.private.dispatcher:report(text, f) end
   return ok
 end
 

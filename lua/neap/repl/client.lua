@@ -30,6 +30,18 @@ local OTHER_SOCKETS_MAX = 10 -- Sockets of other directories that an error messa
 
 -- ---- Connecting ---------------------------------------------------------------------------------
 
+local function report_incomplete(conn, reason)
+  local text = ("neap: the output is incomplete: %s\n"):format(reason)
+  if core.is_tty(1) then core.line_print_above(text) else io.stderr:write(text) end
+  conn.has_failed = true
+end
+
+local function print_output(conn, text)
+  if core.line_print_above(text) or conn.cannot_print then return end
+  conn.cannot_print = true
+  report_incomplete(conn, "cannot write to standard output")
+end
+
 -- Writes the `data` frames received so far to a file. The process may be less privileged than this
 -- client, so it can only name a file that the user has typed in quotes.
 local function write_file(conn, path)
@@ -46,13 +58,17 @@ end
 local function await(conn, wanted, ms)
   local waited = 0
   while true do
+    conn.writer:flush()
     local kind, text, rest = frames.parse(conn.bytes)
-    if kind == false then return nil end
-    if kind then
+    if kind == false then
+      conn.closed = true
+      return nil
+    elseif kind then
       conn.bytes = rest
       if conn.outstanding[kind] then conn.outstanding[kind] = conn.outstanding[kind] - 1 end
       if kind == wanted and conn.outstanding[kind] == 0 then return text end
-      if kind == "print" then core.line_print_above(text) end
+      if kind == "print" then print_output(conn, text) end
+      if kind == "lost" then report_incomplete(conn, text) end
       if kind == "frame" then core.line_frame(text) end
       if kind == "watching" then conn.is_watching = true end
       if kind == "data" then conn.data = { table.concat(conn.data or {}), text } end
@@ -78,14 +94,15 @@ end
 -- Outstanding replies are counted, so that late replies to abandoned requests can be skipped.
 local function request(conn, kind, text, response)
   conn.outstanding[response] = (conn.outstanding[response] or 0) + 1
-  frames.write(conn.fd, kind, text)
+  conn.writer:write(kind, text)
 end
 
 -- Connects to a process and sends hello. Returns the connection, or nil and the system's error.
 local function connect(path, mode)
   local fd, err = core.unix_connect(path)
   if not fd then return nil, err end
-  local conn = { fd = fd, bytes = "", pid = path:match "[^/]*$", outstanding = {} }
+  local conn = { fd = fd, bytes = "", pid = path:match "[^/]*$", outstanding = {},
+    writer = frames.writer(fd) }
   request(conn, "hello", mode, "hello")
   return conn
 end
@@ -211,13 +228,15 @@ local function run(conn, text)
   request(conn, "run", text, "done")
   local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
   if stopped then
-    frames.write(conn.fd, "interrupt", "")
+    conn.writer:write("interrupt", "")
     if not result and not (conn.is_watching and await(conn, "done", INTERRUPT_TIMEOUT_MS)) then
       core.line_print_above "(stopped waiting; the code runs on until it finishes or times out)\n"
+      conn.has_failed = conn.has_failed or not core.is_tty(0)
     end
     result = core.is_tty(0) and "done" or "quit"
   end
   core.line_frame ""
+  if conn.closed then report_incomplete(conn, "the attached process closed the connection") end
   return result
 end
 
@@ -242,11 +261,7 @@ end
 local function terminal(conn)
   local editor
   local function handle_status(result)
-    if conn.closed then
-      core.line_print_above "the attached process closed the connection\n"
-      editor.exiting = true
-    end
-    if result == "quit" or result == nil and conn.closed then editor.exiting = true end
+    if result == "quit" or conn.closed then editor.exiting = true end
     return result == "more" and "more" or "done"
   end
   editor = Editor.new {
@@ -265,7 +280,10 @@ local function terminal(conn)
       editor:feed(bytes)
     else
       await(conn, "nothing", 0) -- "nothing" matches no response, so this only prints output.
-      if conn.closed then handle_status() end
+      if conn.closed then
+        core.line_print_above "the attached process closed the connection\n"
+        editor.exiting = true
+      end
     end
   end
   core.line_end()
@@ -273,7 +291,7 @@ local function terminal(conn)
     request(conn, "detach", "", "done")
     await(conn, "done", INTERRUPT_TIMEOUT_MS)
   end
-  return 0
+  return conn.has_failed and 1 or 0
 end
 
 local function piped(conn)
@@ -289,7 +307,7 @@ local function piped(conn)
     core.line_print_above "unexpected end of input: the last statement is incomplete\n"
     failed = 1
   end
-  return (conn.closed or conn.has_failed) and 1 or failed
+  return conn.has_failed and 1 or failed
 end
 
 local function open(name, mode)
@@ -306,14 +324,15 @@ function client.execute(name, write, make_line)
   local conn, err = open(name, (write and "write" or "read") .. " piped")
   if not conn then return 1, err end
   local is_member = name and (" " .. conn.names .. " "):find(" " .. name .. " ", 1, true)
-  return run(conn, make_line(is_member and name or nil)) == "done" and 0 or 1
+  local result = run(conn, make_line(is_member and name or nil))
+  return result == "done" and not conn.has_failed and 0 or 1
 end
 
 --- Attaches to a process and runs a REPL on standard input until the user quits.
 ---@param name? string a member name, a pid, or the path of a socket, which must contain a slash;
 ---  may be omitted if only one process is listening
 ---@param write? boolean allow changes; by default the session is read-only
----@return integer status 1 if attaching or any piped input failed, otherwise 0
+---@return integer status 1 if attaching or any piped input failed or output was lost, otherwise 0
 function client.main(name, write)
   local mode = (write and "write" or "read") .. (reader.colour() and " colour" or "")
     .. (core.is_tty(0) and "" or " piped")

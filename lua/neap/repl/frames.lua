@@ -15,12 +15,15 @@
 --
 -- The server may send output in `print` frames at any time. The client may append " colour" and
 -- " piped" to its hello; " piped" delays `done` until a suspended chunk has finished. The server
--- disconnects a client that sends a malformed, oversized or unexpected frame.
+-- disconnects a client that sends a malformed, oversized or unexpected frame. A `lost` frame stands
+-- for output that the server has discarded, and gives the reason.
 --
 -- To have the client write a file, the server sends its contents in `data` frames, and then its
 -- path in a `file` frame.
 
 local core = require "neap.core"
+
+local setmetatable = setmetatable -- Accepting a client must not depend on global variables.
 
 local frames = {}
 
@@ -28,14 +31,53 @@ local MAX_TEXT_BYTES = 4000000
 local MAX_HEADER_BYTES = 30
 -- Maximum socket reads per call of frames.read, so that a fast peer cannot starve the event loop.
 local MAX_READS = 100
+local MAX_WRITES = 100 -- The same for Writer:flush.
+local FRAME_OVERHEAD_BYTES = 64 -- Approximate memory of a queued frame, apart from its bytes.
 
---- Sends a frame.
+-- A queue of frames to send. `offset` bytes of the first one have been sent.
+local Writer = {}
+Writer.__index = Writer
+
+--- Creates a writer, which never blocks. Its field `queued_bytes` is the memory that unsent frames
+--- occupy, and `is_broken` is set when the connection has failed.
 ---@param fd integer a connected Unix socket
+---@return table writer
+function frames.writer(fd)
+  return setmetatable({ fd = fd, queue = {}, first = 1, last = 0, offset = 0, queued_bytes = 0 },
+    Writer)
+end
+
+--- Sends queued frames while the socket has room.
+function Writer:flush()
+  for _ = 1, MAX_WRITES do
+    local frame = self.queue[self.first]
+    if not frame then return end
+    local sent = core.unix_send(self.fd, frame, self.offset)
+    if not sent then return self:close() end
+    self.offset = self.offset + sent
+    if self.offset < #frame then return end
+    self.queue[self.first] = nil
+    self.first, self.offset = self.first + 1, 0
+    self.queued_bytes = self.queued_bytes - #frame - FRAME_OVERHEAD_BYTES
+  end
+end
+
+--- Queues a frame and tries to send it. Call Writer:flush until the queue is empty.
 ---@param kind string
 ---@param text string
----@return boolean ok
-function frames.write(fd, kind, text)
-  return core.unix_send(fd, ("%s %d\n%s"):format(kind, #text, text)) == true
+function Writer:write(kind, text)
+  if self.is_broken then return end
+  local frame = kind .. " " .. #text .. "\n" .. text
+  self.queue[self.last + 1] = frame
+  self.last = self.last + 1
+  self.queued_bytes = self.queued_bytes + #frame + FRAME_OVERHEAD_BYTES
+  -- Behind a backlog, the socket is probably still full, so most attempts would be wasted.
+  if self.first == self.last or self.last % MAX_WRITES == 0 then self:flush() end
+end
+
+--- Discards the queued frames and all later ones. Does not close the socket.
+function Writer:close()
+  self.is_broken, self.queue, self.queued_bytes = true, {}, 0
 end
 
 --- Parses the first frame in a buffer.
@@ -58,12 +100,13 @@ end
 --- Appends the available input to a buffer, without blocking.
 ---@param fd integer
 ---@param bytes string the buffer
----@return string|nil bytes nil if the peer has closed the connection
+---@return string|nil bytes nil if the peer has closed the connection and all its input was read
 function frames.read(fd, bytes)
   local parts = { bytes }
   while core.unix_wait(fd, 0) do
     local more = core.line_read(fd)
-    if not more then return nil end
+    if not more and #parts == 1 then return nil end
+    if not more then break end
     parts[#parts + 1] = more
     if #parts > MAX_READS then break end
   end

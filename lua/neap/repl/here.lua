@@ -39,7 +39,7 @@ local function read_live(self, world)
     world.poll_repl = function() if f() then waiter.wake() end end
     world:wait(waiter)
   end
-  reader.read(self, function()
+  local ok, problem = pcall(reader.read, self, function()
     -- `watch` is not set if standard input is a regular file, which is always readable.
     if watch then sleep_until(core.line_input) end
   end, function(finished)
@@ -49,6 +49,7 @@ local function read_live(self, world)
     sleep_until(finished)
     watch = watch and core.line_watch(world.handle)
   end)
+  if not ok then self.report_error(problem) end
   world.poll_repl = nil
   if watch then core.line_unwatch(watch) end
   if interrupts then core.line_unwatch(interrupts) end

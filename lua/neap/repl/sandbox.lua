@@ -50,7 +50,9 @@ local function restrict(lib, session)
   function lib.io.write(...) session.write(...) end
   lib.debug.debug = refused(STDIN_ERROR)
   lib.debug.sethook = refused "debug.sethook is disabled in the REPL: Ctrl-C needs the hook"
+  lib.newproxy = refused "newproxy is disabled in the REPL: a finalizer's error can end the process"
   function lib.require(name)
+    if name == "neap" then return lib.neap end
     local is_copied = type(lib[name]) == "table" and _G[name] == package.loaded[name]
     return is_copied and lib[name] or require(name)
   end
@@ -67,13 +69,14 @@ local function guard_xpcall(lib)
   end
 end
 
--- Applies the session's time limit to coroutines started with neap.spawn.
+-- Applies the session's time limit to coroutines started with neap.spawn, and keeps their errors
+-- from the application.
 local function guard_spawn(lib, session)
   local world = session.world
-  if not world or session.limit == 0 then return end
+  if not world or session.sim and session.limit == 0 then return end
   function lib.neap.spawn(f, ...)
     if type(f) ~= "function" then errors.raise("spawn: expected a function, got %s", type(f)) end
-    session.guard_coroutine(world:spawn(f, nil, ...))
+    session.guard_coroutine(world:spawn(f, session.report_error, ...))
   end
 end
 

@@ -4,15 +4,22 @@
 -- the pid and is accessible to its owner only. Each client gets its own session with all channels
 -- of the world, read-only unless the client passed --write. Input runs on the application's event
 -- loop between turns, so it is subject to a time limit. frames.lua describes the protocol.
+--
+-- The server never waits for a client. It queues output, and while a queue is full, it discards
+-- further output and reads no requests. No error reaches the event loop: see `protect`.
 
 local commands = require "neap.repl.commands"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
+local errors = require "neap.base.errors"
 local frames = require "neap.repl.frames"
 local introspect = require "neap.runtime.introspect"
 local live_rules = require "neap.repl.live_rules"
 local session = require "neap.repl.session"
 local show = require "neap.repl.show"
+
+-- The code outside `protect` must work even if the application reuses the names of these globals.
+local pcall, table = pcall, table
 
 local Server = {}
 Server.__index = Server
@@ -20,6 +27,9 @@ Server.__index = Server
 local DEFAULT_TIME_LIMIT = 2 -- Seconds that a client's code may block the event loop.
 local CLIENTS_MAX = 8
 local PRINT_FRAME_BYTES = 1000000 -- Output bytes per frame; must be below the limit in frames.lua.
+local QUEUE_MAX_BYTES = 32e6 -- Per client. A guess: more than anyone reads in a pager.
+local QUEUE_FULL = ("the process discarded output while %d MB were unread; print less at a time")
+  :format(QUEUE_MAX_BYTES / 1e6)
 
 --- Starts listening and sets `world.repl_server`. On failure, prints a warning to standard error
 --- so that the application can continue without a REPL.
@@ -54,32 +64,57 @@ end
 
 -- ---- Clients ------------------------------------------------------------------------------------
 
-local function disconnect(server, client)
-  if client.closed then return end
-  client.closed = true
-  -- Defer stopping the client's traces. If sending trace output has failed, the event loop is still
-  -- iterating over world.traces, so no trace may be removed from that list now.
-  if client.session then
-    server.world:defer(client.session.end_traces)
-    session.interrupt(client.session)
+local function is_full(client) return client.writer.queued_bytes >= QUEUE_MAX_BYTES end
+
+local function update_watch(client)
+  local has_output = client.writer.queued_bytes > 0
+  if client.closed or has_output == client.has_output then return end
+  client.has_output = has_output
+  core.unix_watch_writable(client.watch, has_output)
+end
+
+local function send(client, kind, text)
+  client.writer:write(kind, text)
+  update_watch(client)
+end
+
+-- Sends all of `text` in frames of `kind`, or none of it. Returns whether it was sent. Once output
+-- has been discarded, so is the rest until the queue is empty, which leaves one gap and not many.
+local function send_output(client, kind, text)
+  if client.is_discarding and client.has_output then return false end
+  client.is_discarding = is_full(client)
+  if client.is_discarding then
+    send(client, "lost", QUEUE_FULL)
+    return false
   end
+  for at = 1, #text, PRINT_FRAME_BYTES do
+    send(client, kind, text:sub(at, at + PRINT_FRAME_BYTES - 1))
+  end
+  return true
+end
+
+-- Closes the connection. Server:serve ends the session later, when none of its code is running.
+local function disconnect(client, reason)
+  if client.closed then return end
+  if reason then send(client, "print", "the REPL session has ended: " .. reason .. "\n") end
+  client.writer:flush()
+  client.closed = true
+  client.writer:close()
   core.unix_unwatch(client.watch)
   core.unix_close(client.fd)
-  for index, other in ipairs(server.clients) do
-    if other == client then return table.remove(server.clients, index) end
-  end
 end
 
-local function send(server, client, kind, text)
-  if client.closed then return end
-  if not frames.write(client.fd, kind, text) then disconnect(server, client) end
+-- Calls f(server, client, ...). An error ends only that client's session.
+local function protect(f, server, client, ...)
+  local ok, problem = pcall(f, server, client, ...)
+  if not ok then disconnect(client, "internal error: " .. errors.text(problem)) end
 end
 
--- Sends output, or the text of other frames of `kind`, split into as many frames as needed.
-local function send_output(server, client, text, kind)
-  for at = 1, #text, PRINT_FRAME_BYTES do
-    send(server, client, kind or "print", text:sub(at, at + PRINT_FRAME_BYTES - 1))
-  end
+local function end_session(_, client)
+  if not client.session then return end
+  client.session.is_detached = true
+  client.session.end_traces()
+  session.interrupt(client.session)
 end
 
 -- Fault rules outlive the session that added them, so a user at a terminal is told about them.
@@ -95,27 +130,28 @@ function handlers.hello(server, client, text)
   local mode = text:match "^%l+"
   client.session = session.new { world = server.world, limit = server.limit,
     readonly = mode ~= "write",
-    print = function(line) send_output(server, client, line .. "\n") end,
+    print = function(line) send_output(client, "print", line .. "\n") end,
     colour = text:find " colour" ~= nil }
   client.session.sequential = text:find " piped" ~= nil
+  if client.session.sequential then client.session.max_lines = math.huge end
   if text:find " redraw" then
     function client.session.width() return tonumber(text:match " width=(%d+)") end
     function client.session.redraw(frame)
-      send(server, client, "frame", frame:sub(1, PRINT_FRAME_BYTES):match "^.*\n" or "")
+      if client.has_output and frame ~= "" then return end -- The next frame replaces this one.
+      send(client, "frame", frame:sub(1, PRINT_FRAME_BYTES):match "^.*\n" or "")
     end
   end
   function client.session.send_file(path, contents)
-    send_output(server, client, contents, "data")
-    send(server, client, "file", path)
+    if send_output(client, "data", contents) then send(client, "file", path) end
   end
   commands.register(client.session)
-  send(server, client, "hello", names_of(server.world))
+  send(client, "hello", names_of(server.world))
   remind_of_rules(server, client)
 end
 
 -- Tells a REPL client that its input has been evaluated, by sending a `done` frame. If the client
 -- has to wait for code that is still suspended, sends nothing; Server:serve tries again later.
-local function send_done(server, client, result)
+local function send_done(client, result)
   client.awaiting_done = session.is_busy(client.session)
   if client.awaiting_done then return end
   if result == "done" and client.session.exiting then
@@ -123,28 +159,36 @@ local function send_done(server, client, result)
   elseif result == "done" and client.session.failed then
     result = "failed"
   end
-  send(server, client, "done", result)
+  send(client, "done", result)
 end
 
 function handlers.run(server, client, text)
   session.interrupt(client.session) -- A session has at most one watch.
-  send_done(server, client, session.run(client.session, text))
-  if client.awaiting_done and client.session.foreground then
-    send(server, client, "watching", "")
+  if client.awaiting_done then send_done(client, "done") end
+  local result = session.run(client.session, text)
+  if result == "done" and client.session.sequential then
+    -- The client may exit on `done`, so first start the coroutines that the input has spawned.
+    client.awaiting_done = true
+    server.world:defer(function() end)
+  else
+    send_done(client, result)
+  end
+  if client.session.foreground and session.is_busy(client.session) then
+    send(client, "watching", "")
   end
 end
 
-function handlers.interrupt(server, client)
+function handlers.interrupt(_, client)
   session.interrupt(client.session)
-  if client.awaiting_done then send_done(server, client, "done") end
+  if client.awaiting_done then send_done(client, "done") end
 end
 
 function handlers.detach(server, client)
   remind_of_rules(server, client)
-  send(server, client, "done", "quit")
+  send(client, "done", "quit")
 end
 
-function handlers.complete(server, client, text)
+function handlers.complete(_, client, text)
   local ok, found = pcall(complete.at, client.session, text)
   local lines = {}
   if ok and found then
@@ -154,45 +198,56 @@ function handlers.complete(server, client, text)
         found.details[index] or "")
     end
   end
-  send(server, client, "found", table.concat(lines, "\n"))
+  send(client, "found", table.concat(lines, "\n"))
 end
 
-local function receive(server, client)
-  local bytes = frames.read(client.fd, client.bytes)
-  if not bytes then return disconnect(server, client) end
-  client.bytes = bytes
-  while not client.closed do
+local function handle_requests(server, client)
+  while not client.closed and not is_full(client) do
     local kind, text, rest = frames.parse(client.bytes)
     if kind == nil then return end
     local handler = kind and handlers[kind]
     -- A client must send `hello` exactly once, as its first frame.
     local in_order = (kind == "hello") == (client.session == nil)
-    if not handler or not in_order then return disconnect(server, client) end
+    if not handler or not in_order then
+      return disconnect(client, "the request is malformed or too long")
+    end
     client.bytes = rest
     handler(server, client, text)
   end
 end
 
--- Prints a notification on all clients.
-local function broadcast(server, text)
-  for index = #server.clients, 1, -1 do
-    local client = server.clients[index]
-    if client.session then client.session.notify(text) end
-  end
+local function serve_client(server, client, is_ready)
+  if client.awaiting_done then send_done(client, "done") end
+  if not is_ready or client.closed then return end
+  client.writer:flush()
+  update_watch(client)
+  handle_requests(server, client) -- Those that have waited for room in the queue.
+  if client.closed or is_full(client) then return end
+  client.bytes = not client.writer.is_broken and frames.read(client.fd, client.bytes)
+  if not client.bytes then return disconnect(client) end
+  handle_requests(server, client)
+end
+
+local function notify(_, client, format, channel, value)
+  if client.session then client.session.notify(format(channel.name, value)) end
+end
+
+local function broadcast(server, ...)
+  for index = 1, #server.clients do protect(notify, server, server.clients[index], ...) end
 end
 
 --- Notifies the clients that a channel has installed a view.
 ---@param channel table
 ---@param view neap.View
 function Server:on_view(channel, view)
-  broadcast(self, show.view(channel.name, view))
+  broadcast(self, show.view, channel, view)
 end
 
 --- Forwards a channel's warning to the clients.
 ---@param channel table
 ---@param text string
 function Server:on_warning(channel, text)
-  broadcast(self, show.warning(channel.name, text))
+  broadcast(self, show.warning, channel, text)
 end
 
 -- Accepts a pending connection. A connection over the limit is accepted and closed, because it
@@ -200,28 +255,28 @@ end
 local function accept(server)
   local fd = core.unix_wait(server.fd, 0) and core.unix_accept(server.fd)
   if not fd then return end
-  if #server.clients < CLIENTS_MAX then
-    return table.insert(server.clients, { fd = fd, bytes = "",
-      watch = core.unix_watch(server.world.handle, fd) })
-  end
-  core.unix_close(fd)
+  local watch = #server.clients < CLIENTS_MAX and core.unix_watch(server.world.handle, fd)
+  if not watch then return core.unix_close(fd) end
+  table.insert(server.clients, { fd = fd, bytes = "", watch = watch, writer = frames.writer(fd) })
 end
 
 --- Handles pending REPL requests and connections. Called from the application's event loop.
 function Server:serve()
+  local is_ready = core.unix_was_ready()
   for index = #self.clients, 1, -1 do
-    if self.clients[index].awaiting_done then send_done(self, self.clients[index], "done") end
+    local client = self.clients[index]
+    protect(serve_client, self, client, is_ready)
+    if client.closed then protect(end_session, self, table.remove(self.clients, index)) end
   end
-  if not core.unix_was_readable() then return end
-  for index = #self.clients, 1, -1 do
-    if self.clients[index] then receive(self, self.clients[index]) end
-  end
-  accept(self)
+  if is_ready then accept(self) end
 end
 
 --- Disconnects all clients and removes the socket.
 function Server:close()
-  while self.clients[1] do disconnect(self, self.clients[1]) end
+  for index = 1, #self.clients do
+    protect(serve_client, self, self.clients[index], false) -- Sends a `done` that is due.
+    disconnect(self.clients[index])
+  end
   core.unix_unwatch(self.watch)
   core.unix_close(self.fd, self.path)
   self.world.repl_server = nil

@@ -34,7 +34,10 @@ local suggest = require "neap.base.suggest"
 ---@field builtins table the sandboxed standard library
 ---@field failed? boolean the last chunk raised an error or was interrupted
 ---@field exiting? boolean quit() was called
+---@field is_detached? boolean the client of an attached session has gone
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
+---@field max_lines number lines that one input may print
+---@field report_error function reports an error that no input has caught; never raises one
 ---@field redraw? function replaces the frame on a terminal by a text; "" ends the frame
 ---@field width? function returns the width of the terminal, if there is one
 ---@field join? function set by the creator of a simulated session: adds a member, given its name
@@ -43,7 +46,9 @@ local suggest = require "neap.base.suggest"
 ---@field before_run? function called with the text of each chunk before it runs
 local session = {}
 
-local guard_coroutine, guarded, drive, enter_foreground -- Forward declarations.
+local pcall = pcall -- Errors must be contained even if the application has replaced this global.
+
+local guard_coroutine, guarded, drive, enter_foreground, report_error -- Forward declarations.
 
 -- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
 -- runaway loop cannot flood the terminal.
@@ -155,20 +160,24 @@ local function identity(...) return ... end
 function session.new(options)
   local self = { members = {}, order = {}, world = options.world, sim = options.sim,
     limit = options.limit or 0, readonly = options.readonly, scope = options.scope,
-    printed = 0, paint = session.painter(options.colour) }
+    printed = 0, max_lines = LINES_MAX, paint = session.painter(options.colour) }
   self.member = function(member) return resolve_member(self, member) end
   self.names = function()
     refresh_members(self)
     return { unpack(self.order) }
   end
   self.print = function(text)
-    local before = self.printed
-    self.printed = before + select(2, text:gsub("\n", "")) + 1
-    if before >= LINES_MAX then return end
-    options.print(text)
-    if self.printed >= LINES_MAX then
-      options.print(("(output truncated after %d lines)"):format(LINES_MAX))
+    if self.printed < self.max_lines then
+      self.printed = self.printed + select(2, text:gsub("\n", "")) + 1
+      options.print(text)
+    elseif self.printed < math.huge then
+      self.printed, self.failed = math.huge, true
+      options.print(("(output truncated after %d lines)"):format(self.max_lines))
     end
+  end
+  self.report_error = function(err)
+    self.failed = true
+    if not pcall(report_error, self, err) then pcall(options.print, errors.text(err)) end
   end
   -- Prints a message, view or warning that a member received, unless mute() is in effect.
   self.notify = function(text)
@@ -180,6 +189,9 @@ function session.new(options)
   -- The session observes its world while an input runs, to print the effect of an assignment.
   self.on_assign = function(_, _, entry) self.print(tostring(entry)) end
   self.env = environment(self)
+  if self.world and not self.sim then -- See errors.report_to_repl.
+    debug.getmetatable(self.env).report_repl_error = self.report_error
+  end
   self.drive = function(f) return drive(self, f) end
   self.enter_foreground = function() return enter_foreground(self) end
   self.guarded = function(f) return type(f) == "function" and guarded(self, f) or f end
@@ -320,10 +332,17 @@ end
 -- result's __tostring also counts as a failure.
 local function report(self, text, outcome)
   local ok, err = errors.pcall(print_outcome, self, text, outcome)
-  self.failed = not (ok and outcome[1])
+  self.failed = self.failed or not (ok and outcome[1])
   if ok or core.guard_interrupted() then return end -- Ctrl-C and timeouts are reported elsewhere.
   ok, err = pcall(format_error, self, text, err)
   self.print(self.paint("error", ok and err or UNPRINTABLE))
+end
+
+function report_error(self, err)
+  local text = format.printable_lines(format_error(self, "", errors.text(err)))
+  -- A callback can outlive an attached session, whose output then goes nowhere.
+  if self.is_detached then return self.world.logger:write("warning", "repl_error", text) end
+  self.print(self.paint("error", text))
 end
 
 -- ---- Evaluation ---------------------------------------------------------------------------------
@@ -363,15 +382,26 @@ local function report_stop(self, co, reason)
   self.print(self.paint("error", stopped_text(self, reason)))
 end
 
--- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it.
+-- Applies Ctrl-C and the session's time limit to `co` each time the event loop resumes it. Its
+-- errors go to the session instead of the application.
 function guard_coroutine(self, co)
   local world = self.world
-  world.guards[co] = function(...)
+  local function resume_guarded(...)
     if core.guard_active() then return coroutine.resume(...) end -- A time limit is already active.
     local _, stopped, ok, err = without_jit(core.guard_call, world.handle, self.limit,
       errors.source_prefix, coroutine.resume, ...)
     if not stopped then return ok, err end
     report_stop(self, co, stopped)
+    return true
+  end
+  world.guards[co] = function(...)
+    local is_resumed, ok, err = pcall(resume_guarded, ...)
+    if not is_resumed then
+      self.report_error(ok)
+      if co == self.last_chunk then self.last_chunk = nil end -- Nothing will resume it.
+    elseif not ok then
+      self.report_error(err)
+    end
     return true
   end
 end
@@ -497,12 +527,7 @@ local function announce_wait(self, chunk)
   self.print "(waiting; the result will be printed when it is ready)"
 end
 
---- Evaluates one input and prints its results or its error. Sets `self.failed`. Does not wait for
---- a chunk that yields.
----@param self ReplSession
----@param text string
----@return "done"|"more" status "more" if the text is incomplete and was not run
-function session.run(self, text)
+local function run(self, text)
   self.printed, self.foreground, self.on_interrupt = 0, nil, nil
   refresh_members(self)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
@@ -531,6 +556,19 @@ function session.run(self, text)
   elseif not finished and self.world and not session.is_awaited(self) then
     self.world:spawn(announce_wait, nil, self, self.last_chunk)
   end
+  return "done"
+end
+
+--- Evaluates one input and prints its results or its error. Sets `self.failed`. Does not wait for
+--- a chunk that yields, and never raises an error.
+---@param self ReplSession
+---@param text string
+---@return "done"|"more" status "more" if the text is incomplete and was not run
+function session.run(self, text)
+  local ok, result = pcall(run, self, text)
+  if ok then return result end
+  pcall(reset, self)
+  self.report_error("internal error in the REPL: " .. errors.text(result))
   return "done"
 end
 

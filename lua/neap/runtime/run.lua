@@ -123,7 +123,9 @@ local function call_hooks(self, reason)
   while hooks[1] do
     self.current_hook = table.remove(hooks)
     local ok, text = errors.pcall(self.current_hook, reason)
-    if not ok then self.world:report_error(text) end
+    if not ok and not errors.report_to_repl(self.current_hook, text) then
+      self.world:report_error(text)
+    end
   end
   start_leaving(self)
 end

@@ -55,6 +55,8 @@ local store = require "neap.runtime.store"
 local World = {}
 World.__index = World
 
+local unpack = unpack -- A REPL may spawn coroutines in a program that has reused this name.
+
 local FOREVER = math.huge
 local NO_STEPPING = {}
 -- On a real network, how long (ns) coroutines that keep waking each other may delay sockets and

@@ -183,7 +183,7 @@ describe("an attached REPL #real #slow #serial", function()
     finally(function() for _, fd in ipairs(fds) do core.unix_close(fd) end end)
     for n = 1, 9 do
       fds[n] = assert(core.unix_connect(("%s/neap/%d"):format(home, member.pid)))
-      frames.write(fds[n], "hello", "read")
+      frames.writer(fds[n]):write("hello", "read")
       assert(core.unix_wait(fds[n], 10000))
     end
     has(frames.read(fds[8], ""), "bob")

@@ -179,6 +179,7 @@ describe("a chunk", function()
     local text = t:eval "for i = 1, 30000 do print(i) end"
     has(text, "10000\n(output truncated after 10000 lines)")
     assert(not text:find "\n10001\n")
+    assert.is_true(t.session.failed)
     assert.equal("3", t:eval "1 + 2")
     t:close()
   end)

@@ -110,8 +110,8 @@ describe("watch in a running process #real #slow", function()
 
   it("ends when its client vanishes", function()
     local fd = core.unix_connect(build.run(("ls %s/neap/*"):format(home)):match "%S+")
-    frames.write(fd, "hello", "write")
-    frames.write(fd, "run", "watch(function() stats.frames = stats.frames + 1 end, '10ms')")
+    frames.writer(fd):write("hello", "write")
+    frames.writer(fd):write("run", "watch(function() stats.frames = stats.frames + 1 end, '10ms')")
     attach("--write", "repeat neap.sleep '10ms' until stats.frames > 1")
     core.unix_close(fd)
     assert.equal("0\n", (attach("--write",

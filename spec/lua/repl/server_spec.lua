@@ -1,0 +1,129 @@
+-- Errors and slow readers of an attached REPL do not affect the service. After each case, the
+-- service must still answer, and must exit with status 0.
+
+local build = require "support.build"
+local core = require "neap.core"
+local frames = require "neap.repl.frames"
+local has = require("support.expect").has_all
+local pty = require "support.pty"
+
+local SERVICE = [[
+local neap = require "neap"
+neap.run(function()
+  neap.join(arg[1], { stack = "lan", name = "ann", with = { gms = { join_timeout = "50ms" } },
+    on = { error = function() os.exit(3) end } })
+  local G = _G
+  function replace_global(name) -- The next line of input restores it.
+    neap.spawn(function()
+      local value = G[name]
+      G[name] = 0.5
+      neap.read_line()
+      G[name] = value
+      print "restored"
+    end)
+  end
+  print "ready"
+end, { repl = "20s" })
+]]
+
+describe("a service with an attached REPL #real #slow", function()
+  local home, service
+
+  local function command(input)
+    return ("timeout 60 %s repl --write --attach %s/neap/%d <%s"):format(build.neap, home,
+      service.pid, build.write(("server/%d.txt"):format(#input), input))
+  end
+
+  local function attach(input) return build.run(command(input)) end
+
+  local function fails(input, ...)
+    local text, code = attach(input)
+    assert.equal(1, code, input .. ": " .. text)
+    has(text, ...)
+  end
+
+  -- Runs `input` with a reader that starts only when a second session has seen it finish and has
+  -- run `meanwhile`. Returns the client's errors and status, and the number of lines that arrived.
+  local function read_late(input, meanwhile)
+    return (build.run(("{ %s; echo status $? >&2; } | { %s >/dev/null; wc -l; }"):format(
+      command(input .. " getfenv(0).printed_all = true"),
+      command("repeat neap.sleep '10ms' until getfenv(0).printed_all\n" .. (meanwhile or "")))))
+  end
+
+  before_each(function()
+    home = build.temp_dir()
+    service = pty.start(("%s run %s %s"):format(build.neap, build.write("server/main.lua", SERVICE),
+      home:match "%w+$"), { XDG_RUNTIME_DIR = home, NEAP_LOG = "warning" })
+    service:expect "ready"
+  end)
+
+  after_each(function()
+    local text, code = "", 0
+    if service.pid then
+      text, code = attach "neap.stop()"
+      if code == 0 then code = service:wait() end
+    end
+    service:close()
+    build.run("rm -rf " .. home)
+    assert.equal(0, code, text .. service.seen)
+  end)
+
+  it("survives global variables that break the REPL", function()
+    for _, name in ipairs { "load", "debug", "jit", "string", "collectgarbage", "os", "rawget",
+      "tostring", "xpcall", "next", "unpack" } do
+      attach(("replace_global %q"):format(name))
+      local text, code = attach "neap.spawn(error, {})\nprint(view())"
+      assert(code == 1 and text:find "%S", name .. ": " .. text)
+      if name == "load" then has(text, "internal error in the REPL", "global 'load'") end
+      if name == "string" then has(text, "internal error") end
+      service:type "\n"
+      service:expect "restored"
+    end
+  end)
+
+  it("reports the errors of coroutines and callbacks to the client", function()
+    fails("neap.spawn(error, 'in a task')", "in a task")
+    fails("require('neap').spawn(function() os.exit(4) end)", "os.exit is disabled")
+    fails("neap.spawn(error, setmetatable({}, { __tostring = error }))", "cannot be converted")
+    fails("setmetatable({}, { __tostring = function() error 'in print' end })", "in print")
+    fails("ann:on('message', function() called = true; error 'in a callback' end)\n"
+      .. "ann:send 'x'; repeat neap.sleep '1ms' until rawequal(true, _G.called)", "in a callback")
+    attach "ann:send 'after its session'; neap.on_shutdown(function() error 'in a hook' end)"
+    service:expect "in a callback"
+  end)
+
+  it("disconnects a client that breaks the protocol, and says why", function()
+    for _, bytes in ipairs { "\n", "run 1\n1", "hello 0\nhello 0\n", "hello 99999999\n" } do
+      local fd, received = core.unix_connect(("%s/neap/%d"):format(home, service.pid)), ""
+      core.unix_send(fd, bytes, 0)
+      repeat
+        assert(core.unix_wait(fd, 10000))
+        local more = frames.read(fd, received)
+        received = more or received
+      until not more
+      core.unix_close(fd)
+      has(received, "malformed")
+    end
+  end)
+
+  it("delivers many megabytes to a reader that pauses, and serves others meanwhile", function()
+    assert.equal("status 0\n50000\n", read_late "for i = 1, 50000 do print(('x'):rep(199)) end")
+  end)
+
+  it("limits the unread output, and says that some was lost", function()
+    has(read_late "for i = 1, 1000 do print(('x'):rep(1e5), i) end", "output is incomplete",
+      "32 MB", "status 1\n32")
+  end)
+
+  it("says that output is incomplete if the service ends first", function()
+    has(read_late("print(('x'):rep(9e6))", "neap.stop()"), "output is incomplete", "status 1")
+    assert.equal(0, service:wait())
+  end)
+
+  it("survives a reader that goes away or fails", function()
+    build.run(command "for i = 1, 50000 do print(i) end" .. " | head -1")
+    local text, code = build.run(command "1" .. " >/dev/full")
+    assert.equal(1, code)
+    has(text, "cannot write to standard output")
+  end)
+end)
