@@ -39,10 +39,14 @@ function neap.repl(sim) return require "neap.repl.here"(sim) end
 -- connections. If the option is a duration, returns it in nanoseconds: connections are accepted,
 -- and one REPL input may block the process for that long.
 local function repl_setting(options)
+  local is_requested = real.is_repl_requested() or Run.repl_by_default
+  if is_requested and options.repl == false then
+    io.stderr:write "neap: --repl and NEAP_REPL have no effect: the program sets repl = false\n"
+  end
   if options.repl ~= nil then
     return type(options.repl) ~= "boolean" and quantity.ns(options.repl) or options.repl
   end
-  return real.is_repl_requested() or Run.repl_by_default
+  return is_requested
 end
 
 --- Options of neap.run and neap.start.

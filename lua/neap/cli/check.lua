@@ -93,7 +93,7 @@ end
 ---@return string? error
 function check.main(args)
   if args.model then return check_history(args) end
-  if args.timeout or args.memory or args.stacks[1]:find "%.jsonl$" then
+  if args.stacks[1]:find "%.jsonl$" then
     return 2, "a history needs the option '--model', such as --model register"
   end
   local status = 0

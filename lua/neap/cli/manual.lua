@@ -33,6 +33,7 @@ local ENVIRONMENT = {
     .. "into NAME@LABEL." },
   { "NEAP_DATA_DIR", "The directory of a member's stores, such as the log of the stack raft. The "
     .. "default is neap-data/NAME." },
+  { "NEAP_HOSTS", "The hosts at which a TCP stack looks for members, separated by commas." },
   { "NEAP_INTERFACE", "The network interface of the shipped stacks. The default is loopback." },
   { "NEAP_KEY_FILE", "The key file of an encrypted stack; see `neap keygen`." },
   { "NEAP_LAYERS", "Directories to search for layers, separated by colons." },

@@ -28,9 +28,10 @@ local function new_session(world, sim)
 end
 
 local function run_simulated(options)
+  options.nodes = options.nodes or "ann,bob,cho"
   options.print, options.colour = reader.print, reader.colour()
   local self, err = require "neap.repl.simulated"(options)
-  if not self then return options.nodes:find "[^,%s]" and 1 or 2, err end
+  if not self then return 1, err end
   local view = self.members[self.order[1]]:view()
   if core.is_tty(0) then
     self.print(("Stack %s, members %s, view %s, seed %d.\nSimulated time is paused at %s. "
@@ -73,7 +74,7 @@ local function run_live(options)
   local self = new_session(world)
   commands.register(self)
   neap.repl_world = world
-  local name = options.name
+  local name = options.name or "me"
   local channel, code, detail = require("neap.channel").open(world, options.group,
     { stack = options.stack, name = name, on = handlers(self, name) })
   if not channel then

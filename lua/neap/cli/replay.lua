@@ -7,6 +7,8 @@ local format = require "neap.base.format"
 local quantity = require "neap.base.quantity"
 local replay = require "neap.sim.replay"
 local show = require "neap.repl.show"
+local suggest = require "neap.base.suggest"
+local trace = require "neap.debug.trace"
 
 local command = {}
 
@@ -63,6 +65,21 @@ end
 local function write_report(sim, options)
   local ok, _, detail = sim:report(options.report, { title = options.file:match "[^/]*$" })
   print(ok and "wrote " .. options.report or detail)
+  return ok
+end
+
+-- Says why a replay has run to its end despite --stop. Raises an error for an unknown name, which
+-- is only possible now that all members have joined.
+local function explain_missed_stop(sim, condition)
+  trace.check_target(sim.world, condition)
+  for _, field in ipairs { "member", "from", "to" } do
+    local name = condition[field]
+    if type(name) == "string" and not sim.has_host[name] then
+      errors.raise("replay: option '--stop': the recording has no member '%s'%s", name,
+        suggest.nearest(name, sim.hosts))
+    end
+  end
+  print "no event matched the condition of --stop"
 end
 
 -- Steps through a replay until f(position) is true, or the time `limit` has passed.
@@ -107,9 +124,9 @@ end
 
 --- Runs `neap replay`. Raises an error if the recording or an option's value is invalid.
 ---@param options table the arguments declared in syntax.lua
----@return integer status 1 if the replay diverged
+---@return integer status 1 if the replay diverged or the report could not be written
 function command.main(options)
-  local limit = options["until"] and tonumber(quantity.ns(options["until"]))
+  local condition = options.stop and parse_condition(options.stop)
   local state, entries = {}, replay.read(options.file)
   local function open()
     state.verbose = false
@@ -117,14 +134,16 @@ function command.main(options)
       log = options.report and REPORT_LOG or LOG, now = options.now, trust = options.trust })
   end
   local player = open()
-  if options.stop then player.sim:stop_when(parse_condition(options.stop)) end
-  local ok, result = pcall(player.play, player, limit)
+  if condition then player.sim:stop_when(condition) end
+  local ok, result = pcall(player.play, player, options["until"])
   local text = ok and describe_outcome(player, result) or tostring(result)
   print(text:sub(1, #options.file) == options.file and text
     or ("%s: %s"):format(options.file, text))
   for _, note in ipairs(player.notes) do print(note) end
   if player.raised then print_recorded_error(player.raised) end
-  if options.report then write_report(player.sim, options) end
+  local is_written = not options.report or write_report(player.sim, options)
+  if result == "end" and condition then explain_missed_stop(player.sim, condition) end
+  if result == "end" and options["until"] then print "the recording ends before --until" end
   while options.repl or ok and result ~= "end" do
     state.verbose = true
     local distance = run_repl(player.sim)
@@ -136,7 +155,7 @@ function command.main(options)
       :format(tostring(quantity.time(player.sim:now()))))
   end
   player.sim:close()
-  return ok and player.same ~= false and 0 or 1
+  return ok and is_written and player.same ~= false and 0 or 1
 end
 
 return command

@@ -30,7 +30,7 @@ end
 ---@return string? error
 function command.main(args)
   local events = args.events or report.DEFAULT_EVENTS
-  if not (events >= 1 and events <= report.MAX_EVENTS) then
+  if events > report.MAX_EVENTS then
     return 2, ("option '--events' must be between 1 and %d, got %s")
       :format(report.MAX_EVENTS, events)
   end

@@ -63,6 +63,11 @@ function run.main(args)
   run.seed_random()
   local ok = run.script(args.file, args.args)
   local has_left = Run.leave_before_exit() -- After neap.start, channels can outlive the script.
+  local option = args.repl and "--repl" or args.metrics and "--metrics"
+  if ok and option and not Run.has_existed then
+    return 2, ("option '%s' had no effect: %s called neither neap.run nor neap.start%s"):format(
+      option, args.file, args.repl and "; in a simulation, call neap.repl(sim)" or "")
+  end
   return ok and has_left and 0 or 1
 end
 

@@ -5,6 +5,12 @@ local run = require "neap.cli.run"
 
 local sim = {}
 
+local function quote_arguments(arguments)
+  local text = ""
+  for _, word in ipairs(arguments) do text = text .. " '" .. word:gsub("'", [['\'']]) .. "'" end
+  return text
+end
+
 --- Implements `neap sim`: runs a script once per seed and reports the seeds that fail.
 ---@param args { file: string, args: string[], seeds: { first: integer, last: integer } }
 ---@return integer status
@@ -19,8 +25,11 @@ function sim.main(args)
     math.randomseed(seed) -- The script may draw numbers before it creates its simulation.
     if not run.script(args.file, args.args) then
       failures = failures + 1
-      io.stderr:write(("seed %d failed; to reproduce: neap sim %s --seeds %d\n")
-        :format(seed, args.file, seed))
+      io.stderr:write(("seed %d failed; to reproduce: neap sim %s --seeds %d%s\n")
+        :format(seed, args.file, seed, quote_arguments(args.args)))
+    elseif not Sim.has_used_default_seed then
+      return 1, ("option '--seeds' has no effect: %s calls no neap.sim {} without a seed; remove "
+        .. "its seed, or use `neap run` (a scenario takes `seeds` or NEAP_SEED)"):format(args.file)
     end
   end
   io.write(("%d seeds, %d failed\n"):format(args.seeds.last - args.seeds.first + 1, failures))

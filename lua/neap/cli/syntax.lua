@@ -1,4 +1,7 @@
 -- The command-line syntax and help texts of all subcommands, declared with argparse.
+--
+-- No input is ignored. Empty values and repeated options are errors in every command. An option
+-- that applies to only one mode of its command is declared with only_with or not_with.
 
 local argparse = require "argparse"
 local core = require "neap.core"
@@ -23,11 +26,53 @@ local function add_command(name, summary, details)
   return commands[name]
 end
 
-local function add_number_option(command, name, description)
+-- Adds an option whose value `parse` converts. It returns nil unless the text is `expected`.
+local function add_option(command, name, description, expected, parse)
   return command:option(name, description):convert(function(text)
-    return tonumber(text), ("option '%s' must be a number, got '%s'"):format(name, text)
+    return parse(text) or nil, ("option '%s' must be %s, got '%s'"):format(name, expected, text)
   end)
 end
+
+-- This function and the next return the last two arguments of add_option.
+local function integer_from(min)
+  return "an integer of at least " .. min, function(text)
+    local number = tonumber(text)
+    return number and number % 1 == 0 and number >= min and number < 2 ^ 53 and number
+  end
+end
+
+local function member_names()
+  return "different member names, as in ann,bob", function(text)
+    local seen = {}
+    for name in (text .. ","):gmatch "%s*(.-)%s*," do
+      if not name:find "^%S+$" or seen[name] then return nil end
+      seen[name] = true
+    end
+    return text
+  end
+end
+
+local function parse_time(text) return tonumber((quantity.read(text, "ns"))) end
+
+local function parse_probability(text)
+  local number = tonumber(text)
+  return number and number >= 0 and number <= 1 and number
+end
+
+--- The options that have an effect only if the option `mode` is given (`is_needed`), or is not.
+--- They have no argparse default, which could not be told from a given value.
+---@type { command: string, option: string, mode: string, is_needed: boolean }[]
+syntax.mode_rules = {}
+
+local function add_mode_rules(command, mode, options, is_needed)
+  for _, option in ipairs(options) do
+    table.insert(syntax.mode_rules,
+      { command = command._name, option = option, mode = mode, is_needed = is_needed })
+  end
+end
+
+local function only_with(command, mode, options) add_mode_rules(command, mode, options, true) end
+local function not_with(command, mode, options) add_mode_rules(command, mode, options, false) end
 
 -- Adds the options that declarations.lua implements.
 local function add_declaration_options(command)
@@ -47,11 +92,10 @@ local function parse_seeds(text)
   first = tonumber(first or text:match "^%d+$")
   last = tonumber(last or first)
   if first and first <= last and last < 2 ^ 53 then return { first = first, last = last } end
-  return nil, ("option '--seeds' must be N or FIRST..LAST with FIRST <= LAST < 2^53, got '%s'")
-    :format(text)
 end
 
-local run = add_command("run", "Run a Lua script that uses Neap.")
+local run = add_command("run", "Run a Lua script that uses Neap.",
+  "Options go before the file. After `neap run -- FILE`, all arguments are the script's own.")
 run:flag("--repl", "Allow `neap repl --attach` while the script is in neap.run(). Equivalent to "
   .. "setting NEAP_REPL=1.")
 run:option("--metrics", "Serve Prometheus metrics over HTTP while the script is in neap.run(). The "
@@ -61,8 +105,8 @@ run:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 
 local sim = add_command("sim", "Run a simulation script once for each seed.",
   "The seed applies to every neap.sim {} in the script that does not set its own.")
-sim:option("--seeds", "A seed, or an inclusive range such as 1..100."):count(1)
-  :convert(parse_seeds)
+add_option(sim, "--seeds", "A seed, or an inclusive range such as 1..100.",
+  "N or FIRST..LAST with FIRST <= LAST < 2^53", parse_seeds):count(1)
 sim:argument("file", "The script.")
 sim:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 
@@ -72,19 +116,26 @@ Piped input is executed line by line; the exit status is 1 if any line fails.]])
 repl:argument("target", "A stack name or file (default: lan). With --attach, a member name, a "
   .. "process id, or the path of a socket (with a slash)."):args "?"
 repl:group("Simulated group",
-  repl:option("--nodes", "Member names, separated by commas.", "ann,bob,cho"),
-  add_number_option(repl, "--seed", "Random seed. The same seed reproduces a run."),
-  add_number_option(repl, "--loss", "Probability of losing a packet, from 0 to 1."),
+  add_option(repl, "--nodes", "Member names, separated by commas. The default is ann,bob,cho.",
+    member_names()),
+  add_option(repl, "--seed", "Random seed. The same seed reproduces a run.", integer_from(0)),
+  add_option(repl, "--loss", "Probability of losing a packet, from 0 to 1.",
+    "a number from 0 to 1", parse_probability),
   repl:flag("--no-checkers", "Do not insert the layers that verify the stack's guarantees. By "
     .. "default, the simulation stops at a violation and prints it."))
 repl:group("Live group",
   repl:flag("--live", "Join a group on the real network as one member."),
-  repl:option("--name", "Name of the member.", "me"),
+  repl:option("--name", "Name of the member. The default is me."),
   repl:option("--group", "Name of the group. The default is chat."))
 repl:group("Running process",
   repl:flag("--attach", "Connect to a process that was started with `neap run --repl`."),
   repl:flag("--write", "Allow changes. Without this option the session is read-only, which "
     .. "prevents accidents but is not access control."))
+not_with(repl, "--attach",
+  { "--live", "--name", "--group", "--nodes", "--seed", "--loss", "--no-checkers" })
+not_with(repl, "--live", { "--nodes", "--seed", "--loss", "--no-checkers" })
+only_with(repl, "--live", { "--name" })
+only_with(repl, "--attach", { "--write" })
 
 local replay = add_command("replay", "Replay a recorded simulation.", [[
 To record, use neap.sim { record = "bug.run" }, sim:record "bug.run" or the REPL command record.
@@ -92,7 +143,8 @@ When the replay stops early, a REPL opens. There, run "10ms" continues the repla
 that changes the group abandons the rest of the recording.
 The exit status is 1 if the replay diverges from the recording.]])
 replay:argument("file", "The recording.")
-replay:option("--until", "Stop at this simulated time, for example 1.5s."):argname "<time>"
+add_option(replay, "--until", "Stop at this simulated time, for example 1.5s.",
+  "a time such as 1.5s", parse_time):argname "<time>"
 replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", seqno = 5'.")
   :argname "<condition>"
 replay:option("--report", "Write an HTML report to this file."):argname "<file>"
@@ -106,7 +158,8 @@ network settings, delays and sizes are removed or reduced as long as the same fa
 Run the resulting file with `neap run`.]])
 shrink:argument("file", "The recording.")
 shrink:option("--out", "Output file (default: NAME_small.lua for NAME.run)."):argname "<file>"
-add_number_option(shrink, "--tries", "Maximum number of candidate scenarios to run."):default "400"
+add_option(shrink, "--tries", "Maximum number of candidate scenarios to run.", integer_from(1))
+  :default "400"
 add_trust_flag(shrink)
 
 local check = add_command("check", "Validate stacks, or check a history for linearizability.", [[
@@ -117,6 +170,7 @@ check:argument("stack", "A stack name or file, or a history file."):args "+":tar
 check:option("--model", "register, lock, or a Lua file that returns a model."):argname "<model>"
 check:option("--timeout", "Limit of processor time for a history (default: 60s)."):argname "<time>"
 check:option("--memory", "Limit of memory for a history (default: 1GB)."):argname "<size>"
+only_with(check, "--model", { "--timeout", "--memory" })
 
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")
@@ -128,8 +182,8 @@ apply:argument("file", "A stack name or file.")
 apply:argument("member", "The member that applies it, or its process id or socket, as for "
   .. "`neap repl --attach`. Not needed if there is only one process."):args "?"
 apply:mutex(apply:flag("--all", "Change every member of the group, instead of only that one."),
-  apply:option("--members", "Change the members of these names, separated by commas.")
-    :argname "<names>")
+  add_option(apply, "--members", "Change the members of these names, separated by commas.",
+    member_names()):argname "<names>")
 apply:flag("--dry-run", "List the changes and when each would take effect, but make none.")
 
 local doctor = add_command("doctor", "Check that this host can run a stack, and list groups.", [[
@@ -137,22 +191,20 @@ It checks the interface, multicast, ports, MTU, socket buffers, keys and seeds, 
 change. It joins no group and only listens for members, so it can miss one that is idle.
 The exit status is 1 if it finds a problem. Warnings do not count.]])
 doctor:argument("stack", "A stack name or file (default: lan)."):args "?"
-doctor:option("--listen", "How long to listen for groups.", "4s"):argname "<time>"
-  :convert(function(text)
-    local ns = quantity.read(text, "ns")
-    if ns and ns >= 1e8 and ns <= 3600e9 then return tonumber(ns) end
-    return nil, ("option '--listen' must be a time from 100ms to 1h, got '%s'"):format(text)
-  end)
+add_option(doctor, "--listen", "How long to listen for groups.", "a time from 100ms to 1h",
+  function(text)
+    local ns = parse_time(text)
+    return ns and ns >= 1e8 and ns <= 3600e9 and ns
+  end):default "4s":argname "<time>"
 
 local import = add_command("import", "Print a JGroups XML configuration as a Lua stack.", [[
 A member with that stack can join the JGroups cluster. Included files must be next to the file.
 An unsupported protocol is an error. This command needs the Lua module lxp (lua-expat).]])
 import:argument("file", "The XML file.")
-import:option("--jgroups", "The JGroups version of the cluster, for example 5.4.12. The default "
-  .. "is that of udp.version."):argname "<version>":convert(function(text)
-  return text:match "^%d+%.%d+%.%d+$" or text:match "^(%d+%.%d+%.%d+)%.%a%w*$",
-    ("option '--jgroups' must be a JGroups version such as 5.4.12, got '%s'"):format(text)
-end)
+add_option(import, "--jgroups", "The JGroups version of the cluster, for example 5.4.12. The "
+  .. "default is that of udp.version.", "a JGroups version such as 5.4.12", function(text)
+  return text:match "^%d+%.%d+%.%d+$" or text:match "^(%d+%.%d+%.%d+)%.%a%w*$"
+end):argname "<version>"
 
 local new = add_command("new", "Create a layer in Lua or C from a template.", [[
 Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory. A c-layer has NAME.c and
@@ -196,14 +248,10 @@ report:argument("file", "A pcap or pcapng file."):args "+":target "files"
 report:option("--out -o", "Output file (default: NAME.html for NAME.pcap)."):argname "<file>"
 report:option("--group", "Name of the group (default: the one with the most packets).")
 report:option("--title", "Title of the page.")
-add_number_option(report, "--events", "Number of arrows in the diagram, which shows the latest "
-  .. "packets (default: 20000). The other sections cover all packets.")
-report:option("--until", "End the diagram at this time after the first packet, for example 1.5s.")
-  :argname "<time>":convert(function(text)
-    local ns = quantity.read(text, "ns")
-    return ns and tonumber(ns),
-      ("option '--until' must be a time such as 1.5s, got '%s'"):format(text)
-  end)
+add_option(report, "--events", "Number of arrows in the diagram, which shows the latest "
+  .. "packets (default: 20000). The other sections cover all packets.", integer_from(1))
+add_option(report, "--until", "End the diagram at this time after the first packet, for example "
+  .. "1.5s.", "a time such as 1.5s", parse_time):argname "<time>"
 add_declaration_options(report)
 
 local dissector = add_command("dissector", "Print a dissector for Wireshark and tshark.", [[
@@ -222,26 +270,91 @@ add_command("doc", "Regenerate the reference pages in the source tree.")
 add_command("help", "Describe a command, layer, attribute, guarantee, stack or function.")
   :argument("topic", "For example nakack, stable.interval or send."):args "?"
 
--- The arguments after a script's name belong to the script, even if they look like options.
--- Moves them behind "--" so that argparse does not interpret them. The exception is --seeds, which
--- `neap sim` accepts in any position.
-local function protect_script_arguments(argv)
-  local options, script = { argv[1] }, {}
-  local function is_seeds(index)
-    return argv[1] == "sim" and (argv[index - 1] == "--seeds" or argv[index] == "--seeds"
-      or argv[index]:find "^%-%-seeds=")
+-- ---- Rules for all commands ---------------------------------------------------------------------
+
+-- An empty value usually comes from a shell variable that is not set.
+local function reject_empty(element, kind)
+  local convert = element._convert or tostring
+  element:convert(function(text)
+    if text ~= "" then return convert(text) end
+    return nil, ("%s '%s' must not be empty"):format(kind, element._name)
+  end)
+end
+
+-- argparse has no accessors for the declarations, so this reads its fields.
+for _, command in ipairs(commands) do
+  for _, option in ipairs(command._options) do reject_empty(option:overwrite(false), "option") end
+  for _, argument in ipairs(command._arguments) do
+    if argument._name ~= "args" then reject_empty(argument, "argument") end
   end
+end
+
+-- Returns the option, other than --help, that a word such as "--seeds=3" names in a command.
+local function find_option(command, word)
+  for _, option in ipairs(command._options) do
+    if option._name == word:match "^%-%-[^=]*" then return option end
+  end
+end
+
+-- The arguments after a script's name belong to the script, even if they look like options. Returns
+-- a command line that has them behind "--", or nil and an error if one is probably meant for Neap.
+-- `neap sim` accepts its own option in any position. Nothing after a "--" is interpreted.
+local function protect_script_arguments(command, argv)
+  local options, script, is_value, is_literal = { argv[1] }, {}, false, false
   for index = 2, #argv do
-    local is_option = argv[index]:find "^%-" or argv[index - 1] == "--metrics"
-    if is_seeds(index) or #script == 0 and is_option then
-      options[#options + 1] = argv[index]
+    local word = argv[index]
+    local own = find_option(command, word)
+    local owner = find_option(run, word) and run or find_option(sim, word) and sim
+    if word == "--" and not script[1] then return argv end
+    is_literal = is_literal or word == "--"
+    if is_literal then
+      table.insert(script, word)
+    elseif is_value or not script[1] and word:find "^%-" or own and command == sim then
+      table.insert(options, word)
+      is_value = own and own._maxargs > 0 and word == own._name
+    elseif owner then
+      return nil, ("'%s' is an option of `neap %s`, and goes before the script; to pass it to the "
+        .. "script, write -- before %s"):format(word, owner._name, script[1])
     else
-      script[#script + 1] = argv[index]
+      table.insert(script, word)
     end
   end
-  if options[#options] ~= "--" then options[#options + 1] = "--" end
-  for _, argument in ipairs(script) do options[#options + 1] = argument end
+  table.insert(options, "--")
+  for _, word in ipairs(script) do table.insert(options, word) end
   return options
+end
+
+-- argparse does not say which argument is one too many, so this finds where parsing first fails.
+local function name_surplus_argument(argv, problem)
+  for count = 1, #argv do
+    if select(2, parser:pparse { unpack(argv, 1, count) }) == problem then
+      return ("%s: '%s' is not expected"):format(problem, argv[count])
+    end
+  end
+end
+
+local function check_modes(args)
+  local function is_given(option) return args[option:sub(3):gsub("%-", "_")] ~= nil end
+  for _, rule in ipairs(syntax.mode_rules) do
+    local applies = rule.command == args.command and is_given(rule.option)
+    if applies and is_given(rule.mode) ~= rule.is_needed then
+      local text = rule.is_needed and "option '%s' has no effect without '%s'; give both or neither"
+        or "option '%s' has no effect with '%s'; omit one of them"
+      return nil, text:format(rule.option, rule.mode)
+    end
+  end
+  return args
+end
+
+local function parse(command, argv)
+  if command == run or command == sim then
+    local problem
+    argv, problem = protect_script_arguments(command, argv)
+    if not argv then return nil, problem end
+  end
+  local ok, result = parser:pparse(argv)
+  if ok then return check_modes(result) end
+  return nil, result == "too many arguments" and name_surplus_argument(argv, result) or result
 end
 
 --- Parses a command line. --help and --version print their output and exit the process.
@@ -250,10 +363,9 @@ end
 ---@return string? error a message followed by a usage line
 function syntax.parse(argv)
   local name = argv[1]
-  if name == "run" or name == "sim" then argv = protect_script_arguments(argv) end
-  local ok, result = parser:pparse(argv)
-  if ok then return result end
-  return nil, ("neap%s: %s\n%s"):format(commands[name] and " " .. name or "", result,
+  local args, problem = parse(commands[name], argv)
+  if args then return args end
+  return nil, ("neap%s: %s\n%s"):format(commands[name] and " " .. name or "", problem,
     (commands[name] or parser):get_usage())
 end
 

@@ -92,10 +92,7 @@ return function(options)
     end
     channel:on("view", function() end) -- Do not print views while the group is forming.
   end
-  if #self.names() == 0 then
-    sim:close()
-    return nil, "option '--nodes' requires member names, as in --nodes ann,bob"
-  end
+  self.names() -- Updates self.members and self.order.
   form_group(self)
   if options.loss then sim:set { loss = tonumber(options.loss) } end
   self.before_run = function(text) sim.world.recorder:add { "typed", text } end

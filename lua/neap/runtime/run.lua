@@ -33,6 +33,9 @@ Run.active = nil
 --- Set by `neap run --repl`, to make a run accept REPL connections by default.
 Run.repl_by_default = false
 
+--- Whether this process has had a run.
+Run.has_existed = false
+
 local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer or I/O is pending"
 
 -- LuaJIT collects garbage whenever the heap has doubled, and each collection visits all live
@@ -93,7 +96,7 @@ function Run.new(main, options)
     self.failure = { value = value }
     self:stop "error"
   end)
-  Run.active = self
+  Run.active, Run.has_existed = self, true
   return self
 end
 

@@ -41,6 +41,9 @@ local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` ne
 --- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
 Sim.default_seed = 1
 
+--- Whether any simulation has been created without a seed of its own.
+Sim.has_used_default_seed = false
+
 -- ---- Creation and settings ----------------------------------------------------------------------
 
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
@@ -210,6 +213,7 @@ function Sim.new(options)
   for _, name in ipairs(keys.sorted(options)) do
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
+  if not options.seed then Sim.has_used_default_seed = true end
   Logger.warn_of_luajit()
   if World.seeds_math_random then math.randomseed(seed) end
   local handle, env = core.sim(seed, log)

@@ -189,8 +189,9 @@ describe("neap run and neap sim", function()
   end)
 
   it("leave options after the script's name to the script", function()
-    local path = build.write("options.lua", "print(...)")
-    assert.equal("--repl\t-h\t--\tx\n", (neap("run " .. path .. " --repl -h -- x")))
+    local path = build.write("options.lua", "print(...); require('neap').sim {}")
+    assert.equal("--repl\t-h\t--\tx\n", (neap("run -- " .. path .. " --repl -h -- x")))
+    assert.equal("-h\t--\t--repl\n", (neap("run " .. path .. " -h -- --repl")))
     assert.equal("-v\tx\n1 seeds, 0 failed\n", (neap("sim " .. path .. " -v --seeds 3 x")))
   end)
 
@@ -265,9 +266,9 @@ describe("neap", function()
       ["new layer before"] = "neap new: invalid layer name 'before': it is reserved in stack files",
       ["new layer type"] = "neap new: invalid layer name 'type': it is reserved in stack files",
       ["new layer end"] = "neap new: invalid layer name 'end': it is a Lua keyword",
-      ["repl --seed x"] = "neap repl: option '--seed' must be a number, got 'x'",
+      ["repl --seed x"] = "neap repl: option '--seed' must be an integer of at least 0, got 'x'",
       ["show"] = "neap show: missing argument 'stack'\nUsage: neap show",
-      ["repl --nodes ,"] = "neap repl: option '--nodes' requires member names",
+      ["repl --nodes ,"] = "neap repl: option '--nodes' must be different member names",
     } do
       local text, code = neap(arguments)
       assert.equal(2, code)

@@ -268,7 +268,7 @@ describe("neap report", function()
       [build.write("dns.pcap", observe.pcap { dns })] = "no Neap or JGroups packets in 1 frame",
       ["README.md"] = "README.md: not a capture file",
       ["missing.pcap"] = "missing.pcap: No such file",
-      [DROPS .. " --events 0"] = "'--events' must be between 1 and 200000, got 0",
+      [DROPS .. " --events 200001"] = "'--events' must be between 1 and 200000, got 200001",
     } do
       local run, text, status = run_report(arguments)
       assert.same({ nil, 2 }, { run, status })
