@@ -14,7 +14,7 @@
 -- which the user has to extract.
 
 local fs = require "neap.base.fs"
-local value = require "neap.import.value"
+local value = require "neap.jgroups.value"
 local xml = require "neap.import.xml"
 
 local infinispan = {}

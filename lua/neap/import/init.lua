@@ -8,11 +8,11 @@ local classes = require "neap.stack.classes"
 local format = require "neap.base.format"
 local infinispan = require "neap.import.infinispan"
 local keys = require "neap.base.keys"
-local protocols = require "neap.import.protocols"
+local protocols = require "neap.jgroups.protocols"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 local suggest = require "neap.base.suggest"
-local value = require "neap.import.value"
+local value = require "neap.jgroups.value"
 local xml = require "neap.import.xml"
 
 local import = {}

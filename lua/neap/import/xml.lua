@@ -5,7 +5,7 @@
 
 local fs = require "neap.base.fs"
 local lxp = require "lxp"
-local value = require "neap.import.value"
+local value = require "neap.jgroups.value"
 
 ---@class import.Element
 ---@field name string

@@ -4,7 +4,7 @@
 
 local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
-local value = require "neap.import.value"
+local value = require "neap.jgroups.value"
 
 ---@class import.Protocol
 ---@field layer? string the Neap layer; nil if the protocol sends nothing and can be left out
