@@ -477,7 +477,7 @@ static bool find_type(const struct neap_header *header, const char *name, int64_
   return false;
 }
 
-/* Parses `text` into the header field at `at`. The field "type" takes a message type such as
+/* Parses `text` into the header field at `at`. An enumerated field takes a name such as
  * "xmit_req". An address field takes a member's name or address. Returns false for invalid text or
  * any other field. */
 static bool put_text(struct neap_msg *m, const struct neap_field *field,
@@ -485,7 +485,8 @@ static bool put_text(struct neap_msg *m, const struct neap_field *field,
 {
   int64_t number;
   if (neap_field_is_number(field->type)) {
-    if (strcmp(field->name, "type") != 0 || !find_type(header, text, &number)) return false;
+    bool is_type = !strcmp(field->name, "type") && find_type(header, text, &number);
+    if (!is_type && !neap_field_enum_parse(header, field->name, text, &number)) return false;
     put_number(field, at, number);
     return true;
   }

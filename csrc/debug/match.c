@@ -49,7 +49,11 @@ static bool value_matches(const struct neap_rule_context *ctx, const struct neap
     int64_t number = neap_field_number(field, hdr);
     if (term->range) return number >= (int64_t)term->number && number <= (int64_t)term->last;
     if (!term->text) return number == (int64_t)term->number;
-    return neap_header_type_matches(header, number, term->text);
+    int64_t named;
+    if (neap_field_enum_parse(header, term->name, term->text, &named))
+      return neap_field_enum_of(header, term->name)->is_bits ? (number & named) != 0
+                                                             : number == named;
+    return !strcmp(term->name, "type") && neap_header_type_matches(header, number, term->text);
   }
   if (!term->text) return false;
   if (is_address(field->type)) return address_matches(ctx, at, term);
@@ -149,6 +153,13 @@ static bool comparable(const struct neap_field *field, const struct neap_rule_te
   return term->text && (is_address(type) || is_text(type));
 }
 
+/* Returns true if the term gives a field of `header` one of its named values, as in mode=ack. */
+static bool names_value(const struct neap_rule_term *term, const struct neap_header *header)
+{
+  int64_t value;
+  return term->text && neap_field_enum_parse(header, term->name, term->text, &value);
+}
+
 /* Returns true if a header of `layer` (NULL: any layer) has a field whose name and type suit the
  * name=value term. */
 static bool field_known(
@@ -160,6 +171,7 @@ static bool field_known(
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
       const struct neap_field *field = find_field(slot->variants[f], term->name);
       if (field && comparable(field, term)) return true;
+      if (names_value(term, slot->variants[f])) return true;
       if (slot->variants[f]->label && term->text && !strcmp(term->name, "type")) return true;
     }
   }
@@ -180,6 +192,12 @@ static int report_unknown_field(const struct neap_registry *registry, const char
     const struct neap_field *fields = neap_header_fields(header, &count);
     if (layer && strcmp(layer, header->name) != 0) continue;
     for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
+    const struct neap_field_enum *names = neap_field_enum_of(header, term->name);
+    if (!names || !term->text) continue;
+    neap_text_add(&text, "%s: unknown value '%s'; %s has", term->name, term->text, header->name);
+    for (unsigned i = 0; names->values[i].name; i++)
+      neap_text_add(&text, "%s %s", i ? "," : "", names->values[i].name);
+    return NEAP_CONFIG;
   }
   if (suggestion.word && !strcmp(suggestion.word, term->name)) {
     neap_text_add(&text, "%s: this header field cannot be compared with a %s", term->name,
@@ -217,7 +235,7 @@ static int validate_type(const struct neap_registry *registry, const char *layer
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
       if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
-      if (names_header(term, slot->variants[f])) return 0;
+      if (names_header(term, slot->variants[f]) || names_value(term, slot->variants[f])) return 0;
       if (slot->variants[f]->label) neap_suggestion_consider(&suggestion, slot->variants[f]->label);
       for (int type = 0; type <= TYPES_MAX; type++) {
         const char *type_name = neap_header_type_name(slot->variants[f], type);

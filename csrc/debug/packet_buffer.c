@@ -32,10 +32,11 @@ struct neap_packet_buffer {
   uint32_t capacity; /* Length of `blocks`. */
   uint64_t started;  /* Number of blocks started so far. */
   struct block *current;
-  /* The stack and the number of its headers for which the next two fields are valid. */
+  /* The stack and the number of its headers for which the next three fields are valid. */
   struct neap_addr self;
   uint32_t header_count;
   uint64_t payload_mask; /* The headers whose messages are kept whole. */
+  uint64_t state_mask;   /* The header of state_transfer. */
   struct neap_fastpath fastpath;
   uint8_t abridged[DATA_MAX];
   struct block blocks[];
@@ -134,8 +135,21 @@ static void refresh_header_cache(struct neap_packet_buffer *b, const struct neap
   b->self = stack->self->addr;
   neap_fastpath_reset(&b->fastpath);
   b->payload_mask = 0;
-  for (unsigned i = 0; i < registry->count; i++)
-    if (has_protocol_payload(registry->slots[i].variants[0])) b->payload_mask |= UINT64_C(1) << i;
+  b->state_mask = 0;
+  for (unsigned i = 0; i < registry->count; i++) {
+    const struct neap_header *header = registry->slots[i].variants[0];
+    if (has_protocol_payload(header)) b->payload_mask |= UINT64_C(1) << i;
+    if (header->class == NEAP_EXT_STATE) b->state_mask = UINT64_C(1) << i;
+  }
+}
+
+/* True for the messages of a state transfer that carry a digest, as opposed to the state. */
+static bool has_state_digest(const struct neap_packet_buffer *b, const struct neap_msg *m)
+{
+  if (!(m->present & b->state_mask)) return false;
+  const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(b->state_mask)];
+  const struct neap_state_ext_hdr *hdr = neap_slot_at(slot, m);
+  return hdr->type == NEAP_STATE_DIGEST || hdr->type == NEAP_STATE_END;
 }
 
 /* Returns the number of bytes at the end of the body of `m` that are not kept. */
@@ -144,6 +158,7 @@ static uint32_t omitted_bytes(const struct neap_packet_buffer *b, const struct n
   bool is_opaque =
     m->type == NEAP_TYPE_BYTES || m->type == NEAP_TYPE_NIO || m->type == NEAP_TYPE_FRAGMENT;
   if (!is_opaque || m->present & b->payload_mask || m->flags & NEAP_SERIALIZED) return 0;
+  if (has_state_digest(b, m)) return 0;
   return m->len > NEAP_BUFFER_BODY_BYTES ? m->len - NEAP_BUFFER_BODY_BYTES : 0;
 }
 

@@ -1,10 +1,13 @@
-/* Tables of all known headers and of the names of their message types.
+/* Tables of all known headers and of the names of their message types and other values.
  *
  * Consecutive entries with the same fields are variants of one header. A header is named after the
  * Neap layer that uses it, or after the JGroups protocol if Neap has no such layer. */
 
 #include "schema/protocols.h"
 
+#include "base/error.h"
+
+#include <string.h>
 #include <strings.h>
 
 const struct neap_header neap_known_headers[] = {
@@ -130,6 +133,7 @@ static const char *const settings[] = {
 static const char *const flush[] = {"report", "ready", "request", "fetch", "forward", "stable",
   "quiesced", "draining", "reported", "unreported", NULL};
 static const char *const sequencer[] = {"order", "no_loopback", NULL};
+static const char *const jgroups_sequencer[] = {"forward", "flush", "bcast", "wrapped_bcast", NULL};
 static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",
   "snapshot", "ack", "reject", "propose", "report", "read", "read_ok", "timeout_now", "probe",
   NULL};
@@ -169,6 +173,7 @@ const struct neap_type_name_table neap_type_name_tables[] = {
   {NEAP_EXT_SETTINGS, 1, settings},
   {NEAP_EXT_FLUSH_CONTROL, 1, flush},
   {NEAP_EXT_SEQUENCER, 1, sequencer},
+  {NEAP_P_SEQUENCER, 1, jgroups_sequencer},
   {NEAP_EXT_RAFT, 1, raft},
   {NEAP_P_STATE, 1, stream},
   {NEAP_P_STATE_SOCK, 1, stream},
@@ -191,4 +196,73 @@ bool neap_header_type_matches(const struct neap_header *header, int64_t type, co
 {
   const char *type_name = neap_header_type_name(header, type);
   return type_name && !strcasecmp(type_name, name);
+}
+
+/* ---- Other enumerated fields ---- */
+
+static const struct neap_value_name tp_flags[] = {
+  {0, "normal"}, {1, "rtt_request"}, {2, "rtt_response"}, {0}};
+static const struct neap_value_name gms_bits[] = {
+  {NEAP_GMS_HAS_MERGE_ID, "merge_id"}, {NEAP_GMS_MERGE_REJECTED, "merge_rejected"}, {0}};
+static const struct neap_value_name state_modes[] = {
+  {0, "applied"}, {1, "barrier"}, {2, "flush"}, {0}};
+static const struct neap_value_name nak_modes[] = {{0, "nak"}, {1, "ack"}, {0}};
+static const struct neap_value_name nak_votes[] = {{0, "unspecified"}, {1, "yes"}, {2, "no"}, {0}};
+static const struct neap_value_name uni_modes[] = {{0, "ack"}, {1, "nak"}, {0}};
+static const struct neap_value_name ack_points[] = {
+  {0, "reception"}, {1, "completion"}, {2, "delivery"}, {NEAP_RSVP_REUNITED, "reunited"}, {0}};
+static const struct neap_value_name settings_bits[] = {{NEAP_SETTINGS_UNDO, "undo"},
+  {NEAP_SETTINGS_HAS_ORPHANS, "has_orphans"}, {NEAP_SETTINGS_ALL_STATUSES, "all_statuses"},
+  {NEAP_SETTINGS_STATUS_WANTED, "status_wanted"}, {NEAP_SETTINGS_LAYERS, "layers"}, {0}};
+static const struct neap_value_name correlators[] = {
+  {200, "bytes"}, {1024, "service"}, {1025, "inspection"}, {1026, "lost_replies"}, {0}};
+static const struct neap_value_name message_types[] = {{0, "bytes"}, {1, "nio"}, {2, "empty"},
+  {3, "object"}, {4, "long"}, {5, "composite"}, {6, "fragment"}, {7, "early_batch"}, {0}};
+
+#define CODE(name, value, text) {value, text},
+#define NEGATED_CODE(name, value, text) {-(value), text},
+static const struct neap_value_name codes[] = {{0, "ok"}, NEAP_CODES(CODE){0}};
+static const struct neap_value_name negated_codes[] = {NEAP_CODES(NEGATED_CODE){0}};
+
+static const struct neap_field_enum field_enums[] = {
+  {NEAP_P_TP, "flag", tp_flags, false},
+  {NEAP_P_GMS, "bits", gms_bits, true},
+  {NEAP_P_FRAG, "type", message_types, false},
+  {NEAP_P_FRAG_4, "type", message_types, false},
+  {NEAP_P_CORRELATOR, "correlator", correlators, false},
+  {NEAP_EXT_NAKACK, "mode", nak_modes, false},
+  {NEAP_EXT_NAKACK, "votes", nak_votes, false},
+  {NEAP_EXT_UNICAST, "mode", uni_modes, false},
+  {NEAP_EXT_RSVP, "ack_on", ack_points, false},
+  {NEAP_EXT_STATE, "mode", state_modes, false},
+  {NEAP_EXT_STATE, "code", negated_codes, false},
+  {NEAP_EXT_SETTINGS, "bits", settings_bits, true},
+  {NEAP_EXT_SETTINGS, "code", codes, false},
+  {0},
+};
+
+const struct neap_field_enum *neap_field_enums(void)
+{
+  return field_enums;
+}
+
+const struct neap_field_enum *neap_field_enum_of(
+  const struct neap_header *header, const char *field)
+{
+  for (const struct neap_field_enum *entry = field_enums; entry->field; entry++)
+    if (entry->protocol == header->protocol && !strcmp(entry->field, field)) return entry;
+  return NULL;
+}
+
+bool neap_field_enum_parse(
+  const struct neap_header *header, const char *field, const char *name, int64_t *value)
+{
+  const struct neap_field_enum *names = neap_field_enum_of(header, field);
+  if (!names) return false;
+  for (const struct neap_value_name *entry = names->values; entry->name; entry++) {
+    if (strcasecmp(entry->name, name) != 0) continue;
+    *value = entry->value;
+    return true;
+  }
+  return false;
 }

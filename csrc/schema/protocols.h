@@ -720,4 +720,28 @@ NEAP_EXPORT const char *neap_header_type_name(const struct neap_header *header, 
 /* Returns true if `name` is the name of `type`, ignoring case. */
 bool neap_header_type_matches(const struct neap_header *header, int64_t type, const char *name);
 
+struct neap_value_name {
+  int32_t value;
+  const char *name;
+};
+
+/* Names for the values of a field other than the header's own type, such as `ack_on` of rsvp. */
+struct neap_field_enum {
+  uint16_t protocol; /* Protocol id of the header. */
+  const char *field;
+  const struct neap_value_name *values; /* Terminated by an entry whose name is NULL. */
+  bool is_bits;                         /* The field is a combination of the values. */
+};
+
+/* Returns the static table of all such fields, terminated by a zeroed entry. */
+NEAP_EXPORT const struct neap_field_enum *neap_field_enums(void);
+
+/* Returns the names of the values of a header's field, or NULL if they have none. */
+const struct neap_field_enum *neap_field_enum_of(
+  const struct neap_header *header, const char *field);
+
+/* Looks up a value of a header's field by its name, ignoring case. Returns false if none has it. */
+bool neap_field_enum_parse(
+  const struct neap_header *header, const char *field, const char *name, int64_t *value);
+
 #endif

@@ -134,6 +134,22 @@ static bool is_echo(const struct neap_header *header, const void *hdr)
          neap_header_type_matches(header, ((const struct neap_uni_ext_hdr *)hdr)->type, "echo");
 }
 
+/* Appends the name of a value, or those of its bits. What has no name stays a number. */
+static void add_value(struct neap_text *text, const struct neap_field_enum *names, int64_t number)
+{
+  for (unsigned i = 0; names && names->values[i].name; i++) {
+    const struct neap_value_name *entry = &names->values[i];
+    if (number == entry->value) {
+      neap_text_add(text, "%s", entry->name);
+      return;
+    }
+    if (!names->is_bits || !(number & entry->value)) continue;
+    neap_text_add(text, "%s|", entry->name);
+    number -= entry->value;
+  }
+  neap_text_add(text, "%" PRId64, number);
+}
+
 /* `is_only` is true if the message has no header other than this one and the transport's. */
 static void add_number(struct neap_text *text, const struct neap_header *header,
   const struct neap_field *field, const void *hdr, bool is_only, struct neap_summary *summary)
@@ -155,7 +171,7 @@ static void add_number(struct neap_text *text, const struct neap_header *header,
     summary->prefix_len = text->len;
     summary->seqno = (uint64_t)number;
   }
-  neap_text_add(text, "%" PRId64, number);
+  add_value(text, neap_field_enum_of(header, field->name), number);
 }
 
 /* Maximum number of seqno ranges in the summary of a retransmission request. For example, "5 7..9"

@@ -11,6 +11,7 @@ local keys = require "neap.base.keys"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
+local value_names = require "neap.wire.value_names"
 
 local inject = {}
 
@@ -41,7 +42,13 @@ end
 -- Returns the fields for one declaration, or nil if it has no such type or lacks one of them.
 local function fit(declaration, given)
   local fields, declared = keys.copy(given), {}
-  for _, field in ipairs(declaration.fields) do declared[field.name] = true end
+  local enums = value_names[declaration.protocol] or {}
+  for _, field in ipairs(declaration.fields) do
+    declared[field.name] = true
+    for _, entry in ipairs(enums[field.name] or {}) do
+      if given[field.name] == entry.name then fields[field.name] = entry.value end
+    end
+  end
   if type(given.type) == "string" and given.type == declaration.label then
     fields.type = nil
   elseif type(given.type) == "string" and declaration.type_names then

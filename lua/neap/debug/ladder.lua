@@ -21,6 +21,7 @@ local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
 local packets = require "neap.report.packets"
+local payload = require "neap.wire.payload"
 local time_slice = require "neap.base.time_slice"
 local user_headers = require "neap.wire.user_headers"
 local wire_format = require "neap.wire.format"
@@ -30,6 +31,7 @@ local ladder = {}
 local LANE_WIDTH = 8
 local MAX_LANES = 8
 local MAX_REMARKS = 8
+local MAX_DIGEST_ENTRIES = 8
 local MAX_LABEL = 80 -- Characters shown of the counts in a report, or of the runs in an order.
 local DEFAULT_PACKETS = 30
 local MAX_ENTRIES = 64 -- Maximum number of message descriptions printed for one packet.
@@ -212,9 +214,35 @@ end
 
 local function prefix(message) return message.seqno and message.text:sub(1, message.prefix_len) end
 
+-- Formats a digest as "{ann: 3, bob: 5 (received 7)}", but with addresses; see join_lines.
+local function digest_text(digest)
+  local parts = {}
+  for rank = 1, math.min(#digest, MAX_DIGEST_ENTRIES) do
+    local entry = digest[rank]
+    parts[rank] = ("%s: %s"):format(entry.address or "member " .. rank,
+      wire_format.number(entry.delivered))
+    if entry.received ~= entry.delivered then
+      parts[rank] = ("%s (received %s)"):format(parts[rank], wire_format.number(entry.received))
+    end
+  end
+  local omitted = #digest - #parts
+  if omitted > 0 then table.insert(parts, omitted .. " more") end
+  return "{" .. table.concat(parts, ", ") .. "}"
+end
+
+-- Describes a message by its summary, and by its digest if `decoded` (a wire.Message) has one.
+local function message_text(summary, decoded)
+  local text = summary.text:gsub(", 0 B$", "") -- Most control messages have no body.
+  local digest = decoded and payload.digest(decoded)
+  if not digest then return text end
+  if decoded.payload then text = text:sub(1, summary.headers_len) end
+  return text .. ", digest " .. digest_text(digest)
+end
+
 -- Describes a packet. Messages of one kind with consecutive seqnos are combined into one entry.
 local function describe(packet)
   local messages, entries, index = packet.summaries, {}, 1
+  local decoded = dissect.packet(packet.plaintext).messages
   while messages[index] and #entries < MAX_ENTRIES do
     local first, count = messages[index], 1
     for i = index + 1, first.seqno and #messages or 0 do
@@ -222,7 +250,7 @@ local function describe(packet)
       if prefix(message) ~= prefix(first) or message.seqno ~= first.seqno + count then break end
       count = count + 1
     end
-    local text = first.text:gsub(", 0 B$", "") -- Most control messages have no body.
+    local text = message_text(first, decoded[index])
     entries[#entries + 1] = count == 1 and text or ("%s%d..%d (%d messages)"):format(
       prefix(first), first.seqno, first.seqno + count - 1, count)
     index = index + count

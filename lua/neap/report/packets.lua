@@ -233,7 +233,7 @@ function Reader:encode_header(header)
     elseif type(value) ~= "number" then
       value = name == "type" and header.type_name or wire_format.value(self.names, value)
     end
-    encoded[index + 1] = value
+    encoded[index + 1] = wire_format.value_name(header, name) or value
   end
   return encoded
 end

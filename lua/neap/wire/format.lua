@@ -4,6 +4,7 @@
 -- The Wireshark dissector embeds this module, so it may not depend on LuaJIT.
 
 local C = require "neap.base.cdef"
+local value_names = require "neap.wire.value_names"
 
 local format = {}
 
@@ -137,6 +138,23 @@ local function abbreviate(text)
   return text
 end
 
+--- Returns the name of the value of an enumerated field, such as "delivery", or the names of its
+--- bits, such as "undo|layers". Returns nil if the value has no name.
+---@param header wire.Header
+---@param field string
+---@return string? name
+function format.value_name(header, field)
+  local list = (value_names[header.protocol] or {})[field] or {}
+  local number, bits = header.fields[field], ""
+  for _, entry in ipairs(list) do
+    if number == entry.value then return bits .. entry.name end
+    if list.is_bits and math.floor(number / entry.value) % 2 == 1 then
+      number, bits = number - entry.value, bits .. entry.name .. "|"
+    end
+  end
+  return bits ~= "" and bits .. number or nil
+end
+
 --- Formats a header, for example as "nakack msg seqno=5". Abbreviates long values.
 ---@param names table<string, string> member names to show instead of addresses, by address
 ---@param header wire.Header
@@ -145,7 +163,7 @@ function format.header(names, header)
   local parts = { header.name, header.label }
   for _, name in ipairs(header.order) do
     local value = header.fields[name]
-    local text = value_text(names, value)
+    local text = format.value_name(header, name) or value_text(names, value)
     if name == "type" and header.type_name then
       parts[#parts + 1] = header.type_name
     elseif value ~= nil then

@@ -11,6 +11,7 @@
 --     view_rsp      merge view response                    view
 --     report        flush report                           { installed, pending, counts, ... }
 --     order         sequencer order                        list of { rank, count }
+--     digest        state_transfer digest or end           list of { address, delivered, ... }
 --     value         bytes with the SERIALIZED flag         wire.Object
 --     object        object message                         { class, value }, or {} for null
 --     long          long message                           integer
@@ -115,6 +116,15 @@ function readers.order(bytes)
   return runs, state.used
 end
 
+-- Each sender's mode epoch (u32) and mode (u8) follow the digest; see state_write_digest().
+function readers.digest(bytes)
+  local digest, used = Field.read("digest", bytes)
+  if not digest then return nil, type(used) == "string" and used or "value" end
+  used = used + #digest * (4 + 1)
+  if used > #bytes then return nil, "length" end
+  return digest, used
+end
+
 function readers.value(bytes) return object.read(bytes, "buffer") end
 
 local function read_content(class, bytes)
@@ -182,9 +192,33 @@ function payload.kind(message)
   end
   if find_extension(message, C.NEAP_EXT_FLUSH_CONTROL, C.NEAP_FLUSH_REPORT) then return "report" end
   if find_extension(message, C.NEAP_EXT_SEQUENCER, C.NEAP_SEQUENCER_ORDER) then return "order" end
+  local has_digest = find_extension(message, C.NEAP_EXT_STATE, C.NEAP_STATE_DIGEST)
+    or find_extension(message, C.NEAP_EXT_STATE, C.NEAP_STATE_END)
+  if has_digest and #message.body > 0 then return "digest" end
   if message.flags >= SERIALIZED and message.flags % (2 * SERIALIZED) >= SERIALIZED then
     return "value"
   end
+end
+
+--- Returns the digest that a message carries in a header or in its payload, or nil.
+---@param message wire.Message
+---@return table[]? digest entries with `delivered`, `received` and, if known, `address`
+function payload.digest(message)
+  for _, header in ipairs(message.headers) do
+    if header.protocol < C.NEAP_EXT_HEADERS and header.fields.digest then
+      return header.fields.digest
+    end
+  end
+  local value = message.payload
+  if type(value) ~= "table" then return nil end
+  if message.payload_kind == "digest" then return value end
+  if classes[value.class] == "digest" then return value.value end
+  if not value.pairs then return value.digest end
+  local digest, members = {}, (value.view or value.merge_view or {}).members or {}
+  for rank, pair in ipairs(value.pairs) do
+    digest[rank] = { address = members[rank], delivered = pair.delivered, received = pair.received }
+  end
+  return digest
 end
 
 --- Decodes a whole payload. Trailing bytes are an error.

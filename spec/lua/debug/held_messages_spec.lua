@@ -30,7 +30,7 @@ describe("a held message", function()
     assert.equal("3", held[3].body)
     assert.equal(5, held[3].nakack.seqno)
     assert.truthy(tostring(held):find('  1  ann -> all  nakack msg seqno=3, tp cluster=chat '
-      .. 'flag=0  "1"', 1, true), tostring(held))
+      .. 'flag=normal  "1"', 1, true), tostring(held))
     assert.is_nil(group.new().sim:held())
   end)
 

@@ -7,6 +7,7 @@ local C = require "neap.base.cdef"
 local dissect = require "neap.wire.dissect"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
+local value_names = require "neap.wire.value_names"
 
 local generate = {}
 
@@ -94,6 +95,7 @@ function generate.modules()
     parts[#parts + 1] = ("loaders[%q] = function()\n%send\n"):format(name, source)
   end
   add_module("neap.wire.wireshark.schema", "return " .. to_source(build_schema(), "") .. "\n")
+  add_module("neap.wire.value_names", "return " .. to_source(value_names, "") .. "\n")
   for _, name in ipairs(MODULES) do
     add_module(name, assert(fs.read_file(assert(package.searchpath(name, package.path)))))
   end

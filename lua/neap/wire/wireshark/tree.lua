@@ -20,6 +20,7 @@ local reader = require "neap.wire.wireshark.reader"
 local schema = require "neap.wire.wireshark.schema"
 local scalar = require "neap.wire.wireshark.scalar"
 local format = require "neap.wire.format"
+local value_names = require "neap.wire.value_names"
 local offload = require "neap.wire.offload"
 local sealed = require "neap.wire.sealed"
 
@@ -86,14 +87,22 @@ local function field_name(header_name, is_extension, name)
   return ("neap.%s%s.%s"):format(header_name, is_extension and ".own" or "", name)
 end
 
+-- Returns the names of a field's values by number, or nil.
+local function names_by_value(layout, field)
+  local list, names = (value_names[layout.protocol] or {})[field.name], {}
+  if not list then return field.name == "type" and layout.type_names or nil end
+  for _, entry in ipairs(list) do names[entry.value] = entry.name end
+  return not list.is_bits and names or nil
+end
+
 local function register_field(layout, is_extension, field)
   local abbr, kind = field_name(layout.name, is_extension, field.name), number_fields[field.type]
   local key = abbr .. " " .. (kind or field.type)
   if header_fields[key] then return header_fields[key] end
   local proto_field
   if kind then
-    local value_names = field.name == "type" and layout.type_names or nil
-    proto_field = ProtoField[kind](abbr, field.name, base.DEC, value_names, nil, field.doc)
+    local names = names_by_value(layout, field)
+    proto_field = ProtoField[kind](abbr, field.name, base.DEC, names, nil, field.doc)
   elseif field.type == "flag" then
     proto_field = ProtoField.bool(abbr, field.name, base.NONE, nil, nil, field.doc)
   else
