@@ -147,7 +147,20 @@ local function digest(self, kind, request_id)
     request_id)
 end
 
+local restrictions = setmetatable({}, { __mode = "k" }) -- See State.restrict.
+
+--- Limits a "state_request" handler to some requesters. The others are told that there is none.
+---@param handler function
+---@param is_allowed fun(address: string): boolean may yield
+function State.restrict(handler, is_allowed) restrictions[handler] = is_allowed end
+
 local function serve(self, session, handler)
+  local is_allowed = not restrictions[handler] or restrictions[handler](session.requester)
+  if self.private.closed or session.stopped then return end
+  if not is_allowed then
+    self:send_event("state_stop", session.request_id, State.no_handler_reason(self.channel.name))
+    return
+  end
   if digest(self, "state_read_begin", session.request_id) < 0 then return end
   session.reading = new_call(self, "state_request")
   local ok, result = errors.pcall(handler, new_writer(self, session))
@@ -190,7 +203,8 @@ local function on_request(self, payload)
     self:send_event("state_stop", payload.request_id, refusal)
     return
   end
-  local session = { request_id = payload.request_id, total = 0 }
+  local session = { request_id = payload.request_id, total = 0,
+    requester = payload.peer ~= nil and message.address(payload.peer) or nil }
   self.session = session
   self.world:start(serve, self, session, handler)
 end

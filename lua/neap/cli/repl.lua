@@ -2,26 +2,17 @@
 -- for a running process (--attach).
 
 local Snapshot = require "neap.why.snapshot"
+local application = require "neap.repl.application"
 local commands = require "neap.repl.commands"
 local core = require "neap.core"
 local reader = require "neap.repl.reader"
 local session = require "neap.repl.session"
-local show = require "neap.repl.show"
 
 local repl = {}
 
 -- Piped input is not read until the member has joined or this many nanoseconds have passed.
 local JOIN_TIMEOUT = 10e9
 local HINT_INTERVAL = 200e6 -- Nanoseconds between checks for other groups.
-
--- Returns channel handlers that print events above the line being edited.
-local function handlers(self, name)
-  return {
-    message = function(msg) self.notify(show.message(name, msg.from, msg.body)) end,
-    view = function(view) self.notify(show.view(name, view)) end,
-    warning = function(warning) self.notify(show.warning(name, warning.text)) end,
-  }
-end
 
 local function new_session(world, sim)
   return session.new { world = world, sim = sim, print = reader.print, colour = reader.colour() }
@@ -75,8 +66,10 @@ local function run_live(options)
   commands.register(self)
   neap.repl_world = world
   local name = options.name or "me"
-  local channel, code, detail = require("neap.channel").open(world, options.group,
-    { stack = options.stack, name = name, on = handlers(self, name) })
+  local channel, code, detail = application.join(self, name, function(on)
+    return require("neap.channel").open(world, options.group,
+      { stack = options.stack, name = name, on = on })
+  end)
   if not channel then
     return 1, ("cannot join group '%s': %s: %s"):format(options.group, code, tostring(detail))
   end

@@ -248,6 +248,11 @@ function show.view(name, view)
     .. format.view_parts(view)
 end
 
+--- Formats the line that announces a state installed at the member `name`.
+function show.state(name, state)
+  return ("%s   state { %s }"):format(name, format.printable(state))
+end
+
 --- Formats the line that announces a warning from the member `name`.
 function show.warning(name, text) return ("%s   warning: %s"):format(name, text) end
 

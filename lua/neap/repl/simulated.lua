@@ -3,36 +3,17 @@
 -- The run and the user's input are recorded from the start, for the command `record`.
 -- The stacks get the checkers of their guarantees, which the REPL does not list as layers.
 
+local application = require "neap.repl.application"
 local checkers = require "neap.stack.checkers"
 local commands = require "neap.repl.commands"
 local introspect = require "neap.runtime.introspect"
 local neap = require "neap.api"
 local session = require "neap.repl.session"
-local show = require "neap.repl.show"
 local stacks = require "neap.stack"
 
 local PACKET_LOG_SIZE = 4000 -- Number of recent packets available to ladder().
 -- Number of 100 ms periods to wait until every view contains all members.
 local MAX_JOIN_STEPS = 300
-
--- Returns the name of a sender. Without gms, messages identify their sender only by address.
-local function sender(self, from)
-  for _, name in ipairs(self.order) do
-    if self.members[name].address == from then return name end
-  end
-  return from
-end
-
--- Returns channel handlers that print a member's messages, views and warnings.
-local function handlers(self, name)
-  return {
-    message = function(msg)
-      self.notify(show.message(name, sender(self, msg.from), msg.body))
-    end,
-    view = function(view) self.notify(show.view(name, view)) end,
-    warning = function(warning) self.notify(show.warning(name, warning.text)) end,
-  }
-end
 
 -- Without membership, there is nothing to wait for, and the user sees the protocol from its start.
 local function all_joined(self)
@@ -58,9 +39,7 @@ local function form_group(self)
     run_and_check(self, "100ms")
   end
   run_and_check(self, 0)
-  for _, name in ipairs(self.order) do
-    self.members[name]:on("view", handlers(self, name).view)
-  end
+  self.is_forming = false
 end
 
 --- Creates a simulation and its session, and runs until all members have joined.
@@ -79,10 +58,13 @@ return function(options)
   self.join = function(name)
     local stack = options.stack or "lan"
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
-    return sim:join(options.group or "chat", { stack = stack, name = name,
-      with = stacks.with_voters(stack, nil, nodes), on = handlers(self, name) })
+    return application.join(self, name, function(on)
+      return sim:join(options.group or "chat", { stack = stack, name = name,
+        with = stacks.with_voters(stack, nil, nodes), on = on })
+    end)
   end
   self.env.sim = sim
+  self.is_forming = true -- Views are not printed meanwhile.
   commands.register(self)
   for _, name in ipairs(nodes) do
     local channel, code, detail = self.join(name)
@@ -90,7 +72,6 @@ return function(options)
       sim:close()
       return nil, ("member '%s' cannot join: %s: %s"):format(name, code, tostring(detail))
     end
-    channel:on("view", function() end) -- Do not print views while the group is forming.
   end
   self.names() -- Updates self.members and self.order.
   form_group(self)

@@ -1,0 +1,71 @@
+-- The application that the members of `neap repl` run. It prints what a member receives, and has a
+-- state to transfer: a text that lists the latest multicasts, such as "ann: hello, bob: hi".
+
+local Rpc = require "neap.channel.rpc"
+local State = require "neap.channel.state"
+local show = require "neap.repl.show"
+
+local application = {}
+
+local MAX_STATE_BYTES = 200 -- A state is printed whole, so it should fit in a few lines.
+local IS_REPL = "is_repl" -- An inspection query that only a REPL answers with true.
+
+-- Returns the name of a sender. Without gms, messages identify their sender only by address.
+local function sender_name(session, from)
+  for _, name in ipairs(session.order) do
+    if session.members[name].address == from then return name end
+  end
+  return from
+end
+
+local function shorten(state)
+  return #state > MAX_STATE_BYTES and "..." .. state:sub(#"..." - MAX_STATE_BYTES) or state
+end
+
+-- A live REPL may have joined the group of another program, which must not load the REPL's state.
+-- The question is an inspection query, because those pass a barrier and a flush.
+local function provide_only_to_repls(channel, provide)
+  local inspect = Rpc.INSPECT_SERVICE
+  channel:serve(inspect, function(query)
+    return query == IS_REPL or Rpc.default_services[inspect](channel, query)
+  end)
+  State.restrict(provide, function(requester)
+    return channel:call(requester, inspect, IS_REPL) == true
+  end)
+end
+
+--- Opens a member that runs the application.
+---@param session ReplSession
+---@param name string the member's name
+---@param open fun(on: neap.Handlers): neap.Channel?, string?, string? joins with these handlers
+---@return neap.Channel? channel
+---@return string? code
+---@return string? detail
+function application.join(session, name, open)
+  local state = ""
+  local channel, code, detail = open {
+    message = function(msg)
+      local from = sender_name(session, msg.from)
+      session.notify(show.message(name, from, msg.body))
+      if msg.to then return end
+      local separator = state == "" and "" or ", "
+      state = shorten(("%s%s%s: %s"):format(state, separator, from, show.body(msg.body)))
+    end,
+    view = function(view)
+      if not session.is_forming then session.notify(show.view(name, view)) end
+    end,
+    warning = function(warning) session.notify(show.warning(name, warning.text)) end,
+  }
+  if not channel then return nil, code, detail end
+  if not channel.state_transfer then return channel end
+  local function provide() return state end
+  channel:on("state_request", provide)
+  channel:on("state", function(fetched)
+    state = shorten(fetched)
+    session.notify(show.state(name, state))
+  end)
+  if not session.sim then provide_only_to_repls(channel, provide) end
+  return channel
+end
+
+return application
