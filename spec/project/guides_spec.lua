@@ -41,6 +41,7 @@ local PAGES = {
   ["16-protocols.md"] = { lua_blocks = 2, commands = 4 },
   ["17-consensus.md"] = { lua_blocks = 4, commands = 5, real = true },
   ["18-operating-raft.md"] = { lua_blocks = 2, commands = 20, sessions = 1, real = true },
+  ["19-mechanisms.md"] = { sessions = 4 },
   ["solutions.md"] = { sessions = 5 },
 }
 

@@ -114,7 +114,10 @@ static const struct neap_attr nakack_attrs[] = {
     .live = NEAP_NOW,
     .doc = "Announce the highest sent seqno, so that receivers detect the loss of the last "
            "message. If off, the sender announces it only when it needs acks, and receivers "
-           "otherwise rely on the `stable` layer to detect such a loss."},
+           "otherwise rely on the `stable` layer to detect such a loss. It needs acks "
+           "in ack mode, during a mode change, near a send limit, and once from each new member, "
+           "to learn that member's receive window. Its first multicast after a join is "
+           "therefore announced in any case."},
   {NEAP_PARAM, "resend_last_seqno_max_times", AT(params.resend_last_seqno_max_times),
     "announcements", 0, 0, 1000, .live = NEAP_TICK,
     .doc = "Number of times an idle sender announces its highest sent seqno in nak mode, once "

@@ -373,6 +373,29 @@ local function add_ack_or_announcement(self, packet, message)
   end
 end
 
+-- Returns the request id in the RSVP header of a message if it has this type, and otherwise nil.
+local function rsvp_id(message, type_name)
+  for _, header in ipairs(message.headers) do
+    if header.name == "rsvp" and header.type_name == type_name then return header.fields.id end
+  end
+end
+
+-- Adds the beacons and acks of a synchronous send, up to each member's first ack. The sender reuses
+-- a request id only after that.
+local function add_rsvp(self, packet, message)
+  local id = self.request_id
+  if not id or packet.sent < self.sent or packet.from == packet.to then return end
+  if rsvp_id(message, "beacon") == id and is_sender(self, message.src) then
+    if self.seen["rsvp ack " .. packet.to] then return end
+    add(self, packet.sent, packet.from,
+      ("RSVP beacon to %s, %s"):format(packet.to, outcome(packet)))
+  elseif rsvp_id(message, "response") == id and is_sender(self, message.dest) then
+    if not packet.arrives then return end
+    add_once(self, "rsvp ack " .. packet.from, packet.arrives, packet.to,
+      "received the RSVP ack from " .. packet.from)
+  end
+end
+
 local function add_stability(self, packet, message)
   local header, list = message.by_name.stable, message.payload
   if self.target.to or not header or header.type_name ~= "stability" then return end
@@ -555,7 +578,10 @@ function follow.timeline(target, source)
   for _, packet in ipairs(packets) do
     for _, message in ipairs(packet.messages) do
       local seqno = seqno_in(self, packet, message)
-      if in_range(self, seqno) then add_transmission(self, packet, message, seqno) end
+      if in_range(self, seqno) then
+        add_transmission(self, packet, message, seqno)
+        self.request_id = self.request_id or rsvp_id(message, "request")
+      end
     end
   end
   for _, packet in ipairs(packets) do
@@ -564,6 +590,7 @@ function follow.timeline(target, source)
       add_naks(self, packet, message)
       add_parity(self, packet, message)
       add_ack_or_announcement(self, packet, message)
+      add_rsvp(self, packet, message)
       add_stability(self, packet, message)
     end
   end
