@@ -652,7 +652,7 @@ NEAP_API int neap_state_refuse(struct neap_member *member, const char *reason);
 
 /** Changes a layer parameter of one running member.
  * @param member    The member to change.
- * @param attribute Layer and parameter, such as "stable.interval". `neap help LAYER` lists them.
+ * @param attribute Layer and parameter, such as "stable.interval"; see `neap help LAYER.all`.
  * @param value     The value as it is written in a stack file, such as "5s".
  * @return 0, or `NEAP_E_INVALID` if the parameter is unknown or cannot be changed at run time, or
  *   if the value is rejected. `NEAP_E_CLOSED` if the member is closed. */

@@ -7,12 +7,29 @@ local help = {}
 
 local WIDTH = 100
 
+local SUMMARY = [[
+Usage: neap <command> ...
+
+  neap repl            try a simulated group; type help() there
+  neap run app.lua     run a program
+  neap check my.lua    validate a stack file
+  neap show lan        print the parameters of a stack
+
+`neap help TOPIC` takes a name in any case, or text to search for:
+
+]]
+
 --- Runs `neap help`, which prints the help for a topic, or an overview if none is given.
 ---@param args { topic: string? }
 ---@return integer status
 ---@return string? error
 function help.main(args)
-  local usage = syntax.help(args.topic)
+  if not args.topic then
+    io.write(SUMMARY, topics.text(nil, WIDTH), "\n")
+    return 0
+  end
+  local name = args.topic:lower()
+  local usage = name == "commands" and syntax.help() or syntax.help(name)
   local text, err = topics.text(args.topic, WIDTH, usage ~= nil)
   if not usage and not text then return 1, err end
   io.write(usage or "", usage and text and "\n\n" or "", text or "", "\n")

@@ -124,22 +124,24 @@ function api.describe(name, width)
       if field.name == short then return true end
     end
   end
-  return name:find "[.:]" and describe_all(function(entry) return entry.name == name end, width)
+  local function is_exact(entry) return entry.name == name end
+  local function is_same(entry) return entry.name:lower() == name:lower() end
+  return name:find "[.:]" and (describe_all(is_exact, width) or describe_all(is_same, width))
     or describe_all(function(entry) return short_name(entry):lower() == short end, width)
     or name:find "%." and describe_all(has_field, width) or nil
 end
 
---- Describes the functions and types whose documentation contains a word, such as an option name.
----@param word string case is ignored
----@param width integer maximum line length
----@return string? text
-function api.search(word, width)
-  if not word:find "^[%a_][%w_]*$" then return nil end
-  local pattern = "%f[%w_]" .. word:lower() .. "%f[^%w_]"
-  return describe_all(function(entry)
+--- Returns the help text of each function and type, unwrapped, for a text search.
+---@return { name: string, doc: string }[]
+function api.texts()
+  local texts = {}
+  for _, entry in ipairs(api.entries()) do
     -- Skip the *Options types: their fields are shown with the function that takes them.
-    return not entry.name:find "Options$" and entry_text(entry, math.huge):lower():find(pattern)
-  end, width)
+    if not entry.name:find "Options$" then
+      table.insert(texts, { name = entry.name, doc = entry_text(entry, math.huge) })
+    end
+  end
+  return texts
 end
 
 --- Returns the unqualified names of all public functions, such as "send" for channel:send.

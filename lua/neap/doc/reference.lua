@@ -194,6 +194,11 @@ function reference.parameters(layer)
   return lists.common, lists.advanced
 end
 
+--- Returns the first sentence of an attribute's description.
+---@param attr table an element of `attrs` in doc.Layer
+---@return string
+function reference.summary(attr) return attr.doc:match "^(.-%.) " or attr.doc end
+
 --- Lists the common parameters of several layers, each with the first sentence of its description.
 ---@param names string[] layer names
 ---@return { layer: string, name: string, default: string, summary: string }[]
@@ -202,7 +207,7 @@ function reference.common_parameters(names)
   for _, name in ipairs(names) do
     for _, attr in ipairs((reference.parameters(reference.layer(name)))) do
       result[#result + 1] = { layer = name, name = attr.name, default = attr.default,
-        summary = attr.doc:match "^(.-%.) " or attr.doc }
+        summary = reference.summary(attr) }
     end
   end
   return result

@@ -255,9 +255,33 @@ for name in ([[
   protocols.SUPPORTED[name] = {}
 end
 
--- For some unsupported protocols, the one that the whole cluster could use instead. Even the
--- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
-local ALTERNATIVES = {
+--- Returns the parameter to which an attribute is converted.
+---@param protocol import.Protocol
+---@param attribute string
+---@return string|false|nil parameter false if the attribute has none, and nil if it is unknown
+function protocols.parameter(protocol, attribute)
+  for _, param in ipairs(protocol.params or {}) do
+    if param[1] == attribute then return param.as or attribute end
+  end
+  -- A conversion sets a parameter after reading the attributes that it comes from.
+  local element, was_read, found = { version = "" }, false, nil
+  element.transport = element
+  function element.read(_, name, kind, default)
+    was_read = was_read or name == attribute
+    return value.read(default, kind)
+  end
+  function element.set(_, name) found = found or was_read and name end
+  if protocol.convert then protocol.convert(element) end
+  if found then return found end
+  for name in (protocols.COMMON .. " " .. (protocol.ignored or "")):gmatch "[%w_]+" do
+    if name == attribute:match "^[^.]*" then return false end
+  end
+  if protocol.only_with and protocol.only_with[attribute] then return false end
+end
+
+--- For some unsupported protocols, the one that the whole cluster could use instead. Even the
+--- closest relatives, such as MFC_NB and MFC, have different protocol ids and ignore each other.
+protocols.ALTERNATIVES = {
   FD_ALL = "FD_ALL3", FD_ALL2 = "FD_ALL3", FD_SOCK = "FD_SOCK2", FRAG = "FRAG2", MFC_NB = "MFC",
   UFC_NB = "UFC", VERIFY_SUSPECT = "VERIFY_SUSPECT2",
   ["pbcast.STATE"] = "pbcast.STATE_TRANSFER", ["pbcast.STATE_SOCK"] = "pbcast.STATE_TRANSFER",
@@ -268,7 +292,8 @@ local ALTERNATIVES = {
 ---@param name string
 function protocols.alternative(name)
   local is_discovery = name:find "PING%d?$" or name == "TCPGOSSIP"
-  return ALTERNATIVES[name] or is_discovery and "TCPPING, dns.DNS_PING or FILE_PING" or nil
+  return protocols.ALTERNATIVES[name]
+    or is_discovery and "TCPPING, dns.DNS_PING or FILE_PING" or nil
 end
 
 --- The set of common protocols that no version of JGroups which Neap can join has any more.

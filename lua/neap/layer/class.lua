@@ -20,7 +20,7 @@ local suggest = require "neap.base.suggest"
 --- `removing` and `check`, which are documented as layer.open and so on. Callbacks must not yield.
 --- An error in one stops that member's stack and is passed to the channel's "error" handler.
 ---
---- Guarantees are separated by spaces; `neap help` lists them. A guarantee can depend on the
+--- Guarantees are separated by spaces; `neap help guarantees` lists them. One can depend on the
 --- layer's parameters: `stable(mode=nak,limit!=0)` applies only while both conditions hold. A
 --- run-time change that would leave a requirement unmet is refused.
 ---@class neap.LayerDefinition: NeapLayerCallbacks

@@ -41,7 +41,7 @@ end
 
 -- Returns an example of REPL input for a help topic of the form "layer.attribute", or else nil.
 local function example_for(topic)
-  local layer, name = topic:match "^([%w_]+)[.:]([%w_]+)$"
+  local layer, name = topic:lower():match "^([%w_]+)[.:]([%w_]+)$"
   local entry = layer and reference.layer(layer)
   if not entry then return nil end
   for _, attr in ipairs(entry.attrs) do
@@ -67,14 +67,15 @@ function guide.example(layer, attr)
 end
 
 --- Returns the reference documentation of a topic.
----@param topic string
+---@param topic? string nil for a table of the kinds of topic
+---@param names_only? boolean as for help.text
 ---@param other_topics? string[] further names to suggest for a misspelled topic
 ---@return string|nil text
 ---@return string? error if the topic is unknown
-function guide.text(topic, other_topics)
-  local text, err = help.text(topic, WIDTH, false, other_topics)
+function guide.text(topic, names_only, other_topics)
+  local text, err = help.text(topic, WIDTH, names_only, other_topics)
   if not text then return nil, err end
-  local example = example_for(topic)
+  local example = topic and example_for(topic)
   if example then text = text .. "\nExample: " .. example end
   return format.wrap(text, WIDTH, "  ")
 end

@@ -499,13 +499,16 @@ local BARE = { help = "help()", quit = "quit()", exit = "quit()" }
 -- rather than its value. Returns nil for other input and for paths into the user's own tables.
 local function path_in_help(self, text)
   local path, first_part = text:match "^%s*help%s*%(%s*(([%w_]+)[.:][%w_.:]+)%s*%)%s*$"
+  -- A name from JGroups, as in help(STABLE) or help(JGRP-1389).
+  if not path then path, first_part = text:match "^%s*help%s*%(%s*((%u[%u%d_]+)[%w-]*)%s*%)%s*$" end
   local variable = path and self.globals[first_part]
   return (variable == nil or debug.getmetatable(variable)) and path or nil
 end
 
 -- Translates shorthands such as `?nakack` and `quit` to Lua.
 local function expand_shorthand(self, text)
-  local topic = text:match "^%s*%?%s*([%w_.:]*)%s*$" or path_in_help(self, text)
+  local topic = text:match "^%s*%?%s*([%w_.:-]*)%s*$" or text:match "^%s*help +(%w[%w_.:-]*)%s*$"
+    or path_in_help(self, text)
   if topic then return topic == "" and "help()" or ("help %q"):format(topic) end
   return BARE[text:match "^%s*(%a+)%s*$"] or text
 end

@@ -19,20 +19,20 @@ end)
 
 describe("neap help", function()
   it("describes a layer's guarantees and attributes", function()
-    local text, code = neap "help nakack"
+    local text, code = neap "help nakack.all"
     assert.equal(0, code)
     has(text, "Provides: mcast_reliable mcast_fifo digest")
     has(text, "retransmission")
     has(text, "nak (nak | ack)")
   end)
 
-  it("lists about 30 common parameters first, and those of a layer before its others", function()
-    local common = neap("help"):match "Common parameters.-\nLayers "
+  it("lists about 30 common parameters, and those of a layer before its others", function()
+    local common = neap "help parameters"
     local _, count = common:gsub("\n  [%w_]+%.[%w_]+ ", "")
     assert(count >= 25 and count <= 35, count)
     assert.matches("fd_all%.timeout +8s ", common)
     assert.matches("Common parameters:.- window_bytes .-Advanced parameters:.- gap_delay ",
-      (neap "help nakack"))
+      (neap "help nakack.all"))
   end)
 
   it("marks a query and its results", function()
@@ -41,7 +41,7 @@ describe("neap help", function()
   end)
 
   it("describes a hidden parameter only when asked for it", function()
-    assert.not_matches("first_seqno", (neap "help nakack"))
+    assert.not_matches("first_seqno", (neap "help nakack.all"))
     assert.not_matches("first_seqno", (neap "show lan"))
     has(neap "help nakack.first_seqno", "nakack.first_seqno - ")
   end)
@@ -67,7 +67,7 @@ describe("neap help", function()
   it("finds a function by its name or by one of its options #slow", function()
     assert.matches("^stack:undo%b()\n  %u", (neap "help undo"))
     assert.matches("^neap%.map%(group, .*\n  Parameters:\n.*\n  Returns:\n", (neap "help neap.map"))
-    assert.matches("channel:send%(.-\n      loopback %(boolean%): ", (neap "help loopback"))
+    assert.matches("\n  channel:send +loopback %(boolean%): ", (neap "help loopback"))
     assert.equal((neap "help channel:send"), (neap "help ann:send"))
     assert.matches("^neap.Message\n", (neap "help msg.data"))
   end)
@@ -83,10 +83,11 @@ describe("neap help", function()
   end)
 
   it("shows the conditions under which a guarantee is required or broken", function()
-    local unwrapped = neap("help nakack"):gsub("\n  ", " ")
+    local unwrapped = neap("help nakack.all"):gsub("\n  ", " ")
     has(unwrapped, "Requires above: view, stable (if retransmission = nak and "
       .. "force = false), ")
-    has(neap "help dupl", "Breaks: mcast_fifo ucast_fifo total sync (if declare_breaks = true)\n")
+    has(neap "help dupl.all",
+      "Breaks: mcast_fifo ucast_fifo total sync (if declare_breaks = true)\n")
   end)
 
   it("suggests the nearest topic for an unknown one", function()
@@ -370,7 +371,7 @@ return extend("lan", { "Has an invalid rule.", before("udp", drop { when = "layr
     local text, code = neap("repl --nodes ann", "drop\nhelp\nquit\nann.name\n")
     assert.equal(0, code)
     has(text, "drop { layer = \"nakack\", seqno = 5, times = 1 }\n    drop messages that match")
-    has(text, "pending()")
+    has(text, "Type Lua expressions")
     assert(not text:find("function: ", 1, true) and not text:find("\nann\n", 1, true), text)
   end)
 

@@ -136,12 +136,12 @@ describe("the REPL at a terminal #real", function()
 
   it("prints grouped help within 80 columns", function()
     for _, line in ipairs { "help()", "help 'nakack'", "help(bob.nakack)", "bob.nakack",
-      "help 'stable.interval'", "help 'view'" } do
+      "help 'stable.interval'", "help 'view'", "?commands", "?nakack.all" } do
       local text = t:eval(line)
       assert(#text > 100, text)
       for row in text:gmatch "[^\n]+" do assert(#row <= 80, row) end
     end
-    has(t:eval "help()", "\nInject faults\n\n  drop {")
+    has(t:eval "help 'commands'", "\nInject faults\n\n  drop {")
     has(t:eval "help 'stable.interval'", "Example: ann.stable.interval = \"20s\"")
     has(t:eval "?stable.interval", "Default: 20s. Values: 0 or 1ms .. 24h")
     for _, line in ipairs { "help(stable.interval)", "help(bob.stable.interval)",

@@ -2,7 +2,7 @@
 --
 -- Each other file in this directory returns a group of commands:
 --
---     title       the group's heading in help()
+--     title       the group's heading in help "commands"
 --     usage       a list of { name, synopsis, description }; a command may have several entries
 --     register    function(session, define); calls define(name, f) for each command
 --     simulated   true if the commands need a simulation; may also be set on one usage entry
@@ -23,7 +23,7 @@ local show = require "neap.repl.show"
 
 local commands = {}
 
--- The groups of REPL commands, in the order in which help() lists them.
+-- The groups of REPL commands, in the order in which help lists them.
 local GROUPS = {
   require "neap.repl.commands.inspect",
   require "neap.repl.commands.why",
@@ -56,6 +56,19 @@ Type Lua expressions or statements. Each member is a variable that holds its
 channel; the examples use ann and bob. Tab completes names, Ctrl-R searches the
 history and Ctrl-C interrupts.]]
 
+-- The input that help() shows, in the form of a group.
+local FIRST_STEPS = {
+  usage = {
+    { "send", "ann:send \"hello\"", "multicast a message" },
+    { "run", "run \"30ms\"", "advance simulated time", simulated = true },
+    { "stack", "stack(ann)", "list the layers; ann.nakack shows one" },
+    { "set", "ann.stable.interval = \"5s\"", "change a parameter" },
+    { "drop", "drop { to = \"bob\" }", "lose messages, until clear()" },
+    { "ladder", "ladder()", "draw recent packets" },
+    { "why", "why()", "show what is stuck, and the cause" },
+  },
+}
+
 commands.groups = { GENERAL, unpack(GROUPS) }
 
 -- Returns the help entries of a command group. Omits simulation-only commands in a live session.
@@ -77,7 +90,7 @@ end
 
 --- Lists the commands that are available in a session.
 ---@param session ReplSession
----@return string[] names in the order of help()
+---@return string[] names in the order of help "commands"
 function commands.names(session)
   local names, seen = {}, {}
   for _, entry in ipairs(all_usage(session)) do
@@ -94,7 +107,13 @@ local function format_usage(entries)
 end
 
 local function overview(session)
-  local parts = { INTRODUCTION }
+  return table.concat({ INTRODUCTION, format_usage(group_usage(session, FIRST_STEPS)),
+    "help \"TOPIC\" or ?TOPIC takes a name in any case, or text to search for:", (guide.text()) },
+    "\n\n")
+end
+
+local function list_commands(session)
+  local parts = {}
   for _, group in ipairs(commands.groups) do
     local entries = group_usage(session, group)
     if entries[1] then parts[#parts + 1] = group.title .. "\n\n" .. format_usage(entries) end
@@ -110,9 +129,10 @@ local function find_usage(entries, name)
   return found
 end
 
--- Converts the argument of help() to a topic name. Accepts a string, a layer or a command.
+-- Converts the argument of help() to a topic name. Accepts a string, the number of a JGroups issue,
+-- a layer or a command.
 local function topic_of(topic)
-  if type(topic) == "string" then return topic end
+  if type(topic) == "string" or type(topic) == "number" then return tostring(topic) end
   local name = type(topic) == "table" and guide.name_of(topic)
   return name or errors.raise("help: expected a topic such as \"nakack\", got %s", type(topic))
 end
@@ -124,10 +144,12 @@ local function help_for(session, topic)
   topic = topic_of(topic)
   local member, part = topic:match "^([%w_]+)[.:](.+)$"
   if session.members[member] then topic = part:gsub("^stack%.", "") end
-  local entries = find_usage(all_usage(session), topic)
+  local name = topic:lower()
+  if name == "commands" then return list_commands(session) end
+  local entries = find_usage(all_usage(session), name)
   -- A subcommand such as stop.when must not be looked up as layer.attribute.
-  if entries[1] and entries[1][1] ~= topic then return format_usage(entries) end
-  local text, err = guide.text(topic, commands.names(session))
+  if entries[1] and entries[1][1] ~= name then return format_usage(entries) end
+  local text, err = guide.text(topic, #entries > 0, commands.names(session))
   if #entries > 0 then return format_usage(entries) .. (text and "\n\n" .. text or "") end
   if text then return text end
   errors.raise("%s", err)
