@@ -67,8 +67,8 @@ static void check_settings(
     format_location(spec, setting->line ? setting->line : layer->line, location);
     const struct neap_attr *attr = neap_attr_find(layer->class, setting->attr);
     if (!attr || attr->kind != NEAP_PARAM) {
-      neap_attr_unknown(
-        layer->class, neap_layer_spec_name(layer), setting->attr, reason, sizeof reason);
+      neap_attr_unknown(layer->class, neap_layer_spec_name(layer), setting->attr, setting->text,
+        reason, sizeof reason);
       report_problem(report, "%s: %s", location, reason);
     } else if (neap_setting_parse(attr, setting, &value, reason, sizeof reason) < 0) {
       report_problem(

@@ -78,20 +78,48 @@ static const struct neap_attr *find_by_choice(const struct neap_class *class, co
   return NULL;
 }
 
-void neap_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size)
+/* Returns true if `name` is a parameter that can be set to `text`. */
+static bool accepts(const struct neap_class *class, const char *name, const char *text)
 {
+  struct neap_value value;
+  char unused[NEAP_NAME_MAX];
+  return neap_attr_parse(neap_attr_find(class, name), text, &value, unused, sizeof unused) == 0;
+}
+
+/* Appends the names of the first few parameters, and where to find the others. */
+static void append_parameters(struct neap_text *text, const struct neap_class *class)
+{
+  enum { MAX_LISTED = 8 }; /* About one line. */
+  unsigned count = 0;
+  for (const struct neap_attr *a = class->attrs; a && a->kind != NEAP_END; a++) {
+    if (a->kind != NEAP_PARAM || a->visibility == NEAP_HIDDEN) continue;
+    if (count < MAX_LISTED) neap_text_add(text, "%s %s", count ? "," : "; it has", a->name);
+    count++;
+  }
+  if (!count) neap_text_add(text, "; it needs none");
+  if (count > MAX_LISTED) neap_text_add(text, " and more (see `neap help %s`)", class->name);
+}
+
+void neap_attr_unknown(const struct neap_class *class, const char *layer, const char *name,
+  const char *value, char *reason, size_t size)
+{
+  struct neap_text text = neap_text_of(reason, size);
+  if (neap_attr_find(class, name)) {
+    neap_text_add(&text, "%s.%s is a read-only metric and cannot be set", layer, name);
+    return;
+  }
   const char *nearest = neap_attr_nearest(class, name);
-  const struct neap_attr *with_choice = find_by_choice(class, name);
-  if (neap_attr_find(class, name))
-    snprintf(reason, size, "%s.%s is a read-only metric and cannot be set", layer, name);
-  else if (with_choice)
-    snprintf(reason, size, "%s has no parameter '%s' (did you mean %s = \"%s\"?)", layer, name,
-      with_choice->name, name);
+  const struct neap_attr *by_name = find_by_choice(class, name);
+  const struct neap_attr *by_value = value ? find_by_choice(class, value) : NULL;
+  neap_text_add(&text, "%s has no parameter '%s'", layer, name);
+  if (by_name)
+    neap_text_add(&text, " (did you mean %s = \"%s\"?)", by_name->name, name);
+  else if (by_value && !(nearest && accepts(class, nearest, value)))
+    neap_text_add(&text, " (did you mean %s = \"%s\"?)", by_value->name, value);
   else if (nearest)
-    snprintf(reason, size, "%s has no parameter '%s' (did you mean '%s'?)", layer, name, nearest);
+    neap_text_add(&text, " (did you mean '%s'?)", nearest);
   else
-    snprintf(reason, size, "%s has no parameter '%s'", layer, name);
+    append_parameters(&text, class);
 }
 
 struct neap_value neap_attr_default(const struct neap_attr *attr)

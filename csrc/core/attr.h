@@ -74,6 +74,7 @@ struct neap_attr {
   /* NEAP_GAUGE in "ns": the field is a struct neap_histogram (base/histogram.h). The value is its
    * moving average, and the Prometheus text has the whole histogram. */
   bool is_histogram;
+  bool is_list; /* NEAP_TEXT: items separated by commas. A stack file may give them as a table. */
 };
 
 /* The value of an attribute. `type` selects the field that is valid. */
@@ -93,9 +94,10 @@ NEAP_EXPORT const struct neap_attr *neap_attr_find(
 const char *neap_attr_nearest(const struct neap_class *class, const char *name);
 
 /* Writes an error message to `reason` after an attempt to set `name`. The message says either that
- * `name` is a read-only metric, or that the layer has no such parameter. */
-NEAP_EXPORT void neap_attr_unknown(
-  const struct neap_class *class, const char *layer, const char *name, char *reason, size_t size);
+ * `name` is a read-only metric, or that the layer has no such parameter. `value` is the text
+ * that was to be set, or NULL; it helps to suggest the parameter that was meant. */
+NEAP_EXPORT void neap_attr_unknown(const struct neap_class *class, const char *layer,
+  const char *name, const char *value, char *reason, size_t size);
 
 /* Returns the attribute's default value. */
 struct neap_value neap_attr_default(const struct neap_attr *attr);

@@ -223,7 +223,7 @@ static bool find_attr(const struct settings *s, struct neap_slice name, struct n
   if (!problems) return false;
   const char *separator = problems->len ? "\n" : "";
   if (change->layer) {
-    neap_attr_unknown(change->layer->class, layer, attr, reason, sizeof reason);
+    neap_attr_unknown(change->layer->class, layer, attr, NULL, reason, sizeof reason);
     neap_text_add(problems, "%s%s", separator, reason);
   } else {
     neap_text_add(problems, "%sthe stack has no layer called '%s'", separator, layer);

@@ -42,8 +42,8 @@ local function plan(channel, layer_name, name, given)
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
-    C.neap_attr_unknown(layer.class, layer_name, tostring(name), error_text,
-      ffi.sizeof(error_text))
+    C.neap_attr_unknown(layer.class, layer_name, tostring(name),
+      type(given) == "string" and given or nil, error_text, ffi.sizeof(error_text))
     return nil, ffi.string(error_text)
   end
   name = ffi.string(attr.name)
