@@ -33,11 +33,13 @@ struct neap_guarantee neap_guarantees[NEAP_GUARANTEES_MAX + 1] = {
   {"causal", "a multicast is delivered after those that its sender had sent or delivered before"},
   {"ordered", "callbacks run one at a time, in the order in which the stack delivers"},
   {"consensus", "multicasts form one durable log, even in partitions and across restarts"},
+  {"barrier", "delivery can be paused while a state is transferred"},
   {"state", "a joining member can fetch the application state"},
   {"settings", "parameters can be changed atomically on all members"},
   {"merge", "subgroups merge after a network partition heals"},
   {"filter", "some of the application's messages are dropped on purpose"},
   {"sealed", "without a key, packets cannot be read, forged or replayed"},
+  {"open_multicast", "multicasts also reach non-members; without it, replace ping with tcpping"},
   {"jgroups5", "JGroups 5 can parse all traffic; its members must also have the same protocols"},
 };
 

@@ -388,6 +388,7 @@ const struct neap_class neap_barrier = {
   /* A view would overtake the buffered multicasts of the previous one, and state_transfer looks for
    * the barrier below itself. */
   .conflicts = "sync state",
+  .provides = "barrier",
   .size = sizeof(struct barrier),
   .peer_size = sizeof(struct peer),
   .peer_gone = barrier_peer_gone,

@@ -218,7 +218,7 @@ struct discovery {
 
 /* The members of struct neap_class that all discovery layers have in common. */
 #define DISCOVERY_CLASS                                                                            \
-  .requires = "multicast unicast", .conflicts = "mcast_reliable", .provides = "discovery",         \
+  .conflicts = "mcast_reliable", .provides = "discovery",                                          \
   .peer_size = sizeof(struct discovery_peer), .ops = discovery_ops,                                \
   .readonly = "list_members status", .up = discovery_up,                                           \
   .bypass = NEAP_BYPASS_UP_MCAST | NEAP_BYPASS_UP_UCAST, .event = discovery_event,                 \

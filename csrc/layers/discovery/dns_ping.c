@@ -41,8 +41,8 @@ static const char *validate_server(const char *text)
 #define AT(member) offsetof(struct dns_ping, member)
 static const struct neap_attr dns_ping_attrs[] = {
   {NEAP_PARAM, "dns_query", AT(h.list), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = discovery_validate_hosts, .required = true, .visibility = NEAP_COMMON,
-    .doc = "Comma-separated names to look up. Required."},
+    .validate_text = discovery_validate_hosts, .is_list = true, .required = true,
+    .visibility = NEAP_COMMON, .doc = "Comma-separated names to look up. Required."},
   {NEAP_PARAM, "dns_record_type", AT(record_type), "", RECORD_A, .type = NEAP_CHOICE,
     .choices = "A AAAA SRV",
     .doc = "Type of the records. With an IPv6 transport, `A` means the same as `AAAA`."},
@@ -72,6 +72,7 @@ static int dns_ping_open(struct neap_layer *layer, struct neap_error *err)
 const struct neap_class neap_dns_ping = {
   .name = "dns_ping",
   .doc = "Discovers members by asking the hosts that DNS lists under a name.",
+  .requires = "multicast unicast",
   .size = sizeof(struct dns_ping),
   .headers = dns_ping_headers,
   .attrs = dns_ping_attrs,

@@ -306,6 +306,7 @@ static int file_ping_open(struct neap_layer *layer, struct neap_error *err)
 const struct neap_class neap_file_ping = {
   .name = "file_ping",
   .doc = "Discovers members through files in a shared directory.",
+  .requires = "multicast unicast",
   .size = sizeof(struct file_ping),
   .headers = file_ping_headers,
   .attrs = file_ping_attrs,

@@ -209,6 +209,7 @@ static int mping_open(struct neap_layer *layer, struct neap_error *err)
 const struct neap_class neap_mping = {
   .name = "mping",
   .doc = "Discovers members by IP multicast, while all other traffic uses the transport.",
+  .requires = "multicast unicast",
   .size = sizeof(struct mping),
   .headers = mping_headers,
   .attrs = mping_attrs,

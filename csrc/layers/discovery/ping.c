@@ -18,6 +18,7 @@ static int ping_open(struct neap_layer *layer, struct neap_error *err)
 const struct neap_class neap_ping = {
   .name = "ping",
   .doc = "Discovers members, their names and their physical addresses by multicast.",
+  .requires = "multicast unicast open_multicast",
   .size = sizeof(struct discovery),
   .headers = ping_headers,
   .attrs = ping_attrs,

@@ -14,7 +14,7 @@ static const struct neap_header tcpping_headers[] = {
 #define AT(member) offsetof(struct discovery_hosts, member)
 static const struct neap_attr tcpping_attrs[] = {
   {NEAP_PARAM, "initial_hosts", AT(list), "", .type = NEAP_TEXT, .text = "",
-    .validate_text = discovery_validate_hosts, .visibility = NEAP_COMMON,
+    .validate_text = discovery_validate_hosts, .is_list = true, .visibility = NEAP_COMMON,
     .doc = "Comma-separated names or addresses of hosts that may run members, each as `host`, "
            "`host:port` or `host[port]`. The default port is the transport's `bind_port`."},
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 1, 0, DISCOVERY_MAX_PORT_RANGE,
@@ -35,6 +35,7 @@ static int tcpping_open(struct neap_layer *layer, struct neap_error *err)
 const struct neap_class neap_tcpping = {
   .name = "tcpping",
   .doc = "Discovers members by asking a list of hosts.",
+  .requires = "multicast unicast",
   .size = sizeof(struct discovery_hosts),
   .headers = tcpping_headers,
   .attrs = tcpping_attrs,

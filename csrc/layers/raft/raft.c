@@ -31,7 +31,7 @@ static const struct neap_header raft_headers[] = {
 #define AT(member) offsetof(struct raft, member)
 static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "voters", AT(voters_text), "", .type = NEAP_TEXT, .text = "",
-    .visibility = NEAP_COMMON, .validate_text = raft_voters_validate,
+    .visibility = NEAP_COMMON, .validate_text = raft_voters_validate, .is_list = true,
     .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
            "found the cluster once all of them run. Other members are learners. If empty, this "
            "member is the only voter. Three voters survive the failure of one, and five that of "

@@ -623,7 +623,8 @@ static const struct neap_op state_transfer_ops[] = {
 const struct neap_class neap_state_transfer = {
   .name = "state_transfer",
   .doc = "Transfers the application state between members while the group keeps sending.",
-  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view sync(mode=flush)",
+  .requires = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo digest view sync(mode=flush) "
+              "barrier(mode=barrier)",
   .conflicts = "total(mode!=flush)",
   .provides = "state",
   .size = sizeof(struct instance),

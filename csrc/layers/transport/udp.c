@@ -342,7 +342,7 @@ static const struct neap_op udp_ops[] = {
 const struct neap_class neap_udp = {
   .name = "udp",
   .doc = "Sends messages over UDP and IP multicast, without reliability or ordering.",
-  .provides = "unicast multicast jgroups5",
+  .provides = "unicast multicast open_multicast(multicast=true) jgroups5",
   .size = sizeof(struct udp),
   .peer_size = sizeof(struct neap_addr_entry),
   .peer_gone = neap_transport_peer_gone,

@@ -286,20 +286,17 @@ describe("state request", function()
     c:check(ALL)
   end)
 
-  it("is refused in barrier mode if either side has no barrier layer", function()
+  it("is refused in barrier mode if the provider has no barrier layer", function()
     local path = build.write("no_barrier.lua",
       'return extend("spec/support/fixtures/checked_state.lua", '
       .. '{ "No barrier.", remove "barrier" })')
-    for _, side in ipairs { "ann", "cho" } do
-      local c = counters.new { names = ALL, with = { state_transfer = { mode = "barrier" } },
-        stacks = { [side] = path } }
-      c:start_sender("bob", 50, "2ms")
-      local result = fetch(c, "cho", { from = "ann" })
-      assert.equal("refused", result.code)
-      local role = side == "ann" and "provider" or "requester"
-      assert.matches(role .. "'s barrier layer is missing", result.detail)
-      c:check(ALL)
-    end
+    local c = counters.new { names = ALL, stacks = { ann = path } }
+    c.members.cho.state_transfer.mode = "barrier"
+    c:start_sender("bob", 50, "2ms")
+    local result = fetch(c, "cho", { from = "ann" })
+    assert.equal("refused", result.code)
+    assert.matches("provider's barrier layer is missing", result.detail)
+    c:check(ALL)
   end)
 
   it("goes to the next member after a refusal, and fails if all refuse", function()

@@ -8,6 +8,7 @@ local why = require "neap.why"
 local function unicast_stack(seeds, lifetime)
   local source = neap.layer "fixed_seeds" {
     doc = "Gives the transport a fixed list of seeds.",
+    provides = "open_multicast",
     open = function(self)
       for _, addr in ipairs(seeds) do
         self:event_down("add_seed", { addr = addr, lifetime = lifetime or "0s" })

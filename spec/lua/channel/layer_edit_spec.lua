@@ -481,13 +481,18 @@ describe("changing layers during a state transfer", function()
   end)
 
   it("aborts the transfer, and loses or repeats nothing, if one is the closed barrier", function()
+    local aborts
     local result = transfer(3, "barrier", function(members)
       local bob = members.bob
+      aborts = bob.state_transfer.aborts
       if bob.barrier and bob.state_transfer.buffered > 0 then
+        assert.matches("requires 'barrier'", (select(3, bob.stack:remove "barrier")))
+        bob.state_transfer.mode = "applied" -- The transfer in progress keeps its mode.
         assert(bob.stack:remove "barrier")
       end
     end)
-    assert.is_string(result.code)
+    assert.equal(1, aborts)
+    assert.is_truthy(result.ok) -- The next attempt needs no barrier.
   end)
 end)
 
