@@ -61,6 +61,15 @@ local function layer_of(op, given)
   return given.settings and given or stacks.layer(given.class, {})
 end
 
+-- Like layer_of, for a layer that the application names.
+local function new_layer(channel, op, given)
+  local layer = layer_of(op, given)
+  local stack_dir = introspect.description(channel).directory or false
+  local problem = classes.check_hides_no_file(layer.class, stack_dir)
+  if problem then errors.raise("%s: %s", op, problem) end
+  return layer
+end
+
 local function check_options(op, options)
   options = Options.check(op, options, op == "insert" and INSERT_OPTIONS or OPTIONS)
   reconfig.check_options(op, { all = options.all, timeout = options.timeout, wait = options.wait })
@@ -94,7 +103,7 @@ end
 --- Implements stack:insert, which documents the parameters and results.
 function layer_edit.insert(channel, layer, options)
   options = check_options("insert", options)
-  layer = layer_of("insert", layer)
+  layer = new_layer(channel, "insert", layer)
   if (options.above == nil) == (options.below == nil) then
     errors.raise "insert: give exactly one of the options 'above' and 'below'"
   end
@@ -109,7 +118,7 @@ end
 
 --- Implements stack:replace, which documents the parameters and results.
 function layer_edit.replace(channel, name, layer, options)
-  local edit = layer_edit.new("replace", name, false, layer_of("replace", layer))
+  local edit = layer_edit.new("replace", name, false, new_layer(channel, "replace", layer))
   return submit(channel, edit, check_options("replace", options))
 end
 

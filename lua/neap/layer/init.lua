@@ -483,13 +483,18 @@ end
 ---       end,
 ---     }
 ---@api neap.layer
----@param name string A letter followed by letters, digits or underscores.
+---@param name string A letter followed by letters, digits or underscores. It must not be the name
+---  of a built-in layer.
 ---@return fun(definition:neap.LayerDefinition) define Returns the layer's constructor, which is
 ---  used in a stack like a built-in layer: `third {}`.
 function layer.define(name)
   if type(name) ~= "string" or not name:match "^[%a][%w_]*$" then
     errors.raise("neap.layer: the name must be an identifier that starts with a letter, got '%s'",
       tostring(name))
+  end
+  if classes.is_built_in(name) then
+    errors.raise("neap.layer: '%s' is the name of a built-in layer; choose another, such as my_%s",
+      name, name)
   end
   local where = errors.where()
   local source = debug.getinfo(2, "S").source
@@ -499,7 +504,8 @@ function layer.define(name)
     class.factory = new_factory(class)
     classes.add(class)
     return setmetatable({ name = name, class = class }, {
-      __call = function(_, settings) return stack.layer(class, settings) end,
+      __call = function(_, ...) return stack.layer(class, ...) end,
+      __newindex = stack.reject_assignment,
       __tostring = function() return "layer " .. name end,
     })
   end

@@ -2,7 +2,8 @@
 --
 -- The built-in C layers are registered at startup, and those in neap/layers/ on first use. For any
 -- other name, NAME.lua and NAME.so are searched for in the directory of the stack file, then in
--- the colon-separated directories of NEAP_LAYERS, then in the working directory.
+-- the colon-separated directories of NEAP_LAYERS, then in the working directory. A layer in
+-- such a file that is hidden by another of the same name is an error.
 --
 -- Load errors name the layer's file. The caller adds the line of the stack file that uses it.
 
@@ -11,7 +12,9 @@ local World = require "neap.runtime.world"
 local bit = require "bit"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
+local scan = require "neap.stack.scan"
 local suggest = require "neap.base.suggest"
 local user_headers = require "neap.wire.user_headers"
 
@@ -104,6 +107,14 @@ function classes.is_users(class)
   return source and source:sub(1, #errors.source_prefix) ~= errors.source_prefix
 end
 
+--- Tests whether a name is that of a layer that is compiled into Neap.
+---@param name string
+---@return boolean
+function classes.is_built_in(name)
+  local class = by_name[name]
+  return class ~= nil and not class.file and not class.source
+end
+
 -- Names of stack methods and stack file functions, which a plug-in must not shadow.
 local RESERVED = "set undo layers metrics applied journal effect insert remove diff apply save "
   .. "stack extend env find_address before after replace over_tcp encrypted plugin"
@@ -184,6 +195,8 @@ local function search_path(stack_dir)
   return list
 end
 
+local found_in = setmetatable({}, { __mode = "k" }) -- The real path of each class of find_file.
+
 --- Searches for NAME.lua or NAME.so and loads it. Raises an error if the file is invalid.
 ---@param name string
 ---@param stack_dir? string|false directory of the stack file, ending in "/", or ""; false if there
@@ -193,14 +206,43 @@ end
 function classes.find_file(name, stack_dir)
   if not name:match "^[%a][%w_]*$" then return nil end
   for _, dir in ipairs(search_path(stack_dir)) do
-    if readable(dir .. name .. ".lua") then return load_lua(dir .. name .. ".lua", name) end
-    if readable(dir .. name .. ".so") then
-      local class = classes.plugin(dir .. name .. ".so")
-      if class.name == name then return class end
-      raise("%s%s.so defines layer '%s', expected '%s'%s", dir, name, class.name, name,
-        suggest.nearest(name, class.name))
+    local path = dir .. name .. (readable(dir .. name .. ".lua") and ".lua" or ".so")
+    if readable(path) then
+      local class = path:find "%.so$" and classes.plugin(path) or load_lua(path, name)
+      if class.name ~= name then
+        raise("%s defines layer '%s', expected '%s'%s", path, class.name, name,
+          suggest.nearest(name, class.name))
+      end
+      found_in[class] = fs.real_path(path)
+      return class
     end
   end
+end
+
+-- Returns the path and contents of the first file that defines the layer `name`. No file is run,
+-- because raft.lua may as well be a script or a stack file.
+local function find_definition(name, stack_dir)
+  for _, dir in ipairs(search_path(stack_dir)) do
+    local stem = dir .. name
+    local text = fs.read_file(stem .. ".lua")
+    if text and scan.defines_layer(text, name) then return stem .. ".lua", text end
+    local binary = fs.read_file(stem .. ".so")
+    if binary and binary:find("neap_plugin", 1, true) then return stem .. ".so", binary end
+  end
+end
+
+--- Checks that a class which is built in, or was found for another stack, hides no layer file.
+---@param class LayerClass
+---@param stack_dir string|false as for classes.find_file
+---@return string|nil problem
+function classes.check_hides_no_file(class, stack_dir)
+  local own_path = found_in[class]
+  if classes.is_users(class) and not own_path then return nil end -- The program has chosen it.
+  local path, contents = find_definition(class.name, stack_dir)
+  if not path or contents == class.text then return nil end
+  if own_path and contents == fs.read_file(own_path) then return nil end
+  return ("%s is hidden by the layer '%s' that is defined by %s; rename the file and its layer, "
+    .. "for example to my_%s"):format(path, class.name, own_path or "Neap itself", class.name)
 end
 
 return classes

@@ -19,6 +19,7 @@ local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
 local netif = require "neap.base.netif"
+local scan = require "neap.stack.scan"
 local suggest = require "neap.base.suggest"
 
 local stack = {}
@@ -34,10 +35,31 @@ local LOCATION_MARK = native.LOCATION_MARK
 ---@field layers table[] From top to bottom, each `{ name, class, at, settings }`. A setting is
 ---  `{ name, value, at }`, where `at` is the "file:line" that defined it.
 local Description = {}
-Description.__index = Description
 
 -- A description also says where it comes from: `source` is the name, path or function that was
--- evaluated, and `base` is the description that it extends or overrides.
+-- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
+-- application's stack file. `last_change` is `{ at, layers, previous }`, with the layers as they
+-- were before that change. A field that may be nil must be listed here.
+local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
+  "hidden", "is_override" }
+
+function Description.__newindex(description, key, value)
+  if not OPTIONAL_FIELDS[key] then
+    errors.raise("cannot assign to '%s' of a stack; write extend(base, { layer { name = value } })",
+      tostring(key))
+  end
+  rawset(description, key, value)
+end
+
+function Description.__index(description, key)
+  if OPTIONAL_FIELDS[key] then return nil end
+  for _, layer in ipairs(description.layers) do
+    if layer.name == key then
+      errors.raise("a stack has no field '%s'; to change that layer, write "
+        .. "extend(base, { %s { name = value } })", key, key)
+    end
+  end
+end
 
 -- ---- Values of the host ----
 
@@ -87,10 +109,103 @@ local function raise_all(problems, subject)
   error(("%s has %d problems:\n  %s"):format(subject, #problems, table.concat(problems, "\n  ")), 0)
 end
 
+-- ---- Unused values ----
+
+-- While a stack file runs: its `file`, and `{ value, what, at }` for each layer, edit and stack
+-- that it has built.
+local built
+local used = setmetatable({}, { __mode = "k" })
+
+local function track(value, what, at)
+  -- A module that the file requires may build layers for other stacks.
+  if built and at:match "^(.*):" == built.file then
+    table.insert(built, { value = value, what = what, at = at })
+  end
+  return value
+end
+
+local function use_stack(description)
+  used[description] = true
+  for _, layer in ipairs(description.layers) do used[layer] = true end
+end
+
+local function is_used(value)
+  for _, layer in ipairs(getmetatable(value) == Description and value.layers or {}) do
+    if used[layer] then return true end -- Another stack has taken some of its layers.
+  end
+  return used[value]
+end
+
+-- Tests whether the existing fields of a layer or stack, which __newindex cannot guard, are intact.
+local function is_intact(value)
+  if type(value) ~= "table" then return true end
+  local list = value.layers or value.settings or {}
+  for key, item in keys.each(list) do -- any order: all must pass
+    if type(key) ~= "number" or type(item) ~= "table" or item.edit then return false end
+  end
+  local class = rawget(value, "class")
+  return not class or value.name == (value.as or class.name)
+end
+
+local function check_used(records, problems)
+  for _, record in ipairs(records) do
+    if not is_used(record.value) then
+      report(problems, record.at, "%s has no effect, because it is not part of the stack that is "
+        .. "returned; move it there or delete it", record.what)
+    elseif not is_intact(record.value) then
+      report(problems, record.at, "%s was modified after it was built; write its parameters and "
+        .. "changes between its braces", record.what)
+    end
+  end
+end
+
 -- ---- Layers and edits ----
 
--- The names of the functions that a stack file calls as `name { ... }`, by function.
+--- The __newindex of layers and their constructors.
+---@param layer { name: string }
+---@param key any
+function stack.reject_assignment(layer, key)
+  errors.raise("assigning to %s.%s has no effect; write %s { %s = ... } in the stack's list",
+    layer.name, tostring(key), layer.name, tostring(key))
+end
+
+local Layer, Edit = { __newindex = stack.reject_assignment }, {}
+
+function Layer.__call(entry)
+  errors.raise("%s: too many arguments; is a comma or a pair of parentheses missing?",
+    entry.edit or entry.name)
+end
+Edit.__call = Layer.__call
+
+function Edit.__newindex(edit, key)
+  errors.raise("assigning to '%s' of an edit has no effect; pass the value to %s", tostring(key),
+    edit.edit)
+end
+
+-- The names of the values that a stack file calls as `name { ... }`, by value.
 local constructor_names = setmetatable({}, { __mode = "k" })
+
+local function is_plain_table(value) return type(value) == "table" and not getmetatable(value) end
+
+local function takes_list(class, name)
+  local attr = C.neap_attr_find(class.class, name)
+  return attr ~= nil and attr.is_list
+end
+
+-- Converts a list such as { "db1", "db2" } to the text of the parameter `label`.
+local function join_items(label, list, at, problems)
+  local items = {}
+  for _, key in ipairs(keys.sorted(list)) do
+    local item = list[key]
+    if type(key) ~= "number" or item and type(item) ~= "string" then
+      report(problems, at, "%s: expected a list of strings, got a %s at the key %s", label,
+        type(item), tostring(key))
+    elseif item then
+      table.insert(items, item)
+    end
+  end
+  return table.concat(items, ",")
+end
 
 -- Converts the table in `udp { ... }` to a list of parameter settings, sorted by name. Also returns
 -- the value of its key `as`, which gives the layer another name.
@@ -111,29 +226,51 @@ local function parse_settings(class, params, at, problems)
     elseif constructor_names[value] then
       report(problems, at, "%s.%s: a string needs quotes; write %s = %q", class.name, name, name,
         constructor_names[value])
-    elseif type(value) == "table" and value.unknown_global then
+    elseif type(value) == "table" and rawget(value, "unknown_global") then
       -- The global was not meant as a layer, so replace the message which says that there is none.
       problems[value.problem_index] = ("%s: %s.%s: '%s' is undefined; for a string, write %s = %q")
         :format(at, class.name, name, value.unknown_global, name, value.unknown_global)
     else
+      if is_plain_table(value) and takes_list(class, name) then
+        value = join_items(class.name .. "." .. name, value, at, problems)
+      end
       settings[#settings + 1] = { name = name, value = value, at = at }
     end
   end
   return settings, as
 end
 
-local function new_layer(class, params, at, problems)
-  if type(params) ~= "table" then
+local function new_layer(class, params, at, problems, ...)
+  if select("#", ...) > 0 then
+    report(problems, at, "%s: too many arguments; put all parameters into one table", class.name)
+  end
+  if type(params) == "table" and getmetatable(params) then
+    report(problems, at, "%s: expected a plain table of parameters, as in %s { name = value }",
+      class.name, class.name)
+    params = {}
+  elseif type(params) ~= "table" then
     report(problems, at, "%s: expected a table of parameters, got %s", class.name, type(params))
     params = {}
   end
   local settings, as = parse_settings(class, params, at, problems)
-  return { name = as or class.name, as = as, class = class, at = at, settings = settings }
+  return setmetatable(
+    { name = as or class.name, as = as, class = class, at = at, settings = settings }, Layer)
 end
 
-local function is_layer(value) return type(value) == "table" and value.settings ~= nil end
+local function is_layer(value)
+  return type(value) == "table" and classes.is_class(rawget(value, "class"))
+    and rawget(value, "settings") ~= nil
+end
 
-local function is_placeholder(value) return type(value) == "table" and value.invalid end
+local function is_edit(value) return getmetatable(value) == Edit end
+
+-- Returns a dummy to use in place of an invalid layer or layer constructor, so that the stack file
+-- can continue and its other problems are found too.
+local function placeholder()
+  return setmetatable({ invalid = true }, { __call = placeholder })
+end
+
+local function is_placeholder(value) return type(value) == "table" and rawget(value, "invalid") end
 
 -- Reports a layer that is written without its table of parameters, as in `gms` for `gms {}`.
 -- Returns true if `value` is one.
@@ -143,39 +280,47 @@ local function report_missing_braces(value, at, problems)
   return name and true
 end
 
--- Reports elements of a layer list that ipairs would skip: those with a string key or after a nil.
-local function check_sequence(list, at, problems)
+-- Returns the entries of a list and of the lists in it, and marks them as used. Skips nil and
+-- false, which `condition and entry` yields.
+local function flatten(list, at, problems, entries)
+  entries = entries or {}
   for _, key in ipairs(keys.sorted(list)) do
+    local entry = list[key]
     if type(key) ~= "number" then
-      report(problems, at, "'%s = ...' is not a valid stack entry; write %s { ... }", tostring(key),
-        tostring(key))
-    elseif list[key - 1] == nil and key > 1 then
-      report(problems, at, "stack entry %d is nil, which hides the entries after it", key - 1)
+      local is_layer_name = type(key) == "string" and classes.find(key)
+      report(problems, at, "'%s = ...' is not a valid stack entry; write %s", tostring(key),
+        is_layer_name and key .. " { ... }" or "layer { name = value }, or an edit without '='")
+    elseif is_plain_table(entry) and not is_layer(entry) then
+      flatten(entry, at, problems, entries)
+    elseif entry then
+      if type(entry) == "table" then used[entry] = true end
+      table.insert(entries, entry)
     end
   end
+  return entries
 end
 
--- Copies the summary sentence and the layers from a stack file's list into `description`.
-local function add_entries(description, list, problems)
-  check_sequence(list, description.at, problems)
-  for index, entry in ipairs(list) do
-    if type(entry) == "string" then
-      if index > 1 then
-        report(problems, description.at, "the stack's summary must be its first entry: %q", entry)
+-- Returns the layers and edits in the list given to `stack` or `extend`, and stores its summary.
+local function read_list(op, description, list, problems)
+  local entries, at = {}, description.at
+  for index, entry in ipairs(flatten(list, at, problems)) do
+    if is_layer(entry) or is_edit(entry) then
+      table.insert(entries, entry)
+    elseif type(entry) == "string" then
+      if classes.find(entry) or entry == "over_tcp" or entry == "encrypted" then
+        report(problems, at, "%s: the string %q has no effect; write %s {}, or pass it to an edit, "
+          .. "as in remove(\"a\", \"b\")", op, entry, entry)
+      elseif index > 1 then
+        report(problems, at, "the stack's summary must be its first entry: %q", entry)
       end
       description.summary = entry
-    elseif is_layer(entry) then
-      table.insert(description.layers, entry)
-    elseif type(entry) == "table" and entry.edit then
-      report(problems, entry.at,
-        "%s is allowed only in extend, for example extend(\"lan\", { %s ... })",
-        entry.edit, entry.edit)
-    elseif not is_placeholder(entry) and not report_missing_braces(entry, description.at, problems)
-    then
-      report(problems, description.at, "stack entry %d must be a layer such as udp {}, got %s",
-        index, type(entry))
+    elseif not is_placeholder(entry) and not report_missing_braces(entry, at, problems) then
+      report(problems, at, "%s: entry %d must be a layer %s, got %s", op, index,
+        op == "stack" and "such as udp {}" or "or an edit",
+        getmetatable(entry) == Description and "a stack" or type(entry))
     end
   end
+  return entries
 end
 
 local function is_transport(layer) return layer.class.name == "udp" or layer.class.name == "tcp" end
@@ -212,16 +357,29 @@ local function copy_layer(layer)
   local copy = { name = layer.name, as = layer.as, class = layer.class, at = layer.at }
   copy.settings = {}
   for index, setting in ipairs(layer.settings) do copy.settings[index] = setting end
-  return copy
+  return setmetatable(copy, Layer)
 end
 
 local function copy(description)
   local new = setmetatable({
     name = description.name, file = description.file, at = description.at,
     summary = description.summary, layers = {}, base = description,
+    directory = description.directory, last_change = description.last_change,
   }, Description)
   for index, layer in ipairs(description.layers) do new.layers[index] = copy_layer(layer) end
   return new
+end
+
+-- Remembers the layers before the change at `at`, so that a problem can be traced to its cause.
+local function begin_change(description, at)
+  description.last_change =
+    { at = at, layers = keys.copy(description.layers), previous = description.last_change }
+end
+
+-- The layer is replaced with a copy, because `last_change` refers to it.
+local function set_parameters(layers, index, settings)
+  layers[index] = copy_layer(layers[index])
+  merge_settings(layers[index], settings)
 end
 
 -- Finds a layer named in extend() or in the join option `with`. Returns its index and its
@@ -308,25 +466,51 @@ local function apply_encrypted(layers, edit, problems)
 end
 
 local function apply_edit(description, edit, problems)
+  local layers = description.layers
+  begin_change(description, edit.at)
   if is_layer(edit) then
     local index, layer = find_target(description, edit, edit.name, problems)
-    if index then merge_settings(layer, edit.settings) end
+    if index and layer.class.name ~= edit.class.name then
+      report(problems, edit.at, "the layer called '%s' is a %s, not a %s; use replace()", edit.name,
+        layer.class.name, edit.class.name)
+    elseif index then
+      set_parameters(layers, index, edit.settings)
+    end
   elseif edit.edit == "remove" then
-    local index = find_target(description, edit, edit.name, problems)
-    if index then table.remove(description.layers, index) end
-  elseif edit.edit == "replace" then
-    local index = find_target(description, edit, edit.name or edit.layer.name, problems)
-    if index then description.layers[index] = copy_layer(edit.layer) end
-  elseif edit.edit == "before" or edit.edit == "after" then
-    local index = find_target(description, edit, edit.name, problems)
-    if index then
-      if edit.edit == "after" then index = index + 1 end
-      table.insert(description.layers, index, copy_layer(edit.layer))
+    for _, name in ipairs(edit.names) do
+      local index = find_target(description, edit, name, problems)
+      if index then table.remove(layers, index) end
     end
   elseif edit.edit == "over_tcp" then
-    apply_over_tcp(description.layers, edit, problems)
+    apply_over_tcp(layers, edit, problems)
   elseif edit.edit == "encrypted" then
-    apply_encrypted(description.layers, edit, problems)
+    apply_encrypted(layers, edit, problems)
+  else
+    local index = find_target(description, edit, edit.name, problems)
+    if not index then return end
+    if edit.edit == "replace" then table.remove(layers, index) end
+    local above = edit.edit == "after" and index or index - 1
+    for offset, layer in ipairs(edit.layers) do
+      table.insert(layers, above + offset, copy_layer(layer))
+    end
+  end
+end
+
+-- Reports the values in a list of changes that a later entry of the same list has discarded.
+local function check_settings_kept(description, entries, problems)
+  local kept = {}
+  for _, layer in ipairs(description.layers) do
+    for _, setting in ipairs(layer.settings) do kept[setting] = true end
+  end
+  for _, entry in ipairs(entries) do
+    for _, layer in ipairs(entry.layers or { entry.layer or entry }) do
+      for _, setting in ipairs(layer.settings or {}) do
+        if not kept[setting] then
+          report(problems, setting.at, "%s.%s has no effect, because a later entry sets it again, "
+            .. "or removes or replaces the layer; delete one of the two", layer.name, setting.name)
+        end
+      end
+    end
   end
 end
 
@@ -340,48 +524,72 @@ for _, name in ipairs {
   "string", "table", "tonumber", "tostring", "type", "unpack",
 } do STANDARD_GLOBALS[name] = _G[name] end
 
---- Inserts a layer directly above another one. Use it in the list given to `extend`.
+--- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
 ---@param name string The existing layer.
----@param layer table The new layer, such as `discard { up = 0.1 }`.
+---@param ... table The new layers from top to bottom, such as `discard { up = 0.1 }`.
 ---@return table edit
 
---- Inserts a layer directly below another one. Use it in the list given to `extend`.
+--- Inserts layers directly below another one. Use it in the list given to `extend`.
 ---@api stackfile.after
 ---@param name string The existing layer.
----@param layer table The new layer.
+---@param ... table The new layers from top to bottom.
 ---@return table edit
 
 --- Replaces a layer and discards its settings. Use it in the list given to `extend`.
 ---@api stackfile.replace
----@param name? string The existing layer. Default: the name of the new layer.
----@param layer table The new layer.
+---@param name? string The existing layer. Default: the name of the only new layer.
+---@param ... table The new layers from top to bottom.
 ---@return table edit
 
---- Removes a layer. Use it in the list given to `extend`.
+--- Removes layers. Use it in the list given to `extend`.
 ---@api stackfile.remove
----@param name string
+---@param ... string The names of the layers.
 ---@return table edit
-
--- Implements before, after, replace and remove: checks the arguments and returns an edit record.
-local function new_edit(kind, at, problems, name, layer)
-  if kind ~= "remove" and layer == nil then name, layer = nil, name end
-  if kind == "remove" then
-    if type(name) ~= "string" then
-      report(problems, at, "remove: expected a layer name, got %s", type(name))
-      return { invalid = true }
+local function new_removal(names, at, problems)
+  for index = 1, math.max(#names, 1) do
+    if type(names[index]) ~= "string" then
+      report(problems, at, "remove: expected a layer name in quotes, as in remove %q",
+        constructor_names[names[index]] or is_layer(names[index]) and names[index].name or "frag")
+      return nil
     end
-  elseif not is_layer(layer) then
-    if not is_placeholder(layer) and not report_missing_braces(layer, at, problems) then
-      report(problems, at, "%s: expected a layer, as in %s(\"name\", layer {})", kind, kind)
-    end
-    return { invalid = true }
-  elseif type(name) ~= "string" and (name ~= nil or kind ~= "replace") then
-    report(problems, at, "%s: the first argument must be a layer name such as \"udp\", got %s",
-      kind, type(name))
-    return { invalid = true }
   end
-  return { edit = kind, name = name, layer = layer, at = at }
+  return { edit = "remove", names = names, at = at }
+end
+
+-- Implements before, after and replace. Returns an edit, or nil after reporting a problem.
+local function new_insertion(kind, arguments, at, problems)
+  local name, layers = arguments[1], { unpack(arguments, 2) }
+  if kind == "replace" and #arguments == 1 and is_layer(name) then
+    name, layers = name.name, arguments
+  elseif is_placeholder(name) then
+    return nil
+  elseif type(name) ~= "string" then
+    report(problems, at, "%s: the first argument must be a layer name in quotes, as in "
+      .. "%s(%q, layer {})", kind, kind, constructor_names[name] or "udp")
+    return nil
+  end
+  for index = 1, math.max(#layers, 1) do
+    local layer = layers[index]
+    if not is_layer(layer) then
+      if not is_placeholder(layer) and not report_missing_braces(layer, at, problems) then
+        report(problems, at, "%s: expected a layer, as in %s(%q, layer {})", kind, kind, name)
+      end
+      return nil
+    end
+  end
+  return { edit = kind, name = name, layers = layers, at = at }
+end
+
+local function new_edit(kind, at, problems, ...)
+  local arguments = flatten({ ... }, at, problems)
+  local edit
+  if kind == "remove" then
+    edit = new_removal(arguments, at, problems)
+  else
+    edit = new_insertion(kind, arguments, at, problems)
+  end
+  return edit and track(setmetatable(edit, Edit), kind .. "(...)", at) or placeholder()
 end
 
 --- Defines a stack from a one-sentence summary and its layers, listed from top to bottom.
@@ -403,11 +611,20 @@ end
 ---@return function define Takes the list and returns a neap.StackDescription.
 local function new_stack(name, list, at, file, problems)
   local description = setmetatable({ name = name, file = file, at = at, layers = {} }, Description)
-  if type(list) ~= "table" then
-    report(problems, at, "stack %q: expected a table of layers, got %s", name, type(list))
+  if type(list) ~= "table" or is_layer(list) then
+    report(problems, at, "stack %q: expected a table of layers, got %s", name,
+      is_layer(list) and "one layer" or type(list))
     return description
   end
-  add_entries(description, list, problems)
+  for _, entry in ipairs(read_list("stack", description, list, problems)) do
+    if is_edit(entry) then
+      report(problems, entry.at,
+        "%s is allowed only in extend, for example extend(\"lan\", { %s ... })",
+        entry.edit, entry.edit)
+    else
+      table.insert(description.layers, copy_layer(entry))
+    end
+  end
   if not description.summary then
     report(problems, at, "a stack's first entry must be a one-sentence description")
   end
@@ -424,9 +641,9 @@ end
 ---@api stackfile.extend
 ---@param base string|function|neap.StackDescription As for neap.stack. A relative path is tried
 ---  first in the directory of the stack file, then in the working directory.
----@param changes table Applied in order. A string replaces the summary, a layer sets parameters of
----  the existing layer of that name, and `before`, `after`, `replace`, `remove`, `over_tcp` and
----  `encrypted` edit the list.
+---@param changes table Applied in order. A string at the start replaces the summary, a layer sets
+---  parameters of the existing layer of that name, and `before`, `after`, `replace`, `remove`,
+---  `over_tcp` and `encrypted` edit the list. Lists may be nested; `nil` and `false` are skipped.
 ---@return neap.StackDescription description
 local function extend(base, list, at, file, problems)
   local original = stack.load(base, problems, at)
@@ -437,21 +654,13 @@ local function extend(base, list, at, file, problems)
     report(problems, at, "extend: expected a table of changes, got %s", type(list))
     return description
   end
-  if list.edit or is_layer(list) then
+  if is_edit(list) or is_layer(list) or constructor_names[list] then
     report(problems, at, "extend: the changes must be in a table, as in extend(base, { change })")
     return description
   end
-  check_sequence(list, at, problems)
-  for index, entry in ipairs(list) do
-    if type(entry) == "string" then
-      description.summary = entry
-    elseif type(entry) == "table" and (entry.edit or is_layer(entry)) then
-      apply_edit(description, entry, problems)
-    elseif not is_placeholder(entry) and not report_missing_braces(entry, at, problems) then
-      report(problems, at, "extend: entry %d must be a layer or an edit, got %s", index,
-        type(entry))
-    end
-  end
+  local entries = read_list("extend", description, list, problems)
+  for _, entry in ipairs(entries) do apply_edit(description, entry, problems) end
+  if #problems == 0 then check_settings_kept(description, entries, problems) end
   if original.summary and description.summary == original.summary then
     -- An inherited summary would hide that the stack cannot talk to its base.
     for _, class in ipairs { "tcp", "encrypt" } do
@@ -507,17 +716,27 @@ local function try_load(at, problems, load, ...)
   return nil, true
 end
 
--- Returns the function that a stack file calls as `name { ... }`.
-local function constructor(class, locate, problems)
-  local function construct(params) return new_layer(class, params, locate(), problems) end
-  constructor_names[construct] = class.name
-  return construct
+-- Returns the value that a stack file calls as `name { ... }`. It is a table, so that the use of
+-- `name.parameter` can be explained.
+local function named_constructor(name, construct)
+  local callable = setmetatable({}, {
+    __call = function(_, ...) return construct(...) end,
+    __newindex = function(_, key) stack.reject_assignment({ name = name }, key) end,
+    __index = function(_, key)
+      errors.raise("a stack file cannot read %s.%s; set a parameter with %s { name = value }, and "
+        .. "share a value through a local variable", name, tostring(key), name)
+    end,
+    __tostring = function() return name end,
+  })
+  constructor_names[callable] = name
+  return callable
 end
 
--- Returns a dummy to use in place of an invalid layer or layer constructor, so that the stack file
--- can continue and its other problems are found too.
-local function placeholder()
-  return setmetatable({ invalid = true }, { __call = placeholder })
+local function constructor(class, locate, problems)
+  return named_constructor(class.name, function(params, ...)
+    local at = locate()
+    return track(new_layer(class, params, at, problems, ...), class.name .. " { ... }", at)
+  end)
 end
 
 -- Returns the error message for a global that a stack file does not have.
@@ -526,6 +745,8 @@ local function describe_unknown_global(name)
   if package.searchpath(name, package.path) then
     return message
       .. ("; to use the module of that name, add: local %s = require \"%s\""):format(name, name)
+  elseif name == "above" or name == "below" or name == "insert" then -- As in stack:insert.
+    return message .. "; a stack file inserts a layer with before(\"udp\", layer {}) or after(...)"
   elseif rawget(_G, name) ~= nil then
     return ("Lua's '%s' is not available in a stack file%s"):format(name,
       name == "os" and "; to read an environment variable, use env(\"NAME\", default)" or "")
@@ -535,39 +756,75 @@ local function describe_unknown_global(name)
   return message .. (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
 end
 
+local ARGUMENT_LIMITS = {
+  stack = { count = 2, remedy = "put the summary and all layers into one table" },
+  extend = { count = 2, remedy = "put all changes into one table" },
+  env = { count = 2, remedy = "it takes one name and one default" },
+  find_address = { count = 2, remedy = "put all rules into one string, separated by commas" },
+  plugin = { count = 1, remedy = "it takes one path, as in plugin \"third.so\" { name = value }" },
+}
+
 -- Creates the globals of a stack file. locate() returns the "file:line" being executed. `stack_dir`
 -- is the file's directory, "" for the working directory, or false if the stack is not in a file.
-local function environment(file, problems, locate, stack_dir)
+local function environment(file, problems, locate, unhooked, stack_dir, is_internal)
   local globals = {}
-  function globals.stack(name)
-    local where = locate()
-    return function(list) return new_stack(name, list, where, file, problems) end
-  end
-  function globals.extend(base, list, extra)
-    local where = locate()
-    if extra ~= nil then
-      report(problems, where, "extend: too many arguments; put all changes into one table")
+  -- Returns `f` with a check that it gets at most `count` arguments.
+  local function limited(name, count, remedy, f)
+    return function(...)
+      if select("#", ...) > count then
+        report(problems, locate(), "%s: too many arguments; %s", name, remedy)
+      end
+      return f(...)
     end
+  end
+  -- Returns the function that takes the list in `stack "name" { ... }` or `extend "lan" { ... }`.
+  local function list_taker(name, define, first, where)
+    local take
+    take = limited(name, 1, "put all entries into one table", function(list)
+      used[take] = true
+      return track(unhooked(define, first, list, where, file, problems), name .. "(...)", where)
+    end)
+    return track(take, name .. "(...)", where)
+  end
+  function globals.stack(name, list)
+    local where = locate()
+    if type(name) ~= "string" then
+      report(problems, where, "stack: expected a name, as in stack \"name\" { ... }, got %s",
+        type(name))
+      return placeholder()
+    end
+    local take = list_taker("stack", new_stack, name, where)
+    return list == nil and take or take(list)
+  end
+  function globals.extend(base, list)
+    local where = locate()
+    if constructor_names[base] or is_plain_table(base) or is_placeholder(base) then
+      report(problems, where, "extend: the first argument must be a name in quotes, as in "
+        .. "extend(%q, { ... })", constructor_names[base] or "lan")
+      return placeholder()
+    end
+    if getmetatable(base) == Description then use_stack(base) end
     if stack_dir and type(base) == "string" and base:find "^[^/]" and loader.path(base) == base
       and loader.readable(stack_dir .. base) then
       base = stack_dir .. base
     end
-    if list ~= nil then return extend(base, list, where, file, problems) end
-    return function(more) return extend(base, more, where, file, problems) end
+    local take = list_taker("extend", extend, base, where)
+    return list == nil and take or take(list)
   end
   function globals.env(name, default) return env(name, default, locate(), problems) end
   function globals.find_address(rules, ip_version)
     return find_address(rules, ip_version or 4, locate(), problems)
   end
   for _, kind in ipairs { "before", "after", "replace", "remove" } do
-    globals[kind] = function(name, layer) return new_edit(kind, locate(), problems, name, layer) end
+    globals[kind] = function(...) return new_edit(kind, locate(), problems, ...) end
   end
   for kind, class in keys.each { over_tcp = "tcp", encrypted = "encrypt" } do -- any order
-    globals[kind] = function(params)
+    globals[kind] = named_constructor(kind, function(params, ...)
       local at = locate()
-      return { edit = kind, layer = new_layer(classes.find(class), params, at, problems), at = at }
-    end
-    constructor_names[globals[kind]] = kind
+      local layer = new_layer(classes.find(class), params, at, problems, ...)
+      local edit = setmetatable({ edit = kind, layer = layer, at = at }, Edit)
+      return track(edit, kind .. " { ... }", at)
+    end)
   end
   --- Loads a layer written in C from a shared object: `local third = plugin "lib/third.so"`. A path
   --- that ends in ".lua" loads a Lua layer.
@@ -590,13 +847,20 @@ local function environment(file, problems, locate, stack_dir)
       path:match "^/" and path or (stack_dir or "") .. path)
     return class and constructor(class, locate, problems) or placeholder()
   end
-  return setmetatable(globals, {
+  for name, limit in keys.each(ARGUMENT_LIMITS) do -- any order
+    globals[name] = limited(name, limit.count, limit.remedy, globals[name])
+  end
+  return setmetatable({}, { -- Empty, so that every assignment reaches __newindex.
     __index = function(_, name)
+      if globals[name] then return globals[name] end
       if name == "print" and host_filter then return function() end end
       if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
       local class, failed = classes.find(name), nil
       if not class then
         class, failed = try_load(locate(), problems, classes.find_file, name, stack_dir)
+      elseif not is_internal then
+        local problem = unhooked(classes.check_hides_no_file, class, stack_dir)
+        if problem then report(problems, locate(), "%s", problem) end
       end
       if class then return constructor(class, locate, problems) end
       if failed then return placeholder() end
@@ -606,7 +870,9 @@ local function environment(file, problems, locate, stack_dir)
       return dummy
     end,
     __newindex = function(_, name)
-      report(problems, locate(), "cannot assign to global '%s'; write local %s = ...", name, name)
+      local remedy = globals[name] and "call %s without '='"
+        or classes.find(name) and "write %s { ... } in the stack's list" or "write local %s = ..."
+      report(problems, locate(), "cannot assign to global '%s'; " .. remedy, name, name)
     end,
   })
 end
@@ -616,18 +882,19 @@ end
 ---@param class LayerClass
 ---@param params table
 ---@return table layer an element of a description's `layers`
-function stack.layer(class, params)
+function stack.layer(class, params, ...)
   local problems = {}
-  local layer = new_layer(class, params, errors.where(), problems)
+  local layer = new_layer(class, params, errors.where(), problems, ...)
   raise_all(problems, class.name)
-  return layer
+  return track(layer, class.name .. " { ... }", layer.at)
 end
 
 -- ---- Loading ----
 
 -- Describes an invalid result of a stack file, for the error message.
 local function describe_result(result)
-  if type(result) ~= "table" or not result.class then return type(result) end
+  if type(result) == "function" then return "function; is the list { ... } missing?" end
+  if type(result) ~= "table" or not rawget(result, "class") then return type(result) end
   return ("layer '%s'; use it in a stack as %s {}"):format(result.name, result.name)
 end
 
@@ -635,28 +902,51 @@ end
 local function evaluate(chunk, file, problems)
   local globals
   local function body()
-    local result = chunk(globals) -- Not a tail call: loader.monitor looks for this call frame.
-    return result
+    local results = { chunk(globals) } -- Not a tail call: loader.monitor looks for this frame.
+    if table.maxn(results) > 1 then
+      report(problems, file, "a stack file must return one stack, got %d values; put all layers "
+        .. "and changes into its list", table.maxn(results))
+    end
+    return results[1]
   end
-  local locate, call = loader.monitor(chunk, body)
-  local source = debug.getinfo(chunk, "S").source
-  globals = environment(file, problems, locate, source:match "^@(.-)[^/]*$" or false)
+  local locate, call, unhooked = loader.monitor(chunk, body)
+  local info = debug.getinfo(chunk, "S")
+  local stack_dir = info.source:match "^@(.-)[^/]*$" or false
+  local is_internal = loader.is_internal(info.source)
+  globals = environment(file, problems, locate, unhooked, stack_dir, is_internal)
   local previous_count = #problems
+  local outer_records, records = built, { file = info.short_src }
+  built = records
   setfenv(chunk, globals)
   local ok, result = call(function(problem)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
+  built = outer_records
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
     if #problems == previous_count then problems[#problems + 1] = result end
     return nil
   end
+  if is_placeholder(result) then return nil end
   if getmetatable(result) ~= Description then
     report(problems, file, "a stack file must return stack \"name\" { ... } or extend(...), got %s",
       describe_result(result))
     return nil
   end
+  use_stack(result)
+  if #problems == previous_count then check_used(records, problems) end
+  if not is_intact(result) and #problems > 0 then return nil end
+  if not is_internal then result.directory = stack_dir end
   return result
+end
+
+local function check_duplicate_keys(chunk, path, problems)
+  local info = debug.getinfo(chunk, "S")
+  if loader.is_internal(info.source) or fs.type(path) ~= "file" then return end
+  for _, key in ipairs(scan.duplicate_keys(fs.read_file(path) or "")) do
+    report(problems, ("%s:%d"):format(info.short_src, key.line),
+      "'%s' is given twice in one table; delete one of the two", key.name)
+  end
 end
 
 local loading = {} -- Paths of the files being evaluated, to detect cycles of `extend`.
@@ -676,6 +966,7 @@ local function load_file(path, at, problems)
   loading[real_path], World.stack_file = true, loader.short_path(path)
   local description = evaluate(chunk, loader.short_path(path), problems)
   loading[real_path], World.stack_file = nil, outer_file
+  check_duplicate_keys(chunk, path, problems)
   return description
 end
 
@@ -734,6 +1025,7 @@ end
 local function override(description, changes, problems)
   local new, at = copy(description), errors.where()
   new.is_override = true
+  begin_change(new, at)
   if type(changes) ~= "table" then
     report(problems, at, "option 'with' must be a table of parameters by layer, got %s",
       type(changes))
@@ -744,8 +1036,10 @@ local function override(description, changes, problems)
     local index, layer = find_target(new, { at = at }, tostring(name), problems)
     if index and type(params) ~= "table" then
       report(problems, at, "with.%s: expected a table of parameters, got %s", name, type(params))
+    elseif index and params.as ~= nil then
+      report(problems, at, "with.%s: 'as' is not a parameter; rename the layer in the stack", name)
     elseif index then
-      merge_settings(layer, (parse_settings(layer.class, params, at, problems)))
+      set_parameters(new.layers, index, (parse_settings(layer.class, params, at, problems)))
     end
   end
   return new
@@ -762,7 +1056,10 @@ local function check_below_transport(layers, problems)
   end
   for index = 2, #layers do
     local above, layer = layers[index - 1], layers[index]
-    if is_transport(above) then
+    if is_transport(above) and is_transport(layer) then
+      report(problems, above.at, "the stack has two transports, %s and %s; remove one, or change "
+        .. "from udp to tcp with over_tcp {}", above.name, layer.name)
+    elseif is_transport(above) then
       report(problems, layer.at, "%s is below the transport %s and would get no messages; "
         .. "insert it with before(%q, ...)", layer.name, above.name, above.name)
     end
@@ -778,6 +1075,41 @@ local function check_has_transport(layers, problems)
   end
 end
 
+-- Returns the problems that C finds in the result of native.build.
+local function check_native(spec, locations, at)
+  local found = core.check(spec)
+  for index, problem in ipairs(found) do
+    problem = problem:gsub(LOCATION_MARK .. ":(%d+)", function(n) return locations[tonumber(n)] end)
+    found[index] = problem:gsub(LOCATION_MARK, function() return at end)
+  end
+  return found
+end
+
+-- Tests whether a stack had a problem before a change. The advice after a ";" may have differed.
+local function had_problem(change, problem)
+  if not change.problems then
+    local spec, locations, anchors = native.build(change, function() end)
+    change.anchors, change.problems = anchors, {}
+    for _, found in ipairs(check_native(spec, locations, change.at)) do
+      change.problems[found:match "^[^;]*"] = true
+    end
+  end
+  return change.problems[problem:match "^[^;]*"]
+end
+
+-- C locates a problem at the layer that has it. If a change in another file has caused it, such as
+-- the removal of a layer that this one requires, returns the problem with that location instead.
+local function locate_cause(description, problem)
+  local change = description.last_change
+  while change and had_problem(change, problem) do change = change.previous end
+  local file = change and change.at:match "^(.*:)%d+$"
+  local location, text = problem:match "^(.-:%d+)(: .*)$"
+  if not file or not location or (" " .. location):find(" " .. file, 1, true) then
+    return problem
+  end
+  return change.at .. text
+end
+
 -- Validates a stack description and appends any errors to `problems`. Returns its struct
 -- neap_stack_spec and the memory that the struct points to. If there were earlier problems, layers
 -- may be missing or misplaced, so the guarantees that layers require of each other are not checked.
@@ -790,9 +1122,8 @@ local function validate(description, problems, partial)
   end)
   spec.partial = partial or #problems > 0
   if spec.partial and spec.count == 0 then return spec, anchors end
-  for _, problem in ipairs(core.check(spec)) do
-    problem = problem:gsub(LOCATION_MARK .. ":(%d+)", function(n) return locations[tonumber(n)] end)
-    problems[#problems + 1] = problem:gsub(LOCATION_MARK, description.at)
+  for _, problem in ipairs(check_native(spec, locations, description.at)) do
+    problems[#problems + 1] = locate_cause(description, problem)
   end
   if #problems == 0 and not partial then check_has_transport(description.layers, problems) end
   return spec, anchors
@@ -836,7 +1167,7 @@ end
 function stack.with_voters(source, changes, names)
   local description = stack.load(source, {}) -- The join reports any problem.
   local _, layer = find_class(description and description.layers or {}, "raft")
-  if not layer or layer.class.factory then return changes end -- A Lua layer may have that name.
+  if not layer then return changes end
   for _, setting in ipairs(layer.settings) do
     if setting.name == "voters" and setting.value ~= "" then return changes end
   end

@@ -51,6 +51,14 @@ function loader.is_shipped(name)
   return name:find "^[%w_]+$" ~= nil and loader.readable(shipped_dir() .. name .. ".lua")
 end
 
+--- Tests whether a chunk is one of Neap's modules or shipped stacks.
+---@param source string the name of the chunk
+---@return boolean
+function loader.is_internal(source)
+  return source:sub(1, #errors.source_prefix) == errors.source_prefix
+    or source:match "^@(.*/)" == shipped_dir()
+end
+
 --- Returns the existing directories that are searched for stacks: that of the shipped stacks, then
 --- stacks/ in the working directory, which therefore cannot replace a shipped stack.
 ---@return string[] directories each ends in "/"
@@ -112,6 +120,7 @@ end
 ---@param body function calls `chunk`, but not as a tail call
 ---@return function locate returns the current "file:line"
 ---@return function run `run(handler)` is `xpcall(body, handler)` with the hook installed
+---@return function unhooked `unhooked(f, ...)` is `f(...)` without the hook, which is slow
 function loader.monitor(chunk, body)
   local info, line, running, steps = debug.getinfo(chunk, "S"), 0, false, 0
   local hook, mask, count = debug.gethook()
@@ -147,7 +156,16 @@ function loader.monitor(chunk, body)
     return where or ("%s:%d"):format(info.short_src,
       return_line(info.source, math.max(line, info.linedefined, 1)))
   end
-  return locate, function(...)
+  local function unhooked(f, ...)
+    if not running then return f(...) end
+    restore_hook()
+    local ok, result = pcall(f, ...)
+    steps = steps + 1 -- As in locate().
+    install_hook()
+    if not ok then error(result, 0) end
+    return result
+  end
+  local function run(...)
     jit.off(chunk, true)
     install_hook()
     running = true
@@ -156,6 +174,7 @@ function loader.monitor(chunk, body)
     restore_hook()
     return ok, result
   end
+  return locate, run, unhooked
 end
 
 return loader

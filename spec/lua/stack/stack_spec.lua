@@ -1,6 +1,7 @@
 -- Stack files: evaluation, error reporting, `extend`, overrides and lookup by name.
 
 local build = require "support.build"
+local fs = require "neap.base.fs"
 local neap = require "neap"
 local stacks = require "neap.stack"
 
@@ -159,7 +160,7 @@ return stack "x" { "S.",
   it("reports a missing guarantee and the layer that provides it", function()
     local problem = problems_of('return stack "x" { "S.",\n  gms {},\n  udp {} }')[1]
     assert.truthy(problem:match "^mine.lua:2: gms requires 'mcast_reliable'", problem)
-    assert.truthy(problem:find("available there: unicast multicast jgroups5", 1, true), problem)
+    assert.matches("available there: unicast multicast open_multicast jgroups5;", problem)
     assert.truthy(problem:find("it is provided by nakack", 1, true), problem)
   end)
 
@@ -170,7 +171,7 @@ return stack "x" { "S.",
       .. "It is provided by the layer stable when interval is not 0 or max_bytes is not 0. "
       .. "To run without it, reconfigure nakack, which needs it while retransmission = nak "
       .. "and force = false",
-      problem:match "^lan.lua:%d+: (.*)")
+      problem:match "^mine.lua:1: (.*)")
   end)
 
   it("rejects ${NAME} and suggests env", function()
@@ -221,7 +222,7 @@ return stack "x" (layers)]]
   it("is interrupted if it loops forever #once #slow", function()
     local expected =
       "mine.lua:%d: stack file did not finish within a million instructions (infinite loop?)"
-    assert.equal(expected:format(3), only_problem("local n = 0\nwhile true do\n  n = n + 1\nend"))
+    assert.equal(expected:format(2), only_problem("local n = 0\nwhile true do n = n + 1 end"))
     -- The instruction limit also applies if the stack file catches the error or calls functions.
     assert.equal(expected:format(2), only_problem(
       "local function f()\n  while true do end\nend\nwhile true do pcall(f) end"))
@@ -239,9 +240,7 @@ return stack "x" { "S.", udp {} }]]))
       only_problem 'x = 5 return stack "x" { "S.", udp {} }')
   end)
 
-  it("rejects nil entries, named entries and edits", function()
-    assert.equal("mine.lua:1: stack entry 2 is nil, which hides the entries after it",
-      only_problem 'return stack "x" { "S.", nil, udp {} }')
+  it("rejects named entries and edits", function()
     assert.equal("mine.lua:1: 'fifo = ...' is not a valid stack entry; write fifo { ... }",
       only_problem 'return stack "x" { "S.", fifo = { window = 8 }, udp {} }')
     assert.equal(
@@ -335,9 +334,17 @@ return extend("lan", {
     assert.is_nil((debug.gethook()))
   end)
 
-  it("reports a problem with an inherited layer at its line in the base file", function()
-    local problem = problems_of('return extend("lan", { remove "nakack" })')[1]
-    assert.truthy(problem:match "lan.lua:6: rsvp requires 'mcast_reliable'", problem)
+  it("reports a problem with an inherited layer at the change that has caused it", function()
+    assert.matches("^mine.lua:3: rsvp requires 'mcast_reliable'", problems_of(
+      'return extend("lan", {\n remove "ufc",\n remove "nakack",\n remove "merge" })')[1])
+    assert.matches("^mine.lua:2: nakack requires",
+      only_problem 'return extend("lan", {\n stable { interval = 0, max_bytes = 0 } })')
+  end)
+
+  it("reports a problem that the base already has at its line in the base file", function()
+    local base = build.write("faulty_base.lua", 'return extend("lan", {\n remove "stable" })')
+    assert.matches("^faulty_base.lua:2: nakack requires",
+      only_problem(('return extend(%q, { remove "ufc" })'):format(base)))
   end)
 
   it("detects a file that extends itself", function()
@@ -366,7 +373,7 @@ return extend("lan", {
   end)
 
   it("rejects a layer name without quotes", function()
-    assert.matches('replace: the first argument must be a layer name such as "udp", got function$',
+    assert.matches('replace: the first argument must be a layer name in quotes, .*"ping"',
       only_problem 'return extend("lan", { replace(ping, mping {}) })')
   end)
 
@@ -377,13 +384,136 @@ return extend("lan", {
   end)
 end)
 
+describe("the entries of a stack file", function()
+  local function lan(changes) return ('return extend("lan", { %s })'):format(changes) end
+
+  for _, case in ipairs {
+    { 'remove("ufc", "mfc")', "frag settings" },
+    { 'remove { "ufc", "mfc" }', "frag settings" },
+    { 'before("udp", discard {}, nil, delay {})', "ping discard delay udp" },
+    { 'after("ping", { discard {}, delay {} })', "ping discard delay udp" },
+    { 'replace("ping", mping {}, delay {})', "merge mping delay udp" },
+    { 'nil and remove "frag", false and remove "frag", { remove "ufc" }', "frag mfc" },
+  } do
+    it("may be " .. case[1], function() assert.matches(case[2], names(loaded(lan(case[1])))) end)
+  end
+
+  it("may give hosts as a table", function()
+    local d = loaded(lan 'over_tcp {}, tcpping { initial_hosts = { "a", nil, "b:7" } }')
+    assert.equal("a,b:7", value(d, "tcpping", "initial_hosts"))
+  end)
+
+  it("may repeat a name in comments, strings, functions and other tables", function()
+    loaded([=[local t = { a = "\", a = ", b = [[ a = ]], c = { a = 1 }, -- a = 2
+      f = function(a) a = 1; a = 2 end } ]=] .. lan "")
+  end)
+
+  for _, case in ipairs {
+    { lan 'remove "ufc", "mfc"', 'the string "mfc" has no effect' },
+    { lan 'remove "ufc" "mfc"', "remove: too many arguments" },
+    { lan '"One.", "Two."', "summary must be its first entry" },
+    { lan 'before("udp", discard {}, { up = 0.1 })', "'up = ...' is not a valid" },
+    { lan "stable({}, {})", "stable: too many arguments" },
+    { lan "encrypted({}, {})", "too many arguments" },
+    { lan 'udp { interface = env("A", "B", "") }', "env: too many arguments" },
+    { lan 'udp { interface = { "a", "b" } }', "got table" },
+    { lan 'stable { interval = "1s",\n interval = "2s" }', ":2: 'interval' is given twice" },
+    { lan 'stable { interval = "1s" }, stable { interval = "2s" }', "interval has no effect" },
+    { lan "udp { ip_ttl = 2 }, over_tcp {}", "udp.ip_ttl has no effect" },
+    { lan 'delay { as = "stable" }', "is a stable, not a delay" },
+    { lan "stable { interval = fd_all.timeout }", "cannot read fd_all.timeout" },
+    { lan 'replace("udp", tcp {})', "mine.lua:1: ping requires 'open_multicast'" },
+    { lan "udp { multicast = false }", "replace ping with tcpping" },
+    { lan 'before("rsvp", state_transfer { mode = "barrier" })', "it is provided by barrier" },
+    { lan 'nakack { mode = "ack" }', 'did you mean retransmission = "ack"' },
+    { lan 'rsvp { policy = "reception" }', 'did you mean ack_on = "reception"' },
+    { lan "rsvp { policy = 1 }", "it has timeout, ack_on," },
+    { lan "" .. ", stable {}", "must return one stack, got 2 values" },
+    { "stable {}\n" .. lan "", "mine.lua:1: stable { ... } has no effect" },
+    { 'remove "ufc" ' .. lan "", "remove(...) has no effect" },
+    { "encrypted {} " .. lan "", "encrypted { ... } has no effect" },
+    { 'extend("tcp", {}) ' .. lan "", "extend(...) has no effect" },
+    { 'require "neap.layers.fifo_lua" {} ' .. lan "", "fifo_lua { ... } has no effect" },
+    { 'remove = "ufc" ' .. lan "", "cannot assign to global 'remove'" },
+    { 'stable.interval = "5s" ' .. lan "", "write stable { interval = ... }" },
+    { 'local s = stable {} s.interval = "5s" ' .. lan "s", "write stable { interval = ... }" },
+    { "local s = stable {} s.settings.interval = 0 " .. lan "s", "modified after it was built" },
+    { "local e = encrypted {} e.key_id = 1 " .. lan "e", "pass the value to encrypted" },
+    { 'local s = extend("lan", {}) s.stable = {} return s', "cannot assign to 'stable'" },
+    { 'local s = extend("lan", {}) s.layers[1] = remove "ufc" return s', "modified after" },
+    { 'return stack { "S.", udp {} }', "stack: expected a name" },
+    { "return extend(tcp, {})", 'extend("tcp", { ... })' },
+  } do
+    it("are rejected in " .. case[1]:gsub("\n", " "), function()
+      assert.matches(case[2], only_problem(case[1]), 1, true)
+    end)
+  end
+
+  it("are checked in the same way at run time", function()
+    local ann = neap.sim {}:join("g",
+      { name = "ann", stack = file 'return extend("state", { remove "barrier" })' })
+    assert.error_matches(function() ann.state_transfer.mode = "barrier" end, "requires 'barrier'")
+    assert.error_matches(function() ann.nakack.mode = "ack" end, 'retransmission = "ack"')
+  end)
+end)
+
+describe("a file with the name of another layer", function()
+  -- Writes a stack that uses `layer`, and beside it the file `name`, to a new directory.
+  local function stack_beside(layer, name, text)
+    written = written + 1
+    local directory = ("build/spec/hidden_%d_%s/"):format(written, name)
+    fs.make_directory(directory)
+    assert(fs.write_file(directory .. name, text))
+    assert(fs.write_file(directory .. "stack.lua",
+      ('return stack "x" { "S.", %s {}, udp {} }'):format(layer)))
+    return directory .. "stack.lua"
+  end
+
+  it("is reported, without being run, if it defines that layer", function()
+    for _, case in ipairs {
+      { "fifo.lua", 'error "run" return neap.layer "fifo" {}' },
+      { "fifo.lua", "local NAME = 'fifo' return neap.layer(NAME) {}" },
+      { "fifo.so", "\127ELF\0neap_plugin\0" },
+    } do
+      assert.matches("stack.lua:1: .*/" .. case[1] .. " is hidden .* rename",
+        stacks.problems(stack_beside("fifo", unpack(case)))[1])
+    end
+  end)
+
+  it("may be a script or a stack file", function()
+    local text = '-- Tests the layer "fifo".\nerror "run" neap.layer "other" {}'
+    assert.same({}, (stacks.problems(stack_beside("fifo", "fifo.lua", text))))
+  end)
+
+  it("is reported by insert and replace", function()
+    local ann = neap.sim {}:join("g",
+      { name = "ann", stack = stack_beside("discard", "delay.lua", 'neap.layer "delay" {}') })
+    assert.error_matches(function() ann.stack:insert("delay", { above = "udp" }) end,
+      "insert: .*delay.lua is hidden")
+    assert.error_matches(function() ann.stack:replace("discard", { "delay" }) end,
+      "replace: .*delay.lua is hidden")
+  end)
+
+  it("is reported if another stack has loaded a different layer of that name", function()
+    local function problem_with(doc)
+      local text = ('return require "neap".layer "twin" { doc = %q }'):format(doc)
+      return stacks.problems(stack_beside("twin", "twin.lua", text))[1]
+    end
+    assert.is_nil(problem_with "One.")
+    assert.is_nil(problem_with "One.")
+    assert.matches("twin.lua is hidden by .*twin.lua", problem_with "Two.")
+  end)
+
+  it("cannot redefine a built-in layer", function()
+    assert.error_matches(function() neap.layer "fifo" end, "built%-in layer; .* my_fifo")
+  end)
+end)
+
 describe("over_tcp", function()
   it("keeps the settings that both transports have, unless it sets them", function()
     local d = loaded [[
-return extend("lan", {
-  udp { interface = "eth7", bind_port = 7000, ip_ttl = 2 },
-  over_tcp { bind_port = 9000 },
-})]]
+local base = extend("lan", { udp { interface = "eth7", bind_port = 7000, ip_ttl = 2 } })
+return extend(base, { over_tcp { bind_port = 9000 } })]]
     assert.matches(" merge tcpping tcp$", names(d))
     assert.equal("eth7", value(d, "tcp", "interface"))
     assert.equal(9000, value(d, "tcp", "bind_port"))

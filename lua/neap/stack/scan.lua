@@ -1,0 +1,77 @@
+-- Examines Lua source without running it.
+
+local scan = {}
+
+-- Returns the position of the last character of the token or comment that starts at `first`.
+local function token_end(text, first)
+  local level = text:match("^%[(=*)%[", first) or text:match("^%-%-%[(=*)%[", first)
+  if level then return select(2, text:find("]" .. level .. "]", first, true)) or #text end
+  local quote = text:match("^[\"']", first)
+  if quote then
+    local special = "[\\" .. quote .. "]"
+    local last = text:find(special, first + 1)
+    while last and text:sub(last, last) ~= quote do last = text:find(special, last + 2) end
+    return last or #text
+  end
+  local token = text:match("^[%w_]+", first) or text:match("^%-%-[^\n]*", first)
+    or text:match("^.=?", first)
+  return first + #token - 1
+end
+
+-- Returns the tokens of `text`, without comments, and their positions.
+local function tokenize(text)
+  local tokens, positions, first = {}, {}, text:find "%S"
+  while first do
+    local last = token_end(text, first)
+    if not text:find("^%-%-", first) then
+      table.insert(tokens, text:sub(first, last))
+      table.insert(positions, first)
+    end
+    first = text:find("%S", last + 1)
+  end
+  return tokens, positions
+end
+
+--- Finds the names that a table constructor has twice, of which Lua silently keeps one. The rest of
+--- a table is skipped after a function, whose assignments look like fields.
+---@param text string source that compiles
+---@return { name: string, line: integer }[] duplicates
+function scan.duplicate_keys(text)
+  local tokens, positions = tokenize(text)
+  local duplicates, open_tables = {}, {}
+  for index, token in ipairs(tokens) do
+    local seen = open_tables[#open_tables]
+    if token == "{" then
+      table.insert(open_tables, {})
+    elseif token == "}" then
+      table.remove(open_tables)
+    elseif seen and token == "function" then
+      open_tables[#open_tables] = false
+    elseif seen and tokens[index + 1] == "=" and token ~= "]" then
+      if seen[token] then
+        local _, newlines = text:sub(1, positions[index]):gsub("\n", "")
+        table.insert(duplicates, { name = token, line = newlines + 1 })
+      end
+      seen[token] = true
+    end
+  end
+  return duplicates
+end
+
+--- Tests whether source calls neap.layer with `name`, as a literal or through a variable.
+---@param text string
+---@param name string
+---@return boolean
+function scan.defines_layer(text, name)
+  if not text:find "layer%s*[(\"']" then return false end
+  local tokens = tokenize(text)
+  local means_name = { ['"' .. name .. '"'] = true, ["'" .. name .. "'"] = true }
+  for index, token in ipairs(tokens) do
+    local second, third = tokens[index + 1], tokens[index + 2]
+    if second == "=" and means_name[third] then means_name[token] = true end
+    if token == "layer" and means_name[second == "(" and third or second] then return true end
+  end
+  return false
+end
+
+return scan
