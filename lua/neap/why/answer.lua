@@ -4,7 +4,8 @@
 --       bob is paused and processes no packets or timers
 --     Try: sim:resume "bob"
 --
--- The lists of an answer keep their insertion order and contain no duplicates.
+-- The evidence is ordered by rank: faults, then likely causes, then the other observations. Apart
+-- from that, the lists of an answer keep their insertion order. They contain no duplicates.
 
 local printable_lines = require("neap.base.format").printable_lines
 
@@ -15,23 +16,28 @@ local printable_lines = require("neap.base.format").printable_lines
 ---@field stuck boolean false if no problem was found
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
----  "slow link", "held by layer", "layer error", "state transfer", "incompatible member" or
----  "purged".
+---  "slow link", "held by layer", "layer error", "state transfer", "incompatible member",
+---  "purged" or "no response".
 ---@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible
----@field evidence string[] observations that support the summary
+---@field evidence string[] observations that support the summary, with the causes first
 ---@field try string[] suggested commands or actions
 local Answer = {}
 Answer.__index = Answer
 
 local MAX_PRINTED_EVIDENCE = 24 -- Lines of evidence printed per diagnosis: about one screen.
+local FAULT, LIKELY_CAUSE, OBSERVATION = 1, 2, 3
+
+local ranks_of = setmetatable({}, { __mode = "k" }) -- By answer, the rank of each of its lines.
 
 --- Creates a diagnosis (the result of a `why` query) that reports a problem.
 ---@param format? string the summary, formatted with `...`; the caller sets it later if omitted
 ---@return neap.Answer answer
 function Answer.problem(format, ...)
-  return setmetatable({ summary = format and format:format(...), stuck = true, evidence = {},
-    responsible = {}, try = {} }, Answer)
+  local answer = setmetatable({ summary = format and format:format(...), stuck = true,
+    evidence = {}, responsible = {}, try = {} }, Answer)
+  ranks_of[answer] = {}
+  return answer
 end
 
 --- Creates a diagnosis (the result of a `why` query) that reports no problem.
@@ -50,8 +56,23 @@ local function add_unique(list, text)
   list[#list + 1] = text
 end
 
-local function add_evidence(answer, text)
-  if text ~= answer.summary then add_unique(answer.evidence, text) end
+-- Inserts a line after the others of its rank. A line that is repeated keeps its best rank.
+local function add_evidence(answer, text, rank)
+  local ranks, evidence = ranks_of[answer], answer.evidence
+  rank = rank or OBSERVATION
+  if ranks[text] and ranks[text] <= rank then return end
+  ranks[text] = rank
+  if text == answer.summary then return end
+  local position = #evidence + 1
+  for index = #evidence, 1, -1 do
+    if evidence[index] == text then
+      table.remove(evidence, index)
+      position = index
+    elseif ranks[evidence[index]] > rank then
+      position = index
+    end
+  end
+  table.insert(evidence, position, text)
 end
 
 --- Adds a line of supporting evidence to the diagnosis. Returns self.
@@ -81,7 +102,7 @@ end
 function Answer:add_findings(findings)
   for _, finding in ipairs(findings) do
     self.cause = self.cause or finding.cause
-    add_evidence(self, finding.text)
+    add_evidence(self, finding.text, finding.is_likely and LIKELY_CAUSE or finding.cause and FAULT)
     if finding.try then add_unique(self.try, finding.try) end
   end
   return self
@@ -92,8 +113,9 @@ end
 function Answer:include(other)
   if not other then return self end
   self.cause = self.cause or other.cause
-  add_evidence(self, other.summary)
-  for _, text in ipairs(other.evidence) do add_evidence(self, text) end
+  local ranks = ranks_of[other]
+  add_evidence(self, other.summary, ranks[other.summary])
+  for _, text in ipairs(other.evidence) do add_evidence(self, text, ranks[text]) end
   for _, field in ipairs { "responsible", "try" } do
     for _, text in ipairs(other[field]) do add_unique(self[field], text) end
   end

@@ -78,7 +78,9 @@ local function multicast_lag(sender, address, receiver)
   -- Pacing explains why a receiver lacks the newest messages, but not why a gap stays open.
   local has_gap = window and window.missing > 0
   if sender.is_pacing and not has_gap and not (lag.path or {}).silent_for then return lag end
-  if window then
+  if has_gap then
+    lag.age = ns(window.idle_for) -- A stability round may still acknowledge what precedes the gap.
+  elseif window then
     -- Both ends are visible, and progress at either one counts.
     lag.age = math.min(ns(window.idle_for), ns(acks.stalled_for) or math.huge)
   else
@@ -154,8 +156,10 @@ local function explain_lag(snapshot, lag, from, to, focus)
   else
     answer:blame(focus == to.address and from.name or to.name)
   end
-  if sender and (receiver or not to.nakack) then
+  if sender then
     answer:add_findings(member.findings(snapshot, sender, to.name, nil, to.address))
+  else
+    answer:add_findings(member.surveyed(snapshot, to.name, to.address))
   end
   if sender and not lag.is_unicast then
     answer:suggest("why.message(%s, %s)", text.variable(from.name), text.seqno(lag.first))

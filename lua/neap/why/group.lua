@@ -47,8 +47,9 @@ local function collect_stalls(answers, snapshot, channel)
   answers[#answers + 1] = raft.explain(snapshot, channel)
   answers[#answers + 1] = flush.held_multicasts(snapshot, channel)
   add(flush.requested(snapshot, channel))
-  for _, request in ipairs(snapshot:pending_sends(channel)) do
-    answers[#answers + 1] = send.explain(snapshot, channel, request)
+  for index, request in ipairs(snapshot:pending_sends(channel)) do
+    local is_brief = index > 1 or snapshot.is_for_survey
+    answers[#answers + 1] = send.explain(snapshot, channel, request, is_brief)
   end
   local blockages = send.blockages(snapshot, channel)
   for _, answer in ipairs(blockages) do answers[#answers + 1] = answer end
@@ -60,9 +61,7 @@ local function collect_stalls(answers, snapshot, channel)
   for _, answer in ipairs(delivery.queued(snapshot, channel)) do answers[#answers + 1] = answer end
   for _, finding in ipairs(member.injected_faults(snapshot, channel)) do
     if finding.cause then
-      local answer = Answer.problem("%s", finding.text):blame(channel.name)
-      answer.cause = finding.cause
-      add(finding.try and answer:suggest("%s", finding.try) or answer)
+      add(Answer.problem("%s", finding.text):blame(channel.name):add_findings { finding })
     end
   end
   return answers
@@ -129,11 +128,12 @@ end
 -- Appends to `answers` what a member in another process has found out about itself.
 local function add_remote_diagnosis(answers, report)
   if report.problem then
-    local answer = Answer.problem("%s", report.problem.summary)
+    local answer = Answer.problem("%s", report.problem.summary):add_findings(report.faults)
     answer.cause = report.problem.cause
     for _, line in ipairs(report.problem.evidence) do answer:add("%s", line) end
     for _, name in ipairs(report.problem.responsible) do answer:blame(name) end
-    answers[#answers + 1] = answer:suggest('on(%q, "why")', report.name)
+    answers[#answers + 1] = answer
+    if not answer.try[1] and not answer.cause then answer:suggest('on(%q, "why")', report.name) end
   end
   for _, line in ipairs(report.in_flight) do answers[#answers + 1] = Answer.ok("%s", line) end
 end
@@ -144,8 +144,9 @@ local function diagnose_group(snapshot, survey, reports, in_flight, focus)
   local answers = delivery.compare(snapshot, reports, focus, survey.earlier)
   for _, failure in ipairs(survey.failures) do
     if failure.code == "timeout" and Snapshot.is_running(failure.channel) then
-      answers[#answers + 1] = Answer.problem("%s did not answer within %s, so it may lack messages",
-        failure.name, Survey.TIMEOUT):blame(failure.name):add_findings(
+      local answer = Answer.problem():blame(failure.name)
+      answer:add_findings(member.surveyed(snapshot, failure.name, failure.address))
+      answers[#answers + 1] = summarize(answer):add_findings(
         member.findings(snapshot, failure.channel, failure.name, nil, failure.address))
     end
   end
@@ -252,9 +253,7 @@ function group.explain_all(snapshot, survey)
     answer:add_findings(member.missing_connections(snapshot, channel))
     answer:add_findings(member.injected_faults(snapshot, channel))
   end
-  for _, report in ipairs(survey.reports) do
-    for _, fault in ipairs(report.faults) do answer:add("%s", fault.text) end
-  end
+  for _, report in ipairs(survey.reports) do answer:add_findings(report.faults) end
   return add_failures(answer, survey)
 end
 
@@ -263,8 +262,10 @@ end
 ---@return SurveyReply reply
 function group.report(channel)
   local snapshot = Snapshot.of(introspect.world(channel))
+  snapshot.is_for_survey = true
   local report = delivery.report(snapshot, channel)
-  report.in_flight, report.faults = {}, member.injected_faults(snapshot, channel)
+  report.in_flight = {}
+  report.faults, report.transfer = member.own_findings(snapshot, channel)
   local problem = diagnose_member(snapshot, channel, report.in_flight)
   report.problem = problem and { summary = problem.summary, evidence = problem.evidence,
     responsible = problem.responsible, cause = problem.cause }

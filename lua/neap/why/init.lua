@@ -17,6 +17,7 @@ local flush = require "neap.why.flush"
 local group = require "neap.why.group"
 local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
+local member = require "neap.why.member"
 local message = require "neap.why.message"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
@@ -35,7 +36,9 @@ end
 -- state. If the channel is closed, returns a diagnosis that says so instead.
 local function query(operation, explain, channel, ...)
   local snapshot = take_snapshot(operation, channel)
-  if Snapshot.is_running(channel) then return explain(snapshot, channel, ...) end
+  if Snapshot.is_running(channel) then
+    return member.add_indirect_causes(explain(snapshot, channel, ...), snapshot, channel)
+  end
   local answer = Answer.problem("%s is closed", channel.name)
   if snapshot:stopped(channel.name) == "killed" then
     answer:add "it was killed"
@@ -130,10 +133,12 @@ function why.group(channel, options)
   options = Options.check("why.group", options, { only_this_member = "boolean" })
   snapshot.world:check_can_wait "why.group"
   local survey = Survey.take(snapshot)
-  if options.only_this_member then
-    return query("why.group", group.explain_member, channel, survey)
-  end
-  return group.explain_all(Snapshot.of(snapshot.world), survey)
+  return Snapshot.with_survey(survey, function()
+    if options.only_this_member then
+      return query("why.group", group.explain_member, channel, survey)
+    end
+    return group.explain_all(Snapshot.of(snapshot.world), survey)
+  end)
 end
 
 --- Explains what a send, a member or the whole group is waiting for.
@@ -154,7 +159,9 @@ local function explain(_, subject, channel)
   if getmetatable(subject) ~= PendingSend then
     errors.raise("why: expected a channel or a send handle, got %s", type(subject))
   end
-  return send.explain_handle(Snapshot.of(subject.world), subject)
+  local snapshot = Snapshot.of(subject.world)
+  local answer = send.explain_handle(snapshot, subject)
+  return member.add_indirect_causes(answer, snapshot, subject.channel)
 end
 
 return setmetatable(why, { __call = explain })

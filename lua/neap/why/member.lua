@@ -3,8 +3,8 @@
 --
 -- The checks run from the most basic cause to the most specific: the process, the network, the
 -- application, the layers, and finally the member's receive window and view. The "observer" is the
--- local channel that is waiting for the member. For a member in another process, only the
--- observer's failure detector and membership decisions are available.
+-- local channel that is waiting for the member. For a member in another process, the findings are
+-- those of its reply to the snapshot's survey, if there is one.
 
 local errors = require "neap.base.errors"
 local format_arguments = require("neap.base.format").arguments
@@ -17,6 +17,7 @@ local text = require "neap.why.text"
 ---@field text string
 ---@field try? string a suggested remedy
 ---@field cause? string as in neap.Answer; nil if the finding only describes progress
+---@field is_likely? boolean it may explain a stall, but is listed after the definite faults
 
 local member = {}
 
@@ -48,6 +49,12 @@ end
 
 -- Like add_fault, for an observation that is only informative.
 local function add(findings, try, format, ...) add_fault(findings, nil, try, format, ...) end
+
+-- Like add, for something that may explain a stall but does not show that there is one.
+local function add_likely(findings, try, format, ...)
+  add(findings, try, format, ...)
+  findings[#findings].is_likely = true
+end
 
 local function check_interface(findings, snapshot, channel)
   local status = snapshot:transport_status(channel)
@@ -294,7 +301,7 @@ local function suggest_clear(snapshot, channel, layer)
   return id and ("clear(%d)"):format(id)
 end
 
---- Reports the channel's drop and delay layers that are interfering with its messages.
+--- Reports the channel's drop, discard and delay layers that are interfering with its messages.
 ---@return Finding[] findings only a message that is lost for good counts as a fault
 function member.injected_faults(snapshot, channel, findings)
   findings = findings or {}
@@ -306,13 +313,21 @@ function member.injected_faults(snapshot, channel, findings)
       add_fault(findings, not layer.is_repaired and "fault rule" or nil, try,
         "layer %s of %s has dropped %s%s", layer.name, channel.name, text.count(dropped, "message"),
         layer.is_repaired and "" or ", which no layer retransmits")
+      findings[#findings].is_likely = layer.is_repaired
+    end
+  end
+  for _, layer in ipairs(snapshot:instances(channel, "discard")) do
+    local loss = math.max(layer.read "up", layer.read "down")
+    if loss >= HIGH_LOSS then
+      add_likely(findings, nil, "layer %s of %s drops %.0f %% of its messages", layer.name,
+        channel.name, loss * 100)
     end
   end
   for _, layer in ipairs(snapshot:instances(channel, "delay")) do
     local held = layer.read "buffered_up" + layer.read "buffered_down"
     if held > 0 then
-      add(findings, suggest_clear(snapshot, channel, layer), "layer %s of %s holds %s", layer.name,
-        channel.name, text.count(held, "message"))
+      add_likely(findings, suggest_clear(snapshot, channel, layer), "layer %s of %s holds %s",
+        layer.name, channel.name, text.count(held, "message"))
     end
   end
   return findings
@@ -426,13 +441,32 @@ local function check_view(findings, observer, channel)
   end
 end
 
-local function check_remote(findings, snapshot, observer, name, address, is_jgroups)
-  local heard = member.last_heard(snapshot, observer, address or name)
-  if heard then add(findings, nil, "%s: %s", name, heard) end
-  for _, decision in ipairs(snapshot:decisions(observer, name)) do
+--- Returns what the survey has shown about a member in another process.
+---@param findings? Finding[] a list to append to
+---@return Finding[] findings
+function member.surveyed(snapshot, name, address, findings)
+  findings = findings or {}
+  local reply, code = snapshot:reply(address)
+  for _, fault in ipairs(reply and reply.faults or {}) do table.insert(findings, fault) end
+  if code == "timeout" then
+    add_likely(findings, ("check the process and the network of %s"):format(name),
+      "%s did not answer within %s: it is stopped, blocks its event loop or is cut off", name,
+      snapshot.survey.timeout)
+    findings[#findings].cause = "no response"
+  end
+  return findings
+end
+
+-- Describes a member in another process about which no survey has shown anything.
+local function check_unseen(findings, snapshot, observer, name, address, is_jgroups)
+  local heard = snapshot:last_heard(observer, address or name)
+  local is_suspected = heard and heard.suspected
+  if is_suspected then add_likely(findings, nil, "%s suspects %s", observer.name, name) end
+  local decision = table.remove(snapshot:decisions(observer, name))
+  local is_doubted = is_suspected or not member.in_view(observer, name)
+  if is_doubted and decision and decision.action ~= "admitted" then
     add(findings, nil, "%s", text.decision(observer.name, decision))
   end
-  local is_suspected = heard and snapshot:last_heard(observer, address or name).suspected
   if is_jgroups then
     add(findings, ("look at the log of %s, or take a thread dump of its JVM"):format(name),
       "%s is a JGroups member, so its state is not visible here", name)
@@ -500,12 +534,19 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
   end
   if snapshot:stopped(name) == "killed" then return findings end
 
-  if expected_seqno then check_state_transfer(findings, snapshot, observer, name, channel) end
+  local remote_address = not channel and (address or snapshot:address_of(observer, name))
+  local reply, code = snapshot:reply(remote_address)
+  local is_surveyed = reply or code == "timeout"
+  if expected_seqno and reply then
+    for _, finding in ipairs(reply.transfer) do table.insert(findings, finding) end
+  elseif expected_seqno then
+    check_state_transfer(findings, snapshot, observer, name, channel)
+  end
   local slowest = expected_seqno and slowest_receiver(snapshot, observer, address or name)
   if slowest then
     add(findings, ("wait, or check the bandwidth from %s to %s"):format(observer.name, slowest),
       "%s is still transmitting; its multicasts wait for the network", observer.name)
-    if not channel then return findings end -- There is no reason to inspect the remote member.
+    if not channel and not is_surveyed then return findings end -- No need to inspect the member.
   end
   local is_jgroups = not channel and snapshot:is_jgroups(observer, address or name)
   if channel ~= observer then
@@ -518,12 +559,41 @@ function member.findings(snapshot, observer, name, expected_seqno, address)
       check_window(findings, snapshot, channel, observer, expected_seqno)
     end
     if channel ~= observer then check_view(findings, observer, channel) end
+  elseif is_surveyed and not is_jgroups then
+    member.surveyed(snapshot, name, remote_address, findings)
+  elseif snapshot.is_for_survey then
+    return findings -- The member that asks examines the others itself.
   elseif snapshot.sim and not is_jgroups then
     add(findings, nil, "%s has closed its channel or never opened one", name)
   else
-    check_remote(findings, snapshot, observer, name, address, is_jgroups)
+    check_unseen(findings, snapshot, observer, name, address, is_jgroups)
   end
   return findings
+end
+
+--- Returns what a member tells other processes about itself.
+---@return Finding[] faults
+---@return Finding[] transfer a state transfer, which is a fault only if a multicast waits for it
+function member.own_findings(snapshot, channel)
+  local faults, transfer = member.findings(snapshot, channel, channel.name), {}
+  check_state_transfer(transfer, snapshot, channel, channel.name, channel)
+  return member.injected_faults(snapshot, channel, faults), transfer
+end
+
+--- Completes a diagnosis that is stuck with the faults of the other members of the channel's view,
+--- unless it has a cause that they cannot explain. The awaited member may be waiting for them.
+---@param answer neap.Answer
+---@return neap.Answer answer
+function member.add_indirect_causes(answer, snapshot, channel)
+  local view = channel:view()
+  if not (view and answer.stuck) then return answer end
+  if answer.cause and answer.cause ~= "state transfer" then return answer end
+  for index, address in ipairs(view.addresses) do
+    local other = snapshot.by_address[address]
+    answer:add_findings(other and member.own_findings(snapshot, other)
+      or member.surveyed(snapshot, view.members[index], address))
+  end
+  return answer
 end
 
 --- Returns true if a wait counts as stalled.

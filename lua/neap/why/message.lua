@@ -17,7 +17,7 @@ local PARITY = "first parity for its block"
 -- that member's progress and the likely causes to the diagnosis `answer`, and returns true.
 local function check_receiver(answer, snapshot, sender, name, address, seqno)
   local receiver = snapshot:member(name, sender.group, address)
-  local window = receiver and snapshot:window(receiver, sender.address)
+  local window = snapshot:receive_window(address, sender)
   local held
   if not window then
     local acks = snapshot:window(sender, address)

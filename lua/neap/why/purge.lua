@@ -57,9 +57,8 @@ end
 -- is always named as a cause. In nak mode a missing ack is normal between stability rounds, so the
 -- receiver is named only if it lags, has another problem, or cannot be checked from this process.
 local function explain_receiver(answer, snapshot, channel, own, window)
-  local receiver = snapshot:member(window.member, channel.group, window.member_address)
-  local actual = receiver and snapshot:window(receiver, channel.address)
-  local is_remote = not receiver and not snapshot.sim
+  local actual = snapshot:receive_window(window.member_address, channel)
+  local is_remote = not actual and not snapshot.sim
   local is_behind = actual and actual.applied < own.received
   local findings = member.findings(snapshot, channel, window.member, own.received,
     window.member_address)
@@ -110,6 +109,10 @@ function purge.explain(snapshot, channel)
   local answer = explain_multicasts(snapshot, channel)
   for _, connection in ipairs(snapshot:inspect(channel, "unicast", "windows")) do
     local name, window = connection.member, connection.send
+    local earlier = snapshot.survey and snapshot.survey.earlier[channel.address]
+    if earlier then -- Leaves out the survey's own requests.
+      window = (earlier.unicast[connection.member_address] or {}).send
+    end
     if window and window.low < window.high then
       answer = answer or Answer.problem("%s retains unicasts to %s", channel.name, name)
       answer:add("unicasts #%d..#%d to %s (%s) are unacknowledged", window.low + 1, window.high,

@@ -52,6 +52,7 @@ local function explain_laggard(snapshot, channel)
   local answer = Answer.problem("%s holds back the multicasts of %s%s", name, channel.name,
     cause == "slow_link" and member.has_fault(findings) and "" or ": " .. cause:gsub("_", " "))
   answer:blame(name):add_findings(findings)
+  answer:add_findings { { text = answer.summary, is_likely = true } }
   answer.cause = answer.cause or LAG_CAUSES[cause]
   return answer
 end
@@ -75,9 +76,32 @@ local function is_passed_over(snapshot, channel, request, address)
     :get(address) or {}
   local stalled_for = (request.to and window.send or window).stalled_for
   if not stalled_for then return true end
+  -- In nak mode, old acks say nothing. Over UDP, a backlog would wait for the congestion window.
+  local is_sent = not request.to and snapshot:transport(channel) == "udp"
+    and not snapshot:reply(address) and snapshot:window(channel, channel.address).mode == "nak"
+    and not explain_congestion(Answer.problem(), snapshot, channel, "nakack")
+  if is_sent then return true end
   local first_unacked = (request.to and window.send.low or window.acked) + 1
   return first_unacked >= request.seqno
     and member.is_stalled(stalled_for.ns, snapshot:round_trip(channel))
+end
+
+local function has_stalled_gap(snapshot, channel, window)
+  return window and window.missing > 0
+    and member.is_stalled(window.idle_for.ns, snapshot:round_trip(channel))
+end
+
+-- Returns true if a member's window shows that the message of a synchronous send, or its ack, does
+-- not arrive. The sender's own window cannot: in nak mode, its acks are a stability round old.
+local function is_missing(snapshot, channel, request, address)
+  local window = snapshot:receive_window(address, channel, request.to)
+  if not (window and request.seqno) then return false end
+  if window.applied < request.seqno then return has_stalled_gap(snapshot, channel, window) end
+  local receiver = snapshot.by_address[address]
+  if not receiver then return not request.fragments end -- Its reply has overtaken the ack.
+  local acks = (snapshot:inspect(receiver, "unicast", "windows"):get(channel.address) or {}).send
+  return acks and acks.stalled_for
+    and member.is_stalled(acks.stalled_for.ns, snapshot:round_trip(channel))
 end
 
 -- Returns true if a synchronous send makes no progress towards a member whose ack is missing.
@@ -89,6 +113,7 @@ local function is_stalled(snapshot, channel, request)
       has_others = true
       -- What else holds up a local member shows in its findings.
       if not snapshot.by_address[address] and is_passed_over(snapshot, channel, request, address)
+        or is_missing(snapshot, channel, request, address)
         or not is_moving(snapshot, channel, address, request.to) then
         return true
       end
@@ -99,8 +124,9 @@ end
 
 --- Explains a synchronous send that is waiting for acks.
 ---@param request table a record of rsvp:list_pending()
+---@param is_brief? boolean omits when the members were last heard
 ---@return neap.Answer answer
-function send.explain(snapshot, channel, request)
+function send.explain(snapshot, channel, request, is_brief)
   local answer = Answer.problem("waiting for %s to acknowledge %s%s, sent %s ago",
     text.names(request.missing), request.seqno and ("%s#%d"):format(channel.name, request.seqno)
       or "a message from " .. channel.name,
@@ -108,7 +134,7 @@ function send.explain(snapshot, channel, request)
   -- All receivers get a multicast late if one holds it back, so the healthy ones are left out.
   local laggard = not request.to and #request.missing > 1 and explain_laggard(snapshot, channel)
   laggard = laggard and keys.set(request.missing)[laggard.responsible[1]] and laggard
-  if laggard then answer:add("%s", laggard.summary) end
+  if laggard then answer:add_findings { { text = laggard.summary, is_likely = true } } end
   local has_fault = false
   for index, name in ipairs(request.missing) do
     local address = request.missing_addresses and request.missing_addresses[index]
@@ -120,7 +146,8 @@ function send.explain(snapshot, channel, request)
     has_fault = has_fault or is_faulty
     local is_suspected = (snapshot:last_heard(channel, address or name) or {}).suspected
     if is_faulty or is_suspected or not laggard or name == laggard.responsible[1] then
-      local heard = member.last_heard(snapshot, channel, address or name)
+      local heard = not is_brief and not snapshot:reply(address)
+        and member.last_heard(snapshot, channel, address or name)
       if heard and #request.missing == 1 then
         answer.summary = answer.summary .. "; " .. heard
       elseif heard then
@@ -184,22 +211,24 @@ local function explain_credits(answer, snapshot, channel, to, class)
   answer:blame(name)
   answer:add("%s: %dB in credits left for %s (max_credits is %s)", class, lowest.remaining, name,
     max_credits)
+  answer:add_findings(member.findings(snapshot, channel, name,
+    not to and snapshot:number(channel, "nakack", "current_seqno"), lowest.member_address))
   -- Check for unequal max_credits. A receiver grants new credits only after consuming a fraction of
   -- its own max_credits, so a sender with a smaller max_credits may run out before then.
   local receiver = snapshot:member(name, channel.group, lowest.member_address)
   local receiver_max = receiver and snapshot:read(receiver, class, "max_credits")
   local is_remote = not receiver and not snapshot.sim and not snapshot:is_jgroups(channel, name)
-  if is_remote and snapshot:read(channel, "nakack", "held_back_by") ~= name then
+  local is_explained = answer.cause or snapshot:read(channel, "nakack", "held_back_by") == name
+  if is_remote and not is_explained then
     answer:suggest("diff(%s, %q) -- check that max_credits is the same",
       text.variable(channel.name), name)
   elseif receiver_max and receiver_max ~= max_credits then
-    answer:add("%s.max_credits is %s at %s but %s at %s; unequal values can delay replenishment",
-      class, receiver_max, name, max_credits, channel.name)
+    local line = ("%s.max_credits is %s at %s but %s at %s; unequal values can delay replenishment")
+      :format(class, receiver_max, name, max_credits, channel.name)
+    answer:add_findings { { text = line, is_likely = true } }
     answer:suggest('%s.%s.max_credits = "%s"', text.variable(name),
       snapshot:layer_name(receiver, class), max_credits)
   end
-  answer:add_findings(member.findings(snapshot, channel, name,
-    not to and snapshot:number(channel, "nakack", "current_seqno"), lowest.member_address))
 end
 
 local function explain_multicast_window(answer, snapshot, channel)

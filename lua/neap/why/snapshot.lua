@@ -25,6 +25,8 @@ Snapshot.__index = Snapshot
 -- A longer round trip is likelier a queue that has been there since the first measurement.
 local MAX_ROUND_TRIP_NS = 1e9
 
+local current_survey -- Set during Snapshot.with_survey.
+
 --- Returns true if the channel is open and has a stack.
 function Snapshot.is_running(channel)
   return not channel[PRIVATE].closed and introspect.has_stack(channel)
@@ -36,7 +38,8 @@ end
 ---@return table snapshot has `world`, `channels` (in order of creation) and, if simulated, `sim`
 function Snapshot.of(world)
   local self = setmetatable({ world = world, sim = world.is_sim and world.sim or nil,
-    channels = {}, by_name = {}, by_address = {}, cache = {} }, Snapshot)
+    channels = {}, by_name = {}, by_address = {}, cache = {}, survey = current_survey,
+    now = world:now() }, Snapshot)
   for _, channel in ipairs(world:list_channels()) do
     if Snapshot.is_running(channel) then
       table.insert(self.channels, channel)
@@ -45,6 +48,37 @@ function Snapshot.of(world)
     end
   end
   return self
+end
+
+--- Returns the result of `query(...)`, whose snapshots also have what other processes have replied.
+---@param survey Survey
+---@param query function must not yield
+function Snapshot.with_survey(survey, query, ...)
+  current_survey = survey
+  local ok, answer = pcall(query, ...)
+  current_survey = nil
+  if not ok then error(answer, 0) end
+  return answer
+end
+
+--- Returns the reply of a member in another process, or nil and, if it was asked, the error code.
+---@param address string|nil
+---@return SurveyReply|nil reply
+---@return string|nil code
+function Snapshot:reply(address)
+  local other = self.survey and self.survey.by_address[address] or {}
+  return other.report, other.code
+end
+
+--- Returns the window in which a member of any process receives the multicasts or unicasts of a
+--- local sender, or nil if that is not visible.
+function Snapshot:receive_window(address, sender, is_unicast)
+  local class = is_unicast and "unicast" or "nakack"
+  local receiver, reply = self.by_address[address], self:reply(address)
+  local window = receiver and self:inspect(receiver, class, "windows"):get(sender.address)
+    or reply and reply[class][sender.address]
+  if window and is_unicast then return window.receive end
+  return window
 end
 
 --- Returns the channel of the named member of a group, or nil if it is not in this process.
@@ -240,11 +274,11 @@ function Snapshot:running_callbacks(channel)
     local in_flight = worker and worker.busy and worker.in_flight
     if in_flight and in_flight.batch.first ~= nil then
       list[#list + 1] = { message = message.box(in_flight.batch.first), co = worker.co,
-        age = self.world:now() - tonumber(in_flight.taken_at) }
+        age = self.now - tonumber(in_flight.taken_at) }
     end
   end
   for _, call in ipairs(channel[PRIVATE].state:running_handlers()) do
-    list[#list + 1] = { handler = call.name, co = call.co, age = self.world:now() - call.since }
+    list[#list + 1] = { handler = call.name, co = call.co, age = self.now - call.since }
   end
   return list
 end

@@ -10,8 +10,9 @@ local state = {}
 
 local function check_provider(answer, snapshot, channel, name)
   local provider = snapshot:member(name, channel.group)
-  if not provider then return end
+  if not provider and not snapshot.survey then return end
   answer:blame(name):add_findings(member.findings(snapshot, channel, name))
+  if not provider then return end
   if not snapshot:has_handler(provider, "state_request") then
     answer:add('%s has no "state_request" handler', name)
     answer:suggest('%s:on("state_request", function() return state end)', text.variable(name))
@@ -98,7 +99,8 @@ function state.pending(snapshot, channel)
       answer.stuck = false
       answer:add("unicasts from %s are arriving, and the state may be among or behind them",
         provider)
-      if not status.from_jgroups and not snapshot:member(provider, channel.group) then
+      local is_visible = snapshot.survey or snapshot:member(provider, channel.group)
+      if not status.from_jgroups and not is_visible then
         answer:suggest('on(%q, "why") -- shows whether its state handler hangs', provider)
       end
     end

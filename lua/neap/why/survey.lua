@@ -1,4 +1,4 @@
--- Asks the members in other processes for their state, for why.group.
+-- Asks the members in other processes for their state, for why.group and a live REPL.
 --
 -- Replies are untrusted. Each is checked on arrival, and only a copy of the fields declared here is
 -- passed on, with bounded lists and printable strings. Other modules can use it like local data.
@@ -15,15 +15,15 @@ local quantity = require "neap.base.quantity"
 ---@class Survey
 ---@field reports SurveyReply[]
 ---@field failures table[] `{ channel, name, address, code, detail }` for each other member
+---@field by_address? table<string, table> the same for all that were asked, or with their `report`
+---@field timeout? string how long they had to reply
 ---@field earlier? table<string, DeliveryReport> see delivery.compare
 local Survey = {}
 
 --- The survey of the queries that send no messages.
 Survey.NONE = { reports = {}, failures = {} }
 
---- How long a member has to reply.
-Survey.TIMEOUT = "2s"
-
+local TIMEOUT = "2s" -- How long a member has to reply.
 local MAX_TEXT = 400 -- Bytes that are kept of a string; twice as many as in a long diagnosis.
 local MAX_LINES = 64 -- Items that are kept of a list of texts; more than an answer prints.
 
@@ -94,7 +94,8 @@ local lines = list(text, MAX_LINES)
 ---@class SurveyReply: DeliveryReport
 ---@field problem? table the `summary`, `evidence`, `responsible` and `cause` of a stuck answer
 ---@field in_flight string[] summaries of the diagnoses that are not
----@field faults Finding[] the effects of its fault layers
+---@field transfer Finding[] the state transfer for which it delivers no multicasts, if any
+---@field faults Finding[] what may hold it up; see member.own_findings
 local read_reply = record {
   address = text,
   members = list(text, C.NEAP_MEMBERS_MAX), names = list(text, C.NEAP_MEMBERS_MAX),
@@ -112,8 +113,9 @@ local read_reply = record {
     view_number = count, contiguous = count, highest = count }, MAX_LINES),
   problem = optional(record { summary = text, evidence = lines, responsible = lines,
     cause = optional(text) }),
-  in_flight = lines,
-  faults = list(record { text = text }, MAX_LINES),
+  in_flight = lines, transfer = list(record { text = text, cause = optional(text) }, MAX_LINES),
+  faults = list(record { text = text, try = optional(text), cause = optional(text),
+    is_likely = flag }, MAX_LINES),
 }
 
 local function check_reply(reply, other)
@@ -121,6 +123,9 @@ local function check_reply(reply, other)
   expect(report.address == other.address, "that of the member", report.address, "reply.address")
   expect(#report.names == #report.members, #report.members, #report.names, "the number of names")
   report.name = other.name
+  for _, fault in ipairs(report.faults) do
+    fault.try = fault.try and ("at %s: %s"):format(other.name, fault.try)
+  end
   return report
 end
 
@@ -145,7 +150,7 @@ end
 -- Returns the SurveyReply of a member, or nil, a code and perhaps a detail. Yields.
 local function query(other)
   local reply, code, detail = other.channel:call(other.address, Rpc.INSPECT_SERVICE, "progress",
-    { timeout = Survey.TIMEOUT })
+    { timeout = TIMEOUT })
   if reply == nil and code then
     return nil, format.printable(tostring(code), MAX_TEXT),
       detail and format.printable(tostring(detail), MAX_TEXT)
@@ -155,10 +160,11 @@ local function query(other)
   return nil, "invalid", "invalid reply: " .. format.printable(report, MAX_TEXT)
 end
 
---- Queries all members in other processes at once. Yields for at most Survey.TIMEOUT.
+--- Queries all members in other processes at once. Yields for at most TIMEOUT.
 ---@return Survey survey
 function Survey.take(snapshot)
-  local survey, world = { reports = {}, failures = {}, earlier = {} }, snapshot.world
+  local survey = { reports = {}, failures = {}, by_address = {}, earlier = {}, timeout = TIMEOUT }
+  local world = snapshot.world
   for _, channel in ipairs(snapshot.channels) do
     survey.earlier[channel.address] = delivery.report(snapshot, channel)
   end
@@ -168,6 +174,7 @@ function Survey.take(snapshot)
   end)
   world:wait(done)
   for _, other in ipairs(others) do
+    survey.by_address[other.address] = other
     if other.report then
       table.insert(survey.reports, other.report)
     else

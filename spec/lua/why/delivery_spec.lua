@@ -1,8 +1,8 @@
 -- why() and messages that have been sent but not delivered.
 
 local PRIVATE = require "neap.runtime.private"
-local Snapshot = require "neap.why.snapshot"
 local build = require "support.build"
+local from_own_process = require "support.fixtures.own_process"
 local group = require "support.group"
 local has = require("support.expect").has_all
 local keys = require "neap.base.keys"
@@ -14,24 +14,6 @@ local why = require "neap.why"
 local why_group = require "neap.why.group"
 
 local function is_quiet(answer) return tostring(answer):find "nothing is stuck" ~= nil end
-
--- Returns the answer of `query` as ann would give it if the others ran in other processes.
-local function from_own_process(g, query)
-  local of = Snapshot.of
-  Snapshot.of = function(world)
-    local snapshot = of(world)
-    if not world:can_wait() or coroutine.running() ~= g.asker then return snapshot end
-    snapshot.sim, snapshot.channels = nil, { g.ann }
-    snapshot.by_name, snapshot.by_address = { ["chat\0ann"] = g.ann }, { [g.ann.address] = g.ann }
-    return snapshot
-  end
-  local ok, answer = pcall(g.call, g, function()
-    g.asker = coroutine.running()
-    return query(g.ann)
-  end)
-  Snapshot.of = of
-  return assert(ok and answer, answer)
-end
 
 local holder = neap.layer "why_holder" {
   doc = "Holds every outgoing message for 3 s.",

@@ -117,8 +117,7 @@ describe("why, during a flush,", function()
     start_flush(g.ann)
     local snapshot = Snapshot.of(setmetatable({ is_sim = false,
       list_channels = function() return { g.ann } end }, { __index = g.sim.world }))
-    blames(flush.explain(snapshot, g.ann), "cho", "a report from cho", "cho: last heard",
-      'on("cho", "why")')
+    blames(flush.explain(snapshot, g.ann), "cho", "a report from cho", 'on("cho", "why")')
   end)
 
   it("does not advise to restart a joiner that is alive", function()

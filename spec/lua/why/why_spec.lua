@@ -249,8 +249,9 @@ describe("why.not_joined", function()
     has(why.not_joined(g.cho), "has not merged with ann and bob")
     for _, answer in ipairs { why(nil, g.ann), why(g.ann) } do
       assert.is_true(answer.stuck)
-      has(answer.summary, "ann has not merged with cho: the link between bob and cho")
+      has(answer, "ann has not merged with cho: the link between bob and cho")
     end
+    has(why(nil, g.ann).summary, "the link from cho to bob is cut")
   end)
 
   it("does not fault the members that have excluded a paused one", function()

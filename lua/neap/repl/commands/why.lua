@@ -1,5 +1,7 @@
 -- The REPL command `why`. It wraps neap.why, and accepts a member's name in place of a channel.
 
+local Snapshot = require "neap.why.snapshot"
+local Survey = require "neap.why.survey"
 local introspect = require "neap.runtime.introspect"
 local why = require "neap.why"
 
@@ -29,11 +31,18 @@ function group.register(session, define)
     if type(value) ~= "string" then return (session.unwrap(value)) end
     return session.member(value)
   end
+  local function can_survey() return not session.sim and session.world:can_wait() end
+  -- Runs a query. In a live group, first asks the members in other processes for their state.
+  local function ask(query, ...)
+    if not (session.world and can_survey()) then return query(...) end
+    session.enter_foreground()
+    return Snapshot.with_survey(Survey.take(Snapshot.of(session.world)), query, ...)
+  end
   define("why", function(value)
     local subject, channel = resolve(value), default_member()
     local is_member = introspect.is_channel(subject)
-    if session.sim or subject ~= nil and not is_member or not session.world:can_wait() then
-      return why(subject, channel)
+    if subject ~= nil and not is_member or not can_survey() then
+      return ask(why, subject, channel)
     end
     session.enter_foreground()
     return why.group(subject or channel, { only_this_member = is_member })
@@ -42,8 +51,7 @@ function group.register(session, define)
   for _, query in ipairs(QUERIES) do
     -- Without a member argument, a query such as why.blocked() reports on the first member for
     -- which it finds a problem.
-    queries[query] = function(value)
-      if value ~= nil then return why[query](resolve(value)) end
+    local function find_first_problem()
       local first_answer
       for _, name in ipairs(session.names()) do
         local member = session.members[name]
@@ -53,10 +61,14 @@ function group.register(session, define)
       end
       return first_answer or why[query](default_member())
     end
+    queries[query] = function(value)
+      if value == nil then return ask(find_first_problem) end
+      return ask(why[query], resolve(value))
+    end
   end
-  queries.message = function(value, seqno) return why.message(resolve(value), seqno) end
+  queries.message = function(value, seqno) return ask(why.message, resolve(value), seqno) end
   queries.suspected = function(value)
-    return why.suspected(introspect.name_of(value), default_member())
+    return ask(why.suspected, introspect.name_of(value), default_member())
   end
 end
 
