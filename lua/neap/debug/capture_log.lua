@@ -102,17 +102,20 @@ end
 
 -- ---- Files --------------------------------------------------------------------------------------
 
+-- A truncated file ends in a partial frame, which does not count.
+local function has_cut_frames(counts) return counts.cut > (counts.damage and 1 or 0) end
+
 local function add_warnings(state, path, counts)
   local function warn(text, ...) table.insert(state.warnings, path .. ": " .. text:format(...)) end
   if counts.damage then
     warn("%s after %s; the rest is ignored.", counts.damage, count_of(counts.frames, "frame"))
   end
-  if counts.cut > (counts.damage and 1 or 0) then -- A truncated file ends in a partial frame.
+  if has_cut_frames(counts) then
     warn("%s captured only in part; capture with a larger snapshot length.",
       count_of(counts.cut, "datagram") .. (counts.cut == 1 and " was" or " were"))
   end
   if counts.dropped then
-    warn("the capturing program dropped %s, which may be shown as lost.",
+    warn("the capturing program dropped %s, so losses at its host are unknown.",
       count_of(counts.dropped, "frame"))
   end
   if counts.lost > 0 then warn("the capture lacks %s.", count_of(counts.lost, "TCP byte")) end
@@ -139,6 +142,7 @@ local function read_file(state, path)
     local record = { time = time, direction = item.direction, from = item.from, to = item.to,
       bytes = item.bytes:sub(-item.len), group = group }
     if item.transport == "tcp" then
+      record.is_stream = true
       record.from_socket = find_socket(file, item.from, item.to)
       record.to_socket = find_socket(file, item.to, item.from)
       record.from_socket.has_sent = true
@@ -150,6 +154,7 @@ local function read_file(state, path)
   end)
   if not counts then return nil, problem end
   add_warnings(state, path, counts)
+  file.has_gaps = counts.dropped ~= nil or counts.lost > 0 or has_cut_frames(counts)
   state.frames, state.start = state.frames + counts.frames, state.start or counts.start
   for _, record in ipairs(records) do
     record.time = math.floor((counts.start - state.start + record.time) * 1e9 + 0.5)
@@ -207,7 +212,8 @@ function capture_log.read(paths, options)
       end
       if record.group == group then records[#records + 1] = record end
     end
-    inputs[index] = { name = paths[index], records = records, is_capture = true }
+    inputs[index] = { name = paths[index], records = records, is_capture = true,
+      has_gaps = file.has_gaps }
   end
   local _, _, merged = packet_log.merge(inputs, { limit = options.limit, stop = options.stop })
   return merged, { group = group, warnings = state.warnings }

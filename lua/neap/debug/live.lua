@@ -36,7 +36,6 @@ local TIMEOUTS_PER_MEMBER = 5 -- Limit on the time for all answers of one member
 local POLL_INTERVAL = 10e6 -- For waiting until another command has finished, in ns.
 local MAX_ENTRIES = 50000 -- Of the merged log, which has one for each receiver of a packet.
 local MAX_LINKS_SHOWN = 8
-local MAX_LAG = 250e6 -- How long, in ns, a busy member may leave a packet in its socket. A guess.
 local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { all = true }), or "
   .. "NEAP_PACKET_BUFFER=1"
 
@@ -157,6 +156,7 @@ local function to_observer(name, excerpt, budget)
   end
   for _, record in ipairs(records) do
     local is_multicast = bit.band(record.bytes:byte(3) or 0, C.NEAP_PACKET_MULTICAST) ~= 0
+    record.is_stream = excerpt.layers[#excerpt.layers] == "tcp"
     if record.direction == "sent" then
       record.from, record.to = excerpt.address, record.peer or excerpt.group or ""
     else
@@ -249,7 +249,7 @@ local function collect(what, channel, fetch, options)
     notes[#notes + 1] = describe_period(inputs[1].excerpt)
   end
   local _, _, run = require("neap.debug.packet_log").merge(inputs,
-    { names = names, limit = MAX_ENTRIES, lag = MAX_LAG, keep = idle_control_filter(),
+    { names = names, limit = MAX_ENTRIES, keep = idle_control_filter(),
       members = member_names(channel),
       origin = not options.starts_at_zero and inputs[1].start or nil })
   run.notes, run.inputs, run.stack_events = notes, inputs, {}

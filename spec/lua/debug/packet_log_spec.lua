@@ -33,6 +33,8 @@ local function compare(truth, log)
         while assert(expected[key][at], entry.text).bytes ~= entry.bytes do at = at + 1 end
         assert.equal(expected[key][at].lost ~= nil, entry.lost ~= nil, key .. " " .. entry.text)
         at = at + 1
+      elseif expected[key][at] and expected[key][at].bytes == entry.bytes then
+        at = at + 1
       end
     end
   end
@@ -88,7 +90,13 @@ describe("packet_log.merge", function()
         assert.same({ "ann", "bob", "cho" }, members)
         assert_causal(observers, log)
         local counts = compare(truth, log)
-        assert(counts.lost > 5 and counts.lost >= count(truth, "lost") - 3, counts.lost)
+        local provable = 0 -- The receivers may not have read the last heartbeats yet.
+        for _, entry in ipairs(truth) do
+          if entry.lost and entry.sent < truth[#truth].sent - 2000 * MS then
+            provable = provable + 1
+          end
+        end
+        assert(counts.lost > 5 and counts.lost >= provable, counts.lost .. " of " .. provable)
         assert(log[#log].sent < 1.1 * (truth[#truth].sent - truth[1].sent))
         local transits = {}
         for _, entry in ipairs(log) do
@@ -116,6 +124,8 @@ describe("packet_log.merge", function()
       local arrival = index <= 2 and index * 10 + 1 or arrivals[index - 2]
       if arrival then add(receiver, arrival, "received", from, to, bytes) end
     end
+    local duplicate = arrivals[#packets + 1]
+    if duplicate then add(bob, duplicate, "received", "10.0.0.1:1", "10.0.0.2:1", "beat") end
     return (packet_log.merge { ann, bob })
   end
 
@@ -137,6 +147,10 @@ describe("packet_log.merge", function()
     for n = 1, 900 do beats[n], arrivals[n] = "beat", (n + 2) * 10 + 1 end
     table.remove(arrivals, 5)
     arrivals[900] = arrivals[899]
+    -- So far, every beat from the fifth on may just have been read 10 ms late.
+    assert.is_string(merge_stream(beats, arrivals, 10000 * MS)[7].unknown)
+    table.insert(arrivals, 5, false)
+    beats[100] = "unique"
     local log = merge_stream(beats, arrivals, 10000 * MS)
     assert.same({ 1, 1 }, { count(log, "lost"), count(log, "duplicate") })
     assert.is_string(log[7].lost)

@@ -17,6 +17,8 @@
 ---@field error? number half the distance between `low` and `high`
 ---@field low? number the greatest lower bound of the offset, from a reception
 ---@field high? number the least upper bound, from a send
+---@field lows? integer the number of lower bounds from vantages with a sure clock
+---@field highs? integer the number of such upper bounds
 ---@field first? integer the first observation that gives a bound
 ---@field last_low? integer the last one that gives a lower bound
 ---@field last_high? integer the last one that gives an upper bound
@@ -25,6 +27,9 @@ local clocks = {}
 
 -- Timestamps from different CPUs can be out of order by this many ns. More is a step of the clock.
 local MAX_DISORDER = 1e6
+-- In partial records, two copies of a repeated packet can pass for one. An offset is then sure only
+-- if this many packets in each direction agree on it.
+local MIN_SURE_BOUNDS = 2
 -- What an estimate of an offset rests on, best first.
 local BOTH_DIRECTIONS, ONE_DIRECTION, COMMON_RECEPTIONS, GUESS = 1, 2, 3, 4
 
@@ -46,12 +51,13 @@ end
 
 -- Compares an observation of a unique flow with those of the vantages that are already aligned.
 -- Returns a lower and an upper bound of its offset, and the approximate offset that follows from
--- another reception. Each may be nil.
+-- another reception. Each may be nil. The last result says whether a sure clock gave a bound.
 local function compare(observation, is_aligned)
-  local low, high, near
+  local low, high, near, is_sure
   for _, other in ipairs(observation.flow.observations) do
     if is_aligned[other.vantage] then
       local offset = other.time - observation.time
+      if observation.is_send or other.is_send then is_sure = is_sure or other.vantage.is_sure end
       if observation.is_send then
         high = math.min(high or offset, offset)
       elseif other.is_send then
@@ -61,16 +67,18 @@ local function compare(observation, is_aligned)
       end
     end
   end
-  return low, high, near
+  return low, high, near, is_sure
 end
 
--- Returns the bounds { index, low, high } of a vantage's offset, and its approximate offsets.
+-- Returns the bounds { index, low, high, is_sure } of a vantage's offset, and approximate offsets.
 local function find_bounds(vantage, is_aligned)
   local bounds, approximate = {}, {}
   for index, observation in ipairs(vantage.observations) do
     if observation.flow.is_unique then
-      local low, high, near = compare(observation, is_aligned)
-      if low or high then table.insert(bounds, { index = index, low = low, high = high }) end
+      local low, high, near, is_sure = compare(observation, is_aligned)
+      if low or high then
+        table.insert(bounds, { index = index, low = low, high = high, is_sure = is_sure })
+      end
       if near then table.insert(approximate, near) end
     end
   end
@@ -85,13 +93,15 @@ local function find_stretches(bounds)
   for _, bound in ipairs(bounds) do
     if not current or bound.low and bound.low > current.high
       or bound.high and bound.high < current.low then
-      current = { first = bound.index, low = -math.huge, high = math.huge }
+      current = { first = bound.index, low = -math.huge, high = math.huge, lows = 0, highs = 0 }
       table.insert(all, current)
     end
     if bound.low then
       current.low, current.last_low = math.max(current.low, bound.low), bound.index
+      if bound.is_sure then current.lows = current.lows + 1 end
     else
       current.high, current.last_high = math.min(current.high, bound.high), bound.index
+      if bound.is_sure then current.highs = current.highs + 1 end
     end
   end
   local two_sided = {}
@@ -129,7 +139,10 @@ local function apply(vantage, stretches)
     for index = starts[n], starts[n + 1] - 1 do
       list[index].time = list[index].time + stretch.offset
     end
-    if stretch.error then vantage.error = math.max(vantage.error or 0, stretch.error) end
+    if stretch.error then
+      vantage.error = math.max(vantage.error or 0, stretch.error)
+      vantage.is_sure = vantage.is_sure or math.min(stretch.lows, stretch.highs) >= MIN_SURE_BOUNDS
+    end
   end
   vantage.start = vantage.start and vantage.start + stretches[1].offset
   vantage.stop = vantage.stop and vantage.stop + stretches[#stretches].offset
@@ -152,7 +165,7 @@ end
 
 --- Converts the times of all observations, and each vantage's `start` and `stop`, to the common
 --- clock. That is the clock of the first vantage with observations, and is 0 at the first of them.
---- Sets `first_time`, `ahead`, `error` and `is_guess` in the vantages.
+--- Sets `first_time`, `ahead`, `error`, `is_sure` and `is_guess` in the vantages.
 ---@param vantages debug.Vantage[]
 function clocks.align(vantages)
   local remaining = {}
@@ -162,7 +175,7 @@ function clocks.align(vantages)
   end
   local reference = table.remove(remaining, 1)
   if not reference then return end
-  reference.ahead, reference.error = 0, 0
+  reference.ahead, reference.error, reference.is_sure = 0, 0, true
   for _, vantage in ipairs(vantages) do
     if not vantage.observations[1] then table.insert(remaining, vantage) end
   end
@@ -178,6 +191,7 @@ function clocks.align(vantages)
     apply(vantage, best_stretches)
     vantage.ahead = vantage.first_time - reference.first_time - best_stretches[1].offset
     vantage.is_guess, is_aligned[vantage] = best_basis == GUESS, true
+    if vantage.start and reference.start and not vantage.is_guess then vantage.is_sure = true end
   end
 end
 

@@ -13,13 +13,14 @@
 -- 2. Observations are classified as sends and receptions (receivers.lua).
 -- 3. The flows that are a single packet serve to align the clocks (clocks.lua).
 -- 4. Receptions are matched with sends (matching.lua), and times are adjusted to respect causality.
--- 5. A copy without a reception is lost if its receiver was observed then. Otherwise it is unknown.
+-- 5. A copy without a reception is lost if the records prove that, or else unknown (losses.lua).
 
 local NOT_RECEIVED = require("neap.report.packets").NOT_RECEIVED
 local clocks = require "neap.debug.packet_log.clocks"
 local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local kinds = require "neap.report.kinds"
+local losses = require "neap.debug.packet_log.losses"
 local matching = require "neap.debug.packet_log.matching"
 local observations = require "neap.debug.packet_log.observations"
 local receivers = require "neap.debug.packet_log.receivers"
@@ -37,12 +38,14 @@ local ALL = observations.ALL
 ---@field from string "ip:port"
 ---@field to string "ip:port"; the group's address for a multicast
 ---@field bytes string the packet, decrypted if possible
+---@field is_stream? boolean it was sent over TCP
 
 --- What was recorded at one vantage.
 ---@class debug.Input
 ---@field name string of the member or file
 ---@field records debug.Record[] in the order of recording
 ---@field truncated? boolean older records were overwritten
+---@field has_gaps? boolean some packets were not recorded
 ---@field start? number when the recording began (default: the first record)
 ---@field stop? number when it ended, for example the time of a snapshot (default: the last record).
 ---  Without it, packets that were lost after a member's last record remain unknown.
@@ -62,12 +65,9 @@ local ALL = observations.ALL
 ---@field vantage_of table<string, debug.Vantage> for each member whose receptions are recorded
 ---@field duration number the log's time of the last observation
 ---@field private origin number the time on the common clock at which the log's time is 0
----@field private timing debug.Timing
----@field private lag number the option `lag`
 ---@field private periods table<string, { first: number, last: number }> when each member was
 ---  observed, on the common clock
----@field private last_received table [from][to][receiver] is the send time of the last such packet
----  that arrived
+---@field private judge function the result of losses.new_judge
 local MergedLog = {}
 MergedLog.__index = MergedLog
 
@@ -80,15 +80,11 @@ local function why_unknown(self, packet, member)
   if not vantage or vantage == first.vantage and not vantage.member then
     return "receiver not observed"
   end
-  if first.time < period.first + self.timing.clock_error then
+  if first.time < period.first then
     return vantage.truncated and "receiver's records overwritten" or "receiver not observed yet"
   end
-  -- One of the last packets may still have been on its way, unless a later one has arrived.
-  local is_recent = first.time > period.last - math.max(self.timing.transit, self.lag)
-  local last_received = self.last_received[first.flow.from][first.flow.to][member]
-  if is_recent and first.time > (last_received or -math.huge) then
-    return "receiver no longer observed"
-  end
+  if first.time > period.last then return "receiver no longer observed" end
+  return self.judge(first, vantage)
 end
 
 local function visit_copies(self, packet, member, visit)
@@ -218,20 +214,6 @@ end
 
 -- ---- Merging ------------------------------------------------------------------------------------
 
-local function find_last_received(packets)
-  local by_sender = {}
-  for _, packet in ipairs(packets) do
-    local flow = packet.first.flow
-    local by_destination = by_sender[flow.from] or {}
-    local by_receiver = by_destination[flow.to] or {}
-    by_sender[flow.from], by_destination[flow.to] = by_destination, by_receiver
-    for _, reception in ipairs(packet.receptions) do
-      by_receiver[reception.receiver] = packet.first.time
-    end
-  end
-  return by_sender
-end
-
 local function filter_packets(packets, keep)
   local kept = {}
   for _, packet in ipairs(packets) do
@@ -313,8 +295,6 @@ end
 ---@field stop? number the log's time at which it ends
 ---@field origin? number the time on the first input's clock that becomes 0 (default: that of the
 ---  first packet)
----@field lag? number for how many nanoseconds a packet may have waited unread when a recording
----  ended
 ---@field keep? fun(from: string, to: string, bytes: string, has_arrived: boolean): boolean called
 ---  for each unicast in order; false omits it
 
@@ -342,14 +322,13 @@ function packet_log.merge(inputs, options)
   local packets = matching.list_packets(flows, timing)
 
   -- Step 5. A packet that `keep` omits still shows that earlier ones are no longer on their way.
-  local last_received = find_last_received(packets)
+  local judge = losses.new_judge(vantages, timing)
   if options.keep then packets = filter_packets(packets, options.keep) end
   local members, periods = find_members(vantages, vantage_of, packets, options.members or {})
   local origin, duration = find_extent(vantages, packets, options.origin)
   local merged = setmetatable({ log = {}, packets = packets, members = members, names = names,
     warnings = list_warnings(vantages, other_senders), vantages = vantages, vantage_of = vantage_of,
-    duration = duration, origin = origin, timing = timing, lag = options.lag or 0,
-    periods = periods, last_received = last_received }, MergedLog)
+    duration = duration, origin = origin, periods = periods, judge = judge }, MergedLog)
   fill_log(merged, options.limit or math.huge, options.stop or math.huge)
   return merged.log, members, merged
 end

@@ -15,12 +15,14 @@ local time_slice = require "neap.base.time_slice"
 ---@field member? string the member whose buffer this is; nil for a capture
 ---@field has_directions boolean the records say whether they were sent or received
 ---@field truncated? boolean older records were overwritten
+---@field has_gaps? boolean some packets were not recorded
 ---@field start? number when the recording began, if it is complete; converted by (3)
 ---@field stop? number when it ended; converted by (3)
 ---@field members string[] (2) the members whose receptions it records
 ---@field first_time? number (3) the time of its first record on its own clock
 ---@field ahead? number (3) by how much its clock was ahead of the common clock at first
 ---@field error? number (3) a bound on the error of its times, if packets went both ways
+---@field is_sure? boolean (3) its clock's offset is certain enough to prove a loss
 ---@field is_guess? boolean (3) no packet links its clock to the others
 
 --- One record, and what the merge has concluded about it.
@@ -178,7 +180,8 @@ end
 
 local function new_vantage(input, index)
   local vantage = { name = input.name, index = index, observations = {}, members = {},
-    has_directions = false, truncated = input.truncated, stop = input.stop }
+    has_directions = false, truncated = input.truncated, has_gaps = input.has_gaps,
+    stop = input.stop }
   if not input.truncated then vantage.start = input.start end
   for _, record in ipairs(input.records) do
     if record.direction then vantage.has_directions = true end
