@@ -8,6 +8,9 @@ const MIN_LEFT = 58; // The left margin grows from this many pixels to fit the w
 const FRAME = { left: MIN_LEFT, right: 14, top: 14, bottom: 24, height: 190 };
 const BUCKETS = 140; // Number of time intervals, and thus of points per line, in a chart.
 const MAX_LINES = 8; // With more members than this, charts show only the maximum and the mean.
+const OUTLIER_RATIO = 10; // A linear axis would leave lower values a tenth of its height.
+const MAX_LOG_RANGE = 1e7; // Lower values, such as rounding errors, are drawn at the bottom.
+const MAX_LOG_TICKS = 6;
 const axis = chartScale();
 const charts = [];
 const RUN_TIME = { axis, parent: "charts", drawAxis: drawTimeAxis, text: timeText };
@@ -99,7 +102,7 @@ function latencyLines() {
 // Adds an empty chart for drawCharts to fill. Options:
 //   lines(edges)          returns the lines for the given bucket boundaries
 //   unit(value)           formats a value
-//   log, wide             use a logarithmic y axis; use the full page width
+//   log, wide             always use a logarithmic y axis; use the full page width
 //   draw(svg, width, x)   draws custom content instead of lines, height() pixels high
 //   time                  another time axis and place on the page than RUN_TIME
 function addChart(title, note, options) {
@@ -116,25 +119,28 @@ function addChart(title, note, options) {
   charts.push(chart);
 }
 
-// Returns the ticks of a y axis that fits the lines, and a function from values to pixels.
+// Returns a logarithmic y axis from `min` to `max`. With `hasZero`, its lowest tick stands for 0.
+function logScaleY(min, max, hasZero) {
+  const low = Math.floor(Math.log10(min)), decades = Math.ceil(Math.log10(max * 1.01)) - low;
+  const step = Math.ceil(decades / (MAX_LOG_TICKS - 1));
+  const ticks = Array.from({ length: Math.ceil(decades / step) + 1 },
+    (_, i) => 10 ** (low + i * step));
+  if (hasZero) ticks.unshift(0);
+  const bottom = FRAME.height - FRAME.bottom, spacing = (bottom - FRAME.top) / (ticks.length - 1);
+  const position = (value) => Math.max(0, Math.log10(value) - low) / step + (hasZero ? 1 : 0);
+  return { log: true, ticks, y: (value) => bottom - (value > 0 ? spacing * position(value) : 0) };
+}
+
+// Returns the ticks of a y axis that fits the lines, and a function from values to pixels. The axis
+// is logarithmic if `log` is set, or if a peak would flatten most of the values.
 function scaleY(lines, log) {
-  let max = 0, min = Infinity;
-  for (const line of lines) {
-    for (const [, value] of line.points) {
-      if (value === null) continue;
-      max = Math.max(max, value);
-      if (value > 0) min = Math.min(min, value);
-    }
+  const values = lines.flatMap((line) => line.points.map(([, value]) => value));
+  const positive = values.filter((value) => value > 0).sort((a, b) => a - b);
+  const max = positive.at(-1) ?? 0;
+  if (max > 0 && (log || max > OUTLIER_RATIO * percentile(positive, 0.5))) {
+    return logScaleY(Math.max(positive[0], max / MAX_LOG_RANGE), max, values.includes(0));
   }
   const space = FRAME.height - FRAME.top - FRAME.bottom;
-  if (log && max > 0) {
-    const low = 10 ** Math.floor(Math.log10(min));
-    const high = 10 ** Math.ceil(Math.log10(max * 1.01));
-    const ticks = [];
-    for (let tick = low; tick <= high * 1.01; tick *= 10) ticks.push(tick);
-    return { ticks, y: (value) => FRAME.height - FRAME.bottom
-      - space * Math.log(Math.max(value, low) / low) / Math.log(high / low) };
-  }
   const step = niceStep((max || 1) / 4), ticks = [];
   for (let tick = 0; tick < (max || 1) + step; tick += step) ticks.push(tick);
   return { ticks, y: (value) => FRAME.height - FRAME.bottom - space * value / ticks.at(-1) };
@@ -231,6 +237,7 @@ function drawChart(chart) {
   const scale = scaleY(lines, chart.log);
   drawGrid(svg, width, scale, chart, x);
   drawLines(svg, chart, lines, x, scale.y);
+  if (scale.log) chart.legend.append(element("span", "muted", "logarithmic scale"));
   addPointerHandlers(chart, svg, width, x, lines, height);
 }
 

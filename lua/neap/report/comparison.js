@@ -83,15 +83,19 @@ function showFailures() {
 function axisFor(values) {
   const min = values.reduce((a, b) => Math.min(a, b), Infinity);
   const max = values.reduce((a, b) => Math.max(a, b), 0);
-  const log = min > 0 && max / min > LOG_RATIO;
-  const scaled = log ? Math.log10 : (value) => value;
-  const from = log ? Math.floor(scaled(min)) : Math.min(0, min), span = scaled(max) - from || 1;
+  const lowest = values.reduce((a, b) => b > 0 ? Math.min(a, b) : a, Infinity);
+  const log = min >= 0 && max / lowest > LOG_RATIO;
+  const hasZero = log && min === 0; // The first tick then stands for 0.
+  const from = log ? Math.floor(Math.log10(lowest)) - (hasZero ? 1 : 0) : Math.min(0, min);
+  const scaled = (value) => log ? Math.max(from, Math.log10(value)) : value;
+  const span = scaled(max) - from || 1;
   const step = log ? Math.ceil(span / MAX_INTERVALS) : niceStep(span / MAX_INTERVALS);
   const first = log ? from : Math.floor(from / step) * step;
   const count = Math.ceil((from + span - first) / step - 1e-9);
-  const ticks = Array.from({ length: count + 1 }, (_, i) => first + i * step);
-  return { log, ticks: log ? ticks.map((tick) => 10 ** tick) : ticks,
-    percent: (value) => 100 * (scaled(value) - first) / (count * step) };
+  const ticks = Array.from({ length: count + 1 }, (_, i) => first + i * step)
+    .map((tick) => log ? 10 ** tick : tick);
+  if (hasZero) ticks[0] = 0;
+  return { log, ticks, percent: (value) => 100 * (scaled(value) - first) / (count * step) };
 }
 
 function addToTrack(track, className, percent, text) {

@@ -37,6 +37,7 @@ function timeText(ns, step = NS.ms / 10) {
 }
 
 function countText(count) {
+  if (count > 0 && count < 0.1) return String(Number(count.toPrecision(1)));
   if (count < 10000) return String(Math.round(count * 10) / 10);
   return count < 1e6 ? `${(count / 1e3).toFixed(1)} k` : `${(count / 1e6).toFixed(2)} M`;
 }

@@ -53,7 +53,7 @@ function showHistory({ measures, members, changes }) {
   for (const { age, text } of changes) {
     const item = element("li");
     item.append(element("span", "muted", `${ageText(age)} ago`), " ", text);
-    byId("changes").append(item);
+    byId("changes").prepend(item);
   }
   const time = { axis: buildScale(span, []), parent: "history-charts",
     drawAxis: (...rest) => drawHistoryAxis(span, changes, ...rest),

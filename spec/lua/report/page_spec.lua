@@ -96,11 +96,34 @@ describe("the report page #real #slow #serial", function()
       sim:run "1ms"
     end
     open(sim)
-    assert.matches("400.0 kB/s", page:value 'document.getElementById("charts").textContent')
+    assert.matches("100.0 kB/s", page:value 'document.getElementById("charts").textContent')
     for _, width in ipairs { 360, 1280 } do
       page:size(width, 900)
       assert.same({}, page:label_problems "#charts")
     end
+  end)
+
+  it("shows a change next to an outlier, and the newest of many changes", function()
+    if missing then pending(missing) end
+    local member, changes = { name = "ann", span = 900e9, ends = {}, series = { {} } }, {}
+    for n = 1, 180 do
+      member.ends[n] = (180 - n) * 5e9
+      member.series[1][n] = n == 40 and 4e9 or n < 120 and 12e6 or 1e6
+    end
+    for n = 1, 12 do changes[n] = { age = (13 - n) * 60e9, text = "change " .. n } end
+    local _, _, merged = require("neap.debug.packet_log").merge {}
+    local source = require("neap.report.observed").source(merged, { kind = "live", title = "g",
+      members = {}, warnings = {}, history = { members = { member }, changes = changes,
+        measures = { { label = "RSVP latency", unit = "ns" } } } })
+    page = page or chromium.start { width = 1280, height = 900 }
+    page:visit(build.write("history.html", require("neap.report").html(source)))
+    local heights = page:value [[[...new Set(document.querySelector("#history-charts [fill=none]")
+      .getAttribute("d").match(/ [-\d.]+/g).map(Number))] ]]
+    local before, peak, after = unpack(heights)
+    assert(#heights == 3 and peak > 0 and before - peak > 20 and after - before > 20)
+    assert.matches("logarithmic", page:value 'document.getElementById("history").innerText')
+    assert.matches("change 12", page:value 'document.querySelector("#changes li").innerText')
+    assert.same({}, page:label_problems "#history-charts")
   end)
 
   -- Opens the report of captures. Returns the page's text.
