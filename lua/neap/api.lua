@@ -14,6 +14,7 @@ local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local stack = require "neap.stack"
@@ -228,7 +229,8 @@ end
 --- Reads a line from standard input. Yields, so the group keeps running in the meantime.
 ---@api neap.read_line
 ---@return string|nil line without the newline; nil at the end of the input
-function neap.read_line()
+function neap.read_line(...)
+  public.check_count("neap.read_line", 0, (...)) -- A `for` loop passes nil and the previous line.
   return stdin.read_line(world_for "read_line")
 end
 
@@ -268,5 +270,8 @@ neap.sim = Sim.new
 neap.stack = stack.describe
 neap.layer, neap.guarantee = layer.define, guarantees.define
 neap.param, neap.gauge, neap.counter = layer.param, layer.gauge, layer.counter
+
+public.module(neap.metrics, "neap.metrics", "pass options to neap.metrics.serve")
+public.module(neap, "neap")
 
 return neap

@@ -21,6 +21,7 @@ local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 ---@class Neap
 local neap = require "neap.api"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
 
@@ -107,6 +108,10 @@ function neap.start(f, options)
   end
   new_run("start", f, options, START_OPTIONS):start(options and options.done)
   return true
+end
+
+for _, name in ipairs { "repl", "run", "start" } do
+  neap[name] = public.wrap("neap." .. name, neap[name], neap)
 end
 
 return neap

@@ -38,13 +38,13 @@ function argument.is_integer(value, min, limit)
   return ffi.istype(signed, value) and value >= min and (limit >= 2 ^ 63 or value < limit)
 end
 
---- Tests whether a value is a table whose items from 1 to its length all pass a test.
+--- Tests whether a value is a table whose items from 1 to its highest index all pass a test.
 ---@param value any
 ---@param is_item fun(item: any): any
 ---@return boolean
 function argument.is_list(value, is_item)
   if type(value) ~= "table" then return false end
-  for index = 1, #value do
+  for index = 1, table.maxn(value) do
     if not is_item(value[index]) then return false end
   end
   return true
@@ -104,20 +104,26 @@ function argument.reject_self(call, what)
   errors.raise("%s must be called with a colon, as in %s(...)", what or call:match "[^:]*$", call)
 end
 
---- Makes each function of a class raise a usage error unless it is called on an instance.
----@param class table the metatable of the instances
----@param name string what messages call an instance, such as "sim"
----@param except? table<string, true> the functions that are not methods
-function argument.check_self(class, name, except)
-  for _, key in ipairs(keys.sorted(class)) do
-    local method = class[key]
-    if type(method) == "function" and not key:find "^__" and not (except and except[key]) then
-      class[key] = function(self, ...)
-        if getmetatable(self) == class then return method(self, ...) end
-        argument.reject_self(name .. ":" .. key)
-      end
-    end
+--- Returns `value` if it is a table with the keys 1 to n and no others, and raises a usage error
+--- otherwise.
+---@param operation string
+---@param name string
+---@param value any
+---@return table value
+function argument.list(operation, name, value)
+  if type(value) ~= "table" then argument.reject(operation, name, "a list", value) end
+  local count, length = 0, 0
+  for _ in keys.each(value) do count = count + 1 end -- any order: only counts
+  for index in ipairs(value) do length = index end
+  if count == length then return value end
+  if table.maxn(value) > length then
+    errors.raise("%s: item %d of %s is nil; remove it, or check its spelling", operation,
+      length + 1, name)
   end
+  local indices = {}
+  for index = 1, length do indices[index] = true end
+  errors.raise("%s: %s must be a list, got a table with the key %s", operation, name,
+    argument.describe(keys.unknown(value, indices)))
 end
 
 return argument

@@ -23,7 +23,10 @@ errors.rethrown = nil
 local PREFIX, LAYERS_PREFIX = errors.source_prefix, errors.source_prefix .. "layers/"
 local MAX_FRAMES = 60 -- Limit on the call stack walk; deeper than any call chain inside Neap.
 
-local function is_internal(source)
+--- Tests whether a chunk name belongs to Neap rather than to the application.
+---@param source string
+---@return boolean
+function errors.is_internal(source)
   return source:sub(1, #PREFIX) == PREFIX and source:sub(1, #LAYERS_PREFIX) ~= LAYERS_PREFIX
 end
 
@@ -37,7 +40,7 @@ function errors.where(boundary)
     local frame = debug.getinfo(level, "Slf")
     if not frame then break end
     if boundary and frame.func == boundary then return nil end
-    if not is_internal(frame.source) and frame.currentline > 0 then
+    if not errors.is_internal(frame.source) and frame.currentline > 0 then
       return ("%s:%d"):format(frame.short_src, frame.currentline), frame.short_src,
         frame.currentline
     end

@@ -2,7 +2,7 @@
 --
 -- A schema maps each option name to the Lua types it accepts, separated by "|", or to "any" if
 -- the caller validates the value itself. Every option may be omitted. The entry "*", if present,
--- applies to all names that are not listed.
+-- applies to all names that are not listed. The type "list" is a table without holes or names.
 --
 --     options = Options.check("get_state", options, { from = "any", progress = "function" })
 --
@@ -13,26 +13,36 @@
 ---@class NeapStrict
 ---@field [string] "unknown option"
 
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local suggest = require "neap.base.suggest"
 
 local Options = {}
 
+local function types_of(schema, name)
+  return schema[name] or type(name) == "string" and schema["*"]
+end
+
 local function accepts(types, value)
   if not types then return false end
   return types == "any" or types == type(value) or types:find(type(value), 1, true) ~= nil
 end
 
--- Reports the first invalid option in key order, so that the message is the same in every run.
-local function raise_first_invalid(operation, options, schema)
+-- The complete check. It works in key order, so that the message is the same in every run.
+local function check_in_order(operation, options, schema)
   for _, name in ipairs(keys.sorted(options)) do
-    local types = schema[name] or schema["*"]
-    if not types then
+    local types = types_of(schema, name)
+    if not types and type(name) == "number" then
+      errors.raise("%s: item %s of the options (%s) has no name; write NAME = VALUE", operation,
+        name, argument.describe(options[name]))
+    elseif not types then
       -- Skip the schema's integer keys, which sort first and are not option names.
       local names = { unpack(keys.sorted(schema), #schema + 1) }
       errors.raise("%s: unknown option '%s'%s", operation, tostring(name),
         suggest.choices(name, names))
+    elseif type(options[name]) == "table" and types:find "list" then
+      argument.list(operation, ("option '%s'"):format(name), options[name])
     elseif not accepts(types, options[name]) then
       errors.raise("%s: option '%s' must be a %s, got %s", operation, name,
         types:gsub("|", " or "), type(options[name]))
@@ -51,8 +61,9 @@ function Options.check(operation, options, schema)
     errors.raise("%s: options must be a table, got %s", operation, type(options))
   end
   for name, value in keys.each(options) do -- any order: errors are reported in key order
-    if not accepts(schema[name] or schema["*"], value) then
-      raise_first_invalid(operation, options, schema)
+    if not accepts(types_of(schema, name), value) then
+      check_in_order(operation, options, schema)
+      break
     end
   end
   return options

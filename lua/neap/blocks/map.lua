@@ -15,9 +15,9 @@ local PRIVATE = require "neap.runtime.private"
 local Store = require "neap.blocks.map_store"
 local Sync = require "neap.blocks.map_sync"
 local World = require "neap.runtime.world"
-local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 
 --- A replicated map, created by neap.map.
 ---@class neap.Map
@@ -154,7 +154,7 @@ function Map:leave(options)
   return replica.channel:leave(options)
 end
 
-argument.check_self(Map, "map")
+public.class(Map, "map", "use map:put(key, value)")
 
 -- ---- Construction -------------------------------------------------------------------------------
 

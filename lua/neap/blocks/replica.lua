@@ -12,6 +12,7 @@ local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local serialize = require "neap.base.serialize"
 
 -- ---- The application's state machine ------------------------------------------------------------
@@ -128,7 +129,7 @@ end
 ---@return any ... the results of channel:leave
 function Replica:leave() return self.channel:leave() end
 
-argument.check_self(Replica, "replica")
+public.class(Replica, "replica", "change the state with replica:submit(command)")
 
 function Replica.__tostring(replica) return "replica at " .. tostring(replica.channel) end
 

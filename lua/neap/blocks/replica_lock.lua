@@ -17,9 +17,9 @@
 -- held() has turned false. Clocks are read only to decide when to propose, never in `apply`.
 
 local Options = require "neap.base.options"
-local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
 local TRUSTED = 0.8 -- Allows one clock to be 10% slow while another is 10% fast.
@@ -296,7 +296,7 @@ function Lock:holder()
   return nil
 end
 
-argument.check_self(Lock, "lock")
+public.class(Lock, "lock", "pass options to replica:lock")
 
 --- Options of replica:lock.
 ---@class neap.LockOptions: NeapStrict
@@ -370,7 +370,7 @@ function Election:resign()
   return self.lock:release()
 end
 
-argument.check_self(Election, "election")
+public.class(Election, "election", "pass options to replica:election")
 
 --- Returns a new neap.Election.
 function Locks:elect(name, options)

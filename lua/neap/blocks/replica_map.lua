@@ -7,6 +7,7 @@
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local serialize = require "neap.base.serialize"
 
 local function decode(bytes)
@@ -200,7 +201,7 @@ function Map:watch(f)
   for _, key in ipairs(keys.sorted(values)) do self.log:call(f, key, decode(values[key]), nil) end
 end
 
-argument.check_self(Map, "shared_map")
+public.class(Map, "shared_map", "use shared_map:put(key, value)")
 
 function Map.__tostring(map) return ("map %s of %d keys"):format(map.name, map.contents.size) end
 

@@ -1,6 +1,7 @@
 -- The handle of an operation that was started with `wait = false`.
 
 local argument = require "neap.base.argument"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
 --- An operation in progress: a synchronous send or a group-wide change, made with `wait = false`.
@@ -17,7 +18,7 @@ Handle.__index = Handle
 function Handle.subclass()
   local class = setmetatable({}, Handle)
   class.__index = class
-  return class
+  return public.seal(class, "handle", "pass options to the call that returns the handle")
 end
 
 --- Returns why the caller must not wait for `limit` nanoseconds (nil: forever), or nil if it may.
@@ -61,5 +62,7 @@ function Handle:wait(limit)
   if result[1] then return true, result[2] end
   return nil, result[2], result[3]
 end
+
+Handle.wait = public.wrap("handle:wait", Handle.wait)
 
 return Handle

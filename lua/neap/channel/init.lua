@@ -30,6 +30,7 @@ local label = require "neap.channel.label"
 local message = require "neap.runtime.message"
 local packet_buffer = require "neap.channel.packet_buffer"
 local policy = require "neap.channel.policy"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 local require_lazily = require "neap.base.lazy"
@@ -883,5 +884,7 @@ function Channel.__tostring(channel)
   return ("channel %s in %s, %s"):format(channel.name, channel.group,
     channel[PRIVATE].closed and "closed" or "view " .. (view and view.id or "none yet"))
 end
+
+public.methods(methods, "channel")
 
 return Channel

@@ -30,7 +30,7 @@ local Recorder = require_lazily "neap.runtime.recorder"
 
 local reconfig = {}
 
-local OPTIONS = { all = "boolean", members = "table", timeout = "any", wait = "boolean" }
+local OPTIONS = { all = "boolean", members = "list", timeout = "any", wait = "boolean" }
 
 local value, error_text = ffi.new "struct neap_value", ffi.new "char[512]"
 

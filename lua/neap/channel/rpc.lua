@@ -12,6 +12,7 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
@@ -145,14 +146,11 @@ local function is_list(to) return type(to) == "table" and not to.stack end
 local function list_targets(to)
   if to == nil then return nil end
   local names = {}
-  for index, member in ipairs(is_list(to) and to or { to }) do
+  for index, member in ipairs(is_list(to) and argument.list("call", "the members", to) or { to }) do
     names[index] = type(member) == "table" and member.stack and member.address or member
     if type(names[index]) ~= "string" then
       errors.raise("call: expected a member name or address, got %s", type(member))
     end
-  end
-  if is_list(to) and not names[1] and next(to) then
-    errors.raise("call: expected a list of members, got a table with other keys")
   end
   return names
 end

@@ -637,6 +637,7 @@ local function check_bodies(bodies)
   if type(bodies) ~= "table" then
     errors.raise("send_batch: expected a list of strings, got %s", type(bodies))
   end
+  argument.list("send_batch", "the bodies", bodies)
   for index = 1, #bodies do
     if type(bodies[index]) ~= "string" then
       errors.raise("send_batch: body %d must be a string, got %s", index, type(bodies[index]))

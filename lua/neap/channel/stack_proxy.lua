@@ -17,6 +17,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
 local reject_self = require("neap.base.argument").reject_self
@@ -409,6 +410,7 @@ function methods:metrics()
   return all
 end
 
+public.methods(methods, "stack")
 Stack.METHODS = keys.sorted(methods)
 
 function StackProxy.__index(self, name)

@@ -265,6 +265,7 @@ function Sim:halted() return self.world.halted end
 ---@package
 ---@param result string the value that World:drive returned
 function Sim:run_result(result)
+  self:log_unknown()
   self.world:raise_errors()
   if result ~= "halt" then return true end
   return nil, "stopped", self:stopped()
@@ -575,7 +576,10 @@ function Sim:follow(message) return follow.message(self, message) end
 ---@api sim:ladder
 ---@param options? neap.LadderOptions
 ---@return string diagram
-function Sim:ladder(options) return ladder.text(self:log(), self.hosts, options) end
+function Sim:ladder(options)
+  if type(options) == "table" and options.member then self:known_name(options.member, "ladder") end
+  return ladder.text(self:log(), self.hosts, options)
+end
 
 --- Adds the methods of this module to the simulation class.
 ---@param class table

@@ -632,7 +632,9 @@ end
 ---@param query table|neap.Message
 ---@return table[] timeline
 function follow.message(sim, query)
-  return follow.timeline(follow.parse_query(query), { log = sim:log(), names = member_names(sim),
+  query = follow.parse_query(query)
+  for _, name in ipairs { query.from, query.to } do sim:known_name(name, "follow") end
+  return follow.timeline(query, { log = sim:log(), names = member_names(sim),
     find_send = function(...) return find_send(sim, ...) end,
     find_events = function(...) return core.trace_find(sim.handle, ...) end })
 end

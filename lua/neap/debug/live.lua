@@ -18,6 +18,7 @@ local history = require "neap.debug.history"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local packet_buffer = require "neap.channel.packet_buffer"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local remote = require "neap.debug.remote"
 local suggest = require "neap.base.suggest"
@@ -470,5 +471,7 @@ end
 ---@field ladder fun(self: neap.Channel, options?: table): string
 ---@field follow fun(self: neap.Channel, query: table, options?: neap.FetchOptions): table[]
 ---@field report fun(self: neap.Channel, path: string, options?: table): true?, string?, string?
+
+public.methods(live, "channel")
 
 return live

@@ -29,6 +29,7 @@ local history = require "neap.debug.history"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_state = require "neap.layer.state"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
@@ -295,5 +296,7 @@ function remote.serve(channel, path)
   end
   return remote.answer(channel, path)
 end
+
+public.module(remote, "remote")
 
 return remote

@@ -60,10 +60,10 @@
 ---@field text string the formatted line
 
 local Options = require "neap.base.options"
-local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -144,7 +144,13 @@ end
 function trace.check_target(world, options)
   if options.layer ~= nil then check_layer(world, options.layer) end
   local wanted, names = options.member, {}
-  if type(wanted) ~= "string" or world.sim and world.sim.has_host[wanted] then return nil end
+  if world.sim then
+    for _, key in ipairs { "member", "from", "to" } do
+      if type(options[key]) == "string" then table.insert(names, options[key]) end
+    end
+    return world.sim:warn_unknown(names)
+  end
+  if type(wanted) ~= "string" then return nil end
   for _, channel in ipairs(world:list_channels()) do names[#names + 1] = channel.name end
   for _, name in ipairs(names) do if name == wanted then return nil end end
   return ("member '%s' has not joined yet%s; this applies once it joins"):format(wanted,
@@ -260,7 +266,7 @@ function Trace:stop()
   end
 end
 
-argument.check_self(Trace, "trace")
+public.class(Trace, "trace", "start another trace")
 
 function Trace:__tostring()
   local more = (self.more or 0) > 0 and (", %d more suppressed"):format(self.more) or ""

@@ -16,6 +16,7 @@ local fs = require "neap.base.fs"
 local json = require "neap.base.json"
 local keys = require "neap.base.keys"
 local models = require "neap.history.models"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
@@ -204,6 +205,7 @@ end
 ---@return string? code "invalid"
 ---@return string? detail names the file and line
 function history.read(paths)
+  if type(paths) == "table" then argument.list("history.read", "the paths", paths) end
   if not argument.is_list(paths, function(path) return type(path) == "string" end) then
     argument.reject("history.read", "the paths", "a list of strings", paths)
   end
@@ -282,5 +284,9 @@ function History:check(options)
   local result = verdict.check(model, self.operations, limits)
   return result.status == "linearizable", result.text, result
 end
+
+public.class(History, "history", "pass options to history:check")
+public.class(Operation, "operation", "use operation:ok(result) or operation:fail()")
+public.module(history, "history")
 
 return history

@@ -5,6 +5,8 @@
 -- struct points to must also be referenced by the Lua class table.
 
 local C = require "neap.base.cdef"
+local Options = require "neap.base.options"
+local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
@@ -279,6 +281,7 @@ end
 
 -- Returns the C table of constraints. Its strings belong to `defs`.
 local function build_constraints(layer, defs)
+  argument.list(layer, "'constraints'", defs)
   local list = ffi.new("struct neap_constraint[?]", #defs + 1)
   for index, def in ipairs(defs) do
     for _, field in ipairs { "lower", "upper", "reason" } do
@@ -288,6 +291,8 @@ local function build_constraints(layer, defs)
       end
       list[index - 1][field] = def[field]
     end
+    Options.check(("%s: constraints[%d]"):format(layer, index), def,
+      { lower = "string", upper = "string", reason = "string" })
   end
   return list
 end
@@ -342,6 +347,8 @@ local function build_ops(layer, ops)
       errors.raise("%s: operation '%s' must be a table with the fields 'doc' (a string) and "
         .. "'run' (a function)", layer, tostring(name))
     end
+    Options.check(("%s: operation '%s'"):format(layer, name), op,
+      { doc = "string", run = "function", readonly = "boolean" })
     list[index - 1].name, list[index - 1].doc = name, op.doc
     list[index - 1].run = pointer(C.neap_bind_layer_op)
   end
@@ -379,7 +386,7 @@ return function(name, definition, methods)
   check_fields(name, definition)
   local c = ffi.new "struct neap_class"
   local class = { name = name, class = c, definition = definition }
-  class.attr_defs = definition.attrs or {}
+  class.attr_defs = argument.list(name, "'attrs'", definition.attrs or {})
   c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
   c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
   c.conflicts = definition.conflicts or ""

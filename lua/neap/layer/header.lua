@@ -6,6 +6,7 @@
 
 local C = require "neap.base.cdef"
 local Field = require "neap.wire.field"
+local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
@@ -83,6 +84,10 @@ local function declare_struct(fields)
   return struct
 end
 
+-- Building a header adds `at` and `item_type` to its fields, and a declaration may be built again.
+local FIELD_OPTIONS = { "any", "any", "any", of = "any", key = "any", value = "any", when = "any",
+  at = "any", item_type = "any" }
+
 local function check_field(layer, index, field)
   if type(field) ~= "table" or type(field[1]) ~= "string" or
     not field[1]:match "^[%a_][%w_]*$" then
@@ -95,6 +100,7 @@ local function check_field(layer, index, field)
     errors.raise("%s: header field '%s' has unknown type '%s'%s", layer, field[1],
       tostring(field[2]), suggest.nearest(tostring(field[2]), TYPE_NAMES))
   end
+  Options.check(("%s: header field '%s'"):format(layer, field[1]), field, FIELD_OPTIONS)
 end
 
 -- Builds the array of struct neap_field, and records each field's offset in field.at.
@@ -285,8 +291,10 @@ local function build_header(layer, definition, doc, c)
     errors.raise("%s: header 'id' must be an integer (%d to %d for a custom header), got %s", layer,
       C.NEAP_USER_HEADERS, MAX_ID, tostring(id))
   end
-  local fields = {}
-  for index = name and 2 or 1, #definition do
+  local fields, schema = {}, { id = "number", class = "number" }
+  for index = 1, table.maxn(definition) do schema[index] = "any" end
+  Options.check(layer .. ": header", definition, schema)
+  for index = name and 2 or 1, #schema do
     check_field(layer, index - (name and 1 or 0), definition[index])
     local field = definition[index]
     field.item_type = items.type_text(layer, field)
@@ -329,6 +337,7 @@ function header.build(layer, definition, doc)
     errors.raise("%s: 'headers' must be one header with an id, or a list of 1 to %d headers, "
       .. "got a table with no id and %d list entries", layer, C.NEAP_LAYER_HEADERS, #list)
   end
+  argument.list(layer, "'headers'", list)
   local headers, accessors = ffi.new("struct neap_header[?]", #list + 1), {}
   for index, entry in ipairs(list) do
     if type(entry) ~= "table" then

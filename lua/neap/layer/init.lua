@@ -31,6 +31,7 @@ local keys = require "neap.base.keys"
 local fs = require "neap.base.fs"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local store = require "neap.runtime.store"
@@ -199,6 +200,8 @@ function Batch:each() return next_message, instance_of_batch(self) end
 ---@api batch:count
 ---@return integer count
 function Batch:count() return instance_of_batch(self).c.input.count end
+
+public.methods(public.seal(Batch, "batch"), "batch", public.wrap_hot)
 
 local function batch_entry(instance, direction)
   local object, batch = instance.object, instance.batch
@@ -498,7 +501,8 @@ function layer.define(name)
   end
   local where = errors.where()
   local source = debug.getinfo(2, "S").source
-  return function(definition)
+  return function(definition, ...)
+    public.check_count("layer " .. name, 1, definition, ...)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
     class.source, class.text = source, source_text(source, definition)
     class.factory = new_factory(class)
@@ -509,6 +513,11 @@ function layer.define(name)
       __tostring = function() return "layer " .. name end,
     })
   end
+end
+
+layer.define = public.wrap("neap.layer", layer.define)
+for _, name in ipairs { "param", "gauge", "counter" } do
+  layer[name] = public.wrap("neap." .. name, layer[name])
 end
 
 return layer

@@ -31,6 +31,7 @@ local event = require "neap.layer.event"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local store = require "neap.runtime.store"
@@ -748,8 +749,9 @@ end
 ---@param bound integer Must be positive.
 ---@return integer n Uniformly distributed from 0 to `bound` - 1.
 function Layer:random(bound)
+  local instance = instance_of(self)
   argument.integer("random", "the bound", bound, 1, 2 ^ 53)
-  return C.neap_bind_layer_random(pointer(instance_of(self)), bound)
+  return C.neap_bind_layer_random(pointer(instance), bound)
 end
 
 --- Returns the latest view that reached this layer.
@@ -1175,8 +1177,9 @@ end
 ---@api self:set_rsvp_limit
 ---@param count integer
 function Layer:set_rsvp_limit(count)
+  local instance = instance_of(self)
   argument.integer("set_rsvp_limit", "the limit", count)
-  C.neap_gate_set_rsvp_limit(pointer(instance_of(self)), count)
+  C.neap_gate_set_rsvp_limit(pointer(instance), count)
 end
 
 --- Returns the free space in the application's receive queues. If there is none, a reliable layer
@@ -1215,10 +1218,11 @@ end
 ---@param format string As for string.format; used literally if there are no further arguments.
 ---@param ... any
 function Layer:violation(format, ...)
+  local instance = instance_of(self)
   local ok, text = true, argument.typed("violation", "the format", format, "string")
   if select("#", ...) > 0 then ok, text = pcall(string.format, format, ...) end
   if not ok then errors.raise("violation: %s", text) end
-  C.neap_bind_violation(pointer(instance_of(self)), text)
+  C.neap_bind_violation(pointer(instance), text)
 end
 
 --- Returns a table, initially empty, that all instances of this layer in one simulation share. It
@@ -1256,6 +1260,10 @@ function Layer:others()
     if other then return other.object, message.name(other.c.layer.stack.self) end
   end
 end
+
+public.methods(Layer, "self", public.wrap_hot) -- Not sealed: a layer keeps its state in `self`.
+public.methods(public.seal(Receipts, "receipts"), "receipts", public.wrap_hot)
+public.methods(public.seal(ByteCounter, "byte_counter"), "byte_counter", public.wrap_hot)
 
 return {
   Layer = Layer, INSTANCE = INSTANCE, IN_BATCH = IN_BATCH,

@@ -11,6 +11,7 @@ local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
 -- Far more than a protocol needs, but reached within seconds by a layer that leaks timers.
@@ -75,8 +76,8 @@ function Timer:start(delay) return start(check_timer(self), quantity.ns(delay)) 
 ---@param delay neap.DurationLike
 ---@return neap.LayerTimer timer The same timer.
 function Timer:no_later_than(delay)
-  local ns = quantity.ns(delay)
   local due = check_timer(self).at
+  local ns = quantity.ns(delay)
   if due and due <= self.timers.instance.object:now() + ns then return self end
   return start(self, ns)
 end
@@ -93,6 +94,9 @@ end
 ---@api timer:due
 ---@return number|nil time Nanoseconds, comparable with self:now(); nil if it is not running.
 function Timer:due() return check_timer(self).at or nil end
+
+public.methods(Timer, "timer", public.wrap_hot)
+public.seal(Timer, "timer", "use timer:start(delay), and keep your own data in the layer")
 
 function Timer:__tostring()
   return self.at and ("timer, due at %s"):format(quantity.time(self.at)) or "timer, stopped"

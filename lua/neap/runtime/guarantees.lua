@@ -7,6 +7,7 @@ local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local public = require "neap.base.public"
 
 local guarantees = {}
 
@@ -63,8 +64,9 @@ function guarantees.define(name)
       .. "got '%s'", C.NEAP_NAME_MAX - 1, tostring(name))
   end
   local directory = debug.getinfo(2, "S").source:match "^@(.*/)" or ""
-  return function(definition)
+  return function(definition, ...)
     local operation = "guarantee " .. name
+    public.check_count(operation, 1, definition, ...)
     definition = Options.check(operation, definition, { doc = "string", checker = "string|table" })
     if not definition.doc then errors.raise("%s: the definition must have a 'doc'", operation) end
     local checker = checker_name(name, definition.checker)

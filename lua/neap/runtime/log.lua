@@ -5,6 +5,7 @@ local Options = require "neap.base.options"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local suggest = require "neap.base.suggest"
 
 local log = {}
@@ -88,5 +89,7 @@ function log.warning(text, fields) write("warning", text, fields) end
 ---@param text string
 ---@param fields? table<string, any>
 function log.debug(text, fields) write("debug", text, fields) end
+
+public.module(log, "neap.log", "use neap.log.configure { ... }")
 
 return log

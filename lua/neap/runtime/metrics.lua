@@ -3,6 +3,7 @@
 local Options = require "neap.base.options"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local public = require "neap.base.public"
 
 local metrics = {}
 
@@ -27,11 +28,12 @@ local function open(world, address, port)
   local pointer, port_or_code, detail = core.metrics_serve(world.handle, address, port)
   if not pointer then return nil, port_or_code, detail end
   local server = { port = port_or_code }
-  function server.close()
+  function server.close(_)
     if pointer and not world.finished then core.metrics_close(pointer) end
     pointer = nil
   end
-  return server
+  public.methods(server, "server")
+  return setmetatable(server, public.seal({}, "server", "pass options to neap.metrics.serve"))
 end
 
 --- Implements neap.metrics.serve.

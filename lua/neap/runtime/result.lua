@@ -13,6 +13,7 @@ local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
 local result = {}
@@ -106,9 +107,7 @@ end
 function result.wrap(value, order)
   local meta, copies = new_metatable(order or { "member" }), {}
   local function copy(original, depth)
-    if type(original) ~= "table" or getmetatable(original) or depth > MAX_DEPTH then
-      return original
-    end
+    if not public.is_plain(original) or depth > MAX_DEPTH then return original end
     if copies[original] then return copies[original] end
     local new = setmetatable({}, meta)
     copies[original] = new

@@ -5,6 +5,7 @@ local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local public = require "neap.base.public"
 
 --- A member's durable, ordered map from strings to strings; see self:open_store and
 --- neap.open_store. Keys have 1 to 255 bytes and are ordered by their bytes, so pad numbers, as in
@@ -30,7 +31,6 @@ local function bounds(operation, from, to)
 end
 
 local function pointer(store, operation)
-  if getmetatable(store) ~= Store then argument.reject_self("store:" .. operation) end
   return store.c or errors.raise("%s: the store '%s' is closed", operation, store.name)
 end
 
@@ -163,7 +163,7 @@ end
 --- A layer's stores are closed with the layer, and an application's when its process ends.
 ---@api store:close
 function Store:close()
-  if getmetatable(self) == Store and not self.c then return end
+  if not self.c then return end
   C.neap_store_close(ffi.gc(pointer(self, "close"), nil))
   self.c = false
   wake_waiters(self)
@@ -171,6 +171,8 @@ function Store:close()
     if other == self then table.remove(self.siblings, index) end
   end
 end
+
+public.class(Store, "store", "use store:put(key, value)")
 
 function Store:__tostring() return ("store '%s'"):format(self.name) end
 

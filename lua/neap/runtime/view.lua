@@ -1,10 +1,12 @@
--- Converts a C view to a plain Lua table.
+-- Converts a C view to a Lua table.
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local message = require "neap.runtime.message"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 
+local View = public.seal({}, "view")
 local text = ffi.new "char[160]"
 
 local function names(peers, count)
@@ -72,5 +74,5 @@ return function(pointer)
     view.transitional = names(pointer.transitional, pointer.transitional_count)
   end
   view.coordinator = view.members[1]
-  return view
+  return setmetatable(view, View)
 end

@@ -88,7 +88,7 @@ local function check_options(options)
   end
   local schema = keys.copy(runner.OPTIONS)
   for name, types in keys.each(OWN_OPTIONS) do schema[name] = types end -- any order
-  schema.members = "number|table"
+  schema.members = "number|list"
   schema.with = "table"
   for _, name in ipairs { "shrink", "report", "check_delivery", "search", "watch" } do
     schema[name] = nil
@@ -110,6 +110,7 @@ local function check_options(options)
 end
 
 local function read_seeds(given)
+  if type(given) == "table" then argument.list("compare", "option 'seeds'", given) end
   local count = type(given) == "table" and #given or given or DEFAULT_SEEDS
   if type(count) ~= "number" or not argument.is_integer(count, 1, MAX_SEEDS + 1) then
     errors.raise("compare: option 'seeds' must be a count or list of 1 to %d seeds, got %s",

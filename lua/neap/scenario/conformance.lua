@@ -320,7 +320,7 @@ local ADVICE = [[
 If the layer cannot work at this position, declare what it `requires`, `breaks` or `conflicts` with.
 If it drops messages on purpose, declare provides = "filter" and give the option may_drop.]]
 
-local OPTIONS = { "any", stacks = "table", seeds = "any", may_drop = "function" }
+local OPTIONS = { "any", stacks = "list", seeds = "number|list", may_drop = "function" }
 
 --- Implements scenario.conformance.
 ---@param options neap.ConformanceOptions

@@ -70,6 +70,7 @@ local function read_axis(given, index)
 end
 
 local function read_axes(given)
+  if given and given[1] then argument.list("compare", "option 'grid'", given) end
   if given == nil or #given == 0 or #keys.sorted(given) ~= #given then
     errors.raise("compare: option 'grid' must be a non-empty list of axes, such as "
       .. "{ { \"net.loss\", { 0, 0.1 } } }")

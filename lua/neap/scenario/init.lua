@@ -75,6 +75,7 @@ local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
@@ -381,7 +382,8 @@ end
 ---     }
 ---@api scenario
 ---@param spec neap.ScenarioOptions
-return setmetatable(scenario, { __call = function(_, spec)
+return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
+  public.check_count("scenario", 1, spec, ...)
   local failure = scenario.try(spec)
   if failure then error(failure.text, 0) end
-end })
+end }), "scenario", "pass options in the scenario's table")

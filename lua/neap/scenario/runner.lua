@@ -45,7 +45,7 @@ local stacks = require "neap.stack"
 local runner = {}
 
 --- The schema of neap.ScenarioOptions.
-runner.OPTIONS = { "string", members = "table", stack = "any", stacks = "table", search = "table",
+runner.OPTIONS = { "string", members = "list", stack = "any", stacks = "table", search = "table",
   with = "function|table", seeds = "any", net = "table", schedule = "any",
   always = "function|table", never = "function|table", eventually = "function|table",
   direct = "any", within = "any", holds_for = "any", checkers = "any", on = "any",
@@ -67,6 +67,7 @@ local NO_FAULTS =
 
 -- At least one seed is required; otherwise the scenario would pass without running.
 local function check_seeds(seeds)
+  if type(seeds) == "table" then argument.list("scenario", "option 'seeds'", seeds) end
   local function is_seed(seed) return type(seed) == "number" end
   if argument.is_list(seeds, is_seed) and #seeds > 0 or seeds == nil then return end
   if type(seeds) ~= "number" or not argument.is_integer(seeds, 1, 2 ^ 24) then

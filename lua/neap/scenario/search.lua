@@ -59,7 +59,7 @@ local suggest = require "neap.base.suggest"
 
 local search = {}
 
-local OPTIONS = { layers = "table", faults = "string", max_faults = "number", period = "any",
+local OPTIONS = { layers = "list", faults = "string", max_faults = "number", period = "any",
   vary = "table", workload = "function|boolean", budget = "number", jobs = "number",
   progress = "boolean" }
 local DEFAULT_FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"

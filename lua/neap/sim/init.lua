@@ -20,7 +20,9 @@ local dissect = require "neap.wire.dissect"
 local errors = require "neap.base.errors"
 local follow = require "neap.debug.follow"
 local inject = require "neap.debug.inject"
+local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -34,6 +36,7 @@ Sim.__index = Sim
 
 local SETTLE_LIMIT_NS = 3600e9
 local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
+local ANY_NAMES = { ["*"] = "any" }
 local LINK_OPTIONS = { from = "any", to = "any" }
 local RESET_OPTIONS = { from = "any", to = "any", silent = "boolean" }
 local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` needs one.
@@ -51,19 +54,6 @@ Sim.has_used_default_seed = false
 local function check_scalar(name, value)
   if type(value) == "number" or type(value) == "string" then return value end
   errors.raise("sim: option '%s' must be a number or string, got %s", name, type(value))
-end
-
--- Returns a warning if any of `names` has not joined the simulation, or nil. This is not an error,
--- because the member may join later.
-local function warn_unknown(sim, names)
-  local lines = {}
-  for _, name in ipairs(names) do
-    if not sim.has_host[name] then
-      lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
-        :format(name, suggest.nearest(name, sim.hosts))
-    end
-  end
-  return lines[1] and table.concat(lines, "\n") or nil
 end
 
 local RANDOM_FAULTS = keys.set { "loss", "duplicate", "reorder" }
@@ -125,6 +115,7 @@ function Sim:set(settings)
   if type(settings) ~= "table" then
     errors.raise("sim:set: expected a table such as { loss = 0.1 }, got %s", type(settings))
   end
+  Options.check("sim:set", settings, ANY_NAMES)
   local names = core.sim_setting_names()
   if (settings.from == nil) ~= (settings.to == nil) then
     errors.raise("sim: options 'from' and 'to' must be given together")
@@ -147,7 +138,7 @@ function Sim:set(settings)
     end
   end
   local is_loop = settings.from == settings.to
-  return true, warn_unknown(self, is_loop and { settings.from } or { settings.from, settings.to })
+  return true, self:warn_unknown(is_loop and { settings.from } or { settings.from, settings.to })
 end
 
 local function add_host(sim, name)
@@ -162,6 +153,7 @@ local SIM_OPTIONS = keys.set { "seed", "log", "checking", "direct", "report", "r
 
 local function check_report(report)
   if report == nil or type(report) == "boolean" then return end
+  if type(report) == "table" then argument.list("sim", "option 'report'", report) end
   for _, name in ipairs(type(report) == "table" and report or { report }) do
     if type(report) ~= "table" or type(name) ~= "string" or not name:match "^[%w_]+%.[%w_]+$" then
       errors.raise("sim: option 'report' must be a boolean or a list of attributes such as "
@@ -193,7 +185,8 @@ end
 ---@return neap.Sim sim
 function Sim.new(options)
   World.check_not_in_stack_file()
-  options = Options.check("sim", options, { ["*"] = "any" })
+  options = Options.check("sim", options, { checking = "boolean", direct = "boolean",
+    ["*"] = "any" })
   local seed, settings = options.seed or Sim.default_seed, {}
   local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
@@ -229,6 +222,7 @@ function Sim.new(options)
   local sim = setmetatable({
     handle = handle, world = world, seed = seed,
     hosts = {},         -- names of all hosts, in order of first appearance
+    awaited = {}, -- names that were used before they joined; see Sim:warn_unknown
     has_host = {}, -- set of the names in `hosts`
     launches = {}, -- by member name, what sim:restart does (process.lua)
     cuts = {}, -- active link cuts and partitions, for display in the REPL
@@ -277,6 +271,7 @@ function Sim:interface(member, options)
     errors.raise("interface: %s needs an unused IP address of its current version, got %s", name,
       ip or "its default")
   end
+  self:warn_unknown { name }
   add_host(self, name)
   return true
 end
@@ -292,7 +287,8 @@ function Sim:inject_view(member, members)
   if type(members) ~= "table" then
     errors.raise("inject_view: argument 2 must be a list of member names, got %s", type(members))
   end
-  local code, problem = core.sim_view(self.handle, member_name(member, "inject_view"), members)
+  argument.list("inject_view", "the members", members)
+  local code, problem = core.sim_view(self.handle, self:known_name(member, "inject_view"), members)
   if code >= 0 then return true end
   local ok, text = to_result(code)
   return ok, text, problem ~= "" and problem or nil
@@ -310,9 +306,7 @@ end
 
 local function add_rule(sim, action, method, options)
   options = Recorder.plain(options)
-  if type(options) ~= "table" then
-    errors.raise("%s: options must be a table, got %s", method, type(options))
-  end
+  Options.check(method, argument.typed(method, "options", options, "table"), ANY_NAMES)
   local terms = {}
   for _, name in ipairs(keys.sorted(options)) do
     terms[#terms + 1] = tostring(name)
@@ -323,7 +317,7 @@ local function add_rule(sim, action, method, options)
   local id, problem = core.sim_rule(sim.handle, action, terms)
   if not id then errors.raise("%s: %s", method, problem) end
   sim.rules[id] = { action = method, match = options }
-  return id, warn_unknown(sim, endpoints(options))
+  return id, sim:warn_unknown(endpoints(options))
 end
 
 --- Selects the messages that a fault rule applies to. All given fields must match.
@@ -398,18 +392,19 @@ end
 ---
 ---     sim:partition({ "ann" }, { "bob", "cho" })
 ---@api sim:partition
----@param ... table lists of member names or channels; unlisted members keep all their links
+---@param ... (string|neap.Channel)[] two or more lists; unlisted members keep all their links
 ---@return true ok
 ---@return string? warning if a named member has not joined yet
 function Sim:partition(...)
   local assignments, named, texts = {}, {}, {}
   for group = 1, select("#", ...) do
     local names = select(group, ...)
-    if type(names) ~= "table" then
-      errors.raise("partition: argument %d must be a list of members, got %s", group, type(names))
+    if type(names) ~= "table" or introspect.is_channel(names) then
+      errors.raise("partition: argument %d must be a list of members, got %s", group,
+        type(names) == "table" and "a channel" or type(names))
     end
     local first = #named + 1
-    for _, member in ipairs(names) do
+    for _, member in ipairs(argument.list("partition", "argument " .. group, names)) do
       local name = member_name(member, "partition")
       table.insert(assignments, name)
       table.insert(assignments, group)
@@ -417,9 +412,12 @@ function Sim:partition(...)
     end
     texts[group] = table.concat(named, " ", first)
   end
+  if #texts < 2 then
+    errors.raise('partition: expected two or more lists, as in partition({ "ann" }, { "bob" })')
+  end
   core.sim_partition(self.handle, assignments)
   track_cut(self, "partition", table.concat(texts, " | "))
-  return true, warn_unknown(self, named)
+  return true, self:warn_unknown(named)
 end
 
 --- Cuts the link between two members in one direction, until sim:heal.
@@ -435,7 +433,7 @@ function Sim:cut(options)
   local from, to = member_name(options.from, "cut"), member_name(options.to, "cut")
   core.sim_cut(self.handle, from, to)
   track_cut(self, "cut", ("%s -> %s"):format(from, to))
-  return true, warn_unknown(self, { from, to })
+  return true, self:warn_unknown { from, to }
 end
 
 --- Defines or replaces a name at the simulated name server. Without a definition, a member's name
@@ -448,7 +446,7 @@ end
 ---@return true ok
 function Sim:dns(options)
   options = Options.check("dns", options,
-    { name = "string", records = "table", delay = "any", answer = "boolean" })
+    { name = "string", records = "list", delay = "any", answer = "boolean" })
   if not options.name then errors.raise("dns: option 'name' is required") end
   for _, record in ipairs(options.records or {}) do
     argument.typed("dns", "each record", record, "string")
@@ -496,8 +494,8 @@ function Sim:reset(options)
   if options.from == nil or options.to == nil then
     errors.raise("reset: options 'from' and 'to' are required")
   end
-  return core.sim_reset(self.handle, member_name(options.from, "reset"),
-    member_name(options.to, "reset"), options.silent)
+  return core.sim_reset(self.handle, self:known_name(options.from, "reset"),
+    self:known_name(options.to, "reset"), options.silent)
 end
 
 --- Removes all cuts and partitions. Fault rules and network settings stay in effect.
@@ -519,7 +517,7 @@ end
 ---  may be the name of a message type, or of one of the headers of a user-defined layer.
 ---@return string address the physical source address of the datagram
 function Sim:inject(options)
-  local given = type(options) == "table" and options or {}
+  local given = type(options) == "table" and Options.check("inject", options, ANY_NAMES) or {}
   local from = given.from ~= nil and member_name(given.from, "inject") or nil
   if not from or given.bytes ~= nil and type(given.bytes) ~= "string" then
     errors.raise("inject: options 'from' and 'bytes' must be strings, got %s and %s",
@@ -532,6 +530,7 @@ function Sim:inject(options)
   local address, problem = core.sim_inject(self.handle, from, to, bytes)
   if not address then errors.raise("inject: %s", problem) end
   add_host(self, from)
+  self:warn_unknown { to }
   return address
 end
 
@@ -750,7 +749,7 @@ Sim.INPUT_METHODS = { "set", "pause", "resume", "kill", "inject_view", "interfac
   "wipe", "fail_disk", "drift" }
 
 for _, name in ipairs(Sim.INPUT_METHODS) do
-  local f = Sim[name]
+  local f = public.wrap("sim:" .. name, Sim[name])
   Sim[name] = function(sim, ...)
     local world = sim.world
     if world.tracks_input then world:input(Recorder.call(name, ...)) end
@@ -763,6 +762,8 @@ function Sim:__tostring()
   return ("sim seed %d at %s"):format(self.seed, tostring(quantity.time(self.world:now())))
 end
 
-argument.check_self(Sim, "sim", { new = true, member_name = true })
+local new = Sim.new
+public.class(Sim, "sim", "change the network with sim:set, as in sim:set { loss = 0.1 }")
+Sim.new, Sim.member_name = public.wrap("neap.sim", new), member_name -- These are not methods.
 
 return Sim

@@ -5,6 +5,7 @@
 
 local C = require "neap.base.cdef"
 local Channel = require "neap.channel"
+local Logger = require "neap.runtime.logger"
 local Options = require "neap.base.options"
 local Process = require "neap.runtime.process"
 local argument = require "neap.base.argument"
@@ -32,9 +33,45 @@ end
 
 local function is_known(sim, name) return sim.has_host[name] or sim.launches[name] end
 
-local function not_a_member(sim, name)
-  return nil, "not a member", is_known(sim, name) and ("'%s' has no open channel"):format(name)
-    or ("unknown member '%s'%s"):format(name, suggest.nearest(name, sim.hosts))
+--- Like Sim.member_name, but raises a usage error if the simulation has never had that member.
+---@package
+function Sim:known_name(member, method)
+  local name = Sim.member_name(member, method)
+  if is_known(self, name) then return name end
+  errors.raise("%s: unknown member '%s'%s", method, name,
+    self.hosts[1] and suggest.choices(name, self.hosts) or "; no member has joined yet")
+end
+
+--- Returns a warning if any of `names` has not joined the simulation, or nil. This is not an error,
+--- because the member may join later.
+---@package
+function Sim:warn_unknown(names)
+  local lines = {}
+  for _, name in ipairs(names) do
+    if not is_known(self, name) then
+      lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
+        :format(name, suggest.nearest(name, self.hosts))
+      table.insert(self.awaited,
+        { name = name, since = self:now(), text = errors.where() .. ": " .. lines[#lines] })
+    end
+  end
+  return lines[1] and table.concat(lines, "\n") or nil
+end
+
+local is_logged = {} -- By text, because a scenario repeats its calls in every run.
+
+--- Logs the warnings of Sim:warn_unknown that still hold after time has passed. Few scripts read
+--- the returned warning, and a misspelled name would otherwise just disable the fault.
+---@package
+function Sim:log_unknown()
+  while self.awaited[1] and self.awaited[1].since < self:now() do
+    local use = table.remove(self.awaited, 1)
+    if not (self.world.processes[use.name] or self.launches[use.name] or is_logged[use.text]) then
+      is_logged[use.text] = true
+      Logger.of_process():write("warning", "sim", use.text)
+      Logger.of_process():flush()
+    end
+  end
 end
 
 -- ---- Starting -----------------------------------------------------------------------------------
@@ -95,13 +132,12 @@ end
 ---@param member string|neap.Channel
 ---@param options? { silent?: boolean, [string]: "unknown option" } as for sim:kill
 ---@return neap.Channel|true|nil result the new channel if the member was added by sim:join
----@return string? code "not a member", or "refused" if neither method has started the member
+---@return string? code "refused" if neither method has started the member
 ---@return string? detail
 function Sim:restart(member, options)
   options = Options.check("restart", options, { silent = "boolean" })
-  local name, result = Sim.member_name(member, "restart"), true
+  local name, result = self:known_name(member, "restart"), true
   local launches = self.launches[name]
-  if not is_known(self, name) then return not_a_member(self, name) end
   if not launches then return nil, "refused", ("use sim:start to run '%s'"):format(name) end
   if self.world.processes[name] then self:kill(name, options.silent and options or nil) end
   for _, key in ipairs(launches) do
@@ -116,14 +152,14 @@ end
 
 -- Applies `method` (pause, resume or kill) to the stacks and the coroutines of a member.
 local function apply(sim, method, member, ...)
-  local name = Sim.member_name(member, method)
+  local name = sim:known_name(member, method)
   sim.world:disown()
   local has_stack = core["sim_" .. method](sim.handle, name, ...) >= 0
   local process = sim.world.processes[name]
   local is_running = has_stack or process and (process.has_program or process.paused)
   if process and (is_running or method == "kill") then process[method](process) end
   if is_running then return true end
-  return not_a_member(sim, name)
+  return nil, "not a member", ("'%s' has no open channel"):format(name)
 end
 
 --- Freezes a member, like SIGSTOP: its layers, timers and coroutines. Incoming packets accumulate
@@ -131,7 +167,7 @@ end
 ---@api sim:pause
 ---@param member string|neap.Channel
 ---@return true|nil ok
----@return string? code "not a member"
+---@return string? code "not a member" if it is not running
 ---@return string? detail
 function Sim:pause(member) return apply(self, "pause", member) end
 
@@ -139,7 +175,7 @@ function Sim:pause(member) return apply(self, "pause", member) end
 ---@api sim:resume
 ---@param member string|neap.Channel
 ---@return true|nil ok
----@return string? code "not a member"
+---@return string? code "not a member" if it is not running
 ---@return string? detail
 function Sim:resume(member) return apply(self, "resume", member) end
 
@@ -153,7 +189,7 @@ function Sim:resume(member) return apply(self, "resume", member) end
 ---  With `silent = true` the host sends nothing, as after a power failure. Only missing heartbeats
 ---  then reveal the crash.
 ---@return true|nil ok
----@return string? code "not a member"
+---@return string? code "not a member" if it is not running
 ---@return string? detail
 function Sim:kill(member, options)
   options = Options.check("kill", options, { silent = "boolean" })
@@ -166,14 +202,11 @@ end
 --- power failure; see sim:restart.
 ---@api sim:wipe
 ---@param member string|neap.Channel
----@return true|nil ok
----@return string? code "not a member"
----@return string? detail
+---@return true ok
 function Sim:wipe(member)
-  local name = Sim.member_name(member, "wipe")
+  local name = self:known_name(member, "wipe")
   core.sim_disk_fault(self.handle, name, C.NEAP_DISK_WIPE)
   if self.world.processes[name] then self:kill(name, { silent = true }) end
-  if not is_known(self, name) then return not_a_member(self, name) end
   return true
 end
 
@@ -182,16 +215,13 @@ end
 ---@api sim:fail_disk
 ---@param member string|neap.Channel
 ---@param operation? "write"|"sync" default "sync", after which the batch may or may not be durable
----@return true|nil ok
----@return string? code "not a member"
----@return string? detail
+---@return true ok
 function Sim:fail_disk(member, operation)
-  local name, fault = Sim.member_name(member, "fail_disk"), DISK_FAULTS[operation or "sync"]
+  local name, fault = self:known_name(member, "fail_disk"), DISK_FAULTS[operation or "sync"]
   if not fault then
     argument.reject("fail_disk", "the operation", '"write" or "sync"', operation)
   end
   core.sim_disk_fault(self.handle, name, fault)
-  if not is_known(self, name) then return not_a_member(self, name) end
   return true
 end
 
@@ -201,6 +231,7 @@ end
 ---@param member string|neap.Channel need not have joined yet
 ---@param rate number from 0.01 to 100; 1.05 is 5% fast, and 1 ends the drift
 ---@return true ok
+---@return string? warning if the member has not joined yet
 function Sim:drift(member, rate)
   local name = Sim.member_name(member, "drift")
   if type(rate) ~= "number" or not (rate >= 1 / MAX_DRIFT and rate <= MAX_DRIFT) then
@@ -209,7 +240,7 @@ function Sim:drift(member, rate)
   core.sim_drift(self.handle, name, rate)
   local process = self.world.processes[name]
   if process then process:on_drift() end
-  return true
+  return true, self:warn_unknown { name }
 end
 
 return Sim

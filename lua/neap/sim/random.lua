@@ -3,6 +3,7 @@
 -- The algorithm is MINSTD (Park, Miller and Stockmeyer, 1993). Its products are exact in a double,
 -- so a seed gives the same sequence on every machine.
 
+local public = require "neap.base.public"
 
 local MODULUS, MULTIPLIER = 2147483647, 48271
 
@@ -40,5 +41,7 @@ function Random:chance(probability) return self:below(1000000) < probability * 1
 
 --- Returns a random element of a non-empty list.
 function Random:pick(list) return list[self:below(#list) + 1] end
+
+public.methods(public.seal(Random, "random"), "random")
 
 return Random

@@ -29,6 +29,7 @@ local errors = require "neap.base.errors"
 local events = require "neap.runtime.events"
 local format = require "neap.base.format"
 local guarantees = require "neap.runtime.guarantees"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local recording = require "neap.sim.recording"
 local stacks = require "neap.stack"
@@ -38,8 +39,8 @@ local replay = {}
 
 local FOREVER = math.huge
 local MAX_LINE = 400 -- Bytes of a line that describes code in a recording.
-local OPTIONS = { handlers = "table", log = "any", report = "any", record = "any", now = "boolean",
-  watch = "function", stop = "boolean", trust = "boolean" }
+local OPTIONS = { handlers = "table", log = "any", report = "boolean|list", record = "any",
+  now = "boolean", watch = "function", stop = "boolean", trust = "boolean" }
 
 --- A replay in progress, created by replay.open.
 ---@class neap.Player
@@ -653,5 +654,8 @@ function Player:stop()
   self.stopped = true
   self.world:stop()
 end
+
+public.class(Player, "player", "pass options to replay.open")
+public.module(replay, "replay")
 
 return replay

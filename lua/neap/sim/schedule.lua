@@ -124,7 +124,7 @@ function schedule.read(list)
     errors.raise("schedule must be a list of steps, got %s", type(list))
   end
   local steps, now = {}, 0
-  for index, given in ipairs(list) do
+  for index, given in ipairs(argument.list("scenario", "the schedule", list)) do
     local step, copy = check_step(given, index), {}
     for key = 1, #step do copy[key] = step[key] end
     now = step.at or now

@@ -19,6 +19,7 @@ local introspect = require "neap.runtime.introspect"
 local join = require "neap.why.join"
 local member = require "neap.why.member"
 local message = require "neap.why.message"
+local public = require "neap.base.public"
 local purge = require "neap.why.purge"
 local send = require "neap.why.send"
 local settings = require "neap.why.settings"
@@ -116,6 +117,7 @@ function why.suspected(name, channel)
     errors.raise("why.suspected: expected a member name or a channel, got %s", type(name))
   end
   local snapshot = take_snapshot("why.suspected", channel)
+  if snapshot.sim then snapshot.sim:known_name(name, "why.suspected") end
   return suspect.explain(snapshot, channel.group, name)
 end
 
@@ -151,7 +153,8 @@ end
 ---  channels of this process or simulation
 ---@param channel? neap.Channel any one of those channels; required if `subject` is nil
 ---@return neap.Answer answer
-local function explain(_, subject, channel)
+local function explain(_, subject, channel, ...)
+  public.check_count("why", 2, subject, channel, ...)
   if subject == nil then return group.explain_all(take_snapshot("why", channel), Survey.NONE) end
   if introspect.is_channel(subject) then
     return query("why", group.explain_member, subject, Survey.NONE)
@@ -164,4 +167,4 @@ local function explain(_, subject, channel)
   return member.add_indirect_causes(answer, snapshot, subject.channel)
 end
 
-return setmetatable(why, { __call = explain })
+return public.module(setmetatable(why, { __call = explain }), "why")

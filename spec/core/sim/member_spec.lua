@@ -119,9 +119,7 @@ describe("a killed member", function()
   it("must exist: kill, pause and resume reject an unknown name", function()
     local sim = new_group { seed = 1 }
     for _, action in ipairs { "kill", "pause", "resume" } do
-      local ok, code = sim[action](sim, "zoe")
-      assert.is_nil(ok)
-      assert.equal("not a member", code)
+      assert.error_matches(function() sim[action](sim, "zoe") end, "unknown member 'zoe'")
     end
     sim:kill "bob"
     assert.same({ nil, "not a member", "'bob' has no open channel" }, { sim:pause "bob" })

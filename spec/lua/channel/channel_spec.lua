@@ -291,7 +291,7 @@ describe("join", function()
       { stack = "bare", name = "ann", on = { view = 5 } })
     fails("mutually exclusive", sim.join, sim, "g",
       { stack = "bare", name = "ann", on = { message = print, batch = print } })
-    assert.same({ nil, "not a member", "unknown member 'ann'" }, { sim:pause "ann" })
+    fails("pause: unknown member 'ann'", sim.pause, sim, "ann")
   end)
 
   it("installs the handlers in `on` before the first view", function()

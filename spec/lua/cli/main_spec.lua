@@ -337,7 +337,7 @@ describe("neap repl", function()
     local text = neap("repl --nodes ann,bob", "kill 'bo'\njoin()\nann.stack:und()\nann.drop\n"
       .. "drop { layer = 'nakack', times = 1 }\nann.stack:undo()\nann.unicast:ack()\n"
       .. "ann:send('x', { rsvp = true, timeout = '1s' })\npending()\n")
-    has(text, "unknown member 'bo' (did you mean 'bob'?) (not a member)\n")
+    has(text, "unknown member 'bo' (did you mean 'bob'?)\n")
     has(text, "join: expected a name, as in join \"dee\"\n")
     has(neap("repl --nodes ann,bob", "members()\n"), "  name  coordinator  members  view\n")
     has(text, "the stack has no layer called 'und' (did you mean 'undo'?)\nnil\n1\n")

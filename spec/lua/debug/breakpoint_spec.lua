@@ -228,7 +228,7 @@ local function by_breakpoints(sim, time)
     sim:stop_when { direction = "down", layer = "nakack" }
     sim:stop_when { packet = true }
   end
-  while sim.world:drive(goal) == "halt" do sim.halts = (sim.halts or 0) + 1 end
+  while sim.world:drive(goal) == "halt" do rawset(sim, "halts", (sim.halts or 0) + 1) end
 end
 
 -- Runs a group with packet loss, a pause and yielding callbacks, using `advance` to move time.

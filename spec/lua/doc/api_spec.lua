@@ -52,10 +52,11 @@ local function public_tables()
   return tables
 end
 
--- Returns the method inside the wrappers that check `self` or record the call.
+-- Returns the method inside the wrappers that check arguments or record the call.
 local function unwrap(method)
-  local info = debug.getinfo(method, "u")
-  for n = 1, info.isvararg and info.nups or 0 do
+  local info = debug.getinfo(method, "Su")
+  local is_wrapper = info.isvararg or info.source:find "%(wrapper%)$"
+  for n = 1, is_wrapper and info.nups or 0 do
     local name, value = debug.getupvalue(method, n)
     if name == "f" or name == "method" then return unwrap(value) end
   end

@@ -499,7 +499,7 @@ describe("an error in a Lua layer", function()
     it("closes a channel that is leaving with wait = " .. tostring(wait), function()
       local is_armed, errors, sim = false, 0, neap.sim()
       local layer = neap.layer("leave_bomb_" .. tostring(wait)) { doc = "Fails once it is armed.",
-        each_down = function(self, m) self:pass_down(assert(not is_armed and m, "exploded")) end }
+        each_down = function(self, m) self:pass_down((assert(not is_armed and m, "exploded"))) end }
       local stack = neap.stack(function(s)
         return s.extend("lan", { s.before("udp", layer {}) })
       end)

@@ -17,12 +17,12 @@ local function run(code)
     local ann = m.ann
     local function compile_loops()
       local list = {}
-      for index = 1, 300 do list[index] = index end
+      for index = 1, 300 do list[index] = "any" end
       jit.flush()
       for _ = 1, 3 do
         keys.copy(list)
         keys.sorted(list)
-        Options.check("spec", list, { ["*"] = "any" })
+        Options.check("spec", list, list)
       end
     end
     local function in_finalizer(f)

@@ -198,7 +198,7 @@ describe("a scenario", function()
       ["no layer called 'lann'"] = { "x", stack = function(s) return s.lann {} end },
       ["option 'never' must be a function or table, got number"] = { "x", never = 3 },
       ["'always' must contain only functions, got number"] = { "x", always = { all = 5 } },
-      ["option 'members' must be a table, got number"] = { "x", members = 5 },
+      ["option 'members' must be a list, got number"] = { "x", members = 5 },
       ["option 'members' must contain only strings, got table"] = { "x", members = { {} } },
       ["option 'net' must be a table, got number"] = { "x", net = 5 },
       ["option 'seeds' must be a positive count"] = { "x", seeds = 0 },

@@ -241,7 +241,7 @@ describe("the simulated network", function()
 
   it("rejects an invalid rule", function()
     fails("drop", sim.drop, sim, { frm = "ann" })
-    fails("drop: options must be a table, got string", sim.drop, sim, "ann")
+    fails("drop: options must be a table, got 'ann'", sim.drop, sim, "ann")
   end)
 
   it("warns when a rule, cut or partition names an unknown member", function()
@@ -312,7 +312,7 @@ describe("simulated members", function()
     assert.is_false(m.bob:is_open())
     sim:run "40s"
     assert.equal(2, #m.ann:view().members)
-    assert.same({ nil, "not a member", "unknown member 'zoe'" }, { sim:pause "zoe" })
+    fails("pause: unknown member 'zoe'", sim.pause, sim, "zoe")
   end)
 
   it("install an injected view", function()
