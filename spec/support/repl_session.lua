@@ -46,7 +46,7 @@ function ReplSession:eval(text)
   return table.concat(self.out, "\n"), state
 end
 
---- Returns the session's failure flag, which is set when an input raises an error.
+--- Returns the session's failure flag, which is set when an input raises or returns an error.
 function ReplSession:failed() return self.session.failed end
 
 --- Closes the simulation.

@@ -130,7 +130,7 @@ return function(session)
     lib.os = { clock = os.clock, date = os.date, time = os.time }
     lib.dofile, lib.loadfile = nil, nil
   else
-    lib.neap = keys.copy(api)
+    lib.neap = setmetatable(keys.copy(api), getmetatable(api))
     guard_spawn(lib, session)
     restrict(lib, session)
   end

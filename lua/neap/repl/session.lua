@@ -329,10 +329,11 @@ local function print_outcome(self, text, outcome)
 end
 
 -- Prints the results or the error of one REPL input and sets self.failed. An error raised by a
--- result's __tostring also counts as a failure.
+-- result's __tostring also counts as a failure, and so does the result `nil, code`.
 local function report(self, text, outcome)
   local ok, err = errors.pcall(print_outcome, self, text, outcome)
-  self.failed = self.failed or not (ok and outcome[1])
+  local returned_failure = outcome[2] == nil and type(outcome[3]) == "string"
+  self.failed = self.failed or not (ok and outcome[1]) or returned_failure
   if ok or core.guard_interrupted() then return end -- Ctrl-C and timeouts are reported elsewhere.
   ok, err = pcall(format_error, self, text, err)
   self.print(self.paint("error", ok and err or UNPRINTABLE))

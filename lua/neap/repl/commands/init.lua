@@ -15,9 +15,11 @@
 -- coroutine of a REPL input. A user function that is stored for later must be wrapped with
 -- session.guarded(f), which enforces the time limit of the session.
 
+local argument = require "neap.base.argument"
 local guide = require "neap.repl.guide"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
 
@@ -166,6 +168,7 @@ end
 
 -- Defines a command as a callable table, so that typing only its name prints its usage.
 local function define_command(session, name, f)
+  f = public.wrap(name, f)
   if session.readonly and is_mutating(name) then
     f = function() readonly.refuse(name .. "(...)") end
   end
@@ -176,14 +179,12 @@ local function define_command(session, name, f)
   })
 end
 
--- In a read-only session, the user has proxies instead of channels. Wraps subcommands such as
--- why.blocked so that they receive the real channels, as top-level commands do.
-local function unwrap_in_subcommands(session)
-  for _, name in ipairs(commands.names(session)) do
-    local parts = rawget(session.globals, name)
-    for key, f in keys.each(type(parts) == "table" and parts or {}) do -- any order: independent
-      if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
-    end
+-- Makes subcommands such as why.blocked check their arguments and, in a read-only session, receive
+-- channels instead of proxies, as top-level commands do. Also rejects assignments to their fields.
+local function wrap_subcommands(session, name)
+  local parts = public.module(session.globals[name], name, ("see help %q"):format(name))
+  for key, f in keys.each(parts) do -- any order: independent
+    if type(f) == "function" then parts[key] = function(...) return f(session.unwrap(...)) end end
   end
 end
 
@@ -191,7 +192,11 @@ end
 --- error that says so.
 ---@param session ReplSession
 function commands.register(session)
-  local function define(name, f) define_command(session, name, f) end
+  local defined = {}
+  local function define(name, f)
+    define_command(session, name, f)
+    table.insert(defined, name)
+  end
   for _, group in ipairs(commands.groups) do
     for _, entry in ipairs(group.usage) do
       if not session.sim and (group.simulated or entry.simulated) then
@@ -205,11 +210,13 @@ function commands.register(session)
     end
     if session.sim or not group.simulated then group.register(session, define) end
   end
-  if session.readonly then unwrap_in_subcommands(session) end
   define("help", function(topic) return help_for(session, topic) end)
   define("full", show.full)
-  define("mute", function(on) session.muted = on ~= false end)
+  define("mute", function(on)
+    session.muted = on == nil or argument.typed("mute", "the argument", on, "boolean")
+  end)
   define("quit", function() session.exiting = true end)
+  for _, name in ipairs(defined) do wrap_subcommands(session, name) end
   session.globals.exit = session.globals.quit
 end
 

@@ -10,6 +10,7 @@ local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local readonly = require "neap.repl.readonly"
 local show = require "neap.repl.show"
@@ -162,9 +163,7 @@ end
 -- gives one cell per field; any other value gives a single cell.
 local function cells(result)
   if not result.ok then return { error = first_line(result.value) } end
-  if type(result.value) ~= "table" or getmetatable(result.value) then
-    return { value = result.value }
-  end
+  if not public.is_plain(result.value) then return { value = result.value } end
   local fields = {}
   for key, value in keys.each(result.value) do -- any order: only copies the fields
     local plain = type(value) ~= "table" and value or show.value(value)
@@ -276,6 +275,9 @@ end
 
 local function diff(session, ...)
   local first, second, third = ...
+  if is_file(first) or is_file(second) then
+    public.check_count("diff", is_file(second) and 3 or 2, ...)
+  end
   if is_file(second) then return session.member(first).stack:diff(second, third) end
   if is_file(first) then return session.member().stack:diff(first, second or { all = true }) end
   local names, lists = {}, {}
@@ -317,6 +319,7 @@ end
 
 local function effect(session, target, n)
   if type(target) == "number" or type(target) == "table" and rawget(target, "by") then
+    public.check_count("effect", 1, target, n)
     target, n = nil, target
   end
   return remote.on(session, target or session.member(), function(member)

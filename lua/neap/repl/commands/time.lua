@@ -82,7 +82,7 @@ local function register_held(session, define)
   local held = session.globals.held
   local function then_list(act)
     return function(...)
-      act(sim, session.unwrap(...))
+      act(sim, ...)
       return sim:held()
     end
   end
@@ -105,13 +105,13 @@ end
 local function allow_sim_methods(session)
   for _, name in ipairs { "run", "settle", "run_until", "step" } do
     local method = session.sim[name]
-    session.sim[name] = function(...)
+    rawset(session.sim, name, function(...)
       local chunk = session.active_chunk
       if not chunk or coroutine.running() ~= chunk then return method(...) end
       local arguments, results = { n = select("#", ...), ... }, nil
       session.drive(function() results = { method(unpack(arguments, 1, arguments.n)) } end)
       return unpack(results, 1, table.maxn(results))
-    end
+    end)
   end
 end
 

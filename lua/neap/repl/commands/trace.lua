@@ -10,7 +10,6 @@ local keys = require "neap.base.keys"
 local ladder = require "neap.debug.ladder"
 local live = require "neap.debug.live"
 local readonly = require "neap.repl.readonly"
-local suggest = require "neap.base.suggest"
 local task = require "neap.repl.task"
 local trace = require "neap.debug.trace"
 
@@ -44,7 +43,7 @@ local LADDER_OPTIONS = { background = "any", last = "any", layer = "any", member
 local function expand_shorthand(session, options)
   if type(options) == "number" then return { last = options } end
   if type(options) == "string" then return { member = options } end
-  if type(options) ~= "table" then return nil end
+  if type(options) ~= "table" then return Options.check("ladder", options, LADDER_OPTIONS) end
   if introspect.is_channel(options) then return { member = options.name } end
   if session.sim then Options.check("ladder", options, LADDER_OPTIONS) end
   options = keys.copy(options)
@@ -74,9 +73,7 @@ local function ladder_options(session, options)
     errors.raise("ladder: option 'last' must be a positive integer, got %s", last)
   end
   if not session.sim then return options end
-  if type(member) == "string" and not session.sim.has_host[member] then
-    errors.raise("unknown member '%s'%s", member, suggest.nearest(member, session.sim.hosts))
-  end
+  if type(member) == "string" then session.sim:known_name(member, "ladder") end
   if options and type(options.layer) == "string" then check_layer(session, options.layer) end
   return options
 end
@@ -140,7 +137,9 @@ local function switch_buffers(session, setting, options)
 end
 
 local function register_live(session, define)
-  define("packet_buffer", function(...) return switch_buffers(session, ...) end)
+  define("packet_buffer", function(setting, options)
+    return switch_buffers(session, setting, options)
+  end)
   define("follow", function(query, options)
     -- Parse the query here, because a message is valid only for now.
     return task.run(session, "follow", live.follow, session.member(), follow.parse_query(query),
@@ -156,7 +155,11 @@ end
 function group.register(session, define)
   register_trace(session, define)
   if not session.sim then return register_live(session, define) end
-  define("packet_buffer", function() return "a simulation always records its packets" end)
+  define("packet_buffer", function(setting)
+    local state = "a simulation always records its packets"
+    if setting == nil or setting == true then return state end
+    errors.raise("packet_buffer: %s; only a live group has this setting", state)
+  end)
   follow.prepare(session.sim)
   define("follow", function(query) return follow.message(session.sim, query) end)
   define("ladder", function(options)
