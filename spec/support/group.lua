@@ -26,6 +26,7 @@
 --     warnings      the texts of all members' warnings
 --     left          by member, the outcome of Group:leave
 
+local Options = require "neap.base.options"
 local neap = require "neap"
 local seeds = require "support.seeds"
 
@@ -37,6 +38,10 @@ Group.__index = Group
 local SIM_OPTIONS = { "log", "mtu", "latency", "checking" }
 local FAULTS = { "jitter", "loss", "duplicate", "reorder", "capacity", "queue", "bottleneck",
   "black_hole", "multicast_black_hole" }
+local NEW_OPTIONS = { names = "list", seed = "any", direct = "any", stack = "any", with = "any",
+  message = "any" }
+for _, name in ipairs(SIM_OPTIONS) do NEW_OPTIONS[name] = "any" end
+for _, name in ipairs(FAULTS) do NEW_OPTIONS[name] = "any" end
 
 --- Membership and the layers that it requires, without flow control. It detects failures faster
 --- than lan.
@@ -128,7 +133,7 @@ end
 --- Creates a group of `names` (default: ann, bob, cho). The options of Group:join apply only to
 --- these members: later ones default to the unchanged lan stack.
 function group.new(options)
-  options = options or {}
+  options = Options.check("group.new", options, NEW_OPTIONS)
   local g = create(options, options.names or { "ann", "bob", "cho" }, "lan")
   for _, name in ipairs(g.names) do g:join(name, options):run "2s" end
   for _, name in ipairs(g.names) do

@@ -13,6 +13,7 @@ local function new_group(options)
       s.merge { min_interval = "200ms", max_interval = "1s", max_backoff = "1s" },
     })
   end))
+  options.timeout = nil
   local g = group.new(options)
   g.warnings = {}
   for _, name in ipairs(g.names) do

@@ -83,7 +83,7 @@ describe("a join through a NAKACK4 coordinator", function()
   end
 
   before_each(function()
-    g = group.new { names = {}, check = false }
+    g = group.new { names = {} }
     fay, warnings = foreign.new(g.sim, "fay", "chat"), {}
     fay:start()
     join("ann", { fay.address })

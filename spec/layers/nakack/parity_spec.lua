@@ -326,7 +326,8 @@ describe("repair by parity", function()
   } do
     it("is not used with " .. case[1] .. " #once #slow", function()
       group.each_seed(1, function()
-        local g = form(case.members or 6, case)
+        local g = form(case.members or 6, { with = case.with, capacity = case.capacity,
+          latency = case.latency, queue = case.queue })
         expect_delivery(g, flood(g, case.count or 2000, case.sizes))
         assert.equal(0, g.m1.nakack.parity_sent)
       end)
