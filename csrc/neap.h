@@ -682,10 +682,12 @@ NEAP_API int neap_apply(struct neap_member *member, const char *stack);
 NEAP_API int neap_apply_all(struct neap_member *member, const char *stack);
 
 /** Writes the running configuration as a stack file that extends the member's original one.
+ * Each value that is left out, such as one from the environment, causes a warning.
  * @param member    The member whose parameters and layers are saved.
  * @param path      The file to write.
  * @param overwrite Non-zero to replace an existing file.
- * @return 0, `NEAP_E_REFUSED` if the file exists, or another negative error code. */
+ * @return 0, `NEAP_E_REFUSED` if the file exists or has been edited since it was loaded, or
+ *   another negative error code. */
 NEAP_API int neap_save(struct neap_member *member, const char *path, int overwrite);
 
 /** Inserts a layer without a wire header, such as a fault injector, into one running member. No

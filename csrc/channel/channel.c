@@ -202,10 +202,20 @@ static void on_stack_closed(struct neap_stack_owner *owner, struct neap_stack *s
   finish_close(channel);
 }
 
+/* Forgets the run-time changes of the layer `name` or, if that is NULL, of all layers. */
+static void clear_assignments(struct neap_channel *channel, const char *name)
+{
+  neap_origins_clear(&channel->origins, name, NEAP_SCOPE_GROUP);
+  neap_origins_clear(&channel->origins, name, NEAP_SCOPE_LOCAL);
+}
+
 static void on_stack_edited(struct neap_stack_owner *owner, const struct neap_edit_set *set)
 {
   struct neap_channel *channel = CHANNEL_OF(owner);
-  for (unsigned i = 0; i < set->count; i++) neap_stack_spec_edit(&channel->spec, &set->edits[i]);
+  for (const struct neap_stack_edit *edit = set->edits; edit < set->edits + set->count; edit++) {
+    neap_stack_spec_edit(&channel->spec, edit);
+    if (edit->op != NEAP_EDIT_INSERT) clear_assignments(channel, edit->target);
+  }
   neap_channel_refresh(channel);
 }
 
@@ -245,8 +255,10 @@ struct neap_channel *neap_channel_open(struct neap_world *world, const struct ne
 {
   struct neap_channel *channel = calloc(1, sizeof *channel);
   NEAP_ASSERT(channel);
-  channel->owner =
-    (struct neap_stack_owner){&owner_ops, &channel->journal, channel->name, &channel->layouts};
+  channel->owner = (struct neap_stack_owner){
+    &owner_ops, &channel->journal, channel->name, &channel->layouts, &channel->origins};
+  channel->origins =
+    (struct neap_origins){&channel->spec, .incarnation = world->now / NEAP_US(1) + 1};
   channel->world = world;
   channel->rx_limit = RX_LIMIT;
   neap_link_init(&channel->busy);
@@ -289,6 +301,7 @@ void neap_channel_free(struct neap_channel *channel)
   neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);
   neap_stack_spec_free(&channel->layouts.original);
+  clear_assignments(channel, NULL);
   neap_journal_free(&channel->journal);
   neap_history_free(&channel->history);
   free(channel->owner.packet_buffer);

@@ -130,6 +130,7 @@ struct neap_channel {
   uint32_t instance;
   struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
   struct neap_history history;
+  struct neap_origins origins; /* Where the values of the parameters come from. */
   struct neap_layouts layouts; /* The layers agreed with the group. */
   struct neap_stack_spec spec; /* Deep copy of the configuration, used again to rejoin. */
 

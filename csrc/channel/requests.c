@@ -145,17 +145,21 @@ int64_t neap_channel_read_barrier(struct neap_channel *channel, uint64_t timeout
 
 /* ---- Group settings ---- */
 
-/* Appends a line such as "stable.interval=5s". A line without a value removes the group setting, so
- * that each member returns to its local value. */
+/* Appends the line for one change, in the format that layers/settings/table.c describes. */
 static int format_change(struct neap_text *text, const struct neap_change *change)
 {
-  char buffer[MAX_VALUE_TEXT + 1];
+  const struct neap_assignment *a = &change->assignment;
+  char value[MAX_VALUE_TEXT + 1] = "";
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
   if (change->member) neap_text_add(text, "@%s", change->member);
-  if (!change->is_local) {
-    const char *value = neap_attr_text(change->attr, &change->value, buffer, sizeof buffer);
-    if (strchr(value, '\n') || strlen(value) >= MAX_VALUE_TEXT) return NEAP_REFUSED;
-    neap_text_add(text, "=%s", value);
+  if (a->origin && a->origin != NEAP_ORIGIN_INITIAL)
+    neap_attr_text(change->attr, &a->value, value, sizeof value);
+  if (strpbrk(value, "\t\n") || strlen(value) >= MAX_VALUE_TEXT) return NEAP_REFUSED;
+  if (a->origin) neap_text_add(text, "=%s\t%llu", value, (unsigned long long)a->epoch);
+  if (a->origin && a->origin != NEAP_ORIGIN_GROUP) {
+    const char *source = a->source ? a->source : "";
+    neap_text_add(text, "\t%u\t%llu\t%.*s", a->origin, (unsigned long long)a->incarnation,
+      (int)strcspn(source, "\t\n"), source);
   }
   neap_text_add(text, "\n");
   return text->truncated ? NEAP_TOO_BIG : 0;
@@ -186,7 +190,9 @@ static int format_edits(struct neap_stack *stack, const struct neap_edit_set *se
       "stack");
     return NEAP_REFUSED;
   }
-  int code = neap_stack_edit_check(stack, set, reason, size);
+  struct neap_edit_set alone = *set;
+  alone.changes = NULL; /* Their effect differs between the members, whose votes decide. */
+  int code = neap_stack_edit_check(stack, &alone, reason, size);
   if (code < 0) return code;
   struct neap_text problem = neap_text_of(reason, size);
   for (unsigned i = 0; i < set->count && !code; i++)
@@ -202,8 +208,8 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
   char lines[MAX_SETTINGS_TEXT];
   struct neap_text text = neap_text_of(lines, sizeof lines);
   int code = check_can_request(channel, reason, size);
-  /* Values for named members need not suit this one. Their votes decide. */
-  if (!code && set->count && !set->changes[0].member)
+  /* Only these values are certain to be in force here. Otherwise the members' votes decide. */
+  if (!code && set->count && !set->undo && set->changes[0].assignment.origin == NEAP_ORIGIN_GROUP)
     code = neap_stack_validate_set(stack, set, reason, size);
   if (!code && edits->count) code = format_edits(stack, edits, &text, reason, size);
   if (code < 0) return code;
@@ -215,7 +221,7 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
         MAX_SETTINGS_TEXT);
     else
       snprintf(reason, size,
-        "the value of a group-wide change must not contain a newline or exceed %d bytes",
+        "the value of a group-wide change must not contain a tab or a newline, or exceed %d bytes",
         MAX_VALUE_TEXT - 1);
     return code;
   }

@@ -60,6 +60,13 @@ struct migration {
   unsigned count;
 };
 
+struct neap_addr neap_layout_merge_id(const struct neap_view *view)
+{
+  struct neap_addr id = view->creator;
+  for (unsigned i = 0; i < 4; i++) id.bytes[15 - i] ^= (uint8_t)((view->number + 1) >> 8 * i);
+  return id;
+}
+
 int neap_layout_compare(const struct neap_layout *a, const struct neap_layout *b)
 {
   if (a->epoch != b->epoch) return a->epoch < b->epoch ? -1 : 1;
@@ -446,7 +453,8 @@ static int resolve(struct neap_stack *stack, const struct line *line, struct nea
   *spec = (struct neap_layer_spec){.class = find_class(stack, line->class, hash),
     .as = strcmp(line->name, line->class) ? line->name : NULL,
     .settings = line->settings,
-    .setting_count = line->setting_count};
+    .setting_count = line->setting_count,
+    .origin = NEAP_ORIGIN_GROUP};
   if (spec->class && !strcmp(hash, line->hash)) return 0;
   if (spec->class)
     neap_text_add(reason, "the source of layer '%s' differs from the requester's", line->class);

@@ -132,30 +132,41 @@ static void log_change(const struct neap_layer *layer, const struct neap_journal
                             {"parameter", entry->attr}, {"old", entry->from}, {"new", entry->to}}});
 }
 
+/* Returns `value` as a text, which may be in `buffer`. */
+static const char *format_value(
+  const struct neap_attr *attr, const struct neap_value *value, char buffer[TEXT_SIZE])
+{
+  return attr->type == NEAP_TEXT ? value->text : neap_attr_text(attr, value, buffer, TEXT_SIZE);
+}
+
 /* Records parameter changes in the journal. Must be called before they are applied, while the old
  * values are readable. */
 static void journal_set(struct neap_stack *stack, const struct neap_set *set)
 {
-  if (!stack->owner) return;
   struct neap_journal *journal = stack->owner->journal;
-  char from[TEXT_SIZE], to[TEXT_SIZE];
+  char from[TEXT_SIZE], to[TEXT_SIZE], replaced[TEXT_SIZE];
   for (unsigned i = 0; i < set->count; i++) {
     const struct neap_change *change = &set->changes[i];
     struct neap_value before = neap_attr_get(change->layer, change->attr);
-    neap_journal_add(journal, &(struct neap_journal_entry){
-                                .set = journal->sets,
-                                .time = stack->world->now,
-                                .epoch = set->epoch,
-                                .by = set->by ? set->by : stack->owner->name,
-                                .layer = change->layer->name,
-                                .attr = change->attr->name,
-                                .from = neap_attr_text(change->attr, &before, from, sizeof from),
-                                .to = neap_attr_text(change->attr, &change->value, to, sizeof to),
-                                .live = change->attr->live,
-                                .mine = !set->by || set->mine,
-                                .was_local = change->is_local,
-                                .undo = set->undo,
-                              });
+    struct neap_journal_entry entry = {
+      .set = journal->sets,
+      .time = stack->world->now,
+      .epoch = set->epoch,
+      .by = set->by ? set->by : stack->owner->name,
+      .layer = change->layer->name,
+      .attr = change->attr->name,
+      .from = format_value(change->attr, &before, from),
+      .to = format_value(change->attr, &change->value, to),
+      .member = change->member,
+      .replaced = neap_assignment_get(change->layer, change->attr, change->assignment.scope),
+      .was_in_force = neap_assignment_resolve(change->layer, change->attr, NULL),
+      .live = change->attr->live,
+      .mine = !set->by || set->mine,
+      .undo = set->undo,
+    };
+    entry.replaced.value.text = format_value(change->attr, &entry.replaced.value, replaced);
+    entry.was_in_force.value.text = entry.from;
+    neap_journal_add(journal, &entry);
     log_change(change->layer, neap_journal_at(journal, journal->written - 1));
   }
   stack->owner->ops->sample(stack->owner);
@@ -165,8 +176,10 @@ void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set)
 {
   journal_set(stack, set);
   stack->foreground = true;
-  for (unsigned i = 0; i < set->count; i++)
-    neap_attr_put(set->changes[i].layer, set->changes[i].attr, &set->changes[i].value);
+  for (const struct neap_change *c = set->changes; c < set->changes + set->count; c++) {
+    neap_attr_put(c->layer, c->attr, &c->value);
+    neap_assignment_put(c->layer, c->attr, &c->assignment);
+  }
   for (unsigned i = 0; i < set->count; i++)
     if (set->changes[i].layer->class->changed)
       set->changes[i].layer->class->changed(set->changes[i].layer, set->changes[i].attr);
@@ -177,82 +190,40 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 {
   int code = neap_stack_validate_set(stack, set, reason, size);
   if (code < 0) return code;
-  if (stack->owner) neap_journal_start_set(stack->owner->journal, set->epoch, false);
+  neap_journal_start_set(stack->owner->journal, set->epoch, false);
   neap_stack_store_set(stack, set);
   return 0;
 }
 
-/* ---- Restoring settings after a rejoin ---- */
-
-/* A parameter change read back from the journal, to be reapplied after a rejoin. A string value
- * points into `text`. */
-struct restored {
-  struct neap_change change;
-  char text[TEXT_SIZE];
-};
-
-/* Returns true if journal entry `n` is the latest local (not group-wide) change of its
- * parameter, and its layer has not been removed or replaced since. */
-static bool is_latest_local(const struct neap_journal *journal, uint64_t n)
-{
-  const struct neap_journal_entry *entry = neap_journal_at(journal, n), *newer;
-  if (!entry || entry->edit || entry->epoch || !entry->mine) return false;
-  while ((newer = neap_journal_at(journal, ++n))) {
-    if (strcmp(newer->layer, entry->layer)) continue;
-    if (newer->edit || (!newer->epoch && newer->mine && !strcmp(newer->attr, entry->attr)))
-      return false;
-  }
-  return true;
-}
-
-static bool parse_entry(
-  const struct neap_stack *stack, const struct neap_journal_entry *entry, struct restored *restored)
-{
-  char reason[TEXT_SIZE];
-  struct neap_change *change = &restored->change;
-  *change = (struct neap_change){.layer = neap_stack_layer(stack, entry->layer)};
-  change->attr = change->layer ? neap_attr_find(change->layer->class, entry->attr) : NULL;
-  snprintf(restored->text, sizeof restored->text, "%s", entry->to);
-  return change->attr &&
-         !neap_attr_parse(change->attr, restored->text, &change->value, reason, sizeof reason);
-}
-
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
-  const struct neap_journal *journal = stack->owner->journal;
-  uint64_t at = journal->written > NEAP_JOURNAL_SIZE ? journal->written - NEAP_JOURNAL_SIZE : 0;
+  struct neap_origins *origins = stack->owner->origins;
+  neap_origins_clear(origins, NULL, NEAP_SCOPE_GROUP);
+  if (!origins->overrides) return;
   char by[NEAP_NAME_MAX + sizeof " (restored)"], reason[NEAP_EVENT_TEXT];
-  if (!journal->written) return;
-  struct restored *list = calloc(NEAP_JOURNAL_SIZE, sizeof *list);
-  struct neap_change *changes = calloc(NEAP_JOURNAL_SIZE, sizeof *changes);
-  struct neap_set set = {.changes = changes, .by = by};
-  NEAP_ASSERT(list && changes);
   snprintf(by, sizeof by, "%s (restored)", stack->owner->name);
-  for (; at < journal->written; at++) {
-    struct restored *restored = &list[set.count];
-    if (!is_latest_local(journal, at) ||
-        !parse_entry(stack, neap_journal_at(journal, at), restored))
-      continue;
-    changes[set.count++] = restored->change;
+  struct neap_change *changes = NULL;
+  struct neap_set set = {.by = by};
+  for (uint32_t i = 0; i < stack->count; i++) {
+    struct neap_layer *layer = stack->layers[i];
+    for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
+      struct neap_assignment local = neap_assignment_get(layer, attr, NEAP_SCOPE_LOCAL);
+      if (!local.origin) continue;
+      changes = realloc(changes, (set.count + 1) * sizeof *changes);
+      NEAP_ASSERT(changes);
+      changes[set.count++] = (struct neap_change){layer, attr, local, local.value};
+    }
   }
-  if (set.count && neap_stack_set(stack, &set, reason, sizeof reason) < 0)
+  set.changes = changes;
+  if (set.count && neap_stack_set(stack, &set, reason, sizeof reason) < 0) {
+    neap_origins_clear(origins, NULL, NEAP_SCOPE_LOCAL);
     neap_warn(
       stack->layers[0], NULL, "cannot restore changed parameters after rejoining: %s", reason);
+  }
   free(changes);
-  free(list);
 }
 
 /* ---- Journal ---- */
-
-/* Copies `text` to *cursor, advances the cursor past it and returns the copy. */
-static const char *pack_string(char **cursor, const char *text)
-{
-  char *at = *cursor;
-  size_t size = strlen(text) + 1;
-  memcpy(at, text, size);
-  *cursor = at + size;
-  return at;
-}
 
 static void free_entry(struct neap_journal_entry *entry)
 {
@@ -271,17 +242,25 @@ void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool i
 /* The entry and its strings share one allocation. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry)
 {
-  size_t string_bytes = strlen(entry->by) + strlen(entry->layer) + strlen(entry->attr) +
-                        strlen(entry->from) + strlen(entry->to) + 5;
-  struct neap_journal_entry *copy = malloc(sizeof *copy + string_bytes);
+  static _Thread_local uint64_t order;
+  struct neap_journal_entry e = *entry;
+  e.order = ++order;
+  const char **strings[] = {&e.by, &e.layer, &e.attr, &e.from, &e.to, &e.member, &e.replaced.source,
+    &e.replaced.value.text, &e.was_in_force.source, &e.was_in_force.value.text};
+  size_t count = sizeof strings / sizeof *strings, size = sizeof e;
+  for (size_t i = 0; i < count; i++) {
+    if (!*strings[i]) *strings[i] = "";
+    size += strlen(*strings[i]) + 1;
+  }
+  struct neap_journal_entry *copy = malloc(size);
   NEAP_ASSERT(copy);
   char *cursor = (char *)(copy + 1);
-  *copy = *entry;
-  copy->by = pack_string(&cursor, entry->by);
-  copy->layer = pack_string(&cursor, entry->layer);
-  copy->attr = pack_string(&cursor, entry->attr);
-  copy->from = pack_string(&cursor, entry->from);
-  copy->to = pack_string(&cursor, entry->to);
+  for (size_t i = 0; i < count; i++) {
+    *strings[i] = strcpy(cursor, *strings[i]);
+    cursor += strlen(cursor) + 1;
+  }
+  e.replaced.value.type = e.was_in_force.value.type = NEAP_TEXT;
+  *copy = e;
   struct neap_journal_entry **at = &journal->entries[journal->written++ % NEAP_JOURNAL_SIZE];
   free_entry(*at);
   *at = copy;

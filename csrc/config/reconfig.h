@@ -6,23 +6,19 @@
 #ifndef NEAP_CONFIG_RECONFIG_H
 #define NEAP_CONFIG_RECONFIG_H
 
-#include "core/attr.h"
+#include "config/origin.h"
 
-struct neap_stack;
 struct neap_stack_edit;
 struct neap_text;
 
-/* A new value for one parameter. */
+/* A new assignment for one parameter. */
 struct neap_change {
   struct neap_layer *layer;
   const struct neap_attr *attr;
+  struct neap_assignment assignment; /* Without an origin, it removes the one of its scope. */
+  /* The value that is then in force (neap_assignment_resolve()). It is not sent to the group. */
   struct neap_value value;
-  /* A group-wide setting overrides each member's own (local) value of a parameter. For
-   * neap_channel_set_group(), true removes the override, so that members return to their local
-   * values. For neap_stack_set(), true records in the journal that the old value was a local
-   * one. */
-  bool is_local;
-  const char *member; /* For neap_channel_set_group(): the one member to change, or NULL for all. */
+  const char *member; /* In the group's scope: the one member to change, or NULL for all. */
 };
 
 /* A change set: parameter changes that are applied atomically. All pointers are borrowed. */
@@ -70,8 +66,8 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 /* Applies a `set` that has been validated, and adds it to the journal's current change set. */
 void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set);
 
-/* After a rejoin, applies to the new stack the local parameter changes that were made on the old
- * one, as recorded in the journal. Warns the application if the new stack refuses them. */
+/* After a rejoin, applies the local assignments to the new stack, and forgets those of the group,
+ * which will send its settings again. Warns the application if the new stack refuses them. */
 void neap_stack_restore_settings(struct neap_stack *stack);
 
 /* ---- Journal ---- */
@@ -83,19 +79,27 @@ struct neap_journal_entry {
   /* Number of the change set, from 1. Parameters that were changed together have the same
    * number. */
   uint64_t set;
+  uint64_t order; /* Orders the entries of all journals, even at equal times. Set when added. */
   uint64_t time;  /* World time of the change in ns. */
   uint64_t epoch; /* Version of the group-wide settings, or 0 for a local change. */
   const char *by; /* Name of the requester. */
   /* The names of the layer and the parameter, and the old and new values as text. */
   const char *layer, *attr, *from, *to;
+  const char *member; /* The member that a group-wide change names, or "". */
+  /* The assignment that the change has replaced in its scope, and the one that was in force. Their
+   * values are all of type NEAP_TEXT. */
+  struct neap_assignment replaced, was_in_force;
   /* For a change of layers, the edit and the one that would revert it; otherwise NULL. The journal
    * owns both. `attr` and `from` are then empty, and `to` describes the change. */
   struct neap_stack_edit *edit, *inverse;
-  uint8_t live;   /* enum neap_live: when the change takes effect. */
-  bool mine;      /* The local member requested the change. */
-  bool was_local; /* The parameter had no group-wide value before the change. */
-  bool undo;      /* The change reverts an earlier one. */
-  bool undone;    /* The change has been reverted. */
+  uint8_t live; /* enum neap_live: when the change takes effect. */
+  bool mine;    /* The local member requested the change. */
+  /* The entry is about a line of the group settings instead of this member's value. Only the
+   * requester has these, which it needs for an undo. */
+  bool is_group_setting;
+  bool is_removal; /* The change has removed that line. */
+  bool undo;       /* The change reverts an earlier one. */
+  bool undone;     /* The change has been reverted. */
 };
 
 /* A ring buffer of the most recent parameter changes. A zeroed struct is an empty journal. */
@@ -109,7 +113,7 @@ struct neap_journal {
  * layers at the flush, in either order; the later of these parts continues the set of the first. */
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit);
 
-/* Appends a copy of `entry`, including its strings. Takes ownership of its edits. */
+/* Appends a copy of `entry`, including its strings, of which NULL becomes "". Takes ownership of its edits. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
 /* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was

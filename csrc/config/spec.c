@@ -27,6 +27,10 @@ static const char *const reserved_names[] = {
   "insert",
   "remove",
   "replace",
+  "show",
+  "diff",
+  "apply",
+  "save",
 };
 
 struct report {
@@ -243,6 +247,7 @@ struct neap_layer_spec neap_layer_spec_copy(const struct neap_layer_spec *from)
     settings[s] = from->settings[s];
     settings[s].attr = copy_text(from->settings[s].attr);
     settings[s].text = copy_text(from->settings[s].text);
+    settings[s].source = copy_text(from->settings[s].source);
   }
   copy.as = copy_text(from->as);
   copy.settings = settings;
@@ -268,6 +273,7 @@ void neap_layer_spec_free(const struct neap_layer_spec *layer)
   for (uint32_t s = 0; s < layer->setting_count; s++) {
     free_const(layer->settings[s].attr);
     free_const(layer->settings[s].text);
+    free_const(layer->settings[s].source);
   }
   free_const(layer->settings);
   free_const(layer->as);

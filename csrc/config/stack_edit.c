@@ -113,7 +113,8 @@ struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer)
   while (attrs && attrs[attr_count].kind) attr_count++;
   struct neap_setting *settings = calloc(attr_count + 1, sizeof *settings);
   NEAP_ASSERT(settings);
-  struct neap_layer_spec spec = {.class = layer->class, .settings = settings};
+  struct neap_layer_spec spec = {
+    .class = layer->class, .settings = settings, .origin = (uint8_t)neap_layer_origin(layer)};
   if (strcmp(layer->name, layer->class->name)) spec.as = strdup(layer->name);
   for (size_t i = 0; i < attr_count; i++) {
     const struct neap_attr *attr = &attrs[i];
@@ -121,9 +122,13 @@ struct neap_layer_spec neap_layer_describe(const struct neap_layer *layer)
     struct neap_value value = neap_attr_get(layer, attr), initial = neap_attr_default(attr);
     char text[VALUE_SIZE], initial_text[VALUE_SIZE];
     neap_attr_text(attr, &value, text, sizeof text);
-    if (!strcmp(text, neap_attr_text(attr, &initial, initial_text, sizeof initial_text))) continue;
-    settings[spec.setting_count++] = (struct neap_setting){
-      .attr = strdup(attr->name), .text = strdup(attr->type == NEAP_TEXT ? value.text : text)};
+    neap_attr_text(attr, &initial, initial_text, sizeof initial_text);
+    struct neap_assignment assignment = neap_assignment_resolve(layer, attr, NULL);
+    if (assignment.origin == NEAP_ORIGIN_DEFAULT && !strcmp(text, initial_text)) continue;
+    settings[spec.setting_count++] = (struct neap_setting){.attr = strdup(attr->name),
+      .text = strdup(attr->type == NEAP_TEXT ? value.text : text),
+      .origin = assignment.origin,
+      .source = assignment.source ? strdup(assignment.source) : NULL};
   }
   return spec;
 }

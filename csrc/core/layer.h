@@ -76,6 +76,8 @@ enum neap_trait {
   /* The layer sets stack->sealer (core/sealer.h). It must be directly above the transport, and
    * cannot be changed at run time. */
   NEAP_SEALS = 2,
+  /* The layer injects faults. Run-time changes to it count as debugging, and are never saved. */
+  NEAP_INJECTS_FAULTS = 4,
 };
 
 /* Requires that the parameter `lower` does not exceed the parameter `upper`.

@@ -66,13 +66,29 @@ struct neap_mailbox {
 
 /* ---- Stack specifications ---- */
 
+/* Where a parameter's value or a layer comes from; see config/origin.h. The numbers are sent in the
+ * group settings. */
+enum neap_origin {
+  NEAP_ORIGIN_NONE,
+  NEAP_ORIGIN_DEFAULT,
+  NEAP_ORIGIN_FILE,
+  NEAP_ORIGIN_ENVIRONMENT,
+  NEAP_ORIGIN_JOIN_OPTION,
+  NEAP_ORIGIN_GROUP,  /* A run-time change of all members. */
+  NEAP_ORIGIN_MEMBER, /* A run-time change of this member. */
+  /* Only in a group setting, which then has no value: each member returns to its initial one. */
+  NEAP_ORIGIN_INITIAL,
+};
+
 /* A parameter assignment as written in a stack file. */
 struct neap_setting {
   /* The parameter's name, and its value as text. If is_number is set, the value is in `number`. */
   const char *attr, *text;
   double number;
   bool is_number;
-  uint32_t line; /* Line in the stack file, or 0 if unknown. */
+  uint32_t line;      /* Line in the stack file, or 0 if unknown. */
+  uint8_t origin;     /* enum neap_origin; 0 means that of the layer. */
+  const char *source; /* For people: the "file:line" or the variable of that origin, or NULL. */
 };
 
 struct neap_layer_spec {
@@ -81,6 +97,7 @@ struct neap_layer_spec {
   uint32_t line;
   const struct neap_setting *settings;
   uint32_t setting_count;
+  uint8_t origin; /* enum neap_origin; 0 means a stack file. */
 };
 
 struct neap_stack_spec {
@@ -114,6 +131,7 @@ struct neap_stack_owner {
   /* Borrowed. The journal of parameter changes shows this name as the author of local changes. */
   const char *name;
   struct neap_layouts *layouts; /* Borrowed; the layers agreed with the group (config/layout.h). */
+  struct neap_origins *origins; /* Borrowed; where the values come from (config/origin.h). */
   /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
   struct neap_packet_buffer *packet_buffer;
 };

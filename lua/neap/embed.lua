@@ -218,7 +218,7 @@ function embed.apply(id, source) return edit_failure(world.channels[id].stack:ap
 ---@param finish fun(code?:string,detail?:string) gets the outcome, unless the stack has closed
 function embed.apply_all(id, source, finish)
   local channel = world.channels[id]
-  local request = channel.stack:apply(source, { all = true, wait = false })
+  local request = assert(channel.stack:apply(source, { all = true, wait = false }))
   world:spawn(function()
     local code, detail = edit_failure(request:wait())
     if introspect.has_stack(channel) then finish(code, detail) end
@@ -230,7 +230,12 @@ end
 ---@param path string
 ---@param overwrite? string any string allows replacing the file
 function embed.save(id, path, overwrite)
-  return edit_failure(world.channels[id].stack:save(path, { overwrite = overwrite ~= nil }))
+  local channel = world.channels[id]
+  local ok, result, detail = channel.stack:save(path, { overwrite = overwrite ~= nil })
+  for _, note in ipairs(ok and result or {}) do
+    channel[PRIVATE].dispatcher:warn { text = "save: " .. note }
+  end
+  return edit_failure(ok, result, detail)
 end
 
 -- ---- Event loop ---------------------------------------------------------------------------------

@@ -186,6 +186,7 @@ static void delay_check(const struct neap_layer *layer)
 const struct neap_class neap_delay = {
   .name = "delay",
   .doc = "Delays messages by a fixed or random time, for testing.",
+  .traits = NEAP_INJECTS_FAULTS,
   .breaks =
     "mcast_fifo(ordered=false,declare_breaks=true) ucast_fifo(ordered=false,declare_breaks=true) "
     "total(ordered=false,declare_breaks=true) sync(declare_breaks=true)",

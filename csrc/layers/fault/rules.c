@@ -291,6 +291,7 @@ static void fault_check(const struct neap_layer *layer)
 const struct neap_class neap_drop = {
   .name = "drop",
   .doc = "Drops the messages that match a rule, for testing.",
+  .traits = NEAP_INJECTS_FAULTS,
   .breaks = "mcast_reliable(declare_breaks=true) mcast_fifo(declare_breaks=true) "
             "ucast_reliable(declare_breaks=true) "
             "ucast_fifo(declare_breaks=true) rsvp(declare_breaks=true) total(declare_breaks=true) "
@@ -311,6 +312,7 @@ const struct neap_class neap_drop = {
 const struct neap_class neap_discard = {
   .name = "discard",
   .doc = "Drops messages with a given probability, for testing.",
+  .traits = NEAP_INJECTS_FAULTS,
   .breaks = "mcast_reliable mcast_fifo ucast_reliable ucast_fifo total sync",
   .size = sizeof(struct fault),
   .attrs = discard_attrs,
@@ -321,6 +323,7 @@ const struct neap_class neap_discard = {
 const struct neap_class neap_dupl = {
   .name = "dupl",
   .doc = "Duplicates messages with a given probability, for testing.",
+  .traits = NEAP_INJECTS_FAULTS,
   .breaks =
     "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true) "
     "sync(declare_breaks=true)",

@@ -154,6 +154,7 @@ static void shuffle_check(const struct neap_layer *layer)
 const struct neap_class neap_shuffle = {
   .name = "shuffle",
   .doc = "Reorders messages at random, for testing.",
+  .traits = NEAP_INJECTS_FAULTS,
   .breaks =
     "mcast_fifo(declare_breaks=true) ucast_fifo(declare_breaks=true) total(declare_breaks=true) "
     "sync(declare_breaks=true)",

@@ -102,16 +102,13 @@ static bool decode(const struct neap_annotation *a, struct reported_layers *repo
   return neap_layout_is_well_formed(layout->text);
 }
 
-/* Makes `layout` newer than `epoch` without changing its layers. The creator is derived from the id
- * of `view`, so that all members get the same result, and no other layout has its identity. */
+/* Makes `layout` newer than `epoch` without changing its layers. */
 static void supersede(struct neap_layout *layout, uint64_t epoch, const struct neap_view *view)
 {
   if (!layout->epoch) layout->requester = view->creator;
   layout->epoch = epoch + 1;
   layout->undo = false;
-  layout->creator = view->creator;
-  for (unsigned i = 0; i < 4; i++)
-    layout->creator.bytes[15 - i] ^= (uint8_t)((view->number + 1) >> 8 * i);
+  layout->creator = neap_layout_merge_id(view);
 }
 
 /* Sets t->layout. Returns true if a member has exchanged messages with other layers. */

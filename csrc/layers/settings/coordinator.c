@@ -431,26 +431,11 @@ void settings_resend_table(struct settings *s, struct neap_peer *to)
   if (p->has_status && s->epoch && !s->round.committed) send_table(s, to, false);
 }
 
-/* Gives all members the first part's table, under an epoch that no other part has reached. */
-static void impose_first_part(struct settings *s)
-{
-  struct table *table = &s->round.table;
-  s->prefers_first_part = false;
-  if (s->overruled_epoch && s->overruled_epoch >= table->epoch) {
-    table->creator = neap_self(&s->layer)->addr;
-    if (!table->epoch) table->requester = table->creator;
-    table->epoch = s->overruled_epoch + 1;
-  }
-  if (settings_compare(table, &s->current) > 0) settings_adopt(s, table);
-  for (uint32_t i = 0; s->epoch && i < s->layer.view->count; i++) send_table_to_rank(s, i);
-}
-
 /* Called when every member has reported its settings, so this coordinator has the newest table.
  * Sends that table to the members that requested a change from an earlier coordinator and got no
  * answer. The table shows them whether their change was committed. */
 static void on_all_statuses(struct settings *s)
 {
-  if (s->prefers_first_part) impose_first_part(s);
   settings_resolve_orphans(s);
   for (uint32_t i = 0; i < s->layer.view->count; i++) {
     struct peer *p = member_at(s, i);
@@ -477,11 +462,7 @@ void settings_on_status(struct settings *s, struct neap_peer *from,
   s->missing_statuses--;
   s->statuses_received++;
   int order = settings_compare(table, &s->current);
-  if (s->prefers_first_part && p->is_overruled) {
-    s->overruled_epoch = neap_max(s->overruled_epoch, table->epoch);
-  } else if (s->prefers_first_part) {
-    if (settings_compare(table, &s->round.table) > 0) s->round.table = *table;
-  } else if (order > 0) {
+  if (order > 0) {
     settings_adopt(s, table);
     for (uint32_t i = 0; i < s->layer.view->count; i++)
       if (member_at(s, i)->has_status && s->layer.view->members[i] != from)
@@ -513,7 +494,7 @@ static void update_round_for_view(struct settings *s)
 }
 
 /* Asks all members for their STATUS. The table in this message is empty, so that none adopts it. */
-static void request_statuses(struct settings *s)
+void settings_request_statuses(struct settings *s)
 {
   struct neap_settings_ext_hdr hdr = {
     .type = NEAP_SETTINGS_TABLE, .bits = NEAP_SETTINGS_STATUS_WANTED};
@@ -546,28 +527,8 @@ void settings_coordinator_on_view(struct settings *s)
   s->missing_statuses = s->is_coordinator ? view->count : 0;
   for (uint32_t i = 0; s->is_coordinator && i < view->count; i++)
     member_at(s, i)->has_status = member_at(s, i)->has_orphans = false;
-  s->prefers_first_part = false;
   /* Members can install a merge view before its coordinator, which then drops their statuses. */
-  if (s->is_coordinator && view->merged && !s->awaits_first_part) request_statuses(s);
-}
-
-/* Starts the exchange of tables after a merge. `view` has the parts that the flush has found. */
-void settings_on_merge_flushed(struct settings *s, const struct neap_view *view)
-{
-  s->awaits_first_part = false;
-  if (!s->is_coordinator) return;
-  s->prefers_first_part = view->part_count > 1 && settings_layouts(s)->applied.epoch;
-  if (s->prefers_first_part) {
-    s->round.table = (struct table){0};
-    s->overruled_epoch = 0;
-    for (uint32_t part = 0; part < view->part_count; part++)
-      for (uint32_t i = 0; i < view->parts[part].count; i++) {
-        struct peer *p = neap_peer_state(&s->layer, view->parts[part].members[i]);
-        p->is_overruled = part > 0;
-      }
-  }
-  request_statuses(s);
-  settings_send_status(s);
+  if (s->is_coordinator && view->merged && !s->awaits_first_part) settings_request_statuses(s);
 }
 
 static void expire_request(struct settings *s, struct request *r)

@@ -16,9 +16,15 @@
  * A request can also change parameters of the layers that stay. Members set these at COMMIT, so the
  * stack must be valid with either part alone as well as with both.
  *
- * The group settings of a layer end when it is removed or replaced. */
+ * The group settings of a layer end when it is removed or replaced.
+ *
+ * After a merge, the flush gives all members the first part's layers. Its reports therefore also
+ * carry the tables, so that the same part's parameters win at the same point, whoever crashes. The
+ * annotation is: clong epoch, addr creator, addr requester, cint request id, and the text. */
 
 #include "layers/settings/settings.h"
+
+#include "core/guarantee.h"
 
 #include <string.h>
 
@@ -88,7 +94,7 @@ void settings_commit_layout(
   }
   if (settings_compare(table, &s->current) > 0) {
     /* The table drops the settings of the layers that are about to go. Restore none of them. */
-    settings_drop_ended(s->local_values, layout);
+    if (neap_layout_pending(layouts)) settings_drop_ended(s->current.text, layout);
     settings_adopt(s, table);
   }
   s->unconfirmed.round = round;
@@ -108,13 +114,73 @@ static void resolve_orphaned_edits(struct settings *s)
   }
 }
 
+/* Puts the current table into this member's next flush reports, if the stack has a flush layer. */
+void settings_annotate(struct settings *s)
+{
+  if (neap_find_provider(s->layer.stack->layers, s->layer.position, "sync") < 0) return;
+  uint8_t bytes[sizeof s->current];
+  struct neap_writer w = {bytes, bytes + sizeof bytes, false};
+  neap_write_clong(&w, s->current.epoch);
+  neap_write_addr(&w, &s->current.creator);
+  neap_write_addr(&w, &s->current.requester);
+  neap_write_cint(&w, s->current.request_id);
+  neap_write_bytes(&w, s->current.text, s->current.len);
+  NEAP_ASSERT(!w.full);
+  struct neap_msg *m = neap_msg_new_bytes(s->layer.stack, bytes, (uint32_t)(w.at - bytes));
+  neap_event_up(&s->layer, &NEAP_EVENT(annotate, .topic = NEAP_EXT_SETTINGS, .msg = m));
+}
+
+static bool read_annotation(const struct neap_annotation *a, struct table *table)
+{
+  struct neap_reader r = neap_reader_of(a->data, a->len);
+  *table = (struct table){.epoch = neap_read_clong(&r)};
+  neap_read_addr(&r, &table->creator);
+  neap_read_addr(&r, &table->requester);
+  table->request_id = neap_read_cint(&r);
+  table->len = (uint32_t)neap_reader_remaining(&r);
+  if (r.fault || table->len >= sizeof table->text) return false;
+  memcpy(table->text, r.at, table->len);
+  return settings_is_well_formed(table);
+}
+
+static bool is_in_first_part(const struct neap_view *view, const struct neap_peer *member)
+{
+  for (uint32_t i = 0; i < view->parts[0].count; i++)
+    if (view->parts[0].members[i] == member) return true;
+  return false;
+}
+
+/* Adopts the first part's newest table, under an epoch that no other part has reached. */
+static void adopt_first_part(struct settings *s, const struct neap_view *view)
+{
+  struct table reported, first = {0}, newest = {0};
+  for (const struct neap_annotation *a = view->annotations; a; a = a->next) {
+    if (a->topic != NEAP_EXT_SETTINGS || !read_annotation(a, &reported)) continue;
+    if (settings_compare(&reported, &newest) > 0) newest = reported;
+    if (is_in_first_part(view, a->member) && settings_compare(&reported, &first) > 0)
+      first = reported;
+  }
+  if (settings_compare(&newest, &first) > 0) {
+    if (!first.epoch) first.requester = view->creator;
+    first.epoch = newest.epoch + 1;
+    first.creator = neap_layout_merge_id(view);
+  }
+  if (settings_compare(&first, &s->current) > 0) settings_adopt(s, &first);
+}
+
 /* Handles the end of a flush. */
 void settings_on_layout_applied(struct settings *s, const struct neap_layout_applied_event *event)
 {
+  if (event->view->part_count > 1 && settings_layouts(s)->applied.epoch)
+    adopt_first_part(s, event->view);
   if (s->unflushed && neap_view_same_id(s->unflushed, event->view)) {
     neap_view_unref(s->unflushed);
     s->unflushed = NULL;
-    if (s->awaits_first_part) settings_on_merge_flushed(s, event->view);
+  }
+  if (s->awaits_first_part && !s->unflushed) {
+    s->awaits_first_part = false;
+    if (s->is_coordinator) settings_request_statuses(s);
+    settings_send_status(s);
   }
   if (event->changed || s->has_unapplied) settings_reapply(s);
   resolve_orphaned_edits(s);

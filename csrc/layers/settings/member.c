@@ -215,6 +215,7 @@ int settings_prepare(struct settings *s, const struct table *table,
   settings_clear_prepared(s);
   s->validated++;
   s->merging = false;
+  neap_origins_precede(s->layer.stack->owner->origins, table->epoch);
   if (!s->prepared.plan) s->prepared.plan = calloc(1, sizeof *s->prepared.plan);
   NEAP_ASSERT(s->prepared.plan);
   settings_make_plan(s, table->text, s->prepared.plan);
@@ -257,6 +258,7 @@ void settings_on_prepare(struct settings *s, struct neap_peer *from,
  * the coordinator can find the newest version. Only the first such message in each view counts. */
 void settings_send_status(struct settings *s)
 {
+  if (s->awaits_first_part) return;
   struct neap_peer *coordinator = s->layer.view->members[0];
   struct neap_settings_ext_hdr hdr = settings_table_hdr(NEAP_SETTINGS_STATUS, &s->current);
   for (unsigned i = 0; i < SETTINGS_MAX_PENDING; i++)

@@ -21,10 +21,10 @@
  *
  * The same exchange follows a merge. The winning table replaces the others as a whole, and a member
  * whose values change names them in a warning. If the group has ever changed its layers, the first
- * part's table wins, as its layers do. Otherwise half of a change of both could survive.
+ * part's table wins, in the flush that chooses its layers (layers.c).
  *
- * A member can still override a group setting locally. The override lasts until the next group
- * change.
+ * A member can still override a group setting locally. The override lasts until the group next
+ * changes that parameter (config/origin.h).
  *
  * Unicasts overtake a backlog of the application's, so they can arrive twice and out of order.
  *
@@ -136,8 +136,9 @@ static int op_group(struct neap_layer *layer, const char *argument, struct neap_
 static const struct neap_op settings_ops[] = {
   {"group",
     "Returns the group-wide configuration: epoch (0 if never changed), coordinator (which created "
-    "the epoch) and settings (a list of name and value). If the group has changed its layers, "
-    "layers_epoch is the epoch of the latest such change, and pending_layers_epoch that of one "
+    "the epoch) and settings (a list of name, value, origin and epoch). If the group has changed "
+    "its layers, layers_epoch is the epoch of the latest such change, and pending_layers_epoch "
+    "that of one "
     "which waits for its flush.",
     op_group},
   {0},
@@ -214,6 +215,14 @@ static bool is_uuid(const struct neap_addr *addr)
   return addr->kind == NEAP_ADDR_UUID;
 }
 
+/* Checks a table that has come from the network. */
+bool settings_is_well_formed(const struct table *table)
+{
+  bool is_changed = table->epoch > 0;
+  return table->len == strlen(table->text) && settings_is_table(table->text) &&
+         is_uuid(&table->creator) == is_changed && is_uuid(&table->requester) == is_changed;
+}
+
 /* Copies the settings table out of a message, and the layout that may follow it after a NUL. Sets
  * layout->epoch to 0 if there is none. Returns false if the message is malformed. */
 static bool read_table(const struct neap_msg *m, const struct neap_settings_ext_hdr *hdr,
@@ -236,9 +245,7 @@ static bool read_table(const struct neap_msg *m, const struct neap_settings_ext_
     memcpy(layout->text, end + 1, len);
     layout->text[len] = 0;
   }
-  bool has_origin = table->epoch > 0;
-  return settings_is_table(table->text) && is_uuid(&table->creator) == has_origin &&
-         is_uuid(&table->requester) == has_origin;
+  return settings_is_well_formed(table);
 }
 
 /* Acts on a message from the coordinator. PREPARE makes this member vote on the settings in
@@ -298,7 +305,7 @@ static void dispatch(struct settings *s, struct neap_msg *m)
     settings_on_done(s, m->from, hdr);
   else if (hdr->type == NEAP_SETTINGS_STATUS && s->is_coordinator && hdr->view == view->number)
     settings_on_status(s, m->from, hdr, &table);
-  else if (hdr->type != NEAP_SETTINGS_STATUS && rank == 0)
+  else if (hdr->type != NEAP_SETTINGS_STATUS && rank == 0 && !s->awaits_first_part)
     on_coordinator_message(s, m, hdr, &table, &layout);
   else
     s->stale++;

@@ -35,7 +35,7 @@ enum {
 #define SETTINGS_NOT_NEAP_FORMAT "%s: does not run Neap and cannot apply group settings"
 
 /* One version of the group settings, the parameter values that all members share. The text has one
- * "layer.parameter=value" line per setting. */
+ * line per setting; see table.c. */
 struct table {
   uint64_t epoch;           /* Version number; 0 until the first change. */
   struct neap_addr creator; /* The coordinator that committed this version. */
@@ -54,6 +54,7 @@ struct plan {
   unsigned count;
   char values[2 * SETTINGS_TEXT_SIZE]; /* Storage for the strings that `changes` points to. */
   uint32_t used;                       /* Bytes used in `values`. */
+  bool is_full;                        /* `changes` or `values` has overflowed. */
   /* Error messages, one line for each group setting that this member's stack cannot apply. */
   struct neap_text problems;
   char problems_text[SETTINGS_REASON_SIZE];
@@ -109,7 +110,6 @@ struct peer {
   /* The member requested a settings change from an earlier coordinator and got no answer. This
    * coordinator must send it the newest settings, which show whether the change was committed. */
   bool has_orphans;
-  bool is_overruled;     /* Its table does not count, because its part's layers lost in a merge. */
   bool response_pending; /* The member has not yet answered the current PREPARE or COMMIT. */
   uint64_t serial;       /* Of its latest REQUEST. */
 };
@@ -125,9 +125,6 @@ struct settings {
   uint64_t statuses_received, apply_failures, stale, malformed;
 
   struct table current;
-  /* The values that this member's parameters had before group settings overrode them, as name=value
-   * lines. A value is restored when its group setting is removed. */
-  char local_values[SETTINGS_TEXT_SIZE];
   struct local_request requests[SETTINGS_MAX_PENDING];
   uint32_t max_payload; /* Longest text that fits in one packet. */
   /* Number of the last two-phase commit for which COMMIT or ABORT arrived in this view. A delayed
@@ -136,12 +133,8 @@ struct settings {
   uint64_t merge_view; /* Number of the last merge view, or 0. */
   /* No change has been proposed since that view, so newer settings come from another part. */
   bool merging;
-  /* The flush of a merge has not yet chosen the first part. Statuses are ignored until then. */
+  /* The flush of a merge has not yet chosen the first part. No table is exchanged until then. */
   bool awaits_first_part;
-  /* The coordinator is collecting the first part's newest table in round.table, and the highest
-   * epoch of the other parts' tables in overruled_epoch. */
-  bool prefers_first_part;
-  uint64_t overruled_epoch;
 
   /* The settings change that this member has voted for in a two-phase commit. Until the commit
    * ends, stack->prepared points to `set`. The stack then rejects local parameter changes that
@@ -206,6 +199,7 @@ void settings_send(struct settings *s, struct neap_peer *to,
   const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
 void settings_send_all(
   struct settings *s, const struct neap_settings_ext_hdr *hdr, struct neap_slice body);
+bool settings_is_well_formed(const struct table *table);
 struct neap_peer *settings_find_jgroups_member(const struct settings *s);
 
 /* ---- table.c ---- */
@@ -229,6 +223,7 @@ static inline struct neap_layouts *settings_layouts(const struct settings *s)
   return s->layer.stack->owner->layouts;
 }
 
+void settings_annotate(struct settings *s);
 bool settings_layers_may_change(const struct settings *s);
 int settings_propose_edit(struct settings *s, const char *edits, struct neap_text *reason);
 void settings_label_layout(struct neap_layout *layout, const struct table *table);
@@ -271,6 +266,6 @@ void settings_process_queue(struct settings *s);
 void settings_expire_queue(struct settings *s, uint64_t now);
 void settings_free_queue(struct settings *s);
 void settings_coordinator_on_view(struct settings *s);
-void settings_on_merge_flushed(struct settings *s, const struct neap_view *view);
+void settings_request_statuses(struct settings *s);
 
 #endif

@@ -1,22 +1,26 @@
 /* Settings tables. A table is text with one entry per line, sorted by name:
  *
- *     nakack.retransmission=ack
- *     stable.interval=5s
- *     stable.interval@bob=1s
+ *     NAME=VALUE                  EPOCH  ORIGIN  INCARNATION  SOURCE
+ *     nakack.retransmission=ack   1
+ *     stable.interval=5s          2      2       0            app.lua:3
+ *     stable.interval@bob=1s      3      6       0
+ *
+ * Tabs separate the fields, which are those of an assignment (config/origin.h). Trailing ones may
+ * be absent; the origin is then a group change.
  *
  * An entry with "@" applies only to the members of that name, and takes precedence there. It ends
- * when the parameter is next set for all.
+ * when the parameter is next set for all. An entry from a stack file leaves a member the value that
+ * it has from its environment or its join options, unless the entry is for that very incarnation.
  *
  * A change request has the same format but need not be sorted. In a request, a name without "="
- * removes the entry from the table.
+ * removes the entry from the table, and the epoch 0 stands for that of the change.
  *
- * Adopting a table sets every parameter that it lists, replacing any local override. When a
- * parameter first enters the table, the member saves its local value. That value is restored when
- * the entry is removed, unless the member has overridden the group's value in the meantime. */
+ * Adopting a table touches only the parameters whose entries differ from the previous table's. */
 
 #include "layers/settings/settings.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 /* Buffer size for one formatted parameter value or one error message. */
@@ -24,27 +28,52 @@ enum { VALUE_SIZE = 256 };
 
 /* One name=value line of a settings table or request. The slices point into its text. */
 struct entry {
-  struct neap_slice name, value;
+  struct neap_slice line, name, value, source;
+  uint64_t epoch, origin, incarnation;
   /* The line has a name but no "=value". It asks to remove that parameter's group setting. */
   bool is_removal;
 };
 
 /* ---- Entries ---- */
 
+/* Returns the text before the next of `separators`, and advances past that, but not past the end of
+ * the line. */
+static struct neap_slice next_field(const char **at, const char *separators)
+{
+  struct neap_slice field = {(const uint8_t *)*at, (uint32_t)strcspn(*at, separators)};
+  *at += field.len;
+  if (**at && **at != '\n') ++*at;
+  return field;
+}
+
+static uint64_t next_number(const char **at, uint64_t absent)
+{
+  const char *digits = (const char *)next_field(at, "\t\n").at;
+  return *digits >= '0' && *digits <= '9' ? strtoull(digits, NULL, 10) : absent;
+}
+
 /* Parses the line at *at and advances past it. Returns false at the end or at an empty line. */
 static bool next_entry(const char **at, struct entry *entry)
 {
-  size_t len = strcspn(*at, "\n");
+  uint32_t len = (uint32_t)strcspn(*at, "\n");
   if (!len) return false;
-  const char *equals = memchr(*at, '=', len);
-  size_t name = equals ? (size_t)(equals - *at) : len;
-  entry->is_removal = !equals;
-  entry->name = (struct neap_slice){(const uint8_t *)*at, (uint32_t)name};
-  size_t value_start = equals ? name + 1 : len;
-  entry->value =
-    (struct neap_slice){(const uint8_t *)*at + value_start, (uint32_t)(len - value_start)};
-  *at += len + ((*at)[len] == '\n');
+  entry->line = (struct neap_slice){(const uint8_t *)*at, len};
+  entry->name = next_field(at, "=\n");
+  entry->is_removal = entry->name.len == len;
+  entry->value = next_field(at, "\t\n");
+  entry->epoch = next_number(at, 0);
+  entry->origin = next_number(at, NEAP_ORIGIN_GROUP);
+  entry->incarnation = next_number(at, 0);
+  entry->source = next_field(at, "\n");
+  if (**at) ++*at;
   return true;
+}
+
+/* Copies `slice` to `buffer`, truncated if necessary. Returns `buffer`. */
+static char *copy_slice(struct neap_slice slice, char buffer[VALUE_SIZE])
+{
+  snprintf(buffer, VALUE_SIZE, "%.*s", (int)slice.len, (const char *)slice.at);
+  return buffer;
 }
 
 static int compare_slices(struct neap_slice a, struct neap_slice b)
@@ -52,11 +81,6 @@ static int compare_slices(struct neap_slice a, struct neap_slice b)
   uint32_t len = a.len < b.len ? a.len : b.len;
   int order = memcmp(a.at, b.at, len);
   return order ? order : (int)a.len - (int)b.len;
-}
-
-static bool slice_equals(struct neap_slice a, const char *text)
-{
-  return a.len == strlen(text) && !memcmp(a.at, text, a.len);
 }
 
 static bool find_entry(const char *text, struct neap_slice name, struct entry *entry)
@@ -95,40 +119,51 @@ static bool find_successor(const char *text, struct neap_slice after, struct ent
 
 static void append_entry(struct neap_text *text, struct entry entry)
 {
-  neap_text_add(text, "%.*s=%.*s\n", (int)entry.name.len, (const char *)entry.name.at,
-    (int)entry.value.len, (const char *)entry.value.at);
+  neap_text_add(text, "%.*s=%.*s\t%llu", (int)entry.name.len, (const char *)entry.name.at,
+    (int)entry.value.len, (const char *)entry.value.at, (unsigned long long)entry.epoch);
+  if (entry.origin != NEAP_ORIGIN_GROUP)
+    neap_text_add(text, "\t%u\t%llu\t%.*s", (unsigned)entry.origin,
+      (unsigned long long)entry.incarnation, (int)entry.source.len, (const char *)entry.source.at);
+  neap_text_add(text, "\n");
 }
 
-/* Writes the entries of `text` that apply to this member to `own`, without "@member". */
-static const char *select_own(
-  const struct settings *s, const char *text, char own[SETTINGS_TEXT_SIZE])
+/* Finds the entry of `text` that gives this member its value of `parameter`. */
+static bool find_own(
+  const struct settings *s, const char *text, struct neap_slice parameter, struct entry *entry)
 {
-  struct neap_text out = neap_text_of(own, SETTINGS_TEXT_SIZE);
+  const struct neap_stack_owner *owner = s->layer.stack->owner;
   char name[3 * NEAP_NAME_MAX];
-  struct entry entry, other;
-  for (const char *at = text; next_entry(&at, &entry);) {
-    struct neap_slice parameter = parameter_of(entry);
-    snprintf(name, sizeof name, "%.*s@%s", (int)parameter.len, (const char *)parameter.at,
-      s->layer.stack->owner->name);
-    if (names_member(entry) ? slice_equals(entry.name, name)
-                            : !find_entry(text, neap_text_slice(name), &other))
-      append_entry(&out, (struct entry){parameter, entry.value, false});
-  }
-  return own;
+  snprintf(
+    name, sizeof name, "%.*s@%s", (int)parameter.len, (const char *)parameter.at, owner->name);
+  if (find_entry(text, neap_text_slice(name), entry) &&
+      (!entry->incarnation || entry->incarnation == owner->origins->incarnation))
+    return true;
+  return find_entry(text, parameter, entry);
 }
 
-/* True if every line of `text` ends in a newline and has a name of the form layer.parameter. */
+/* Like next_entry(), for the entries of `text` that give this member a value. */
+static bool next_own(
+  const struct settings *s, const char *text, const char **at, struct entry *entry)
+{
+  struct entry own;
+  while (next_entry(at, entry))
+    if (find_own(s, text, parameter_of(*entry), &own) && own.line.at == entry->line.at) return true;
+  return false;
+}
+
+/* True if every line of `text` ends in a newline, and has a name of the form layer.parameter and a known origin. */
 bool settings_is_valid(const char *text)
 {
   struct entry entry;
   const char *at = text;
-  while (next_entry(&at, &entry))
+  while (next_entry(&at, &entry)) {
     if (!memchr(entry.name.at, '.', parameter_of(entry).len)) return false;
+    if (entry.origin == NEAP_ORIGIN_NONE || entry.origin > NEAP_ORIGIN_INITIAL) return false;
+  }
   return !*at && (at == text || at[-1] == '\n');
 }
 
-/* True if `text` is valid, sorted, and free of duplicates and removals. The buffers for planning
- * and for rewriting a table are large enough only then. */
+/* True if `text` is valid, sorted, and free of duplicates and removals. */
 bool settings_is_table(const char *text)
 {
   struct neap_slice last = neap_text_slice("");
@@ -147,7 +182,7 @@ uint32_t settings_count(const char *text)
   return count;
 }
 
-/* Appends a record with `name` and `value` to `result` for each setting in `text`. */
+/* Appends a record with `name`, `value`, `origin` and `epoch` to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result)
 {
   struct entry entry;
@@ -155,6 +190,8 @@ void settings_describe(const char *text, struct neap_result *result)
     neap_result_record(result, NULL);
     neap_result_bytes(result, "name", entry.name.at, entry.name.len);
     neap_result_bytes(result, "value", entry.value.at, entry.value.len);
+    neap_result_string(result, "origin", neap_origin_name((unsigned)entry.origin));
+    neap_result_uint(result, "epoch", entry.epoch);
     neap_result_end(result);
   }
 }
@@ -171,7 +208,7 @@ int settings_compare(const struct table *a, const struct table *b)
 }
 
 /* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
- * text and length to `into`. Returns false if the result does not fit. */
+ * text and length to `into`, whose other fields must be set. Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into)
 {
   struct neap_text text = neap_text_of(into->text, sizeof into->text);
@@ -184,8 +221,9 @@ bool settings_merge(const struct table *table, const char *change, struct table 
     bool use_new = has_new && (!has_old || compare_slices(new.name, old.name) <= 0);
     struct entry entry = use_new ? new : old;
     last = entry.name;
+    if (!entry.epoch || entry.epoch > into->epoch) entry.epoch = into->epoch;
     bool is_superseded =
-      !use_new && find_entry(change, parameter_of(entry), &new) && !new.is_removal;
+      !use_new && !into->undo && find_entry(change, parameter_of(entry), &new) && !new.is_removal;
     if (!entry.is_removal && !is_superseded) append_entry(&text, entry);
   }
   into->len = (uint32_t)text.len;
@@ -201,7 +239,8 @@ void settings_drop_ended(char text[SETTINGS_TEXT_SIZE], const struct neap_layout
   for (const char *at = text; next_entry(&at, &entry);) {
     const char *name = (const char *)entry.name.at;
     snprintf(layer, sizeof layer, "%.*s", (int)strcspn(name, "."), name);
-    if (!neap_layout_ends_layer(layout, layer)) append_entry(&out, entry);
+    if (!neap_layout_ends_layer(layout, layer))
+      neap_text_add(&out, "%.*s\n", (int)entry.line.len, (const char *)entry.line.at);
   }
   memcpy(text, kept, out.len + 1);
 }
@@ -231,31 +270,81 @@ static bool find_attr(const struct settings *s, struct neap_slice name, struct n
   return false;
 }
 
-/* Parses `value` and appends the parameter change to plan->changes, or an error to
- * plan->problems. */
-static void add_change(struct plan *plan, struct neap_change change, struct neap_slice value)
+/* Copies `text` into the plan, which must stay valid while local assignments change. */
+static const char *store_text(struct plan *plan, struct neap_slice text)
 {
+  char *copy = plan->values + plan->used;
+  if (plan->used + text.len >= sizeof plan->values) {
+    plan->is_full = true;
+    return "";
+  }
+  memcpy(copy, text.at, text.len);
+  copy[text.len] = 0;
+  plan->used += text.len + 1;
+  return copy;
+}
+
+static void store_value(struct plan *plan, struct neap_value *value)
+{
+  if (value->type == NEAP_TEXT && value->text)
+    value->text = store_text(plan, neap_text_slice(value->text));
+}
+
+/* Returns true if `entry` leaves a member its `initial` assignment. */
+static bool keeps_initial(const struct entry *entry, const struct neap_assignment *initial)
+{
+  bool is_from_file = entry->origin == NEAP_ORIGIN_FILE || entry->origin == NEAP_ORIGIN_DEFAULT;
+  bool is_own =
+    initial->origin == NEAP_ORIGIN_ENVIRONMENT || initial->origin == NEAP_ORIGIN_JOIN_OPTION;
+  return entry->origin == NEAP_ORIGIN_INITIAL || (is_from_file && is_own && !entry->incarnation);
+}
+
+/* Sets change->assignment from `entry`. Returns false after adding an error to plan->problems. */
+static bool read_assignment(
+  struct plan *plan, const struct entry *entry, struct neap_change *change)
+{
+  struct neap_assignment *a = &change->assignment;
   char reason[VALUE_SIZE];
-  char *text = plan->values + plan->used;
-  NEAP_ASSERT(plan->used + value.len < sizeof plan->values);
-  memcpy(text, value.at, value.len);
-  text[value.len] = 0;
-  plan->used += value.len + 1;
-  const char *separator = plan->problems.len ? "\n" : "";
-  if (plan->count == SETTINGS_MAX_CHANGES)
-    neap_text_add(&plan->problems, "%sa group change can modify at most %d parameters", separator,
-      SETTINGS_MAX_CHANGES);
-  else if (neap_attr_parse(change.attr, text, &change.value, reason, sizeof reason) < 0)
-    neap_text_add(
-      &plan->problems, "%s%s.%s: %s", separator, change.layer->name, change.attr->name, reason);
+  *a = neap_assignment_get(change->layer, change->attr, NEAP_SCOPE_INITIAL);
+  a->epoch = entry->epoch;
+  if (keeps_initial(entry, a)) return true;
+  a->origin = (uint8_t)entry->origin;
+  a->source = store_text(plan, entry->source);
+  const char *text = store_text(plan, entry->value);
+  if (neap_attr_parse(change->attr, text, &a->value, reason, sizeof reason) == 0) return true;
+  neap_text_add(&plan->problems, "%s%s.%s: %s", plan->problems.len ? "\n" : "", change->layer->name,
+    change->attr->name, reason);
+  return false;
+}
+
+/* Completes `change` and appends it to plan->changes, or an error to plan->problems. `entry` is the
+ * parameter's new group setting, or NULL if it no longer has one. */
+static void add_change(struct plan *plan, struct neap_change change, const struct entry *entry)
+{
+  if (plan->is_full || (entry && !read_assignment(plan, entry, &change))) return;
+  change.assignment.scope = NEAP_SCOPE_GROUP;
+  change.value = neap_assignment_resolve(change.layer, change.attr, &change.assignment).value;
+  store_value(plan, &change.value);
+  if (entry && names_member(*entry)) change.member = change.layer->stack->owner->name;
+  if (plan->count == SETTINGS_MAX_CHANGES) plan->is_full = true;
+  if (plan->is_full)
+    neap_text_add(&plan->problems,
+      "%sa group change can modify at most %d parameters, with %zu bytes",
+      plan->problems.len ? "\n" : "", SETTINGS_MAX_CHANGES, sizeof plan->values);
   else
     plan->changes[plan->count++] = change;
 }
 
-static const char *format_current_value(const struct neap_change *change, char *text)
+static void start_plan(struct plan *plan)
 {
-  struct neap_value value = neap_attr_get(change->layer, change->attr);
-  return neap_attr_text(change->attr, &value, text, VALUE_SIZE);
+  plan->count = plan->used = 0;
+  plan->is_full = false;
+  plan->problems = neap_text_of(plan->problems_text, sizeof plan->problems_text);
+}
+
+static bool has_group_assignment(const struct neap_change *change)
+{
+  return neap_assignment_get(change->layer, change->attr, NEAP_SCOPE_GROUP).origin;
 }
 
 /* Fills `plan` with the parameter changes that this member must make to adopt the group settings in
@@ -263,63 +352,28 @@ static const char *format_current_value(const struct neap_change *change, char *
  * this stack are omitted and reported in plan->problems. */
 void settings_make_plan(const struct settings *s, const char *text, struct plan *plan)
 {
-  char value[VALUE_SIZE], own[SETTINGS_TEXT_SIZE], current[SETTINGS_TEXT_SIZE];
-  struct entry entry, old;
-  text = select_own(s, text, own);
-  select_own(s, s->current.text, current);
-  plan->count = plan->used = 0;
-  plan->problems = neap_text_of(plan->problems_text, sizeof plan->problems_text);
-  for (const char *at = text; next_entry(&at, &entry);) {
+  const char *current = s->current.text;
+  struct entry new, old;
+  start_plan(plan);
+  for (const char *at = text; next_own(s, text, &at, &new);) {
     struct neap_change change = {0};
-    bool known = find_entry(current, entry.name, &old);
-    bool unchanged = known && !compare_slices(old.value, entry.value);
-    /* The group settings may name a parameter that this stack lacks. Report that as an error only
-     * if the setting is new or changed. Otherwise one old setting would make this member refuse all
-     * later changes. */
-    if (!find_attr(s, entry.name, &change, unchanged ? NULL : &plan->problems)) continue;
-    if (unchanged && slice_equals(entry.value, format_current_value(&change, value))) continue;
-    change.is_local = !known;
-    add_change(plan, change, entry.value);
-  }
-  /* For each group setting that is being removed, restore the value that the parameter had before
-   * the group set it. Skip parameters that have been changed locally in the meantime. */
-  for (const char *at = current; next_entry(&at, &entry);) {
-    struct neap_change change = {0};
-    if (find_entry(text, entry.name, &old) || !find_entry(s->local_values, entry.name, &old))
+    if (find_own(s, current, parameter_of(new), &old) && !compare_slices(old.line, new.line))
       continue;
-    if (!find_attr(s, entry.name, &change, NULL)) continue;
-    if (slice_equals(entry.value, format_current_value(&change, value)))
-      add_change(plan, change, old.value);
+    if (find_attr(s, parameter_of(new), &change, &plan->problems)) add_change(plan, change, &new);
+  }
+  for (const char *at = current; next_own(s, current, &at, &old);) {
+    struct neap_change change = {.member = names_member(old) ? s->layer.stack->owner->name : NULL};
+    if (find_own(s, text, parameter_of(old), &new)) continue;
+    if (find_attr(s, parameter_of(old), &change, NULL) && has_group_assignment(&change))
+      add_change(plan, change, NULL);
   }
 }
 
 /* ---- Adopting a table ---- */
 
-/* Saves the local value of each parameter that the new group settings `text` override for the first
- * time, so that it can be restored when the setting is removed. A value that does not fit in
- * local_values is not saved. */
-static void save_local_values(struct settings *s, const char *text)
+static bool is_requested_here(const struct settings *s, const struct table *table)
 {
-  char saved[SETTINGS_TEXT_SIZE], own[SETTINGS_TEXT_SIZE], value[VALUE_SIZE];
-  struct entry entry, old;
-  struct neap_text out = neap_text_of(saved, sizeof saved);
-  for (const char *at = select_own(s, text, own); next_entry(&at, &entry);) {
-    struct neap_change change;
-    size_t old_len = out.len;
-    if (find_entry(s->local_values, entry.name, &old)) {
-      append_entry(&out, old);
-    } else if (find_attr(s, entry.name, &change, NULL)) {
-      format_current_value(&change, value);
-      entry.value = (struct neap_slice){(const uint8_t *)value, (uint32_t)strlen(value)};
-      append_entry(&out, entry);
-    }
-    if (out.truncated) {
-      out.len = old_len;
-      saved[out.len] = 0;
-      out.truncated = false;
-    }
-  }
-  memcpy(s->local_values, saved, sizeof saved);
+  return table->request_id && neap_addr_equal(&table->requester, &neap_self(&s->layer)->addr);
 }
 
 static void warn_not_applied(struct settings *s, const char *reason)
@@ -330,7 +384,8 @@ static void warn_not_applied(struct settings *s, const char *reason)
 
 /* Applies all parameter changes in `plan` atomically. If the stack rejects them as a whole, applies
  * them one at a time and warns about each one that fails. */
-static void apply_plan(struct settings *s, const struct plan *plan, const struct table *table)
+static void apply_plan(
+  struct settings *s, const struct plan *plan, const struct table *table, bool is_mine)
 {
   char name[NEAP_ADDR_TEXT], reason[SETTINGS_REASON_SIZE];
   struct neap_stack *stack = s->layer.stack;
@@ -338,7 +393,7 @@ static void apply_plan(struct settings *s, const struct plan *plan, const struct
   struct neap_set set = {.changes = plan->changes,
     .count = plan->count,
     .by = requester ? neap_peer_text(requester, name) : neap_addr_text(&table->requester, name),
-    .mine = requester && requester->self,
+    .mine = is_mine,
     .undo = table->undo,
     .epoch = table->epoch};
   if (neap_stack_set(stack, &set, reason, sizeof reason) >= 0) return;
@@ -349,50 +404,50 @@ static void apply_plan(struct settings *s, const struct plan *plan, const struct
   }
 }
 
-/* Records in the journal that `table` changes the entry `name`, which has "@member". The requester
- * needs that for an undo, even if its own parameters stay. At another member, it only extends the
- * record of that member's own change, which would otherwise seem to have been made at all. */
-static void journal_named(struct settings *s, const struct table *table, struct neap_slice name)
+/* Records in the requester's journal that `table` replaces the entry `old` by `new`. One of the two
+ * may be NULL. */
+static void journal_entry(
+  struct settings *s, const struct table *table, const struct entry *old, const struct entry *new)
 {
   struct neap_stack_owner *owner = s->layer.stack->owner;
-  char path[3 * NEAP_NAME_MAX], values[2][VALUE_SIZE] = {"", ""};
-  const char *texts[] = {s->current.text, table->text};
-  bool found[2];
-  for (unsigned i = 0; i < 2; i++) {
-    struct entry entry;
-    if ((found[i] = find_entry(texts[i], name, &entry)))
-      snprintf(values[i], VALUE_SIZE, "%.*s", (int)entry.value.len, (const char *)entry.value.at);
-  }
-  snprintf(path, sizeof path, "%.*s", (int)name.len, (const char *)name.at);
-  char *dot = strchr(path, '.');
-  if (!dot || (found[0] == found[1] && !strcmp(values[0], values[1]))) return;
-  *dot = 0;
+  char name[VALUE_SIZE], from[VALUE_SIZE], to[VALUE_SIZE], source[VALUE_SIZE];
+  char *member = copy_slice(old ? old->name : new->name, name);
+  const char *layer = strsep(&member, "."), *attr = strsep(&member, "@");
   const struct neap_journal_entry *last =
     neap_journal_at(owner->journal, owner->journal->written - 1);
-  if (last && last->epoch != table->epoch) last = NULL;
-  if (!last) neap_journal_start_set(owner->journal, 0, false);
-  neap_journal_add(owner->journal, &(struct neap_journal_entry){.set = owner->journal->sets,
-                                     .time = neap_now(&s->layer),
-                                     .epoch = table->epoch,
-                                     .by = last ? last->by : owner->name,
-                                     .layer = path,
-                                     .attr = dot + 1,
-                                     .from = values[0],
-                                     .to = values[1],
-                                     .live = NEAP_NOW,
-                                     .mine = !last || last->mine,
-                                     .was_local = !found[0],
-                                     .undo = table->undo});
+  if (!last || last->epoch != table->epoch) neap_journal_start_set(owner->journal, 0, false);
+  struct neap_journal_entry entry = {.set = owner->journal->sets,
+    .time = neap_now(&s->layer),
+    .epoch = table->epoch,
+    .by = owner->name,
+    .layer = layer,
+    .attr = attr,
+    .to = new ? copy_slice(new->value, to) : NULL,
+    .member = member,
+    .live = NEAP_NOW,
+    .mine = true,
+    .is_group_setting = true,
+    .is_removal = !new,
+    .undo = table->undo};
+  if (old)
+    entry.replaced = (struct neap_assignment){.origin = (uint8_t)old->origin,
+      .source = copy_slice(old->source, source),
+      .value.text = copy_slice(old->value, from),
+      .epoch = old->epoch,
+      .incarnation = old->incarnation};
+  neap_journal_add(owner->journal, &entry);
 }
 
-static void journal_named_changes(struct settings *s, const struct table *table)
+static void journal_entries(struct settings *s, const struct table *table)
 {
-  struct entry entry, other;
-  for (const char *at = table->text; next_entry(&at, &entry);)
-    if (names_member(entry)) journal_named(s, table, entry.name);
-  for (const char *at = s->current.text; table->undo && next_entry(&at, &entry);)
-    if (names_member(entry) && !find_entry(table->text, entry.name, &other))
-      journal_named(s, table, entry.name);
+  struct entry old, new;
+  for (const char *at = table->text; next_entry(&at, &new);) {
+    bool has_old = find_entry(s->current.text, new.name, &old);
+    if (!has_old || compare_slices(old.line, new.line))
+      journal_entry(s, table, has_old ? &old : NULL, &new);
+  }
+  for (const char *at = s->current.text; next_entry(&at, &old);)
+    if (!find_entry(table->text, old.name, &new)) journal_entry(s, table, &old, NULL);
 }
 
 /* Warns about each parameter that gets a different value from another part's settings. */
@@ -400,7 +455,8 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
 {
   char old[VALUE_SIZE], new[VALUE_SIZE];
   for (const struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
-    const char *from = format_current_value(c, old);
+    struct neap_value value = neap_attr_get(c->layer, c->attr);
+    const char *from = neap_attr_text(c->attr, &value, old, sizeof old);
     const char *to = neap_attr_text(c->attr, &c->value, new, sizeof new);
     if (strcmp(from, to))
       neap_warn(&s->layer, NULL, "a merge changed the group setting %s.%s from %s to %s",
@@ -412,18 +468,19 @@ static void warn_replaced(struct settings *s, const struct plan *plan)
 void settings_reapply(struct settings *s)
 {
   struct plan plan;
-  struct neap_change change;
   struct entry entry;
-  settings_make_plan(s, s->current.text, &plan);
+  start_plan(&plan);
+  for (const char *at = s->current.text; next_own(s, s->current.text, &at, &entry);) {
+    struct neap_change change = {0};
+    if (find_attr(s, parameter_of(entry), &change, &plan.problems) &&
+        !has_group_assignment(&change))
+      add_change(&plan, change, &entry);
+  }
   if (s->has_unapplied && !settings_layers_may_change(s)) {
-    char own[SETTINGS_TEXT_SIZE];
     s->has_unapplied = false;
-    for (const char *at = select_own(s, s->current.text, own); next_entry(&at, &entry);)
-      find_attr(s, entry.name, &change, &plan.problems);
     if (plan.problems.len) warn_not_applied(s, plan.problems_text);
   }
-  save_local_values(s, s->current.text);
-  if (plan.count) apply_plan(s, &plan, &s->current);
+  if (plan.count) apply_plan(s, &plan, &s->current, false);
 }
 
 /* Copies `table` into the current group settings, sets this member's parameters accordingly, and
@@ -440,16 +497,13 @@ void settings_adopt(struct settings *s, const struct table *table)
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
   if (s->merging) warn_replaced(s, &plan);
-  save_local_values(s, table->text);
-  const struct neap_journal *journal = s->layer.stack->owner->journal;
-  uint64_t written = journal->written;
-  if (plan.count) apply_plan(s, &plan, table);
-  if (request || (journal->written > written && table->epoch == s->current.epoch + 1))
-    journal_named_changes(s, table);
+  if (plan.count) apply_plan(s, &plan, table, is_requested_here(s, table));
+  if (is_requested_here(s, table)) journal_entries(s, table);
   s->current = *table;
   s->epoch = table->epoch;
   s->entries = settings_count(table->text);
   s->adopted++;
+  settings_annotate(s);
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,
                  .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)));

@@ -1,9 +1,11 @@
 -- Compares running stacks with a stack file, and makes them match it: stack:diff and stack:apply.
 --
--- The file is code, so it runs only here. Other members report their configurations as data, over
--- the inspection service. Whatever differs at any of them becomes one step (reconfig.lua), which
--- every member validates like any other change. The coordinator rejects it if another group-wide
--- change came first, because the result would match neither; the comparison is then repeated.
+-- The aim is what a restart of each member with that file would give. The file is code, so it runs
+-- only here. Other members report their configurations, inputs (stack/host.lua) and join options as
+-- data, over the inspection service, and the file is evaluated with those of each. Whatever differs
+-- in value or origin becomes one step (reconfig.lua), which every member validates like any other
+-- change. The coordinator rejects it if another group-wide change came first, because the result
+-- would match neither; the comparison is then repeated.
 
 local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
@@ -11,10 +13,12 @@ local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
+local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
 local loader = require "neap.stack.loader"
+local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local rpc = require "neap.channel.rpc"
 local stacks = require "neap.stack"
@@ -23,76 +27,112 @@ local apply = {}
 
 local DEFAULT_TIMEOUT = "5s" -- For the members' configurations; that of a phase of the change.
 local MAX_ATTEMPTS = 5 -- Of an apply that other changes overtake. The value is a guess.
+local MAX_LOADED = 16 -- Files that a member remembers for stack:save. The value is a guess.
 local RESTART = "needs a restart"
 
 -- ---- Configurations -----------------------------------------------------------------------------
 
---- Returns the description that a channel joined with, without the join option `with`.
+--- Returns the stacks that a member has joined with, applied or saved over, without the join option
+--- `with`. The first is the one of the join, as it was last loaded.
 ---@param channel neap.Channel
----@return neap.StackDescription
-function apply.original(channel)
-  local description = introspect.description(channel)
-  return description.is_override and description.base or description
+---@return neap.StackDescription[] descriptions
+function apply.loaded(channel)
+  local private = channel[PRIVATE]
+  if not private.loaded then
+    local joined = private.description.is_override and private.description.base
+      or private.description
+    private.loaded, private.inputs = { joined.unchecked or joined }, keys.copy(joined.inputs)
+  end
+  return private.loaded
 end
 
---- Returns the configuration (stack/config.lua) of a running stack. Each layer also has `is_local`,
---- true if it was inserted at this member alone, and the `values` of the original stack: `initial`
---- without the join option `with`, and `joined` with it. `from_program` is true if the original
---- stack is not a file.
+--- Adds a description to apply.loaded, in place of an older version of the same file.
 ---@param channel neap.Channel
----@return table[] configuration
-function apply.running(channel)
-  local original, is_local, layers = apply.original(channel), {}, {}
-  local initial = config.of_description(original)
-  local joined = config.of_description(introspect.description(channel))
-  for _, entry in ipairs(reconfig.journal(channel)) do
-    for _, line in ipairs(entry) do
-      if line.op and line.op ~= "remove" then is_local[line.inverse.target] = not entry.all end
+---@param description neap.StackDescription
+function apply.remember(channel, description)
+  local loaded = apply.loaded(channel)
+  for key, input in keys.each(description.inputs) do -- any order: copies
+    channel[PRIVATE].inputs[key] = input
+  end
+  if not description.path then return end
+  for index, old in ipairs(loaded) do
+    if old.path == description.path then
+      loaded[index] = description
+      return
     end
   end
-  for index, name in ipairs(channel.stack:layers()) do
-    local layer = config.of_layer(attribute.layer(channel, name))
-    layer.initial = (config.find(initial, name) or {}).values or {}
-    layer.joined = (config.find(joined, name) or {}).values or {}
-    layer.is_local, layer.from_program = is_local[name], type(original.source) ~= "string"
-    layers[index] = layer
-  end
-  return layers
+  table.insert(loaded, description)
+  if #loaded > MAX_LOADED then table.remove(loaded, 2) end
 end
 
-local function is_text_map(values)
-  if type(values) ~= "table" then return false end
-  for _, text in keys.each(values) do -- any order
-    if type(text) ~= "string" then return false end
+--- Describes a member for a comparison with a stack file.
+---@param channel neap.Channel
+---@param variables? string[] the inputs of that file
+---@return table member `layers` (a configuration), `with` (the join option), `incarnation` and
+---  `inputs`. Of a variable that no stack has read here, it only reveals that it is unset.
+function apply.report(channel, variables)
+  apply.loaded(channel)
+  local private, with = channel[PRIVATE], {}
+  local inputs = keys.copy(private.inputs)
+  for _, name in ipairs(type(variables) == "table" and variables or {}) do
+    if inputs[name] == nil and type(name) == "string" and not name:find "%(" then
+      local value = os.getenv(name)
+      if not value or private.world.is_sim then inputs[name] = value or false end
+    end
+  end
+  for _, layer in ipairs(config.of_description(private.description)) do
+    for name, value in keys.each(layer.values) do -- any order: copies
+      if value.origin == "join option" then
+        with[layer.name] = with[layer.name] or {}
+        with[layer.name][name] = value
+      end
+    end
+  end
+  return { layers = config.of_channel(channel), with = with, inputs = inputs,
+    incarnation = tonumber(private.pointer.origins.incarnation) }
+end
+
+local function is_map_of(is_valid, map)
+  if type(map) ~= "table" then return false end
+  for _, value in keys.each(map) do -- any order: all must pass
+    if not is_valid(value) then return false end
   end
   return true
 end
 
--- Tests whether another member's reply has the form of a result of apply.running.
-local function is_configuration(layers)
-  if type(layers) ~= "table" or #layers == 0 or #layers > C.NEAP_LAYERS_MAX then return false end
-  for index = 1, #layers do
-    local layer = layers[index]
-    if type(layer) ~= "table" or type(layer.name) ~= "string" or layer.name:find "[^%w_]"
-      or not is_text_map(layer.values) or not is_text_map(layer.initial)
-      or not is_text_map(layer.joined) then
-      return false
-    end
-  end
-  return true
+local function is_assignment(value)
+  return type(value) == "table" and type(value.text) == "string" and type(value.origin) == "string"
+    and type(value.source or "") == "string" and (not value.initial or is_assignment(value.initial))
 end
 
--- Returns the configurations of the members that `options` selects, each with its member's `name`.
+local function is_values(values) return is_map_of(is_assignment, values) end
+
+local function is_layer(layer)
+  return type(layer) == "table" and type(layer.name) == "string" and not layer.name:find "[^%w_]"
+    and type(layer.class) == "string" and is_values(layer.values)
+end
+
+local function is_input(input) return input == false or type(input) == "string" end
+
+-- Tests whether another member's reply has the form of a result of apply.report.
+local function is_report(reply)
+  return type(reply) == "table" and is_map_of(is_layer, reply.layers) and #reply.layers > 0
+    and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
+    and is_map_of(is_values, reply.with) and is_map_of(is_input, reply.inputs)
+    and type(reply.incarnation) == "number"
+end
+
+-- Returns the reports of the members that `options` selects, each with its member's `name`.
 -- Yields unless that is only this member. On failure, returns nil, a code and a detail.
-local function survey(channel, options)
+local function survey(channel, variables, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
   local world, replies = channel[PRIVATE].world, {}
   if options.all then
-    world:wait((world:spawn_each(names, function(name)
+    reconfig.wait(channel, (world:spawn_each(names, function(name)
       if name == channel.name then return end
-      replies[name] = { pcall(channel.call, channel, name, rpc.INSPECT_SERVICE, "config",
-        { timeout = options.timeout or DEFAULT_TIMEOUT }) }
+      replies[name] = { pcall(channel.call, channel, name, rpc.INSPECT_SERVICE,
+        { "config", variables }, { timeout = options.timeout or DEFAULT_TIMEOUT }) }
     end)))
   end
   local remaining
@@ -100,36 +140,65 @@ local function survey(channel, options)
   if not remaining then return nil, code, detail end
   local members, missing = {}, {}
   for _, name in ipairs(remaining) do
-    local _, layers, failure, reason = unpack(replies[name] or {}, 1, 4)
-    if name == channel.name then layers = apply.running(channel) end
-    if is_configuration(layers) then
-      layers.name = name
-      table.insert(members, layers)
+    local _, report, failure, reason = unpack(replies[name] or {}, 1, 4)
+    if name == channel.name then report = apply.report(channel) end
+    if is_report(report) then
+      report.name = name
+      table.insert(members, report)
     elseif failure == "timeout" then
       table.insert(missing, name)
     elseif replies[name] then -- Otherwise it has just joined, and gets the change like any joiner.
       return nil, "refused", ("%s: cannot read its configuration: %s"):format(name,
-        format.printable(tostring(reason or failure or layers), 200))
+        format.printable(tostring(reason or failure or report), 200))
     end
   end
   if missing[1] then return nil, "timeout", reconfig.timeout_detail(missing, false) end
   return members
 end
 
--- Loads and validates a stack file. Its configuration gets `own`, the values from the environment.
-local function load(source)
-  -- In this order, a layer that the file itself defines ends up with its latest definition.
-  local own = config.host_values(source)
-  local file = config.of_description(stacks.prepare(source).description)
-  file.own = own
-  return file
+--- Evaluates and validates a stack as a member would if it restarted. Raises an error if the stack
+--- is invalid there.
+---@param member table from apply.report
+---@param source string|function|neap.StackDescription
+---@return table[] configuration
+---@return neap.StackDescription description without the member's join options
+function apply.evaluate(member, source)
+  local description = host.substitute(function(key) return member.inputs[key] end, stacks.describe,
+    source)
+  local layers, with = config.of_description(description), {}
+  for _, layer in ipairs(layers) do
+    layer.in_file = { values = keys.copy(layer.values) }
+    for name, value in keys.each(member.with[layer.name] or {}) do -- any order: copies
+      with[layer.name] = with[layer.name] or {}
+      with[layer.name][name], layer.values[name] = value.text, value
+    end
+  end
+  for _, described in ipairs(stacks.prepare(description, with).description.layers) do
+    local layer = config.find(layers, described.name)
+    if layer then layer.described = described end
+  end
+  return layers, description
+end
+
+-- Sets `wanted` of another member to the configuration of `source` there, or returns why not.
+local function evaluate_for(member, description)
+  local ok, wanted, evaluated = pcall(apply.evaluate, member, description)
+  if not ok then return format.printable_lines(errors.text(wanted)) end
+  for _, key in ipairs(keys.sorted(evaluated.inputs)) do
+    if member.inputs[key] == nil then
+      return ("the file reads %s, which is new to that member; apply the file there first")
+        :format(key)
+    end
+  end
+  member.wanted = wanted
 end
 
 -- ---- Comparing ----------------------------------------------------------------------------------
 
 --- The result of stack:diff. `tostring` formats it, one change per line. Its array part has the
 --- changes in the form of a neap.JournalEntry's, each also with `members`, the names of the members
---- that it concerns, and `restart`, true if it cannot be made while they run.
+--- that it concerns, and `restart`, true if it cannot be made while they run. For a parameter,
+--- `origins` says where the old and the new value come from.
 ---@class neap.StackDiff
 ---@field refusal? string Why stack:apply would refuse it. The members' votes can find more reasons.
 local Diff = {}
@@ -137,42 +206,22 @@ local Diff = {}
 function Diff.__tostring(diff)
   local lines = {}
   for index, line in ipairs(diff) do
-    lines[index] = ("%s%s (%s)"):format(diff.is_group_wide and table.concat(line.members, ", ")
-      .. ": " or "", line.text, line.effect)
+    lines[index] = ("%s%s (%s)%s"):format(diff.is_group_wide and table.concat(line.members, ", ")
+      .. ": " or "", line.text, line.effect, line.origins and " [" .. line.origins .. "]" or "")
   end
   return lines[1] and table.concat(lines, "\n") or "no changes"
 end
 
--- Returns true if a member keeps its value of a parameter, although the file gives `wanted`. The
--- second result is true if it does so only while no other member needs that value.
-local function keeps_own(layer, parameter, wanted, is_from_env, options)
-  local name, default = parameter.name, parameter.default
-  local is_edited = wanted ~= (layer.initial[name] or default)
-  if is_from_env then return options.all or not is_edited end
-  local is_unmanaged = parameter.is_key or parameter.is_host and layer.from_program
-  if is_unmanaged and wanted == default then return true end
-  local joined = layer.joined[name] or default
-  return not is_edited and (layer.values[name] or default) == joined, true
-end
-
 local function quote(text) return text == "" and '""' or format.printable(text, 200) end
 
--- Calls `add` with a line for each parameter in which `layer` differs from `new`, that of the file,
--- and with true if the member itself does not need that change.
-local function compare_layer(channel, layer, new, own, options, add)
-  for _, parameter in ipairs(config.parameters(new.described.class.class)) do
-    local name, key = parameter.name, layer.name .. "." .. parameter.name
-    local from, to = layer.values[name] or parameter.default, new.values[name] or parameter.default
-    local keeps, is_optional = keeps_own(layer, parameter, to, own[key], options)
-    if from ~= to and (not keeps or is_optional) then
-      local restart = parameter.live == "no"
-      add({ layer = layer.name, name = name, to_text = to, restart = restart,
-        from = attribute.from_text(channel, layer.name, name, from),
-        to = attribute.from_text(channel, layer.name, name, to),
-        text = ("%s %s -> %s"):format(key, quote(from), quote(to)),
-        effect = restart and RESTART or attribute.effect(name, parameter.live) }, keeps)
-    end
-  end
+local function parameter_line(channel, row, from, to)
+  local name, restart = row.parameter.name, row.parameter.live == "no"
+  return { layer = row.layer, name = name, restart = restart,
+    from = attribute.from_text(channel, row.layer, name, from.text),
+    to = attribute.from_text(channel, row.layer, name, to.text),
+    text = ("%s %s -> %s"):format(row.key, quote(from.text), quote(to.text)),
+    origins = ("%s -> %s"):format(quote(origin.describe(from)), quote(origin.describe(to))),
+    effect = restart and RESTART or attribute.effect(name, row.parameter.live) }
 end
 
 local function edit_line(edit)
@@ -183,13 +232,25 @@ local function edit_line(edit)
       or ("replace %s by %s"):format(edit.target, layer) }
 end
 
+-- Finds a parameter of the file's layer `name` that may differ between members.
+local function find_own_value(members, name)
+  for _, member in ipairs(members) do
+    local values = (config.find(member.wanted, name) or {}).values or {}
+    for _, parameter in ipairs(keys.sorted(values)) do
+      local value = values[parameter]
+      if value.code or origin.is_own(value.origin) then return name .. "." .. parameter end
+    end
+  end
+end
+
 -- Returns why the edits of `step` cannot be made, if so. Also returns when they take effect.
-local function check_edits(channel, step, file, options)
+local function check_edits(channel, step, members, file, options)
   local has_flush = false
   for _, layer in ipairs(file) do has_flush = has_flush or layer.class == "flush" end
-  local here = reconfig.check_step(channel, step)
+  local alone = { edits = step.edits }
+  local here = reconfig.check_step(channel, options.all and alone or step)
   if not here and not options.all then return nil, "applies immediately" end
-  local everywhere = reconfig.check_step(channel, step, true)
+  local everywhere = reconfig.check_step(channel, alone, true)
   if here and everywhere then return everywhere, RESTART end
   if not options.all then return here, "needs all = true" end
   if options.members or not has_flush then
@@ -198,104 +259,168 @@ local function check_edits(channel, step, file, options)
       here and "needs all = true" or "must be applied at each member"
   end
   for _, edit in ipairs(step.edits) do
-    for _, setting in ipairs(edit.layer and edit.layer.settings or {}) do
-      local key = edit.layer.name .. "." .. setting.name
-      if file.own[key] then
-        return key .. " comes from the environment, so the new layer cannot be sent to others",
-          "must be applied at each member"
-      end
+    local key = edit.layer and find_own_value(members, edit.layer.name)
+    if key then
+      return key .. " comes from the environment, so the new layer cannot be sent to others",
+        "must be applied at each member"
     end
   end
   return everywhere, "applies at the next flush"
 end
 
--- Returns the file's values that the group settings need even if every member has them, by layer
--- and name. Otherwise a joiner would lack them, or the next change would bring back older ones.
-local function outdated_settings(channel, file, kept)
-  if not introspect.layer(channel, "settings") then return {} end
-  local values, settings = {}, introspect.inspect(channel, "settings", "group").settings
-  for _, layer in ipairs(file) do
-    local parameters = kept[layer] and config.parameters(layer.described.class.class) or {}
-    for _, parameter in ipairs(parameters) do
-      local name, key = parameter.name, layer.name .. "." .. parameter.name
-      local text = layer.values[name] or parameter.default
-      local is_needed = text ~= (kept[layer].initial[name] or parameter.default)
-      for _, setting in ipairs(settings) do -- Those for named members follow the one for all.
-        if setting.name == key then is_needed = false end
-        if setting.name:match "^[^@]*" == key and setting.value ~= text then is_needed = true end
+-- A "row" is about one parameter of a layer that stays: `key`, `layer`, `parameter`, and for each
+-- member a cell with its assignments `now`, `wanted` and `in_file` (without the join options).
+local function add_cells(rows, member, layer, new)
+  for _, parameter in ipairs(config.parameters(new.described.class.class)) do
+    local key = layer.name .. "." .. parameter.name
+    local cell = { member = member, now = config.value(layer, parameter),
+      wanted = config.value(new, parameter), in_file = config.value(new.in_file, parameter) }
+    -- Resetting the key in use would undo a rotation.
+    if not (parameter.is_key and cell.wanted.origin == "default") then
+      if not rows[key] then
+        rows[key] = { key = key, layer = layer.name, parameter = parameter }
+        table.insert(rows, rows[key])
       end
-      if is_needed and parameter.live ~= "no" and not (file.own[key] or parameter.is_key
-        or parameter.is_host) then
-        values[layer.name] = values[layer.name] or {}
-        values[layer.name][name] = text
-      end
+      table.insert(rows[key], cell)
     end
   end
-  return values
 end
 
--- Returns the diff of `members` with `file`, and the step that makes them match it.
-local function compare(channel, members, file, options)
-  local diff, by_text = setmetatable({ is_group_wide = options.all }, Diff), {}
-  local edits, values, optional = {}, {}, {}
-  local function list(line, name)
-    if not by_text[line.text] then
-      by_text[line.text], diff[#diff + 1], line.members = line, line, {}
+local function is_same(a, b) return a.text == b.text and a.origin == b.origin end
+
+local function is_settled(cell)
+  -- A layer that the group has inserted does not know whether its values are from a file.
+  local is_inserted = not cell.now.initial and origin.is_change(cell.now.origin)
+  return is_same(cell.now, cell.wanted) or is_inserted and cell.now.text == cell.wanted.text
+end
+
+local function initial_of(cell) return cell.now.initial or cell.now end
+
+local INITIAL = { origin = "initial", text = "" }
+
+-- Returns the group setting for all members, which also reaches those that join with an older file.
+local function common_assignment(row)
+  local common, is_needed = nil, false
+  for _, cell in ipairs(row) do
+    if cell.in_file.origin ~= "environment" then
+      if common and not is_same(common, cell.in_file) then return INITIAL end
+      common = cell.in_file
     end
-    table.insert(by_text[line.text].members, name)
+    is_needed = is_needed or not is_same(initial_of(cell), cell.wanted)
+  end
+  return is_needed and common or INITIAL
+end
+
+-- Returns the group setting for one member. If it has or replaces a value of the member's own, it
+-- must not apply after a restart, which may be with other variables or join options.
+local function named_assignment(cell, ends_with_member)
+  local assignment = keys.copy(cell.wanted)
+  if ends_with_member or origin.is_own(assignment.origin)
+    or origin.is_own(initial_of(cell).origin) then
+    assignment.incarnation = cell.member.incarnation
+  end
+  return assignment
+end
+
+-- Returns the group settings that give each member its wanted assignment, by their names, or nil if
+-- nothing has to change. `settings` are the present ones.
+local function settings_for_all(row, settings)
+  local common = common_assignment(row)
+  local wanted, is_needed = { [row.key] = common }, false
+  for _, cell in ipairs(row) do
+    local initial = initial_of(cell)
+    local result = (common == INITIAL or origin.is_own(initial.origin)) and initial or common
+    if not is_same(result, cell.wanted) then
+      wanted[row.key .. "@" .. cell.member.name] = named_assignment(cell, true)
+    end
+    is_needed = is_needed or not is_settled(cell) or cell.now.is_local
+  end
+  -- A setting that is in force at no member now would still reach a joiner.
+  for name, setting in keys.each(settings) do -- any order: any one decides
+    local new = wanted[name] or {}
+    if name:match "^[^@]*" == row.key then
+      is_needed = is_needed or new.text ~= setting.value or new.origin ~= setting.origin
+    end
+  end
+  return is_needed and wanted or nil
+end
+
+-- Calls add(assignment, member) for each change that a live parameter needs.
+local function plan_row(row, settings, options, add)
+  if options.all and not options.members then
+    local wanted = settings_for_all(row, settings) or {}
+    for _, name in ipairs(keys.sorted(wanted)) do add(wanted[name], name:match "@(.*)") end
+    return
+  end
+  for _, cell in ipairs(row) do
+    if not is_settled(cell) and options.members then
+      add(named_assignment(cell), cell.member.name)
+    elseif not is_settled(cell) then
+      add(cell.wanted)
+    end
+  end
+end
+
+-- Returns the diff of `members` with their wanted configurations, the rows, and the local edits.
+local function compare(channel, members)
+  local diff, by_text, rows, own_edits = setmetatable({}, Diff), {}, {}, {}
+  local function list(line, member)
+    local id = line.text .. (line.origins or "")
+    if not by_text[id] then by_text[id], diff[#diff + 1], line.members = line, line, {} end
+    table.insert(by_text[id].members, member.name)
   end
   for _, member in ipairs(members) do
-    local function add(line, is_optional)
-      if not is_optional then return list(line, member.name) end
-      table.insert(optional, { line = line, name = member.name })
-    end
-    local layers = {} -- The group leaves a layer alone that one member has inserted for itself.
-    for _, layer in ipairs(member) do
-      local is_ignored = options.all and layer.is_local and not config.find(file, layer.name)
-      if not is_ignored then table.insert(layers, layer) end
-    end
-    local own_edits, kept = config.edits(layers, file)
-    for _, edit in ipairs(own_edits) do add(edit_line(edit)) end
-    if member.name == channel.name then
-      edits = own_edits
-      if options.all and not options.members then
-        values = outdated_settings(channel, file, kept)
-      end
-    end
-    for _, layer in ipairs(layers) do
-      if kept[layer] then compare_layer(channel, layer, kept[layer], file.own, options, add) end
+    local edits, kept = config.edits(member.layers, member.wanted)
+    for _, edit in ipairs(edits) do list(edit_line(edit), member) end
+    if member.name == channel.name then own_edits = edits end
+    for _, layer in ipairs(member.layers) do
+      if kept[layer] then add_cells(rows, member, layer, kept[layer]) end
     end
   end
+  for _, row in ipairs(rows) do
+    for _, cell in ipairs(row) do
+      if cell.now.text ~= cell.wanted.text then
+        list(parameter_line(channel, row, cell.now, cell.wanted), cell.member)
+      end
+    end
+  end
+  return diff, rows, own_edits
+end
 
-  local problems, has_edits = {}, false
+-- Returns the diff of `members`, and the step that removes it. `file` is this member's aim.
+local function plan_step(channel, members, file, options)
+  local diff, rows, edits = compare(channel, members)
+  local step, problems, has_edits = { edits = {} }, {}, false
   for _, line in ipairs(diff) do
     local function refuse(text, ...)
       table.insert(problems, ("%s: " .. text):format(table.concat(line.members, ", "), ...))
     end
     has_edits = has_edits or line.op ~= nil
     if line.op and #line.members < #members then
-      refuse("%s is not needed at the other members; apply the file at each member", line.text)
+      refuse("'%s' is not needed at the other members; apply the file at each member", line.text)
     elseif line.restart then
       refuse("%s %s", line.text, RESTART)
     elseif not line.op and not introspect.layer(channel, line.layer) then
       refuse("%s: %s has no such layer", line.text, channel.name)
-    elseif not line.op then
-      values[line.layer] = values[line.layer] or {}
-      values[line.layer][line.name] = line.to_text
     end
   end
-  for _, item in ipairs(optional) do
-    if (values[item.line.layer] or {})[item.line.name] then list(item.line, item.name) end
+  local settings = reconfig.group_settings(channel)
+  for _, row in ipairs(rows) do
+    if row.parameter.live ~= "no" and introspect.layer(channel, row.layer) then
+      plan_row(row, settings, options, function(assignment, member)
+        local item, problem =
+          reconfig.plan(channel, row.layer, row.parameter.name, assignment, member)
+        table.insert(item and step or problems, item or problem)
+      end)
+    end
   end
-  local step = reconfig.step(channel, values, options.members)
-  step.edits = {}
   for index, edit in ipairs(edits) do
     step.edits[index] = layer_edit.new(edit.op, edit.target, false,
       edit.layer and edit.layer.described)
   end
   local problem, effect = nil, "must be applied at each member"
   if edits[1] then
-    problem, effect = check_edits(channel, step, file, options)
+    problem, effect = check_edits(channel, step, members, file, options)
   elseif has_edits and options.members then
     problem = "layers cannot be changed at named members"
   end
@@ -303,8 +428,21 @@ local function compare(channel, members, file, options)
     if line.op then line.effect, line.restart = effect, effect == RESTART end
   end
   problems[#problems + 1] = problem and ("%s: %s"):format(channel.name, problem)
-  diff.refusal = problems[1] and table.concat(problems, "\n")
+  diff.is_group_wide, diff.refusal = options.all, problems[1] and table.concat(problems, "\n")
   return diff, step
+end
+
+-- Returns the diff and the step for the results of apply.evaluate at this member, or nil, a code
+-- and a detail. Yields unless `options` selects only this member.
+local function examine(channel, file, description, options)
+  local members, code, detail = survey(channel, keys.sorted(description.inputs), options)
+  if not members then return nil, code, detail end
+  for _, member in ipairs(members) do
+    member.wanted = file
+    local problem = member.name ~= channel.name and evaluate_for(member, description)
+    if problem then return nil, "refused", ("%s: %s"):format(member.name, problem) end
+  end
+  return plan_step(channel, members, file, options)
 end
 
 -- ---- Diff and apply -----------------------------------------------------------------------------
@@ -321,56 +459,44 @@ end
 function apply.diff(channel, source, options)
   options = check_options(channel, "diff", options)
   if options.wait == false then errors.raise "diff: option 'wait' is not supported" end
-  local file = load(source)
-  local members, code, detail = survey(channel, options)
-  if not members then return nil, code, detail end
-  return (compare(channel, members, file, options))
+  if not introspect.has_stack(channel) then return nil, "closed" end
+  local file, description = apply.evaluate(apply.report(channel), source)
+  local diff, code, detail = examine(channel, file, description, options)
+  if not diff then return nil, code, detail end
+  return diff
 end
 
--- Tells stack:save which values came from the environment. An undo can bring back earlier ones.
-local function remember_host_values(channel, file)
-  local private = channel[PRIVATE]
-  private.host_values = private.host_values or {}
-  for _, layer in ipairs(file) do
-    for name, text in keys.each(layer.values) do -- any order
-      local key = layer.name .. "." .. name
-      if file.own[key] then private.host_values[key .. "=" .. text] = file.own[key] end
-    end
-  end
-end
+local function settings_epoch(channel) return (select(2, reconfig.group_settings(channel))) end
 
-local function settings_epoch(channel)
-  local has_settings = introspect.has_stack(channel) and introspect.layer(channel, "settings")
-  return has_settings and tonumber(channel.stack.settings.epoch) or 0
-end
-
-local function apply_file(channel, file, options, attempt)
+local function apply_file(channel, file, description, options, attempt)
   local epoch = settings_epoch(channel)
   options.below_epoch = options.all and epoch + 1 or nil
-  local members, code, detail = survey(channel, options)
-  if not members then return nil, code, detail end
-  local diff, step = compare(channel, members, file, options)
+  local diff, step, detail = examine(channel, file, description, options)
+  if not diff then return nil, step, detail end
   if diff.refusal then return nil, "refused", diff.refusal end
   local ok, result = true, nil
   if step[1] or step.edits[1] then
     ok, result, detail = reconfig.apply_step(channel, step, options)
   end
   if result == "reset" and settings_epoch(channel) > epoch and attempt < MAX_ATTEMPTS then
-    return apply_file(channel, file, options, attempt + 1)
+    return apply_file(channel, file, description, options, attempt + 1)
   end
-  -- After a timeout, the step may have been applied too.
-  remember_host_values(channel, file)
   if not ok then return nil, result, detail end
+  if not options.members or keys.set(options.members)[channel.name] then
+    apply.remember(channel, description)
+  end
   return true, result
 end
 
 --- Implements stack:apply, which documents the parameters and results.
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
-  local file = load(source)
-  if options.wait ~= false then return apply_file(channel, file, options, 1) end
+  if not introspect.has_stack(channel) then return nil, "closed" end
+  local file, description = apply.evaluate(apply.report(channel), source)
+  if options.wait ~= false then return apply_file(channel, file, description, options, 1) end
   options.wait = nil
-  return reconfig.start(channel, function() return apply_file(channel, file, options, 1) end)
+  return reconfig.start(channel,
+    function() return apply_file(channel, file, description, options, 1) end)
 end
 
 --- Applies the file that a channel joined with again, at this member. Raises no error.
@@ -378,7 +504,7 @@ end
 ---@return string level of the log record that reports the outcome
 ---@return string text
 function apply.reload(channel)
-  local source = apply.original(channel).source
+  local source = apply.loaded(channel)[1].source
   if type(source) ~= "string" or loader.is_shipped(source) then
     return "info", "it has no stack file of its own to apply"
   end

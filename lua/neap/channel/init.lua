@@ -147,7 +147,8 @@ end
 
 local function refresh_address(channel)
   local pointer = channel[PRIVATE].pointer
-  if pointer.stack ~= nil then channel.address = message.address(pointer.stack.self) end
+  if pointer.stack == nil then return end
+  channel[PRIVATE].fields.address = message.address(pointer.stack.self)
 end
 
 --- Opens a channel without yielding. The join proceeds when the event loop next runs.
@@ -185,10 +186,11 @@ function Channel.open(world, group, options)
   local pointer, id = core.open(world.handle, prepared.spec, group, name)
   if not pointer then return nil, "system", id end
 
-  local channel = setmetatable({ name = name, group = group }, Channel)
+  local channel = setmetatable({ [PRIVATE] = false }, Channel)
   if world.is_sim then world.owners[channel] = Process.named(world, name) end
   channel[PRIVATE] = {
     world = world, id = id, description = prepared.description, handlers = {},
+    fields = { name = name, group = group }, -- the public ones, with `address` and `stack`
     label = recorded and recorded[2] or name, -- identifies the channel in a recording
     pointer = ffi.cast("struct neap_channel *", pointer), -- owned; nil once destroyed
     view = nil, -- the newest view that is known to be installed in the stack
@@ -209,7 +211,7 @@ function Channel.open(world, group, options)
   channel[PRIVATE].sender, channel[PRIVATE].rpc = Sender.new(channel), Rpc.new(channel)
   channel[PRIVATE].dispatcher = Dispatcher.new(channel)
   channel[PRIVATE].state = State.new(channel)
-  channel.stack = Stack.new(channel)
+  channel[PRIVATE].fields.stack = Stack.new(channel)
   refresh_address(channel)
   world.channels[id], world.open_channels, world.last_id = channel, world.open_channels + 1, id
   if world.is_sim then world.descriptions[id] = prepared.description end
@@ -609,7 +611,7 @@ local function install_view(channel, payload, event)
   -- new address since this event was queued.
   for index = 1, payload.view.count do
     local peer = payload.view.members[index - 1]
-    if peer.self then channel.address = message.address(peer) end
+    if peer.self then channel[PRIVATE].fields.address = message.address(peer) end
   end
 end
 
@@ -875,8 +877,18 @@ end
 function Channel.__index(channel, key)
   local method = methods[key] or Channel[key]
   if method ~= nil then return method end
-  local stack = rawget(channel, "stack")
-  return stack and stack[attribute.LAYER](key)
+  local fields = channel[PRIVATE].fields
+  return fields[key] or fields.stack and fields.stack[attribute.LAYER](key)
+end
+
+function Channel.__newindex(channel, key, value)
+  if type(value) == "function" and methods[key] and key ~= "on" and key ~= "view" then
+    return rawset(channel, key, value) -- A wrapper, such as one that observes sends.
+  elseif type(value) == "function" or key == "on" then
+    errors.raise("cannot assign to %s.%s; to set a handler, call %s:on(EVENT, f)", channel.name,
+      tostring(key), channel.name)
+  end
+  channel.stack[key] = value
 end
 
 function Channel.__tostring(channel)

@@ -12,6 +12,7 @@ local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -97,6 +98,10 @@ end
 -- ---- Applying -----------------------------------------------------------------------------------
 
 local function submit(channel, edit, options)
+  if edit.layer then -- The group's layers get their origin in C.
+    edit.layer = keys.copy(edit.layer)
+    edit.layer.origin, edit.native.layer.origin = "member change", C.NEAP_ORIGIN_MEMBER
+  end
   return reconfig.apply_step(channel, { edits = { edit } }, options)
 end
 
@@ -130,31 +135,36 @@ function layer_edit.replay(channel, entry, layer)
   reconfig.replay(channel, entry, layer_edit.new(entry[3], entry[4], entry.below, layer))
 end
 
--- Finds a parameter that `layer`, from the journal, has from this member's environment.
-local function find_host_value(channel, layer)
-  local description = introspect.description(channel)
-  local joined = config.find(config.of_description(description), layer.as or layer[1])
-  if not joined or joined.class ~= layer[1] then return nil end
-  local own = config.host_values(description)
-  for _, setting in ipairs(joined.described.settings) do
-    local key, text = joined.name .. "." .. setting.name, joined.values[setting.name]
-    local is_own = own[key] or text and stacks.find_env_value(text)
-    if is_own and (not text or layer[setting.name] == text) then return key end
+-- Finds a parameter of a removed layer that each member had from its environment or join options.
+local function find_own_value(channel, inverse)
+  local name = inverse.layer.as or inverse.layer[1]
+  local joined = config.find(config.of_description(introspect.description(channel)), name)
+  for _, parameter in ipairs(keys.sorted(inverse.origins)) do
+    local kind, initial = inverse.origins[parameter].origin, joined and joined.values[parameter]
+    if origin.is_own(kind) or kind == "file" and initial and initial.code then
+      return name .. "." .. parameter,
+        kind == "join option" and "a join option" or "the environment"
+    end
   end
 end
 
 -- Returns the edit that reverts a line of the journal entry `entry`, or nil and a problem.
 local function invert(channel, entry, line)
   local inverse = line.inverse
-  local key = entry.all and inverse.layer and find_host_value(channel, inverse.layer)
-  if key then
-    return nil, key .. " comes from the environment, so the layer cannot be sent to others"
+  if not inverse.layer then return layer_edit.new(inverse.op, inverse.target) end
+  local key, source = find_own_value(channel, inverse)
+  if key and entry.all then
+    return nil, ("%s comes from %s, so the layer cannot be sent to others"):format(key, source)
   end
-  if inverse.layer and not classes.find(inverse.layer[1]) then
+  if not classes.find(inverse.layer[1]) then
     return nil, ("the layer '%s' is no longer defined"):format(inverse.layer[1])
   end
-  return layer_edit.new(inverse.op, inverse.target, inverse.below,
-    inverse.layer and layer_of("undo", inverse.layer))
+  local layer = rawset(layer_of("undo", inverse.layer), "origin", inverse.origin)
+  for _, setting in ipairs(layer.settings) do
+    local old = inverse.origins[setting.name]
+    setting.origin, setting.source = old.origin, old.source
+  end
+  return layer_edit.new(inverse.op, inverse.target, inverse.below, layer)
 end
 
 --- Implements stack:undo, which documents the results.

@@ -1,9 +1,10 @@
 -- Changes the parameters of a running stack: assignment, stack:set, stack:undo and stack:journal.
 --
 -- Each new value is first parsed, by the rules of stack files, into a "plan": a record of the
--- layer, the parameter and the value. All problems are raised together. C then applies the plans
--- atomically: at once for a local change, or through the settings layer for a group-wide one, whose
--- result arrives later as an event. C also keeps a journal of changes, which undo reads.
+-- layer, the parameter, the value and its origin. All problems are raised together. C then applies
+-- the plans atomically: at once for a local change, or through the settings layer for a group-wide
+-- one, whose result arrives later as an event. C's journal keeps the assignments that each change
+-- has replaced, and an undo puts them back.
 --
 -- A "step" is a list of plans, with changes of layers (layer_edit.lua) in its optional field
 -- `edits`. Every change of a running stack is submitted as one step.
@@ -21,6 +22,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
@@ -32,13 +34,33 @@ local reconfig = {}
 
 local OPTIONS = { all = "boolean", members = "list", timeout = "any", wait = "boolean" }
 
-local value, error_text = ffi.new "struct neap_value", ffi.new "char[512]"
+local error_text = ffi.new "char[512]"
+
+--- The REPL of each coroutine that runs a REPL input. `await(channel, is_done)` is called before a
+--- change waits for other members, and `assign(channel, values)` makes an assignment.
+reconfig.consoles = setmetatable({}, { __mode = "kv" })
+
+--- Like World:wait, for a part of a change.
+---@param channel neap.Channel
+---@param waiter table
+function reconfig.wait(channel, waiter)
+  local console = reconfig.consoles[coroutine.running()]
+  if console then console.await(channel, function() return waiter.done end) end
+  return channel[PRIVATE].world:wait(waiter)
+end
 
 -- ---- Validation ---------------------------------------------------------------------------------
 
--- Validates a new value for one parameter. Returns a record of the layer, the parameter and the
--- parsed value, or nil and an error message.
-local function plan(channel, layer_name, name, given)
+--- Validates a new assignment for one parameter.
+---@param channel neap.Channel
+---@param layer_name string
+---@param name any
+---@param assignment Assignment its `text` may be any value that a stack file accepts
+---@param member? string the only member to which a group-wide change applies
+---@return table|nil plan
+---@return string? problem
+function reconfig.plan(channel, layer_name, name, assignment, member)
+  local given = assignment.text
   local layer = attribute.layer(channel, layer_name)
   local attr = attribute.find(layer, name)
   if attr == nil then
@@ -52,13 +74,16 @@ local function plan(channel, layer_name, name, given)
       attr.kind == C.NEAP_GAUGE and "gauge" or "counter")
   end
   if attr.live == C.NEAP_NEVER then
-    return nil, ("%s.%s cannot be changed while running"):format(layer_name, name)
+    return nil, ("%s.%s cannot be changed while running; set it in the stack file, and restart")
+      :format(layer_name, name)
   end
-  local problem = attribute.parse(attr, given, value)
+  local has_value = assignment.origin ~= nil and assignment.origin ~= "initial"
+  local value = ffi.new "struct neap_value"
+  local problem = has_value and attribute.parse(attr, given, value)
   if problem then return nil, ("%s.%s: %s"):format(layer_name, name, problem) end
   return {
-    layer = layer_name, name = name, given = given, pointer = layer, attr = attr, type = value.type,
-    number = value.number, real = value.real,
+    layer = layer_name, name = name, pointer = layer, attr = attr, value = value,
+    assignment = assignment, member = member,
     -- C will point into this string without copying it, so keep a reference to it here.
     text = value.type == C.NEAP_TEXT and tostring(given) or nil,
   }
@@ -70,33 +95,66 @@ local function raise_all(problems)
   errors.raise("set has %d problems:\n  %s", #problems, table.concat(problems, "\n  "))
 end
 
--- Validates { layer = { parameter = value } }. Returns one record per parameter, sorted by name.
-local function plans_of(channel, values)
-  if type(values) ~= "table" then
-    errors.raise("set: expected parameters by layer, such as { stable = { interval = \"5s\" } }, "
-      .. "got %s", type(values))
-  end
-  local plans, problems = {}, {}
-  for _, layer in ipairs(keys.sorted(values)) do
-    local settings = values[layer]
-    if type(layer) ~= "string" or layer:find "%." then
-      problems[#problems + 1] = "set: expected parameters by layer name, as in "
-        .. "{ stable = { interval = \"5s\" } }"
-    elseif not channel.stack[attribute.LAYER](layer) then
-      problems[#problems + 1] = ("the stack has no layer called '%s'%s"):format(tostring(layer),
-        layer == "all" and ": options come second, set({ ... }, { all = true })"
-        or suggest.nearest(layer, channel.stack:layers()))
-    elseif type(settings) ~= "table" then
-      problems[#problems + 1] = ("%s: expected a table of parameters: { %s = { name = value } }")
-        :format(layer, layer)
-    else
-      for _, name in ipairs(keys.sorted(settings)) do
-        local item, problem = plan(channel, layer, name, settings[name])
-        table.insert(item and plans or problems, item or problem)
+local SET_SYNTAX = "expected parameters by layer, as in { stable = { interval = \"5s\" } }"
+
+-- Tests whether a value is the result of `stable { ... }`.
+local function is_layer(value)
+  return type(value) == "table" and rawget(value, "class") and rawget(value, "settings")
+end
+
+-- Lists the argument of stack:set as layers in the form of a stack description's.
+local function layers_of(values, problems)
+  if type(values) ~= "table" then errors.raise("set: %s, got %s", SET_SYNTAX, type(values)) end
+  if is_layer(values) then return { values } end
+  local layers = {}
+  for _, key in ipairs(keys.sorted(values)) do
+    local given = values[key]
+    if is_layer(given) and (type(key) == "number" or key == given.name) then
+      table.insert(layers, given)
+    elseif OPTIONS[key] then
+      table.insert(problems, "set: options come second, as in set({ ... }, { all = true })")
+    elseif type(key) == "string" and type(given) == "table" and not getmetatable(given) then
+      local settings = {}
+      for index, name in ipairs(keys.sorted(given)) do
+        settings[index] = { name = name, value = given[name] }
       end
+      table.insert(layers, { name = key, settings = settings })
+    elseif given or type(key) ~= "number" then
+      table.insert(problems, ("set: %s; '%s' is a %s"):format(SET_SYNTAX, key, type(given)))
+    end
+  end
+  return layers
+end
+
+-- Validates the argument of stack:set, and returns its step. Raises all problems together.
+local function plans_of(channel, values, options)
+  local plans, problems, seen = {}, {}, {}
+  local kind = options.all and not options.members and "group change" or "member change"
+  local function add(layer, setting)
+    local key = ("%s.%s"):format(layer, setting.name)
+    if seen[key] then return table.insert(problems, key .. " is given twice") end
+    seen[key] = true
+    for _, member in ipairs(options.members or { false }) do
+      local item, problem = reconfig.plan(channel, layer, setting.name,
+        { origin = kind, text = setting.value }, member or nil)
+      if not item then return table.insert(problems, problem) end
+      table.insert(plans, item)
+    end
+  end
+  for _, layer in ipairs(layers_of(values, problems)) do
+    if channel.stack[attribute.LAYER](layer.name) then
+      for _, setting in ipairs(layer.settings) do add(layer.name, setting) end
+      if not layer.settings[1] then
+        table.insert(problems, ("set: no parameter of %s is given a value; a string needs quotes")
+          :format(layer.name))
+      end
+    else
+      table.insert(problems, ("the stack has no layer called '%s'%s"):format(layer.name,
+        suggest.nearest(layer.name, channel.stack:layers())))
     end
   end
   raise_all(problems)
+  if not plans[1] then errors.raise("set: %s, got an empty table", SET_SYNTAX) end
   return plans
 end
 
@@ -164,11 +222,27 @@ local function record_step(private, plans, options)
   end
   if #plans == 0 then return end
   for index, item in ipairs(plans) do
-    items[index] = { item.layer, item.name, Recorder.plain(item.given), own = item.is_local,
-      member = item.member }
+    local new = item.assignment
+    items[index] = { item.layer, item.name, Recorder.plain(new.text), member = item.member,
+      origin = new.origin, source = new.source, epoch = new.epoch, incarnation = new.incarnation }
   end
   private.world:input { "change", private.label, items, all = options.all, undo = options.undo,
     timeout = timeout, below_epoch = options.below_epoch }
+end
+
+-- Fills in a struct neap_change, which then points into `item`.
+local function fill_change(change, item, is_group_wide)
+  local c, new = change.assignment, item.assignment
+  change.layer, change.attr, change.member = item.pointer, item.attr, item.member
+  c.origin, c.source, c.value = origin.code(new.origin), new.source, item.value
+  c.value.text, c.incarnation = item.text, new.incarnation or 0
+  if is_group_wide then
+    c.scope, c.epoch, change.value = C.NEAP_SCOPE_GROUP, new.epoch or 0, c.value
+    return
+  end
+  c.scope = C.NEAP_SCOPE_LOCAL
+  c.epoch = new.epoch or C.neap_assignment_get(item.pointer, item.attr, C.NEAP_SCOPE_GROUP).epoch
+  change.value = C.neap_assignment_resolve(item.pointer, item.attr, c).value
 end
 
 -- Asks C to apply a step or, with `options.check_only`, to check one. Returns a result code and an
@@ -191,12 +265,7 @@ local function submit(channel, plans, options)
   local edit_set = ffi.new("struct neap_edit_set",
     { edits = edit_list, count = #edits, is_group_wide = options.all or false })
   local list, set = ffi.new("struct neap_change[?]", math.max(1, #plans)), ffi.new "struct neap_set"
-  for index, item in ipairs(plans) do
-    local change = list[index - 1]
-    change.layer, change.attr, change.is_local = item.pointer, item.attr, item.is_local or false
-    change.value.type, change.value.number, change.value.real = item.type, item.number, item.real
-    change.value.text, change.member = item.text, item.member
-  end
+  for index, item in ipairs(plans) do fill_change(list[index - 1], item, options.all) end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.below_epoch = options.below_epoch or 0
   set.timeout = options.timeout and quantity.ns(options.timeout) or 0
@@ -251,11 +320,11 @@ function Entry.__tostring(entry)
     items[index] = item.text or ("%s.%s %s -> %s (%s)"):format(item.layer, item.name,
       format_value(item.from), format_value(item.to), item.effect)
   end
-  return ("%s %s%s%s: %s%s"):format(format_time(entry), entry.by,
+  return ("%s %s%s%s: %s%s%s"):format(format_time(entry), entry.by,
     entry.all and (" for %s (epoch %d)"):format(scope, entry.epoch) or "",
     entry.undo and ", undo" or "",
     #items > 0 and table.concat(items, ", ") or "no change at this member",
-    entry.undone and " [undone]" or "")
+    entry.undone and " [undone]" or "", entry.remark and "\n" .. entry.remark or "")
 end
 
 function Journal.__tostring(journal)
@@ -270,7 +339,8 @@ local function entry_of(world, item)
     unix_time = world.wall_clock and world.wall_clock() - age or nil,
     set = tonumber(item.set), time = tonumber(item.time), by = ffi.string(item.by),
     all = item.epoch ~= 0, epoch = item.epoch ~= 0 and tonumber(item.epoch) or nil,
-    undo = item.undo, undone = item.undone, mine = item.mine,
+    undo = item.undo, undone = item.undone, mine = item.mine, order = tonumber(item.order),
+    group_settings = {}, -- At the requester, a line for each group setting that has changed.
   }, Entry)
 end
 
@@ -278,16 +348,15 @@ local function parameter_line(channel, item)
   local layer, name = ffi.string(item.layer), ffi.string(item.attr)
   local line = { layer = layer, name = name, from_text = ffi.string(item.from),
     to_text = ffi.string(item.to), live = ffi.string(C.neap_live_text(item.live)),
-    was_local = item.was_local }
+    member = item.member[0] ~= 0 and ffi.string(item.member) or nil, is_removal = item.is_removal,
+    replaced = origin.assignment(item.replaced),
+    was_in_force = origin.assignment(item.was_in_force) }
   line.from = attribute.from_text(channel, layer, name, line.from_text)
   line.to = attribute.from_text(channel, layer, name, line.to_text)
-  local parameter, member = name:match "^(.-)@(.*)$"
-  if member then
-    line.name, line.member = parameter, member
-    line.text = ("%s.%s %s at %s"):format(layer, parameter,
-      line.to_text == "" and "restored" or "= " .. line.to_text, member)
-  end
-  if not member and line.from_text == line.to_text then
+  if item.is_group_setting then
+    line.text = ("%s.%s %s at %s"):format(layer, name,
+      line.is_removal and "restored" or "= " .. line.to_text, line.member)
+  elseif line.from_text == line.to_text then
     line.text = ("%s.%s stays %s"):format(layer, name, format_value(line.to))
   end
   line.effect = attribute.effect(line.name, line.live)
@@ -298,15 +367,20 @@ local EDIT_OPS = { [C.NEAP_EDIT_INSERT] = "insert", [C.NEAP_EDIT_REMOVE] = "remo
   [C.NEAP_EDIT_REPLACE] = "replace" }
 
 -- Copies the inverse of an edit. Its parameter values are all text. The layer becomes a table such
--- as { "discard", up = "0.1" }.
+-- as { "discard", up = "0.1" }, and `origins` has the origin and source of each parameter.
 local function read_inverse(c)
   local inverse = { op = EDIT_OPS[tonumber(c.op)], target = ffi.string(c.target), below = c.below }
   if inverse.op == "remove" then return inverse end
   local spec = c.layer
   inverse.layer = { ffi.string(spec.class.name) }
   if spec.as ~= nil then inverse.layer.as = ffi.string(spec.as) end
+  inverse.origin, inverse.origins = origin.name(spec.origin), {}
   for index = 0, spec.setting_count - 1 do
-    inverse.layer[ffi.string(spec.settings[index].attr)] = ffi.string(spec.settings[index].text)
+    local setting = spec.settings[index]
+    local name = ffi.string(setting.attr)
+    inverse.layer[name] = ffi.string(setting.text)
+    inverse.origins[name] = { origin = origin.name(setting.origin),
+      source = setting.source ~= nil and ffi.string(setting.source) or "" }
   end
   return inverse
 end
@@ -315,6 +389,19 @@ local function edit_line(item)
   return { layer = ffi.string(item.layer), op = EDIT_OPS[tonumber(item.edit.op)],
     text = ffi.string(item.to),
     inverse = read_inverse(item.inverse) }
+end
+
+-- Adds the lines for other members to an entry that concerns only named members.
+local function list_named_members(channel, entry)
+  for _, line in ipairs(entry.group_settings) do
+    if not line.member then
+      for _, own in ipairs(entry) do own.member = nil end
+      return
+    end
+  end
+  for _, line in ipairs(entry.group_settings) do
+    if line.member ~= channel.name then table.insert(entry, line) end
+  end
 end
 
 --- Returns the history of changes. Parameters that were set together form one entry.
@@ -330,10 +417,14 @@ function reconfig.journal(channel)
       last = entry_of(channel[PRIVATE].world, item)
       table.insert(entries, 1, last)
     end
-    table.insert(last, 1, item.edit ~= nil and edit_line(item) or parameter_line(channel, item))
+    table.insert(item.is_group_setting and last.group_settings or last, 1,
+      item.edit ~= nil and edit_line(item) or parameter_line(channel, item))
     back = back + 1
     item = C.neap_bind_journal(pointer, back)
   end
+  -- The oldest entry of a full journal may have lost lines.
+  if back == C.NEAP_JOURNAL_SIZE then entries[1].is_incomplete = true end
+  for _, entry in ipairs(entries) do list_named_members(channel, entry) end
   return setmetatable(entries, Journal)
 end
 
@@ -372,23 +463,25 @@ local function switching_layer(channel, plans)
   for _, item in ipairs(plans) do
     if item.name == "retransmission" then
       if not pointer or pointer.stack == nil then return nil, "closed" end
-      local layer = attribute.layer(channel, item.layer)
-      local gauge = C.neap_attr_find(layer.class, "mode_pending")
+      local layer = introspect.layer(channel, item.layer)
+      local gauge = layer and C.neap_attr_find(layer.class, "mode_pending")
       if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return item.layer end
     end
   end
 end
 
--- Yields until all receivers have confirmed a switch between NAK-based and ACK-based
--- retransmission. Returns at once in a message callback or outside a coroutine.
-local function await_mode_switch(channel, plans)
+--- Yields until all receivers have confirmed a switch between NAK-based and ACK-based
+--- retransmission. Returns at once in a message callback or outside a coroutine.
+---@param channel neap.Channel
+---@param plans table[] each with `layer` and `name`
+function reconfig.await_mode_switch(channel, plans)
   local private = channel[PRIVATE]
   if not private.world:can_wait() or private.dispatcher:current() then return true end
   local layer, gone = switching_layer(channel, plans)
   while layer do
     local waiter = private.world:waiter()
     table.insert(private.mode_waiters, { layer = layer, waiter = waiter })
-    local ok, code, detail = private.world:wait(waiter)
+    local ok, code, detail = reconfig.wait(channel, waiter)
     if not ok then return nil, code, detail end
     layer, gone = switching_layer(channel, plans)
   end
@@ -433,18 +526,21 @@ function Request.__tostring(request)
   return ok and tostring(result or "no change") or ("%s: %s"):format(result, tostring(detail))
 end
 
--- Returns the `epoch` of the group settings, and their values by "layer.parameter".
-local function group_settings(channel)
+--- Returns the group settings of a member, which are empty if it has no settings layer.
+---@param channel neap.Channel
+---@return table settings `{ value, origin, epoch }` by "layer.name" or "layer.name@member"
+---@return integer epoch
+function reconfig.group_settings(channel)
   if not (introspect.has_stack(channel) and introspect.layer(channel, "settings")) then
-    return {}
+    return {}, 0
   end
-  local group = introspect.inspect(channel, "settings", "group")
-  local values = { epoch = tonumber(group.epoch) }
-  for _, setting in ipairs(group.settings) do values[setting.name] = setting.value end
-  return values
+  local group, settings = introspect.inspect(channel, "settings", "group"), {}
+  for _, setting in ipairs(group.settings) do settings[setting.name] = setting end
+  return settings, tonumber(group.epoch)
 end
 
 local function finish(channel, request, code, epoch, text)
+  if request.undoes and epoch > 0 then mark_undone(channel, request.undoes) end
   if code == C.NEAP_TIMEOUT then
     local missing = {}
     for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
@@ -454,19 +550,6 @@ local function finish(channel, request, code, epoch, text)
   end
   local entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
   local private = channel[PRIVATE]
-  -- The journal has only this member's previous values, which may have overridden the group's.
-  if entry and request.previous.epoch == epoch - 1 then
-    private.previous_settings = private.previous_settings or {}
-    private.previous_settings[entry.set] = request.previous
-    local oldest = reconfig.journal(channel)[1].set
-    for set in keys.each(private.previous_settings) do -- any order
-      if set < oldest then private.previous_settings[set] = nil end
-    end
-  end
-  if not entry and not request.undoes then
-    private.unjournalled_after = tonumber(private.pointer.journal.sets)
-  end
-  if request.undoes then mark_undone(channel, request.undoes) end
   request:finish(true, entry or setmetatable({ time = private.world:now(), by = channel.name,
     all = true, epoch = epoch }, Entry))
 end
@@ -500,14 +583,16 @@ end
 -- Submits a group-wide change and waits for it, unless `options.wait` is false. Returns the results
 -- of stack:set.
 local function request_change(channel, plans, options)
-  local private, previous = channel[PRIVATE], group_settings(channel)
+  local private = channel[PRIVATE]
   local request_id, problem = submit(channel, plans, options)
   if request_id < 0 then
     return nil, errors.code_name(request_id), problem ~= "" and problem or nil
   end
   local request = Request.new(private.world, request_id, options.undoes)
-  private.pending_changes[request_id], request.previous = request, previous
+  private.pending_changes[request_id] = request
   if options.wait == false then return request end
+  request.waiters[1] = private.world:waiter()
+  reconfig.wait(channel, request.waiters[1])
   return request:wait()
 end
 
@@ -517,7 +602,7 @@ local function apply_to_group(channel, plans, options)
     or (plans.edits and plans.edits[1] and plans.edits[1].op or "set") .. " with all = true")
   local ok, result, detail = request_change(channel, plans, options)
   if not ok then return nil, result, detail end
-  local switched, code, missing = await_mode_switch(channel, plans)
+  local switched, code, missing = reconfig.await_mode_switch(channel, plans)
   if not switched then return nil, code, missing end
   return true, result
 end
@@ -536,27 +621,30 @@ function reconfig.apply_step(channel, plans, options)
   local entry = last_entry(channel, function() return true end)
   if options.undoes then mark_undone(channel, options.undoes) end
   local ok, detail
-  ok, code, detail = await_mode_switch(channel, plans)
+  ok, code, detail = reconfig.await_mode_switch(channel, plans)
   if not ok then return nil, code, detail end
   return true, entry
 end
 
---- Implements `channel.layer.name = value`. Never yields; raises an error on failure. An assignment
---- has no result, so the journal entry goes to the world's observers, such as a REPL.
----@param channel neap.Channel
----@param layer string
----@param name string
----@param given any
-function reconfig.assign(channel, layer, name, given)
-  local item, problem = plan(channel, layer, name, given)
-  if not item then errors.raise("%s", problem) end
-  local code
-  code, problem = submit(channel, { item }, {})
-  if code < 0 then errors.raise("%s", problem ~= "" and problem or errors.code_name(code)) end
-  local world = channel[PRIVATE].world
-  if world.observers.on_assign then
-    world:notify("on_assign", channel, last_entry(channel, function() return true end))
+--- Returns the argument of stack:set for the assignment `layer.name = given`.
+---@return table values
+function reconfig.values_of(layer, name, given)
+  if given == nil then
+    errors.raise("%s.%s: the value is nil; a string needs quotes, and undo reverts a change", layer,
+      tostring(name))
   end
+  return { [layer] = { [name] = given } }
+end
+
+--- Implements an assignment to a layer or one of its parameters. Raises an error on failure. Yields
+--- only at the REPL.
+---@param channel neap.Channel
+---@param values table as for stack:set
+function reconfig.assign(channel, values)
+  local console = reconfig.consoles[coroutine.running()]
+  if console then return console.assign(channel, values) end
+  local code, problem = submit(channel, plans_of(channel, values, {}), {})
+  if code < 0 then errors.raise("%s", problem ~= "" and problem or errors.code_name(code)) end
 end
 
 --- Repeats a step while a recorded simulation is replayed.
@@ -568,8 +656,9 @@ function reconfig.replay(channel, entry, edit)
   local plans = private.replayed_step or { edits = {} }
   plans.edits[#plans.edits + 1] = edit
   for index, item in ipairs(edit and {} or entry[3]) do
-    plans[index] = plan(channel, item[1], item[2], item[3])
-    plans[index].is_local, plans[index].member = item.own, item.member
+    local assignment = keys.copy(item)
+    assignment.text = item[3]
+    plans[index] = reconfig.plan(channel, item[1], item[2], assignment, item.member)
   end
   private.replayed_step = entry.more and plans or nil
   if entry.more then return end
@@ -577,36 +666,15 @@ function reconfig.replay(channel, entry, edit)
     below_epoch = entry.below_epoch })
 end
 
---- Validates `{ layer = { parameter = value } }`, and raises an error that lists all problems.
----@param channel neap.Channel
----@param values table
----@param members? string[] the members to change, instead of this one or all
----@return table step
-function reconfig.step(channel, values, members)
-  local plans, step = plans_of(channel, values), {}
-  if not members then return plans end
-  for _, item in ipairs(plans) do
-    for _, name in ipairs(members) do
-      step[#step + 1] = keys.copy(item)
-      step[#step].member = name
-    end
-  end
-  return step
-end
-
 --- Implements stack:set, which documents the parameters and results.
 function reconfig.set(channel, values, options)
   options = reconfig.check_options("set", options)
-  local plans = reconfig.step(channel, values, options.members)
+  local plans = plans_of(channel, values, options)
   if options.members then
     local names, code, detail = reconfig.targets(channel, options)
     if not names then return nil, code, detail end
   end
-  if #plans > 0 then return reconfig.apply_step(channel, plans, options) end
-  if options.wait ~= false then return true end
-  local request = Request.new(channel[PRIVATE].world)
-  request:finish(true)
-  return request
+  return reconfig.apply_step(channel, plans, options)
 end
 
 --- Calls `f`, which returns results like stack:set, in a new coroutine. An error that it raises
@@ -621,24 +689,54 @@ function reconfig.start(channel, f)
   return request
 end
 
--- Checks that the parameter change `item` can still be undone. Returns an error message if the
--- parameter has been set to another value since.
-local function changed_since(channel, item)
-  local _, now = attribute.read_text(channel, item.layer, item.name)
-  if item.member then
-    now = group_settings(channel)[("%s.%s@%s"):format(item.layer, item.name, item.member)] or ""
+-- Tests whether the assignment that a line of `entry` has made is still the latest.
+local function is_latest(channel, entry, line, settings)
+  if entry.all then
+    local key = line.layer .. "." .. line.name
+    local now = settings[line.member and key .. "@" .. line.member or key]
+    if line.is_removal then return not now end
+    return now and tonumber(now.epoch) == entry.epoch and now.value == line.to_text
   end
-  if now == item.to_text then return end
-  local newest = last_entry(channel, function(entry)
-    for _, line in ipairs(entry) do
-      if line.layer == item.layer and line.name == item.name then return true end
+  local layer = attribute.layer(channel, line.layer)
+  local attr = attribute.find(layer, line.name)
+  return attr and C.neap_assignment_resolve(layer, attr, nil).scope == C.NEAP_SCOPE_LOCAL
+end
+
+local function describe_conflict(channel, entry, line)
+  local key, found = line.layer .. "." .. line.name, nil
+  if line.member then return ("%s has since been changed at %s"):format(key, line.member) end
+  local newest = last_entry(channel, function(other)
+    for _, item in ipairs(other) do
+      if item.layer == line.layer and item.name == line.name then found = item end
+    end
+    return found
+  end)
+  if not newest or newest.set == entry.set then return key .. " has since been reset" end
+  return ("%s has since been set to %s by %s"):format(key, found.to_text, newest.by)
+end
+
+-- Returns the plan that reverts a line of `entry`, or nil and a problem.
+local function invert_parameter(channel, entry, line, settings)
+  local layer = attribute.layer(channel, line.layer)
+  local attr = attribute.find(layer, line.name)
+  local is_reinserted = attr and last_entry(channel, function(other)
+    for _, item in ipairs(other.set > entry.set and other or {}) do
+      if item.op and item.layer == line.layer then return true end
     end
   end)
-  if item.member then
-    return ("%s.%s has since been changed at %s"):format(item.layer, item.name, item.member)
+  -- An undo has brought the layer back, with the changed value as its initial one.
+  for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
+    if own.layer == line.layer and own.name == line.name
+      and own.to_text == attribute.text(attr, C.neap_attr_get(layer, attr))
+      and not (entry.all and origin.is_own(own.was_in_force.origin)) then
+      own.was_in_force.epoch = nil
+      return reconfig.plan(channel, line.layer, line.name, own.was_in_force)
+    end
   end
-  return ("%s.%s has since been set to %s by %s"):format(item.layer, item.name, now,
-    newest and newest.by or "an unknown member")
+  if not is_latest(channel, entry, line, settings) then
+    return nil, describe_conflict(channel, entry, line)
+  end
+  return reconfig.plan(channel, line.layer, line.name, line.replaced, line.member)
 end
 
 -- Returns an error message if a layer that `entry` affects has been inserted, removed or replaced
@@ -663,29 +761,29 @@ end
 ---@param entry neap.JournalEntry
 ---@param invert fun(line:table):LayerEdit|nil,string? gives the edit that reverts a line
 function reconfig.revert(channel, entry, invert)
-  local plans, problems, is_named = { edits = {} }, {}, false
-  local previous = (channel[PRIVATE].previous_settings or {})[entry.set] or {}
-  for _, item in ipairs(entry) do is_named = is_named or item.member ~= nil end
-  for _, item in ipairs(entry) do
-    if item.op then
-      local edit, problem = invert(item)
+  local plans, problems, is_edited = { edits = {} }, {}, {}
+  local settings, epoch = reconfig.group_settings(channel)
+  for _, line in ipairs(entry) do
+    if line.op then
+      local edit, problem = invert(line)
       table.insert(edit and plans.edits or problems, 1, edit or problem)
-    -- The member lines cover this member too. A layer that has gone has taken its values with it.
-    elseif (item.member or not is_named) and introspect.layer(channel, item.layer) then
-      local problem = changed_since(channel, item)
-      local text = item.member and item.was_local and item.to_text or item.from_text
-      if not item.member then text = previous[item.layer .. "." .. item.name] or text end
-      local revert = not problem and plan(channel, item.layer, item.name, text)
-      if revert then revert.is_local, revert.member = item.was_local, item.member end
-      table.insert(revert and plans or problems, revert or problem)
+      is_edited[line.layer] = true
+    end
+  end
+  for _, line in ipairs(entry.all and entry.group_settings or entry) do
+    -- A layer that has gone has taken its values with it.
+    if not is_edited[line.layer] and introspect.layer(channel, line.layer) then
+      local item, problem = invert_parameter(channel, entry, line, settings)
+      table.insert(item and plans or problems, item or problem)
     end
   end
   if #problems + #plans + #plans.edits == 0 then
-    problems[1] = ("the stack has no layer called '%s'"):format(entry[1].layer)
+    problems[1] = "the stack no longer has the layers that the change concerned"
   end
   if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
   return reconfig.apply_step(channel, plans,
-    { all = entry.all or nil, undo = true, undoes = entry.set })
+    { all = entry.all or nil, undo = true, undoes = entry.set,
+      below_epoch = entry.all and epoch + 1 or nil })
 end
 
 --- Returns the journal entry that stack:undo reverts, or nil and the reason why there is none.
@@ -696,13 +794,8 @@ function reconfig.undoable(channel)
   local entry = last_entry(channel, function(entry)
     return entry.mine and not entry.undo and not entry.undone
   end)
-  local private = channel[PRIVATE]
-  if private.unjournalled_after and private.unjournalled_after >= (entry and entry.set or 0) then
-    private.unjournalled_after = nil
-    return nil, "the last change only replaced values of other members, which cannot be restored; "
-      .. "the next undo reverts the change before it"
-  end
   if not entry then return nil, ("%s has no change to undo"):format(channel.name) end
+  if entry.is_incomplete then return nil, "the change is too old for the journal" end
   local conflict = edited_since(channel, entry)
   if conflict then return nil, conflict end
   return entry

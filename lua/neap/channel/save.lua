@@ -1,8 +1,10 @@
 -- Writes the running configuration as a stack file: stack:save.
 --
--- The file extends the nearest valid file in the ancestry of the member's stack, and lists how the
--- running stack differs from that file as it is on disk now. Without such a file, it lists all
--- layers. It is loaded and validated before it gets its name.
+-- The file extends the one that the member joined with, as it is on disk now, or else the nearest
+-- valid file in its ancestry. It lists what has changed in the running stack since that file was
+-- loaded, so edits that await a restart stay in force. The origin of a value decides whether it is
+-- written. Without a file to extend, all layers are listed. The result is loaded and validated
+-- before it gets its name.
 
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
@@ -12,10 +14,15 @@ local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
-local stacks = require "neap.stack"
+local origin = require "neap.runtime.origin"
 
 local save = {}
+
+local MARK = "-- Saved from a running member.\n"
+
+local Notes = { __tostring = function(notes) return table.concat(notes, "\n") end }
 
 -- Returns the path of `file` relative to `directory`. Links in the file's name are not followed.
 local function relative_path(file, directory)
@@ -29,72 +36,127 @@ local function relative_path(file, directory)
   return (up == "" and "./" or up) .. path:sub(#directory + 1)
 end
 
--- Lists the names or paths of the stack files that `description` is or extends, nearest first.
-local function ancestors(description)
-  local sources = {}
+-- Lists the descriptions of the stack files that `description` is or extends, nearest first.
+local function files_of(description)
+  local files = {}
   while description do
-    if type(description.source) == "string" then table.insert(sources, description.source) end
+    if description.path then table.insert(files, description) end
     description = description.base
   end
-  return sources
+  return files
 end
 
--- Returns the code for the parameters in which the running `layer` differs from `old`, by name.
--- `old` is nil for a new layer. Adds a comment to out.notes for each value that is left out.
-local function changed_values(out, layer, old)
+local function note(out, text, ...) table.insert(out.notes, text:format(...)) end
+
+-- Returns the call of env or find_address from which a loaded stack has given `value` to a layer.
+local function find_code(out, layer, name, value)
+  for _, description in ipairs(apply.loaded(out.channel)) do
+    local loaded = config.find(config.of_description(description), layer.name)
+    local same = loaded and loaded.values[name]
+    if same and same.code and same.text == value.text and same.origin == value.origin then
+      return same.code
+    end
+  end
+end
+
+local OMITTED_ORIGINS = { environment = "it comes from the environment",
+  ["join option"] = "it is a join option", debugging = "it injects faults" }
+
+-- Returns the code for a value that the base lacks, or nil if it must not be written.
+local function value_code(out, layer, parameter, value)
+  local code = find_code(out, layer, parameter.name, value)
+  local reason = OMITTED_ORIGINS[value.origin] or parameter.is_host and "it belongs to this host"
+    or parameter.is_key and "it selects a key"
+  if code or not reason then return code or config.literal(value.text, parameter.attr) end
+  note(out, "%s.%s is left out: %s", layer.name, parameter.name, reason)
+end
+
+local NO_VALUES = { values = {} }
+
+-- Returns the code for the parameters of the running `layer` that have to be written, by name.
+-- `loaded` and `on_disk` are that layer in the two versions of the base.
+local function changed_values(out, layer, loaded, on_disk)
   local codes = {}
   for _, parameter in ipairs(config.parameters(introspect.layer(out.channel, layer.name).class)) do
     local name, key = parameter.name, layer.name .. "." .. parameter.name
-    local text = layer.values[name] or parameter.default
-    local differs = text ~= (old and old.values[name] or parameter.default)
-    local is_inherited = old and out.inherited[key]
-    -- A file that has been edited or deleted since the join no longer shows where a value is from.
-    local was_in_file = differs and out.is_from_file and text == layer.initial[name]
-    local own = out.own[key] or out.applied[key .. "=" .. text]
-      or was_in_file and stacks.find_env_value(text)
-    if type(own) == "string" and not is_inherited then
-      codes[name] = own
-    elseif differs and (is_inherited or own or parameter.is_host) then
-      table.insert(out.notes, ("-- %s is left out: it is each member's own."):format(key))
-    elseif differs and not parameter.is_key then
-      codes[name] = config.literal(text, parameter.attr)
+    local value, base = config.value(layer, parameter), config.value(on_disk, parameter)
+    local is_change = origin.is_change(value.origin)
+    local is_new = is_change or value.text ~= config.value(loaded, parameter).text
+    local reads_host = base.code or base.origin == "environment"
+    if is_new and (value.text ~= base.text or reads_host and is_change) then
+      codes[name] = value_code(out, layer, parameter, value)
+    elseif on_disk == NO_VALUES then
+      codes[name] = find_code(out, layer, name, value)
+    end
+    if codes[name] and reads_host then
+      note(out, "%s no longer follows %s", key, base.code or base.source)
+    end
+    if is_change and (out.member.with[layer.name] or {})[name] then
+      note(out, "%s is also a join option of %s, which overrides the file", key, out.channel.name)
     end
   end
   return codes
 end
 
--- Returns the code for a layer that the base lacks. Adds the line that loads it to out.notes.
+-- Returns the code for a layer that the base lacks.
 local function new_layer(out, layer)
   local class = classes.find(layer.class) or {}
   local path = class.file or (class.source or ""):match("^@(.*%f[^/%z]" .. layer.class .. "%.lua)$")
   local is_shipped = package.searchpath("neap.layers." .. layer.class, package.path)
-  if not out.loaded[layer.class] and not is_shipped and (path or class.factory) then
-    out.loaded[layer.class] = true
-    table.insert(out.notes, path
-      and ("local %s = plugin %q"):format(layer.class, relative_path(path, out.directory))
-      or ("-- The program must define the layer %s before it joins."):format(layer.class))
+  local code = config.format_layer(layer, changed_values(out, layer, NO_VALUES, NO_VALUES))
+  if path and not is_shipped then
+    return ("plugin %q %s"):format(relative_path(path, out.directory), code:match "{.*")
+  elseif class.factory and not is_shipped then
+    note(out, "the program must define the layer %s before it joins", layer.class)
   end
-  return config.format_layer(layer, changed_values(out, layer))
+  return code
 end
 
--- Lists the entries of the table for `extend`, or for `stack` if there is no `base`.
-local function list_entries(out, base)
-  local running, entries = apply.running(out.channel), {}
-  if not base then
-    for index, layer in ipairs(running) do entries[index] = new_layer(out, layer) end
-    return entries
+-- Returns the running layers without the fault injectors that were inserted at run time.
+local function lasting_layers(out, loaded)
+  local layers = {}
+  for _, layer in ipairs(out.member.layers) do
+    local namesake = config.find(loaded, layer.name)
+    if layer.origin == "debugging" and not (namesake and namesake.class == layer.class) then
+      note(out, "the layer %s is left out: it injects faults", layer.name)
+    else
+      table.insert(layers, layer)
+    end
   end
-  local edits, kept = config.edits(base, running)
-  for index, edit in ipairs(edits) do
-    entries[index] = edit.op == "remove" and ("remove %q"):format(edit.target)
-      or ("%s(%q, %s)"):format(edit.op == "insert" and "before" or "replace", edit.target,
-        new_layer(out, edit.layer))
+  return layers
+end
+
+-- Lists the entries for `extend`, given the configurations of the two versions of the base.
+local function list_changes(out, loaded, on_disk)
+  local running, entries, is_new = lasting_layers(out, loaded), {}, {}
+  for _, edit in ipairs((config.edits(loaded, running))) do
+    local name = edit.layer and edit.layer.name or edit.target
+    -- Another member may have applied the edited file.
+    local is_on_disk = not config.find(loaded, name) ~= not config.find(on_disk, name)
+    if edit.op == "remove" and not is_on_disk then
+      table.insert(entries, ("remove %q"):format(name))
+    elseif not is_on_disk then
+      is_new[name] = true
+      table.insert(entries, ("%s(%q, %s)"):format(edit.op == "insert" and "before" or "replace",
+        edit.target, new_layer(out, edit.layer)))
+    end
   end
   for _, layer in ipairs(running) do
-    local codes = kept[layer] and changed_values(out, layer, kept[layer])
-    if codes and next(codes) then table.insert(entries, config.format_layer(layer, codes)) end
+    local old, base = config.find(loaded, layer.name), config.find(on_disk, layer.name)
+    if not is_new[layer.name] and base and base.class == layer.class then
+      local codes = changed_values(out, layer, old or base, base.in_file)
+      for _, name in ipairs(keys.sorted(codes)) do -- One per line, so that it can be replaced.
+        table.insert(entries, config.format_layer(layer, { [name] = codes[name] }))
+      end
+    elseif not is_new[layer.name] then
+      note(out, "the layer %s is left out: the stack file no longer has it", layer.name)
+    end
   end
   return entries
+end
+
+local function format_entries(entries)
+  return entries[1] and "  " .. table.concat(entries, ",\n  ") .. ",\n" or ""
 end
 
 -- Turns the text of a stack file into code that assigns its stack to the local `original`.
@@ -106,39 +168,84 @@ local function assign_original(text)
   return ("local original = (function()\n%s\nend)()\n"):format(text)
 end
 
--- Returns the text of the file at `path`, an absolute one, or nil and a problem.
-local function compose(channel, path)
-  local original = apply.original(channel)
-  local sources = ancestors(original)
-  local source, base
-  for _, ancestor in ipairs(sources) do
-    if not source and not stacks.problems(ancestor)[1] then source = ancestor end
+-- Adds entries to the list at the end of a file that was saved before, in place of the lines for
+-- the same parameters. Returns nil if the file does not end in such a list.
+local function merge_entries(text, entries)
+  local head, list =
+    text:match("^(.*" .. MARK:gsub("%p", "%%%0") .. "return extend[^\n]*)(\n.*)}%)\n$")
+  if not head then return nil end
+  for _, entry in ipairs(entries) do
+    local start = entry:match '^([%w_]+ { as = "[%w_]+", [%w_]+ = )'
+      or entry:match "^[%w_]+ { [%w_]+ = "
+    if start then list = list:gsub("\n  " .. start .. "[^=\n]* },\n", "\n") end
   end
-  local out = { channel = channel, directory = path:match "^.*/", notes = {}, loaded = {},
-    inherited = source and config.host_values(source) or {},
-    applied = channel[PRIVATE].host_values or {}, is_from_file = type(original.source) == "string",
-    own = type(original.source) ~= "string" and config.host_values(original) or {} }
-  local head = "-- Saved from a running member.\n"
-  local opening = ("stack %q {"):format(original.name)
-  if source then
-    local _, description = stacks.problems(source)
-    base, sources = config.of_description(description), ancestors(description)
-    opening = ("extend(%q, {"):format(loader.is_shipped(source) and source
-      or relative_path(loader.path(source), out.directory))
-  end
-  for index, ancestor in ipairs(sources) do
-    if fs.real_path(loader.path(ancestor)) == path then
-      if index > 1 then return nil, ("%s extends that file"):format(source) end
-      head = assign_original(assert(fs.read_file(path))) .. "\n" .. head
-      opening = "extend(original, {"
+  return head .. list .. format_entries(entries) .. "})\n"
+end
+
+-- Returns the loaded files that a file at `path` can extend, best first, or nil and a problem.
+local function list_bases(channel, path)
+  local loaded, text = apply.loaded(channel), fs.read_file(path)
+  local bases, known = files_of(loaded[1]), (channel[PRIVATE].saved or {})[path]
+  local is_edited = known and text ~= known
+  for _, description in ipairs(loaded) do
+    local files = files_of(description)
+    for index, file in ipairs(files) do
+      if file.path == path and index == 1 and file.text == text then return files end
+      if file.path == path and index > 1 and description == loaded[1] then
+        return nil, ("%s extends that file"):format(files[1].source)
+      end
+      is_edited = is_edited or file.path == path and file.text ~= text and known ~= text
     end
   end
-  local entries = list_entries(out, base)
-  if not base then table.insert(entries, 1, ("%q"):format(original.summary)) end
-  for index, entry in ipairs(entries) do entries[index] = "  " .. entry .. ",\n" end
-  table.insert(out.notes, "return " .. opening)
-  return ("%s%s\n%s}%s\n"):format(head, table.concat(out.notes, "\n"), table.concat(entries),
-    base and ")" or "")
+  if not (text and is_edited) then return bases end
+  return nil, "it has been edited since it was loaded or saved; save under another name"
+end
+
+-- Returns alternative texts for the file at `path`, best first, and true if they keep its own text.
+local function compose(out, bases, path)
+  for _, base in ipairs(bases) do
+    local is_valid, on_disk = pcall(apply.evaluate, out.member, base.path)
+    if is_valid then
+      local entries = list_changes(out, config.of_description(base), on_disk)
+      local function extend(name)
+        return ("%sreturn extend(%s, {\n%s})\n"):format(MARK, name, format_entries(entries))
+      end
+      if base.path == path and not entries[1] then return { base.text }, true end
+      if base.path == path then
+        local texts = { merge_entries(base.text, entries) }
+        table.insert(texts, assign_original(base.text) .. "\n" .. extend "original")
+        return texts, true
+      end
+      if fs.read_file(base.path) ~= base.text then
+        note(out, "%s has been edited since it was loaded; the edits apply too", base.source)
+      end
+      return { extend(("%q"):format(loader.is_shipped(base.source) and base.source
+        or relative_path(base.path, out.directory))) }
+    end
+    if base.path == path and fs.type(path) then return { base.text } end -- Reports its problem.
+    note(out, "%s is not extended, because it no longer loads", base.source)
+  end
+  local joined = apply.loaded(out.channel)[1]
+  local entries = { ("%q"):format(joined.summary) }
+  for _, layer in ipairs(lasting_layers(out, {})) do
+    table.insert(entries, new_layer(out, layer))
+  end
+  return { ("%sreturn stack %q {\n%s}\n"):format(MARK, joined.name, format_entries(entries)) }
+end
+
+-- Writes the first valid one of `texts` to `path`. Returns it, or nil, a code and a detail.
+local function write_valid(member, path, texts)
+  local is_valid, problem
+  for _, text in ipairs(texts) do
+    is_valid = true
+    local ok, err = fs.replace_file(path, text, function(temporary)
+      is_valid, problem = pcall(apply.evaluate, member, temporary)
+      return not is_valid and "invalid" or nil
+    end)
+    if ok then return text end
+    if is_valid then return nil, "system", err end
+  end
+  return nil, "refused", ("cannot save %s, which would be invalid: %s"):format(path, problem)
 end
 
 --- Implements stack:save, which documents the parameters and results.
@@ -158,14 +265,20 @@ function save.write(channel, path, options)
   local directory = fs.real_path(parent .. ".")
   if not directory then return nil, "system", ("%s: no such directory"):format(path) end
   local target = fs.real_path(path) or directory:gsub("/$", "") .. "/" .. name
-  local text, problem = compose(channel, target)
-  if not text then return nil, "refused", ("cannot save %s: %s"):format(path, problem) end
-  local ok, err = fs.replace_file(target, text, function(temporary)
-    problem = stacks.problems(temporary)[1]
-    return problem and ("cannot save %s, which would be invalid: %s"):format(path, problem)
-  end)
-  if not ok then return nil, problem and "refused" or "system", err end
-  return true
+  local bases, problem = list_bases(channel, target)
+  if not bases then return nil, "refused", ("cannot save %s: %s"):format(path, problem) end
+  local out = { channel = channel, member = apply.report(channel), directory = target:match "^.*/",
+    notes = setmetatable({}, Notes) }
+  local texts, is_base = compose(out, bases, target)
+  local text, code, detail = write_valid(out.member, target, texts)
+  if not text then return nil, code, detail end
+  local private = channel[PRIVATE]
+  if is_base or target == apply.loaded(channel)[1].path then
+    apply.remember(channel, (select(2, apply.evaluate(out.member, target))))
+  end
+  private.saved = private.saved or {}
+  private.saved[target] = text
+  return true, out.notes[1] and out.notes
 end
 
 return save

@@ -17,6 +17,7 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
+local origin = require "neap.runtime.origin"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local reconfig = require "neap.channel.reconfig"
@@ -29,6 +30,8 @@ local suggest = require "neap.base.suggest"
 local Recorder = require_lazily "neap.runtime.recorder"
 ---@module "neap.channel.apply"
 local apply = require_lazily "neap.channel.apply"
+---@module "neap.stack.config"
+local config = require_lazily "neap.stack.config"
 ---@module "neap.channel.effect"
 local effect = require_lazily "neap.channel.effect"
 ---@module "neap.channel.layer_edit"
@@ -105,8 +108,9 @@ function LayerProxy.__index(self, name)
       return lua_layer.run_operation(instance, name, ...)
     end
   elseif op then
-    return function(layer_self, argument)
+    return function(layer_self, argument, ...)
       check_self(layer_self, name)
+      public.check_count(self[LAYER_NAME] .. ":" .. name, 2, layer_self, argument, ...)
       return Stack.run_operation(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
     end
   end
@@ -115,14 +119,18 @@ function LayerProxy.__index(self, name)
   local known = attribute_names(layer.class)
   for _, other in ipairs(reference.operations(layer.class)) do known[#known + 1] = other.name end
   errors.raise("%s has no attribute '%s'%s", self[LAYER_NAME], tostring(name),
-    suggest.nearest(name, known))
+    tostring(name):find "^set" and ("; to change a parameter, write %s.NAME = VALUE")
+      :format(self[LAYER_NAME]) or suggest.nearest(name, known))
 end
 
 function LayerProxy.__newindex(self, name, given)
-  reconfig.assign(self[CHANNEL], self[LAYER_NAME], name, given)
+  reconfig.assign(self[CHANNEL], reconfig.values_of(self[LAYER_NAME], name, given))
 end
 
-function LayerProxy.__call(self) errors.raise("%s is a layer, not a method", self[LAYER_NAME]) end
+function LayerProxy.__call(self)
+  errors.raise("%s is a layer, not a method; to change a parameter, write %s.%s.NAME = VALUE",
+    self[LAYER_NAME], self[CHANNEL].name, self[LAYER_NAME])
+end
 
 local WIDTH = 80 -- Line width of a printed layer.
 
@@ -219,10 +227,11 @@ end
 ---     ann.stack:set({ nakack = { retransmission = "ack" } }, { all = true, timeout = "5s" })
 ---
 --- A group-wide change needs the settings layer. The coordinator has every member validate the
---- change and commits it if all agree. Members that join later adopt the group's settings. A local
---- change overrides the group's value until the group's settings next change.
+--- change and commits it if all agree. Members that join later adopt the group's settings. Other
+--- parameters are not touched, and at each member the latest change of a parameter is in force.
 ---@api stack:set
----@param values table new values, by layer name and parameter name
+---@param values table New values, by layer name and parameter name. At the REPL, also a list of
+---  layers as in a stack file: `{ stable { interval = "5s" } }`.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
 ---@return neap.JournalEntry|string entry Or an error code: "refused" (also if a member is not Neap
@@ -288,6 +297,40 @@ function methods:replace(name, layer, options)
   return layer_edit.replace(channel_of(self, "replace"), name, layer, options)
 end
 
+--- The value of a parameter, and where it comes from.
+---@class neap.Setting
+---@field value any
+---@field origin string "default", "file", "environment", "join option", "group change",
+---  "member change", or "debugging" for a run-time change of a layer that injects faults.
+---@field source? string The "file:line", or the name of the environment variable.
+
+--- Returns every parameter with its origin. `tostring` lists those that are not defaults.
+---
+---     print(ann.stack:show())
+---     print(ann.stack:show().stable.interval.origin)
+---@api stack:show
+---@return table<string,table<string,neap.Setting>> settings by layer name and parameter name
+function methods:show()
+  local channel, all, rows = channel_of(self, "show"), {}, {}
+  for _, layer in ipairs(config.of_channel(channel)) do
+    all[layer.name] = {}
+    if layer.origin ~= "file" then
+      table.insert(rows, { layer.name, "(inserted)", layer.origin })
+    end
+    for _, parameter in ipairs(config.parameters(live_layer(channel, layer.name).class)) do
+      local name, value = parameter.name, config.value(layer, parameter)
+      all[layer.name][name] =
+        { value = self[layer.name][name], origin = value.origin, source = value.source }
+      if value.origin ~= "default" then
+        table.insert(rows, { layer.name .. "." .. name, value.text == "" and '""' or value.text,
+          origin.describe(value) })
+      end
+    end
+  end
+  local text = rows[1] and format.columns(rows) or "all parameters have their defaults"
+  return setmetatable(all, { __tostring = function() return text end })
+end
+
 --- Lists what stack:apply would change, and when each change would take effect. Raises an error
 --- that lists all problems if the stack is invalid. Yields if `options` names other members.
 ---
@@ -308,9 +351,9 @@ end
 ---
 ---     neap.assert(ann.stack:apply("tuned.lua", { all = true }))
 ---
---- The file runs only at this member. A parameter that it does not set returns to its default.
---- Values that it takes from `env` or `find_address` are never sent, so each member keeps its own.
---- So it does with those of its join option `with`, unless the file has a new value for them.
+--- Each member gets the settings that a restart with the file would give it: run-time changes are
+--- reset, and its environment and join option `with` still count. Only `encrypt.key_id` stays. The
+--- file runs in this process, with the variables that each member has read.
 --- Layers change at this member or at all, by the rules of stack:insert.
 ---@api stack:apply
 ---@param source string|function|neap.StackDescription As for neap.stack.
@@ -327,21 +370,23 @@ end
 ---@field overwrite? boolean Replace the file if it exists.
 
 --- Writes the running configuration as a stack file that extends the one that the member joined
---- with. Values from `env`, this host's addresses and ports, and paths such as that of a key file
---- are left out. The file appears atomically. Saving over the original file keeps its text, and
---- appends the changes.
+--- with. It leaves out injected faults, values from the environment or the join option `with`, this
+--- host's addresses, ports and paths, and the key in use. The file appears atomically. Saving over
+--- a file that the member has loaded keeps its text, and appends the changes.
 ---@api stack:save
 ---@param path string
 ---@param options? neap.SaveOptions
 ---@return true|nil ok
----@return string? code "refused" if the file exists or would not be valid, "system" or "closed"
+---@return string[]|string|nil notes What was left out, if anything; `tostring` joins the lines. Or
+---  an error code: "refused" if the file exists, has been edited since this member loaded or saved
+---  it, or would not be valid; "system" or "closed".
 ---@return string? detail
 function methods:save(path, options) return save.write(channel_of(self, "save"), path, options) end
 
 --- Reverts this member's most recent change of parameters or layers that has not been reverted yet.
 --- A removed layer returns with the parameters that it had, but without its state.
---- A group-wide change is reverted at all members. They return to the previous group-wide value or,
---- if there was none, each to its own previous value. That needs a coroutine, and yields.
+--- A group-wide change is reverted at all members. Each returns to the value and origin that it
+--- had, unless it has changed the parameter since. That needs a coroutine, and yields.
 ---@api stack:undo
 ---@return true|nil ok
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
@@ -422,9 +467,37 @@ function StackProxy.__index(self, name)
   errors.raise("the stack has no layer called '%s'%s", tostring(name), suggest.nearest(name, known))
 end
 
-function StackProxy.__newindex(_, name)
-  errors.raise("cannot assign to a layer; to change one of its parameters, write "
-    .. "stack.%s.<parameter> = <value>", tostring(name))
+--- Returns the argument of stack:set for the assignment `name = given` to a member or its stack.
+--- Raises an error with the remedy unless that assigns a table of parameters to a layer.
+---@param channel neap.Channel
+---@param prefix string what precedes a layer's name in the remedy, such as "ann."
+---@return table values
+function Stack.assigned_values(channel, prefix, name, given)
+  local is_layer = channel.stack[attribute.LAYER](name)
+  if is_layer and type(given) == "table" then return { [name] = given } end
+  local path = is_layer and name .. ".NAME" or Stack.find_parameter(channel, name)
+  errors.raise("cannot assign to %s%s%s; to change a parameter, write %s%s = VALUE%s", prefix,
+    tostring(name), path and "" or suggest.nearest(tostring(name), channel.stack:layers()), prefix,
+    path or "LAYER.NAME", (is_layer or not path)
+      and "; to change layers, use stack:insert, stack:remove or stack:apply" or "")
+end
+
+--- Returns "layer.name" if a layer has a parameter called `name`, or "LAYER.name" if several have.
+---@param channel neap.Channel
+---@param name any
+---@return string|nil path
+function Stack.find_parameter(channel, name)
+  local path
+  for _, layer in ipairs(channel.stack:layers()) do
+    local attr = attribute.find(live_layer(channel, layer), name)
+    if attr and attr.kind == C.NEAP_PARAM then path = (path and "LAYER" or layer) .. "." .. name end
+  end
+  return path
+end
+
+function StackProxy.__newindex(self, name, given)
+  local channel = self[CHANNEL]
+  reconfig.assign(channel, Stack.assigned_values(channel, channel.name .. ".", name, given))
 end
 
 function StackProxy.__tostring(self)

@@ -76,11 +76,10 @@ local function run_live(options)
   if core.is_tty(0) then
     self.print(("Stack %s: %s is joining the live group '%s'. Type help() for help.")
       :format(options.stack, name, options.group))
-  else
-    world:drive(world:now() + JOIN_TIMEOUT, false, function()
-      return channel:view() ~= nil or not channel:is_open()
-    end)
   end
+  world:drive(world:now() + JOIN_TIMEOUT, false, function()
+    return channel:view() ~= nil or not channel:is_open()
+  end)
   if is_default_group then world:start(hint_at_group, self, channel) end
   local watch = core.line_watch(world.handle)
   local interrupts = core.is_tty(0) and core.line_watch(world.handle, true)

@@ -1,6 +1,8 @@
--- neap show: prints every parameter of a stack, with the file and line that sets it.
+-- neap show: prints every parameter of a stack, with the origin of its value.
 
+local config = require "neap.stack.config"
 local format = require "neap.base.format"
+local origin = require "neap.runtime.origin"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
 
@@ -8,13 +10,17 @@ local show = {}
 
 local function print_layer(layer)
   local rows = {}
-  for _, attr in ipairs(reference.layer(layer.class.name).attrs) do
-    local value, location = reference.setting(layer, attr.name)
+  for _, attr in ipairs(reference.layer(layer.class).attrs) do
+    local value, location = reference.setting(layer.described, attr.name)
     if attr.kind == "param" and (value or attr.visibility ~= "hidden") then
+      local assignment = layer.values[attr.name]
+      if assignment and assignment.origin ~= "file" then
+        location = ("%s (%s)"):format(origin.describe(assignment), location)
+      end
       rows[#rows + 1] = { attr.name, value or attr.default, location or "default" }
     end
   end
-  io.write(("\n%s (%s)\n"):format(layer.name, layer.at))
+  io.write(("\n%s (%s)\n"):format(layer.name, layer.described.at))
   if #rows > 0 then io.write(format.columns(rows), "\n") end
 end
 
@@ -27,7 +33,7 @@ function show.main(args)
   if #problems > 0 then return 1 end
   local base = description.name ~= args.stack and (" (from %s)"):format(description.name) or ""
   io.write(("%s%s - %s\n"):format(args.stack, base, description.summary or ""))
-  for _, layer in ipairs(description.layers) do print_layer(layer) end
+  for _, layer in ipairs(config.of_description(description)) do print_layer(layer) end
   return 0
 end
 

@@ -7,13 +7,13 @@
 -- it wants, to the RPC service "neap.look" of the other member. The request overtakes messages that
 -- wait behind a blocked callback, so a stuck member can still be inspected. The paths are:
 --
---     name address group view layers params config metrics applied journal history why progress
+--     name address group view layers params show metrics applied journal history why progress
 --     LAYER               the layer's attribute values, operation names and description
 --     LAYER.NAME          a bounded copy of a part of a Lua layer's state
 --     LAYER:op ARGUMENT   an operation that the layer's class declares as read-only
 --
--- A request may also be a table: { "effect", n }, or one that concerns the packet buffer; see
--- buffer_transfer.lua.
+-- A request may also be a table: { "effect", n }, { "config", variables }, or one that concerns the
+-- packet buffer; see buffer_transfer.lua.
 --
 -- Invariant: no request executes code from the client, or changes anything at the inspected member
 -- but its packet buffer.
@@ -52,7 +52,7 @@ function handlers.address(channel) return channel.address end
 function handlers.group(channel) return channel.group end
 function handlers.view(channel) return channel:view() end
 function handlers.layers(channel) return channel.stack:layers() end
-function handlers.config(channel) return apply.running(channel) end
+function handlers.show(channel) return tostring(channel.stack:show()) end
 function handlers.metrics(channel) return channel.stack:metrics() end
 function handlers.applied(channel) return (channel.stack:applied()) end
 function handlers.journal(channel) return tostring(channel.stack:journal()) end
@@ -131,6 +131,7 @@ function remote.answer(channel, path)
   local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
   if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
+  if type(path) == "table" and path[1] == "config" then return apply.report(channel, path[2]) end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
   end
@@ -237,7 +238,7 @@ local function layer_proxy(self, name)
 end
 
 local Stack = { __newindex = reject_write }
-for _, path in ipairs { "layers", "applied", "journal", "metrics" } do
+for _, path in ipairs { "layers", "applied", "journal", "metrics", "show" } do
   stack_methods[path] = function(self) return queries[self](path) end
 end
 
@@ -261,8 +262,8 @@ end
 
 --- Returns a read-only proxy for another member of the group.
 --- The proxy has `name`, `address`, `group`, the methods `view`, `why` and `params`, a `stack`
---- with the methods `layers`, `metrics`, `applied`, `journal` and `effect` (both as text), and each
---- layer with its attributes and read-only operations. Attributes are fetched on first access.
+--- with the methods `layers`, `metrics`, `applied`, `show`, `journal` and `effect` (as text), and
+--- each layer with its attributes and read-only operations. Attributes are fetched on first access.
 --- The state of a Lua layer is fetched on each access, truncated to 2000 values and to 200 bytes
 --- per string.
 ---

@@ -9,6 +9,7 @@ local attribute = require "neap.runtime.attribute"
 local core = require "neap.core"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local layers = require "neap.repl.layers"
 local reference = require "neap.doc.reference"
 local stack_proxy = require "neap.channel.stack_proxy"
 
@@ -125,14 +126,15 @@ local function value_of(session, name)
   if value == nil then value = session.members[name] end
   if value == nil then value = rawget(session.builtins, name) end
   if value == nil and not session.readonly then value = rawget(_G, name) end
-  return value
+  local owner = value == nil and layers.find_owner(session, name)
+  return owner and owner.stack[name] or value
 end
 
 -- Returns value[name], or nil if it cannot be looked up without calling user code.
 local function field_of(value, name)
   if introspect.is_channel(value) then
-    if name == "stack" then return rawget(value, "stack") end
-    return rawget(value, "stack")[attribute.LAYER](name)
+    if name == "stack" then return value.stack end
+    return value.stack[attribute.LAYER](name)
   elseif stack_proxy.is_stack(value) then
     return value[attribute.LAYER](name)
   elseif stack_proxy.class_of(value) then
@@ -147,7 +149,7 @@ end
 local function add_fields(found, value, methods)
   if introspect.is_channel(value) then
     found:add_all(CHANNEL_FIELDS)
-    if not methods then found:add_all(rawget(value, "stack"):layers()) end
+    if not methods then found:add_all(value.stack:layers()) end
   elseif stack_proxy.is_stack(value) then
     found:add_all(STACK_METHODS)
     if not methods then found:add_all(value:layers()) end
@@ -317,6 +319,7 @@ function complete.at(session, text)
     add_keys(found, session, text:sub(1, #text - #word))
     if found.words[1] then return found end
     found:add_all(complete.globals(session))
+    add_layers(found, session)
     found:add_all(keys.KEYWORDS)
     table.sort(found.words)
     found.labels = found.words

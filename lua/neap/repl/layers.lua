@@ -1,37 +1,207 @@
--- Layer constructors for the REPL, so that a layer is written as in a stack file:
+-- The REPL's variables for layers and for members in other processes:
 --
+--     stable.interval = "5s"           -- changes the group
+--     stable.interval                  -- the value, or each member's if they differ
+--     bob.stable.interval = "5s"       -- changes bob, here for a remote member
+--     set { stable { interval = "5s" } }
 --     ann.stack:insert(discard { up = 0.1 }, { above = "udp" })
 --
--- The commands drop and delay hide the constructors of those layers, which are written as in
--- a script instead: `{ "delay", up = "30ms" }`.
---
--- This module also tells which class a running layer has.
+-- The commands drop and delay hide the layers of those names, which are written as in a script
+-- instead: `{ "delay", up = "30ms" }`.
 
+local changes = require "neap.repl.changes"
 local classes = require "neap.stack.classes"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local inspector = require "neap.debug.remote"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local query = require "neap.repl.commands.remote"
 local readonly = require "neap.repl.readonly"
-local remote = require "neap.debug.remote"
+local reconfig = require "neap.channel.reconfig"
 local stack_proxy = require "neap.channel.stack_proxy"
 local stacks = require "neap.stack"
 
 local layers = {}
 
-local function describe(layer)
-  return ("layer %s; pass it to stack:insert or stack:replace"):format(layer.name)
+local function assign(session, values, options)
+  if session.readonly then readonly.refuse "changing a parameter" end
+  changes.assign(session, session.member(), values, options)
 end
 
-local Layer = { __tostring = describe }
-
---- Returns the constructor of the layer class `name`, or nil if there is no such class.
+--- Returns a member of the session that has a layer called `name`, or nil.
+---@param session ReplSession
 ---@param name any
----@return table|nil constructor
-function layers.constructor(name)
-  local class = type(name) == "string" and classes.find(name)
+---@return neap.Channel|nil member
+function layers.find_owner(session, name)
+  for _, member_name in ipairs(type(name) == "string" and session.names() or {}) do
+    local member = session.members[member_name]
+    if introspect.has_stack(member) and introspect.layer(member, name) then return member end
+  end
+end
+
+-- ---- Layers of the group ------------------------------------------------------------------------
+
+-- The result of `stable { ... }`.
+local Layer = { __newindex = stacks.reject_assignment }
+
+function Layer.__tostring(layer)
+  return ("nothing has changed yet: pass %s { ... } to set, stack:insert or stack:replace")
+    :format(layer.name)
+end
+
+-- Returns the value of an attribute if all members agree on it, or else the values by member.
+local function read_all(session, layer, name)
+  local owner = layers.find_owner(session, layer)
+  if not owner then errors.raise("the stack has no layer called '%s'", layer) end
+  if type(owner.stack[layer][name]) == "function" then
+    errors.raise("%s is an operation of one member; write %s.%s:%s()", name, owner.name, layer,
+      name)
+  end
+  local results = query.each(session, function(member) return member.stack[layer][name] end)
+  local values, rows, is_uniform = {}, {}, true
+  for index, result in ipairs(results) do
+    if result.ok then values[result.name] = result.value end
+    rows[index] = { result.name, result.text }
+    is_uniform = is_uniform and result.ok and tostring(result.value) == tostring(results[1].value)
+  end
+  if is_uniform then return results[1].value end
+  return setmetatable(values, { __tostring = function() return format.columns(rows) end })
+end
+
+--- Returns the value of the variable `name` if that is a running layer or a layer class, or nil.
+---@param session ReplSession
+---@param name any
+---@return table|nil proxy
+function layers.of_group(session, name)
+  local owner = layers.find_owner(session, name)
+  local class_name = owner and stack_proxy.class_of(owner.stack[name]) or name
+  local class = type(name) == "string" and classes.find(class_name)
   if not class then return nil end
   return setmetatable({}, {
-    __call = function(_, params) return setmetatable(stacks.layer(class, params), Layer) end,
-    __tostring = function() return describe(class) end,
-    help_topic = name,
+    __index = function(_, key)
+      if type(key) == "string" then return read_all(session, name, key) end
+    end,
+    __newindex = function(_, key, value)
+      assign(session, reconfig.values_of(name, key, value), { all = true })
+    end,
+    __call = function(_, params, surplus)
+      if surplus ~= nil then errors.raise("%s: put all parameters into one table", name) end
+      if name ~= class_name and type(params) == "table" then
+        params = keys.copy(params)
+        params.as = params.as or name
+      end
+      return setmetatable(stacks.layer(class, params), Layer)
+    end,
+    __tostring = function()
+      if not owner then return ("layer %s; add it with stack:insert"):format(name) end
+      return ("%s.%s"):format(owner.name, tostring(owner.stack[name]))
+    end,
+    help_topic = class_name,
   })
+end
+
+--- Handles the assignment to a new global variable whose name is that of a layer or a parameter.
+---@param session ReplSession
+---@return boolean is_done false if the variable has yet to be set
+function layers.assign_global(session, name, value)
+  local owner = layers.find_owner(session, name)
+  local is_definition = type(value) == "table" and rawget(value, "class")
+    and not rawget(value, "settings") -- The result of neap.layer.
+  if owner and not is_definition then
+    assign(session, stack_proxy.assigned_values(owner, "", name, value), { all = true })
+    return true
+  end
+  local member = type(value) ~= "table" and type(value) ~= "function" and session.names()[1]
+  local path = member and stack_proxy.find_parameter(session.member(), name)
+  if path then
+    session.print(("(%s is now a Lua variable; to change the parameter, write %s = ...)")
+      :format(name, path))
+  end
+  return false
+end
+
+-- ---- Members in other processes -----------------------------------------------------------------
+
+local remote_names = setmetatable({}, { __mode = "k" })
+
+-- Returns a new inspection proxy, so that no value is stale.
+local function inspect(session, name)
+  session.enter_foreground()
+  return inspector.member(session.member(), name)
+end
+
+local function remote_layer(session, name, layer, class)
+  return setmetatable({}, {
+    __index = function(_, key) return inspect(session, name).stack[layer][key] end,
+    __newindex = function(_, key, value)
+      assign(session, reconfig.values_of(layer, key, value), { members = { name } })
+    end,
+    __call = function()
+      errors.raise("%s is a layer; to change a parameter, write %s.%s.NAME = VALUE", layer,
+        name, layer)
+    end,
+    __tostring = function() return tostring(inspect(session, name).stack[layer]) end,
+    help_topic = class,
+  })
+end
+
+-- Returns a proxy for a remote member or its stack. `find` gets that from an inspection proxy.
+local function remote_object(session, name, fields, readable, find)
+  return setmetatable({}, {
+    __index = function(_, key)
+      if fields[key] ~= nil or type(key) ~= "string" then return fields[key] end
+      local member = session.member()
+      if readable[key] then
+        local object = find(inspect(session, name))
+        local value = object[key]
+        return type(value) == "function" and function(_, ...) return value(object, ...) end or value
+      elseif type(member[key]) == "function" or keys.set(stack_proxy.METHODS)[key] then
+        errors.raise("%s is in another process; to call %s there, attach to it", name, key)
+      end
+      return remote_layer(session, name, key, stack_proxy.class_of(member[key]))
+    end,
+    __newindex = function(_, key, value)
+      assign(session, stack_proxy.assigned_values(session.member(), name .. ".", key, value),
+        { members = { name } })
+    end,
+    __tostring = function() return name .. ", a member in another process" end,
+  })
+end
+
+local MEMBER_READABLE = keys.set { "address", "group", "view" }
+local STACK_READABLE = keys.set { "layers", "applied", "journal", "metrics", "show", "effect" }
+
+--- Returns the value of the variable for a member in another process.
+---@param session ReplSession
+---@param name string
+---@return table proxy
+function layers.remote_member(session, name)
+  local methods = {}
+  for _, method in ipairs { "set", "apply" } do
+    methods[method] = function(_, argument, options)
+      if session.readonly then readonly.refuse(("stack:%s()"):format(method)) end
+      options = keys.copy(options or {})
+      if not options.all then options.members = options.members or { name } end
+      return changes.make(session, session.member(), method, argument, options)
+    end
+  end
+  local stack = remote_object(session, name, methods, STACK_READABLE,
+    function(member) return member.stack end)
+  local proxy = remote_object(session, name, { name = name, stack = stack }, MEMBER_READABLE,
+    function(member) return member end)
+  remote_names[proxy] = name
+  return proxy
+end
+
+--- Converts the arguments of a command: a read-only proxy becomes the object that it wraps, and a
+--- remote member its name.
+---@param ... any
+---@return any ...
+function layers.unwrap(...)
+  local args = { n = select("#", ...), ... }
+  for index = 1, args.n do args[index] = remote_names[args[index]] or args[index] end
+  return readonly.unwrap(unpack(args, 1, args.n))
 end
 
 --- Returns the class name of a running layer, local or remote, or nil for any other value.
@@ -39,7 +209,7 @@ end
 ---@return string|nil class
 function layers.class_of(value)
   value = readonly.unwrap(value)
-  return stack_proxy.class_of(value) or remote.class_of(value)
+  return stack_proxy.class_of(value) or inspector.class_of(value)
 end
 
 return layers

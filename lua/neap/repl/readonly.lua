@@ -54,7 +54,8 @@ local function wrap_layer(layer, name, reason)
   end, class)
 end
 
-local STACK_GETTERS = keys.set { "layers", "metrics", "journal", "applied", "effect", "diff" }
+local STACK_GETTERS = keys.set { "layers", "metrics", "journal", "applied", "effect", "diff",
+  "show" }
 local STACK_METHODS = keys.set(stack_proxy.METHODS)
 
 local function wrap_stack(channel, reason)

@@ -15,11 +15,13 @@
 -- when it exceeds the session's time limit. The JIT compiler is off meanwhile, because compiled
 -- code does not call hooks.
 
+local changes = require "neap.repl.changes"
 local complete = require "neap.repl.complete"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
 local layers = require "neap.repl.layers"
 local readonly = require "neap.repl.readonly"
 local sandbox = require "neap.repl.sandbox"
@@ -33,6 +35,7 @@ local suggest = require "neap.base.suggest"
 ---@field globals table REPL commands and the user's global variables
 ---@field builtins table the sandboxed standard library
 ---@field failed? boolean the last chunk raised an error or was interrupted
+---@field input? string the text of the last chunk
 ---@field exiting? boolean quit() was called
 ---@field is_detached? boolean the client of an attached session has gone
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
@@ -74,18 +77,10 @@ local function default_member(self)
   return self.members[names[1]]
 end
 
--- Raises an error if `name` is a member in another process. If the name evaluated to nil instead,
--- a command such as view(bob) would silently use the default member.
-local function reject_remote_member(self, name)
+local function is_remote_member(self, name)
   local member = not self.sim and default_member(self)
   local view = member and member:view()
-  for _, other in ipairs(view and view.members or {}) do
-    if other == name then
-      errors.raise("%s is in another process, and this command needs a local member; inspect it "
-        .. "remotely, for example with on(%q, \"why\"), effect %q or diff(%q, %q), or change it "
-        .. "with set({ ... }, { members = { %q } })", name, name, name, name, member.name, name)
-    end
-  end
+  return view and keys.set(view.members)[name]
 end
 
 -- Resolves a command argument (a channel, a member name or nil) to a channel, or raises an error.
@@ -98,15 +93,38 @@ local function resolve_member(self, member)
     errors.raise("expected a member or its name, got %s; see members()", type(member))
   end
   local names = self.names()
-  return self.members[member] or reject_remote_member(self, member)
+  if not self.members[member] and is_remote_member(self, member) then
+    errors.raise("%s is in another process, and this command needs a local member; attach to it, "
+      .. "or inspect it remotely, for example with on(%q, \"why\")", member, member)
+  end
+  return self.members[member]
     or errors.raise("unknown member '%s'%s", member, suggest.nearest(member, names))
+end
+
+local STACK_EDITS = keys.set { "extend", "before", "after", "insert", "remove", "replace",
+  "encrypted", "over_tcp" }
+
+-- Tests whether `name` is a whole argument or table field in `text`, as in view(zed) or
+-- { to = zed }, where nil would silently select a default. Lua's own functions show the nil.
+local function is_passed(text, name)
+  if not keys.is_name(name) then return false end
+  for callee, arguments in text:gmatch "([%w_]+)%s*(%b())" do
+    if not rawget(_G, callee) and arguments:find("[(,]%s*" .. name .. "%s*[,)]") then
+      return true
+    end
+  end
+  for fields in text:gmatch "%b{}" do
+    if fields:find("[{,=]%s*" .. name .. "%s*[,}]") then return true end
+  end
+  return false
 end
 
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
 -- of neap.repl's caller, the session's globals, members, the sandbox, _G and the layers, in that
--- order. An undefined name raises an error if it looks like a misspelling, and is nil otherwise.
+-- order. An undefined name raises an error if it looks like a misspelling or is passed to a
+-- function, and is nil otherwise.
 local function environment(self)
-  local env = {}
+  local env, assigned = {}, {}
   self.globals, self.builtins = {}, sandbox(self)
   self.builtins._G = env
   return setmetatable(env, { __index = function(_, key)
@@ -118,16 +136,24 @@ local function environment(self)
     if value == nil then value = rawget(self.builtins, key) end
     if value == nil and not self.readonly then value = rawget(_G, key) end
     if value ~= nil then return value end
-    reject_remote_member(self, key)
-    value = layers.constructor(key)
+    if is_remote_member(self, key) then return layers.remote_member(self, key) end
+    value = layers.of_group(self, key)
     if value then return value end
+    if STACK_EDITS[key] then
+      errors.raise("'%s' is not defined at the REPL; change layers with MEMBER.stack:insert, "
+        .. ":remove or :replace, or edit a stack file and apply it", key)
+    end
     local hint = suggest.nearest(tostring(key), complete.globals(self))
-    if hint ~= "" then
-      errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key) or hint)
+    if hint ~= "" or not assigned[key] and is_passed(self.input or "", tostring(key)) then
+      errors.raise("'%s' is not defined%s", tostring(key), expired_local_hint(self, key)
+        or hint ~= "" and hint or "; a string needs quotes, and members() lists the members")
     end
     return nil
   end, __newindex = function(_, key, value)
+    assigned[key] = true
     if self.scope and self.scope.set(key, value) then return end
+    local is_new = rawget(self.globals, key) == nil
+    if is_new and layers.assign_global(self, key, value) then return end
     rawset(self.globals, key, value)
   end, __metatable = "REPL environment" })
 end
@@ -184,10 +210,7 @@ function session.new(options)
     if not self.muted then options.print(text) end
   end
   -- In a read-only session, user code gets proxies for channels, and commands unwrap them.
-  self.wrap, self.unwrap = readonly.wrap, readonly.unwrap
-  if not self.readonly then self.wrap, self.unwrap = identity, identity end
-  -- The session observes its world while an input runs, to print the effect of an assignment.
-  self.on_assign = function(_, _, entry) self.print(tostring(entry)) end
+  self.wrap, self.unwrap = self.readonly and readonly.wrap or identity, layers.unwrap
   self.env = environment(self)
   if self.world and not self.sim then -- See errors.report_to_repl.
     debug.getmetatable(self.env).report_repl_error = self.report_error
@@ -280,6 +303,12 @@ local function format_error(self, text, err)
   local first_part, trace = err:match "^(.-)\nstack traceback:\n(.*)$"
   local name = (first_part or err):match "attempt to %a+ %a+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
+  -- A guess such as group.stable.interval = "5s" or stable.interval = 5s.
+  local layer, parameter = text:match "([%w_]+)%.([%w_]+)%s*=[^=]"
+  if (name or first_part:find " near ") and layer and layers.find_owner(self, layer:lower()) then
+    first_part = ("%s; to change the group, write %s.%s = \"VALUE\""):format(first_part,
+      layer:lower(), parameter)
+  end
   local lines = {}
   for line in (trace or ""):gmatch "[^\n]+" do
     local is_internal = line:find(SOURCE_DIR, 1, true)
@@ -478,6 +507,7 @@ local function execute(self, text, chunk)
   end)
   if self.limit > 0 and self.world then guard_coroutine(self, co) end
   self.last_chunk, self.active_chunk = co, co
+  changes.attach(self, co)
   resume(self, co)
   while not outcome and self.request do
     local request = self.request
@@ -514,11 +544,10 @@ local function expand_shorthand(self, text)
   return BARE[text:match "^%s*(%a+)%s*$"] or text
 end
 
--- Cleans up after a REPL input, even an interrupted one. Restarts the garbage collector, stops
--- printing parameter assignments, and discards any pending request to advance the simulation.
+-- Cleans up after a REPL input, even an interrupted one. Restarts the garbage collector, and
+-- discards any pending request to advance the simulation.
 local function reset(self)
   collectgarbage "restart"
-  if self.world then self.world:remove_observer(self) end
   self.request, self.request_error, self.driving = nil, nil, nil
 end
 
@@ -532,7 +561,7 @@ local function announce_wait(self, chunk)
 end
 
 local function run(self, text)
-  self.printed, self.foreground, self.on_interrupt = 0, nil, nil
+  self.printed, self.foreground, self.on_interrupt, self.input = 0, nil, nil, text
   refresh_members(self)
   local chunk, err = compile(expand_shorthand(self, text), self.env)
   if not chunk then
@@ -543,7 +572,6 @@ local function run(self, text)
   end
   self.failed = false
   if self.before_run then self.before_run(text) end
-  if self.world then self.world:add_observer(self) end
   local ok, stopped, finished = without_jit(core.guard_call, self.world and self.world.handle,
     self.limit, errors.source_prefix, execute, self, text, chunk)
   reset(self)

@@ -81,6 +81,17 @@ function attribute.number(layer, attr)
   return value.type == C.NEAP_REAL and value.real or tonumber(value.number)
 end
 
+local text_buffer = ffi.new "char[256]"
+
+--- Formats a parameter value so that equal values have equal texts.
+---@param attr ffi.cdata* struct neap_attr
+---@param value ffi.cdata* struct neap_value
+---@return string text
+function attribute.text(attr, value)
+  if attr.type == C.NEAP_TEXT then return value.text ~= nil and ffi.string(value.text) or "" end
+  return ffi.string(C.neap_attr_text(attr, value, text_buffer, ffi.sizeof(text_buffer)))
+end
+
 --- Reads an attribute by name. The attribute must exist.
 ---@param channel neap.Channel
 ---@param layer_name string

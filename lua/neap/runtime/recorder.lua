@@ -147,11 +147,14 @@ local function add_class(self, class)
 end
 
 -- Converts a layer of a stack description to { class name, parameters }, and records its class.
+-- The fields `origin` and `origins` have those that are not a stack file.
 local function recorded_layer(self, layer)
   add_class(self, layer.class)
-  local given = { as = layer.as }
-  for _, setting in ipairs(layer.settings) do given[setting.name] = plain(setting.value) end
-  return { layer.class.name, given }
+  local given, origins = { as = layer.as }, {}
+  for _, setting in ipairs(layer.settings) do
+    given[setting.name], origins[setting.name] = plain(setting.value), setting.origin
+  end
+  return { layer.class.name, given, origin = layer.origin, origins = next(origins) and origins }
 end
 
 --- Records the new code of a reloaded layer in every recording that uses the layer.

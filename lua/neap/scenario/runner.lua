@@ -345,7 +345,7 @@ local function join_members(run)
       errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
     end
     if not run.channels[name] then table.insert(run.names, name) end
-    run.channels[name], channel.received = channel, received
+    run.channels[name] = rawset(channel, "received", received)
     if run.observer then run.observer:on_join(channel, on) end
     run.sim:on_restart(name, "scenario", function() return run.join(name) end)
     local program = spec.program

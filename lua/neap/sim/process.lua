@@ -23,7 +23,7 @@ local DISK_FAULTS = { write = C.NEAP_DISK_FAIL_WRITE, sync = C.NEAP_DISK_FAIL_SY
 --- Returns the name of a member that is given by its name or channel.
 ---@package
 function Sim.member_name(member, method)
-  local name = type(member) == "table" and rawget(member, "name")
+  local name = type(member) == "table" and member.name
   if type(name) == "string" then return name end
   if type(member) ~= "string" then
     errors.raise("%s: expected a member name or channel, got %s", method, type(member))

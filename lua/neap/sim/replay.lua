@@ -121,7 +121,11 @@ local function layer_of(self, recorded)
   local name = recorded[1]
   local class = self.classes[name] or classes.find(name)
     or errors.raise("no layer called '%s'%s", name, suggest.nearest(name, classes.names()))
-  return stacks.layer(class, recorded[2])
+  local layer = stacks.layer(class, recorded[2])
+  for _, setting in ipairs(layer.settings) do
+    setting.origin = (recorded.origins or {})[setting.name]
+  end
+  return rawset(layer, "origin", recorded.origin)
 end
 
 function actions.stack(self, entry)

@@ -171,10 +171,11 @@ end
 ---@param source string|function|neap.StackDescription
 ---@return neap.StackDescription description
 function checkers.add_hidden(source)
-  local description, added = add(stacks.prepare(source).description, function(checker)
+  local unchecked = stacks.prepare(source).description
+  local description, added = add(unchecked, function(checker)
     return checker.is_custom or classes.find(checker.name).class.headers == nil
   end)
-  if next(added) then description.hidden = added end
+  if next(added) then description.hidden, description.unchecked = added, unchecked end
   return description
 end
 

@@ -1,14 +1,15 @@
 -- Configurations: the layers and parameter values of a stack as plain data, for comparing a stack
 -- file with a running stack. A configuration is a list of layers from top to bottom, each
--- `{ name, class, values }`. `class` is a name. `values` has the parameters that differ from their
--- defaults, as text in the form in which C prints them, so equal values have equal texts.
+-- `{ name, class, origin, values }`. `class` is a name. `values` has an Assignment
+-- (runtime/origin.lua) for each parameter that has ever been set.
 
 local C = require "neap.base.cdef"
 local attribute = require "neap.runtime.attribute"
 local classes = require "neap.stack.classes"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local stacks = require "neap.stack"
+local native = require "neap.stack.native"
+local origin = require "neap.runtime.origin"
 
 local config = {}
 
@@ -16,12 +17,7 @@ local config = {}
 local ADDRESSES = keys.set { "bind_addr", "bind_port", "external_addr", "external_port",
   "interface" }
 
-local value, buffer = ffi.new "struct neap_value", ffi.new "char[256]"
-
-local function text_of(attr, given)
-  if attr.type == C.NEAP_TEXT then return given.text ~= nil and ffi.string(given.text) or "" end
-  return ffi.string(C.neap_attr_text(attr, given, buffer, ffi.sizeof(buffer)))
-end
+local value = ffi.new "struct neap_value"
 
 --- Lists the parameters of a layer class.
 ---@param class ffi.cdata* struct neap_class
@@ -35,7 +31,7 @@ function config.parameters(class)
     if attr.kind == C.NEAP_PARAM then
       local name = ffi.string(attr.name)
       value.number, value.real, value.text = attr.value, tonumber(attr.value) / 1e6, attr.text
-      list[#list + 1] = { name = name, attr = attr, default = text_of(attr, value),
+      list[#list + 1] = { name = name, attr = attr, default = attribute.text(attr, value),
         live = ffi.string(C.neap_live_text(attr.live)), is_host = attr.is_path or ADDRESSES[name],
         is_key = name == "key_id" and ffi.string(class.name) == "encrypt" }
     end
@@ -44,37 +40,76 @@ function config.parameters(class)
   return list
 end
 
---- Returns the element of a configuration for a running layer.
+--- Returns the assignment that is in force for a parameter in a layer of a configuration.
+---@param layer table
+---@param parameter table from config.parameters
+---@return Assignment
+function config.value(layer, parameter)
+  return layer.values[parameter.name] or { origin = "default", text = parameter.default }
+end
+
+--- Returns the element of a configuration for a running layer. An assignment that was made after
+--- the layer opened also has `initial`, the one from then, and `is_local` unless the group made it.
 ---@param layer ffi.cdata* struct neap_layer
 ---@return table layer
 function config.of_layer(layer)
+  local injects_faults = bit.band(layer.class.traits, C.NEAP_INJECTS_FAULTS) ~= 0
+  local function classify(name)
+    return injects_faults and origin.is_change(name) and "debugging" or name
+  end
   local values = {}
   for _, parameter in ipairs(config.parameters(layer.class)) do
-    local text = text_of(parameter.attr, C.neap_attr_get(layer, parameter.attr))
-    if text ~= parameter.default then values[parameter.name] = text end
+    local attr = parameter.attr
+    local c = C.neap_assignment_resolve(layer, attr, nil)
+    local assignment = origin.assignment(c, attr)
+    local text = attribute.text(attr, C.neap_attr_get(layer, attr))
+    -- A layer can change its own parameter, for example in an operation.
+    if text ~= assignment.text then assignment = { origin = "member change", text = text } end
+    assignment.origin = classify(assignment.origin)
+    if c.scope ~= C.NEAP_SCOPE_INITIAL or not assignment.epoch then
+      assignment.initial =
+        origin.assignment(C.neap_assignment_get(layer, attr, C.NEAP_SCOPE_INITIAL), attr)
+      assignment.is_local = c.scope ~= C.NEAP_SCOPE_GROUP
+    end
+    if assignment.initial or assignment.origin ~= "default" then
+      values[parameter.name] = assignment
+    end
   end
-  return { name = ffi.string(layer.name), class = ffi.string(layer.class.name), values = values }
+  return { name = ffi.string(layer.name), class = ffi.string(layer.class.name),
+    origin = classify(origin.name(C.neap_layer_origin(layer))), values = values }
+end
+
+--- Returns the configuration of a channel's running stack.
+---@param channel neap.Channel
+---@return table[] configuration
+function config.of_channel(channel)
+  local layers = {}
+  for index, name in ipairs(channel.stack:layers()) do
+    layers[index] = config.of_layer(attribute.layer(channel, name))
+  end
+  return layers
 end
 
 --- Returns the configuration of a valid description. Each layer also has `described`, its element
---- of the description. The checkers that the simulated REPL adds are left out.
+--- of the description, and an assignment has the `code` of its setting (host.lua). The checkers
+--- that the simulated REPL adds are left out.
 ---@param description neap.StackDescription
 ---@return table[] configuration
 function config.of_description(description)
   local layers = {}
   for _, layer in ipairs(description.layers) do
-    local given, values = {}, {}
-    for _, setting in ipairs(layer.settings) do given[setting.name] = setting.value end
-    for _, parameter in ipairs(config.parameters(layer.class.class)) do
-      local name, attr = parameter.name, parameter.attr
-      if given[name] ~= nil and not attribute.parse(attr, given[name], value) then
-        local text = attr.type == C.NEAP_TEXT and tostring(given[name]) or text_of(attr, value)
-        if text ~= parameter.default then values[name] = text end
+    local values = {}
+    for _, setting in ipairs(layer.settings) do
+      local attr, given = C.neap_attr_find(layer.class.class, setting.name), setting.value
+      if attr ~= nil and not attribute.parse(attr, given, value) then
+        values[setting.name] = { origin = setting.origin or "file", code = setting.code,
+          text = attr.type == C.NEAP_TEXT and tostring(given) or attribute.text(attr, value),
+          source = native.source_of(setting) }
       end
     end
     if not (description.hidden or {})[layer.name] then
       table.insert(layers, { name = layer.name, class = layer.class.name, values = values,
-        described = layer })
+        origin = "file", described = layer })
     end
   end
   return layers
@@ -106,60 +141,10 @@ function config.format_layer(layer, codes)
   local fields = { layer.name ~= layer.class and ("as = %q"):format(layer.name) or nil }
   for _, name in ipairs(keys.sorted(codes or layer.values)) do
     table.insert(fields, ("%s = %s"):format(name,
-      codes and codes[name] or config.literal(layer.values[name])))
+      codes and codes[name] or config.literal(layer.values[name].text)))
   end
   local list = table.concat(fields, ", ")
   return ("%s {%s}"):format(layer.class, list == "" and "" or " " .. list .. " ")
-end
-
--- ---- Values from the environment ----------------------------------------------------------------
-
--- Returns the values that a description sets, by "layer.parameter".
-local function settings_of(description)
-  local values = {}
-  for _, layer in ipairs(description and description.layers or {}) do
-    for _, setting in ipairs(layer.settings) do
-      values[layer.name .. "." .. setting.name] = tostring(setting.value)
-    end
-  end
-  return values
-end
-
--- Returns another value of the same kind: a text that starts with a number still does.
-local function vary(given)
-  if type(given) == "boolean" then return not given end
-  if type(given) == "number" then return given + 1 end
-  return type(given) == "string" and "1" .. given or given
-end
-
---- Finds the parameters whose values a stack gets from `env` or `find_address`.
----
---- Those functions return plain strings, with which a file can compute. The stack is therefore
---- evaluated again for each of their results, with that result altered, to see which values follow.
---- If the file rejects the altered result, the values that contain the real one are taken.
----@param source string|function|neap.StackDescription
----@return table own by "layer.parameter": the code that yields the value, or true if it is computed
-function config.host_values(source)
-  local inputs, own = {}, {}
-  local values = settings_of(stacks.load_filtered(source, function(expression, given)
-    inputs[expression] = tostring(given)
-    return given
-  end))
-  for _, input in ipairs(keys.sorted(inputs)) do
-    local varied = stacks.load_filtered(source, function(expression, given)
-      if expression == input then return vary(given) end
-      return given
-    end)
-    local others, text = settings_of(varied), inputs[input]
-    for key, original in keys.each(values) do -- any order: independent
-      if varied and others[key] ~= original or not varied and text ~= ""
-        and original:find(text, 1, true) then
-        own[key] = original == text and input or own[key] or true
-      end
-    end
-    for key in keys.each(others) do own[key] = own[key] or not values[key] or nil end -- any order
-  end
-  return own
 end
 
 -- ---- Changes of layers --------------------------------------------------------------------------

@@ -15,6 +15,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
+local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
@@ -39,9 +40,10 @@ local Description = {}
 -- A description also says where it comes from: `source` is the name, path or function that was
 -- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
 -- application's stack file. `last_change` is `{ at, layers, previous }`, with the layers as they
--- were before that change. A field that may be nil must be listed here.
+-- were before that change. `inputs` are what it has read from the host (host.lua). The description
+-- of a file has its real `path` and its `text`. A field that may be nil must be listed here.
 local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
-  "hidden", "is_override" }
+  "hidden", "unchecked", "is_override", "inputs", "path", "text" }
 
 function Description.__newindex(description, key, value)
   if not OPTIONAL_FIELDS[key] then
@@ -59,38 +61,6 @@ function Description.__index(description, key)
         .. "extend(base, { %s { name = value } })", key, key)
     end
   end
-end
-
--- ---- Values of the host ----
-
-local host_filter -- See stack.load_filtered.
-
--- The code that has yielded each value of an environment variable so far, by that value.
-local env_codes = {}
-
---- Tests whether `text` contains the value of an environment variable that a stack has read.
----@param text string
----@return string|boolean own the code that yields `text`, or true if it only contains such a value
-function stack.find_env_value(text)
-  for value in keys.each(env_codes) do -- any order
-    if text:find(value, 1, true) then return env_codes[text] or true end
-  end
-  return false
-end
-
--- Every value that a stack file gets from its host passes through here. `expression` is the code
--- that yields it in a stack file.
-local function from_host(expression, value)
-  if host_filter and value ~= nil then return host_filter(expression, value) end
-  return value
-end
-
-local function getenv(name, default)
-  local literal = type(default) == "string" and ("%q"):format(default) or tostring(default)
-  local code = ("env(%q%s)"):format(name, default == nil and "" or ", " .. literal)
-  local value = os.getenv(name)
-  if value and value ~= "" then env_codes[value] = code end
-  return from_host(code, value or default)
 end
 
 -- ---- Problems ----
@@ -253,6 +223,7 @@ local function new_layer(class, params, at, problems, ...)
     params = {}
   end
   local settings, as = parse_settings(class, params, at, problems)
+  host.attribute(settings, at)
   return setmetatable(
     { name = as or class.name, as = as, class = class, at = at, settings = settings }, Layer)
 end
@@ -365,6 +336,7 @@ local function copy(description)
     name = description.name, file = description.file, at = description.at,
     summary = description.summary, layers = {}, base = description,
     directory = description.directory, last_change = description.last_change,
+    inputs = description.inputs,
   }, Description)
   for index, layer in ipairs(description.layers) do new.layers[index] = copy_layer(layer) end
   return new
@@ -444,7 +416,8 @@ local function apply_over_tcp(layers, edit, problems)
 
   local ping = find_class(layers, "ping")
   if ping then
-    local params = { initial_hosts = getenv("NEAP_HOSTS", "localhost"), port_range = 10 }
+    local hosts = host.getenv("NEAP_HOSTS", "localhost", edit.at)
+    local params = { initial_hosts = hosts, port_range = 10 }
     layers[ping] = new_layer(classes.find "tcpping", params, edit.at, problems)
   end
 end
@@ -458,8 +431,9 @@ local function apply_encrypted(layers, edit, problems)
   if find_class(layers, "encrypt") then
     return report(problems, edit.at, "encrypted: the stack already has an encrypt layer")
   end
-  local encrypt, key_file = copy_layer(edit.layer), getenv("NEAP_KEY_FILE", "")
+  local encrypt, key_file = copy_layer(edit.layer), host.getenv("NEAP_KEY_FILE", "", edit.at)
   encrypt.settings = { { name = "key_file", value = key_file, at = edit.at } }
+  host.attribute(encrypt.settings, edit.at)
   merge_settings(encrypt, edit.layer.settings)
   local bottom = math.max(#layers, 1)
   table.insert(layers, bottom, encrypt)
@@ -683,7 +657,7 @@ local function env(name, default, at, problems)
     report(problems, at, "env: the variable name must be a string, got %s", type(name))
     return default
   end
-  local value = getenv(name, default)
+  local value = host.getenv(name, default, at)
   if value == nil then report(problems, at, "the environment variable %s is not set", name) end
   return value
 end
@@ -703,8 +677,10 @@ local function find_address(rules, ip_version, at, problems)
   if type(rules) == "string" and (ip_version == 4 or ip_version == 6) then
     address, problem = netif.find(rules, ip_version)
   end
+  local code = ("find_address(%q, %s)"):format(tostring(rules), ip_version)
+  address = host.read { key = code, code = code, input = address, argument = rules, at = at }
   if not address then report(problems, at, "find_address: %s", problem) end
-  return from_host(("find_address(%q, %s)"):format(tostring(rules), ip_version), address or "auto")
+  return address or "auto"
 end
 
 -- Returns the layer class from load(...). If that raises an error, adds it to `problems` with the
@@ -853,7 +829,6 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   return setmetatable({}, { -- Empty, so that every assignment reaches __newindex.
     __index = function(_, name)
       if globals[name] then return globals[name] end
-      if name == "print" and host_filter then return function() end end
       if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
       local class, failed = classes.find(name), nil
       if not class then
@@ -918,10 +893,12 @@ local function evaluate(chunk, file, problems)
   local outer_records, records = built, { file = info.short_src }
   built = records
   setfenv(chunk, globals)
+  local finish_inputs = host.record()
   local ok, result = call(function(problem)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   built = outer_records
+  local inputs = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
     if #problems == previous_count then problems[#problems + 1] = result end
@@ -934,6 +911,7 @@ local function evaluate(chunk, file, problems)
     return nil
   end
   use_stack(result)
+  result.inputs = inputs
   if #problems == previous_count then check_used(records, problems) end
   if not is_intact(result) and #problems > 0 then return nil end
   if not is_internal then result.directory = stack_dir end
@@ -966,6 +944,9 @@ local function load_file(path, at, problems)
   loading[real_path], World.stack_file = true, loader.short_path(path)
   local description = evaluate(chunk, loader.short_path(path), problems)
   loading[real_path], World.stack_file = nil, outer_file
+  if description and not description.source and fs.type(real_path) == "file" then
+    description.path, description.text = real_path, fs.read_file(real_path)
+  end
   check_duplicate_keys(chunk, path, problems)
   return description
 end
@@ -982,7 +963,8 @@ end
 ---@return neap.StackDescription|nil description may be incomplete if problems were added
 function stack.load(source, problems, at)
   if getmetatable(source) == Description then
-    return host_filter and source.source and stack.load(source.source, problems, at) or source
+    local is_stale = source.source and host.would_differ(source.inputs)
+    return is_stale and stack.load(source.source, problems, at) or source
   elseif type(source) == "function" then
     return label(evaluate(source, debug.getinfo(source, "S").short_src, problems), source)
   end
@@ -1006,19 +988,6 @@ function stack.load(source, problems, at)
   return label(load_file(path, at, problems), source)
 end
 
---- Evaluates a stack again, also one that is given as a description, and lets `filter` replace each
---- value that it gets from the environment or from find_address.
----@param source string|function|neap.StackDescription
----@param filter fun(expression:string,value:any):any
----@return neap.StackDescription|nil description nil if there is any problem
-function stack.load_filtered(source, filter)
-  local problems = {}
-  host_filter = filter
-  local ok, description = pcall(stack.load, source, problems)
-  host_filter = nil
-  return ok and #problems == 0 and description or nil
-end
-
 -- ---- Overrides ----
 
 -- Returns a copy with the join option `with` applied, for example { fd_all = { timeout = "2s" } }.
@@ -1039,7 +1008,9 @@ local function override(description, changes, problems)
     elseif index and params.as ~= nil then
       report(problems, at, "with.%s: 'as' is not a parameter; rename the layer in the stack", name)
     elseif index then
-      set_parameters(new.layers, index, (parse_settings(layer.class, params, at, problems)))
+      local settings = parse_settings(layer.class, params, at, problems)
+      for _, setting in ipairs(settings) do setting.origin = "join option" end
+      set_parameters(new.layers, index, settings)
     end
   end
   return new

@@ -7,6 +7,8 @@
 -- caller replaces that with the seventh location.
 
 local ffi = require "ffi"
+local loader = require "neap.stack.loader"
+local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
 local user_headers = require "neap.wire.user_headers"
 
@@ -48,6 +50,11 @@ local function fill_setting(c, setting, layer, report)
   return value
 end
 
+--- Returns the variable or the "file:line" that a setting of a description comes from.
+---@param setting table
+---@return string source
+function native.source_of(setting) return setting.source or loader.short_path(setting.at) end
+
 --- Converts a stack description to a C struct. If a parameter value cannot be converted, omits it
 --- and calls `report` with its source location and an error message.
 ---@param description neap.StackDescription must outlive the result
@@ -70,13 +77,17 @@ function native.build(description, report)
     local c = layers[index - 1]
     local settings = types.settings(#layer.settings)
     c.class, c.line = layer.class.class, add_location(layer.at)
+    c.origin = origin.code(layer.origin)
     user_headers.declare(layer.class)
     if layer.as then c.as = layer.as end
     c.settings, c.setting_count = settings, 0
     for _, setting in ipairs(layer.settings) do
       local value = fill_setting(settings[c.setting_count], setting, layer, report)
       if value ~= nil then
-        settings[c.setting_count].line = add_location(setting.at)
+        local filled, source = settings[c.setting_count], native.source_of(setting)
+        filled.line = add_location(setting.at)
+        filled.origin, filled.source = origin.code(setting.origin), source
+        anchors[#anchors + 1] = source
         c.setting_count = c.setting_count + 1
         anchors[#anchors + 1] = value
       end

@@ -15,10 +15,10 @@ end)
 local function world(seed, with)
   local m, sim = group.bare { seed = seed, with = { delay = with or {} }, stack = bare }
   sim:run "1ms"
-  m.bob.times = {}
+  m.times = {}
   m.bob:on("message", function(msg)
     table.insert(m.bodies.bob, msg.body)
-    table.insert(m.bob.times, (sim:now() - m.since) / MS - 1)
+    table.insert(m.times, (sim:now() - m.since) / MS - 1)
   end)
   return sim, m
 end
@@ -42,18 +42,18 @@ describe("delay", function()
   it("does not delay messages by default", function()
     local sim, m = world(1)
     send_sequence(sim, m, 3)
-    assert.same({ 0, 0, 0 }, m.bob.times)
+    assert.same({ 0, 0, 0 }, m.times)
     assert.equal(0, m.bob.delay.delayed)
   end)
 
   it("delays incoming and outgoing messages", function()
     local sim, m = world(2, { up = "20ms" })
     send_sequence(sim, m, 2)
-    assert.same({ 20, 20 }, m.bob.times)
+    assert.same({ 20, 20 }, m.times)
     m.ann.stack.delay.down = "5ms"
-    m.bob.times = {}
+    m.times = {}
     send_sequence(sim, m, 2)
-    assert.same({ 25, 25 }, m.bob.times)
+    assert.same({ 25, 25 }, m.times)
     assert.equal(4, m.bob.delay.delayed)
     assert.equal("1 2 1 2", table.concat(m.bodies.bob, " "))
   end)
@@ -65,7 +65,7 @@ describe("delay", function()
         local sim, m = world(seed, { up = "100ms", randomize = true, ordered = ordered })
         send_sequence(sim, m, 20)
         assert.equal(20, #m.bodies.bob)
-        for _, time in ipairs(m.bob.times) do assert(time >= 0 and time <= 100, time) end
+        for _, time in ipairs(m.times) do assert(time >= 0 and time <= 100, time) end
         local numbers = {}
         for n, body in ipairs(m.bodies.bob) do numbers[n] = tonumber(body) end
         if not is_sorted(numbers) then reordered = reordered + 1 end
@@ -80,7 +80,7 @@ describe("delay", function()
       local sim, m = world(3, { up = "50ms", ordered = ordered, when = 'body="2"' })
       send_sequence(sim, m, 3)
       assert.equal(ordered and "1 2 3" or "1 3 2", table.concat(m.bodies.bob, " "))
-      assert.same(ordered and { 0, 50, 50 } or { 0, 0, 50 }, m.bob.times)
+      assert.same(ordered and { 0, 50, 50 } or { 0, 0, 50 }, m.times)
       assert.equal(1, m.bob.delay.delayed)
     end
   end)

@@ -490,13 +490,15 @@ describe("settings at a joiner", function()
 end)
 
 describe("a local parameter change", function()
-  it("overrides a group setting until the next group change", function()
+  it("overrides a group setting until the group sets that parameter again", function()
     local g = settings_group.group {}
     set_all(g, "ann", { stable = { interval = "5s" } })
     g.bob.stable.interval = "6s"
     g.sim:run "1s"
     assert.equal("6s", tostring(g.bob.stable.interval))
     set_all(g, "ann", { nakack = { retransmission = "ack" } })
+    assert.equal("6s", tostring(g.bob.stable.interval))
+    set_all(g, "ann", { stable = { interval = "5s" } })
     assert.equal("5s", tostring(g.bob.stable.interval))
     settings_group.assert_consistent(g)
   end)

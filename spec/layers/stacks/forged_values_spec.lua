@@ -105,9 +105,7 @@ describe("a member that receives forged packets", function()
     ann:on("state_request", function() return "state" end)
     bob:on("state", function() end)
     forge(function() bob:get_state() end, 1029, 2, function(message)
-      local digest, length = field.read("digest", message.body)
-      for _, entry in ipairs(digest) do entry.delivered, entry.received = seqno, seqno end
-      message.body = field.write("digest", digest) .. message.body:sub(length + 1)
+      for _, entry in ipairs(message.payload) do entry.delivered, entry.received = seqno, seqno end
     end)
   end
 

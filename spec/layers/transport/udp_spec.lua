@@ -246,7 +246,7 @@ describe("udp packet validation", function()
     local function join(name, version)
       local with = { udp = { version = version } }
       local c = sim:join("g", { stack = "bare", name = name, with = with })
-      c.received = 0
+      rawset(c, "received", 0)
       c:on("message", function() c.received = c.received + 1 end)
       return c
     end

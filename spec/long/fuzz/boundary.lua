@@ -105,9 +105,9 @@ local function decode_headers(bytes) return (dissect.packet(bytes, nil, nil, tru
 -- Returns the decoded body of a message and a function that encodes it, or nil if it is opaque.
 local function decode_body(message)
   local kind = not payload.forward_header(message) and payload.kind(message)
-  local decoded = kind and payload.read(kind, message.body)
+  local decoded = kind and kind ~= "digest" and payload.read(kind, message.body)
   if decoded then return decoded, function(value) return codec.write_payload(kind, value) end end
-  -- The dissector does not decode state transfer bodies, which start with a digest.
+  -- State transfer bodies start with a digest, and the dissector skips the rest.
   local digest, length = field.read("digest", message.body or "")
   if not digest or #digest == 0 then return nil end
   local rest = message.body:sub(length + 1)

@@ -236,11 +236,10 @@ describe("every public function", function()
   end)
 
   it("belongs to an object or module that rejects an assignment", function()
-    -- A layer keeps its state in `self`. An assignment to a channel or stack is about a layer.
-    local exempt = keys.set { "self", "channel", "stack" }
+    -- A layer keeps its state in `self`.
     each_function(120, function(entry, expect_error)
       local path = entry.name:match "^(.*)[.:]"
-      if not path or exempt[path] then return end
+      if not path or path == "self" then return end
       local owner = select(2, resolve(entry)) or resolve { name = path }
       expect_error("cannot assign to .*bogus; ", select(2, pcall(function() owner.bogus = 1 end)))
     end)

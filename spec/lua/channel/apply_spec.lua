@@ -1,5 +1,6 @@
 -- stack:diff, stack:apply and stack:save.
 
+local C = require "neap.base.cdef"
 local build = require "support.build"
 local config = require "neap.stack.config"
 local ffi = require "ffi"
@@ -31,7 +32,12 @@ end
 local function running(channel)
   local layers = {}
   for index, layer in ipairs(introspect.layers(channel)) do
-    layers[index] = config.format_layer(config.of_layer(layer))
+    local described, texts = config.of_layer(layer), {}
+    for _, parameter in ipairs(config.parameters(layer.class)) do
+      local text = config.value(described, parameter).text
+      if text ~= parameter.default then texts[parameter.name] = text end
+    end
+    layers[index] = config.format_layer(described, texts)
   end
   return table.concat(layers, "\n")
 end
@@ -63,9 +69,9 @@ describe("stack:diff", function()
     local diff = g.ann.stack:diff(write("new.lua", "lan", [[stable { interval = "5000ms" },
       udp { ip_ttl = 3 }, rsvp { timeout = "10000ms" }, before("udp", discard { up = 0.1 })]]))
     assert.matches("^insert discard { up = 0.1 } above udp %(applies immediately%)\n"
-      .. "mfc.max_credits 8MB %-> %w+ %(.-%)\n"
-      .. "stable.interval 20s %-> 5s %(reschedules its timer immediately%)\n"
-      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%)$", tostring(diff))
+      .. "mfc.max_credits 8MB %-> %w+ %(.-%) %[%S+old.lua:2 %-> default%]\n"
+      .. "stable.interval 20s %-> 5s %(reschedules its timer immediately%) %b[]\n"
+      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%) %[default %-> %S+new.lua:3%]$", tostring(diff))
     assert.same({ "stable", "interval", "5s", false, true },
       { diff[3].layer, diff[3].name, tostring(diff[3].to), diff[3].restart, diff[4].restart })
     assert.equal(0, #g.ann.stack:journal())
@@ -180,12 +186,50 @@ describe("stack:apply", function()
     assert.equal("no changes", tostring(call(g, "ann", "diff", dir .. "/old.lua", ALL)))
   end)
 
-  it("lists a value from `with` that is replaced because another member differs", function()
+  it("returns a member to its value from `with`, whatever the file says", function()
     local g = alone("lan", { rsvp = { timeout = "1s" } }):form { "bob" }
-    g.bob.rsvp.timeout = "4s"
-    assert.matches("\nann: rsvp.timeout 1s -> 10s", tostring(call(g, "bob", "diff", "lan", ALL)), 1,
-      true)
+    g.names, g.ann.rsvp.timeout = { "ann", "bob" }, "4s"
+    assert(call(g, "bob", "apply", write("new.lua", "lan", 'rsvp { timeout = "6s" }'), ALL))
+    assert.equal("1s 6s", each(g, "rsvp", "timeout"))
   end)
+
+  it("evaluates an edited formula for each member, but not for its successor", function()
+    local FORMULA = 'rsvp { timeout = env("APPLY_SPEC", "1") * %d .. "s" }'
+    local g = group.empty { stack = write("app.lua", "lan", FORMULA:format(2)) }:form { "ann" }
+    ffi.C.setenv("APPLY_SPEC", "4", 1)
+    g:form { "bob" }
+    ffi.C.setenv("APPLY_SPEC", "5", 1)
+    assert(call(g, "ann", "apply", write("app.lua", "lan", FORMULA:format(3)), ALL))
+    g.names = { "ann", "bob" }
+    assert.equal("3s 12s", each(g, "rsvp", "timeout"))
+    g:call(function() return g.bob:leave() end)
+    g:join("bob"):run "3s"
+    local shown = g.bob.stack:show().rsvp.timeout
+    assert.same({ "15s", "environment", "APPLY_SPEC", 1 },
+      { tostring(shown.value), shown.origin, shown.source, g.bob.settings.epoch })
+  end)
+
+  for _, victim in ipairs { "ann", "cho", "dan" } do
+    it(("is reverted as a whole if %s crashes during the merge #slow"):format(victim), function()
+      local everyone = { "ann", "bob", "cho", "dan", "eve", "fay", "gus" }
+      for delay = 0, 7 do
+        local g = group.empty { stack = "vsync", latency = "1ms" }:form(everyone)
+        local before = running(g.ann)
+        g.sim:partition({ "ann", "bob", "cho", "fay", "gus" }, { "dan", "eve" })
+        g:run "30s"
+        assert(call(g, "dan", "apply", write("new.lua", "vsync",
+          'stable { interval = "5s" }, before("flush", sequencer {})'), ALL))
+        g.sim:heal()
+        assert(g.sim:run_until(function()
+          return introspect.layer(g.ann, "settings").view.count == #everyone
+        end))
+        g:run(delay .. "ms"):kill(victim)
+        g:run "30s"
+        assert.same({ before, before }, { running(g.bob), running(g.eve) })
+        g:close()
+      end
+    end)
+  end
 
   it("gives joiners a value that all members had already set for themselves", function()
     local g, file = alone "lan", write("new.lua", "lan", 'stable { interval = "5s" }')
@@ -262,23 +306,24 @@ describe("stack:apply", function()
     assert_refused("discard.from comes from the environment", call(g, "ann", "undo"))
   end)
 
-  it("is undone to the group's previous value, not to the requester's own", function()
+  it("is undone to the value that each member had", function()
     local g = group.new {}
     assert(call(g, "ann", "set", { stable = { interval = "9s" } }, ALL))
     g.ann.stable.interval = "1s"
     assert(call(g, "ann", "apply", write("new.lua", "lan", 'stable { interval = "5s" }'), ALL))
     assert(call(g, "ann", "undo"))
-    assert.equal("9s 9s 9s", each(g, "stable", "interval"))
+    assert.equal("1s 9s 9s", each(g, "stable", "interval"))
   end)
 
-  it("does not let undo revert an earlier change, if only another member changed", function()
+  it("is undone also if only another member changed", function()
     local g, file = group.new {}, write("new.lua", "lan", 'stable { interval = "5s" }')
     assert(call(g, "ann", "apply", file, ALL))
     g.bob.stable.interval = "1s"
     assert(call(g, "ann", "apply", file, ALL))
-    assert_refused("only replaced values of other members", call(g, "ann", "undo"))
     assert(call(g, "ann", "undo"))
-    assert.equal("20s 20s 20s", each(g, "stable", "interval"))
+    assert.equal("5s 1s 5s", each(g, "stable", "interval"))
+    assert(call(g, "ann", "undo"))
+    assert.equal("20s 1s 20s", each(g, "stable", "interval"))
   end)
 
   it("changes nothing if any part fails", function()
@@ -300,11 +345,11 @@ describe("stack:apply", function()
       write("bad.lua", "lan", "gms { x = 1 }"))
     assert.matches("bad.lua:2: gms has no parameter 'x'", problem, 1, true)
     assert.same(before, { running(g.ann), running(g.cho) })
-    -- Only cho's vote can find that its own layer needs the sequencer.
+    -- A restart would remove cho's own layer, which the group cannot do.
     assert(call(g, "ann", "apply", "total", ALL))
     assert(g.cho.stack:insert(picky {}, { above = "rsvp" }))
     before = running(g.ann)
-    assert_refused("cho: picky", apply("", ALL))
+    assert_refused("cho: 'remove picky'", apply("", ALL))
     assert.equal(before, running(g.ann))
   end)
 
@@ -387,12 +432,13 @@ describe("stack:save", function()
   it("writes only what differs from the original, readably", function()
     local g = alone "lan"
     assert(g.ann.stack:set { stable = { interval = "90000ms", max_bytes = "500000B" } })
-    assert(g.ann.stack:insert({ "discard", up = 0.1, as = "loss" }, { above = "udp" }))
+    assert(g.ann.stack:insert({ "barrier", as = "gate" }, { above = "gms" }))
     assert.equal([[
 -- Saved from a running member.
 return extend("lan", {
-  before("udp", discard { as = "loss", up = 0.1 }),
-  stable { interval = "90s", max_bytes = "500KB" },
+  before("gms", barrier { as = "gate" }),
+  stable { interval = "90s" },
+  stable { max_bytes = "500KB" },
 })
 ]], save(g, "saved.lua"))
     assert_refused("exists", g.ann.stack:save(dir .. "/saved.lua"))
@@ -405,8 +451,8 @@ return extend("lan", {
     fs.write_file(dir .. "/a/idle.lua", 'return require("neap").layer "idle" { doc = "Idle." }')
     local g = alone(write("a/old.lua", "lan", "before('rsvp', idle {})"))
     assert(g.ann.stack:insert({ "idle", as = "second" }, { above = "udp" }))
-    assert.matches('plugin "../idle.lua"\nreturn extend("../old.lua"', save(g, "a/out/new.lua"), 1,
-      true)
+    assert.matches('extend("../old.lua", {\n  before("udp", plugin "../idle.lua" { as = "second" }',
+      save(g, "a/out/new.lua"), 1, true)
     os.rename(dir .. "/a", dir .. "/b")
     local output, status = build.run(("%s/neap check %s/b/out/new.lua"):format(build.dir, dir))
     assert(status == 0, output)
@@ -422,6 +468,7 @@ return extend("lan", {
         save(g, "old.lua", { overwrite = true }), 1, true)
     end
     assert.not_matches("\n\n\n", fs.read_file(path))
+    assert.not_matches("5s", fs.read_file(path))
     assert.equal("640\n", (build.run("stat -c %a " .. path)))
     g = alone(write("child.lua", "./old.lua", ""))
     assert_refused("extends that file", g.ann.stack:save(path, { overwrite = true }))
@@ -440,11 +487,11 @@ return extend("lan", {
       return s.extend("lan", { s.encrypted {}, s.stable { interval = s.env "APPLY_SPEC" .. "s" },
         s.gms { join_timeout = "300ms" }, s.udp { ip_ttl = s.env "APPLY_SPEC" } })
     end, { udp = { bind_addr = "127.0.0.9" } })
-    assert(g.ann.stack:save(dir .. "/saved.lua"))
+    assert.equal("stable.interval is left out: it comes from the environment\n"
+      .. "udp.bind_addr is left out: it is a join option",
+      tostring(select(2, assert(g.ann.stack:save(dir .. "/saved.lua")))))
     assert.equal([[
 -- Saved from a running member.
--- stable.interval is left out: it is each member's own.
--- udp.bind_addr is left out: it is each member's own.
 return extend("lan", {
   before("udp", encrypt { key_file = env("NEAP_KEY_FILE", "") }),
   gms { join_timeout = "300ms" },
@@ -453,12 +500,34 @@ return extend("lan", {
 ]], fs.read_file(dir .. "/saved.lua"))
   end)
 
+  it("leaves out injected faults, and says so", function()
+    local g = alone "teaching"
+    g.ann.discard.up = 0.5
+    assert(g.ann.stack:insert({ "drop", when = "from=bob" }, { above = "udp" }))
+    assert.equal("debugging", g.ann.stack:show().drop.when.origin)
+    local _, notes = assert(g.ann.stack:save(dir .. "/saved.lua"))
+    assert.matches("^the layer drop is left out: .*\ndiscard.up is left out", tostring(notes))
+    assert.matches('extend("teaching", {\n})', fs.read_file(dir .. "/saved.lua"), 1, true)
+  end)
+
+  it("keeps the edits of a file that await a restart", function()
+    local path = write("old.lua", "lan", "")
+    local g = alone(path)
+    write("old.lua", "lan", 'encrypted {}, rsvp { timeout = "3s" }')
+    g.ann.stable.interval = "5s"
+    assert_refused("edited since it was loaded", g.ann.stack:save(path, { overwrite = true }))
+    local _, notes = assert(g.ann.stack:save(dir .. "/new.lua"))
+    assert.matches("old.lua has been edited", notes[1])
+    assert.matches('{\n  stable { interval = "5s" },\n})', fs.read_file(dir .. "/new.lua"), 1, true)
+    assert_refused("edited", g.ann.stack:save(write("new.lua", "lan", ""), { overwrite = true }))
+  end)
+
   local SECRET = 'before("udp", discard { from = env "APPLY_SPEC" })'
 
-  it("writes no value from env after the original was edited, broken or deleted", function()
+  it("writes no value from env after the original was broken or deleted", function()
     ffi.C.setenv("APPLY_SPEC", "secret", 1)
     local g = alone(write("old.lua", "lan", SECRET))
-    for _, body in ipairs { "", "broken", false } do
+    for _, body in ipairs { "broken", false } do
       if body then write("old.lua", "lan", body) else os.remove(dir .. "/old.lua") end
       assert.matches('from = env("APPLY_SPEC")', save(g, "new.lua", { overwrite = true }), 1, true)
     end
@@ -477,17 +546,21 @@ return extend("lan", {
     assert.matches('return stack "minimal" {', save(alone(group.MINIMAL), "saved.lua"), 1, true)
   end)
 
+  neap.layer "spare" { doc = "Does nothing.",
+    attrs = { neap.param { "level", unit = "", default = 4, live = "now", doc = "Unused." } } }
+
   -- Tries a random change. Many are invalid, and are refused.
   local function change_randomly(g, random)
     local stack, layers = g.ann.stack, g.ann.stack:layers()
     local name, kind = layers[random(#layers)], random(8)
     local options = random(3) == 1 and { all = true } or {}
-    local layer = ({ "discard", "delay", "dupl", "sequencer" })[random(4)]
+    local layer = ({ "spare", "spare", "barrier", "sequencer" })[random(4)]
     layer = { layer, as = random(2) == 1 and "extra" .. random(3) or nil }
     if kind == 1 then return stack:insert(layer, { above = name, all = options.all }) end
     if kind == 2 then return stack:remove(name, options) end
     if kind == 3 then return stack:replace(name, layer, options) end
     if kind == 4 then return stack:undo() end
+    if introspect.layer(g.ann, name).class.traits == C.NEAP_INJECTS_FAULTS then return end
     local parameters = config.parameters(introspect.layer(g.ann, name).class)
     local parameter = parameters[random(#parameters)]
     local value, choices = stack[name][parameter.name], {}

@@ -69,7 +69,7 @@ describe("an attribute", function()
     end)
     fails("stable has no parameter '5'", function() m.ann.stack.stable[5] = 5 end)
     fails("stable has no parameter '1'", function() m.ann.stack:set { stable = { "5s" } } end)
-    fails("cannot assign to a layer", function() m.ann.stack.stable = {} end)
+    fails("write ann.stable.NAME = VALUE", function() m.ann.stack.stable = "5s" end)
   end)
 
   it("is also accessible directly on the channel", function()
@@ -96,7 +96,7 @@ describe("stack:set", function()
   it("rejects unknown layers, unknown options and malformed arguments", function()
     fails("the stack has no layer called 'stabel' (did you mean 'stable'?)", m.ann.stack.set,
       m.ann.stack, { stabel = {} })
-    fails("expected a table of parameters", m.ann.stack.set, m.ann.stack, { stable = "5s" })
+    fails("'stable' is a string", m.ann.stack.set, m.ann.stack, { stable = "5s" })
     for _, values in ipairs { "x", { { "stable" } }, { ["stable.interval"] = "5s" } } do
       fails("set: expected parameters by layer", m.ann.stack.set, m.ann.stack, values)
     end
@@ -219,7 +219,6 @@ describe("stack:set", function()
 
   it("with wait = false returns a handle, like a send", function()
     local options, result = { all = true, wait = false }, nil
-    assert.is_true(m.ann.stack:set({}, options):wait())
     local handle = m.ann.stack:set({ stable = { interval = "5s" } }, options)
     fails("wait may yield", handle.wait, handle)
     assert.equal("20s", tostring(m.bob.stable.interval))

@@ -274,7 +274,7 @@ describe("neap repl --live #real", function()
     t:type "neap.spawn(function() neap.sleep '10ms' ann:send 'a trap' heard = true end)\r"
     t:expect "looping\n"
     t:type "\3"
-    t:expect "neap: interrupted"
+    t:expect "interrupted"
     t:type "tostring(heard) .. '!'\r"
     t:expect "true!\n"
     t:expect "neap> "

@@ -7,7 +7,7 @@ local neap = require "neap"
 describe("an observer of a world", function()
   it("is told of each stage of a channel's life, until it is removed", function()
     local sim, calls, observer = neap.sim {}, {}, {}
-    for _, event in ipairs { "open", "view", "send", "deliver", "assign", "close" } do
+    for _, event in ipairs { "open", "view", "send", "deliver", "close" } do
       observer["on_" .. event] = function(_, channel)
         calls[#calls + 1] = event .. " " .. channel.name
       end
@@ -18,13 +18,11 @@ describe("an observer of a world", function()
     sim:run "3s"
     ann:send "x"
     sim:run "1s"
-    ann.stable.interval = "5s"
     ann:close()
     sim:run "1s"
     sim.world:remove_observer(observer)
     sim:join("g", { stack = "lan", name = "bob" })
-    assert.same({ "open ann", "view ann", "send ann", "deliver ann", "assign ann", "close ann" },
-      calls)
+    assert.same({ "open ann", "view ann", "send ann", "deliver ann", "close ann" }, calls)
     assert.same({ on_open = { sim_observer } }, sim.world.observers)
     sim:close()
   end)

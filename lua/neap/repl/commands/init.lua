@@ -64,7 +64,7 @@ local FIRST_STEPS = {
     { "send", "ann:send \"hello\"", "multicast a message" },
     { "run", "run \"30ms\"", "advance simulated time", simulated = true },
     { "stack", "stack(ann)", "list the layers; ann.nakack shows one" },
-    { "set", "ann.stable.interval = \"5s\"", "change a parameter" },
+    { "set", "stable.interval = \"5s\"", "change the group; bob.stable... one member" },
     { "drop", "drop { to = \"bob\" }", "lose messages, until clear()" },
     { "ladder", "ladder()", "draw recent packets" },
     { "why", "why()", "show what is stuck, and the cause" },
@@ -126,7 +126,8 @@ end
 local function find_usage(entries, name)
   local found = {}
   for _, entry in ipairs(entries) do
-    if entry[1] == name or entry[2]:match "^[%w_.]+" == name then found[#found + 1] = entry end
+    local subcommand = entry[2]:match("^" .. entry[1] .. "%.[%w_]+")
+    if entry[1] == name or subcommand == name then found[#found + 1] = entry end
   end
   return found
 end

@@ -3,7 +3,6 @@
 local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
-local keys = require "neap.base.keys"
 local readonly = require "neap.repl.readonly"
 
 local inspect = { title = "Inspect" }
@@ -35,8 +34,13 @@ end
 local function stack(member)
   local names, rows = member.stack:layers(), {}
   for index, name in ipairs(names) do
-    local values, changed = config.of_layer(attribute.layer(member, name)).values, {}
-    for i, key in ipairs(keys.sorted(values)) do changed[i] = key .. "=" .. values[key] end
+    local layer, changed = attribute.layer(member, name), {}
+    local running = config.of_layer(layer)
+    for _, parameter in ipairs(config.parameters(layer.class)) do
+      local text = config.value(running, parameter).text
+      if text ~= parameter.default then table.insert(changed, parameter.name .. "=" .. text) end
+    end
+    table.sort(changed)
     rows[index] = { name, table.concat(changed, " ") }
   end
   local text = names[1] and format.columns(rows, 80):gsub(" +%f[\n%z]", "") or "no layers"

@@ -1,6 +1,8 @@
--- REPL commands that reconfigure running members: set, apply, save, undo, journal and reload.
+-- REPL commands that reconfigure running members: set, show, apply, save, undo, journal and reload.
 
 local Options = require "neap.base.options"
+local changes = require "neap.repl.changes"
+local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
@@ -14,11 +16,11 @@ reconfig.usage = {
   { "get_state", "ann:get_state()", "fetch the application state from another member; needs "
     .. "state transfer, as in `neap repl state`",
     example = "ann.stack:layers() -- If this lists state_transfer, try ann:get_state()" },
-  { "set", "ann.stable.interval = \"5s\"", "change a parameter of one member" },
-  { "set", "ann.stack:set { ... }", "change several parameters atomically",
-    example = "ann.stack:set { stable = { interval = \"5s\" }, fd_all = { timeout = \"20s\" } }" },
-  { "set", "set { stable = { interval = \"5s\" } }", "change parameters on all members; a second "
-    .. "argument such as { members = { \"bob\" } } selects some" },
+  { "set", "stable.interval = \"5s\"", "change a parameter of the group" },
+  { "set", "bob.stable.interval = \"5s\"", "change a parameter of one member" },
+  { "set", "set { stable { interval = \"5s\" } }", "change several parameters atomically; a second "
+    .. "argument such as { members = { bob } } selects members" },
+  { "show", "show(bob)", "list a member's settings and where they come from", readonly = true },
   { "insert", "ann.stack:insert(discard { up = 0.1 }, { above = \"udp\" })",
     "add a layer to one member; with all = true, to all members" },
   { "remove", "ann.stack:remove \"discard\"", "remove a layer",
@@ -43,24 +45,18 @@ local function last_changed(session)
     local member = session.members[name]
     for _, entry in ipairs(not introspect.is_closed(member) and member.stack:journal() or {}) do
       if entry.mine and not entry.undo and not entry.undone and
-        (not latest or entry.time >= latest) then
-        found, latest = member, entry.time
+        (not latest or entry.order > latest) then
+        found, latest = member, entry.order
       end
     end
   end
   return found
 end
 
--- Reduces the results of a successful change to its journal entry, or its handle.
-local function outcome(ok, entry, detail)
-  if not ok then return nil, entry, detail end
-  return entry or ok == true and "no changes" or ok
-end
-
 local function undo(session, member)
   member = member and session.member(member) or last_changed(session)
   if not member then return nil, "refused", "there is no configuration change to undo" end
-  return outcome(member.stack:undo())
+  return changes.undo(session, member)
 end
 
 -- Returns a copy of a command's options in which all members are the default.
@@ -86,20 +82,28 @@ end
 
 --- Defines the REPL commands of this file by calling `define(name, f)` for each.
 function reconfig.register(session, define)
-  define("set", function(changes, options)
-    return outcome(session.member().stack:set(changes, for_all("set", options)))
+  define("set", function(values, options)
+    if type(values) ~= "table" or introspect.is_channel(values) then
+      errors.raise("set: write set { stable { interval = \"5s\" } } or stable.interval = \"5s\", "
+        .. "or bob.stable.interval = \"5s\" for one member")
+    end
+    return changes.make(session, session.member(), "set", values, for_all("set", options))
+  end)
+  define("show", function(member)
+    return remote.on(session, member or session.member(), "stack.show")
   end)
   define("apply", function(member, source, options)
     if source == nil or type(source) == "table" and not source.layers then
       member, source, options = nil, member, source
     end
-    return outcome(session.member(member).stack:apply(source, for_all("apply", options)))
+    if member and not options then options = { all = false } end
+    return changes.make(session, session.member(member), "apply", source, for_all("apply", options))
   end)
   define("save", function(member, path, options)
     if type(path) ~= "string" then member, path, options = nil, member, path end
-    local ok, code, detail = session.member(member).stack:save(path, options)
-    if not ok then return nil, code, detail end
-    return "wrote " .. path
+    local ok, notes, detail = session.member(member).stack:save(path, options)
+    if not ok then return nil, notes, detail end
+    return table.concat({ "wrote " .. path, unpack(notes or {}) }, "\n")
   end)
   define("undo", function(member) return undo(session, member) end)
   define("journal", function(member)

@@ -121,6 +121,7 @@ local function gather(session, names, f, timeout)
   local limit = tonumber(quantity.ns(timeout)) * 2
   if remotes[1] and world.driving then -- The application is already running the event loop.
     world:check_can_wait "a remote query"
+    session.enter_foreground()
     world:wait(done, limit)
   elseif remotes[1] then
     session.drive(function()
@@ -226,6 +227,16 @@ local function open_names(session)
     if not channel or not introspect.is_closed(channel) then names[#names + 1] = name end
   end
   return names
+end
+
+--- Evaluates `f` for each open member, local or remote. May yield.
+---@return table[] results each with `name`, `ok`, `value`, and `text` for the value or the error
+function remote.each(session, f)
+  local results = gather(session, open_names(session), f, TIMEOUT)
+  for _, result in ipairs(results) do
+    result.text = result.ok and show.value(result.value) or "(" .. first_line(result.value) .. ")"
+  end
+  return results
 end
 
 -- Appends a row to the output of diff() for each distinct value of the property `key`. The row

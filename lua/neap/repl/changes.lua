@@ -1,0 +1,162 @@
+-- Makes the changes of settings that are typed at the REPL, and says where they are in force.
+--
+-- The prompt returns when a change has completed. A live REPL waits for that, and a simulated one
+-- advances time. A stack without the settings layer cannot change a whole group, but a simulation
+-- has all members at hand, and changes one after the other.
+
+local World = require "neap.runtime.world"
+local errors = require "neap.base.errors"
+local format = require "neap.base.format"
+local introspect = require "neap.runtime.introspect"
+local keys = require "neap.base.keys"
+local reconfig = require "neap.channel.reconfig"
+local why = require "neap.why"
+
+local changes = {}
+
+-- Longer than the default timeouts of a change, whose results name the missing members.
+local MAX_ADVANCE = "30s"
+local MAX_ATTEMPTS = 3 -- Of a change that new views interrupt. The value is a guess.
+
+local function await(session, channel, is_done)
+  local sim = session.sim
+  if not sim then return session.enter_foreground() end
+  if is_done() or coroutine.running() ~= session.active_chunk then return end
+  session.drive(function()
+    -- A REPL inside the simulation cannot advance it, and a breakpoint must hold.
+    if World.current() == session.world or sim:stopped() then return end
+    local _, code, hit = sim:run_until(is_done, MAX_ADVANCE)
+    if code ~= "stopped" then hit = select(3, sim:run(0)) end -- Completes the present instant.
+    if hit then session.print(tostring(hit)) end
+  end)
+  if not is_done() then session.print(tostring(why.settings(channel))) end
+end
+
+-- Lists the open channels of a session that are in the group of `member`.
+local function local_members(session, member)
+  local members = {}
+  for _, name in ipairs(session.names()) do
+    local other = session.members[name]
+    if other:is_open() and other.group == member.group then table.insert(members, other) end
+  end
+  return members
+end
+
+-- Says at which members a change that `member` has made is in force.
+local function describe_reach(session, member, entry)
+  if not entry.all then return "in force at " .. member.name end
+  local named, outside = {}, {}
+  for _, line in ipairs(entry) do
+    if line.member then named[line.member] = true end
+  end
+  if next(named) then return "in force at " .. format.names(keys.sorted(named)) end
+  local members = keys.sorted(keys.set(introspect.newest_view(member).members))
+  for _, other in ipairs(local_members(session, member)) do
+    if not keys.set(members)[other.name] then table.insert(outside, other.name) end
+  end
+  return "in force at " .. format.names(members) .. (outside[1]
+    and ("; not at %s, outside the view of %s"):format(format.names(outside), member.name) or "")
+end
+
+-- Converts the results of a method such as stack:set to those of a REPL command: the journal entry,
+-- the handle or "no changes"; or else nil, a code and a detail.
+local function outcome(session, member, ok, entry, detail)
+  local is_group_wide = ok and entry and entry.all
+  for _, other in ipairs(is_group_wide and local_members(session, member) or {}) do
+    local is_switched, code, missing = reconfig.await_mode_switch(other, entry)
+    if code == "timeout" then return outcome(session, other, is_switched, code, missing) end
+  end
+  if not ok and entry == "timeout" and type(detail) == "table" then
+    detail = (detail.committed and "the change is made, but still waits for %s; see why()"
+      or "nothing was changed: no answer from %s; see why()"):format(format.names(detail.missing))
+  end
+  if not ok then return nil, entry, detail end
+  if not entry then return ok == true and "no changes" or ok end
+  return rawset(entry, "remark", describe_reach(session, member, entry))
+end
+
+-- Calls a stack method at each of `members`, or at none. The next undo() reverts all.
+local function change_each(session, members, method, argument)
+  local changed, names, first = {}, {}, nil
+  for index, member in ipairs(members) do
+    local is_valid, ok, entry, detail = pcall(member.stack[method], member.stack, argument)
+    if not (is_valid and ok) then
+      if entry == "timeout" then table.insert(changed, { member = member }) end
+      for _, done in ipairs(changed) do done.member.stack:undo() end
+      if not is_valid then error(ok, 0) end
+      return nil, entry, ("%s: %s"):format(member.name, tostring(detail))
+    end
+    if entry then table.insert(changed, { member = member, set = entry.set }) end
+    names[index], first = member.name, first or entry
+  end
+  session.joint_changes = session.joint_changes or {}
+  for _, done in ipairs(changed) do
+    session.joint_changes[done.member.name .. " " .. done.set] = changed
+  end
+  return first and rawset(first, "remark", "in force at " .. format.names(names)) or "no changes"
+end
+
+--- Calls stack:set or stack:apply. Returns what to print, or nil, a code and a detail.
+---@param session ReplSession
+---@param member neap.Channel
+---@param method "set"|"apply"
+---@param argument any
+---@param options table
+function changes.make(session, member, method, argument, options)
+  local is_direct = session.sim and introspect.has_stack(member)
+    and not introspect.layer(member, "settings") and not (options.timeout or options.wait == false)
+  if is_direct and reconfig.check_options(method, options).all then
+    local members = options.members and {} or local_members(session, member)
+    for index, name in ipairs(options.members or {}) do members[index] = session.member(name) end
+    return change_each(session, members, method, argument)
+  end
+  local ok, result, detail
+  for _ = 1, MAX_ATTEMPTS do
+    ok, result, detail = member.stack[method](member.stack, argument, options)
+    if result ~= "reset" then break end
+  end
+  return outcome(session, member, ok, result, detail)
+end
+
+--- Reverts the latest change of `member`, also at the members at which changes.make repeated it.
+---@param session ReplSession
+---@param member neap.Channel
+function changes.undo(session, member)
+  local latest = reconfig.undoable(member)
+  local joint = latest and (session.joint_changes or {})[member.name .. " " .. latest.set]
+  if not joint then return outcome(session, member, member.stack:undo()) end
+  local names, first = {}, nil
+  for _, done in ipairs(joint) do
+    local entry = done.member:is_open() and reconfig.undoable(done.member)
+    if entry and entry.set == done.set then
+      local ok, result, detail = done.member.stack:undo()
+      if not ok then return nil, result, ("%s: %s"):format(done.member.name, tostring(detail)) end
+      names[#names + 1], first = done.member.name, first or result
+    end
+  end
+  return rawset(first, "remark", "in force at " .. format.names(names))
+end
+
+--- Makes the change for an assignment, and prints its outcome. Raises an error on failure.
+---@param session ReplSession
+---@param member neap.Channel
+---@param values table as for stack:set
+---@param options table as for stack:set
+function changes.assign(session, member, values, options)
+  local entry, code, detail = changes.make(session, member, "set", values, options)
+  if not entry then errors.raise("%s", tostring(detail or code)) end
+  session.print(tostring(entry))
+end
+
+--- Makes the changes in the coroutine `co`, which runs an input of `session`, behave as above.
+---@param session ReplSession
+---@param co thread
+function changes.attach(session, co)
+  session.console = session.console or {
+    await = function(channel, is_done) await(session, channel, is_done) end,
+    assign = function(channel, values) changes.assign(session, channel, values, {}) end,
+  }
+  reconfig.consoles[co] = session.console
+end
+
+return changes
