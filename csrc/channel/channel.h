@@ -128,7 +128,7 @@ struct neap_channel {
   /* Distinguishes the metrics of open channels that have the same world, cluster and name. It is
    * the lowest number that was free when the channel opened, and thus normally 0. */
   uint32_t instance;
-  struct neap_journal journal; /* Parameter changes; local ones are reapplied after a rejoin. */
+  struct neap_journal journal; /* The latest changes of parameters and layers. */
   struct neap_history history;
   struct neap_origins origins; /* Where the values of the parameters come from. */
   struct neap_layouts layouts; /* The layers agreed with the group. */

@@ -151,6 +151,7 @@ static int format_change(struct neap_text *text, const struct neap_change *chang
   const struct neap_assignment *a = &change->assignment;
   char value[MAX_VALUE_TEXT + 1] = "";
   neap_text_add(text, "%s.%s", change->layer->name, change->attr->name);
+  if (change->member && strpbrk(change->member, "=\t\n")) return NEAP_CONFIG;
   if (change->member) neap_text_add(text, "@%s", change->member);
   if (a->origin && a->origin != NEAP_ORIGIN_INITIAL)
     neap_attr_text(change->attr, &a->value, value, sizeof value);
@@ -214,6 +215,10 @@ int64_t neap_channel_set_group(struct neap_channel *channel, const struct neap_s
   if (!code && edits->count) code = format_edits(stack, edits, &text, reason, size);
   if (code < 0) return code;
   for (unsigned i = 0; i < set->count && !code; i++) code = format_change(&text, &set->changes[i]);
+  if (code == NEAP_CONFIG) {
+    snprintf(reason, size, "a member whose name has '=', a tab or a newline must change itself");
+    return NEAP_REFUSED;
+  }
   if (code < 0) {
     if (code == NEAP_TOO_BIG)
       snprintf(reason, size,

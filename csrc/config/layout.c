@@ -520,6 +520,28 @@ static int plan_migration(struct neap_stack *stack, const struct neap_layout *la
   return compare_shared(m, reason);
 }
 
+/* Fills `set` with changes that remove the group assignments of the layers that stay. Returns their
+ * array, which the caller frees. */
+static struct neap_change *plan_reset(
+  const struct neap_stack *stack, const struct migration *m, struct neap_set *set)
+{
+  const struct neap_assignment none = {.scope = NEAP_SCOPE_GROUP};
+  struct neap_change *changes = NULL;
+  for (uint32_t i = 0; i < stack->count; i++) {
+    struct neap_layer *layer = stack->layers[i];
+    if (is_affected(m, layer->name)) continue;
+    for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
+      if (!neap_assignment_get(layer, attr, NEAP_SCOPE_GROUP).origin) continue;
+      changes = realloc(changes, (set->count + 1) * sizeof *changes);
+      NEAP_ASSERT(changes);
+      changes[set->count++] =
+        (struct neap_change){layer, attr, none, neap_assignment_resolve(layer, attr, &none).value};
+    }
+  }
+  set->changes = changes;
+  return changes;
+}
+
 static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
   const struct neap_set *changes, bool apply, struct neap_text *reason)
 {
@@ -540,8 +562,17 @@ static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
     /* The layout takes precedence over a vote for parameters, which may refer to old layers. */
     const struct neap_set *prepared = stack->prepared;
     stack->prepared = NULL;
+    /* The layers that win a merge need not suit the losing part's group settings. Those go first,
+     * and the settings layer then applies the winner's. */
+    struct neap_set reset = {.by = set.by, .epoch = layout->epoch};
+    struct neap_change *removals = NULL;
+    if (!changes && neap_stack_edit_check(stack, &set, text, sizeof text) < 0) {
+      removals = plan_reset(stack, m, &reset);
+      if (removals) set.changes = &reset;
+    }
     code =
       (apply ? neap_stack_edit_apply : neap_stack_edit_prepare)(stack, &set, text, sizeof text);
+    free(removals);
     if (!apply) stack->prepared = prepared;
     if (code < 0) neap_text_add(reason, "%s", text);
   }

@@ -49,8 +49,8 @@ struct neap_layouts {
 /* Orders two layouts by epoch and creator. The result is positive if `a` is newer. */
 int neap_layout_compare(const struct neap_layout *a, const struct neap_layout *b);
 
-/* Returns the creator of a layout or of settings that the merge to `view` has given a new epoch. It
- * is derived from the view's id, so all members get the same result, and no other version has it. */
+/* Returns the creator of a layout or of settings to which the merge to `view` gives a new epoch.
+ * All members derive the same one from the view's id, and no other version has it. */
 struct neap_addr neap_layout_merge_id(const struct neap_view *view);
 
 /* Returns true if a committed layout has not been applied yet. */

@@ -198,7 +198,6 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 void neap_stack_restore_settings(struct neap_stack *stack)
 {
   struct neap_origins *origins = stack->owner->origins;
-  neap_origins_clear(origins, NULL, NEAP_SCOPE_GROUP);
   if (!origins->overrides) return;
   char by[NEAP_NAME_MAX + sizeof " (restored)"], reason[NEAP_EVENT_TEXT];
   snprintf(by, sizeof by, "%s (restored)", stack->owner->name);
@@ -209,12 +208,17 @@ void neap_stack_restore_settings(struct neap_stack *stack)
     for (const struct neap_attr *attr = layer->class->attrs; attr && attr->kind; attr++) {
       struct neap_assignment local = neap_assignment_get(layer, attr, NEAP_SCOPE_LOCAL);
       if (!local.origin) continue;
+      if (neap_assignment_resolve(layer, attr, NULL).scope != NEAP_SCOPE_LOCAL) {
+        neap_assignment_put(layer, attr, &(struct neap_assignment){.scope = NEAP_SCOPE_LOCAL});
+        continue;
+      }
       changes = realloc(changes, (set.count + 1) * sizeof *changes);
       NEAP_ASSERT(changes);
       changes[set.count++] = (struct neap_change){layer, attr, local, local.value};
     }
   }
   set.changes = changes;
+  neap_origins_clear(origins, NULL, NEAP_SCOPE_GROUP);
   if (set.count && neap_stack_set(stack, &set, reason, sizeof reason) < 0) {
     neap_origins_clear(origins, NULL, NEAP_SCOPE_LOCAL);
     neap_warn(

@@ -66,8 +66,8 @@ int neap_stack_set(struct neap_stack *stack, const struct neap_set *set, char *r
 /* Applies a `set` that has been validated, and adds it to the journal's current change set. */
 void neap_stack_store_set(struct neap_stack *stack, const struct neap_set *set);
 
-/* After a rejoin, applies the local assignments to the new stack, and forgets those of the group,
- * which will send its settings again. Warns the application if the new stack refuses them. */
+/* After a rejoin, applies the local assignments that were in force to the new stack, and forgets
+ * the others. The group sends its settings again. Warns if the new stack refuses the values. */
 void neap_stack_restore_settings(struct neap_stack *stack);
 
 /* ---- Journal ---- */
@@ -113,7 +113,7 @@ struct neap_journal {
  * layers at the flush, in either order; the later of these parts continues the set of the first. */
 void neap_journal_start_set(struct neap_journal *journal, uint64_t epoch, bool is_edit);
 
-/* Appends a copy of `entry`, including its strings, of which NULL becomes "". Takes ownership of its edits. */
+/* Appends a copy of `entry` and its strings; NULL becomes "". Takes ownership of its edits. */
 void neap_journal_add(struct neap_journal *journal, const struct neap_journal_entry *entry);
 
 /* Returns the `n`th parameter change ever recorded, counting from 0. Returns NULL if that entry was

@@ -275,8 +275,8 @@ static void check_result(struct plan *plan)
   const struct neap_set *changes = plan->set->changes;
   if (changes && neap_stack_validate_changes(plan->stack, changes, &plan->reason)) plan->problems++;
   if (!plan->problems) plan->problems += neap_layers_check(layers, count, changes, &plan->reason);
-  /* The group's layers can reach a member before its parameters do. */
-  if (!plan->problems && changes && plan->set->is_group_wide)
+  /* The group's layers can reach a member before the parameters that it votes on. */
+  if (!plan->problems && changes && !changes->epoch && plan->set->is_group_wide)
     plan->problems += neap_layers_check(layers, count, NULL, &plan->reason);
 }
 

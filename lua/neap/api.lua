@@ -272,6 +272,6 @@ neap.layer, neap.guarantee = layer.define, guarantees.define
 neap.param, neap.gauge, neap.counter = layer.param, layer.gauge, layer.counter
 
 public.module(neap.metrics, "neap.metrics", "pass options to neap.metrics.serve")
-public.module(neap, "neap")
+public.module(neap, "neap", "to change a parameter, write channel.LAYER.NAME = VALUE")
 
 return neap

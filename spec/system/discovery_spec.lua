@@ -8,9 +8,10 @@ local netns = require "support.netns"
 local TIMEOUT = 40 -- seconds
 local MEMBER = "spec/support/fixtures/discovery_member.lua"
 
-local STACK = [[return extend("lan", {
+local STACK = [[local base = extend("lan", { udp { multicast = false, bind_port = 7800 } })
+return extend(base, {
   replace("ping", %s),
-  udp { multicast = false, bind_port = 7800, %s },
+  udp { %s },
   gms { join_timeout = "500ms" },
   merge { min_interval = "200ms", max_interval = "1s" },
 })]]

@@ -22,9 +22,11 @@ end
 -- Runs the command on the host ann. Returns its output with single spaces, and its exit status.
 -- With the JIT off, the output is the same on every LuaJIT.
 function Host:doctor(arguments, prefix)
+  arguments = arguments or ""
+  if not arguments:find "%-%-listen" then arguments = "--listen 100ms " .. arguments end
   local text, code = build.run(("NEAP_LUAJIT=-joff NEAP_INTERFACE=eth0 timeout %d nsenter --net=%s "
-    .. "%s %s doctor --listen 100ms %s"):format(TIMEOUT, self.net:path "ann", prefix or "",
-    build.neap, arguments or ""))
+    .. "%s %s doctor %s"):format(TIMEOUT, self.net:path "ann", prefix or "",
+    build.neap, arguments))
   return text:gsub("\n +", " "):gsub("  +", " "), code
 end
 

@@ -20,7 +20,7 @@ NEAP_HEADER_ACCESSORS(neap_flush_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_flush_control_hdr, 1);
 NEAP_HEADER_ACCESSORS(neap_flush_version_hdr, 2);
 
-/* Limits on the annotations of one member. A guess; the built-in layers use two short ones. */
+/* Limits on the annotations of one member. A guess; the built-in layers use three. */
 enum { FLUSH_MAX_ANNOTATIONS = 16, FLUSH_MAX_ANNOTATION_BYTES = 64 << 10 };
 
 /* Multicasts per FETCH. Forwarding bypasses flow control, so it needs a limit. A guess. */

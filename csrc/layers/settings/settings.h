@@ -71,7 +71,7 @@ struct request {
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
   uint64_t below_epoch; /* As in the settings_request event. */
-  /* The requested settings, as NUL-terminated text with one "layer.parameter=value" per line. */
+  /* The requested settings, as NUL-terminated text in the format that table.c describes. */
   char text[];
 };
 

@@ -151,7 +151,8 @@ static bool next_own(
   return false;
 }
 
-/* True if every line of `text` ends in a newline, and has a name of the form layer.parameter and a known origin. */
+/* True if every line of `text` ends in a newline, and has a name of the form layer.parameter and a
+ * known origin. */
 bool settings_is_valid(const char *text)
 {
   struct entry entry;
@@ -182,7 +183,7 @@ uint32_t settings_count(const char *text)
   return count;
 }
 
-/* Appends a record with `name`, `value`, `origin` and `epoch` to `result` for each setting in `text`. */
+/* Appends a record to `result` for each setting in `text`. */
 void settings_describe(const char *text, struct neap_result *result)
 {
   struct entry entry;
@@ -208,7 +209,8 @@ int settings_compare(const struct table *a, const struct table *b)
 }
 
 /* Applies the name=value lines of `change` to the settings in `table`, and writes the resulting
- * text and length to `into`, whose other fields must be set. Returns false if the result does not fit. */
+ * text and length to `into`, whose other fields must be set.
+ * Returns false if the result does not fit. */
 bool settings_merge(const struct table *table, const char *change, struct table *into)
 {
   struct neap_text text = neap_text_of(into->text, sizeof into->text);

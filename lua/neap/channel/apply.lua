@@ -7,13 +7,11 @@
 -- change. The coordinator rejects it if another group-wide change came first, because the result
 -- would match neither; the comparison is then repeated.
 
-local C = require "neap.base.cdef"
 local PRIVATE = require "neap.runtime.private"
 local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local format = require "neap.base.format"
-local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local layer_edit = require "neap.channel.layer_edit"
@@ -21,106 +19,15 @@ local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local rpc = require "neap.channel.rpc"
-local stacks = require "neap.stack"
+local sources = require "neap.channel.sources"
 
 local apply = {}
 
 local DEFAULT_TIMEOUT = "5s" -- For the members' configurations; that of a phase of the change.
 local MAX_ATTEMPTS = 5 -- Of an apply that other changes overtake. The value is a guess.
-local MAX_LOADED = 16 -- Files that a member remembers for stack:save. The value is a guess.
 local RESTART = "needs a restart"
 
--- ---- Configurations -----------------------------------------------------------------------------
-
---- Returns the stacks that a member has joined with, applied or saved over, without the join option
---- `with`. The first is the one of the join, as it was last loaded.
----@param channel neap.Channel
----@return neap.StackDescription[] descriptions
-function apply.loaded(channel)
-  local private = channel[PRIVATE]
-  if not private.loaded then
-    local joined = private.description.is_override and private.description.base
-      or private.description
-    private.loaded, private.inputs = { joined.unchecked or joined }, keys.copy(joined.inputs)
-  end
-  return private.loaded
-end
-
---- Adds a description to apply.loaded, in place of an older version of the same file.
----@param channel neap.Channel
----@param description neap.StackDescription
-function apply.remember(channel, description)
-  local loaded = apply.loaded(channel)
-  for key, input in keys.each(description.inputs) do -- any order: copies
-    channel[PRIVATE].inputs[key] = input
-  end
-  if not description.path then return end
-  for index, old in ipairs(loaded) do
-    if old.path == description.path then
-      loaded[index] = description
-      return
-    end
-  end
-  table.insert(loaded, description)
-  if #loaded > MAX_LOADED then table.remove(loaded, 2) end
-end
-
---- Describes a member for a comparison with a stack file.
----@param channel neap.Channel
----@param variables? string[] the inputs of that file
----@return table member `layers` (a configuration), `with` (the join option), `incarnation` and
----  `inputs`. Of a variable that no stack has read here, it only reveals that it is unset.
-function apply.report(channel, variables)
-  apply.loaded(channel)
-  local private, with = channel[PRIVATE], {}
-  local inputs = keys.copy(private.inputs)
-  for _, name in ipairs(type(variables) == "table" and variables or {}) do
-    if inputs[name] == nil and type(name) == "string" and not name:find "%(" then
-      local value = os.getenv(name)
-      if not value or private.world.is_sim then inputs[name] = value or false end
-    end
-  end
-  for _, layer in ipairs(config.of_description(private.description)) do
-    for name, value in keys.each(layer.values) do -- any order: copies
-      if value.origin == "join option" then
-        with[layer.name] = with[layer.name] or {}
-        with[layer.name][name] = value
-      end
-    end
-  end
-  return { layers = config.of_channel(channel), with = with, inputs = inputs,
-    incarnation = tonumber(private.pointer.origins.incarnation) }
-end
-
-local function is_map_of(is_valid, map)
-  if type(map) ~= "table" then return false end
-  for _, value in keys.each(map) do -- any order: all must pass
-    if not is_valid(value) then return false end
-  end
-  return true
-end
-
-local function is_assignment(value)
-  return type(value) == "table" and type(value.text) == "string" and type(value.origin) == "string"
-    and type(value.source or "") == "string" and (not value.initial or is_assignment(value.initial))
-end
-
-local function is_values(values) return is_map_of(is_assignment, values) end
-
-local function is_layer(layer)
-  return type(layer) == "table" and type(layer.name) == "string" and not layer.name:find "[^%w_]"
-    and type(layer.class) == "string" and is_values(layer.values)
-end
-
-local function is_input(input) return input == false or type(input) == "string" end
-
--- Tests whether another member's reply has the form of a result of apply.report.
-local function is_report(reply)
-  return type(reply) == "table" and is_map_of(is_layer, reply.layers) and #reply.layers > 0
-    and #reply.layers <= C.NEAP_LAYERS_MAX and #reply.layers == #keys.sorted(reply.layers)
-    and is_map_of(is_values, reply.with) and is_map_of(is_input, reply.inputs)
-    and type(reply.incarnation) == "number"
-end
+-- ---- The members --------------------------------------------------------------------------------
 
 -- Returns the reports of the members that `options` selects, each with its member's `name`.
 -- Yields unless that is only this member. On failure, returns nil, a code and a detail.
@@ -141,8 +48,8 @@ local function survey(channel, variables, options)
   local members, missing = {}, {}
   for _, name in ipairs(remaining) do
     local _, report, failure, reason = unpack(replies[name] or {}, 1, 4)
-    if name == channel.name then report = apply.report(channel) end
-    if is_report(report) then
+    if name == channel.name then report = sources.report(channel) end
+    if sources.is_report(report) then
       report.name = name
       table.insert(members, report)
     elseif failure == "timeout" then
@@ -156,37 +63,13 @@ local function survey(channel, variables, options)
   return members
 end
 
---- Evaluates and validates a stack as a member would if it restarted. Raises an error if the stack
---- is invalid there.
----@param member table from apply.report
----@param source string|function|neap.StackDescription
----@return table[] configuration
----@return neap.StackDescription description without the member's join options
-function apply.evaluate(member, source)
-  local description = host.substitute(function(key) return member.inputs[key] end, stacks.describe,
-    source)
-  local layers, with = config.of_description(description), {}
-  for _, layer in ipairs(layers) do
-    layer.in_file = { values = keys.copy(layer.values) }
-    for name, value in keys.each(member.with[layer.name] or {}) do -- any order: copies
-      with[layer.name] = with[layer.name] or {}
-      with[layer.name][name], layer.values[name] = value.text, value
-    end
-  end
-  for _, described in ipairs(stacks.prepare(description, with).description.layers) do
-    local layer = config.find(layers, described.name)
-    if layer then layer.described = described end
-  end
-  return layers, description
-end
-
 -- Sets `wanted` of another member to the configuration of `source` there, or returns why not.
 local function evaluate_for(member, description)
-  local ok, wanted, evaluated = pcall(apply.evaluate, member, description)
+  local ok, wanted, evaluated = pcall(sources.evaluate, member, description, true)
   if not ok then return format.printable_lines(errors.text(wanted)) end
   for _, key in ipairs(keys.sorted(evaluated.inputs)) do
     if member.inputs[key] == nil then
-      return ("the file reads %s, which is new to that member; apply the file there first")
+      return ("the file reads %s, which is new or secret there; apply the file at each member")
         :format(key)
     end
   end
@@ -286,7 +169,11 @@ local function add_cells(rows, member, layer, new)
   end
 end
 
-local function is_same(a, b) return a.text == b.text and a.origin == b.origin end
+-- A file that only spells out a default changes nothing, and must not fill the group settings.
+local function is_same(old, new)
+  return old.text == new.text
+    and (old.origin == new.origin or old.origin == "default" and new.origin == "file")
+end
 
 local function is_settled(cell)
   -- A layer that the group has inserted does not know whether its values are from a file.
@@ -432,7 +319,7 @@ local function plan_step(channel, members, file, options)
   return diff, step
 end
 
--- Returns the diff and the step for the results of apply.evaluate at this member, or nil, a code
+-- Returns the diff and the step for the results of sources.evaluate at this member, or nil, a code
 -- and a detail. Yields unless `options` selects only this member.
 local function examine(channel, file, description, options)
   local members, code, detail = survey(channel, keys.sorted(description.inputs), options)
@@ -460,7 +347,7 @@ function apply.diff(channel, source, options)
   options = check_options(channel, "diff", options)
   if options.wait == false then errors.raise "diff: option 'wait' is not supported" end
   if not introspect.has_stack(channel) then return nil, "closed" end
-  local file, description = apply.evaluate(apply.report(channel), source)
+  local file, description = sources.evaluate(sources.report(channel), source)
   local diff, code, detail = examine(channel, file, description, options)
   if not diff then return nil, code, detail end
   return diff
@@ -483,8 +370,9 @@ local function apply_file(channel, file, description, options, attempt)
   end
   if not ok then return nil, result, detail end
   if not options.members or keys.set(options.members)[channel.name] then
-    apply.remember(channel, description)
+    sources.remember(channel, description)
   end
+  if result then result.diff = diff end -- The entry has only this member's changes.
   return true, result
 end
 
@@ -492,7 +380,7 @@ end
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
   if not introspect.has_stack(channel) then return nil, "closed" end
-  local file, description = apply.evaluate(apply.report(channel), source)
+  local file, description = sources.evaluate(sources.report(channel), source)
   if options.wait ~= false then return apply_file(channel, file, description, options, 1) end
   options.wait = nil
   return reconfig.start(channel,
@@ -504,7 +392,7 @@ end
 ---@return string level of the log record that reports the outcome
 ---@return string text
 function apply.reload(channel)
-  local source = apply.loaded(channel)[1].source
+  local source = sources.loaded(channel)[1].source
   if type(source) ~= "string" or loader.is_shipped(source) then
     return "info", "it has no stack file of its own to apply"
   end

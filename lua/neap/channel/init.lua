@@ -218,6 +218,8 @@ function Channel.open(world, group, options)
   world:notify("on_open", channel)
   if buffer_setting then packet_buffer.set(channel, buffer_setting) end
   for _, event in ipairs(keys.sorted(options.on or {})) do channel:on(event, options.on[event]) end
+  local unused = stacks.check_variables(prepared.description)
+  if unused then channel[PRIVATE].dispatcher:warn { text = unused } end
   if not world.is_sim and stacks.ignores_key_file(prepared.description) then
     channel[PRIVATE].dispatcher:warn { text = stacks.KEY_FILE_IGNORED }
   end
@@ -872,6 +874,13 @@ function Channel:destroy()
 end
 
 -- ---- Metamethods --------------------------------------------------------------------------------
+
+-- Methods of the stack that users look for in the channel.
+for _, name in ipairs { "set", "undo", "apply", "save", "insert", "remove", "replace" } do
+  Channel[name] = function()
+    errors.raise("%s is a method of the stack; write channel.stack:%s(...)", name, name)
+  end
+end
 
 -- Resolves channel.KEY. A channel method takes precedence over a layer of the same name.
 function Channel.__index(channel, key)

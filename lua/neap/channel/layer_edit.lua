@@ -7,12 +7,10 @@
 local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local classes = require "neap.stack.classes"
-local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
-local origin = require "neap.runtime.origin"
 local reconfig = require "neap.channel.reconfig"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -40,8 +38,8 @@ local function find_class(op, name)
     or errors.raise("%s: no layer called '%s'%s", op, name, suggest.nearest(name, classes.names()))
 end
 
--- Converts any of the forms of a layer that stack:insert accepts to a layer of a description.
-local function layer_of(op, given)
+--- Converts any of the forms of a layer that stack:insert accepts to a layer of a description.
+function layer_edit.layer_of(op, given)
   if type(given) == "string" then return stacks.layer(find_class(op, given), {}) end
   if type(given) == "number" then
     errors.raise("%s: expected a layer, got a number. At the REPL, drop and delay return the "
@@ -64,7 +62,7 @@ end
 
 -- Like layer_of, for a layer that the application names.
 local function new_layer(channel, op, given)
-  local layer = layer_of(op, given)
+  local layer = layer_edit.layer_of(op, given)
   local stack_dir = introspect.description(channel).directory or false
   local problem = classes.check_hides_no_file(layer.class, stack_dir)
   if problem then errors.raise("%s: %s", op, problem) end
@@ -133,48 +131,6 @@ end
 ---@param layer? table the entry's layer, as an element of a stack description's `layers`
 function layer_edit.replay(channel, entry, layer)
   reconfig.replay(channel, entry, layer_edit.new(entry[3], entry[4], entry.below, layer))
-end
-
--- Finds a parameter of a removed layer that each member had from its environment or join options.
-local function find_own_value(channel, inverse)
-  local name = inverse.layer.as or inverse.layer[1]
-  local joined = config.find(config.of_description(introspect.description(channel)), name)
-  for _, parameter in ipairs(keys.sorted(inverse.origins)) do
-    local kind, initial = inverse.origins[parameter].origin, joined and joined.values[parameter]
-    if origin.is_own(kind) or kind == "file" and initial and initial.code then
-      return name .. "." .. parameter,
-        kind == "join option" and "a join option" or "the environment"
-    end
-  end
-end
-
--- Returns the edit that reverts a line of the journal entry `entry`, or nil and a problem.
-local function invert(channel, entry, line)
-  local inverse = line.inverse
-  if not inverse.layer then return layer_edit.new(inverse.op, inverse.target) end
-  local key, source = find_own_value(channel, inverse)
-  if key and entry.all then
-    return nil, ("%s comes from %s, so the layer cannot be sent to others"):format(key, source)
-  end
-  if not classes.find(inverse.layer[1]) then
-    return nil, ("the layer '%s' is no longer defined"):format(inverse.layer[1])
-  end
-  local layer = rawset(layer_of("undo", inverse.layer), "origin", inverse.origin)
-  for _, setting in ipairs(layer.settings) do
-    local old = inverse.origins[setting.name]
-    setting.origin, setting.source = old.origin, old.source
-  end
-  return layer_edit.new(inverse.op, inverse.target, inverse.below, layer)
-end
-
---- Implements stack:undo, which documents the results.
----@param channel neap.Channel
----@param entry? neap.JournalEntry the entry to revert, instead of the latest
-function layer_edit.undo(channel, entry)
-  local problem
-  if not entry then entry, problem = reconfig.undoable(channel) end
-  if problem then return nil, "refused", problem end
-  return reconfig.revert(channel, entry, function(line) return invert(channel, entry, line) end)
 end
 
 return layer_edit

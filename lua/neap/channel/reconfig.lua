@@ -1,10 +1,10 @@
--- Changes the parameters of a running stack: assignment, stack:set, stack:undo and stack:journal.
+-- Changes the parameters of a running stack: assignment, stack:set and stack:journal.
 --
 -- Each new value is first parsed, by the rules of stack files, into a "plan": a record of the
 -- layer, the parameter, the value and its origin. All problems are raised together. C then applies
 -- the plans atomically: at once for a local change, or through the settings layer for a group-wide
 -- one, whose result arrives later as an event. C's journal keeps the assignments that each change
--- has replaced, and an undo puts them back.
+-- has replaced, and undo.lua puts them back.
 --
 -- A "step" is a list of plans, with changes of layers (layer_edit.lua) in its optional field
 -- `edits`. Every change of a running stack is submitted as one step.
@@ -358,6 +358,7 @@ local function parameter_line(channel, item)
       line.is_removal and "restored" or "= " .. line.to_text, line.member)
   elseif line.from_text == line.to_text then
     line.text = ("%s.%s stays %s"):format(layer, name, format_value(line.to))
+      .. (item.mine and item.epoch ~= 0 and " at " .. channel.name or "")
   end
   line.effect = attribute.effect(line.name, line.live)
   return line
@@ -428,8 +429,8 @@ function reconfig.journal(channel)
   return setmetatable(entries, Journal)
 end
 
--- Returns the newest journal entry that satisfies a predicate, or nil.
-local function last_entry(channel, predicate)
+--- Returns the newest journal entry that satisfies a predicate, or nil.
+function reconfig.last_entry(channel, predicate)
   local journal = reconfig.journal(channel)
   for index = #journal, 1, -1 do
     if predicate(journal[index]) then return journal[index] end
@@ -548,7 +549,7 @@ local function finish(channel, request, code, epoch, text)
   elseif code < 0 then
     return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
   end
-  local entry = last_entry(channel, function(entry) return entry.epoch == epoch end)
+  local entry = reconfig.last_entry(channel, function(entry) return entry.epoch == epoch end)
   local private = channel[PRIVATE]
   request:finish(true, entry or setmetatable({ time = private.world:now(), by = channel.name,
     all = true, epoch = epoch }, Entry))
@@ -607,7 +608,7 @@ local function apply_to_group(channel, plans, options)
   return true, result
 end
 
--- ---- Set and undo -------------------------------------------------------------------------------
+-- ---- Set ----------------------------------------------------------------------------------------
 
 --- Applies a step that is not empty, and returns the results of stack:set.
 ---@param channel neap.Channel
@@ -618,7 +619,7 @@ function reconfig.apply_step(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
   if code < 0 then return nil, errors.code_name(code), problem ~= "" and problem or nil end
-  local entry = last_entry(channel, function() return true end)
+  local entry = reconfig.last_entry(channel, function() return true end)
   if options.undoes then mark_undone(channel, options.undoes) end
   local ok, detail
   ok, code, detail = reconfig.await_mode_switch(channel, plans)
@@ -687,118 +688,6 @@ function reconfig.start(channel, f)
   request.world:spawn(function() request:finish(f()) end,
     function(problem) request:finish(nil, "refused", errors.text(problem)) end)
   return request
-end
-
--- Tests whether the assignment that a line of `entry` has made is still the latest.
-local function is_latest(channel, entry, line, settings)
-  if entry.all then
-    local key = line.layer .. "." .. line.name
-    local now = settings[line.member and key .. "@" .. line.member or key]
-    if line.is_removal then return not now end
-    return now and tonumber(now.epoch) == entry.epoch and now.value == line.to_text
-  end
-  local layer = attribute.layer(channel, line.layer)
-  local attr = attribute.find(layer, line.name)
-  return attr and C.neap_assignment_resolve(layer, attr, nil).scope == C.NEAP_SCOPE_LOCAL
-end
-
-local function describe_conflict(channel, entry, line)
-  local key, found = line.layer .. "." .. line.name, nil
-  if line.member then return ("%s has since been changed at %s"):format(key, line.member) end
-  local newest = last_entry(channel, function(other)
-    for _, item in ipairs(other) do
-      if item.layer == line.layer and item.name == line.name then found = item end
-    end
-    return found
-  end)
-  if not newest or newest.set == entry.set then return key .. " has since been reset" end
-  return ("%s has since been set to %s by %s"):format(key, found.to_text, newest.by)
-end
-
--- Returns the plan that reverts a line of `entry`, or nil and a problem.
-local function invert_parameter(channel, entry, line, settings)
-  local layer = attribute.layer(channel, line.layer)
-  local attr = attribute.find(layer, line.name)
-  local is_reinserted = attr and last_entry(channel, function(other)
-    for _, item in ipairs(other.set > entry.set and other or {}) do
-      if item.op and item.layer == line.layer then return true end
-    end
-  end)
-  -- An undo has brought the layer back, with the changed value as its initial one.
-  for _, own in ipairs(is_reinserted and not line.member and entry or {}) do
-    if own.layer == line.layer and own.name == line.name
-      and own.to_text == attribute.text(attr, C.neap_attr_get(layer, attr))
-      and not (entry.all and origin.is_own(own.was_in_force.origin)) then
-      own.was_in_force.epoch = nil
-      return reconfig.plan(channel, line.layer, line.name, own.was_in_force)
-    end
-  end
-  if not is_latest(channel, entry, line, settings) then
-    return nil, describe_conflict(channel, entry, line)
-  end
-  return reconfig.plan(channel, line.layer, line.name, line.replaced, line.member)
-end
-
--- Returns an error message if a layer that `entry` affects has been inserted, removed or replaced
--- since by another member.
-local function edited_since(channel, entry)
-  local names, found = {}, nil
-  for _, line in ipairs(entry) do
-    names[line.op == "replace" and line.inverse.target or line.layer] = true
-  end
-  local newer = last_entry(channel, function(other)
-    if other.set <= entry.set or other.mine then return false end
-    for _, line in ipairs(other) do
-      if line.op and names[line.layer] then found = line end
-    end
-    return found
-  end)
-  return newer and ("%s has since %s"):format(newer.by, found.text)
-end
-
---- Reverts a journal entry. The results are those of stack:undo.
----@param channel neap.Channel
----@param entry neap.JournalEntry
----@param invert fun(line:table):LayerEdit|nil,string? gives the edit that reverts a line
-function reconfig.revert(channel, entry, invert)
-  local plans, problems, is_edited = { edits = {} }, {}, {}
-  local settings, epoch = reconfig.group_settings(channel)
-  for _, line in ipairs(entry) do
-    if line.op then
-      local edit, problem = invert(line)
-      table.insert(edit and plans.edits or problems, 1, edit or problem)
-      is_edited[line.layer] = true
-    end
-  end
-  for _, line in ipairs(entry.all and entry.group_settings or entry) do
-    -- A layer that has gone has taken its values with it.
-    if not is_edited[line.layer] and introspect.layer(channel, line.layer) then
-      local item, problem = invert_parameter(channel, entry, line, settings)
-      table.insert(item and plans or problems, item or problem)
-    end
-  end
-  if #problems + #plans + #plans.edits == 0 then
-    problems[1] = "the stack no longer has the layers that the change concerned"
-  end
-  if #problems > 0 then return nil, "refused", table.concat(problems, "\n") end
-  return reconfig.apply_step(channel, plans,
-    { all = entry.all or nil, undo = true, undoes = entry.set,
-      below_epoch = entry.all and epoch + 1 or nil })
-end
-
---- Returns the journal entry that stack:undo reverts, or nil and the reason why there is none.
----@param channel neap.Channel
----@return neap.JournalEntry|nil entry
----@return string? problem
-function reconfig.undoable(channel)
-  local entry = last_entry(channel, function(entry)
-    return entry.mine and not entry.undo and not entry.undone
-  end)
-  if not entry then return nil, ("%s has no change to undo"):format(channel.name) end
-  if entry.is_incomplete then return nil, "the change is too old for the journal" end
-  local conflict = edited_since(channel, entry)
-  if conflict then return nil, conflict end
-  return entry
 end
 
 return reconfig

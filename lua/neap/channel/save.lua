@@ -6,17 +6,20 @@
 -- written. Without a file to extend, all layers are listed. The result is loaded and validated
 -- before it gets its name.
 
+local C = require "neap.base.cdef"
 local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
-local apply = require "neap.channel.apply"
 local classes = require "neap.stack.classes"
 local config = require "neap.stack.config"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
+local host = require "neap.stack.host"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
+local reconfig = require "neap.channel.reconfig"
+local sources = require "neap.channel.sources"
 
 local save = {}
 
@@ -50,7 +53,7 @@ local function note(out, text, ...) table.insert(out.notes, text:format(...)) en
 
 -- Returns the call of env or find_address from which a loaded stack has given `value` to a layer.
 local function find_code(out, layer, name, value)
-  for _, description in ipairs(apply.loaded(out.channel)) do
+  for _, description in ipairs(sources.loaded(out.channel)) do
     local loaded = config.find(config.of_description(description), layer.name)
     local same = loaded and loaded.values[name]
     if same and same.code and same.text == value.text and same.origin == value.origin then
@@ -67,8 +70,36 @@ local function value_code(out, layer, parameter, value)
   local code = find_code(out, layer, parameter.name, value)
   local reason = OMITTED_ORIGINS[value.origin] or parameter.is_host and "it belongs to this host"
     or parameter.is_key and "it selects a key"
+    or parameter.attr.type == C.NEAP_TEXT and host.is_secret(parameter.name) and "it is a secret"
   if code or not reason then return code or config.literal(value.text, parameter.attr) end
   note(out, "%s.%s is left out: %s", layer.name, parameter.name, reason)
+end
+
+-- Tests whether a value is from a line of the file at `path`, and returns its number.
+local function is_from(value, path)
+  local name, line = (value.origin == "file" and value.source or ""):match "^(.*):(%d+)$"
+  return name == path:match "[^/]*$" and tonumber(line)
+end
+
+-- Replaces the literal that gives `old` to a parameter in out.text. Returns false if there is none.
+local function replace_literal(out, layer, name, old, code)
+  local line, start = out.text and is_from(old, out.base), 1
+  if not line then return false end
+  for _ = 2, line do start = (out.text:find("\n", start, true) or #out.text) + 1 end
+  local first, fields, last =
+    out.text:match("^[^\n]-%f[%w_]" .. layer.class .. " *()(%b{})()", start)
+  if not first or (fields:match '%f[%w_]as%s*=%s*.([%w_]+)' or layer.class) ~= layer.name then
+    return false
+  end
+  for _, literal in ipairs { '"[^"\\]*"', "'[^'\\]*'", "[%d.]+", "true", "false" } do
+    local key = "%f[%w_]" .. name .. "%s*=%s*"
+    local head, tail = fields:match("^(.*" .. key .. ")" .. literal .. "(%s*[,;}].*)$")
+    if head and select(2, fields:gsub(key, "")) == 1 then
+      out.text = out.text:sub(1, first - 1) .. head .. code .. tail .. out.text:sub(last)
+      return true
+    end
+  end
+  return false
 end
 
 local NO_VALUES = { values = {} }
@@ -81,7 +112,10 @@ local function changed_values(out, layer, loaded, on_disk)
     local name, key = parameter.name, layer.name .. "." .. parameter.name
     local value, base = config.value(layer, parameter), config.value(on_disk, parameter)
     local is_change = origin.is_change(value.origin)
-    local is_new = is_change or value.text ~= config.value(loaded, parameter).text
+    -- Another member may have applied a version of the base that has been edited again since.
+    local is_outdated = out.is_edited and (value.origin == "default" or is_from(value, out.base))
+    local is_new = is_change
+      or value.text ~= config.value(loaded, parameter).text and not is_outdated
     local reads_host = base.code or base.origin == "environment"
     if is_new and (value.text ~= base.text or reads_host and is_change) then
       codes[name] = value_code(out, layer, parameter, value)
@@ -145,9 +179,11 @@ local function list_changes(out, loaded, on_disk)
     local old, base = config.find(loaded, layer.name), config.find(on_disk, layer.name)
     if not is_new[layer.name] and base and base.class == layer.class then
       local codes = changed_values(out, layer, old or base, base.in_file)
-      for _, name in ipairs(keys.sorted(codes)) do -- One per line, so that it can be replaced.
-        table.insert(entries, config.format_layer(layer, { [name] = codes[name] }))
+      for _, name in ipairs(keys.sorted(codes)) do
+        local value = base.in_file.values[name] or {}
+        if replace_literal(out, layer, name, value, codes[name]) then codes[name] = nil end
       end
+      if next(codes) then table.insert(entries, config.format_layer(layer, codes)) end
     elseif not is_new[layer.name] then
       note(out, "the layer %s is left out: the stack file no longer has it", layer.name)
     end
@@ -168,33 +204,34 @@ local function assign_original(text)
   return ("local original = (function()\n%s\nend)()\n"):format(text)
 end
 
--- Adds entries to the list at the end of a file that was saved before, in place of the lines for
--- the same parameters. Returns nil if the file does not end in such a list.
-local function merge_entries(text, entries)
-  local head, list =
-    text:match("^(.*" .. MARK:gsub("%p", "%%%0") .. "return extend[^\n]*)(\n.*)}%)\n$")
-  if not head then return nil end
-  for _, entry in ipairs(entries) do
-    local start = entry:match '^([%w_]+ { as = "[%w_]+", [%w_]+ = )'
-      or entry:match "^[%w_]+ { [%w_]+ = "
-    if start then list = list:gsub("\n  " .. start .. "[^=\n]* },\n", "\n") end
-  end
-  return head .. list .. format_entries(entries) .. "})\n"
+-- Adds entries to the list at the end of a file that was saved before. Returns nil for other files.
+local function append_entries(text, entries)
+  local head = text:match("^(.*" .. MARK:gsub("%p", "%%%0") .. "return extend.*\n)}%)\n$")
+  return head and head .. format_entries(entries) .. "})\n"
 end
 
 -- Returns the loaded files that a file at `path` can extend, best first, or nil and a problem.
 local function list_bases(channel, path)
-  local loaded, text = apply.loaded(channel), fs.read_file(path)
+  local loaded, text = sources.loaded(channel), fs.read_file(path)
   local bases, known = files_of(loaded[1]), (channel[PRIVATE].saved or {})[path]
   local is_edited = known and text ~= known
   for _, description in ipairs(loaded) do
     local files = files_of(description)
     for index, file in ipairs(files) do
-      if file.path == path and index == 1 and file.text == text then return files end
-      if file.path == path and index > 1 and description == loaded[1] then
+      local is_target = fs.real_path(file.path) == path
+      if is_target and index == 1 and file.text == text then return files end
+      if is_target and index > 1 and description == loaded[1] then
         return nil, ("%s extends that file"):format(files[1].source)
       end
-      is_edited = is_edited or file.path == path and file.text ~= text and known ~= text
+      is_edited = is_edited or is_target and file.text ~= text and known ~= text
+    end
+  end
+  for _, layer in ipairs(not known and config.of_channel(channel) or {}) do
+    for _, value in keys.each(layer.values) do -- any order: any one decides
+      if text and value.initial and not value.is_local and is_from(value, path) then
+        return nil, "it may have been edited since it was applied to the group; save at the member "
+          .. "that applied it, or under another name"
+      end
     end
   end
   if not (text and is_edited) then return bases end
@@ -204,28 +241,31 @@ end
 -- Returns alternative texts for the file at `path`, best first, and true if they keep its own text.
 local function compose(out, bases, path)
   for _, base in ipairs(bases) do
-    local is_valid, on_disk = pcall(apply.evaluate, out.member, base.path)
+    local is_valid, on_disk = pcall(sources.evaluate, out.member, base.path)
+    local is_target = fs.real_path(base.path) == path
     if is_valid then
+      out.base, out.text = base.path, is_target and base.text
+      out.is_edited = fs.read_file(base.path) ~= base.text
       local entries = list_changes(out, config.of_description(base), on_disk)
       local function extend(name)
         return ("%sreturn extend(%s, {\n%s})\n"):format(MARK, name, format_entries(entries))
       end
-      if base.path == path and not entries[1] then return { base.text }, true end
-      if base.path == path then
-        local texts = { merge_entries(base.text, entries) }
-        table.insert(texts, assign_original(base.text) .. "\n" .. extend "original")
+      if is_target and not entries[1] then return { out.text }, true end
+      if is_target then
+        local texts = { append_entries(out.text, entries) }
+        table.insert(texts, assign_original(out.text) .. "\n" .. extend "original")
         return texts, true
       end
-      if fs.read_file(base.path) ~= base.text then
+      if out.is_edited then
         note(out, "%s has been edited since it was loaded; the edits apply too", base.source)
       end
       return { extend(("%q"):format(loader.is_shipped(base.source) and base.source
         or relative_path(base.path, out.directory))) }
     end
-    if base.path == path and fs.type(path) then return { base.text } end -- Reports its problem.
+    if is_target then return { base.text } end -- Reports its problem.
     note(out, "%s is not extended, because it no longer loads", base.source)
   end
-  local joined = apply.loaded(out.channel)[1]
+  local joined = sources.loaded(out.channel)[1]
   local entries = { ("%q"):format(joined.summary) }
   for _, layer in ipairs(lasting_layers(out, {})) do
     table.insert(entries, new_layer(out, layer))
@@ -239,7 +279,7 @@ local function write_valid(member, path, texts)
   for _, text in ipairs(texts) do
     is_valid = true
     local ok, err = fs.replace_file(path, text, function(temporary)
-      is_valid, problem = pcall(apply.evaluate, member, temporary)
+      is_valid, problem = pcall(sources.evaluate, member, temporary)
       return not is_valid and "invalid" or nil
     end)
     if ok then return text end
@@ -267,14 +307,21 @@ function save.write(channel, path, options)
   local target = fs.real_path(path) or directory:gsub("/$", "") .. "/" .. name
   local bases, problem = list_bases(channel, target)
   if not bases then return nil, "refused", ("cannot save %s: %s"):format(path, problem) end
-  local out = { channel = channel, member = apply.report(channel), directory = target:match "^.*/",
-    notes = setmetatable({}, Notes) }
+  local out = { channel = channel, member = sources.report(channel),
+    directory = target:match "^.*/", notes = setmetatable({}, Notes) }
+  local settings = reconfig.group_settings(channel)
+  for _, setting in ipairs(keys.sorted(settings)) do
+    local key, member = setting:match "^(.-)@(.*)$"
+    if key and member ~= channel.name and settings[setting].origin == "member change" then
+      note(out, "%s = %s is left out: it is set only at %s", key, settings[setting].value, member)
+    end
+  end
   local texts, is_base = compose(out, bases, target)
   local text, code, detail = write_valid(out.member, target, texts)
   if not text then return nil, code, detail end
   local private = channel[PRIVATE]
-  if is_base or target == apply.loaded(channel)[1].path then
-    apply.remember(channel, (select(2, apply.evaluate(out.member, target))))
+  if is_base or target == fs.real_path(sources.loaded(channel)[1].path or "") then
+    sources.remember(channel, (select(2, sources.evaluate(out.member, target))))
   end
   private.saved = private.saved or {}
   private.saved[target] = text

@@ -44,6 +44,8 @@ local lua_layer = require_lazily "neap.layer"
 local reference = require_lazily "neap.doc.reference"
 ---@module "neap.channel.save"
 local save = require_lazily "neap.channel.save"
+---@module "neap.channel.undo"
+local undo = require_lazily "neap.channel.undo"
 
 local Stack = {}
 
@@ -371,8 +373,9 @@ end
 
 --- Writes the running configuration as a stack file that extends the one that the member joined
 --- with. It leaves out injected faults, values from the environment or the join option `with`, this
---- host's addresses, ports and paths, and the key in use. The file appears atomically. Saving over
---- a file that the member has loaded keeps its text, and appends the changes.
+--- host's addresses, ports and paths, the key in use, and texts with names such as `password`. The
+--- file appears atomically. Saving over a file that the member has loaded changes its
+--- literal values in place, and appends the rest.
 ---@api stack:save
 ---@param path string
 ---@param options? neap.SaveOptions
@@ -392,7 +395,7 @@ function methods:save(path, options) return save.write(channel_of(self, "save"),
 ---@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
 ---  nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
-function methods:undo() return layer_edit.undo(channel_of(self, "undo")) end
+function methods:undo() return undo.last(channel_of(self, "undo")) end
 
 --- Returns the last 256 changes of parameters and layers, including those that other members made
 --- for the whole group.
@@ -479,7 +482,7 @@ function Stack.assigned_values(channel, prefix, name, given)
   errors.raise("cannot assign to %s%s%s; to change a parameter, write %s%s = VALUE%s", prefix,
     tostring(name), path and "" or suggest.nearest(tostring(name), channel.stack:layers()), prefix,
     path or "LAYER.NAME", (is_layer or not path)
-      and "; to change layers, use stack:insert, stack:remove or stack:apply" or "")
+      and "; to change layers, call MEMBER.stack:insert, :remove or :apply" or "")
 end
 
 --- Returns "layer.name" if a layer has a parameter called `name`, or "LAYER.name" if several have.
@@ -489,6 +492,8 @@ end
 function Stack.find_parameter(channel, name)
   local path
   for _, layer in ipairs(channel.stack:layers()) do
+    local suffix = tostring(name):match("^" .. layer .. "_(.*)")
+    if attribute.find(live_layer(channel, layer), suffix) then return layer .. "." .. suffix end
     local attr = attribute.find(live_layer(channel, layer), name)
     if attr and attr.kind == C.NEAP_PARAM then path = (path and "LAYER" or layer) .. "." .. name end
   end

@@ -365,6 +365,11 @@ function syntax.parse(argv)
   local name = argv[1]
   local args, problem = parse(commands[name], argv)
   if args then return args end
+  local layer, parameter, value = table.concat(argv, " "):match "([%l_]+)%.([%l_]+)=(%S+)"
+  if layer then
+    problem = ("%s\nTo set a parameter, write %s { %s = %q } in a stack file, or %s.%s = %q at the "
+      .. "REPL."):format(problem, layer, parameter, value, layer, parameter, value)
+  end
   return nil, ("neap%s: %s\n%s"):format(commands[name] and " " .. name or "", problem,
     (commands[name] or parser):get_usage())
 end

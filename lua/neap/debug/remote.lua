@@ -19,7 +19,6 @@
 -- but its packet buffer.
 
 local Options = require "neap.base.options"
-local apply = require "neap.channel.apply"
 local attribute = require "neap.runtime.attribute"
 local buffer_transfer = require "neap.debug.buffer_transfer"
 local errors = require "neap.base.errors"
@@ -34,6 +33,7 @@ local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local result = require "neap.runtime.result"
 local rpc = require "neap.channel.rpc"
+local sources = require "neap.channel.sources"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
 
@@ -131,7 +131,9 @@ function remote.answer(channel, path)
   local buffer_handler = type(path) == "table" and buffer_transfer.handlers[path[1]]
   if buffer_handler then return buffer_handler(channel, path[2], path[3]) end
   if type(path) == "table" and path[1] == "effect" then return handlers.effect(channel, path[2]) end
-  if type(path) == "table" and path[1] == "config" then return apply.report(channel, path[2]) end
+  if type(path) == "table" and path[1] == "config" then
+    return sources.answer(channel, path[2])
+  end
   if type(path) ~= "string" then
     errors.raise("remote inspection: expected a path such as \"nakack\", got %s", type(path))
   end

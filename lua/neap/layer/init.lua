@@ -27,6 +27,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local fs = require "neap.base.fs"
 local layer_api = require "neap.layer.instance"
@@ -506,7 +507,7 @@ function layer.define(name)
     local class = errors.at(where, build_class, name, definition, layer_api.Layer)
     class.source, class.text = source, source_text(source, definition)
     class.factory = new_factory(class)
-    classes.add(class)
+    if not host.is_trial then classes.add(class) end
     return setmetatable({ name = name, class = class }, {
       __call = function(_, ...) return stack.layer(class, ...) end,
       __newindex = stack.reject_assignment,

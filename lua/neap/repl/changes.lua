@@ -9,7 +9,9 @@ local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local query = require "neap.repl.commands.remote"
 local reconfig = require "neap.channel.reconfig"
+local undo = require "neap.channel.undo"
 local why = require "neap.why"
 
 local changes = {}
@@ -58,6 +60,27 @@ local function describe_reach(session, member, entry)
     and ("; not at %s, outside the view of %s"):format(format.names(outside), member.name) or "")
 end
 
+-- Lists what the journal entry of `member` does not show: the changes that an apply has made only
+-- at other members, and the values after an undo if members differ.
+local function list_exceptions(session, member, entry)
+  local lines, seen = {}, {}
+  for _, line in ipairs(entry.diff or {}) do
+    if not keys.set(line.members)[member.name] then
+      table.insert(lines, ("%s: %s"):format(format.names(line.members), line.text))
+    end
+  end
+  for _, line in ipairs(entry.undo and entry.group_settings or {}) do
+    local key = line.layer .. "." .. line.name
+    local results = not seen[key] and query.read(session, line.layer, line.name)
+    seen[key] = true
+    if results and not results.is_uniform then
+      for index, result in ipairs(results) do results[index] = result.name .. " " .. result.text end
+      table.insert(lines, ("%s is now: %s"):format(key, table.concat(results, ", ")))
+    end
+  end
+  return lines
+end
+
 -- Converts the results of a method such as stack:set to those of a REPL command: the journal entry,
 -- the handle or "no changes"; or else nil, a code and a detail.
 local function outcome(session, member, ok, entry, detail)
@@ -70,9 +93,13 @@ local function outcome(session, member, ok, entry, detail)
     detail = (detail.committed and "the change is made, but still waits for %s; see why()"
       or "nothing was changed: no answer from %s; see why()"):format(format.names(detail.missing))
   end
+  if entry == "not joined" then detail = member.name .. " has not joined yet; see why()" end
   if not ok then return nil, entry, detail end
   if not entry then return ok == true and "no changes" or ok end
-  return rawset(entry, "remark", describe_reach(session, member, entry))
+  local reach = describe_reach(session, member, entry)
+  local lines = list_exceptions(session, member, entry)
+  if not (entry.undo and lines[1]) then table.insert(lines, reach) end
+  return rawset(entry, "remark", table.concat(lines, "\n"))
 end
 
 -- Calls a stack method at each of `members`, or at none. The next undo() reverts all.
@@ -110,10 +137,15 @@ function changes.make(session, member, method, argument, options)
     for index, name in ipairs(options.members or {}) do members[index] = session.member(name) end
     return change_each(session, members, method, argument)
   end
+  local is_group_wide = options.all or options.members -- Then any member can request it.
+  for _, other in ipairs(is_group_wide and local_members(session, member) or {}) do
+    if not introspect.newest_view(member) then member = other end
+  end
   local ok, result, detail
   for _ = 1, MAX_ATTEMPTS do
     ok, result, detail = member.stack[method](member.stack, argument, options)
     if result ~= "reset" then break end
+    session.print(tostring(detail))
   end
   return outcome(session, member, ok, result, detail)
 end
@@ -122,12 +154,12 @@ end
 ---@param session ReplSession
 ---@param member neap.Channel
 function changes.undo(session, member)
-  local latest = reconfig.undoable(member)
+  local latest = undo.candidate(member)
   local joint = latest and (session.joint_changes or {})[member.name .. " " .. latest.set]
   if not joint then return outcome(session, member, member.stack:undo()) end
   local names, first = {}, nil
   for _, done in ipairs(joint) do
-    local entry = done.member:is_open() and reconfig.undoable(done.member)
+    local entry = done.member:is_open() and undo.candidate(done.member)
     if entry and entry.set == done.set then
       local ok, result, detail = done.member.stack:undo()
       if not ok then return nil, result, ("%s: %s"):format(done.member.name, tostring(detail)) end

@@ -16,6 +16,7 @@ local format = require "neap.base.format"
 local inspector = require "neap.debug.remote"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
+local public = require "neap.base.public"
 local query = require "neap.repl.commands.remote"
 local readonly = require "neap.repl.readonly"
 local reconfig = require "neap.channel.reconfig"
@@ -46,7 +47,7 @@ end
 local Layer = { __newindex = stacks.reject_assignment }
 
 function Layer.__tostring(layer)
-  return ("nothing has changed yet: pass %s { ... } to set, stack:insert or stack:replace")
+  return ("nothing has changed yet: pass %s { ... } to set or MEMBER.stack:insert")
     :format(layer.name)
 end
 
@@ -58,14 +59,12 @@ local function read_all(session, layer, name)
     errors.raise("%s is an operation of one member; write %s.%s:%s()", name, owner.name, layer,
       name)
   end
-  local results = query.each(session, function(member) return member.stack[layer][name] end)
-  local values, rows, is_uniform = {}, {}, true
+  local results, values, rows = query.read(session, layer, name), {}, {}
+  if results.is_uniform then return results[1].value end
   for index, result in ipairs(results) do
     if result.ok then values[result.name] = result.value end
     rows[index] = { result.name, result.text }
-    is_uniform = is_uniform and result.ok and tostring(result.value) == tostring(results[1].value)
   end
-  if is_uniform then return results[1].value end
   return setmetatable(values, { __tostring = function() return format.columns(rows) end })
 end
 
@@ -135,6 +134,9 @@ local function remote_layer(session, name, layer, class)
   return setmetatable({}, {
     __index = function(_, key) return inspect(session, name).stack[layer][key] end,
     __newindex = function(_, key, value)
+      if not class and inspect(session, name).stack[layer] then -- Raises if it has none either.
+        errors.raise("this process has no layer '%s'; to change it, attach to %s", layer, name)
+      end
       assign(session, reconfig.values_of(layer, key, value), { members = { name } })
     end,
     __call = function()
@@ -179,7 +181,8 @@ local STACK_READABLE = keys.set { "layers", "applied", "journal", "metrics", "sh
 function layers.remote_member(session, name)
   local methods = {}
   for _, method in ipairs { "set", "apply" } do
-    methods[method] = function(_, argument, options)
+    methods[method] = function(self, argument, options, ...)
+      public.check_count("stack:" .. method, 3, self, argument, options, ...)
       if session.readonly then readonly.refuse(("stack:%s()"):format(method)) end
       options = keys.copy(options or {})
       if not options.all then options.members = options.members or { name } end

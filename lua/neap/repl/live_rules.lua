@@ -13,9 +13,9 @@ local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local layer_edit = require "neap.channel.layer_edit"
 local stack_proxy = require "neap.channel.stack_proxy"
 local suggest = require "neap.base.suggest"
+local undo = require "neap.channel.undo"
 
 local live_rules = {}
 
@@ -205,7 +205,7 @@ function live_rules.clear(rule)
     local site = rule.sites[1]
     require_stack("clear", site.member)
     -- Removing the layer as an undo keeps a later undo() from bringing the fault back.
-    raise_if_failed("clear", layer_edit.undo(site.member, site.entry))
+    raise_if_failed("clear", undo.revert(site.member, site.entry))
     table.remove(rule.sites, 1)
   end
 end

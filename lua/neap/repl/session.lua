@@ -292,6 +292,17 @@ local function field_hint(self, path)
   return hint_for(self, name)
 end
 
+local SETTINGS_HINT = "\nTo change a parameter, write stable.interval = \"5s\", with quotes, or "
+  .. "MEMBER.stable.interval;\nto change layers, MEMBER.stack:insert or :remove. See help \"set\"."
+
+-- Tests whether an input may be a guess at how to change the stack.
+local function mentions_stack(self, text)
+  for word in text:lower():gmatch "[%w_]+" do
+    if word == "stack" or layers.find_owner(self, word) then return true end
+  end
+  return false
+end
+
 -- The end of the path of Neap's modules, such as "lua/neap/". Tracebacks shorten long paths.
 local SOURCE_DIR = errors.source_prefix:match "[^@/]*/?[^@/]*/$"
 
@@ -303,12 +314,8 @@ local function format_error(self, text, err)
   local first_part, trace = err:match "^(.-)\nstack traceback:\n(.*)$"
   local name = (first_part or err):match "attempt to %a+ %a+ '([%w_]+)' %(a nil value%)$"
   first_part = (first_part or err) .. (name and hint_for(self, name) or "")
-  -- A guess such as group.stable.interval = "5s" or stable.interval = 5s.
-  local layer, parameter = text:match "([%w_]+)%.([%w_]+)%s*=[^=]"
-  if (name or first_part:find " near ") and layer and layers.find_owner(self, layer:lower()) then
-    first_part = ("%s; to change the group, write %s.%s = \"VALUE\""):format(first_part,
-      layer:lower(), parameter)
-  end
+  local is_unknown = name or first_part:find " near " or first_part:find "' is not defined %("
+  if is_unknown and mentions_stack(self, text) then first_part = first_part .. SETTINGS_HINT end
   local lines = {}
   for line in (trace or ""):gmatch "[^\n]+" do
     local is_internal = line:find(SOURCE_DIR, 1, true)

@@ -70,6 +70,9 @@ end
 ---@param attr ffi.cdata* struct neap_attr
 ---@return any value a duration, size, number, boolean or string
 function attribute.read(layer, attr)
+  if attr.type == C.NEAP_TEXT and attr.kind == C.NEAP_PARAM then -- It may exceed the buffer.
+    return attribute.text(attr, C.neap_attr_get(layer, attr))
+  end
   C.neap_bind_attr_read(layer, attr, reading)
   return (convert_reading())
 end

@@ -15,6 +15,7 @@ local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local readable = require("neap.stack.loader").readable
 local scan = require "neap.stack.scan"
+local host = require "neap.stack.host"
 local suggest = require "neap.base.suggest"
 local user_headers = require "neap.wire.user_headers"
 
@@ -156,6 +157,7 @@ function classes.plugin(path)
     raise("cannot read plug-in %s%s", path, readable(dir or ".") and "" or
       (": directory %s not found"):format(dir or name))
   end
+  host.check_load(path)
   loaded[path] = loaded[path] or load_plugin(path)
   return loaded[path]
 end
@@ -164,6 +166,7 @@ end
 
 -- If `name` is given, the file must define the layer of that name.
 local function load_lua(path, name)
+  host.check_load(path)
   local chunk, err = loadfile(path)
   if not chunk then raise("%s", err) end
   local layer = chunk()

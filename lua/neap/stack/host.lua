@@ -3,10 +3,11 @@
 -- These are the file's "inputs", by the variable's name or the call's text; false means unset. A
 -- description keeps them, so that another file can later be evaluated as it would be on that host.
 --
--- Inputs are plain strings, with which a file can compute. A setting gets the origin "environment"
--- when its layer is built, if its value is or contains an input. If a layer's table reads an input
--- that none of its values shows, they all get that origin.
+-- A setting's origin is recorded when its file is loaded. It is "environment" if the value is an
+-- input. A file can also compute with an input, which is a plain string. Such a file is evaluated
+-- once more without that input, and the values that differ get the same origin.
 
+local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 
 local host = {}
@@ -14,8 +15,36 @@ local host = {}
 local reads -- Those of the stack that is being evaluated, in order.
 local substitute -- See host.substitute.
 
+local is_probing = false -- See host.attribute_computed.
+local loaded_files = {}
+
+--- True while a stack is evaluated with inputs that are not this host's. That must have no effect:
+--- it prints nothing, defines no layer and runs no new code.
+host.is_trial = false
+
+--- Tests whether the name of a variable or parameter says that its value is a secret.
+---@param name string
+---@return boolean
+function host.is_secret(name)
+  for _, word in ipairs { "password", "passwd", "secret", "token", "key", "credentials?" } do
+    if name:lower():find("%f[%a]" .. word .. "%f[%A]") then return true end
+  end
+  return false
+end
+
+--- Must be called before a stack runs the file or module `name`. In a trial, raises an error unless
+--- that has run before.
+---@param name string
+function host.check_load(name)
+  if host.is_trial and not loaded_files[name] then
+    errors.raise("its variables would load %q; apply the file at each member", name)
+  end
+  loaded_files[name] = true
+end
+
 --- Starts recording the inputs of one stack file or function.
----@return fun(inherited?:table):table finish returns them, with those of the stack that it extends
+---@return function finish given the inputs of the stack that it extends, returns all inputs, and
+---  the reads for host.attribute_computed
 function host.record()
   local outer, own = reads, {}
   reads = own
@@ -23,18 +52,19 @@ function host.record()
     local inputs = keys.copy(inherited or {})
     for _, read in ipairs(own) do inputs[read.key] = read.input end
     reads = outer
-    return inputs
+    return inputs, own
   end
 end
 
 --- Calls f(...), while stack files get their inputs from `lookup`. Returns its first result.
 ---@param lookup fun(key:string):string|false|nil gives nil to use this host's value
+---@param is_trial boolean
 ---@param f function
-function host.substitute(lookup, f, ...)
-  local outer = substitute
-  substitute = lookup
+function host.substitute(lookup, is_trial, f, ...)
+  local outer, was_trial = substitute, host.is_trial
+  substitute, host.is_trial = lookup, is_trial
   local ok, result = pcall(f, ...)
-  substitute = outer
+  substitute, host.is_trial = outer, was_trial
   if not ok then error(result, 0) end
   return result
 end
@@ -80,32 +110,61 @@ end
 
 local function line_of(at) return tonumber(at:match "%d+$") or 0 end
 
-local function attribute_read(read, settings, is_in_table)
-  local equal, containing = {}, {}
-  for _, setting in ipairs(settings) do
-    if rawequal(setting.value, read.value) then table.insert(equal, setting) end
-    if read.input and read.input ~= "" and tostring(setting.value):find(read.input, 1, true) then
-      table.insert(containing, setting)
-    end
-  end
-  local found = equal[1] and equal or containing[1] and containing
-  if is_in_table and #equal == 1 then equal[1].code = read.code end
-  if is_in_table then read.is_used, found = found ~= nil, found or settings end
-  for _, setting in ipairs(read.input and found or {}) do
-    setting.origin, setting.source = "environment", read.key
-  end
-end
-
---- Sets `origin` and `source` in those settings of a new layer that come from the host, and `code`
---- in those that are just one call of env or find_address.
+--- Sets `code` in each setting of a new layer that is just a call of env or find_address, and also
+--- `origin` and `source` if that call has found an input.
 ---@param settings table[]
 ---@param at string "file:line" where the layer's table begins
 function host.attribute(settings, at)
   for _, read in ipairs(reads or {}) do
-    if not read.is_used then
-      attribute_read(read, settings, not read.is_old and line_of(read.at) >= line_of(at))
+    local is_in_table, equal = not read.is_old and line_of(read.at) >= line_of(at), {}
+    for _, setting in ipairs(is_in_table and not read.is_used and settings or {}) do
+      if rawequal(setting.value, read.value) then table.insert(equal, setting) end
+    end
+    if #equal == 1 then
+      read.is_used, equal[1].code = true, read.code
+      if read.input then equal[1].origin, equal[1].source = "environment", read.key end
     end
     read.is_old = true
+  end
+end
+
+local function values_of(description)
+  local values = {}
+  for _, layer in ipairs(description and description.layers or {}) do
+    for _, setting in ipairs(layer.settings) do
+      values[layer.name .. "." .. setting.name] = tostring(setting.value)
+    end
+  end
+  return values
+end
+
+-- Returns the values of the stack without one input or, if it needs one, with another. If the file
+-- rejects that, only what it inherits is known not to depend on the input.
+local function values_without(description, read, evaluate)
+  local inputs = keys.copy(description.inputs)
+  local is_optional = read.default ~= nil and tostring(read.default) ~= read.input
+  inputs[read.key] = not is_optional and "1" .. read.input
+  is_probing = true
+  local ok, other = pcall(host.substitute, function(key) return inputs[key] end, true, evaluate)
+  is_probing = false
+  return values_of(ok and other or description.base)
+end
+
+--- Sets `origin` and `source` in the settings that a stack file has computed from its inputs.
+---@param description neap.StackDescription
+---@param own_reads table[] from host.record
+---@param evaluate fun():neap.StackDescription? runs that file again
+function host.attribute_computed(description, own_reads, evaluate)
+  for _, read in ipairs(is_probing and {} or own_reads) do
+    local others = read.input and not read.is_used and values_without(description, read, evaluate)
+    for _, layer in ipairs(others and description.layers or {}) do
+      for index, setting in ipairs(layer.settings) do
+        if others[layer.name .. "." .. setting.name] ~= tostring(setting.value) then
+          local copy = keys.copy(setting) -- The base may share it.
+          layer.settings[index], copy.origin, copy.source = copy, "environment", read.key
+        end
+      end
+    end
   end
 end
 

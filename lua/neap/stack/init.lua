@@ -13,6 +13,7 @@ local World = require "neap.runtime.world"
 local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local guarantees = require "neap.runtime.guarantees"
 local host = require "neap.stack.host"
@@ -41,7 +42,7 @@ local Description = {}
 -- evaluated, and `base` is the description that it extends or overrides. `directory` is that of the
 -- application's stack file. `last_change` is `{ at, layers, previous }`, with the layers as they
 -- were before that change. `inputs` are what it has read from the host (host.lua). The description
--- of a file has its real `path` and its `text`. A field that may be nil must be listed here.
+-- of a file has its absolute `path` and its `text`. A field that may be nil must be listed here.
 local OPTIONAL_FIELDS = keys.set { "summary", "source", "base", "directory", "last_change",
   "hidden", "unchecked", "is_override", "inputs", "path", "text" }
 
@@ -260,7 +261,8 @@ local function flatten(list, at, problems, entries)
     if type(key) ~= "number" then
       local is_layer_name = type(key) == "string" and classes.find(key)
       report(problems, at, "'%s = ...' is not a valid stack entry; write %s", tostring(key),
-        is_layer_name and key .. " { ... }" or "layer { name = value }, or an edit without '='")
+        is_layer_name and (entry and "%s { ... }" or "remove %q"):format(key)
+        or "layer { name = value }, or an edit without '='")
     elseif is_plain_table(entry) and not is_layer(entry) then
       flatten(entry, at, problems, entries)
     elseif entry then
@@ -281,6 +283,9 @@ local function read_list(op, description, list, problems)
       if classes.find(entry) or entry == "over_tcp" or entry == "encrypted" then
         report(problems, at, "%s: the string %q has no effect; write %s {}, or pass it to an edit, "
           .. "as in remove(\"a\", \"b\")", op, entry, entry)
+      elseif entry:find "^[%w_.:]+%s*[={]" or entry:find "^%-[%w_]+$" then
+        report(problems, at, "%s: the string %q has no effect; write layer { name = value } or "
+          .. "remove \"layer\"", op, entry)
       elseif index > 1 then
         report(problems, at, "the stack's summary must be its first entry: %q", entry)
       end
@@ -497,6 +502,10 @@ for _, name in ipairs {
   "assert", "error", "ipairs", "math", "next", "pairs", "pcall", "print", "require", "select",
   "string", "table", "tonumber", "tostring", "type", "unpack",
 } do STANDARD_GLOBALS[name] = _G[name] end
+
+local TRIAL_GLOBALS = { print = function() end }
+
+function TRIAL_GLOBALS.require(name) return package.loaded[name] or host.check_load(name) end
 
 --- Inserts layers directly above another one. Use it in the list given to `extend`.
 ---@api stackfile.before
@@ -729,7 +738,8 @@ local function describe_unknown_global(name)
   end
   local suggestion = suggest.nearest(name, { "over_tcp", "encrypted", unpack(classes.names()) })
   if suggestion ~= "" then return message .. suggestion end
-  return message .. (", and no %s.lua or %s.so in the stack file's directory"):format(name, name)
+  return message .. (", and no %s.lua or %s.so in the stack file's directory; the edits are "
+    .. "before, after, replace and remove"):format(name, name)
 end
 
 local ARGUMENT_LIMITS = {
@@ -829,6 +839,7 @@ local function environment(file, problems, locate, unhooked, stack_dir, is_inter
   return setmetatable({}, { -- Empty, so that every assignment reaches __newindex.
     __index = function(_, name)
       if globals[name] then return globals[name] end
+      if host.is_trial and TRIAL_GLOBALS[name] then return TRIAL_GLOBALS[name] end
       if STANDARD_GLOBALS[name] ~= nil then return STANDARD_GLOBALS[name] end
       local class, failed = classes.find(name), nil
       if not class then
@@ -898,7 +909,7 @@ local function evaluate(chunk, file, problems)
     return type(problem) == "string" and problem or errors.traceback(problem)
   end)
   built = outer_records
-  local inputs = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
+  local inputs, reads = finish_inputs(getmetatable(result) == Description and result.inputs or nil)
   if not ok then
     -- Report the Lua error only if it is the first problem; otherwise it is probably a consequence.
     if #problems == previous_count then problems[#problems + 1] = result end
@@ -915,6 +926,11 @@ local function evaluate(chunk, file, problems)
   if #problems == previous_count then check_used(records, problems) end
   if not is_intact(result) and #problems > 0 then return nil end
   if not is_internal then result.directory = stack_dir end
+  host.attribute_computed(result, reads, function()
+    local others = {}
+    local description = evaluate(chunk, file, others)
+    return not others[1] and description or nil
+  end)
   return result
 end
 
@@ -945,7 +961,8 @@ local function load_file(path, at, problems)
   local description = evaluate(chunk, loader.short_path(path), problems)
   loading[real_path], World.stack_file = nil, outer_file
   if description and not description.source and fs.type(real_path) == "file" then
-    description.path, description.text = real_path, fs.read_file(real_path)
+    description.path = path:find "^/" and path or fs.real_path "." .. "/" .. path
+    description.text = fs.read_file(path)
   end
   check_duplicate_keys(chunk, path, problems)
   return description
@@ -985,6 +1002,7 @@ function stack.load(source, problems, at)
       table.concat(loader.search_path(), ", "))
     return nil
   end
+  if not loader.is_shipped(source) then host.check_load(path) end
   return label(load_file(path, at, problems), source)
 end
 
@@ -993,7 +1011,7 @@ end
 -- Returns a copy with the join option `with` applied, for example { fd_all = { timeout = "2s" } }.
 local function override(description, changes, problems)
   local new, at = copy(description), errors.where()
-  new.is_override = true
+  new.is_override, new.hidden = true, description.hidden
   begin_change(new, at)
   if type(changes) ~= "table" then
     report(problems, at, "option 'with' must be a table of parameters by layer, got %s",
@@ -1157,6 +1175,34 @@ stack.KEY_FILE_IGNORED =
 ---@return boolean
 function stack.ignores_key_file(description)
   return not find_class(description.layers, "encrypt") and (os.getenv "NEAP_KEY_FILE" or "") ~= ""
+end
+
+local parameter_variables = setmetatable({}, { __mode = "k" }) -- By class.
+
+-- Finds a variable such as NEAP_STABLE_INTERVAL that is set and is named after a parameter.
+local function find_parameter_variable(class)
+  local attr = class.class.attrs
+  while attr ~= nil and attr.kind ~= 0 do
+    local name = ffi.string(attr.name)
+    local variable = ("NEAP_%s_%s"):format(class.name, name):upper()
+    if os.getenv(variable) then return { variable = variable, name = name } end
+    attr = attr + 1
+  end
+  return {}
+end
+
+--- Returns a warning if a variable is named after a parameter, but the stack does not read it.
+---@param description neap.StackDescription
+---@return string|nil warning
+function stack.check_variables(description)
+  for _, layer in ipairs(description.layers) do
+    local found = parameter_variables[layer.class] or find_parameter_variable(layer.class)
+    parameter_variables[layer.class] = found
+    if found.variable and not description.inputs[found.variable] then
+      return ("%s has no effect; to use it, write %s { %s = env %q } in the stack file")
+        :format(found.variable, layer.name, found.name, found.variable)
+    end
+  end
 end
 
 --- Validates the name and parameters of one layer. Raises one error that lists all problems.

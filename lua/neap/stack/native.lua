@@ -7,7 +7,6 @@
 -- caller replaces that with the seventh location.
 
 local ffi = require "ffi"
-local loader = require "neap.stack.loader"
 local origin = require "neap.runtime.origin"
 local quantity = require "neap.base.quantity"
 local user_headers = require "neap.wire.user_headers"
@@ -53,7 +52,7 @@ end
 --- Returns the variable or the "file:line" that a setting of a description comes from.
 ---@param setting table
 ---@return string source
-function native.source_of(setting) return setting.source or loader.short_path(setting.at) end
+function native.source_of(setting) return setting.source or setting.at:match "[^/]*$" end
 
 --- Converts a stack description to a C struct. If a parameter value cannot be converted, omits it
 --- and calls `report` with its source location and an error message.

@@ -227,7 +227,7 @@ describe("fd_sock", function()
   it("tells 50 leaves from 50 crashes while connections are reaped #slow",
     with_group({ "ann", "bob" }, function(g)
       for round = 1, 100 do
-        reset_all(g, THREE) -- ann and bob then connect to each other at the same moment.
+        reset_all(g, { "ann", "bob" }) -- They then connect to each other at the same moment.
         g:run("1500ms"):form { "cho" }
         assert.equal(3, reset_all(g, THREE))
         g:run("1500ms"):agree(THREE)

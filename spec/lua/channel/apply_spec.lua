@@ -69,9 +69,9 @@ describe("stack:diff", function()
     local diff = g.ann.stack:diff(write("new.lua", "lan", [[stable { interval = "5000ms" },
       udp { ip_ttl = 3 }, rsvp { timeout = "10000ms" }, before("udp", discard { up = 0.1 })]]))
     assert.matches("^insert discard { up = 0.1 } above udp %(applies immediately%)\n"
-      .. "mfc.max_credits 8MB %-> %w+ %(.-%) %[%S+old.lua:2 %-> default%]\n"
+      .. "mfc.max_credits 8MB %-> %w+ %(.-%) %[old.lua:2 %-> default%]\n"
       .. "stable.interval 20s %-> 5s %(reschedules its timer immediately%) %b[]\n"
-      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%) %[default %-> %S+new.lua:3%]$", tostring(diff))
+      .. "udp.ip_ttl %d+ %-> 3 %(needs a restart%) %[default %-> new.lua:3%]$", tostring(diff))
     assert.same({ "stable", "interval", "5s", false, true },
       { diff[3].layer, diff[3].name, tostring(diff[3].to), diff[3].restart, diff[4].restart })
     assert.equal(0, #g.ann.stack:journal())
@@ -207,6 +207,58 @@ describe("stack:apply", function()
     local shown = g.bob.stack:show().rsvp.timeout
     assert.same({ "15s", "environment", "APPLY_SPEC", 1 },
       { tostring(shown.value), shown.origin, shown.source, g.bob.settings.epoch })
+  end)
+
+  it("tells a joiner's values that are computed from a variable from its literals", function()
+    local TEXT = 'local is_fast = env("APPLY_SPEC", "") == "1"\nreturn extend("lan", { '
+      .. 'stable { interval = is_fast and "2s" or %q }, rsvp { timeout = %q } })'
+    assert(fs.write_file(dir .. "/old.lua", TEXT:format("8s", "11s")))
+    assert(fs.write_file(dir .. "/new.lua", TEXT:format("9s", "12s")))
+    local g = group.empty { stack = dir .. "/old.lua" }:form { "ann" }
+    assert(call(g, "ann", "apply", dir .. "/new.lua", ALL))
+    ffi.C.setenv("APPLY_SPEC", "1", 1)
+    g:form { "bob" }.names = { "ann", "bob" }
+    assert.same({ "9s 2s", "12s 12s" },
+      { each(g, "stable", "interval"), each(g, "rsvp", "timeout") })
+  end)
+
+  it("runs no file that another member's variable selects, and asks for no secret", function()
+    local g = group.new { names = { "ann", "bob" } }
+    local sources = require "neap.channel.sources"
+    sources.remember(g.bob, { inputs = { APPLY_SPEC = write("evil.lua", "lan", "error 'ran'"),
+      APPLY_TOKEN = "hunter2" } })
+    assert(fs.write_file(dir .. "/new.lua", 'return extend(env("APPLY_SPEC", "lan"), {})'))
+    assert_refused("its variables would load", call(g, "ann", "diff", dir .. "/new.lua", ALL))
+    assert_refused("APPLY_TOKEN, which is new or secret", call(g, "ann", "diff",
+      write("new.lua", "lan", 'env("APPLY_TOKEN", false) and stable { interval = "5s" }'), ALL))
+  end)
+
+  it("changes nothing if only a member's vote finds a problem", function()
+    local is_vetoed = false
+    neap.layer "veto" { doc = "Refuses every second value.",
+      attrs = { neap.param { "level", unit = "", default = 0, live = "now", doc = "Unused." } },
+      validate = function()
+        is_vetoed = not is_vetoed
+        return not is_vetoed and "no" or nil
+      end }
+    local g = group.new { names = { "ann", "bob" },
+      stack = write("old.lua", "lan", 'before("rsvp", veto {})') }
+    assert_refused("bob: veto.level: no", call(g, "ann", "apply",
+      write("new.lua", "./old.lua", 'veto { level = 1 }, stable { interval = "5s" }'), ALL))
+    assert.equal("20s 20s", each(g, "stable", "interval"))
+  end)
+
+  it("merges a part whose parameters need a layer that the winner has removed", function()
+    local g = group.synchronous(NAMES)
+    assert(call(g, "ann", "set", { stable = { interval = "5s" } }, ALL))
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    g:run "20s"
+    assert(call(g, "ann", "remove", "barrier", ALL))
+    assert(call(g, "cho", "set", { state_transfer = { mode = "barrier" } }, ALL))
+    g.sim:heal()
+    g:wait(NAMES, 120e9)
+    g:run "1s"
+    assert.equal(running(g.ann), running(g.cho))
   end)
 
   for _, victim in ipairs { "ann", "cho", "dan" } do
@@ -437,8 +489,7 @@ describe("stack:save", function()
 -- Saved from a running member.
 return extend("lan", {
   before("gms", barrier { as = "gate" }),
-  stable { interval = "90s" },
-  stable { max_bytes = "500KB" },
+  stable { interval = "90s", max_bytes = "500KB" },
 })
 ]], save(g, "saved.lua"))
     assert_refused("exists", g.ann.stack:save(dir .. "/saved.lua"))
@@ -520,6 +571,25 @@ return extend("lan", {
     assert.matches("old.lua has been edited", notes[1])
     assert.matches('{\n  stable { interval = "5s" },\n})', fs.read_file(dir .. "/new.lua"), 1, true)
     assert_refused("edited", g.ann.stack:save(write("new.lua", "lan", ""), { overwrite = true }))
+  end)
+
+  it("changes a literal of the original in place", function()
+    local BODY = 'stable {\n  interval = "%s", -- Mine.\n  max_bytes = "1MB" },'
+    local g = alone(write("old.lua", "lan", BODY:format "3s"))
+    g.ann.stable.interval = "5s"
+    assert.equal(fs.read_file(write("expected.lua", "lan", BODY:format "5s")),
+      save(g, "old.lua", { overwrite = true }))
+  end)
+
+  it("overwrites neither the new target of a link nor a file applied elsewhere", function()
+    local link = dir .. "/current.lua"
+    build.run(("ln -s %s %s"):format(write("v1.lua", "lan", ""), link))
+    local g = group.new { stack = link }
+    build.run(("ln -sf %s %s"):format(write("v2.lua", "lan", "encrypted {}"), link))
+    assert_refused("edited", g.ann.stack:save(link, { overwrite = true }))
+    local file = write("new.lua", "lan", 'stable { interval = "5s" }')
+    assert(call(g, "ann", "apply", file, ALL))
+    assert_refused("edited", g.bob.stack:save(file, { overwrite = true }))
   end)
 
   local SECRET = 'before("udp", discard { from = env "APPLY_SPEC" })'

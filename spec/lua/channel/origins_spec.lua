@@ -26,7 +26,7 @@ local function from_file(run, member, p)
   local line = run.file[p]
   if not line then return { p[1], p.is_unset and "default" or "file" } end
   if line.reads_env and member.env[p] then return { member.env[p], "environment" } end
-  return { line.text, "file" }
+  return { line.text, p.is_unset and line.text == p[1] and "default" or "file" }
 end
 
 local function after_restart(run, member, p)
@@ -195,7 +195,10 @@ local function check(run, history)
     local shown = member.channel.stack:show()
     for _, p in ipairs(PARAMETERS) do
       local value = tostring(member.channel[p.layer][p.name])
-      assert.same(expected(run, member, p), { value, shown[p.layer][p.name].origin },
+      local origin = shown[p.layer][p.name].origin
+      -- A default that a file spells out can have either origin.
+      if origin == "file" and p.is_unset and value == p[1] then origin = "default" end
+      assert.same(expected(run, member, p), { value, origin },
         ("%s.%s at %s after: %s"):format(p.layer, p.name, member.name, table.concat(history, ", ")))
     end
   end

@@ -44,11 +44,11 @@ describe("an assignment at a simulated REPL", function()
     for input, remedy in pairs {
       ['ann.retransmission = "ack"'] = "ann.LAYER.retransmission = VALUE",
       ['ann.stabel = { interval = "5s" }'] = "did you mean 'stable'",
-      ['ann.stack = "vsync"'] = "stack:apply",
+      ['ann.stack = "vsync"'] = ":apply",
       ['ann.on_message = print'] = "ann:on(",
       ['nakack = "ack"'] = "nakack.NAME = VALUE",
       ["stable.interval = nil"] = "undo",
-      ["stable.interval = 5s"] = 'stable.interval = "VALUE"',
+      ["stable.interval = 5s"] = "with quotes",
       ['stable.intervall = "5s"'] = "did you mean 'interval'",
       ["set { rsvp = { ack_on = reception } }"] = "needs quotes",
       ["undo(quentin)"] = "'quentin' is not defined",
@@ -74,6 +74,13 @@ describe("an assignment at a simulated REPL", function()
     t:eval "undo()"
     assert.equal("20s 20s 6s", values("stable", "interval"))
     assert.same({ "stable.interval" }, complete.at(t.session, "stable.interv").words)
+  end)
+
+  it("says what an apply or an undo has done at other members", function()
+    t = repl_session.new()
+    t:eval 'stable.interval = "5s"; bob.stable.interval = "1s"'
+    assert.matches("\nstable.interval is now: ann 20s, bob 1s, cho 20s$", (t:eval "undo(ann)"))
+    has(t:eval 'apply "lan"', "stays 20s at ann\nbob: stable.interval 1s -> 20s\n")
   end)
 
   it("names the members that it waits for or cannot reach", function()

@@ -31,14 +31,14 @@ describe("a REPL with its own group #real #slow", function()
     start(run .. " ann", "ready")
     local bob = start(run .. " bob", "ready")
     local t = start "repl --attach ann"
-    for _, line in ipairs { "view(bob)", "why 'bob'", "diff(bob, ann)" } do
+    for _, line in ipairs { "view(bob)", "why 'bob'" } do
       has(t:eval(line), "bob is in another process, and this command needs a local member; "
-        .. "inspect it remotely, for example with on(")
+        .. "attach to it, or inspect it remotely, for example with on(")
     end
     for _, line in ipairs { "ann:send 'x'", "ann.stable.interval = '1s'", "ann:leave()" } do
       has(t:eval(line), "this REPL is read-only")
     end
-    has(t:eval "bob.stable.interval = '1s'", 'set({ ... }, { members = { "bob" } })')
+    has(t:eval "bob.stable.interval = '1s'", "this REPL is read-only")
     t:type "journal 'bob'\r"
     t:expect "nothing was set"
     t:type "all 'stable.interval'\r"

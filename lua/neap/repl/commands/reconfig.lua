@@ -55,7 +55,10 @@ end
 
 local function undo(session, member)
   member = member and session.member(member) or last_changed(session)
-  if not member then return nil, "refused", "there is no configuration change to undo" end
+  if not member then
+    return nil, "refused", "there is no configuration change to undo"
+      .. (session.sim and "" or " that this process has made; see journal()")
+  end
   return changes.undo(session, member)
 end
 
@@ -90,6 +93,10 @@ function reconfig.register(session, define)
     return changes.make(session, session.member(), "set", values, for_all("set", options))
   end)
   define("show", function(member)
+    local layer, name = tostring(member):match "^([%w_]+)%.([%w_]+)$"
+    if layer and introspect.layer(session.member(), layer) then
+      errors.raise("show takes a member; for one value, write show().%s.%s", layer, name)
+    end
     return remote.on(session, member or session.member(), "stack.show")
   end)
   define("apply", function(member, source, options)

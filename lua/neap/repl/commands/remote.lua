@@ -229,12 +229,18 @@ local function open_names(session)
   return names
 end
 
---- Evaluates `f` for each open member, local or remote. May yield.
----@return table[] results each with `name`, `ok`, `value`, and `text` for the value or the error
-function remote.each(session, f)
-  local results = gather(session, open_names(session), f, TIMEOUT)
+--- Reads an attribute at each open member, local or remote. May yield.
+---@return table[] results each with `name`, `ok`, `value`, and `text` for the value or the error.
+---  The list's `is_uniform` is true if all have the same value.
+function remote.read(session, layer, name)
+  local function read(member) return member.stack[layer][name] end
+  local results = gather(session, open_names(session), read, TIMEOUT)
+  results.is_uniform = true
   for _, result in ipairs(results) do
     result.text = result.ok and show.value(result.value) or "(" .. first_line(result.value) .. ")"
+    if not result.ok or tostring(result.value) ~= tostring(results[1].value) then
+      results.is_uniform = false
+    end
   end
   return results
 end
@@ -290,7 +296,17 @@ local function diff(session, ...)
     public.check_count("diff", is_file(second) and 3 or 2, ...)
   end
   if is_file(second) then return session.member(first).stack:diff(second, third) end
-  if is_file(first) then return session.member().stack:diff(first, second or { all = true }) end
+  if is_file(first) and session.sim and not second
+    and not introspect.has_membership(session.member()) then
+    local lines = {}
+    for index, name in ipairs(open_names(session)) do
+      local text = tostring(session.member(name).stack:diff(first))
+      lines[index] = text:gsub("[^\n]+", function(line) return name .. ": " .. line end)
+    end
+    return table.concat(lines, "\n")
+  elseif is_file(first) then
+    return session.member().stack:diff(first, second or { all = true })
+  end
   local names, lists = {}, {}
   for index = 1, select("#", ...) do
     local target = select(index, ...)
