@@ -254,4 +254,9 @@ extern const luaL_Reg neap_bind_state_functions[];
  * neap.runtime.result to decode. Clears `result` and returns 2, the number of values pushed. */
 int neap_bind_push_result(lua_State *L, int code, struct neap_result *result);
 
+/* Runs the operation `name` and returns its code. Returns NEAP_CLOSED if `layer` is NULL or has no
+ * such operation, and NEAP_REFUSED for an argument that the operation does not take. */
+int neap_bind_run_op(
+  struct neap_layer *layer, const char *name, const char *argument, struct neap_result *result);
+
 #endif

@@ -52,9 +52,7 @@ static int inspect(lua_State *L)
   struct neap_channel *channel = neap_bind_check_channel(bind);
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
   struct neap_result result = {0};
-  int code = NEAP_CLOSED;
-  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, op_name)) code = op->run(layer, argument, &result);
+  int code = neap_bind_run_op(layer, op_name, argument, &result);
   neap_bind_leave(bind);
   return neap_bind_push_result(L, code, &result);
 }

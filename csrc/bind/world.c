@@ -144,6 +144,19 @@ static bool is_readonly(const struct neap_class *class, const char *op_name)
   return false;
 }
 
+int neap_bind_run_op(
+  struct neap_layer *layer, const char *name, const char *argument, struct neap_result *result)
+{
+  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++) {
+    if (strcmp(op->name, name)) continue;
+    if (op->takes_argument || !*argument) return op->run(layer, argument, result);
+    snprintf(result->error, sizeof result->error, "%s:%s takes no argument, got '%.64s'; remove it",
+      layer->name, name, argument);
+    return NEAP_REFUSED;
+  }
+  return NEAP_CLOSED;
+}
+
 /* core.op(world, channel_id, layer, name, argument?) -> code, result
  * Calls the management operation `name` of a layer, and schedules the stack to process any messages
  * that the operation sent. `result` is the operation's output, or an error message if `code` is
@@ -156,10 +169,8 @@ static int stack_op(lua_State *L)
   struct neap_channel *channel = neap_bind_check_channel(bind);
   struct neap_layer *layer = channel->stack ? neap_stack_layer(channel->stack, name) : NULL;
   struct neap_result result = {0};
-  int code = NEAP_CLOSED;
   bool has_effects = layer && !is_readonly(layer->class, op_name);
-  for (const struct neap_op *op = layer ? layer->class->ops : NULL; op && op->name; op++)
-    if (!strcmp(op->name, op_name)) code = op->run(layer, argument, &result);
+  int code = neap_bind_run_op(layer, op_name, argument, &result);
   /* An idle turn would count as a step of a simulation, and keep a poll from advancing the time. */
   struct neap_stack *stack = channel->stack;
   if (stack && (stack->pending || has_effects)) neap_stack_ready(stack);
@@ -249,7 +260,7 @@ static const struct neap_class *find_class(
   if (!lua_pcall(L, 1, 3, 0) && !lua_isnil(L, -3)) {
     class = *(const struct neap_class *const *)lua_topointer(L, -3);
     snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -2));
-    lua_pushlightuserdata(L, (void *)(uintptr_t)class);
+    lua_pushlightuserdata(L, (void *)(uintptr_t) class);
     lua_insert(L, -2);
     lua_rawset(L, bind->env);
   }

@@ -36,7 +36,7 @@
 #include "core/world.h"
 
 /* Version of the plug-in interface. Increment it on every incompatible change. */
-enum { NEAP_ABI = 17 };
+enum { NEAP_ABI = 18 };
 
 /* Maximum number of headers per layer. Variants (the same fields under different wire ids) count
  * once. */
@@ -52,6 +52,7 @@ enum { NEAP_OP_MAX_ARGUMENT = 4096 };
 struct neap_op {
   const char *name, *doc;
   int (*run)(struct neap_layer *layer, const char *argument, struct neap_result *result);
+  bool takes_argument; /* If false, a call with an argument fails and `run` is not called. */
 };
 
 /* Kinds of batch that may skip a layer, which saves a mailbox hop.

@@ -841,7 +841,7 @@ static const struct neap_op stable_ops[] = {
   {"suspend",
     "Suspends stability rounds, and with them purging in nak mode, for a duration such as \"30s\". "
     "Without one, they resume with a warning after 200 s.",
-    suspend},
+    suspend, .takes_argument = true},
   {"resume", "Resumes stability rounds after `suspend` and runs any overdue round.", resume},
   {0},
 };

@@ -16,7 +16,8 @@ static const struct neap_attr tcpping_attrs[] = {
   {NEAP_PARAM, "initial_hosts", AT(list), "", .type = NEAP_TEXT, .text = "",
     .validate_text = discovery_validate_hosts, .is_list = true, .visibility = NEAP_COMMON,
     .doc = "Comma-separated names or addresses of hosts that may run members, each as `host`, "
-           "`host:port` or `host[port]`. The default port is the transport's `bind_port`."},
+           "`host:port` or `host[port]`. The default port is the transport's `bind_port`. "
+           "If the list is empty, only this host is asked."},
   {NEAP_PARAM, "port_range", AT(port_range), "ports", 1, 0, DISCOVERY_MAX_PORT_RANGE,
     .live = NEAP_TICK, .doc = "Number of further ports to try after the port of each host."},
   DISCOVERY_REFRESH_ATTRS,

@@ -169,10 +169,11 @@ static int op_clear(struct neap_layer *layer, const char *argument, struct neap_
 
 static const struct neap_op drop_ops[] = {
   {"rule", "Adds a rule, such as { layer = \"nakack\", seqno = 5, times = 1 }, and returns its id.",
-    op_rule},
+    op_rule, .takes_argument = true},
   {"list", "Lists the rules: id, hits (messages dropped) and match (empty matches everything).",
     op_list},
-  {"clear", "Removes the rule with the given id, or all rules if no id is given.", op_clear},
+  {"clear", "Removes the rule with the given id, or all rules if no id is given.", op_clear,
+    .takes_argument = true},
   {0},
 };
 

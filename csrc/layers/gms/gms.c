@@ -418,7 +418,7 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
   const struct gms *g = (const struct gms *)layer;
   neap_result_list(result, NULL);
   for (uint64_t i = g->metrics.views - neap_min(g->metrics.views, GMS_MAX_PAST_VIEWS);
-    i < g->metrics.views; i++) {
+       i < g->metrics.views; i++) {
     const struct gms_past_view *view = &g->history[i % GMS_MAX_PAST_VIEWS];
     neap_result_record(result, NULL);
     neap_result_string(result, "view", view->id);
@@ -520,10 +520,10 @@ static const struct neap_op gms_ops[] = {
   {"suspect",
     "Suspects the member whose name is the argument, as if failure detection had reported it. Only "
     "the coordinator acts on it.",
-    op_suspect},
+    op_suspect, .takes_argument = true},
   {"inject_view",
     "Installs a view at this member only, for tests. Takes space-separated member addresses.",
-    op_inject_view},
+    op_inject_view, .takes_argument = true},
   {"decisions",
     "Lists recent membership decisions, oldest first: member, action (such as admitted, suspected "
     "or excluded), reason and age.",

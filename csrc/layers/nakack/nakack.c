@@ -614,15 +614,20 @@ static int list_windows(struct neap_layer *layer, const char *argument, struct n
 {
   struct nakack *n = (struct nakack *)layer;
   const struct stream *s;
+  bool is_found = false;
   neap_result_list(result, NULL);
   neap_each_peer (layer, s) {
     char text[NEAP_ADDR_TEXT];
     if (!s->is_open) continue;
     const char *name = neap_peer_text(s->peer, text);
-    if (argument && *argument && strcmp(argument, name)) continue;
+    if (*argument && strcmp(argument, name)) continue;
     describe_stream(n, s, result);
+    is_found = true;
   }
-  return 0;
+  if (is_found || !*argument) return 0;
+  snprintf(result->error, sizeof result->error,
+    "nakack: unknown member '%.64s'; windows() lists all", argument);
+  return NEAP_NOT_A_MEMBER;
 }
 
 static const struct neap_op nakack_ops[] = {
@@ -638,7 +643,7 @@ static const struct neap_op nakack_ops[] = {
     "mode_pending the members that it waits for. acks_requested_for is the time since this "
     "member first asked for acks of its last multicast. congestion has the window, in_flight and "
     "rtt towards that member, and the number of messages waiting if it is the slowest.",
-    list_windows},
+    list_windows, .takes_argument = true},
   {"departed",
     "Lists the latest 32 former members, newest first: member, contiguous (all its multicasts up "
     "to this seqno were passed up), highest (the highest one that was), and view_number and "

@@ -111,11 +111,11 @@ static const struct neap_op raft_ops[] = {
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter. The field `changing` of "
     "`status` is true until that is committed.",
-    raft_op_add_voter},
+    raft_op_add_voter, .takes_argument = true},
   {"remove_voter", "At the leader, starts to make the voter with this name a learner.",
-    raft_op_remove_voter},
+    raft_op_remove_voter, .takes_argument = true},
   {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
-    raft_op_transfer},
+    raft_op_transfer, .takes_argument = true},
   {0},
 };
 
