@@ -118,14 +118,26 @@ function errors.caught(text)
   return text == "error in error handling" and "stack overflow" or text
 end
 
+local function repl_hook(callback, name)
+  local meta = type(callback) == "function" and debug.getmetatable(getfenv(callback))
+  return meta and rawget(meta, name)
+end
+
+--- Adds the time limit of the REPL session in which a callback was typed, if any.
+---@param callback any
+---@return any callback
+function errors.with_repl_limit(callback)
+  local limit = repl_hook(callback, "limit_callback")
+  return limit and limit(callback) or callback
+end
+
 --- Passes the error of a callback to the REPL session in which the callback was typed, if any. Such
 --- an error is not a failure of the application.
 ---@param callback? function|false
 ---@param text string
 ---@return boolean is_reported
 function errors.report_to_repl(callback, text)
-  local meta = type(callback) == "function" and debug.getmetatable(getfenv(callback))
-  local report = meta and rawget(meta, "report_repl_error")
+  local report = repl_hook(callback, "report_repl_error")
   if not report then return false end
   report(text)
   return true

@@ -127,7 +127,7 @@ function Map:watch(f)
   if type(f) ~= "function" then
     errors.raise("watch: the argument must be a function, got %s", type(f))
   end
-  table.insert(self[REPLICA].watchers, f)
+  table.insert(self[REPLICA].watchers, errors.with_repl_limit(f))
 end
 
 --- Fetches the contents of another member and combines them with the local copy. Yields until that

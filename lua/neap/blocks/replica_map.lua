@@ -196,7 +196,8 @@ end
 ---@param f function called as `f(key, value, previous)`; `value` is nil for a removal, and
 ---  `previous` is nil for a new key
 function Map:watch(f)
-  table.insert(self.contents.watchers, argument.typed("watch", "the argument", f, "function"))
+  argument.typed("watch", "the argument", f, "function")
+  table.insert(self.contents.watchers, errors.with_repl_limit(f))
   local values = self.contents.values
   for _, key in ipairs(keys.sorted(values)) do self.log:call(f, key, decode(values[key]), nil) end
 end

@@ -290,7 +290,7 @@ function methods:on(event, handler)
     end
     private.dispatcher:deliver_later()
   end
-  private.handlers[event] = handler or nil
+  private.handlers[event] = errors.with_repl_limit(handler) or nil
   record_handler(private, event, handler ~= nil)
   if event == "state" then private.state:on_handler_set() end
   if event == "membership" and private.pointer then
@@ -747,7 +747,8 @@ function on_event.order_view(channel, payload)
   -- The application may have removed its membership handler since this event was queued. The stack
   -- was told of the removal and no longer waits for a member order.
   if not handler then return end
-  local ranks = policy.run(payload, handler, function(text) private.dispatcher:report(text) end)
+  local ranks = policy.run(payload, handler,
+    function(text) private.dispatcher:report(text, handler) end)
   local proposal_id = tonumber(payload.proposal_id)
   private.world:input { "ordered", private.label, proposal_id, ranks }
   policy.order(private.pointer, proposal_id, ranks)

@@ -237,6 +237,7 @@ function Rpc:serve(name, f)
   if f ~= nil and type(f) ~= "function" then
     errors.raise("serve: expected a function or nil, got %s", type(f))
   end
+  f = errors.with_repl_limit(f)
   if name then self.served[name] = f or false else self.serve_bytes = f end
 end
 

@@ -217,6 +217,8 @@ function Sender:entry(body, options)
     entry.rsvp, entry.ack_on = true, ack_on_of(options.rsvp, defaults)
     entry.timeout = options.timeout and quantity.ns(options.timeout) or defaults.timeout
     entry.view = self.private.delivered_view
+  elseif options.wait ~= nil and options.rsvp == nil then
+    errors.raise("send: option 'wait' requires option 'rsvp'; for flow control, use 'block'")
   elseif options.timeout ~= nil then
     errors.raise("send: option 'timeout' requires option 'rsvp'")
   end

@@ -173,7 +173,8 @@ local function serve(self, session, handler)
   end
   if result ~= nil and type(result) ~= "string" then
     self.private.dispatcher:report(
-      ("the state_request handler must return a string or nil, got %s"):format(type(result)))
+      ("the state_request handler must return a string or nil, got %s"):format(type(result)),
+      handler)
     self:send_event("state_stop", session.request_id,
       "the state_request handler did not return a string")
     return

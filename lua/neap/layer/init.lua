@@ -399,7 +399,8 @@ function layer.run_operation(instance, name, ...)
     if type((...)) ~= "table" then return ... end
     return wrap_result((...)), select(2, ...)
   end
-  return finish(instance.class.ops[name](instance.object, ...))
+  local operation = public.wrap(instance.class.name .. ":" .. name, instance.class.ops[name])
+  return finish(operation(instance.object, ...))
 end
 
 local function pass(method)

@@ -51,7 +51,8 @@ local session = {}
 
 local pcall = pcall -- Errors must be contained even if the application has replaced this global.
 
-local guard_coroutine, guarded, drive, enter_foreground, report_error -- Forward declarations.
+-- Forward declarations.
+local guard_coroutine, guarded, limit_callback, drive, enter_foreground, report_error
 
 -- Maximum number of lines printed for one REPL input. Further output is discarded, so that a
 -- runaway loop cannot flood the terminal.
@@ -108,6 +109,8 @@ local STACK_EDITS = keys.set { "extend", "before", "after", "insert", "remove", 
 -- { to = zed }, where nil would silently select a default. Lua's own functions show the nil.
 local function is_passed(text, name)
   if not keys.is_name(name) then return false end
+  -- The input may test the variable before it sets it, as in seen = seen or {}.
+  if text:gsub("%b{}", "{}"):find("%f[%w_.]" .. name .. "%s*=[^=]") then return false end
   for callee, arguments in text:gmatch "([%w_]+)%s*(%b())" do
     if not rawget(_G, callee) and arguments:find("[(,]%s*" .. name .. "%s*[,)]") then
       return true
@@ -117,6 +120,15 @@ local function is_passed(text, name)
     if fields:find("[{,=]%s*" .. name .. "%s*[,}]") then return true end
   end
   return false
+end
+
+-- Rejects a guess such as loss = 0.1, which would only replace the command.
+local function check_not_command(self, name, value)
+  local meta = debug.getmetatable(self.globals[name])
+  if not meta or rawget(meta, "help_topic") ~= name or not rawget(meta, "__call") then return end
+  if type(value) == "function" or type(value) == "table" and getmetatable(value) then return end
+  errors.raise("cannot assign to the command '%s'; call it, as in %s(...), or give the variable "
+    .. "another name", name, name)
 end
 
 -- Creates the global environment for code typed in the REPL. A name is looked up among the locals
@@ -152,6 +164,7 @@ local function environment(self)
   end, __newindex = function(_, key, value)
     assigned[key] = true
     if self.scope and self.scope.set(key, value) then return end
+    check_not_command(self, key, value)
     local is_new = rawget(self.globals, key) == nil
     if is_new and layers.assign_global(self, key, value) then return end
     rawset(self.globals, key, value)
@@ -214,6 +227,8 @@ function session.new(options)
   self.env = environment(self)
   if self.world and not self.sim then -- See errors.report_to_repl.
     debug.getmetatable(self.env).report_repl_error = self.report_error
+    debug.getmetatable(self.env).limit_callback = self.limit > 0
+      and function(f) return limit_callback(self, f) end
   end
   self.drive = function(f) return drive(self, f) end
   self.enter_foreground = function() return enter_foreground(self) end
@@ -331,10 +346,20 @@ end
 
 local function is_name(text) return text:match "^%s*[%a_][%w_]*%s*$" end
 
+-- Prints the warnings of Sim:warn_unknown that are not part of `shown`, the input's second result.
+local function print_unknown_members(self, shown)
+  while self.sim and self.sim.awaited[1] do
+    local use = table.remove(self.sim.awaited, 1)
+    local is_shown = type(shown) == "string" and shown:find(use.text, 1, true)
+    if not is_shown and not self.sim.has_host[use.name] then self.print(use.text) end
+  end
+end
+
 -- Prints the results or the error of one REPL input. `outcome` holds the results of xpcall.
 --- Either may have text from another member, so control characters are escaped.
 local function print_outcome(self, text, outcome)
   self.flush()
+  print_unknown_members(self, outcome[3])
   -- Report a breakpoint even if the chunk discarded the result of run() or step().
   if self.breakpoint_hit and not rawequal(outcome[2], self.breakpoint_hit) then
     self.print(tostring(self.breakpoint_hit))
@@ -461,6 +486,41 @@ function guarded(self, f)
     if coroutine.status(co) ~= "dead" then errors.raise("a filter or condition must not yield") end
     return unpack(result, 2, result.n)
   end
+end
+
+local DEADLINE_CHECK_INTERVAL = 10000 -- In instructions, as for the guard.
+
+-- Aborts the code typed in this session if `co` does not yield within the time limit.
+local function set_deadline(self, co)
+  local deadline = self.world:now() + self.limit * 1e9
+  local function hook()
+    if co and coroutine.status(co) == "suspended" then return debug.sethook() end
+    if self.world:now() < deadline then return end
+    debug.sethook(hook, "", 1) -- A pcall in the loop must not keep it running.
+    if getfenv(2) == self.env then error(stopped_text(self, "timeout"), 0) end
+  end
+  debug.sethook(hook, "", DEADLINE_CHECK_INTERVAL)
+end
+
+-- Applies the time limit to a handler. The guard cannot do that, because a handler may yield, and
+-- shares its coroutine with the application's code.
+function limit_callback(self, f)
+  local guards = self.world.guards
+  local function resume_limited(co, ...)
+    if not core.guard_active() then set_deadline(self, co) end
+    return coroutine.resume(co, ...)
+  end
+  local function call(...)
+    local co = coroutine.running()
+    if co then guards[co] = guards[co] or resume_limited end
+    if not core.guard_active() then set_deadline(self, co) end
+    local result = pack(pcall(f, ...))
+    if not core.guard_active() then debug.sethook() end
+    if guards[co] == resume_limited then guards[co] = nil end
+    if not result[1] then error(result[2], 0) end
+    return unpack(result, 2, result.n)
+  end
+  return setfenv(function(...) return call(...) end, self.env) -- For errors.report_to_repl.
 end
 
 -- Calls f, which advances the simulation, and rethrows its error. The simulator cannot run inside

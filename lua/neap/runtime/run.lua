@@ -125,7 +125,7 @@ end
 local function call_hooks(self, reason)
   while hooks[1] do
     self.current_hook = table.remove(hooks)
-    local ok, text = errors.pcall(self.current_hook, reason)
+    local ok, text = errors.pcall(errors.with_repl_limit(self.current_hook), reason)
     if not ok and not errors.report_to_repl(self.current_hook, text) then
       self.world:report_error(text)
     end

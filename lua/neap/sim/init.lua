@@ -32,7 +32,9 @@ require "neap.debug" -- Adds channel methods, and lets other members inspect thi
 ---@class neap.Sim
 ---@field seed integer
 local Sim = keys.copy(require "neap.sim.process")
-Sim.__index = Sim
+
+-- The seed is not a field, so that assigning to it is an error.
+function Sim:__index(key) return key == "seed" and self.world.seed or Sim[key] end
 
 local SETTLE_LIMIT_NS = 3600e9
 local MAX_LOG = 10000000 -- Maximum size of the packet log, in packets.
@@ -220,7 +222,7 @@ function Sim.new(options)
     return "m" .. self.generated_names
   end
   local sim = setmetatable({
-    handle = handle, world = world, seed = seed,
+    handle = handle, world = world,
     hosts = {},         -- names of all hosts, in order of first appearance
     awaited = {}, -- names that were used before they joined; see Sim:warn_unknown
     has_host = {}, -- set of the names in `hosts`
@@ -396,7 +398,7 @@ end
 ---@return true ok
 ---@return string? warning if a named member has not joined yet
 function Sim:partition(...)
-  local assignments, named, texts = {}, {}, {}
+  local assignments, named, texts, group_of = {}, {}, {}, {}
   for group = 1, select("#", ...) do
     local names = select(group, ...)
     if type(names) ~= "table" or introspect.is_channel(names) then
@@ -406,6 +408,10 @@ function Sim:partition(...)
     local first = #named + 1
     for _, member in ipairs(argument.list("partition", "argument " .. group, names)) do
       local name = member_name(member, "partition")
+      if (group_of[name] or group) ~= group then
+        errors.raise("partition: '%s' is in two lists; to block single links, use cut", name)
+      end
+      group_of[name] = group
       table.insert(assignments, name)
       table.insert(assignments, group)
       table.insert(named, name)
@@ -763,7 +769,8 @@ function Sim:__tostring()
 end
 
 local new = Sim.new
-public.class(Sim, "sim", "change the network with sim:set, as in sim:set { loss = 0.1 }")
+public.class(Sim, "sim", "change the network with sim:set, as in sim:set { loss = 0.1 }, and "
+  .. "pass other options to neap.sim")
 Sim.new, Sim.member_name = public.wrap("neap.sim", new), member_name -- These are not methods.
 
 return Sim

@@ -52,7 +52,7 @@ function Sim:warn_unknown(names)
       lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
         :format(name, suggest.nearest(name, self.hosts))
       table.insert(self.awaited,
-        { name = name, since = self:now(), text = errors.where() .. ": " .. lines[#lines] })
+        { name = name, since = self:now(), where = errors.where(), text = lines[#lines] })
     end
   end
   return lines[1] and table.concat(lines, "\n") or nil
@@ -66,9 +66,10 @@ local is_logged = {} -- By text, because a scenario repeats its calls in every r
 function Sim:log_unknown()
   while self.awaited[1] and self.awaited[1].since < self:now() do
     local use = table.remove(self.awaited, 1)
-    if not (self.world.processes[use.name] or self.launches[use.name] or is_logged[use.text]) then
-      is_logged[use.text] = true
-      Logger.of_process():write("warning", "sim", use.text)
+    local text = use.where .. ": " .. use.text
+    if not (self.world.processes[use.name] or self.launches[use.name] or is_logged[text]) then
+      is_logged[text] = true
+      Logger.of_process():write("warning", "sim", text)
       Logger.of_process():flush()
     end
   end

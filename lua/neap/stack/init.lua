@@ -934,12 +934,13 @@ local function evaluate(chunk, file, problems)
   return result
 end
 
-local function check_duplicate_keys(chunk, path, problems)
+local function check_dropped_fields(chunk, path, problems)
   local info = debug.getinfo(chunk, "S")
   if loader.is_internal(info.source) or fs.type(path) ~= "file" then return end
-  for _, key in ipairs(scan.duplicate_keys(fs.read_file(path) or "")) do
-    report(problems, ("%s:%d"):format(info.short_src, key.line),
-      "'%s' is given twice in one table; delete one of the two", key.name)
+  for _, key in ipairs(scan.dropped_fields(fs.read_file(path) or "")) do
+    report(problems, ("%s:%d"):format(info.short_src, key.line), key.is_nil
+      and "'%s = nil' has no effect; give a value, or to remove a layer, write remove \"NAME\""
+      or "'%s' is given twice in one table; delete one of the two", key.name)
   end
 end
 
@@ -964,7 +965,7 @@ local function load_file(path, at, problems)
     description.path = path:find "^/" and path or fs.real_path "." .. "/" .. path
     description.text = fs.read_file(path)
   end
-  check_duplicate_keys(chunk, path, problems)
+  check_dropped_fields(chunk, path, problems)
   return description
 end
 

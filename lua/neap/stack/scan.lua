@@ -32,13 +32,13 @@ local function tokenize(text)
   return tokens, positions
 end
 
---- Finds the names that a table constructor has twice, of which Lua silently keeps one. The rest of
+--- Finds the fields of table constructors that Lua drops: repeated names and nil. The rest of
 --- a table is skipped after a function, whose assignments look like fields.
 ---@param text string source that compiles
----@return { name: string, line: integer }[] duplicates
-function scan.duplicate_keys(text)
+---@return { name: string, line: integer, is_nil: boolean }[] fields
+function scan.dropped_fields(text)
   local tokens, positions = tokenize(text)
-  local duplicates, open_tables = {}, {}
+  local fields, open_tables = {}, {}
   for index, token in ipairs(tokens) do
     local seen = open_tables[#open_tables]
     if token == "{" then
@@ -48,14 +48,15 @@ function scan.duplicate_keys(text)
     elseif seen and token == "function" then
       open_tables[#open_tables] = false
     elseif seen and tokens[index + 1] == "=" and token ~= "]" then
-      if seen[token] then
+      local is_nil = tokens[index + 2] == "nil" and tokens[index + 3]:find "^[,;}]" ~= nil
+      if seen[token] or is_nil then
         local _, newlines = text:sub(1, positions[index]):gsub("\n", "")
-        table.insert(duplicates, { name = token, line = newlines + 1 })
+        table.insert(fields, { name = token, line = newlines + 1, is_nil = is_nil })
       end
       seen[token] = true
     end
   end
-  return duplicates
+  return fields
 end
 
 --- Tests whether source calls neap.layer with `name`, as a literal or through a variable.

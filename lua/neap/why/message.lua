@@ -37,6 +37,20 @@ local function check_receiver(answer, snapshot, sender, name, address, seqno)
   return true
 end
 
+-- A state transfer acknowledges the multicasts that it buffers, so nakack counts them as applied.
+-- If member `name` may be buffering some, adds that to `answer` and returns true.
+local function check_buffered(answer, snapshot, sender, name, address)
+  local receiver, reply = snapshot:member(name, sender.group, address), snapshot:reply(address)
+  local transfer = reply and reply.transfer or {}
+  if receiver and snapshot:number(receiver, "state_transfer", "buffered")
+    + snapshot:number(receiver, "state_transfer", "deferred") > 0 then
+    transfer = select(2, member.own_findings(snapshot, receiver))
+  end
+  if not transfer[1] then return false end
+  answer:blame(name):add_findings(transfer)
+  return true
+end
+
 -- Returns how a logged packet carries the sender's multicast, such as "sent", or nil.
 local function transmission_kind(packet, sender, seqno)
   local bundle = dissect.packet(packet.plaintext or packet.bytes)
@@ -82,15 +96,22 @@ function message.explain(snapshot, channel, seqno)
       own.received)
   end
 
-  local answer, behind = Answer.problem(), {}
+  local answer, behind, buffering = Answer.problem(), {}, {}
   for index, name in ipairs(view.members) do
     if check_receiver(answer, snapshot, channel, name, view.addresses[index], seqno) then
       behind[#behind + 1] = name
+    elseif check_buffered(answer, snapshot, channel, name, view.addresses[index]) then
+      table.insert(buffering, name)
     end
   end
   answer.stuck = #behind > 0
   answer.summary = ("%s#%d has %s"):format(sender, seqno, answer.stuck
     and "not been applied by " .. text.names(behind) or "been applied by all members")
+  if buffering[1] and not answer.stuck then
+    answer.stuck = true
+    answer.summary = ("%s#%d may still be buffered by a state transfer at %s")
+      :format(sender, seqno, text.names(buffering))
+  end
   answer:add(seqno <= own.low and "%s has purged it because all members acknowledged it"
     or "%s retains it for retransmission", sender)
   if snapshot.sim then add_packets(answer, snapshot.sim, channel, seqno) end

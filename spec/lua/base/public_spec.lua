@@ -328,3 +328,25 @@ describe("every REPL command", function()
     assert.same({}, accepted)
   end)
 end)
+
+describe("input without an effect", function()
+  local t
+  before_each(function() t = repl_session.new() end)
+  after_each(function() t:close() end)
+
+  for _, case in ipairs {
+    { "ann.nakack:windows 'bobb'", "unknown member 'bobb'" },
+    { "ann.mfc:unblock 'bob'", "mfc:unblock takes no argument" },
+    { "ann:send('x', { wait = false })", "'wait' requires option 'rsvp'" },
+    { "sim.seed = 2", "cannot assign to sim.seed" },
+    { "partition({ ann }, { ann, bob })", "'ann' is in two lists" },
+    { "loss = 0.1", "as in loss(...)" },
+    { "id = drop { to = 'bobb' }", "'bobb' has not joined yet" },
+  } do
+    it("is reported: " .. case[1], function() expect.has(t:eval(case[1]), case[2]) end)
+  end
+
+  it("does not include a variable that is tested before it is set", function()
+    assert.equal("", (t:eval "numbers_seen = numbers_seen or {}; table.insert(numbers_seen, 1)"))
+  end)
+end)

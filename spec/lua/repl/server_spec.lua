@@ -23,7 +23,7 @@ neap.run(function()
     end)
   end
   print "ready"
-end, { repl = "20s" })
+end, { repl = arg[2] })
 ]]
 
 describe("a service with an attached REPL #real #slow", function()
@@ -50,12 +50,14 @@ describe("a service with an attached REPL #real #slow", function()
       command("repeat neap.sleep '10ms' until getfenv(0).printed_all\n" .. (meanwhile or "")))))
   end
 
-  before_each(function()
+  local function start(limit)
     home = build.temp_dir()
     service = pty.start(("%s run %s %s"):format(build.neap, build.write("server/main.lua", SERVICE),
-      home:match "%w+$"), { XDG_RUNTIME_DIR = home, NEAP_LOG = "warning" })
+      home:match "%w+$" .. " " .. limit), { XDG_RUNTIME_DIR = home, NEAP_LOG = "warning" })
     service:expect "ready"
-  end)
+  end
+
+  before_each(function() start "20s" end)
 
   after_each(function()
     local text, code = "", 0
@@ -90,6 +92,25 @@ describe("a service with an attached REPL #real #slow", function()
       .. "ann:send 'x'; repeat neap.sleep '1ms' until rawequal(true, _G.called)", "in a callback")
     attach "ann:send 'after its session'; neap.on_shutdown(function() error 'in a hook' end)"
     service:expect "in a callback"
+  end)
+
+  it("reports the error of a membership policy to the client", function()
+    fails("ann:on('membership', function() error 'in a policy' end)\n"
+      .. "neap.join(ann.group, { stack = 'lan', name = 'bob' })", "in a policy")
+  end)
+
+  it("aborts a callback that blocks the event loop, but not one that waits", function()
+    service:close()
+    start "200ms"
+    local function deliver(body)
+      return ("ann:on('message', function() %s end)\nann:send('x', { rsvp = 'delivery' })")
+        :format(body)
+    end
+    fails(deliver "while true do end", "aborted")
+    fails(deliver "neap.sleep '1ms'; while true do pcall(function() while true do end end) end",
+      "aborted")
+    fails("ann:serve('spin', function() while true do end end)\nann:call('ann', 'spin')", "aborted")
+    has(attach(deliver "neap.sleep '250ms'; for _ = 1, 1e5 do end print 'finished'"), "finished")
   end)
 
   it("disconnects a client that breaks the protocol, and says why", function()

@@ -413,6 +413,8 @@ describe("the entries of a stack file", function()
     { lan 'remove "ufc" "mfc"', "remove: too many arguments" },
     { lan '"One.", "Two."', "summary must be its first entry" },
     { lan 'before("udp", discard {}, { up = 0.1 })', "'up = ...' is not a valid" },
+    { lan "stable { interval = nil }", "'interval = nil' has no effect" },
+    { lan "rsvp = nil,", 'write remove "NAME"' },
     { lan "stable({}, {})", "stable: too many arguments" },
     { lan "encrypted({}, {})", "too many arguments" },
     { lan 'udp { interface = env("A", "B", "") }', "env: too many arguments" },

@@ -56,6 +56,19 @@ local FAULTS = {
 }
 
 describe("why puts the cause first", function()
+  it("if a state transfer buffers a multicast that nakack counts as applied", function()
+    local g = group.new { stack = "state" }
+    FAULTS[#FAULTS][3](g)
+    g.sim:run "10ms"
+    g.ann:send "x"
+    g.sim:run "1s"
+    local seqno = g.ann.nakack:windows("ann")[1].received
+    for _, answer in ipairs { why.message(g.ann, seqno), live(g, why.message, g.ann, seqno) } do
+      assert_first("may still be buffered", answer)
+      assert_first("cho is fetching the state", answer)
+    end
+  end)
+
   for _, fault in ipairs(FAULTS) do
     local function start()
       local g = group.new { stack = "state", with = { fd_all = { timeout = "60s" } } }
