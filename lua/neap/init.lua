@@ -102,7 +102,7 @@ end
 ---@param options? neap.RunOptions
 ---@return true ok
 function neap.start(f, options)
-  local found, problem = pcall(require, "luv")
+  local found, problem = require("neap.runtime.luv").load()
   if not found then
     errors.raise("start: cannot load luv (Debian: lua-luv): %s", problem:match "[^\n]*")
   end

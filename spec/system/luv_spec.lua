@@ -238,3 +238,16 @@ describe("a run that fails #real #slow", function()
       end)]] })
   end)
 end)
+
+describe("neap.start in a coroutine #real", function()
+  it("does not leave luv with a thread that is freed", function()
+    local script = build.write("start_in_coroutine.lua", [[
+      local neap = require "neap"
+      coroutine.wrap(function() neap.start(function() neap.sleep "1ms"; print "ran" end) end)()
+      collectgarbage()
+      local filler = {}
+      for size = 1, 2000 do filler[size] = ("x"):rep(size % 500) .. size end
+      require("luv").run()]])
+    assert.same({ "ran\n", 0 }, { build.run(build.neap .. " run " .. build.quote(script)) })
+  end)
+end)

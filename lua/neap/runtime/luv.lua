@@ -34,6 +34,16 @@ function luv.intercept_require()
   return restore
 end
 
+--- Like pcall(require, "luv"). In a coroutine, which may be suspended or freed later, this gives
+--- luv a thread of its own for its callbacks.
+---@return boolean found
+---@return any module or the error
+function luv.load()
+  if package.loaded.luv or not coroutine.running() then return pcall(require, "luv") end
+  luv.thread = coroutine.create(pcall)
+  return select(2, coroutine.resume(luv.thread, require, "luv"))
+end
+
 local own_handles = setmetatable({}, { __mode = "k" }) -- A set.
 local filtered_walk
 
