@@ -260,7 +260,7 @@ static const struct neap_class *find_class(
   if (!lua_pcall(L, 1, 3, 0) && !lua_isnil(L, -3)) {
     class = *(const struct neap_class *const *)lua_topointer(L, -3);
     snprintf(hash, NEAP_SOURCE_HASH_SIZE, "%s", lua_tostring(L, -2));
-    lua_pushlightuserdata(L, (void *)(uintptr_t) class);
+    lua_pushlightuserdata(L, (void *)(uintptr_t)class);
     lua_insert(L, -2);
     lua_rawset(L, bind->env);
   }

@@ -210,6 +210,8 @@ static int parse_choice(
     }
     count++;
     snprintf(candidate, sizeof candidate, "%.*s", (int)len, word);
+    /* Suggest neither of two equally close choices, such as "ack" and "nak" for "nack". */
+    if (neap_text_distance(text, candidate) == nearest.distance) nearest.word = NULL;
     neap_suggestion_consider(&nearest, candidate);
     /* `nearest` only points to its best match. Copy that, because the next iteration overwrites
      * `candidate`. */

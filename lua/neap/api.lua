@@ -19,7 +19,6 @@ local quantity = require "neap.base.quantity"
 local require_lazily = require "neap.base.lazy"
 local stack = require "neap.stack"
 local stdin = require "neap.runtime.stdin"
-local store = require "neap.runtime.store"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
 
@@ -27,6 +26,8 @@ require "neap.debug" -- Adds channel methods, and lets other members inspect thi
 local Sim = require_lazily "neap.sim"
 ---@module "neap.layer"
 local layer = require_lazily "neap.layer"
+---@module "neap.runtime.store"
+local store = require_lazily "neap.runtime.store"
 
 ---@class Neap
 local neap = {}

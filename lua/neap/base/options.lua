@@ -30,7 +30,7 @@ local function accepts(types, value)
 end
 
 -- The complete check. It works in key order, so that the message is the same in every run.
-local function check_in_order(operation, options, schema)
+local function check_in_order(operation, options, schema, hint)
   for _, name in ipairs(keys.sorted(options)) do
     local types = types_of(schema, name)
     if not types and type(name) == "number" then
@@ -39,8 +39,8 @@ local function check_in_order(operation, options, schema)
     elseif not types then
       -- Skip the schema's integer keys, which sort first and are not option names.
       local names = { unpack(keys.sorted(schema), #schema + 1) }
-      errors.raise("%s: unknown option '%s'%s", operation, tostring(name),
-        suggest.choices(name, names))
+      errors.raise("%s: unknown option '%s'%s%s", operation, tostring(name),
+        suggest.choices(name, names), hint and not suggest.find(name, names) and "; " .. hint or "")
     elseif type(options[name]) == "table" and types:find "list" then
       argument.list(operation, ("option '%s'"):format(name), options[name])
     elseif not accepts(types, options[name]) then
@@ -54,15 +54,16 @@ end
 ---@param operation string name of the function, used as the prefix of error messages
 ---@param options table? the caller's argument
 ---@param schema table<string, string> accepted types by option name, such as "string|table"
+---@param hint? string added to the error for an unknown option that is no misspelling
 ---@return table options the same table, or a new empty one if `options` is nil
-function Options.check(operation, options, schema)
+function Options.check(operation, options, schema, hint)
   if options == nil then return {} end
   if type(options) ~= "table" then
     errors.raise("%s: options must be a table, got %s", operation, type(options))
   end
   for name, value in keys.each(options) do -- any order: errors are reported in key order
     if not accepts(types_of(schema, name), value) then
-      check_in_order(operation, options, schema)
+      check_in_order(operation, options, schema, hint)
       break
     end
   end

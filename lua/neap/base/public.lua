@@ -22,6 +22,7 @@ end
 ---@param ... any all arguments
 function public.check_count(name, max, ...)
   local hidden = name:find ":" and 1 or 0
+  max = math.max(max, hidden) -- A method need not declare its `self`.
   for index = max + 1, select("#", ...) do
     local value = select(index, ...)
     if type(value) ~= "nil" then
@@ -86,6 +87,13 @@ end
 ---@param wrap? function default public.wrap
 function public.methods(methods, name, wrap) wrap_all(methods, name .. ":", wrap or public.wrap) end
 
+-- A program that changes package.path can load some of Neap's modules under another path.
+local function is_module(source)
+  local stem = source:match "^@.*%f[%w]neap/(.*)%.lua$"
+  local name = stem and "neap." .. stem:gsub("/init$", ""):gsub("/", ".")
+  return errors.is_internal(source) or package.loaded[name] ~= nil
+end
+
 --- Lets only Neap's own code add fields to the tables that have the metatable `meta`.
 ---@param meta table
 ---@param name string
@@ -94,7 +102,7 @@ function public.methods(methods, name, wrap) wrap_all(methods, name .. ":", wrap
 function public.seal(meta, name, remedy)
   local is_own_field = {} -- Avoids debug.getinfo, which is slow and cannot be compiled.
   function meta.__newindex(object, key, value)
-    if not is_own_field[key] and not errors.is_internal(debug.getinfo(2, "S").source) then
+    if not is_own_field[key] and not is_module(debug.getinfo(2, "S").source) then
       errors.raise("cannot assign to %s.%s; %s", name, tostring(key),
         remedy or "keep your own data in a table of your own")
     end

@@ -28,11 +28,9 @@ local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local label = require "neap.channel.label"
 local message = require "neap.runtime.message"
-local packet_buffer = require "neap.channel.packet_buffer"
 local policy = require "neap.channel.policy"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
-local reconfig = require "neap.channel.reconfig"
 local require_lazily = require "neap.base.lazy"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
@@ -40,6 +38,10 @@ local view_of = require "neap.runtime.view"
 
 ---@module "neap.channel.barrier"
 local barrier = require_lazily "neap.channel.barrier"
+---@module "neap.channel.packet_buffer"
+local packet_buffer = require_lazily "neap.channel.packet_buffer"
+---@module "neap.channel.reconfig"
+local reconfig = require_lazily "neap.channel.reconfig"
 
 local Channel = {}
 
@@ -130,7 +132,8 @@ local function check_handler(event, handler)
 end
 
 local function check_options(options)
-  options = Options.check("join", options, OPTIONS)
+  options = Options.check("join", options, OPTIONS,
+    "parameters go into with = { stable = { interval = \"5s\" } }")
   if options.stack == nil then
     errors.raise("join: option 'stack' is required, as in join(\"group\", { stack = \"lan\" })")
   end
@@ -165,7 +168,8 @@ function Channel.open(world, group, options)
   end
   check_options(options)
   if not world.is_sim then group = label.add_to(group) end
-  local buffer_setting = not world.is_sim and packet_buffer.from_environment()
+  local buffer_setting = not world.is_sim and os.getenv "NEAP_PACKET_BUFFER"
+    and packet_buffer.from_environment()
   local prepared = stacks.prepare(options.stack, options.with)
   for _, layer in ipairs(prepared.description.layers) do
     if layer.name == "raft" and not options.name and not world.is_sim then
@@ -581,7 +585,9 @@ local function fail_pending(private, code, detail)
   private.state:fail_pending(code, detail)
   flush.fail_pending(private, code, detail)
   if private.has_consensus then barrier.fail_pending(private, code, detail) end
-  reconfig.fail_pending(private, code, detail)
+  if private.mode_waiters[1] or next(private.pending_changes) then
+    reconfig.fail_pending(private, code, detail)
+  end
 end
 
 -- Indexes the members of a view by address. The peer pointers stay valid because the channel

@@ -18,8 +18,11 @@ local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
-local serialize = require "neap.base.serialize"
+local require_lazily = require "neap.base.lazy"
 local suggest = require "neap.base.suggest"
+
+---@module "neap.base.serialize"
+local serialize = require_lazily "neap.base.serialize"
 
 local Rpc = {}
 Rpc.__index = Rpc

@@ -57,6 +57,7 @@ local DEFAULT_ACK_ON, DEFAULT_TIMEOUT = C.NEAP_ACK_ON_DEFAULT, bit.bnot(0ULL)
 local NO_HANDLER_DELAY = 1e9
 local SEND_OPTIONS = { to = "any", rsvp = "any", timeout = "any", wait = "boolean",
   oob = "boolean", loopback = "boolean", reliable = "boolean", block = "boolean" }
+local SEND_HINT = "to select when receivers ack, write for example rsvp = \"reception\""
 local BATCH_OPTIONS = { to = "any", oob = "boolean", loopback = "boolean", reliable = "boolean",
   block = "boolean" }
 local NO_UNICASTS = "with consensus, members cannot be addressed; join a second group for that"
@@ -588,7 +589,7 @@ function Sender:send(body, options, options_after_len)
   else
     body = text_of(body)
   end
-  options = options and Options.check("send", options, SEND_OPTIONS) or NONE
+  options = options and Options.check("send", options, SEND_OPTIONS, SEND_HINT) or NONE
   local entry, code, detail = self:entry(body, options)
   if not entry then return nil, code, detail end
   if len then

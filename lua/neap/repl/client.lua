@@ -226,7 +226,8 @@ local function run(conn, text)
     for _, quoted in text:gmatch "([\"'])(.-)%1" do conn.quoted[quoted] = true end
   end
   request(conn, "run", text, "done")
-  local _, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
+  local ok, stopped, result = core.guard_call(nil, 0, errors.source_prefix, await, conn, "done")
+  if not ok and not stopped then error(result, 0) end
   if stopped then
     conn.writer:write("interrupt", "")
     if not result and not (conn.is_watching and await(conn, "done", INTERRUPT_TIMEOUT_MS)) then

@@ -29,9 +29,8 @@ local frames = {}
 
 local MAX_TEXT_BYTES = 4000000
 local MAX_HEADER_BYTES = 30
--- Maximum socket reads per call of frames.read, so that a fast peer cannot starve the event loop.
-local MAX_READS = 100
-local MAX_WRITES = 100 -- The same for Writer:flush.
+-- Maximum socket writes per Writer:flush, so that a fast peer cannot starve the event loop.
+local MAX_WRITES = 100
 local FRAME_OVERHEAD_BYTES = 64 -- Approximate memory of a queued frame, apart from its bytes.
 
 -- A queue of frames to send. `offset` bytes of the first one have been sent.
@@ -97,20 +96,14 @@ function frames.parse(bytes)
   return kind, bytes:sub(at, at - 1 + length), bytes:sub(at + length)
 end
 
---- Appends the available input to a buffer, without blocking.
+--- Appends one read to a buffer, without blocking. More would make frames.parse copy too much.
 ---@param fd integer
 ---@param bytes string the buffer
 ---@return string|nil bytes nil if the peer has closed the connection and all its input was read
 function frames.read(fd, bytes)
-  local parts = { bytes }
-  while core.unix_wait(fd, 0) do
-    local more = core.line_read(fd)
-    if not more and #parts == 1 then return nil end
-    if not more then break end
-    parts[#parts + 1] = more
-    if #parts > MAX_READS then break end
-  end
-  return table.concat(parts)
+  if not core.unix_wait(fd, 0) then return bytes end
+  local more = core.line_read(fd)
+  return more and bytes .. more or nil
 end
 
 return frames

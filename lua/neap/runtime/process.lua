@@ -8,7 +8,10 @@
 -- and never resumes those of a dead one. A real world has no such objects.
 
 local C = require "neap.base.cdef"
-local store = require "neap.runtime.store"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.runtime.store"
+local store = require_lazily "neap.runtime.store"
 
 ---@class Process
 ---@field name string
@@ -62,7 +65,7 @@ end
 function Process:kill()
   self.dead, self.paused, self.parked, self.world.processes[self.name] = true, false, {}, nil
   for _, waiter in ipairs(sleepers_of(self)) do self.world.sleepers:remove(waiter) end
-  store.close_all(self.stores)
+  if self.stores[1] then store.close_all(self.stores) end
 end
 
 local function clock_of(self) return C.neap_sim_clock(self.world.pointer, self.name) end

@@ -25,7 +25,10 @@ local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
 local keys = require "neap.base.keys"
-local store = require "neap.runtime.store"
+local require_lazily = require "neap.base.lazy"
+
+---@module "neap.runtime.store"
+local store = require_lazily "neap.runtime.store"
 
 --- World.new describes the fields that every world starts with. These are set later:
 ---@class World
@@ -230,7 +233,7 @@ function World:finish()
   if self.recorder then self.recorder:finish() end
   self.finished, self.ended_at = true, self:now()
   for _, channel in ipairs(self:list_channels()) do channel:abandon() end
-  store.close_all(self.stores)
+  if self.stores[1] then store.close_all(self.stores) end
   for _, name in ipairs(keys.sorted(self.processes)) do self.processes[name]:kill() end
   local _, _, lost = capture(self, false)
   if lost then io.stderr:write("neap: ", lost, "\n") end

@@ -20,9 +20,12 @@ local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local native = require "neap.stack.native"
-local netif = require "neap.base.netif"
+local require_lazily = require "neap.base.lazy"
 local scan = require "neap.stack.scan"
 local suggest = require "neap.base.suggest"
+
+---@module "neap.base.netif"
+local netif = require_lazily "neap.base.netif"
 
 local stack = {}
 

@@ -58,11 +58,11 @@ describe("nakack", function()
     local g = start("forgetful", function(self) self:event_down("hold", { hold_id = 1 }) end)
     local warnings = {}
     g.ann:on("warning", function(warning) table.insert(warnings, warning.text) end)
-    g.ann.forgetful:run "hold"
+    g.ann.forgetful:run()
     g.sim:run "1ms"
     g.ann:send "x"
     g.sim:run "150s"
-    g.ann.forgetful:run "renew"
+    g.ann.forgetful:run()
     g.sim:run "150s"
     assert.same({ 1, 1 }, { g.ann.nakack.holds, g.ann.nakack.retained })
     g.sim:run "150s"
