@@ -226,7 +226,7 @@ local function list_bases(channel, path)
       is_edited = is_edited or is_target and file.text ~= text and known ~= text
     end
   end
-  for _, layer in ipairs(not known and config.of_channel(channel) or {}) do
+  for _, layer in ipairs(not (known or is_edited) and config.of_channel(channel) or {}) do
     for _, value in keys.each(layer.values) do -- any order: any one decides
       if text and value.initial and not value.is_local and is_from(value, path) then
         return nil, "it may have been edited since it was applied to the group; save at the member "

@@ -142,10 +142,10 @@ function changes.make(session, member, method, argument, options)
     if not introspect.newest_view(member) then member = other end
   end
   local ok, result, detail
-  for _ = 1, MAX_ATTEMPTS do
+  for attempt = 1, MAX_ATTEMPTS do
+    if attempt > 1 then session.print(tostring(detail) .. "; trying again") end
     ok, result, detail = member.stack[method](member.stack, argument, options)
     if result ~= "reset" then break end
-    session.print(tostring(detail))
   end
   return outcome(session, member, ok, result, detail)
 end

@@ -86,6 +86,10 @@ function layers.of_group(session, name)
     end,
     __call = function(_, params, surplus)
       if surplus ~= nil then errors.raise("%s: put all parameters into one table", name) end
+      local statements = ";" .. (session.input or ""):gsub("%b{}", "{}")
+      if statements:find(";%s*" .. name .. "%s*{}%s*[;%a]") then -- Its result would be discarded.
+        errors.raise("%s", Layer.__tostring { name = name })
+      end
       if name ~= class_name and type(params) == "table" then
         params = keys.copy(params)
         params.as = params.as or name

@@ -36,6 +36,7 @@ local suggest = require "neap.base.suggest"
 ---@field builtins table the sandboxed standard library
 ---@field failed? boolean the last chunk raised an error or was interrupted
 ---@field input? string the text of the last chunk
+---@field command_failure? table the latest change of the chunk that has returned an error code
 ---@field exiting? boolean quit() was called
 ---@field is_detached? boolean the client of an attached session has gone
 ---@field sequential? boolean the caller waits for each chunk to finish before running the next
@@ -365,6 +366,12 @@ local function print_outcome(self, text, outcome)
     self.print(tostring(self.breakpoint_hit))
   end
   self.breakpoint_hit = nil
+  local failure = self.command_failure
+  self.command_failure = nil
+  if failure and outcome[1] and not rawequal(outcome[3], failure.code) then
+    self.print(self.paint("error", format.printable_lines(("%s failed: %s"):format(failure.command,
+      tostring(failure.detail or failure.code)))))
+  end
   if not outcome[1] and core.guard_interrupted() then
     return -- Ctrl-C or a timeout, which the caller of core.guard_call reports.
   elseif not outcome[1] then

@@ -52,6 +52,7 @@ describe("an assignment at a simulated REPL", function()
       ['stable.intervall = "5s"'] = "did you mean 'interval'",
       ["set { rsvp = { ack_on = reception } }"] = "needs quotes",
       ["undo(quentin)"] = "'quentin' is not defined",
+      ['stable { interval = "5s" }; run "1s"'] = "pass stable { ... } to set",
       ["set {}"] = "empty table",
       ['set("stable.interval", "5s")'] = 'stable.interval = "5s"',
       ['set { remove "ufc" }'] = ":remove",
@@ -63,6 +64,7 @@ describe("an assignment at a simulated REPL", function()
     end
     has(t:eval 'ack_on = "reception"', "rsvp.ack_on")
     has(t:eval 'stable { interval = "5s" }', "nothing has changed")
+    has(t:eval 'set { stable { interval = 0, max_bytes = 0 } }; run "1ms"', "set failed: nakack")
     assert.equal("nothing was set", t:eval "journal()")
   end)
 

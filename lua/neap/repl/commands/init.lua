@@ -170,11 +170,19 @@ end
 -- Defines a command as a callable table, so that typing only its name prints its usage.
 local function define_command(session, name, f)
   f = public.wrap(name, f)
+  -- An input such as `set { ... }; run "1s"` discards the result.
+  local function note_failure(...)
+    local result, code, detail = ...
+    if result == nil and type(code) == "string" and is_mutating(name) then
+      session.command_failure = { command = name, code = code, detail = detail }
+    end
+    return ...
+  end
   if session.readonly and is_mutating(name) then
     f = function() readonly.refuse(name .. "(...)") end
   end
   session.globals[name] = setmetatable({}, {
-    __call = function(_, ...) return f(session.unwrap(...)) end,
+    __call = function(_, ...) return note_failure(f(session.unwrap(...))) end,
     __tostring = function() return format_usage(find_usage(all_usage(session), name)) end,
     help_topic = name,
   })
