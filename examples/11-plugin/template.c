@@ -66,7 +66,7 @@ static int op_run_round(struct neap_layer *layer, const char *argument, struct n
 }
 
 static const struct neap_op template_ops[] = {
-  {"run_round", "Starts the next round immediately.", op_run_round},
+  {"run_round", "Starts the next round immediately.", .run = op_run_round},
   {0},
 };
 
