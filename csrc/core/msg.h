@@ -310,7 +310,8 @@ static inline bool neap_msg_is_tracked(const struct neap_msg *m)
 /* Returns the seqno of the last fragment of an incoming message. m->seqno is that of the first. */
 static inline uint64_t neap_msg_last_seqno(const struct neap_msg *m)
 {
-  while (m->origin && !m->receipts) m = m->origin;
+  /* The origin of a forwarded multicast is a unicast, whose seqno is of another stream. */
+  while (m->origin && !m->receipts && (m->to || !m->origin->to)) m = m->origin;
   return m->seqno;
 }
 

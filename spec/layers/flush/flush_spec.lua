@@ -125,6 +125,23 @@ describe("flush", function()
     end)
   end)
 
+  it("lets a member provide its state when the sender of a forwarded multicast is back", function()
+    g = form(THREE, { with = { state_transfer = { mode = "applied" } } })
+    g.bob:on("state_request", function() return "state" end)
+    g.ann:on("state", function() end)
+    -- The unicast that forwards the multicast gets a higher seqno than any multicast of cho.
+    for _ = 1, 100 do g.ann:send("filler", { to = "bob" }) end
+    local rule = g.sim:drop { from = "cho", to = "bob" }
+    g.cho:send "forwarded"
+    g:run("5ms").sim:partition({ "ann", "bob" }, { "cho" })
+    g:run "20s"
+    assert.equal(1, g.bob.flush.recovered)
+    g.sim:clear(rule)
+    g.sim:heal()
+    g:wait(THREE, 120e9)
+    assert(g:call(function() return g.ann:get_state { from = "bob", timeout = "5s" } end))
+  end)
+
   it("forwards nothing if the senders stay", function()
     g = form(THREE)
     local loss = g.sim:drop { from = "cho", to = "bob", body = "c1" }
