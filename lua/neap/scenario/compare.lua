@@ -61,7 +61,6 @@ local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
 local Sim = require "neap.sim"
 local argument = require "neap.base.argument"
-local checkers = require "neap.stack.checkers"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
 local grid = require "neap.scenario.grid"
@@ -73,7 +72,7 @@ local runner = require "neap.scenario.runner"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
-local workload = require "neap.scenario.workload"
+local traffic = require "neap.scenario.traffic"
 
 local OWN_OPTIONS = { grid = "table", workload = "table", drain = "any", measures = "table",
   csv = "string", html = "string", progress = "boolean|function" }
@@ -148,9 +147,10 @@ local function cell_spec(options, cell, seed)
   for name in keys.each(OWN_OPTIONS) do spec[name] = nil end -- any order
   spec.checkers, spec.members = spec.checkers or false, spec.members or runner.DEFAULT_MEMBERS
   spec = runner.prepare(spec)
-  local add_workload = load and workload.read(load, spec.members)
+  local add_workload = load and traffic.read(load, spec.members)
   function spec.schedule(random)
     local steps = read_schedule(given, random, cell)
+    for _, step in ipairs(steps) do step.is_generated = type(given) == "function" end
     if add_workload then add_workload(steps) end
     return steps
   end
@@ -242,9 +242,6 @@ local function measure_run(spec, seed, measures, sources, drain)
   local meter = Meter.new(counters)
   -- The schedule is the measured period. Its faults continue while the last messages are delivered.
   local function run_schedule(run, goal)
-    if checkers.provides(spec.stack, "view") and not runner.is_group_formed(run) then
-      return runner.new_failure("error", "the members did not form one group")
-    end
     meter:start_period(run.sim)
     local failure = runner.advance(run, goal)
       or runner.advance(run, goal + drain, function() return meter:is_drained() end)

@@ -68,8 +68,8 @@ local function after_send(entries, ok, ...)
 end
 
 --- Starts observing the sends of a channel that has just been opened.
-function Deliveries:on_join(channel, handlers)
-  self.members[channel.name] = { channel = channel, due = {}, handlers = handlers }
+function Deliveries:on_join(channel)
+  self.members[channel.name] = { channel = channel, due = {} }
   local send = channel.send
   function channel.send(sender, body, options, ...)
     local given = options or {}
@@ -107,14 +107,10 @@ function Deliveries:on_view(name, view)
   self.messages = remaining
 end
 
--- Tests whether a channel is in a group, and still has the handlers that report to this observer.
-local function is_observed(self, channel)
-  if not view_id(channel) then return false end
-  for _, event in ipairs { "message", "batch", "view" } do
-    local given = self.members[channel.name].handlers[event]
-    if introspect.handler(channel, event) ~= given then return false end
-  end
-  return true
+-- Tests whether a channel is in a group, and takes messages rather than a state.
+local function is_receiving(channel)
+  return view_id(channel) and not introspect.handler(channel, "state")
+    and (introspect.handler(channel, "message") or introspect.handler(channel, "batch"))
 end
 
 --- Describes the oldest message that is still due, if any.
@@ -122,8 +118,8 @@ end
 ---@return string? text
 function Deliveries:first_missing()
   for _, entry in ipairs(self.messages) do
-    if entry.is_accepted and not entry.is_settled and is_observed(self, entry.sender)
-      and is_observed(self, entry.receiver) and not introspect.handler(entry.receiver, "state") then
+    if entry.is_accepted and not entry.is_settled and view_id(entry.sender)
+      and is_receiving(entry.receiver) then
       return entry.kind, ("%s has not received %s's %s %s, although the stack provides %s"):format(
         entry.receiver.name, entry.sender.name, entry.kind, argument.describe(entry.body),
         GUARANTEES[entry.kind])

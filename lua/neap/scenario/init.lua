@@ -18,8 +18,13 @@
 ---  that builds them from the list of the members' names
 ---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20, or 2000 for a
 ---  search). The environment variable NEAP_SEED selects a single seed.
----@field net? neap.NetworkOptions Network settings while the schedule runs. After the last step,
----  cuts, random faults, jitter and bandwidth limits end; fault rules and link overrides remain.
+---@field workload? "broadcast"|"log"|"consensus"|"convergence"|"mutex"|"register" A ready-made
+---  application with its checks, as described in the guide "Writing and testing a protocol". A
+---  search draws its requests; a schedule has them as sends.
+---@field expect_isolated? boolean do not fail because the members never hear each other
+---@field net? neap.NetworkOptions Network settings, which apply once the group has formed. Cuts end
+---  after the last step, and random faults, jitter and bandwidth limits when the programs have
+---  returned too, or after `within`. Fault rules and link overrides remain.
 ---@field schedule? table|function A list of steps (see scenario.at), or a function that builds one
 ---  from a neap.Random. Without it, the scenario searches for faults; for a run without any, use
 ---  `schedule = {}`.
@@ -32,10 +37,11 @@
 ---  (default "1s")
 ---@field on? function called as `on(name, members)`; returns the handlers for that member
 ---@field program? function|table Runs as `program(channel)` in each member's process, as for
----  sim:start, when the member starts to join and after each restart. A table has one by name.
+---  sim:start, when the schedule starts and after each restart. A table has one by name.
 ---@field checkers? boolean insert the checkers of the stack's guarantees (default true)
 ---@field check_delivery? boolean Fail if a reliable message does not reach a member that stayed in
----  the group with its sender, within the time `within` (default: the value of `checkers`).
+---  the group with its sender, within the time `within` (default: the value of `checkers`, or
+---  false with a `workload`).
 ---@field watch? table The state to show for a failure: entries "LAYER.FIELD", "LAYER" and
 ---  `NAME = function(channel)` (default: `received`, and the attributes and fields of your layers).
 ---@field history? neap.CheckOptions how to check the operations recorded with scenario.invoke
@@ -203,6 +209,7 @@ end
 -- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
 local function minimize(spec, case, failure, limit, show)
   local fails, reason, tries = nil, "'shrink' is 0", 0
+  case.is_reduction = failure.kind ~= "step"
   if limit > 0 then
     fails, reason = same_failure.new_predicate(case, failure, function(other)
       return try_case(spec, other)

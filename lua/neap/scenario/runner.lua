@@ -4,26 +4,28 @@
 -- settings and steps. A search (search.lua) adds `varied` parameters and a `budget` of simulation
 -- steps and messages. A case runs in four phases:
 --
---   1. The members join on a fault-free network.
---   2. The network settings take effect and the schedule runs.
---   3. The network heals, and the run continues until all `eventually` conditions are true, and
---      then until the reliable messages have been delivered (deliveries.lua).
+--   1. The members join. If the stack has views, they must form one group without faults.
+--   2. The programs start, and the schedule runs.
+--   3. Cuts heal. The other network faults end when the programs and steps have returned. The run
+--      then continues until all `eventually` conditions are true, the workload has finished, the
+--      reliable messages have been delivered (deliveries.lua), and no call is blocked.
 --   4. The run continues for `holds_for`, to catch late violations. If a Lua layer has the
 --      operation check_complete, the run then settles and that operation is called.
 --
--- From phase 2 on, `always` and `never` are evaluated after every simulation step. A checker's
--- violation takes precedence over any failure that follows it, which may be only its consequence.
+-- The network settings apply, and `always` and `never` are evaluated after every simulation step,
+-- from phase 2 on, or from the start if there is no group to form. A checker's violation takes
+-- precedence over any failure that follows it, which may be only its consequence.
 
 --- Watches one run. `on_view` and `on_step` are optional.
 ---@class scenario.Observer
----@field on_join fun(self, channel: neap.Channel, handlers: table) a channel has been opened
+---@field on_join fun(self, channel: neap.Channel) a channel has been opened
 ---@field on_delivery fun(self, name: string, msg: table)
 ---@field on_view? fun(self, name: string, view: table)
 ---@field on_step? fun(self) called after every simulation step
 
+local Activity = require "neap.scenario.activity"
 local Deliveries = require "neap.scenario.deliveries"
 local Options = require "neap.base.options"
-local Process = require "neap.runtime.process"
 local Random = require "neap.sim.random"
 local Recorder = require "neap.runtime.recorder"
 local Sim = require "neap.sim"
@@ -37,10 +39,13 @@ local history = require "neap.history"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
+local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
+local suggest = require "neap.base.suggest"
+local workloads = require "neap.scenario.workloads"
 
 local runner = {}
 
@@ -50,7 +55,8 @@ runner.OPTIONS = { "string", members = "list", stack = "any", stacks = "table", 
   always = "function|table", never = "function|table", eventually = "function|table",
   direct = "any", within = "any", holds_for = "any", checkers = "any", on = "any",
   shrink = "number", report = "any", watch = "table", history = "table",
-  program = "function|table", check_delivery = "boolean" }
+  program = "function|table", check_delivery = "boolean", workload = "any",
+  expect_isolated = "boolean" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 --- Values of `history_use` in a prepared spec: the most that a checked history has contained.
 runner.INVOCATIONS, runner.RESULTS = 1, 2
@@ -102,6 +108,11 @@ local function check_spec(spec)
   end
   for _, key in ipairs { "within", "holds_for" } do quantity.ns(spec[key] or 0) end
   check_seeds(spec.seeds)
+  if spec.workload ~= nil and not keys.set(workloads.NAMES)[spec.workload] then
+    errors.raise("scenario: option 'workload' must be one of %s, got %s; a function that draws "
+      .. "steps goes in search.workload", table.concat(workloads.NAMES, ", "),
+      argument.describe(spec.workload))
+  end
   history.read_options(spec.history)
   for key, entry in keys.each(spec.watch or {}) do -- any order: the loop only checks types
     if type(entry) ~= (type(key) == "string" and "function" or "string") then
@@ -144,7 +155,9 @@ function runner.prepare(spec)
   for _, name in ipairs(keys.sorted(spec.stacks or {})) do
     copy.stacks[name] = prepare(spec.stacks[name])
   end
-  if spec.check_delivery == nil then copy.check_delivery = spec.checkers ~= false end
+  if spec.check_delivery == nil then
+    copy.check_delivery = spec.checkers ~= false and not spec.workload
+  end
   return copy
 end
 
@@ -182,7 +195,11 @@ function runner.new_case(spec, seed)
   math.randomseed(seed)
   local given = spec.schedule or {}
   if type(given) == "function" then given = given(Random.new(seed)) end
-  local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given) }
+  local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given),
+    awaits_programs = true, has_fixed_bodies = spec.workload ~= nil }
+  for _, step in ipairs(case.steps) do
+    if step.is_generated == nil then step.is_generated = type(spec.schedule) == "function" end
+  end
   for index, name in ipairs(spec.members or runner.DEFAULT_MEMBERS) do
     case.members[index] = name
   end
@@ -197,6 +214,10 @@ local SUMMARIES = {
   never = "'never' condition became true: %s",
   eventually = "'eventually' condition timed out: %s",
   error = "error: %s",
+  formation = "the group does not form %s",
+  step = "a step does not do what it says: %s",
+  blocked = "a %s does not return",
+  workload = "%s",
   checker = "checker violation: %s",
   history = "the history is %s",
   delivery = "a reliable %s was not delivered",
@@ -270,30 +291,36 @@ local function first_violation(run)
   return failure
 end
 
--- Returns a member's handlers, and the list to which they append the delivered bodies.
-local function handlers(run, name)
-  local observer, received = run.observer, {}
-  local given = run.spec.on and run.spec.on(name, run.channels) or {}
-  local on = keys.copy(given)
-  if not given.batch then
-    function on.message(msg)
-      if observer then observer:on_delivery(name, msg) end
-      received[#received + 1] = msg.body
-      if given.message then given.message(msg) end
-    end
-  elseif observer then
-    function on.batch(list)
-      for _, msg in ipairs(list) do observer:on_delivery(name, msg) end
-      return given.batch(list)
-    end
+local function describe_failure(kind, subject, values)
+  local failure = runner.new_failure(kind, subject)
+  failure.values = values
+  return failure
+end
+
+-- Returns a failure for something that has not happened, or nil without a subject.
+local function describe_stall(kind, subject, values)
+  if not subject then return nil end
+  local failure = describe_failure(kind, subject, values)
+  failure.is_liveness = true
+  return failure
+end
+
+-- Observes deliveries and views in the channels, so that the user is free to set any handlers.
+local function observe_channels(run)
+  local observer = run.observer
+  local function on_deliver(_, channel, m)
+    if run.channels[channel.name] ~= channel then return end
+    local msg = message.box(m, 0)
+    table.insert(channel.received, msg.body)
+    run.counts.deliveries = run.counts.deliveries + 1
+    if observer then observer:on_delivery(channel.name, msg) end
+    if run.workload then run.workload:on_delivery(channel, msg.body) end
   end
-  if observer and observer.on_view then
-    function on.view(view)
-      observer:on_view(name, view)
-      if given.view then return given.view(view) end
-    end
+  local function on_view(_, channel, view)
+    if run.channels[channel.name] == channel then observer:on_view(channel.name, view) end
   end
-  return on, received
+  run.sim.world:add_observer { on_deliver = on_deliver,
+    on_view = observer and observer.on_view and on_view }
 end
 
 --- Runs until time `goal`, or until a checker or an `always` or `never` condition fails.
@@ -307,7 +334,7 @@ function runner.advance(run, goal, is_done)
   local stepping = { steps = run.case.budget and run.next_budget_check }
   local function holds()
     if on_step then on_step(run.observer) end
-    failure = first_violation(run) or check_conditions(run, "always")
+    failure = run.failure or first_violation(run) or check_conditions(run, "always")
       or check_conditions(run, "never") or check_budget(run, stepping)
     return not failure
   end
@@ -321,51 +348,68 @@ function runner.advance(run, goal, is_done)
   return failure
 end
 
---- Tests whether every initial member has a view of the full size.
----@param run table
----@return boolean
-function runner.is_group_formed(run)
-  for _, name in ipairs(run.case.members) do
-    local view = run.channels[name]:view()
-    if not view or #view.members ~= #run.case.members then return false end
+local function discard_message() end
+
+-- Opens a member's channel. Until the user sets a handler, its messages go only to `received`.
+local function join(run, name)
+  local case, spec = run.case, run.spec
+  local on = keys.copy(spec.on and spec.on(name, run.channels) or {})
+  if not (on.message or on.batch) then on.message = discard_message end
+  local stack = spec.stacks[name] or spec.stack
+  local channel, code, detail = run.sim:join("scenario", { stack = stack,
+    with = stacks.with_voters(stack, run.with, case.members), name = name, on = on })
+  if not channel then
+    errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
   end
-  return true
+  local set_handler = channel.on
+  rawset(channel, "on", function(self, event, ...)
+    if event == "batch" and introspect.handler(channel, "message") == discard_message then
+      set_handler(channel, "message", nil)
+    end
+    return set_handler(self, event, ...)
+  end)
+  if not run.channels[name] then table.insert(run.names, name) end
+  run.channels[name] = rawset(channel, "received", {})
+  if run.observer then run.observer:on_join(channel) end
+  if run.workload then run.workload:on_join(channel) end
+  run.activity:on_join(channel)
+  run.sim:on_restart(name, "scenario", function() return join(run, name) end)
+  if run.start then run.activity:start_program(channel) end
+  return channel
 end
 
--- Returns a failure if the run uses up its budget before the group has formed, or nil.
+-- Returns a failure unless all these channels have a view of the full size.
+local function check_formation(channels)
+  for _, channel in ipairs(channels) do
+    local view = channel:view()
+    if not view or #view.members ~= #channels then
+      return describe_stall("formation", "although there are no faults",
+        ("%s has %s; if that is intended, set expect_isolated = true"):format(channel.name,
+          view and "the view " .. table.concat(view.members, " ") or "no view"))
+    end
+  end
+end
+
+local function start_testing(run)
+  run.sim:set(run.case.net)
+  run.always, run.never = conditions(run.spec.always), conditions(run.spec.never)
+end
+
+-- Phase 1. Returns a failure or nil.
 local function join_members(run)
-  local case, spec = run.case, run.spec
-  local with = runner.overrides(spec, case.members, case.varied)
-  function run.join(name)
-    local on, received = handlers(run, name)
-    local stack = spec.stacks[name] or spec.stack
-    local channel, code, detail = run.sim:join("scenario", { stack = stack,
-      with = stacks.with_voters(stack, with, case.members), name = name, on = on })
-    if not channel then
-      errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
-    end
-    if not run.channels[name] then table.insert(run.names, name) end
-    run.channels[name] = rawset(channel, "received", received)
-    if run.observer then run.observer:on_join(channel, on) end
-    run.sim:on_restart(name, "scenario", function() return run.join(name) end)
-    local program = spec.program
-    if type(program) == "table" then program = program[name] end
-    if program then Process.named(run.sim.world, name):run(program, channel) end
-    return channel
+  local with_views = {}
+  for _, name in ipairs(run.case.members) do
+    local channel = join(run, name)
+    if introspect.has_membership(channel) then table.insert(with_views, channel) end
   end
-  for _, name in ipairs(case.members) do run.join(name) end
-  for _ = 1, checkers.provides(spec.stack, "view") and JOIN_POLLS or 1 do
-    if runner.is_group_formed(run) then break end
-    local stepping, failure = { steps = run.next_budget_check, items = 0 }, nil
-    function stepping.again()
-      failure = check_budget(run, stepping)
-      return not failure
-    end
-    run.sim.world:drive(run.sim:now() + JOIN_POLL_NS, false, nil, case.budget and stepping)
-    run.sim.world:raise_errors()
+  if not with_views[1] then start_testing(run) end
+  for _ = 1, run.names[1] and JOIN_POLLS or 0 do
+    local failure = runner.advance(run, run.sim:now() + JOIN_POLL_NS)
     if failure then return failure end
+    if not check_formation(with_views) then break end
   end
-  run.sim:set(case.net)
+  if with_views[1] then start_testing(run) end
+  return not run.spec.expect_isolated and check_formation(with_views) or nil
 end
 
 -- Runs until `check` returns no failure, for at most `within`. Returns a failure or nil.
@@ -387,21 +431,61 @@ local function check_deliveries(run)
   return kind and runner.new_failure("delivery", kind, text)
 end
 
--- Heals the network and waits for everything that must happen. Returns a failure or nil.
-local function await_liveness(run)
+-- Ends the faults of the schedule. Returns a failure or nil.
+local function end_faults(run)
   for id, rule in ipairs(run.spec.search and run.sim.rules or {}) do
     if run.sim:hits(id) < (rule.match.times or math.huge) then run.sim:clear(id) end
   end
   run.sim:heal()
   local collector = run.sim.world.collector
   local heal = collector and collector.last_mark
+  if run.case.awaits_programs and run.activity:is_code_running() then
+    local goal = run.sim:now() + quantity.ns(run.spec.within or DEFAULT_WITHIN)
+    local failure = runner.advance(run, goal, function()
+      return not run.activity:is_code_running()
+    end) or runner.advance(run, run.sim:now() + 1) -- The last sends reach the network.
+    if failure then return failure end
+    heal = nil
+  end
   run.sim:set(NO_FAULTS)
   if heal and collector.last_mark ~= heal then -- One labelled event stands for both calls.
     heal.text, collector.last_mark = "(the schedule is over, so network faults end)", heal
     table.remove(collector.marks)
   end
-  return await(run, function() return check_conditions(run, "eventually") end)
+end
+
+local function finish_workload(run)
+  local workload = run.workload
+  if not workload then return nil end
+  if not workload:open_channels()[1] then
+    return describe_failure("workload", "no member is left to finish the workload")
+  end
+  return workload:finish(function(find_problem)
+    return runner.advance(run, run.sim:now() + 1) -- The workload's latest requests are sent.
+      or await(run, function() return describe_stall("workload", find_problem(workload)) end)
+  end)
+end
+
+local function await_calls(run)
+  local first_blocked = run.activity:watch_calls()
+  return await(run, function() return describe_stall("blocked", first_blocked()) end)
+end
+
+-- Returns a failure if a fault has named a member that never existed, or nil.
+local function check_names(run)
+  local name = not run.case.is_reduction and run.sim:first_unknown()
+  if not name then return nil end
+  return describe_failure("step", ("no member '%s' has joined%s"):format(name,
+    suggest.choices(name, run.names)))
+end
+
+-- Phase 3, and the wait of phase 4. Returns a failure or nil.
+local function await_liveness(run)
+  return end_faults(run) or check_names(run)
+    or await(run, function() return check_conditions(run, "eventually") end)
+    or finish_workload(run)
     or await(run, function() return check_deliveries(run) end)
+    or await_calls(run)
     or runner.advance(run, run.sim:now() + quantity.ns(run.spec.holds_for or "1s"))
 end
 
@@ -442,17 +526,6 @@ local function check_history(run)
   return failure
 end
 
---- Makes a step run at its time, which counts from the start of the schedule.
----@param run table
----@param step table
-function runner.start_step(run, step)
-  local world = run.sim.world
-  run.sim:spawn(function()
-    world:wait(world:waiter(), run.start + step.at - world:now())
-    schedule.perform(step, run)
-  end)
-end
-
 --- Runs one test case in a new simulation.
 ---@param spec table result of runner.prepare
 ---@param case table
@@ -465,7 +538,8 @@ function runner.run_case(spec, case, options)
   math.randomseed(case.seed) -- Handlers and steps may use math.random.
   local latency = case.net.latency or "1ms"
   local run = { spec = spec, case = case, channels = {}, names = {},
-    always = conditions(spec.always), never = conditions(spec.never),
+    always = {}, never = {}, -- See start_testing.
+    counts = { operations = 0, deliveries = 0, performed = {}, refused = {} },
     eventually = conditions(spec.eventually), is_stepwise = options.is_stepwise }
   run.deliveries = spec.check_delivery and not options.observer and Deliveries.new()
   run.observer = options.observer or run.deliveries
@@ -474,16 +548,26 @@ function runner.run_case(spec, case, options)
     log = options.log, record = options.record, report = options.report }
   run.history, run.states = history.new(), options.report and States.new(run.sim, spec.watch)
   run.history.world, runner.history = run.sim.world, run.history
+  run.activity, run.workload = Activity.new(run), spec.workload and workloads.new(run)
+  function run.join(name) return join(run, name) end
+  function run.fail(kind, subject, values) -- For code that runs within the simulation.
+    if run.failure then return end
+    run.failure = describe_failure(kind, subject, values)
+    run.failure.at = run.sim:now()
+  end
+  observe_channels(run)
   local failure
   local ok, problem = errors.pcall(function()
+    run.with = runner.overrides(spec, case.members, case.varied)
     run.next_budget_check = BUDGET_CHECK_STEPS
     failure = join_members(run)
     if failure then return end
     local start, last = run.sim:now(), 0
     run.start, run.next_budget_check = start, core.sim_position(run.sim.handle) + 1
+    for _, name in ipairs(run.names) do run.activity:start_program(run.channels[name]) end
     for _, step in ipairs(case.steps) do
       last = math.max(last, step.at)
-      runner.start_step(run, step)
+      run.activity:start_step(step)
     end
     failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
     -- The user's own checker can say more about a missing message than the general check.
@@ -497,6 +581,9 @@ function runner.run_case(spec, case, options)
     error("interrupted!", 0)
   end
   failure = first_violation(run) or failure
+  if run.failure and not (failure and failure.at and failure.at <= run.failure.at) then
+    failure = run.failure
+  end
   if not ok and not failure then
     failure = runner.new_failure("error", problem:match "^[^\n]*", problem)
     failure.at = run.sim.world.first_error_time -- The run goes on after an error in a coroutine.

@@ -157,6 +157,7 @@ end
 ---@return string? reason
 function same_failure.new_predicate(case, failure, run)
   if failure.is_in_condition then return nil, "the error is in the condition" end
+  if failure.kind == "step" then return nil, "the step could then fail for another reason" end
   if failure.verdict and failure.verdict.status == "undecided" then
     return nil, "each attempt could take as long as this check"
   end

@@ -31,8 +31,8 @@
 ---@field vary? table Lists of values by "LAYER.PARAMETER", of which each run takes one. By default,
 ---  an integer parameter that the stack does not set is at its positive minimum in half the runs.
 ---@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
----  application, which it returns. The default multicasts "m1", "m2" and so on, unless the scenario
----  has a `program`.
+---  application, which it returns. The default sends the requests of the scenario's `workload`, or
+---  else multicasts "m1", "m2" and so on, unless the scenario has a `program`.
 ---@field budget? integer simulation steps plus messages after which a run fails as a storm (default
 ---  200000)
 ---@field jobs? integer number of processes (default: one per core)
@@ -72,6 +72,7 @@ local NOT_A_PERIOD = { ["raft.timeout"] = true }
 search.FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
+local MIN_GAP_NS = 2e3 -- By then, the step that was added last has run.
 local MAX_RULE_HITS = 10
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
@@ -262,12 +263,26 @@ local function check_vary(spec, vary)
   return vary
 end
 
-local function send_number(_, member, n) return { "send", member, "m" .. n } end
+-- Returns the function that draws the steps of the application, or nil.
+local function read_workload(spec, given)
+  if type(given) == "function" then
+    return function(random, member, n) return given(random, member, n) end
+  end
+  if given == false or given == nil and spec.program and not spec.workload then return nil end
+  return function(random, member, n, run)
+    if not run.workload then return { "send", member, "m" .. n } end
+    local body = run.workload:draw(random, run.channels[member])
+    return body and { "send", member, body }
+  end
+end
 
 --- Validates the option `search`, and completes it from the declarations of the layers.
 ---@param spec table result of runner.prepare
 ---@return table plan the options, and the lists `triggers` and `headers`
 function search.plan(spec)
+  if type(spec.search.workload) == "string" then
+    errors.raise("search: write workload = %q beside 'search', not in it", spec.search.workload)
+  end
   local options = Options.check("search", spec.search, OPTIONS)
   for _, name in ipairs { "max_faults", "budget", "jobs" } do
     argument.integer("search", ("option '%s'"):format(name), options[name] or 1, 1, 2 ^ 31)
@@ -286,8 +301,7 @@ function search.plan(spec)
   plan.period = options.period and quantity.ns(options.period) or plan.period
   if plan.period == 0 then plan.period = DEFAULT_PERIOD_NS end
   plan.vary = options.vary and check_vary(spec, options.vary) or plan.vary
-  plan.workload = type(options.workload) == "function" and options.workload
-    or (options.workload or options.workload == nil and not spec.program) and send_number
+  plan.workload = read_workload(spec, options.workload)
   return plan
 end
 
@@ -301,22 +315,35 @@ Explorer.__index = Explorer
 function Explorer:add(step, delay)
   local elapsed = self.run.sim:now() - self.run.start
   step.at = (math.floor((elapsed + (delay or 0)) / 1e3) + 1) * 1e3
+  step.is_generated = true
   table.insert(self.steps, step)
   self.last = math.max(self.last, step.at)
-  runner.start_step(self.run, step)
+  self.run.activity:start_step(step)
+end
+
+-- Adds the next step of the workload. The last steps of a run that is cut short mostly go to the
+-- member that the last fault has hit.
+function Explorer:add_request()
+  local run, random = self.run, self.random
+  local member = self.last_victim and random:chance(0.5) and self.last_victim
+    or random:pick(run.case.members)
+  self.sends = self.sends + 1
+  local step = self.plan.workload(random, member, self.sends, run)
+  if step then self:add(schedule.read { step }[1]) end
+  local gap = random:chance(self.mix.race_share) and self.period / 100 or 2 * self.mix.send_gap
+  self.next_send = self.next_send + MIN_GAP_NS + math.floor(uniform(random) * gap)
 end
 
 -- Runs for `ns` with the workload, or until `is_done` is true. Returns a failure or nil.
 function Explorer:wait(ns, is_done)
-  local now, random, workload = self.run.sim:now(), self.random, self.plan.workload
-  while workload and self.run.start + self.next_send <= now + ns do
-    self.sends = self.sends + 1
-    local step = workload(random, random:pick(self.run.case.members), self.sends)
-    if step then self:add(schedule.read { step }[1], self.run.start + self.next_send - now) end
-    local gap = random:chance(self.mix.race_share) and self.period / 100 or 2 * self.mix.send_gap
-    self.next_send = self.next_send + uniform(random) * gap
+  local run = self.run
+  local goal = run.sim:now() + math.floor(ns)
+  while self.plan.workload and self.sends < self.max_sends and run.start + self.next_send <= goal do
+    local failure = runner.advance(run, run.start + self.next_send, is_done)
+    if failure or is_done and is_done() then return failure end
+    self:add_request()
   end
-  return runner.advance(self.run, now + math.floor(ns), is_done)
+  return runner.advance(run, goal, is_done)
 end
 
 local function read_metric(channel, trigger)
@@ -360,6 +387,9 @@ function Explorer:strike(kind, name)
   end
   self.fault_count = self.fault_count + 1
   if kind then faults[kind](self, name, others) end
+  if self.mix.last_sends and self.fault_count >= self.mix.max_faults then
+    self.max_sends, self.last_victim = self.sends + self.mix.last_sends, name
+  end
 end
 
 -- The schedule phase of a chain. Returns a failure or nil.
@@ -397,7 +427,7 @@ function Explorer:inject_burst()
       end
       if failure then break end
       self:strike(name == victim and "restart" or random:pick(mix.kinds), name)
-      failure = self:wait(2e3) -- Until the step has run: a restart's own changes trigger nothing.
+      failure = self:wait(MIN_GAP_NS) -- A restart's own changes trigger nothing.
     end
   end
   return failure or self:wait(self.period)
@@ -408,8 +438,9 @@ local function run_mix(spec, plan, seed, mix, random)
   local case = runner.new_case(spec, seed)
   case.members, case.net, case.varied, case.budget = mix.members, mix.net, mix.varied, plan.budget
   local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
-    steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0 },
-    Explorer)
+    steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0,
+    max_sends = math.huge }, Explorer)
+  case.awaits_programs = mix.awaits_programs
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
     local ok, failure = pcall(mix.is_burst and self.inject_burst or self.inject_chain, self)
@@ -475,6 +506,9 @@ local function draw_mix(spec, plan, random)
   -- Liveness is checked only at the end, by when further faults may have hidden a stall.
   if random:chance(0.25) then mix.max_faults = math.min(plan.max_faults, random:between(1, 3)) end
   if mix.kinds[1] and random:chance(0.5) then draw_burst(mix, spec, plan, random) end
+  -- Later writes can also overwrite a difference between replicas.
+  mix.last_sends = random:chance(0.5) and random:between(0, 2) or nil
+  mix.awaits_programs = random:chance(0.1) -- That takes all of `within` if a program is endless.
   return mix
 end
 

@@ -155,7 +155,7 @@ function shrink.case(case, fails, limit)
     remove_members(self)
     remove_settings(self)
     shorten_gaps(self)
-    shorten_bodies(self)
+    if not case.has_fixed_bodies then shorten_bodies(self) end
   until not self.progressed or self.tries >= limit
   local result = keys.copy(self.case)
   result.tries, result.original_steps = self.tries, original_steps

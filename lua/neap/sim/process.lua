@@ -51,11 +51,20 @@ function Sim:warn_unknown(names)
     if not is_known(self, name) then
       lines[#lines + 1] = ("member '%s' has not joined yet%s; this applies once it joins")
         :format(name, suggest.nearest(name, self.hosts))
+      self.named_early[name] = true
       table.insert(self.awaited,
         { name = name, since = self:now(), where = errors.where(), text = lines[#lines] })
     end
   end
   return lines[1] and table.concat(lines, "\n") or nil
+end
+
+--- Returns a name that a fault has used, and under which no member has joined since, or nil.
+---@return string|nil name
+function Sim:first_unknown()
+  for _, name in ipairs(keys.sorted(self.named_early)) do
+    if not (self.world.processes[name] or self.launches[name]) then return name end
+  end
 end
 
 local is_logged = {} -- By text, because a scenario repeats its calls in every run.

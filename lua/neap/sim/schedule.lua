@@ -19,46 +19,49 @@ local schedule = {}
 
 -- ---- Steps --------------------------------------------------------------------------------------
 
+local is_bare_time = setmetatable({}, { __mode = "k" }) -- The results of schedule.at.
+
 --- Sets the time of a step in a schedule, as in `at "5ms" { "send", "ann", "hello" }`.
 --- A step without a time runs at the time of the previous step. Each step runs in its own coroutine
 --- and may yield. It is either a function `f(members, sim, join)`, where `join(name)` adds a
 --- member, or an action with its arguments:
 ---
 --- - send, set, insert, remove, replace, undo, leave, close, get_state, flush_sent: a member name,
----   then the arguments of the channel or stack method. The step is skipped if the channel is
----   closed.
+---   then the arguments of the channel or stack method.
 --- - op: a member name, a layer, an operation and its argument.
 --- - join: the name of a new member.
 --- - kill, restart, pause, resume, wipe, fail_disk, drift, inject_view, cut, heal, partition, drop,
 ---   delay, duplicate, clear, inject, dns, write_file, reset: as for the simulation method.
 --- - repartition: heal, and then partition with these lists of members.
 --- - net: the settings for sim:set.
+---
+--- A step that returns `nil, code` fails the scenario, unless it has the field `expect = code`,
+--- with which it must return that code.
 ---@api scenario.at
 ---@param time neap.DurationLike offset from the start of the schedule
----@return function set_time takes a step and returns it with the time set
+---@return function set_time takes a step and returns a copy with the time set
 function schedule.at(time)
   local ns = quantity.ns(time)
-  return function(step)
+  local function set_time(step)
     if type(step) == "function" then step = { step } end
     if type(step) ~= "table" then
       errors.raise("at: expected a step such as { \"heal\" } or a function, got %s", type(step))
     end
-    step.at = ns
-    return step
+    local copy = keys.copy(step)
+    copy.at = ns
+    return copy
   end
+  is_bare_time[set_time] = true
+  return set_time
 end
 
 -- Schedule actions that call a method of a member's channel or protocol stack.
 local channel_actions = {}
 
-function channel_actions.send(channel, body, options) return channel:send(body, options) end
-function channel_actions.set(channel, values, options) return channel.stack:set(values, options) end
-function channel_actions.leave(channel) return channel:leave() end
-function channel_actions.close(channel) return channel:close() end
-function channel_actions.get_state(channel, options) return channel:get_state(options) end
-function channel_actions.flush_sent(channel, options) return channel:flush_sent(options) end
-function channel_actions.undo(channel) return channel.stack:undo() end
-for _, name in ipairs { "insert", "remove", "replace" } do
+for _, name in ipairs { "send", "leave", "close", "get_state", "flush_sent" } do
+  channel_actions[name] = function(channel, ...) return channel[name](channel, ...) end
+end
+for _, name in ipairs { "set", "undo", "insert", "remove", "replace" } do
   channel_actions[name] = function(channel, ...) return channel.stack[name](channel.stack, ...) end
 end
 
@@ -95,7 +98,13 @@ for _, name in ipairs(NETWORK_FAULTS) do IS_FAULT[name] = true end
 ---@return boolean
 function schedule.is_fault(step) return IS_FAULT[step[1]] == true end
 
+local IS_FIELD = keys.set { "at", "expect", "index", "is_generated" }
+local MAX_LENGTHS = { join = 2, net = 2 } -- The methods behind the other actions check this.
+
 local function check_step(step, index)
+  if is_bare_time[step] then
+    errors.raise("schedule step %d is only a time; write at \"1s\" { ... } without a comma", index)
+  end
   if type(step) == "function" then step = { step } end
   if type(step) ~= "table" then
     errors.raise("schedule step %d must be a table or function, got %s", index, type(step))
@@ -109,6 +118,16 @@ local function check_step(step, index)
     errors.raise("schedule step %d: '%s' must be followed by a member name, got %s", index, action,
       type(step[2]))
   end
+  local max_length = type(action) == "function" and 1 or MAX_LENGTHS[action] or math.huge
+  for _, key in ipairs(keys.sorted(step)) do
+    if type(key) == "number" and key > max_length then
+      errors.raise("schedule step %d has too many arguments", index)
+    elseif type(key) ~= "number" and not IS_FIELD[key] then
+      errors.raise("schedule step %d has the unknown field '%s'; options go in a table of their "
+        .. "own, as in { \"send\", \"ann\", \"hi\", { to = \"bob\" } }", index, tostring(key))
+    end
+  end
+  argument.typed("schedule step " .. index, "'expect'", step.expect or "", "string")
   if step.at and not (type(step.at) == "number" and step.at >= 0 and step.at < 2 ^ 62) then
     argument.reject("schedule step " .. index, "its time", "set with scenario.at", step.at)
   end
@@ -125,9 +144,8 @@ function schedule.read(list)
   end
   local steps, now = {}, 0
   for index, given in ipairs(argument.list("scenario", "the schedule", list)) do
-    local step, copy = check_step(given, index), {}
-    for key = 1, #step do copy[key] = step[key] end
-    now = step.at or now
+    local copy = keys.copy(check_step(given, index))
+    now = copy.at or now
     copy.at, copy.index = now, index
     steps[index] = copy
   end
@@ -141,6 +159,7 @@ end
 --- Executes a schedule step. Must be called from a coroutine of the simulation, and may yield.
 ---@param step table
 ---@param run table `sim`, `channels` (by name) and the function `join(name)`
+---@return any ... the results of the step's call, which are `nil, code, detail` if it is refused
 function schedule.perform(step, run)
   local action, collector = step[1], run.sim.world.collector
   if collector and channel_actions[action] then -- The simulation reports its own calls.
@@ -151,12 +170,16 @@ function schedule.perform(step, run)
   if type(action) == "function" then return action(run.channels, run.sim, run.join) end
   if action == "join" then return run.join(step[2]) end
   if action == "net" then return run.sim:set(step[2]) end
+  if action == "clear" then return run.sim:clear(unpack(step, 2)), "no such rule" end
   if action == "repartition" then return run.sim:heal() and run.sim:partition(unpack(step, 2)) end
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
   local channel = run.channels[step[2]]
-  if not channel then errors.raise("schedule step '%s': unknown member '%s'", action, step[2]) end
-  if introspect.is_closed(channel) then return end
-  return channel_actions[action](channel, unpack(step, 3))
+  if not channel then
+    errors.raise("schedule step '%s': unknown member '%s'%s", action, step[2],
+      suggest.choices(step[2], keys.sorted(run.channels)))
+  end
+  if introspect.is_closed(channel) then return nil, "closed" end
+  return channel_actions[action](channel, unpack(step, 3, table.maxn(step)))
 end
 
 -- ---- Formatting ---------------------------------------------------------------------------------
@@ -171,7 +194,7 @@ function schedule.line(step)
     return ("at %q (...), -- the function at %s:%d"):format(time, info.short_src,
       info.linedefined)
   end
-  local copy = {}
+  local copy = { expect = step.expect }
   for index = 1, #step do copy[index] = Recorder.plain(step[index]) end
   return ("at %q %s,"):format(time, Recorder.text(copy))
 end

@@ -147,7 +147,7 @@ describe("a simulated process #once", function()
       report = false,
       program = function(channel)
         local store = neap.open_store "app"
-        rawset(channel, "forgot", neap.now() > 0 and not store:get "ran")
+        rawset(channel, "forgot", neap.now() > 1e9 and not store:get "ran")
         store:put("ran", "")
         store:sync()
       end,

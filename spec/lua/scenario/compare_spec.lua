@@ -153,7 +153,7 @@ describe("the measurements of a comparison", function()
         at "0ms" (function(members) members.ann:send_batch { "same", "same" } end),
         at "500us" { "send", "ann", "same" },
         { "send", "ann", "to myself", { to = "ann" } },
-        { "send", "ann", "to nobody", { to = "zoe" } },
+        { "send", "ann", "to nobody", { to = "zoe" }, expect = "not a member" },
         at "10ms" { "send", "cho", "same", { to = "bob" } },
       } }
     assert.same({ 4, 7, 0, 1, MS },
@@ -250,7 +250,7 @@ describe("a comparison", function()
       failure { within = "1s", eventually = function() return false end })
     assert.matches("measure 'm' must return a number",
       failure { measures = { m = function() return "x" end } })
-    assert.matches("did not form one group",
+    assert.matches("the group does not form",
       failure { stacks = { bob = neap.stack(function(s)
         return s.extend("lan", { s.udp { group = "239.1.1.1:7000" } })
       end) } })

@@ -237,7 +237,7 @@ describe("a scenario that goes wrong #once", function()
         error {}
       end } })
     os.remove(failed.original.recording)
-    assert.same({ 1e9, 0 }, { failed.at, #failed.case.steps })
+    assert.same({ 1.1e9, 0 }, { failed.at, #failed.case.steps })
     assert.not_matches("did not repeat", failed.text)
   end)
 

@@ -5,7 +5,7 @@ local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local quantity = require "neap.base.quantity"
 
-local workload = {}
+local traffic = {}
 
 -- A run keeps a coroutine and a body per message, and a latency per delivery.
 local MAX_MESSAGES, MAX_WORKLOAD_BYTES, MAX_DELIVERIES = 200000, 256e6, 5e6
@@ -27,7 +27,7 @@ local ID_BYTES = 8 -- A body starts with the number of the message, which makes 
 ---@param given neap.Workload
 ---@param members string[]
 ---@return function add_steps appends the workload's steps to a schedule
-function workload.read(given, members)
+function traffic.read(given, members)
   Options.check("workload", given, WORKLOAD_OPTIONS)
   local senders = given.senders or #members
   if not argument.is_integer(senders, 1, #members + 1) then
@@ -58,4 +58,4 @@ function workload.read(given, members)
   end
 end
 
-return workload
+return traffic

@@ -1,0 +1,155 @@
+-- Runs the steps and programs of one run, and keeps track of the calls that have not returned.
+--
+-- A step that the user has written down must take effect, or be refused as it expects. A generated
+-- step may meet a member that is down, so its refusal is only counted. The same goes for any step
+-- among the faults of a search, or in a case that the shrinker has reduced.
+
+local Process = require "neap.runtime.process"
+local errors = require "neap.base.errors"
+local schedule = require "neap.sim.schedule"
+
+local Activity = {}
+Activity.__index = Activity
+
+---@param run table see runner.run_case
+function Activity.new(run)
+  -- A call has a `kind` ("step", "program" or "send"), a `coroutine`, and a `channel` or a `step`.
+  return setmetatable({ run = run, calls = {} }, Activity)
+end
+
+local function begin_call(self, call)
+  call.coroutine = coroutine.running()
+  table.insert(self.calls, call)
+  return call
+end
+
+local function end_call(self, call)
+  call.has_returned = true
+  for index = #self.calls, 1, -1 do
+    if self.calls[index] == call then return table.remove(self.calls, index) end
+  end
+end
+
+local function add(counts, key) counts[key] = (counts[key] or 0) + 1 end
+
+local function step_text(step) return (schedule.line(step):gsub(",$", "")) end
+
+-- `code` is nil if the step has taken effect.
+local function judge_step(run, step, code, detail)
+  local action = type(step[1]) == "string" and step[1] or "function"
+  local label = step.is_generated and action or step_text(step)
+  if code == step.expect then return add(run.counts.performed, label) end
+  if step.is_generated or run.spec.search or run.case.is_reduction then
+    run.counts.refused[label] = run.counts.refused[label] or {}
+    add(run.counts.refused[label], tostring(code or "not refused"))
+  elseif code then
+    run.fail("step", label, ("it has returned nil, %q%s\nif that is intended, add expect = %q")
+      :format(tostring(code), detail and ": " .. tostring(detail) or "", tostring(code)))
+  else
+    run.fail("step", label, "it has succeeded")
+  end
+end
+
+--- Makes a step run at its time, which counts from the start of the schedule.
+---@param step table
+function Activity:start_step(step)
+  local run, world = self.run, self.run.sim.world
+  run.sim:spawn(function()
+    world:wait(world:waiter(), run.start + step.at - world:now())
+    local call = begin_call(self, { kind = "step", step = step,
+      channel = run.channels[schedule.member(step)] })
+    local ok, code, detail = schedule.perform(step, run)
+    end_call(self, call)
+    if ok then code = nil end
+    judge_step(run, step, code, detail)
+  end)
+end
+
+--- Starts the scenario's program for a member, if it has one.
+---@param channel neap.Channel
+function Activity:start_program(channel)
+  local program = self.run.spec.program
+  if type(program) == "table" then program = program[channel.name] end
+  if not program then return end
+  Process.named(self.run.sim.world, channel.name):run(function()
+    local call = begin_call(self, { kind = "program", channel = channel })
+    program(channel)
+    end_call(self, call)
+  end)
+end
+
+local function after_send(self, call, request, has_returned, ...)
+  end_call(self, call)
+  if not has_returned then error((...), 0) end
+  if (...) then
+    add(self.run.counts, "operations")
+  elseif request then
+    request.is_refused = true
+  end
+  return ...
+end
+
+--- Starts observing the sends of a channel that has just been opened.
+---@param channel neap.Channel
+function Activity:on_join(channel)
+  local send, workload = channel.send, self.run.workload
+  function channel.send(...)
+    local request, code
+    if workload then request, code = workload:on_send(channel, (select(2, ...))) end
+    if code then return nil, code end
+    local call = begin_call(self, { kind = "send", channel = channel })
+    return after_send(self, call, request, pcall(send, ...))
+  end
+end
+
+-- Tests whether a call can still return, given that no further step resumes or restarts a member.
+local function is_pending(self, call)
+  local world = self.run.sim.world
+  local process = call.channel and world.processes[call.channel.name]
+    or world.owners[call.coroutine]
+  if call.has_returned or process and (process.paused or process.dead) then return false end
+  return not call.channel or call.channel:is_open()
+end
+
+--- Tests whether a program, or a step that is a function, has yet to return.
+---@return boolean
+function Activity:is_code_running()
+  for _, call in ipairs(self.calls) do
+    local is_code = call.kind == "program" or call.step and type(call.step[1]) == "function"
+    if is_code and is_pending(self, call) then return true end
+  end
+  return false
+end
+
+-- Returns the innermost line of the user's code in a suspended coroutine, or nil.
+local function waiting_line(co)
+  for level = 0, math.huge do
+    local info = debug.getinfo(co, level, "Sl")
+    if not info then return nil end
+    if info.currentline > 0 and info.source:sub(1, #errors.source_prefix) ~= errors.source_prefix
+    then
+      return ("%s:%d"):format(info.short_src, info.currentline)
+    end
+  end
+end
+
+--- Returns a function that describes one of the sends and steps that are in progress now, until all
+--- of them have returned.
+---@return fun(): string?, string? first_blocked returns the kind of call, and its place
+function Activity:watch_calls()
+  local calls = {}
+  for _, call in ipairs(self.calls) do
+    if call.kind ~= "program" then table.insert(calls, call) end
+  end
+  return function()
+    for _, call in ipairs(calls) do
+      if is_pending(self, call) then
+        local line = waiting_line(call.coroutine)
+        local what = call.step and step_text(call.step) or call.channel.name .. "'s send"
+        return call.kind, line and ("%s waits at %s"):format(what, line) or what
+      end
+    end
+  end
+end
+
+return Activity
