@@ -44,7 +44,7 @@ local ENVIRONMENT = {
   { "NEAP_PACKET_BUFFER", "1, or a size such as 64MiB, makes members record their recent packets "
     .. "for the REPL commands ladder, follow and report. 0 is the default." },
   { "NEAP_REPL", "1 has the effect of `neap run --repl`. 0 is the default." },
-  { "NEAP_SEED", "The only seed with which scenarios run." },
+  { "NEAP_SEED", "The only seed with which scenarios run, and the default seed of neap.sim." },
   { "NEAP_VOTERS", "The initial voters of the stack raft, separated by commas." },
   { "XDG_RUNTIME_DIR", "Its subdirectory neap holds the sockets for `neap repl --attach`." },
   { "XDG_STATE_HOME", "Its subdirectory neap holds the history of the REPL." },

@@ -26,11 +26,8 @@ function run.seed_random()
   World.seeds_math_random = true
 end
 
---- Runs a script, prints its error, if any, to standard error, and closes its simulations.
----@param path string
----@param arguments string[] copied to the global `arg`
----@return boolean ok
-function run.script(path, arguments)
+-- Runs a script, prints its error, if any, to standard error, and closes its simulations.
+local function run_script(path, arguments)
   local chunk, load_error = loadfile(path)
   if not chunk then
     io.stderr:write("neap: ", load_error, "\n")
@@ -61,7 +58,7 @@ function run.main(args)
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
   Run.own_process()
   run.seed_random()
-  local ok = run.script(args.file, args.args)
+  local ok = run_script(args.file, args.args)
   local has_left = Run.leave_before_exit() -- After neap.start, channels can outlive the script.
   local option = args.repl and "--repl" or args.metrics and "--metrics"
   if ok and option and not Run.has_existed then

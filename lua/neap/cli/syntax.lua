@@ -82,18 +82,6 @@ local function add_declaration_options(command)
     .. "repeated."):count "*":target "layers":argname "<file>"
 end
 
-local function add_trust_flag(command)
-  command:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
-    .. "that you can. Without this option, a recording that contains code is refused.")
-end
-
-local function parse_seeds(text)
-  local first, last = text:match "^(%d+)%.%.(%d+)$"
-  first = tonumber(first or text:match "^%d+$")
-  last = tonumber(last or first)
-  if first and first <= last and last < 2 ^ 53 then return { first = first, last = last } end
-end
-
 local run = add_command("run", "Run a Lua script that uses Neap.",
   "Options go before the file. After `neap run -- FILE`, all arguments are the script's own.")
 run:flag("--repl", "Allow `neap repl --attach` while the script is in neap.run(). Equivalent to "
@@ -102,13 +90,6 @@ run:option("--metrics", "Serve Prometheus metrics over HTTP while the script is 
   .. "default address is 127.0.0.1. Equivalent to setting NEAP_METRICS."):argname "<[address:]port>"
 run:argument("file", "The script.")
 run:argument("args", "Passed to the script in `arg` and `...`."):args "*"
-
-local sim = add_command("sim", "Run a simulation script once for each seed.",
-  "The seed applies to every neap.sim {} in the script that does not set its own.")
-add_option(sim, "--seeds", "A seed, or an inclusive range such as 1..100.",
-  "N or FIRST..LAST with FIRST <= LAST < 2^53", parse_seeds):count(1)
-sim:argument("file", "The script.")
-sim:argument("args", "Passed to the script in `arg` and `...`."):args "*"
 
 local repl = add_command("repl", "Start a REPL for a simulated or live group.", [[
 By default the members are simulated, and time advances only on commands such as run "1s".
@@ -150,17 +131,8 @@ replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", 
 replay:option("--report", "Write an HTML report to this file."):argname "<file>"
 replay:flag("--repl", "Open the REPL even if the replay runs to the end.")
 replay:flag("--now", "Use the current source of Lua layers instead of the recorded source.")
-add_trust_flag(replay)
-
-local shrink = add_command("shrink", "Reduce a failing recording to a small scenario.", [[
-The failure can be a checker violation, an error in a layer or a failed assertion. Steps, members,
-network settings, delays and sizes are removed or reduced as long as the same failure occurs.
-Run the resulting file with `neap run`.]])
-shrink:argument("file", "The recording.")
-shrink:option("--out", "Output file (default: NAME_small.lua for NAME.run)."):argname "<file>"
-add_option(shrink, "--tries", "Maximum number of candidate scenarios to run.", integer_from(1))
-  :default "400"
-add_trust_flag(shrink)
+replay:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
+  .. "that you can. Without this option, a recording that contains code is refused.")
 
 local check = add_command("check", "Validate stacks, or check a history for linearizability.", [[
 A stack file is a Lua program, and this command runs it. With --model, the files are instead the
@@ -289,7 +261,7 @@ for _, command in ipairs(commands) do
   end
 end
 
--- Returns the option, other than --help, that a word such as "--seeds=3" names in a command.
+-- Returns the option, other than --help, that a word such as "--metrics=80" names in a command.
 local function find_option(command, word)
   for _, option in ipairs(command._options) do
     if option._name == word:match "^%-%-[^=]*" then return option end
@@ -298,23 +270,22 @@ end
 
 -- The arguments after a script's name belong to the script, even if they look like options. Returns
 -- a command line that has them behind "--", or nil and an error if one is probably meant for Neap.
--- `neap sim` accepts its own option in any position. Nothing after a "--" is interpreted.
-local function protect_script_arguments(command, argv)
+-- Nothing after a "--" is interpreted.
+local function protect_script_arguments(argv)
   local options, script, is_value, is_literal = { argv[1] }, {}, false, false
   for index = 2, #argv do
     local word = argv[index]
-    local own = find_option(command, word)
-    local owner = find_option(run, word) and run or find_option(sim, word) and sim
+    local own = find_option(run, word)
     if word == "--" and not script[1] then return argv end
     is_literal = is_literal or word == "--"
     if is_literal then
       table.insert(script, word)
-    elseif is_value or not script[1] and word:find "^%-" or own and command == sim then
+    elseif is_value or not script[1] and word:find "^%-" then
       table.insert(options, word)
       is_value = own and own._maxargs > 0 and word == own._name
-    elseif owner then
-      return nil, ("'%s' is an option of `neap %s`, and goes before the script; to pass it to the "
-        .. "script, write -- before %s"):format(word, owner._name, script[1])
+    elseif own then
+      return nil, ("'%s' is an option of `neap run`, and goes before the script; to pass it to the "
+        .. "script, write -- before %s"):format(word, script[1])
     else
       table.insert(script, word)
     end
@@ -347,9 +318,9 @@ local function check_modes(args)
 end
 
 local function parse(command, argv)
-  if command == run or command == sim then
+  if command == run then
     local problem
-    argv, problem = protect_script_arguments(command, argv)
+    argv, problem = protect_script_arguments(argv)
     if not argv then return nil, problem end
   end
   local ok, result = parser:pparse(argv)

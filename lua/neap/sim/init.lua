@@ -43,12 +43,6 @@ local LINK_OPTIONS = { from = "any", to = "any" }
 local RESET_OPTIONS = { from = "any", to = "any", silent = "boolean" }
 local DEFAULT_LOG = 20000 -- Size of the packet log when `report` or `follow` needs one.
 
---- The seed to use when none is given. `neap sim FILE --seeds A..B` sets it before each run.
-Sim.default_seed = 1
-
---- Whether any simulation has been created without a seed of its own.
-Sim.has_used_default_seed = false
-
 -- ---- Creation and settings ----------------------------------------------------------------------
 
 -- Returns an option's value, or raises an error unless it is a number or string. Callers first
@@ -164,9 +158,15 @@ local function check_report(report)
   end
 end
 
+local function default_seed()
+  local text = os.getenv "NEAP_SEED" or "1"
+  return tonumber(text:match "^%d+$")
+    or errors.raise("sim: NEAP_SEED must be a non-negative integer, got '%s'", text)
+end
+
 --- Options of neap.sim. The fields of neap.NetworkOptions go in the same table.
 ---@class neap.SimOptions: neap.NetworkOptions
----@field seed? integer default 1, or the current seed of `neap sim FILE --seeds A..B`
+---@field seed? integer default: the environment variable NEAP_SEED, or 1
 ---@field log? integer number of recent packets to retain (default 0, or 20000 with `report`
 ---  or `follow`)
 ---@field follow? boolean Retain trace events for sim:follow. Does not change the run.
@@ -189,7 +189,7 @@ function Sim.new(options)
   World.check_not_in_stack_file()
   options = Options.check("sim", options, { checking = "boolean", direct = "boolean",
     ["*"] = "any" })
-  local seed, settings = options.seed or Sim.default_seed, {}
+  local seed, settings = options.seed or default_seed(), {}
   local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
     errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))
@@ -208,7 +208,6 @@ function Sim.new(options)
   for _, name in ipairs(keys.sorted(options)) do
     if not SIM_OPTIONS[name] then settings[name] = options[name] end
   end
-  if not options.seed then Sim.has_used_default_seed = true end
   Logger.warn_of_luajit()
   if World.seeds_math_random then math.randomseed(seed) end
   local handle, env = core.sim(seed, log)
@@ -740,7 +739,7 @@ end
 function Sim:capture(path, options) return capture(self.world, path, options) end
 
 --- Closes all channels, completes the recording and frees the simulation.
---- It may be called more than once. `neap run` and `neap sim` call it when the script ends. If the
+--- It may be called more than once. `neap run` calls it when the script ends. If the
 --- garbage collector frees a simulation first, it does not call the `close` of Lua layers.
 ---@api sim:close
 function Sim:close() self.world:finish() end

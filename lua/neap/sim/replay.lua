@@ -342,8 +342,7 @@ local function describe_code(entry, use_current_layers)
 end
 
 -- Raises an error if a recording contains code, or names a layer that is not loaded. The latter
--- cannot wait until the entry is played: an error in a callback does not end a replay, and the
--- scenario that `neap shrink` generates would then search for the layer.
+-- cannot wait until the entry is played: an error in a callback does not end a replay.
 local function check_is_data(entries, use_current_layers)
   local lines = {}
   for _, entry in ipairs(entries) do

@@ -175,8 +175,8 @@ describe("neap show", function()
   end)
 end)
 
-describe("neap run and neap sim", function()
-  it("pass arguments to the script and report its error", function()
+describe("neap run", function()
+  it("passes arguments to the script and reports its error", function()
     local path = build.write("arguments.lua", "print(arg[0], arg[1], ...) if arg[1] == 'bad' then "
       .. "error 'no good' end")
     local text, code = neap("run " .. path .. " one")
@@ -189,45 +189,33 @@ describe("neap run and neap sim", function()
     assert(not text:find("cli/run.lua", 1, true), text)
   end)
 
-  it("leave options after the script's name to the script", function()
+  it("leaves options after the script's name to the script", function()
     local path = build.write("options.lua", "print(...); require('neap').sim {}")
     assert.equal("--repl\t-h\t--\tx\n", (neap("run -- " .. path .. " --repl -h -- x")))
     assert.equal("-h\t--\t--repl\n", (neap("run " .. path .. " -h -- --repl")))
-    assert.equal("-v\tx\n1 seeds, 0 failed\n", (neap("sim " .. path .. " -v --seeds 3 x")))
   end)
 
-  it("do not load a neap.lua next to the script instead of the library", function()
+  it("does not load a neap.lua next to the script instead of the library", function()
     build.write("shadow/neap.lua", "error 'loaded instead of the library'")
     local text, code = neap("run " .. build.write("shadow/x.lua", "print(require('neap').sim)"))
     assert(code == 0, text)
   end)
 
-  it("seed math.random differently in each process, and from the seed in a simulation", function()
+  it("seeds math.random differently in each process, and from the seed in a simulation", function()
     local path = build.write("random.lua",
       "print(math.random()); require('neap').sim {}; print(math.random())")
     local real, simulated = neap("run " .. path):match "(.-)\n(.*)"
     local other_real, other_simulated = neap("run " .. path):match "(.-)\n(.*)"
     assert.not_equal(real, other_real)
     assert.equal(simulated, other_simulated)
-    local function draws(seeds)
-      return neap(("sim %s --seeds %s"):format(path, seeds)):match "(.*\n)%d+ seeds"
-    end
-    assert.not_equal(draws "1", draws "2")
-    assert.equal(draws "1" .. draws "2", draws "1..2")
   end)
 
-  it("run a script once per seed and print how to reproduce a failure", function()
-    local path = build.write("seeds.lua", [[
-local sim = require("neap").sim {}
-assert(sim.seed ~= 3, "three is bad")
-]])
-    local text, code = neap("sim " .. path .. " --seeds 1..4")
-    assert.equal(1, code)
-    has(text, ("neap sim %s --seeds 3"):format(path))
-    has(text, "4 seeds, 1 failed")
-    text, code = neap("sim " .. path .. " --seeds 4..1")
-    assert.equal(2, code)
-    has(text, "option '--seeds' must be N or FIRST..LAST")
+  it("takes the seed of a simulation from NEAP_SEED, unless it has its own", function()
+    local path = build.write("seeds.lua",
+      "local neap = require 'neap'; print(neap.sim {}.seed, neap.sim { seed = 2 }.seed)")
+    local command = (" %s run %s"):format(build.neap, path)
+    assert.equal("7\t2\n", (build.run("NEAP_SEED=7" .. command)))
+    has(build.run("NEAP_SEED=1..4" .. command), "NEAP_SEED must be a non-negative integer")
   end)
 end)
 

@@ -132,12 +132,10 @@ sim:close()
   end
 
   local function assert_refused(...)
-    for _, command in ipairs { "replay", "shrink" } do
-      local text, code = neap(command .. " hostile.run")
-      assert.is_nil(ran())
-      assert.equal(1, code)
-      for _, expected in ipairs { ... } do has(text, expected) end
-    end
+    local text, code = neap "replay hostile.run"
+    assert.is_nil(ran())
+    assert.equal(1, code)
+    for _, expected in ipairs { ... } do has(text, expected) end
   end
 
   it("is private, like a capture and a report, and replays without an option", function()
@@ -176,7 +174,7 @@ sim:close()
     end
   end)
 
-  it("injects no code into the scenario of neap shrink from a callback", function()
+  it("is refused if a callback names an unknown layer", function()
     local name = ("udp {}, (function() local io = require 'io' %s end)(), s.udp")
       :format(payload "injected")
     add_entry(('{ "stack", 1, "s", "A stack.", { { %q, {} } }, after = 0, by = "ann", call = 1 }\n'

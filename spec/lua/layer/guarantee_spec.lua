@@ -108,7 +108,7 @@ describe("a user-defined guarantee", function()
     sim:close()
   end)
 
-  it("survives a reload, a replay and neap shrink in other processes #once #slow", function()
+  it("survives a reload and a replay in other processes #once #slow", function()
     local source = [[
 local neap = require "neap"
 neap.guarantee "clean" { doc = "no dirt", checker = neap.layer "check_clean" {
@@ -130,10 +130,6 @@ return neap.layer "cleaner" { doc = "Does not clean.", provides = "clean" }
     end
     repl(('ann:send "a"\nann:send "dirt"\nann:send "b"\nrun "1s"\nrecord %q\n'):format(run))
     assert.matches("with the same hash", (build.run(build.neap .. " replay --trust " .. run)))
-    local text = build.run(build.neap .. " shrink --trust " .. run)
-    assert.matches("check_clean: OLD 1.*reduced to 1 of 3 steps", text)
-    text = build.run(build.neap .. " run " .. text:match "to reproduce: neap run (%S+_small.lua)")
-    assert.matches("check_clean: OLD 1", text)
 
     local new = build.write("cleaner.new", (source:gsub("OLD", "NEW")))
     assert.matches("guarantee violated: ann check_clean: NEW 2", (repl(

@@ -180,9 +180,8 @@ describe("a simulation that the script does not close #once", function()
     assert.equal("close\nclose\n", run_unclosed("run %s", ""))
   end)
 
-  it("is closed after each seed of neap sim, also if that fails", function()
-    local text = run_unclosed("sim %s --seeds 1..2", "error 'failed'")
-    assert.equal(2, select(2, text:gsub("close\nclose\nseed %d failed", "")), text)
+  it("is closed when the script fails", function()
+    assert.matches("failed.*close\nclose\n$", run_unclosed("run %s", "error 'failed'"))
   end)
 
   it("is not closed again if the collector has freed it, or is about to #slow", function()
@@ -195,8 +194,10 @@ describe("a simulation that the script does not close #once", function()
         collectgarbage("step", 100 * sim.seed)
       end
     ]])
-    assert.same({ "30 seeds, 0 failed\n", 0 },
-      { build.run(("%s sim %s --seeds 1..30"):format(build.neap, path)) })
+    for seed = 1, 30, 3 do
+      assert.same({ "", 0 },
+        { build.run(("NEAP_SEED=%d %s run %s"):format(seed, build.neap, path)) })
+    end
   end)
 
   local SINK = 'neap.log.configure { level = "debug", sink = report "sink" } '
