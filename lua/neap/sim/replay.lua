@@ -40,7 +40,7 @@ local replay = {}
 local FOREVER = math.huge
 local MAX_LINE = 400 -- Bytes of a line that describes code in a recording.
 local OPTIONS = { handlers = "table", log = "any", report = "boolean|list", record = "any",
-  now = "boolean", watch = "function", stop = "boolean", trust = "boolean" }
+  now = "boolean", trust = "boolean" }
 
 --- A replay in progress, created by replay.open.
 ---@class neap.Player
@@ -154,7 +154,7 @@ end
 function actions.takes(self, entry)
   local _, private = channel_of(self, entry)
   local function handler(delivered)
-    self:on_delivery(private, delivered)
+    self:on_delivery(private)
     local observer = self.handlers[entry[2]]
     if observer and observer.message and entry[3] == "message" then observer.message(delivered) end
   end
@@ -314,13 +314,11 @@ local function perform(self, entry)
   local action = actions[entry[1]]
   if not action then recording.raise_at(entry, ("unknown entry kind '%s'"):format(entry[1])) end
   local recorder = self.world.recorder
-  if self.watch then self.watch(entry, self.world:now()) end
   if recorder and not REGENERATED[entry[1]] then recorder:add_replayed(entry) end
   self.perform_depth = self.perform_depth + 1
   local ok, problem = pcall(action, self, entry)
   self.perform_depth = self.perform_depth - 1
   if not ok then recording.raise_at(entry, problem) end
-  if self.index > self.last then self.world:stop() end
 end
 
 -- ---- Code in a recording ------------------------------------------------------------------------
@@ -414,8 +412,7 @@ end
 -- Repeats the calls that the application made in invocation number `call` of a channel's message
 -- callback, or just after it if `late` is true. If the original callback yielded, this function
 -- also yields, until the recording says that the callback returned.
--- `delivered` is the message or batch that the callback received; it is only passed to self.watch.
-local function play_delivery(self, private, call, late, delivered)
+local function play_delivery(self, private, call, late)
   local label = private.label
   while true do
     local entry = self.entries[self.index]
@@ -424,7 +421,6 @@ local function play_delivery(self, private, call, late, delivered)
     end
     if entry[1] == "waits" then
       self.index = self.index + 1
-      if self.watch then self.watch(entry, self.world:now(), delivered) end
       self.waiting[label .. " " .. call] = coroutine.running()
       coroutine.yield()
       return
@@ -435,9 +431,8 @@ end
 
 --- Replaces the application's message callback and repeats the calls that it made. May yield.
 ---@param private table the channel's private state
----@param delivered? any the message or batch
-function Player:on_delivery(private, delivered)
-  play_delivery(self, private, private.dispatcher.deliveries, false, delivered)
+function Player:on_delivery(private)
+  play_delivery(self, private, private.dispatcher.deliveries, false)
 end
 
 --- Repeats the calls that the application made just after a message callback returned.
@@ -477,9 +472,6 @@ end
 ---@field report? boolean|string[] as for neap.sim
 ---@field record? string|true record the replay and any input that follows it, as for neap.sim
 ---@field now? boolean use the currently loaded Lua layers instead of their recorded source
----@field watch? function Called as `watch(entry, time, message)` before each recorded entry is
----  played. If the entry records that a message callback yielded, `message` is what it received.
----@field stop? boolean do not run past the last entry, which avoids repeating a recorded crash
 ---@field trust? boolean Run the Lua layers and load the plug-ins in the recording, with the rights
 ---  of this process. Not needed for a layer that is already loaded from the same source.
 
@@ -513,9 +505,8 @@ function replay.open(entries, options)
     classes = {}, -- recorded layer classes that override the loaded ones, by name
     waiting = {}, -- coroutines of message callbacks that yielded, by channel and invocation number
     perform_depth = 0, -- positive while a recorded call is being repeated
-    handlers = options.handlers or {}, watch = options.watch, use_current_layers = options.now,
+    handlers = options.handlers or {}, use_current_layers = options.now,
     end_time = last[1] == "end" and last.time or FOREVER,
-    last = options.stop and #entries or FOREVER,
   }, Player)
   if entries.truncated_at then
     self.notes[1] = entries.truncated_at .. ": the last line is truncated and was ignored"
@@ -613,8 +604,8 @@ function Player:play(limit)
     if result then return result end
     local entry = self.entries[self.index]
     local is_drive = entry and (entry[1] == "run" or entry[1] == "settle")
-    if not entry or entry[1] == "end" or is_drive and self.index == self.last then
-      finish(self, not is_drive and entry)
+    if not entry or entry[1] == "end" then
+      finish(self, entry)
     elseif self.world:now() >= limit then
       return "time"
     elseif is_drive then
@@ -651,7 +642,7 @@ function Player:step(goal, stepping)
   return self.world:drive(goal, false, nil, stepping)
 end
 
---- Makes player:play return "stop" as soon as possible. Call it from a handler or from `watch`.
+--- Makes player:play return "stop" as soon as possible. Call it from a handler.
 ---@api player:stop
 function Player:stop()
   self.stopped = true
