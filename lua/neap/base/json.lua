@@ -1,10 +1,11 @@
 -- JSON for reports, histories, `neap decode --json` and the benchmarks.
 --
--- Unlike cjson and dkjson, this writes integers up to 2^53 exactly and produces valid JSON for
+-- Unlike cjson and dkjson, this keeps 64-bit integers exact and produces valid JSON for
 -- arbitrary bytes: invalid UTF-8 becomes U+FFFD. The output is ASCII with <, > and & escaped, so
 -- it is safe inside an HTML script element. Object keys are sorted.
 
 local keys = require "neap.base.keys"
+local quantity = require "neap.base.quantity"
 local time_slice = require "neap.base.time_slice"
 
 local json = {}
@@ -97,7 +98,8 @@ function write(out, value)
   elseif kind == "nil" then
     out[#out + 1] = "null"
   else
-    out[#out + 1] = quote(tostring(value))
+    local digits = kind == "cdata" and tostring(value):match "^(%-?%d+)U?LL$"
+    out[#out + 1] = digits or quote(tostring(value))
   end
 end
 
@@ -116,10 +118,12 @@ end
 -- ---- Decoding -----------------------------------------------------------------------------------
 
 local MAX_DEPTH = 30
-local UNESCAPED = { b = "\b", f = "\f", n = "\n", r = "\r", t = "\t" }
+local UNESCAPED = { b = "\b", f = "\f", n = "\n", r = "\r", t = "\t",
+  ["/"] = "/", ["\\"] = "\\", ['"'] = '"' }
 local LITERALS = { ["true"] = { true }, ["false"] = { false }, null = {} }
 
-local function fail(at) error(("invalid JSON at column %d"):format(at), 0) end
+-- A position beyond the text means that the text is valid as far as it goes.
+local function fail(at, problem) error { at = at, problem = problem or "invalid JSON" } end
 
 local function encode_utf8(code)
   if code < 0x80 then return string.char(code) end
@@ -135,7 +139,7 @@ local function read_string(text, at)
   local parts = {}
   while true do
     local plain, stop, after = text:match('^([^"\\]*)(["\\])()', at)
-    if not plain then fail(at) end
+    if not plain then fail(#text + 1) end
     parts[#parts + 1] = plain
     if stop == '"' then return table.concat(parts), after end
     local high, low = text:match("^u([dD][89abAB]%x%x)\\u([dD][c-fC-F]%x%x)", after)
@@ -145,45 +149,84 @@ local function read_string(text, at)
       parts[#parts + 1], at = encode_utf8(code), after + 11
     elseif code then
       parts[#parts + 1], at = encode_utf8(tonumber(code, 16)), after + 5
+    elseif UNESCAPED[char] then
+      parts[#parts + 1], at = UNESCAPED[char], after + 1
     else
-      parts[#parts + 1], at = UNESCAPED[char] or char, after + 1
+      fail(text:match("^u%x*()", after) or after)
     end
   end
 end
 
-local function read_value(text, start, depth)
-  local first, at = text:match("^%s*(.?)()", start)
-  if first == '"' then return read_string(text, at) end
-  if first ~= "{" and first ~= "[" then
-    local word, after = text:match("^%s*([%w.+-]*)()", start)
-    if LITERALS[word] then return LITERALS[word][1], after end
-    return word:find "^%-?%d" and tonumber(word) or fail(start), after
+-- Converts a number of 2^53 or more. Returns nil if that would change one of its digits.
+local function large_number(word)
+  local sign, digits = word:match "^(%-?)(%d+)$"
+  if not digits then
+    digits = word:match "[%d.]+":gsub("%.", ""):match "^0*(.-)0*$"
+    local rounded = ("%%.%de"):format(math.min(#digits - 1, 99)):format(tonumber(word))
+    return rounded:gsub("%.", ""):match "%d+" == digits and tonumber(word) or nil
   end
-  if depth > MAX_DEPTH then fail(start) end
-  local result, count, close = {}, 0, first == "{" and "}" or "]"
+  local number = sign == "-" and 0LL or 0ULL
+  for digit in digits:gmatch "." do number = number * 10 + tonumber(sign .. digit) end
+  return tostring(number):match "^%-?%d+" == word and quantity.exact(number) or nil
+end
+
+local function read_word(text, at)
+  local word, after = text:match("^([%w.+-]*)()", at)
+  if LITERALS[word] then return LITERALS[word][1], after end
+  local number = word:find "^%-?%d[%d.eE+-]*$" and tonumber(word)
+  if not number then
+    local is_prefix = tonumber(word .. "0") or (" true false null"):find(" " .. word, 1, true)
+    fail(is_prefix and after or at)
+  end
+  if math.abs(number) < 2 ^ 53 then return number, after end
+  return large_number(word) or fail(at, word .. " does not fit in 64 bits; use a string"), after
+end
+
+local function skip(text, at, char)
+  at = text:match("^%s*()", at)
+  if text:sub(at, at) ~= char then fail(at) end
+  return at + 1
+end
+
+-- An array or object is read into `result`, if that is given.
+local function read_value(text, from, depth, result)
+  local start, first, at = text:match("^%s*()(.?)()", from)
+  if first == '"' then return read_string(text, at) end
+  if first ~= "{" and first ~= "[" then return read_word(text, start) end
+  if depth > MAX_DEPTH then fail(start, "too deeply nested JSON") end
+  result = result or {}
+  local count, close = 0, first == "{" and "}" or "]"
   local separator, after = text:match("^%s*(.?)()", at)
   if separator == close then return result, after end
   repeat
     count = count + 1
     local key = count
     if first == "{" then
-      key, at = read_string(text, text:match('^%s*"()', at) or fail(at))
-      at = text:match("^%s*:()", at) or fail(at)
+      key, at = read_string(text, skip(text, at, '"'))
+      if result[key] ~= nil then fail(at - 1, ("repeated field '%s'"):format(key)) end
+      at = skip(text, at, ":")
     end
-    result[key], at = read_value(text, at, depth + 1)
-    separator, at = text:match("^%s*(.?)()", at)
-  until separator ~= ","
-  if separator ~= close then fail(at - 1) end
-  return result, at
+    local value
+    value, after = read_value(text, at, depth + 1)
+    if after > #text and type(value) ~= "string" then fail(after) end -- Digits may be missing.
+    result[key] = value
+    at = text:match("^%s*,()", after)
+  until not at
+  return result, skip(text, after, close)
 end
 
---- Decodes one value. null becomes nil.
+--- Decodes one value. null becomes nil, and an integer beyond 2^53 an int64_t or uint64_t.
 ---@param text string
 ---@return any value
 ---@return string? error
+---@return table? partial if the text only ends too early, the complete items of its outermost value
 function json.decode(text)
-  local ok, value, after = pcall(read_value, text, 1, 1)
-  if not ok then return nil, value end
+  local partial = {}
+  local ok, value, after = pcall(read_value, text, 1, 1, partial)
+  if not ok then
+    return nil, ("%s at column %d"):format(value.problem, value.at),
+      value.at > #text and partial or nil
+  end
   if text:find("%S", after) then return nil, ("invalid JSON at column %d"):format(after) end
   return value
 end

@@ -1,9 +1,7 @@
 -- neap check: validates stacks without opening a socket, and lists the guarantees they provide.
--- With --model, it checks a history for linearizability instead.
 
 local core = require "neap.core"
 local errors = require "neap.base.errors"
-local history = require "neap.history"
 local neap = require "neap"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
@@ -67,34 +65,15 @@ local function check_rules(name, description, problems)
   sim:close()
 end
 
-local HISTORY_STATUS = { linearizable = 0, ["not linearizable"] = 1, undecided = 3 }
-
-local function check_history(args)
-  local recorded, _, problem = history.read(args.stacks)
-  if not recorded then return 2, problem end
-  if not recorded.operations[1] then return 2, "the history has no operations" end
-  if not recorded:has_results() then return 2, "the history has no operation that ends in 'ok'" end
-  local ok, verdict = pcall(function()
-    local model = args.model
-    if model:find "%.lua$" then
-      model = dofile(model) or error(model .. " does not return a model", 0)
-    end
-    return (select(3, recorded:check { model = model, timeout = args.timeout,
-      memory = args.memory }))
-  end)
-  if not ok then return 2, tostring(verdict) end
-  io.write(verdict.text, "\n")
-  return HISTORY_STATUS[verdict.status]
-end
-
 --- Runs `neap check`, which validates each stack and prints its errors or its guarantees.
 ---@param args table the arguments declared in syntax.lua
 ---@return integer status 1 if any stack is invalid
 ---@return string? error
 function check.main(args)
-  if args.model then return check_history(args) end
-  if args.stacks[1]:find "%.jsonl$" then
-    return 2, "a history needs the option '--model', such as --model register"
+  for _, name in ipairs(args.stacks) do
+    if name:find "%.%a*jsonl?$" then
+      return 2, ("%s is not a stack; to check a history, use `neap history`"):format(name)
+    end
   end
   local status = 0
   for _, name in ipairs(args.stacks) do

@@ -11,10 +11,7 @@ local syntax = {}
 
 local parser = argparse("neap", "Run, simulate and debug programs that use group communication.")
   :command_target "command":help_max_width(100)
-parser:flag("--version", "Print the version and exit."):action(function()
-  io.write(("neap %s (%s)\n"):format(core.version, jit.version))
-  os.exit(0)
-end)
+parser:flag("--version", "Print the version and exit.")
 
 local commands = {} -- by name, and as a list
 
@@ -134,15 +131,17 @@ replay:flag("--now", "Use the current source of Lua layers instead of the record
 replay:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
   .. "that you can. Without this option, a recording that contains code is refused.")
 
-local check = add_command("check", "Validate stacks, or check a history for linearizability.", [[
-A stack file is a Lua program, and this command runs it. With --model, the files are instead the
-parts of one history. The exit status is then 1 if it is not linearizable, 2 if it cannot be read,
-and 3 if the check reaches a limit.]])
-check:argument("stack", "A stack name or file, or a history file."):args "+":target "stacks"
-check:option("--model", "register, lock, or a Lua file that returns a model."):argname "<model>"
-check:option("--timeout", "Limit of processor time for a history (default: 60s)."):argname "<time>"
-check:option("--memory", "Limit of memory for a history (default: 1GB)."):argname "<size>"
-only_with(check, "--model", { "--timeout", "--memory" })
+add_command("check", "Validate stacks, and list their guarantees.",
+  "A stack file is a Lua program, and this command runs it.")
+  :argument("stack", "A stack name or file."):args "+":target "stacks"
+
+local history = add_command("history", "Check that a history of operations is linearizable.", [[
+The exit status is 1 if it is not, 2 if it is invalid or no operation has succeeded, and 3 if a
+limit or a torn record leaves it undecided. The guide is examples/guides/14-testing.md.]])
+history:argument("file", "A part of the history, in JSON Lines."):args "+":target "files"
+history:option("--model", "register, lock, or a Lua file that returns a model."):default "register"
+history:option("--timeout", "Limit of processor time (default: 60s)."):argname "<time>"
+history:option("--memory", "Limit of memory (default: 1GB)."):argname "<size>"
 
 add_command("show", "Print every parameter of a stack and where it is set.")
   :argument("stack", "A stack name or file.")
@@ -318,12 +317,19 @@ local function check_modes(args)
 end
 
 local function parse(command, argv)
+  if argv[1] == "--version" and not argv[2] then
+    io.write(("neap %s (%s)\n"):format(core.version, jit.version))
+    os.exit(0)
+  end
   if command == run then
     local problem
     argv, problem = protect_script_arguments(argv)
     if not argv then return nil, problem end
   end
   local ok, result = parser:pparse(argv)
+  if argv[1] == "--version" or ok and result.version then
+    return nil, "option '--version' takes no command or argument"
+  end
   if ok then return check_modes(result) end
   return nil, result == "too many arguments" and name_surplus_argument(argv, result) or result
 end
@@ -336,6 +342,9 @@ function syntax.parse(argv)
   local name = argv[1]
   local args, problem = parse(commands[name], argv)
   if args then return args end
+  for _, word in ipairs(name == "check" and argv or {}) do
+    if find_option(history, word) then problem = word .. " is an option of `neap history`" end
+  end
   local layer, parameter, value = table.concat(argv, " "):match "([%l_]+)%.([%l_]+)=(%S+)"
   if layer then
     problem = ("%s\nTo set a parameter, write %s { %s = %q } in a stack file, or %s.%s = %q at the "

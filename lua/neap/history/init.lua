@@ -1,11 +1,7 @@
 -- Histories: the operations that clients have invoked, with their results, and the check that they
 -- are linearizable. verdict.lua and search.lua do the checking.
 --
--- A history is kept in memory or appended to a file. A file has one JSON object per line, and each
--- operation has a line for its invocation, so that one which a crash interrupts is not missing:
---
---     {"time":1200,"type":"invoke","id":7,"client":"ann","op":"read","key":"x"}
---     {"time":1850,"type":"ok","id":7,"result":3}
+-- A history is kept in memory, or appended to a file in the format of file.lua.
 
 local Options = require "neap.base.options"
 local World = require "neap.runtime.world"
@@ -13,13 +9,14 @@ local argument = require "neap.base.argument"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local fs = require "neap.base.fs"
-local json = require "neap.base.json"
+local history_file = require "neap.history.file"
 local keys = require "neap.base.keys"
 local models = require "neap.history.models"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
+local values = require "neap.history.values"
 local verdict = require "neap.history.verdict"
 
 local history = {}
@@ -39,13 +36,11 @@ History.__index = History
 local Operation = {}
 Operation.__index = Operation
 
-local INVOCATION = { client = "string|number", op = "string", key = "any", value = "any",
+local INVOCATION = { client = "string|number|cdata", op = "string", key = "any", value = "any",
   expect = "any" }
 local MODEL = { initial = "any", apply = "function", is_read_only = "function",
-  classify = "function" }
+  classify = "function", validate = "function" }
 local CHECK_OPTIONS = { model = "string|table", timeout = "any", memory = "any" }
-local IS_TYPE = keys.set { "invoke", "ok", "fail", "unknown" }
-local EXACT_DIGITS = 17
 
 -- ---- Recording ----------------------------------------------------------------------------------
 
@@ -62,11 +57,14 @@ local EXACT_DIGITS = 17
 ---@return string? code "system" if the file cannot be opened
 ---@return string? detail
 function history.new(path)
-  local self = setmetatable({ operations = {}, event_count = 0 }, History)
+  local self = setmetatable({ operations = {}, event_count = 0, torn = {} }, History)
   if path == nil then return self end
   if type(path) ~= "string" then argument.reject("history.new", "the path", "a string", path) end
-  local file, problem = fs.open_private(path, "a")
+  local file, problem = fs.open_private(path, "a+")
   if not file then return nil, "system", problem end
+  local is_torn = file:seek("end", -1) and file:read(1) ~= "\n"
+  file:seek "end"
+  if is_torn then file:write "\n" end
   self.file, self.path = file, path
   return self
 end
@@ -88,12 +86,12 @@ local function snapshot(operation, value, name)
 end
 
 local function write_event(self, event)
-  local line = json.encode(event, EXACT_DIGITS)
-  if serialize.write((json.decode(line))) ~= serialize.write(event) then
+  local line, is_exact = history_file.format(event)
+  if not is_exact then
     errors.raise("history: JSON cannot represent a value exactly, in %s", line)
   end
-  self.file:write(line .. "\n")
-  local ok, problem = self.file:flush()
+  local ok, problem = self.file:write(line .. "\n")
+  if ok then ok, problem = self.file:flush() end
   if not ok then errors.raise("history: cannot write %s: %s", self.path, problem) end
 end
 
@@ -114,7 +112,7 @@ end
 
 --- What a client is about to do.
 ---@class neap.Invocation: NeapStrict
----@field client string|number who invokes the operation, such as a member's name
+---@field client string|number|ffi.cdata* who invokes the operation, such as a member's name
 ---@field op string the operation, such as "read", "write", "cas", "acquire" or "release"
 ---@field key? any Operations on different keys are independent.
 ---@field value? any the argument, such as the value to write
@@ -160,45 +158,8 @@ function Operation:fail() record_completion(self, "fail") end
 
 -- ---- Reading ------------------------------------------------------------------------------------
 
--- Validates an event, and links a completion to its invocation. Returns a problem or nil.
-local function link_event(event, open)
-  if type(event) ~= "table" then return "expected a JSON object" end
-  if type(event.time) ~= "number" then return "'time' must be a number" end
-  if not IS_TYPE[event.type] then return "'type' must be invoke, ok, fail or unknown" end
-  local id = event.id or event.client
-  if type(id) ~= "string" and type(id) ~= "number" then return "expected an 'id' or a 'client'" end
-  if event.type == "invoke" then
-    if type(event.op) ~= "string" then return "'op' must be a string" end
-    open[id] = event
-    return nil
-  end
-  event.invocation, open[id] = open[id], nil
-  if not event.invocation then return ("'%s' has no open operation"):format(id) end
-  if event.time < event.invocation.time then return "the operation ends before it starts" end
-  if event.type == "ok" and event.result == nil and event.value ~= nil
-    and event.invocation.value == nil then
-    return "the result must be in 'result', not in 'value'"
-  end
-end
-
-local function read_events(path, events)
-  local text, problem = fs.read_file(path)
-  if not text then return problem end
-  local open, number = {}, 0
-  for line, newline in text:gmatch "([^\n]*)(\n?)" do
-    number = number + 1
-    local event, invalid = json.decode(line)
-    -- A crash may have cut off the last line.
-    if line:find "%S" and not (invalid and newline == "" and number > 1) then
-      problem = invalid or link_event(event, open)
-      if problem then return ("%s:%d: %s"):format(path, number, problem) end
-      event.location, event.index = ("%s:%d"):format(path, number), #events + 1
-      events[event.index] = event
-    end
-  end
-end
-
---- Reads the files of one or more processes, and merges their events by time.
+--- Reads the files of one or more processes, and merges their events by time. Skips records
+--- that a crash has torn; history:check lists them.
 ---@api history.read
 ---@param paths string[]
 ---@return neap.History|nil history
@@ -211,11 +172,12 @@ function history.read(paths)
   end
   local self, events = history.new(), {}
   for _, path in ipairs(paths) do
-    local problem = read_events(path, events)
+    local problem = history_file.read(path, events, self.torn)
     if problem then return nil, "invalid", problem end
   end
   table.sort(events, function(a, b)
-    if a.time ~= b.time then return a.time < b.time end
+    if values.is_less(a.time, b.time) then return true end
+    if values.is_less(b.time, a.time) then return false end
     -- Operations that touch count as concurrent, since the clock does not order them.
     if (a.type == "invoke") ~= (b.type == "invoke") then return a.type == "invoke" end
     return a.index < b.index
@@ -229,7 +191,7 @@ function history.read(paths)
       complete(event.invocation.operation, event.type, event.result, event.time)
     end
   end
-  self.origin = events[1] and events[1].time
+  self.origin = events[1] and tonumber(events[1].time)
   return self
 end
 
@@ -280,8 +242,15 @@ end
 function History:check(options)
   local model, limits = history.read_options(options)
   if self.file then errors.raise("check: the history is in %s; use history.read", self.path) end
-  limits.origin = self.origin or 0
+  for _, operation in ipairs(model.validate and self.operations or {}) do
+    local problem = model.validate(operation)
+    if problem then error(("%s: %s"):format(operation.location or "check", problem), 0) end
+  end
+  limits.origin, limits.torn = self.origin or 0, self.torn
   local result = verdict.check(model, self.operations, limits)
+  for _, record in ipairs(self.torn) do
+    result.text = ("%s\n%s: skipped a torn record"):format(result.text, record.location)
+  end
   return result.status == "linearizable", result.text, result
 end
 

@@ -6,27 +6,50 @@
 ---@field initial? any the state before the first operation
 ---@field apply function `apply(state, operation)` returns the new state and the result. It gets a
 ---  copy of the state, and may use the operation's `op`, `value`, `expect` and `client`.
+---@field validate? function `validate(operation)` returns a message if the model does not know the
+---  operation. It is called for each one, even if it has failed, and the check raises the message.
 ---@field is_read_only? function Speeds up the check. `is_read_only(operation)` returns true if the
 ---  operation changes no state in which it gives its `result`.
 ---@field classify? function Speeds up the check. `classify(operations)` returns a function that
 ---  maps operations with unknown results to equal values if they are interchangeable.
 
-local search = require "neap.history.search"
+local keys = require "neap.base.keys"
+local suggest = require "neap.base.suggest"
+local values = require "neap.history.values"
 
 local models = {}
 
-local function reject(model, operation, expected)
-  error(("the model '%s' has no operation '%s' (expected %s)"):format(model, operation.op,
-    expected), 0)
+-- Returns the `validate` of a built-in model. Other arguments or types of results in a file are
+-- mistakes of its writer, and say nothing about the system under test.
+local function validator(model, signatures)
+  return function(operation)
+    local op, signature = operation.op, signatures[operation.op]
+    if not signature then
+      return ("the model '%s' has no operation '%s'%s"):format(model, op,
+        suggest.choices(op, keys.sorted(signatures)))
+    end
+    if not operation.location then return nil end
+    for _, name in ipairs { "value", "expect" } do
+      if operation[name] ~= nil and not signature[name] then
+        return ("'%s' takes no '%s'"):format(op, name)
+      end
+    end
+    local result = type(operation.result)
+    if operation.status == "ok" and signature.result and result ~= signature.result then
+      return ("the 'result' of '%s' must be %s, got %s"):format(op, signature.result, result)
+    end
+  end
 end
 
 models.register = {
+  validate = validator("register", { read = {}, write = { value = true, result = "nil" },
+    cas = { value = true, expect = true, result = "boolean" } }),
+
   apply = function(state, operation)
     local op = operation.op
     if op == "read" then return state, state end
     if op == "write" then return operation.value, nil end
-    if op ~= "cas" then reject("register", operation, "read, write or cas") end
-    if search.is_equal(state, operation.expect) then return operation.value, true end
+    if values.is_equal(state, operation.expect) then return operation.value, true end
     return state, false
   end,
 
@@ -38,24 +61,25 @@ models.register = {
   classify = function(operations)
     local is_observed = {}
     for _, operation in ipairs(operations) do
-      if operation.op == "cas" then is_observed[search.encode(operation.expect)] = true end
-      if operation.op == "read" then is_observed[search.encode(operation.result)] = true end
+      if operation.op == "cas" then is_observed[values.encode(operation.expect)] = true end
+      if operation.op == "read" then is_observed[values.encode(operation.result)] = true end
     end
     return function(operation)
-      local value = search.encode(operation.value)
+      local value = values.encode(operation.value)
       return { operation.op, is_observed[value] and value or "", operation.expect }
     end
   end,
 }
 
 models.lock = {
+  validate = validator("lock",
+    { acquire = { result = "boolean" }, release = { result = "boolean" } }),
+
   apply = function(holder, operation)
     if operation.op == "acquire" then
       if holder == nil then return operation.client, true end
-    elseif operation.op == "release" then
-      if holder == operation.client then return nil, true end
-    else
-      reject("lock", operation, "acquire or release")
+    elseif values.is_equal(holder, operation.client) then
+      return nil, true
     end
     return holder, false
   end,

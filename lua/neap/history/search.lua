@@ -17,6 +17,7 @@
 local keys = require "neap.base.keys"
 local new_heap = require "neap.base.heap"
 local serialize = require "neap.base.serialize"
+local values = require "neap.history.values"
 
 local search = {}
 
@@ -25,25 +26,18 @@ local search = {}
 local UNKNOWN_PENALTY = 24
 local LIMIT_INTERVAL = 1024 -- Nodes between two checks of the time and memory used.
 
---- Returns a string that is the same for equal values. Raises an error unless it is plain data.
----@param value any
----@return string
-function search.encode(value) return assert(serialize.write(value)) end
-
-local encode = search.encode
-
---- Compares two values, and tables by their contents.
----@return boolean
-function search.is_equal(a, b)
-  return a == b or type(a) == "table" and type(b) == "table" and encode(a) == encode(b)
-end
+-- Unlike values.encode, this keeps the types of integers, on which a model's arithmetic depends.
+local function encode(value) return assert(serialize.write(value)) end
 
 --- Calls the model, which may change the table that it gets as its state.
 ---@return any state
 ---@return any result
 function search.apply(model, state, operation)
   if type(state) == "table" then state = serialize.read(encode(state)) end
-  return model.apply(state, operation)
+  if not operation.location then return model.apply(state, operation) end
+  local ok, new_state, result = pcall(model.apply, state, operation)
+  if not ok then error(("%s: %s"):format(operation.location, new_state), 0) end
+  return new_state, result
 end
 
 -- ---- Preparation --------------------------------------------------------------------------------
@@ -165,7 +159,7 @@ local function expand_known(self, node)
   for slot, operation in ipairs(self.completions[node.position].open) do
     if operation and node.done:sub(slot, slot) == "0" then
       local new_state, result = search.apply(model, state, operation)
-      if search.is_equal(result, operation.result) then
+      if values.is_equal(result, operation.result) then
         local done = set_slot(node.done, slot, "1")
         if model.is_read_only and model.is_read_only(operation) then
           -- Nothing is gained by postponing it, so no alternative needs to be tried.

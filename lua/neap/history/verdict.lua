@@ -6,6 +6,7 @@
 --- The result of history:check.
 ---@class neap.Verdict
 ---@field status string "linearizable", "not linearizable", or "undecided" if a limit was reached
+---  or a torn record may explain the violation
 ---@field text string the status and its explanation
 ---@field key? any the key that is not linearizable or undecided
 ---@field operations? table[] The few operations that cannot be ordered, by time of invocation. Each
@@ -16,6 +17,7 @@
 local Recorder = require "neap.runtime.recorder"
 local format = require "neap.base.format"
 local search = require "neap.history.search"
+local values = require "neap.history.values"
 
 local verdict = {}
 
@@ -61,13 +63,13 @@ local function select_operations(model, order, completion)
   local stuck, state, states = completion.operation, model.initial, {}
   local source, spoiler, latest
   local function allows(value)
-    return search.is_equal(select(2, search.apply(model, value, stuck)), stuck.result)
+    return values.is_equal(select(2, search.apply(model, value, stuck)), stuck.result)
   end
   for index, operation in ipairs(order) do
     local before = state
     state = search.apply(model, before, operation)
     states[index] = state
-    if not search.is_equal(before, state) then
+    if not values.is_equal(before, state) then
       if allows(before) and not allows(state) then source, spoiler = latest, index end
       latest = index
     end
@@ -104,7 +106,7 @@ end
 
 local function explain(result, operations, notes, stuck, origin)
   local rows = { { "invoked", "completed", "client", "operation", "remark" } }
-  local function time(ns) return ns and ("%.6fs"):format((ns - origin) / 1e9) or "-" end
+  local function time(ns) return ns and ("%.6fs"):format((tonumber(ns) - origin) / 1e9) or "-" end
   result.operations = {}
   for _, operation in ipairs(operations) do
     if notes[operation] then
@@ -122,7 +124,7 @@ end
 local function split_by_key(operations)
   local lists, by_key = {}, {}
   for _, operation in ipairs(operations) do
-    local key = search.encode(operation.key)
+    local key = values.encode(operation.key)
     if not by_key[key] then
       by_key[key] = {}
       lists[#lists + 1] = by_key[key]
@@ -132,10 +134,22 @@ local function split_by_key(operations)
   return lists
 end
 
+-- Returns a torn record that may have invoked an operation before `stuck` completed. A torn
+-- completion only leaves a result unknown, which cannot cause a violation.
+local function find_lost_invocation(torn, stuck)
+  for _, record in ipairs(torn) do
+    local earliest = record.time and record or record.previous
+    local is_later = earliest and (values.is_less(stuck.completed, earliest.time)
+      or earliest.invocation and earliest.invocation.operation == stuck)
+    if (record.type or "invoke") == "invoke" and not is_later then return record end
+  end
+end
+
 --- Checks operations. If several keys are not linearizable, reports the earliest violation.
 ---@param model neap.Model
 ---@param operations neap.Operation[] in the order of invocation
----@param options table `seconds` and `bytes` are the limits; times are printed relative to `origin`
+---@param options table `seconds` and `bytes` are the limits; times are printed relative to
+---  `origin`; `torn` lists the torn records
 ---@return neap.Verdict
 function verdict.check(model, operations, options)
   local deadline, lists = os.clock() + options.seconds, split_by_key(operations)
@@ -176,6 +190,13 @@ function verdict.check(model, operations, options)
     result.at = violation.completion.operation.completed
     explain(result, found.list, select_operations(model, found.order, found.completion),
       found.completion.operation, options.origin)
+    local lost = find_lost_invocation(options.torn, found.completion.operation)
+    if lost then
+      result.status = "undecided"
+      result.text = ("undecided: the torn record at %s may be an operation that took effect. If "
+        .. "its request was never sent, delete it; the history is then\n%s")
+        :format(lost.location, result.text)
+    end
   else
     result.text = ("%s: the check ran out of %s; raise its limit, or use more keys or fewer "
       .. "concurrent clients"):format(result.text, undecided.limit)

@@ -6,7 +6,7 @@ local errors = require "neap.base.errors"
 local format = require "neap.base.format"
 local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
-local search = require "neap.history.search"
+local is_equal = require("neap.history.values").is_equal
 local verdict = require "neap.history.verdict"
 
 local explain = {}
@@ -199,7 +199,7 @@ local function operations_data(run, result)
     list[index], is_listed[item.index] = item, true
   end
   for _, operation in ipairs(run.history.operations) do
-    if search.is_equal(operation.key, result.key) and not is_listed[operation.invoke_order]
+    if is_equal(operation.key, result.key) and not is_listed[operation.invoke_order]
       and operation.invoked >= list[1].invoked and operation.invoked <= result.at then
       others[#others + 1] = operation
     end

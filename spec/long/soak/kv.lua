@@ -134,7 +134,7 @@ local faults = netns.with({ "client", unpack(names) }, function(created)
   net = created
   return run()
 end)
-local verdict, status = build.run(("%s check --model register %s"):format(build.neap, HISTORY))
+local verdict, status = build.run(("%s history %s"):format(build.neap, HISTORY))
 io.write(faults, " faults: ", verdict)
 if status == 0 and not arg[4] then os.remove(HISTORY) end
 os.exit(status)

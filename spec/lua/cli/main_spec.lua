@@ -61,7 +61,7 @@ describe("neap help", function()
     has(text, "nakack.gap_delay - ")
     has(text, "unicast.gap_delay - ")
     has(neap "help lan", "stack lan - Reliable FIFO messaging")
-    has(neap "help check", "Usage: neap check [-h] [--model <model>]")
+    has(neap "help history", "Usage: neap history [-h] [--model <model>]")
   end)
 
   it("finds a function by its name or by one of its options #slow", function()

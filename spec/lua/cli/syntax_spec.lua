@@ -119,6 +119,11 @@ it("each mode of neap repl accepts only the options that it uses", function()
   assert.equal("--nodes --seed --loss --no-checkers --live --group --attach", accepted())
 end)
 
+it("--version stands alone", function()
+  rejects({ "--version", "x" }, "--version")
+  rejects({ "show", "lan", "--version" }, "--version")
+end)
+
 it("a list of members has no holes or duplicates", function()
   for _, names in ipairs { ",", "ann,,bob", "ann,ann" } do
     rejects({ "repl", "--nodes", names }, names)

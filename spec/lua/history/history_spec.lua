@@ -1,4 +1,4 @@
--- The linearizability checker, history files and `neap check --model`.
+-- The linearizability checker, history files and `neap history`.
 
 local Random = require "neap.sim.random"
 local build = require "support.build"
@@ -151,7 +151,7 @@ describe("history files #once", function()
   local function check(...)
     local paths = {}
     for index, text in ipairs { ... } do paths[index] = build.write("history" .. index, text) end
-    return build.run(build.neap .. " check --model register " .. table.concat(paths, " "))
+    return build.run(build.neap .. " history " .. table.concat(paths, " "))
   end
   local WRITE = '{"time":1,"type":"invoke","client":"a","op":"write","value":"v"}\n'
   local DONE = '{"time":5,"type":"ok","client":"a"}\n'
@@ -172,6 +172,14 @@ describe("history files #once", function()
     assert.equal(2, select(2, check "")) -- An empty history shows nothing.
   end)
 
+  it("are not for neap check, which names the command for them", function()
+    for _, arguments in ipairs { "lan x.jsonl", "--model lock x" } do
+      local text, status = build.run(build.neap .. " check " .. arguments)
+      assert.equal(2, status)
+      has(text, "`neap history`")
+    end
+  end)
+
   it("are continued by a restarted process", function()
     local path, value = build.write("history_restart", ""), { text = "é\n😀\\", n = 0.1 }
     history.new(path):invoke { client = "a", op = "write", value = value }
@@ -188,14 +196,14 @@ describe("history files #once", function()
 end)
 
 describe("a check that would mean nothing #once", function()
-  it("is refused by neap check", function()
+  it("is refused by neap history", function()
     for text, ending in pairs { -- any order: the cases are independent
       ["no operation that ends in 'ok'"] = '"type":"fail"',
       ["the result must be in 'result'"] = '"type":"ok","value":7',
     } do
       local path = build.write("meaningless.jsonl", '{"time":1,"type":"invoke","id":1,"op":"read"}'
         .. ('\n{"time":2,"id":1,%s}\n'):format(ending))
-      has(build.run(("%s check --model register %s 2>&1"):format(build.neap, path)), text)
+      has(build.run(("%s history --model register %s 2>&1"):format(build.neap, path)), text)
     end
   end)
 
