@@ -2989,6 +2989,20 @@ return {
       from = "queue[1].token = index",
       to = "queue[1].token = queue[1].renewal" },
   },
+  ["lua/neap/channel/rpc.lua"] = {
+    { name = "rpc-call-out-of-band",
+      specs = { "lua/channel/rpc_spec" },
+      doc = "Ordinary calls are sent out of band, and overtake the caller's earlier messages.",
+      from = "if args.correlator == C.NEAP_CORRELATOR_INSPECTION then flags =",
+      to = "if true then flags =" },
+  },
+  ["lua/neap/history/values.lua"] = {
+    { name = "history-tables-always-equal",
+      specs = { "lua/history/records_spec" },
+      doc = "Any table counts as equal to the table that the model returns.",
+      from = "return values.encode(a) == values.encode(b)",
+      to = "return are_tables or values.encode(a) == values.encode(b)" },
+  },
   ["lua/neap/why/delivery.lua"] = {
     { name = "why-unicast-backlog-hides-gap",
       specs = { "lua/why/delivery_spec" },

@@ -124,6 +124,16 @@ describe("channel:call", function()
     assert.equal("refused", (select(2, call_bob "bad")))
   end)
 
+  it("does not overtake an earlier unicast that was lost", function()
+    m.bob:serve("seen", function() return m.bodies.bob end)
+    local rule = sim:drop { from = "ann", to = "bob", body = "first", times = 1 }
+    assert.same({ "first" }, (in_sim(sim, function()
+      m.ann:send("first", { to = "bob" })
+      return m.ann:call("bob", "seen")
+    end)))
+    assert.equal(1, sim:hits(rule))
+  end)
+
   it("is delivered in order with the caller's other unicasts", function()
     local seen = {}
     m.bob:on("message", function(msg) seen[#seen + 1] = msg.body end)

@@ -1,12 +1,20 @@
 -- Exact values in histories, and files with torn or invalid records.
 
 local build = require "support.build"
+local fs = require "neap.base.fs"
 local has = require("support.expect").has_all
 local history = require "neap.history"
 
+local PATH = build.write("records.jsonl", "")
+
+local function file_with(text)
+  assert(fs.write_file(PATH, text))
+  return PATH
+end
+
 -- Returns the status and the text of the verdict on a file's contents, or "refused" and the reason.
 local function check(text, model)
-  local recorded, _, problem = history.read { build.write("records.jsonl", text) }
+  local recorded, _, problem = history.read { file_with(text) }
   if not recorded then return "refused", problem end
   local ok, raised, _, verdict = pcall(recorded.check, recorded, { model = model })
   if not ok then return "refused", raised end
@@ -61,7 +69,7 @@ describe("the values of a history #once", function()
     local a, b, is_equal = case[1], case[2], case[3] or false
     it(("%s and %s are %s"):format(a, b, is_equal and "equal" or "different"), function()
       for index, use in ipairs(USES) do
-        local recorded, path = history.new(), build.write("values.jsonl", "")
+        local recorded, path = history.new(), file_with ""
         assert.equal(is_equal, recorded:check(use(recorded, a, b)), index)
         local options = use(history.new(path), a, b)
         assert.equal(is_equal, history.read { path }:check(options), index)
