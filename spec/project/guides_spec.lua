@@ -32,7 +32,7 @@ local PAGES = {
   ["07-security.md"] = { lua_blocks = 1, sessions = 2, real = true },
   ["08-jgroups.md"] = { lua_blocks = 1 },
   ["09-troubleshooting.md"] = { lua_blocks = 1, commands = 6, sessions = 5 },
-  ["10-debugging.md"] = { lua_blocks = 4, sessions = 9 },
+  ["10-debugging.md"] = { lua_blocks = 2, sessions = 9 },
   ["11-live-groups.md"] = { lua_blocks = 2, sessions = 3, real = true },
   ["12-reports.md"] = { sessions = 3 },
   ["13-layers.md"] = { lua_blocks = 6, sessions = 2 },
