@@ -23,7 +23,7 @@ local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
-local is_equal = require("neap.history.search").is_equal
+local is_equal = require("neap.history.values").is_equal
 local keys = require "neap.base.keys"
 local lua_layer = require "neap.layer"
 
