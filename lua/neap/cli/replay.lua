@@ -135,12 +135,18 @@ function command.main(options)
   end
   local player = open()
   if condition then player.sim:stop_when(condition) end
-  local ok, result = pcall(player.play, player, options["until"])
+  local failure = player.failure
+  local limit = options["until"] or options.repl and not condition and failure and failure.time
+  local ok, result = pcall(player.play, player, limit)
   local text = ok and describe_outcome(player, result) or tostring(result)
   print(text:sub(1, #options.file) == options.file and text
     or ("%s: %s"):format(options.file, text))
   for _, note in ipairs(player.notes) do print(note) end
-  if player.raised then print_recorded_error(player.raised) end
+  if failure then
+    print(format.printable_lines(tostring(failure.text)))
+  elseif player.raised then
+    print_recorded_error(player.raised)
+  end
   local is_written = not options.report or write_report(player.sim, options)
   if result == "end" and condition then explain_missed_stop(player.sim, condition) end
   if result == "end" and options["until"] then print "the recording ends before --until" end

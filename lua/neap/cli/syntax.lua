@@ -126,7 +126,7 @@ add_option(replay, "--until", "Stop at this simulated time, for example 1.5s.",
 replay:option("--stop", "Stop at a breakpoint, for example 'layer = \"nakack\", seqno = 5'.")
   :argname "<condition>"
 replay:option("--report", "Write an HTML report to this file."):argname "<file>"
-replay:flag("--repl", "Open the REPL even if the replay runs to the end.")
+replay:flag("--repl", "Open the REPL at a scenario's violation, or else at the end.")
 replay:flag("--now", "Use the current source of Lua layers instead of the recorded source.")
 replay:flag("--trust", "Run the Lua layers and plug-ins in the recording. They can do anything "
   .. "that you can. Without this option, a recording that contains code is refused.")

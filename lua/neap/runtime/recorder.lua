@@ -143,7 +143,11 @@ local function add_class(self, class)
   add_guarantees(self, class)
   local path, text = class.file, nil
   if class.factory then path, text = source_of(class) end
-  self:add { "layer", class.name, file = path, text = text }
+  local entry = self:add { "layer", class.name, file = path, text = text }
+  if class.factory and not text then
+    self.save_closure = self.save_closure or require "neap.runtime.closure" (literal)
+    entry.closure = self.save_closure(class.definition)
+  end
 end
 
 -- Converts a layer of a stack description to { class name, parameters }, and records its class.
@@ -410,7 +414,8 @@ end
 --- Records the final sim:hash(), with which a replay can detect divergence, and closes the file.
 function Recorder:finish()
   recorders[self] = nil
-  self:add(end_entry(self))
+  local entry = self:add(end_entry(self))
+  entry.failure, entry.failed_at = self.failure, self.failed_at -- A failed scenario sets these.
   self:flush()
   if not self.file then return end
   self.file:close()

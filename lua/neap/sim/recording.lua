@@ -28,7 +28,7 @@ end
 -- Checks the fields of a recording entry that say when it is to be replayed. Returns an error
 -- message, or nil if they are valid.
 local function validate(entry)
-  for _, name in ipairs { "after", "at", "call", "to", "time", "steps", "items" } do
+  for _, name in ipairs { "after", "at", "call", "to", "time", "steps", "items", "failed_at" } do
     local value, is_number = entry[name], type(entry[name]) == "number"
     if value ~= nil and not (name == "to" and type(value) == "string") and
       not (is_number and value >= 0 and value < MAX_NUMBER) then

@@ -50,6 +50,7 @@ local OPTIONS = { handlers = "table", log = "any", report = "boolean|list", reco
 ---@field hash? string at the end of a complete recording, the hash of the replay
 ---@field recorded_hash? string at the end of a complete recording, the hash that it contains
 ---@field raised? table `text` and `time` of the error that the recorded run raised
+---@field failure? table `text` and `time` of the failure, if a scenario wrote the recording
 ---@field notes string[] warnings, for example that a layer's source has changed
 local Player = {}
 Player.__index = Player
@@ -92,6 +93,11 @@ function actions.layer(self, entry)
     self.classes[name] = load_class(entry)
   elseif not class and entry.text then
     load_class(entry)
+  elseif not class and entry.closure then
+    local definition = assert(loadstring(entry.closure, "=" .. name))(self.closure_values)
+    -- The layer is defined from a chunk with its file's name, or it would count as Neap's own.
+    loadstring("local define, name, definition = ...; define(name)(definition)",
+      "@" .. tostring(entry.file))(require("neap.layer").define, name, definition)
   elseif not class and tostring(entry.file):find "%.so$" then
     classes.plugin(entry.file)
   elseif not class then
@@ -331,6 +337,7 @@ local function describe_code(entry, use_current_layers)
   end
   if kind ~= "layer" and kind ~= "reload" then return nil end
   local class = classes.find(name)
+  if entry.closure and not class then return ("layer '%s', from %s"):format(name, file) end
   if not entry.text then
     return not class and file:find "%.so$" and ("the plug-in %s"):format(file) or nil
   end
@@ -503,6 +510,8 @@ function replay.open(entries, options)
     index = 2, -- index of the next entry to play; entries[1] is the recording's header
     stacks = {},  -- stack descriptions by their number in the recording
     classes = {}, -- recorded layer classes that override the loaded ones, by name
+    closure_values = {}, -- shared by the layers that runtime/closure.lua has saved
+    failure = last[1] == "end" and last.failure and { text = last.failure, time = last.failed_at },
     waiting = {}, -- coroutines of message callbacks that yielded, by channel and invocation number
     perform_depth = 0, -- positive while a recorded call is being repeated
     handlers = options.handlers or {}, use_current_layers = options.now,
@@ -606,8 +615,8 @@ function Player:play(limit)
     local is_drive = entry and (entry[1] == "run" or entry[1] == "settle")
     if not entry or entry[1] == "end" then
       finish(self, entry)
-    elseif self.world:now() >= limit then
-      return "time"
+    elseif self.world:now() >= limit and limit ~= (self.failure and self.failure.time) then
+      return "time" -- A failure, in contrast, follows the calls that were made at its time.
     elseif is_drive then
       self.driving = entry
       self.index = self.index + 1
