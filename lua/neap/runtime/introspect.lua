@@ -69,6 +69,11 @@ function introspect.has_membership(channel)
   return pointer ~= nil and pointer.has_membership
 end
 
+--- Counts the changes of the parameters and layers of a channel that has a stack.
+function introspect.change_count(channel)
+  return tonumber(channel[PRIVATE].pointer.journal.written)
+end
+
 --- Returns the `struct neap_layer *` with a name, or nil. It is valid until the stack changes.
 function introspect.layer(channel, name)
   local pointer = channel[PRIVATE].pointer

@@ -48,7 +48,7 @@ local function remove_steps(self)
   local size = math.ceil(#self.case.steps / 2)
   while size >= 1 do
     local first = 1
-    while first <= #self.case.steps do
+    while first <= #self.case.steps and self.tries < self.limit do
       local rest = without(self.case.steps, first, size)
       if not self:try { steps = rest } then first = first + size end
     end
@@ -113,6 +113,7 @@ end
 -- round it down to whole seconds, then to successively finer units.
 local function shorten_gaps(self)
   for index = 1, #self.case.steps do
+    if self.tries >= self.limit then return end
     local list = self.case.steps
     local gap = list[index].at - (index > 1 and list[index - 1].at or 0)
     if gap > 0 and not self:try { steps = shifted(list, index, gap) } then
@@ -127,6 +128,7 @@ end
 
 local function shorten_bodies(self)
   for index = 1, #self.case.steps do
+    if self.tries >= self.limit then return end
     local step = self.case.steps[index]
     local body = step[1] == "send" and step[3]
     local candidates = type(body) == "string" and #body > SHORT_BODY_BYTES
@@ -144,7 +146,7 @@ end
 ---@param case table `steps`, `members` and `net`; other fields are copied. It is not modified.
 ---@param fails function runs a candidate case and returns true if it fails in the same way
 ---@param limit integer maximum number of calls of `fails`
----@return table case the smallest case found, with `tries`, `original_steps` and `is_reduced`
+---@return table case the smallest case found, with `tries` and `original_steps`
 function shrink.case(case, fails, limit)
   local self = setmetatable({ case = case, fails = fails, limit = limit, tries = 0 }, Shrinker)
   local original_steps = #case.steps
@@ -159,7 +161,6 @@ function shrink.case(case, fails, limit)
   until not self.progressed or self.tries >= limit
   local result = keys.copy(self.case)
   result.tries, result.original_steps = self.tries, original_steps
-  result.is_reduced = self.case ~= case
   return result
 end
 

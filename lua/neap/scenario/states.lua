@@ -48,13 +48,15 @@ local function entry_text(self, value)
   return format.printable(text, MAX_ENTRY_BYTES)
 end
 
-local function value_text(self, value)
+-- `skipped` is the number of elements that have been left out at the start of a list.
+local function value_text(self, value, skipped)
   if type(value) ~= "table" then return entry_text(self, value) end
   local names, parts = keys.sorted(value), {}
-  if #names > MAX_ENTRIES then parts[1] = ("(%d more)"):format(#names - MAX_ENTRIES) end
+  local more = skipped + #names - MAX_ENTRIES
+  if more > 0 then parts[1] = ("(%d more)"):format(more) end
   for index = math.max(1, #names - MAX_ENTRIES + 1), #names do
     local key = names[index]
-    parts[#parts + 1] = (key == index and "" or entry_text(self, key) .. "=")
+    parts[#parts + 1] = (key == skipped + index and "" or entry_text(self, key) .. "=")
       .. entry_text(self, value[key])
   end
   return "{" .. table.concat(parts, ", ") .. "}"
@@ -63,7 +65,7 @@ end
 -- Describes a change as texts that follow the field's name, such as "=3" or "[2] removed".
 local function differences(self, old, new)
   if type(old) ~= "table" or type(new) ~= "table" or next(new) == nil then
-    return { "=" .. value_text(self, new) }
+    return { "=" .. value_text(self, new, 0) }
   end
   local changed, list = {}, {}
   for _, side in ipairs { old, new } do
@@ -105,18 +107,15 @@ local function record(self, member, field, value)
     table.insert(self.fields, field)
   end
   table.insert(self.changes, { time = self.collector.world:now(), member = member.name,
-    field = self.fields[id], series = series, text = value_text(self, value),
+    field = self.fields[id], series = series, text = value_text(self, value, series.skipped or 0),
     marks_before = #self.collector.marks,
     differences = member.is_known and differences(self, series.value, value) or nil })
   member.series[id], series.value = series, value
   if #self.changes >= MAX_CHANGES then drop_old_changes(self) end
 end
 
-local function poll_layer(self, member, layer)
-  local name, instance = ffi.string(layer.name), lua_layer.instance(layer)
-  local is_whole = self.chosen[name]
-    or not self.has_choice and classes.is_users(classes.find(ffi.string(layer.class.name)))
-  if not (is_whole or self.chosen_layers[name]) then return end
+local function poll_layer(self, member, layer, name, is_whole)
+  local instance = lua_layer.instance(layer)
   if instance then
     if self.polled[instance] == instance.callback_count then return end
     self.polled[instance] = instance.callback_count
@@ -148,19 +147,47 @@ local function poll_layer(self, member, layer)
   end
 end
 
+-- The list only grows until a restart replaces it, so only its end is compared.
+local function poll_received(self, member, received)
+  local series = member.series.received or { value = {}, count = 0 }
+  member.series.received = series
+  if #received == series.count then return end
+  local first = math.max(0, math.min(series.count, #received - MAX_ENTRIES)) + 1
+  series.value = table.move(series.value, first, series.count, first, {})
+  series.skipped, series.count = first - 1, #received
+  record(self, member, { name = "received" }, table.move(received, first, #received, first, {}))
+end
+
+-- Finds the layers to poll. Doing so at every step would take many times as long as the run.
+local function watched_layers(self, channel)
+  local list = {}
+  for _, layer in ipairs(introspect.layers(channel)) do
+    local name = ffi.string(layer.name)
+    local is_whole = self.chosen[name]
+      or not self.has_choice and classes.is_users(classes.find(ffi.string(layer.class.name)))
+    if is_whole or self.chosen_layers[name] then
+      table.insert(list, { name = name, is_whole = is_whole })
+    end
+  end
+  return list
+end
+
 local function poll_member(self, member, channel)
-  for _, layer in ipairs(introspect.layers(channel)) do poll_layer(self, member, layer) end
+  local changes = introspect.change_count(channel)
+  if member.address ~= channel.address or member.changes ~= changes then
+    member.address, member.changes = channel.address, changes
+    member.layers = watched_layers(self, channel)
+  end
+  for _, watched in ipairs(member.layers) do
+    local layer = introspect.layer(channel, watched.name)
+    if layer then poll_layer(self, member, layer, watched.name, watched.is_whole) end
+  end
   for _, field in ipairs(self.functions) do
     local ok, value = pcall(function() return Recorder.plain((field.read(channel))) end)
     if not ok then value = "error: " .. tostring(value) end
     record(self, member, field, value)
   end
-  local received = not self.has_choice and channel.received
-  if received and #received ~= member.received_count then
-    member.received_count = #received
-    member.series.received = member.series.received or { value = {} }
-    record(self, member, { name = "received" }, keys.copy(received))
-  end
+  if not self.has_choice and channel.received then poll_received(self, member, channel.received) end
   member.is_known = true
 end
 
