@@ -57,6 +57,13 @@ function errors.raise(format, ...)
   error(("%s: " .. format):format(location_override or errors.where(), ...), 0)
 end
 
+--- Raises the result of a failed test, to which `neap run` adds no traceback.
+---@param text string
+function errors.raise_verdict(text)
+  errors.rethrown = { value = text, traceback = text }
+  error(text, 0)
+end
+
 debug.getregistry()["neap.raise"] = errors.raise -- For neap_bind_raise in csrc/bind/bind.c.
 
 --- Calls f(...) and reports its usage errors at `location`. This is needed when the application's

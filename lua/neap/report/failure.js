@@ -11,6 +11,15 @@ for (const [time, member, field, text] of failure?.changes || []) {
   fieldSeries[field][run.lanes.indexOf(member)]?.push({ time, text });
 }
 
+// True if a field has only ever had one value, the same at all members.
+const isConstant = fieldSeries.map((lanes) =>
+  lanes.every((series) => series.length === 1 && series[0].text === lanes[0][0].text));
+
+// The bars have one unit per event, because the decisive changes often take very little time.
+const eventTimes = [...new Set([0, ...(failure?.rows || []).map((row) => row.time), failure?.at])];
+const eventRanks = [...eventTimes.keys()];
+const rankOf = (time) => interpolate(eventTimes, eventRanks, Math.min(time, failure.at));
+
 function valueAt(field, lane, time) {
   const series = fieldSeries[field][lane];
   return series[lowerBound(series, (change) => change.time, time + 1) - 1]?.text ?? "";
@@ -26,6 +35,7 @@ function memberTable(firstHeading) {
 function showStatesAt(time) {
   const table = memberTable(""), body = table.createTBody();
   for (const [field, { name, doc }] of failure.fields.entries()) {
+    if (isConstant[field]) continue;
     const line = body.insertRow();
     line.append(Object.assign(element("td", "", name), { title: doc || "" }));
     for (const lane of run.lanes.keys()) {
@@ -35,36 +45,38 @@ function showStatesAt(time) {
   byId("states-head").textContent = time === failure.at ? "State at the violation"
     : `State at ${timeText(time)}`;
   byId("states").replaceChildren(table);
-  byId("failure").style.setProperty("--cursor", percentOf(time, 0, failure.at));
+  byId("failure").style.setProperty("--cursor", percentOf(rankOf(time), eventTimes.length));
 }
 
 function goToTime(time) {
   showStatesAt(time);
+  setInitialZoom(time);
   scrollToTime(time);
 }
 
 // ---- Bars ---------------------------------------------------------------------------------------
 
-const percentOf = (time, from, to) => `${100 * (time - from) / (to - from || 1)}%`;
+const percentOf = (position, length) => `${100 * position / length}%`;
 
-// Adds a labelled row to `box`. Returns a function that adds a bar for a period within [from, to].
-function addTrack(box, label, from, to) {
+// Adds a labelled row to `box`. Returns a function that adds a bar for a period. `place` maps the
+// ends of the period to positions from 0 to `length`.
+function addTrack(box, label, length = eventTimes.length, place = rankOf) {
   const track = element("div", "track");
   box.append(element("div", "label", label), track);
   return (start, end, className, text) => {
     const bar = element("span", `bar ${className}`, text);
-    bar.style.left = percentOf(start, from, to);
-    bar.style.width = percentOf(from + Math.min(end, to) - start, from, to);
+    bar.style.left = percentOf(place(start), length);
+    bar.style.width = percentOf((end === undefined ? length : place(end)) - place(start), length);
     bar.title = `${text} (from ${timeText(start)})`;
     track.append(bar);
     return bar;
   };
 }
 
-function addTimeAxis(box, from, to) {
-  const add = addTrack(box, "", from, to), step = niceStep((to - from || 1) / 6);
-  for (let time = Math.ceil(from / step) * step; time < to - step / 2; time += step) {
-    add(time, time + step, "tick", timeText(time, step));
+function addTimeAxis(box) {
+  const add = addTrack(box, ""), step = Math.ceil(eventTimes.length / 5);
+  for (let i = 0; i + step <= eventTimes.length; i += step) {
+    add(eventTimes[i], eventTimes[i + step], "tick", timeText(eventTimes[i]));
   }
 }
 
@@ -78,7 +90,7 @@ function showOperations() {
     const end = item.end_index ? events.indexOf(item.end_index) : events.length;
     const style = item.is_impossible ? "impossible" : item.note ? "involved" : "";
     const times = `${timeText(item.invoked)} to ${item.end_index ? timeText(item.completed) : "?"}`;
-    const bar = addTrack(box, `${item.client}: ${item.text}`, 0, events.length)(
+    const bar = addTrack(box, `${item.client}: ${item.text}`, events.length, (rank) => rank)(
       events.indexOf(item.index), end, `${style} ${item.end_index ? "" : "open"}`, item.note || "");
     bar.title = `${times} ${item.note || ""}`;
     bar.addEventListener("click", () => goToTime(item.invoked));
@@ -88,17 +100,17 @@ function showOperations() {
 function showFieldBars(field, box) {
   const colours = new Map();
   for (const [lane, series] of fieldSeries[field].entries()) {
-    const add = addTrack(box, run.lanes[lane], 0, failure.at);
+    const add = addTrack(box, run.lanes[lane]);
     for (const [i, { time, text }] of series.entries()) {
       if (time > failure.at || text === "nil") continue;
       if (!colours.has(text)) colours.set(text, MEMBER_COLOURS[colours.size % MAX_VALUE_COLOURS]);
-      const bar = add(time, series[i + 1]?.time ?? failure.at, "", text);
+      const bar = add(time, series[i + 1]?.time, "", text);
       bar.style.setProperty("--colour", `var(--${colours.get(text)})`);
       bar.addEventListener("click", () => goToTime(time));
     }
     for (const [i, { from, state }] of states[lane].entries()) {
       if (i === 0 || state === "in" || from > failure.at) continue;
-      add(from, states[lane][i + 1]?.from ?? failure.at, "down", "");
+      add(from, states[lane][i + 1]?.from, "down", "");
     }
   }
 }
@@ -109,14 +121,14 @@ function showStateBars() {
     if (isCounter || failure.omitted.includes(name) || longest < 2 || longest > MAX_SPANS) continue;
     const box = element("div", "tracks timed"), section = element("div");
     showFieldBars(field, box);
-    const add = addTrack(box, "events", 0, failure.at);
+    const add = addTrack(box, "events");
     for (const row of failure.rows) {
       if (["state", "view", "step"].includes(row.kind)) continue;
       const bar = add(row.time, row.time, "event", [...row.members, describeMark(row)].join(" "));
       bar.replaceChildren(glyph(row.kind));
       bar.addEventListener("click", () => goToTime(row.time));
     }
-    addTimeAxis(box, 0, failure.at);
+    addTimeAxis(box);
     section.append(element("h3", "", name), box);
     byId("bars").append(section);
   }
@@ -144,21 +156,45 @@ function showStory() {
     line.addEventListener("focus", () => goToTime(row.time));
   }
   byId("story").append(table);
-  byId("story-note").textContent = ["Select a row to see the states and packets at that time.",
+  byId("story-note").textContent = ["Select a row to see its packets and states.",
     failure.earlier && `${plural(failure.earlier, "earlier event")} omitted.`,
     failure.omitted.length
       && `Left out, because they change too often: ${failure.omitted.join(", ")}.`,
   ].filter(Boolean).join(" ");
 }
 
+// Fits the diagram to the events that are scrolled into view. After the last event, it has only the
+// next few packets, because a stall is reported long after its cause.
+function followStory() {
+  const box = byId("story").getBoundingClientRect();
+  const lines = byId("story").querySelectorAll("tbody tr");
+  const rows = failure.rows.filter((_, i) => {
+    const { top } = lines[i].getBoundingClientRect();
+    return top >= box.top && top < box.bottom;
+  });
+  if (!rows.length || !packets.length || rows.at(-1).time < packets[0].sent) return;
+  view.top = view.timeScale.toHeight(rows[0].time) - 2 * arrows.typical;
+  const bottom = view.timeScale.toHeight(rows.at(-1).time) + 4 * arrows.typical;
+  view.scale = (view.height - HEADER) / (bottom - view.top);
+  redraw();
+}
+
 function showFailure() {
   byId("failure").hidden = false;
   byId("failure-head").textContent = `Failed at ${timeText(failure.at)}: ${failure.summary}`;
-  byId("failure-detail").textContent = failure.detail || "";
+  byId("failure-detail").textContent = [failure.detail, failure.stall].filter(Boolean).join("\n");
+  byId("failure-source").textContent = failure.source;
+  const constants = failure.fields.flatMap(({ name }, field) =>
+    isConstant[field] ? `${name}=${fieldSeries[field][0][0].text}` : []);
+  if (constants.length) byId("constants").textContent = `Constant: ${constants.join(", ")}`;
+  byId("beside").append(canvas.closest(".card"));
   byId("states").parentElement.hidden = !failure.changes.length;
   if (failure.operations) showOperations();
   showStatesAt(failure.at);
   showStateBars();
   showStory();
   byId("story").scrollTop = byId("story").scrollHeight;
+  byId("story").addEventListener("scroll", followStory);
+  resizeDiagram();
+  followStory();
 }

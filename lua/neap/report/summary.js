@@ -60,7 +60,7 @@ function showTiles() {
   const sent = finalValue("sent"), retransmissions = finalValue("retransmissions");
   const lost = Object.values(run.counts.lost).reduce((sum, count) => sum + count, 0);
   const delays = Float64Array.from(deliveries.list, (item) => item.delay).sort();
-  showChecksTile();
+  if (!failure) showChecksTile();
   const open = run.members.filter((member) => member.open).length;
   addTile("Members", String(run.members.length), `${open} running at the end`);
   addTile("Virtual time", timeText(run.now, NS.ms), `seed ${run.seed}`);
@@ -102,7 +102,6 @@ function showChecks() {
         `${status}; checked by ${checker}`);
     }
   };
-  if (failure) addResult("bad", "\u2717", "scenario failed", failure.summary);
   addGroups("violated", "bad", "\u2717");
   for (const item of violations.slice(0, MAX_VIOLATIONS)) {
     addResult("bad", "\u2717", "violation", item.text);
@@ -208,5 +207,6 @@ function showSummary() {
   showTiles();
   showChecks();
   showTimeline();
+  if (failure) byId("checks").closest(".pair").remove(); // The explanation has both.
   showMembers();
 }

@@ -340,7 +340,7 @@ function conformance.run(options, try)
       else
         local failure = try((conformance.scenario(cell.title, cell.description,
           { seeds = options.seeds or { #result.passed + 1 }, may_drop = options.may_drop })))
-        if failure then error(failure.text .. ADVICE, 0) end
+        if failure then errors.raise_verdict(failure.text .. ADVICE) end
         table.insert(result.passed, cell.title)
       end
     end

@@ -11,16 +11,15 @@ local verdict = require "neap.history.verdict"
 
 local explain = {}
 
-local MAX_TEXT_ROWS, MAX_REPORT_ROWS = 80, 600
+local MAX_ROWS = 600
 -- While a timeline has more than SHORT_ROWS rows, the field with the most values at one member is
 -- left out, if it has more than BUSY_VALUES. This removes deadlines and the like, which change with
 -- every packet. A gauge or table is more likely to matter, and may have five times as many.
-local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 40, 12, 1 / 5
+local SHORT_ROWS, BUSY_VALUES, IMPORTANT_WEIGHT = 20, 12, 1 / 5
 local RARE_VALUES = 4 -- A counter with more values counts routine work, and is always left out.
 local MERGE_WINDOW = 5e6 -- Nanoseconds: a few times the default latency.
-local MAX_MEMBERS = 9 -- Members whose final states the text shows.
 local MAX_OPERATIONS = 60 -- Operations around a violation of linearizability, in the report.
-local LINE_WIDTH = 100
+local LINE_WIDTH, ROW_BYTES = 100, 140 -- A row of the timeline takes about two lines at most.
 
 -- Names the fields, without the layer if there is only one.
 local function label_fields(fields)
@@ -102,8 +101,26 @@ local function merge_rows(rows)
   return merged
 end
 
--- Returns the last `limit` rows, the number of earlier ones and the labels of the omitted fields.
-local function timeline(run, failure, limit)
+-- Folds the retries of a stalled run, which would displace the events that caused the stall. A
+-- retry is a member's change that differs only in numbers from one since the last other event.
+local function fold_retries(rows)
+  local folded, firsts = {}, {}
+  for _, row in ipairs(rows) do
+    local shape = row.kind == "state" and row.member .. " " .. row.text:gsub("%d+", "0")
+    local first = firsts[shape]
+    if first then
+      first.count = first.count + 1
+      first.row.text = ("%s  (and %d like it)"):format(first.text, first.count)
+    else
+      folded[#folded + 1] = row
+      if shape then firsts[shape] = { row = row, text = row.text, count = 0 } else firsts = {} end
+    end
+  end
+  return folded
+end
+
+-- Returns the last rows, the number of earlier ones and the labels of the omitted fields.
+local function timeline(run, failure)
   local at = failure.at
   local is_omitted, omitted, busiest, values = {}, {}, {}, {}
   for _, change in ipairs(run.states.changes) do
@@ -120,7 +137,8 @@ local function timeline(run, failure, limit)
       and (busiest[field] or 0) > RARE_VALUES
   end
   while true do
-    local rows = merge_rows(add_operations(build_rows(run, at, is_omitted), run, failure))
+    local rows = add_operations(build_rows(run, at, is_omitted), run, failure)
+    rows = merge_rows(failure.is_liveness and #rows > SHORT_ROWS and fold_retries(rows) or rows)
     local worst, max = nil, BUSY_VALUES
     for _, field in ipairs(run.states.fields) do
       if not is_omitted[field] and not field.is_chosen and (busiest[field] or 0) > max then
@@ -128,10 +146,8 @@ local function timeline(run, failure, limit)
       end
     end
     if #rows <= SHORT_ROWS or not worst then
-      local earlier = math.max(0, #rows - limit)
-      local latest = {}
-      for index = earlier + 1, #rows do latest[#latest + 1] = rows[index] end
-      return latest, earlier, omitted
+      local earlier = math.max(0, #rows - MAX_ROWS)
+      return { unpack(rows, earlier + 1) }, earlier, omitted
     end
     is_omitted[worst], omitted[#omitted + 1] = true, worst.label
   end
@@ -141,18 +157,17 @@ end
 
 local function ms(time) return ("%10.1f"):format(time / 1e6) end
 
-local function timeline_text(run, failure)
-  local rows, earlier, omitted = timeline(run, failure, MAX_TEXT_ROWS)
-  local cells = { earlier > 0 and { "", "", ("(%d earlier)"):format(earlier) } or nil }
+local function timeline_text(rows, omitted, failure)
+  local cells = {}
   for _, row in ipairs(rows) do
     local prefix = row.kind == "state" and "" or row.kind == "step" and "* "
       or ("* %s%s"):format(row.kind, row.text ~= "" and " " or "")
     table.insert(cells,
-      { ms(row.time), format.names(row.members), format.printable(prefix .. row.text) })
+      { ms(row.time), format.names(row.members), format.printable(prefix .. row.text, ROW_BYTES) })
   end
-  table.insert(cells, { ms(failure.at), "", "* " .. explain.headline(failure) })
-  local lines = { "timeline in ms (* is a fault or other event):", format.columns(cells) }
-  lines[3] = omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
+  table.insert(cells, { ms(failure.at), "", "* " .. format.printable(failure.summary, ROW_BYTES) })
+  local lines = { format.columns(cells, LINE_WIDTH) }
+  lines[2] = omitted[1] and ("  left out, because they change too often: %s (see 'watch')")
     :format(table.concat(omitted, ", "))
   return table.concat(lines, "\n")
 end
@@ -168,14 +183,14 @@ local function states_text(run, at)
       local text = texts[name .. " " .. field.id]
       parts[#parts + 1] = text and text ~= "nil" and field.label .. "=" .. text or nil
     end
-    if parts[1] and #rows < MAX_MEMBERS then
+    if parts[1] then
       if run.sim:now() == at and not run.channels[name]:is_open() then
         table.insert(parts, 1, "(stopped)")
       end
       table.insert(rows, { name, table.concat(parts, "  ") })
     end
   end
-  return rows[1] and "last state of each member:\n" .. format.columns(rows, LINE_WIDTH)
+  return rows[1] and format.columns(rows, LINE_WIDTH)
 end
 
 -- Lists the entries of the option `watch` that never had a value, such as misspelled ones.
@@ -211,7 +226,7 @@ local function operations_data(run, result)
 end
 
 local function report_data(run, failure)
-  local rows, earlier, omitted = timeline(run, failure, MAX_REPORT_ROWS)
+  local rows, earlier, omitted = timeline(run, failure)
   local fields, changes, numbers = {}, {}, {}
   for index, field in ipairs(run.states.fields) do
     fields[index] = { name = field.label, doc = field.doc, is_counter = field.kind == "counter" }
@@ -256,22 +271,25 @@ end
 ---@return string|nil
 function explain.detail(failure)
   if failure.kind == "checker" then return nil end
-  return failure.values or failure.detail ~= failure.subject and failure.detail
-    and errors.trimmed(failure.detail) or nil
+  if failure.values or not failure.detail then return failure.values end
+  local detail = errors.trimmed(failure.detail)
+  if detail:match "^[^\n]*" == failure.subject then return detail:match "\n(.*)" end
+  return detail
 end
 
 --- Explains the failure of a run, and adds the explanation to the run's report.
 ---@param run table from runner.run_case with the option `report`; its simulation must be open
 ---@param failure table
----@return string text
-function explain.run(run, failure)
+---@param stall? string the answer of neap.why
+---@param source string the case as Lua source
+---@return table texts `timeline`, and possibly `states` and `unknown` (entries of `watch`)
+function explain.run(run, failure, stall, source)
   run.states:poll()
   label_fields(run.states.fields)
-  run.sim.world.collector.failure = report_data(run, failure)
-  local parts = { timeline_text(run, failure) }
-  parts[#parts + 1] = states_text(run, failure.at)
-  parts[#parts + 1] = unknown_text(run)
-  return table.concat(parts, "\n")
+  local data = report_data(run, failure)
+  run.sim.world.collector.failure, data.stall, data.source = data, stall, source
+  return { timeline = timeline_text(data.rows, data.omitted, failure),
+    states = states_text(run, failure.at), unknown = unknown_text(run) }
 end
 
 return explain

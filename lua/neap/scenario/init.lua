@@ -1,8 +1,8 @@
 -- Scenarios: property tests that run a schedule against a simulated group, once per seed.
 --
 -- runner.lua runs the case of each seed, which search.lua draws if there is no schedule. The first
--- case that fails is minimized (shrink.lua, same_failure.lua). The original and the minimized case
--- are then run once more to produce the diagnostics.
+-- case that fails is minimized (shrink.lua, same_failure.lua). It is then run once more to
+-- describe the failure (diagnosis.lua).
 
 --- The definition of a scenario. Its first element is a title, which is required.
 --- `always`, `never` and `eventually` each take a condition, or a table of conditions whose string
@@ -65,24 +65,17 @@
 ---@field case table the minimized `members`, `net` and `steps`
 ---@field recording string path of a temporary file with the minimized run, for `neap replay`
 ---@field report? string path of the HTML report
----@field original table The `case`, `recording` and `report` of the run before shrinking. If
----  nothing was removed, these are the files above.
----@field diagnosis string the summary, minimized schedule, timeline, ladder diagram and paths
+---@field diagnosis string one screen with the cause, minimized schedule, timeline and paths
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
-local Recorder = require "neap.runtime.recorder"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
+local diagnosis = require "neap.scenario.diagnosis"
 local errors = require "neap.base.errors"
-local explain = require "neap.scenario.explain"
-local fs = require "neap.base.fs"
-local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
-local ladder = require "neap.debug.ladder"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
 local public = require "neap.base.public"
-local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
@@ -97,9 +90,7 @@ local DEFAULT_SHRINK_RUNS = 300
 local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 2000, 1000
 local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
-local LOG_PACKETS = 20000 -- Size of the packet log when a failing test case is rerun.
-local LADDER_PACKETS = 40 -- Packets in the ladder diagram of a failure: about one screen.
-local NONDETERMINISM_HINT = "does the scenario keep state between runs, or use the real clock?"
+local NONDETERMINISM_HINT = diagnosis.NONDETERMINISM_HINT
 
 -- Returns the failure of a case, or nil if it passes.
 local function try_case(spec, case)
@@ -108,103 +99,7 @@ local function try_case(spec, case)
   return failure
 end
 
--- ---- Diagnostics --------------------------------------------------------------------------------
-
-local function shell_word(text)
-  if text:find "^[%w_./:=,+@%%-]+$" then return text end
-  return "'" .. text:gsub("'", [['\'']]) .. "'"
-end
-
-local function rerun_command(seed)
-  -- Suggest `neap run` if it started this script, because plain busted might not find Neap.
-  local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
-  local words = { ("NEAP_SEED=%d"):format(seed), launcher }
-  if launcher ~= "busted" and arg and arg[0] then
-    for index = 0, #arg do table.insert(words, shell_word(tostring(arg[index]))) end
-  else
-    local _, file = errors.where()
-    table.insert(words, shell_word(tostring(file)))
-  end
-  return table.concat(words, " ")
-end
-
--- Returns a ladder diagram of the latest packets between the start of the schedule and time `at`.
-local function draw_ladder(run, at)
-  local packets = {}
-  for _, packet in ipairs(run.sim:log()) do
-    if packet.sent >= (run.start or 0) and packet.sent <= at then table.insert(packets, packet) end
-  end
-  return ladder.text(packets, run.names, { last = LADDER_PACKETS })
-end
-
--- Returns the diagnosis from neap.why if the group is stuck at the end of the simulation, or nil.
-local function explain_stall(run)
-  for _, name in ipairs(run.names) do
-    local member = run.channels[name]
-    if not introspect.is_closed(member) then
-      local ok, answer = pcall(require "neap.why", nil, member)
-      return ok and answer.stuck and "why: " .. tostring(answer) or nil
-    end
-  end
-end
-
--- Reruns a case with a packet log, and writes its recording and report. Returns the table
--- { case, recording, replay, report }, the failure, and the texts of the steps and of the run.
-local function rerun_and_save(spec, case, suffix)
-  local base = fs.temp_file()
-  local files = { case = case, recording = base .. ".run" }
-  local failure, run = runner.run_case(spec, case,
-    { log = LOG_PACKETS, record = files.recording, report = true, is_stepwise = true })
-  files.replay = run.sim.world.recorder:replay_command(files.recording)
-  local lines = { draw_ladder(run, failure and failure.at or math.huge) }
-  -- A run ends at its first violation, so whatever is pending then is not a stall.
-  if not failure or failure.kind ~= "checker" then lines[2] = explain_stall(run) end
-  if failure then table.insert(lines, 1, explain.run(run, failure)) end
-  local path = type(spec.report) == "string" and spec.report or base .. ".html"
-  local stem, extension = path:match "^(.*)(%.%w+)$"
-  path = (stem or path) .. suffix .. (extension or "")
-  if spec.report ~= false and run.sim:report(path, { title = spec[1] }) then
-    files.report = path
-  end
-  run.sim:close()
-  os.remove(base)
-  return files, failure, explain.schedule(run), table.concat(lines, "\n")
-end
-
--- Sets the fields of a failure that describe it. `reason` says why it was not shrunk.
-local function add_diagnostics(spec, failure, original_case, reason)
-  local case = failure.case
-  local files, minimized, steps, ending = rerun_and_save(spec, case, "")
-  local is_repeatable = minimized and minimized.signature == failure.signature
-  minimized = minimized or failure
-  failure.recording, failure.report = files.recording, files.report
-  failure.original = files
-  if case.is_reduced then failure.original = rerun_and_save(spec, original_case, "-original") end
-  local lines = {
-    ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
-      quantity.short(quantity.time(minimized.at)), explain.headline(minimized)),
-  }
-  local function add(label, value) lines[#lines + 1] = value and label .. value end
-  add("", explain.detail(minimized))
-  add("warning: the failure did not repeat, so what follows shows another run; ",
-    not is_repeatable and NONDETERMINISM_HINT or nil)
-  add(("members %s; "):format(table.concat(case.members, " ")),
-    reason and ("not shrunk, because %s:"):format(reason)
-    or ("shrunk to %d of %d steps, in %d runs:"):format(#case.steps, case.original_steps,
-      case.tries))
-  add("", steps)
-  add("  net = ", next(case.net) and Recorder.text(case.net))
-  add("  parameters: ", next(case.varied or {}) and Recorder.text(case.varied))
-  add("", ending)
-  add("report: ", files.report)
-  add("to replay: ", files.replay)
-  if case.is_reduced then
-    add("report before shrinking: ", failure.original.report)
-    add("to replay the run before shrinking: ", failure.original.replay)
-  end
-  failure.diagnosis = table.concat(lines, "\n")
-  failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
-end
+-- ---- Running ------------------------------------------------------------------------------------
 
 -- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
 local function minimize(spec, case, failure, limit, show)
@@ -221,7 +116,7 @@ local function minimize(spec, case, failure, limit, show)
     return fails(other)
   end, fails and limit or 0)
   show()
-  add_diagnostics(spec, failure, case, reason)
+  diagnosis.add(spec, failure, reason)
   return failure
 end
 
@@ -376,8 +271,8 @@ end
 
 --- Runs a schedule against a simulated group for many seeds and checks conditions.
 --- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
---- failing schedule is shrunk and raised as an error, with the seed, a ladder diagram, and the
---- paths of a report and a recording of both the shrunk and the original run. Works in busted specs
+--- failing schedule is shrunk and raised as an error, with the seed, a timeline, and the
+--- paths of a report and a recording. Works in busted specs
 --- and in plain scripts. Without a schedule, it draws faults and a workload, on all cores.
 ---
 ---     local scenario = require "neap.scenario"
@@ -392,5 +287,5 @@ end
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   public.check_count("scenario", 1, spec, ...)
   local failure = scenario.try(spec)
-  if failure then error(failure.text, 0) end
+  if failure then errors.raise_verdict(failure.text) end
 end }), "scenario", "pass options in the scenario's table")

@@ -157,7 +157,7 @@ describe("a simulated process #once", function()
       },
       never = function(members) return members.ann and rawget(members.ann, "forgot") end,
     }
-    for _, files in ipairs { failure, failure.original } do os.remove(files.recording) end
+    os.remove(failure.recording)
     for _, step in ipairs(failure.case.steps) do lost = (lost or "") .. step[1] .. " " end
     assert.equal("wipe restart ", lost)
   end)

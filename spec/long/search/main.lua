@@ -36,7 +36,6 @@ local function count_shrunk_faults(definition, seed)
   definition.seeds, definition.report, definition.search = { seed }, false, { progress = false }
   local failure, count = scenario.try(definition), 0
   os.remove(failure.recording)
-  os.remove(failure.original.recording)
   for _, step in ipairs(failure.case.steps) do
     if not IS_NO_FAULT[step[1]] then count = count + 1 end
   end

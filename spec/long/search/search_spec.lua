@@ -24,7 +24,6 @@ local function try(definition)
   local failure = scenario.try(definition)
   if failure then
     os.remove(failure.recording)
-    os.remove(failure.original.recording)
   end
   return failure
 end

@@ -190,8 +190,8 @@ sim:close()
 require "neap.scenario" { "fails", seeds = 1, report = false, always = function() end,
   stack = function(s) return s.stack "s" { "A stack.", s.%s {}, s.udp {} } end }]]):format(layer))
       local path, rest = neap("run fails.lua"):match "to replay: neap replay (%S+)([^\n]*)"
-      assert.equal(option, rest)
-      has(succeeds("replay " .. path .. rest), "with the same hash")
+      assert.equal(option .. " --repl", rest)
+      has(succeeds("replay " .. path .. rest .. " </dev/null"), "with the same hash")
       os.remove(path)
     end
   end)

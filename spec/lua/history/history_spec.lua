@@ -226,7 +226,6 @@ describe("a scenario's history #once", function()
       history = { model = "lock" },
       schedule = { acquire "ann", { "heal" }, scenario.at "1s" (acquire "bob") } }
     os.remove(failure.recording)
-    os.remove(failure.original.recording)
     assert.same({ "history", 2 }, { failure.kind, #failure.case.steps })
     has(failure.text, 'impossible: in state "ann", the result is false')
   end)

@@ -19,7 +19,6 @@ local function try(spec)
   local failure = scenario.try(spec)
   if failure then
     os.remove(failure.recording)
-    os.remove(failure.original.recording)
   end
   return failure
 end

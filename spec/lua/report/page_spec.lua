@@ -48,6 +48,13 @@ describe("the report page #real #slow #serial", function()
     assert.matches("two leaders", text "failure-head")
     assert.matches("role%s+leader%s+leader", text "states")
     assert.matches("crown claim.*crown beat", text "kinds")
+    assert(page:value [[(() => {
+      const [a, b] = ["story", "diagram"].map((id) => byId(id).getBoundingClientRect());
+      return b.left > a.right && b.top < 400 && yTime(HEADER) <= failure.rows[0].time
+        && yTime(view.height) >= failure.at;
+    })()]], "the packets are not beside the events")
+    assert.not_matches("ot checked", page:value "document.body.innerText")
+    assert.matches('schedule = {.*at "425ms"', text "failure-source")
     page:value 'document.querySelector("#story tr.state").dispatchEvent(new Event("focus"))'
     assert.matches("role%s+leader%s+follower", text "states")
     assert.same({}, page:errors())

@@ -34,7 +34,6 @@ describe("a failed scenario #once", function()
  525.0 * 'never' condition became true: two leaders
  left out, because they change too often: last_beat (see 'watch')]], timeline(failure))
     has(failure.text, "bob  term=1  beats=1  log={claimed}  role=leader")
-    has(failure.text, "crown beat term=1") -- The ladder has the layer's periodic packets.
   end)
 
   it("tells of a restart that follows its kill at once", function()
@@ -43,7 +42,7 @@ describe("a failed scenario #once", function()
     has(timeline(failure), " 105.0 bob * kill\n 105.0 bob * restart\n 105.0 * heal")
   end)
 
-  it("relates the schedule to the timeline, and folds repeated packets", function()
+  it("relates the schedule to the timeline", function()
     local at = scenario.at
     local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
       schedule = { at "0ms" { "op", "ann", "crown", "claim" },
@@ -54,7 +53,6 @@ describe("a failed scenario #once", function()
     for line in timeline(failure):gmatch "%d+%.%d %* %l[^\n]*" do table.insert(faults, line) end
     assert.same({ '101.0 * repartition { "ann" }, { "bob" }',
       "1100.0 * heal (the schedule is over, so network faults end)" }, faults)
-    assert.matches("crown beat term=1   %[bob: link cut; 9%d more until 1%d+%.%d%]\n", failure.text)
   end)
 
   it("shows what the option 'watch' selects, and names entries that do not exist", function()
@@ -79,6 +77,54 @@ describe("a failed scenario #once", function()
     has(page, "<title>one leader</title>")
     has(page, "became true: two leaders")
   end)
+
+  it("fits a screen, and has all steps in its report #slow", function()
+    local steps = {}
+    for n = 1, 300 do steps[n] = scenario.at(n .. "ms") { "send", "ann", ("x"):rep(150) .. n } end
+    steps[301] = scenario.at "1s" (function() error(("a long error\n"):rep(200)) end)
+    local failure, rows = fail { schedule = steps, report = build.write("long.html", "") }, 0
+    for line in failure.text:gmatch "[^\n]+" do rows = rows + math.ceil(#line / 100) end
+    assert(rows <= 40, failure.text)
+    assert.matches("a long error.*more in the report.*timeline in ms.*1100.0", failure.text)
+    has(fs.read_file(failure.report), "x300")
+  end)
+
+  it("shows the start of a stall rather than its retries", function()
+    local failure = fail { never = {}, eventually = function() return false end, within = "1s",
+      schedule = { { "op", "ann", "crown", "claim" } }, watch = { "crown.role", "crown.beats" } }
+    assert.matches("ann role=leader.*bob beats=1 %(and %d+ like it%)", timeline(failure))
+  end)
+
+  it("does not suggest healing after a safety violation", function()
+    local failure = fail { stack = "lan", never = function(_, sim) return sim:now() > 4e9 end,
+      with = { nakack = { retransmission = "ack" } }, schedule = {
+        { "partition", { "ann" }, { "bob" } }, { "send", "ann", "x" },
+        scenario.at "5s" { "heal" } } }
+    assert.not_matches("why:", failure.text)
+  end)
+
+  it("watches a layer that is inserted during the run", function()
+    local late = require("neap").layer "late" { doc = "Has a field.",
+      open = function(self) self.mood = "new" end }
+    local failure = fail { never = {}, eventually = function() return false end, within = "50ms",
+      schedule = { scenario.at "5ms" (function(members)
+        assert(members.ann.stack:insert(late {}, { above = "udp" }))
+      end) } }
+    has(timeline(failure), "late.mood=new")
+  end)
+
+  for _, kind in ipairs { "never", "checker", "history", "error", "layer" } do
+    it(("prints a command that opens at the violation: %s #slow"):format(kind), function()
+      local text = build.run(("%s run spec/support/fixtures/failing_script.lua %s")
+        :format(build.neap, kind))
+      assert.matches("to reproduce: [^\n]*\n?$", text)
+      local input = build.write("now.txt", 'print("AT", now(), bob.tally.total)\n')
+      local replayed = build.run(("build/%s <%s"):format(text:match "to replay: ([^\n]*)", input))
+      os.remove(text:match "neap replay (%S+)")
+      has(replayed, text:match "^neap: (tally: seed[^\n]*)" or error(text))
+      assert.matches("AT%s+111ms%s+4", replayed)
+    end)
+  end
 
   it("can be replayed backwards by steps and by time", function()
     local failure = scenario.try { "bob hears nothing", members = { "ann", "bob" }, seeds = 1,

@@ -1,7 +1,6 @@
 -- Shrinking keeps the failure that it started from, and the original run.
 
 local neap = require "neap"
-local replay = require "neap.sim.replay"
 local same_failure = require "neap.scenario.same_failure"
 local scenario = require "neap.scenario"
 
@@ -18,10 +17,7 @@ local function fails(spec)
   spec.members, spec.schedule = spec.members or { "ann", "bob" }, spec.schedule or {}
   local failure = assert(scenario.try(spec), "the scenario passed")
   finally(function()
-    for _, files in ipairs { failure, failure.original } do
-      os.remove(files.recording)
-      os.remove(files.report or "")
-    end
+    os.remove(failure.recording)
   end)
   return failure
 end
@@ -55,21 +51,11 @@ describe("shrinking a scenario", function()
 
   it("keeps the sends that a condition expects, and removes irrelevant faults", function()
     local failure = fails { stack = "bare", members = { "ann", "bob", "cho" },
-      report = os.tmpname(),
       schedule = { { "pause", "bob" }, { "send", "ann", "1" }, at "5ms" { "resume", "bob" },
         at "10ms" { "cut", { from = "ann", to = "bob" } }, at "20ms" { "send", "ann", "2" },
         at "30ms" { "pause", "cho" } },
       eventually = function(members) return #members.bob.received == 2 end }
     assert.equal("1 cut 2", actions(failure))
-    assert.equal(6, #failure.original.case.steps)
-    assert.not_equal(failure.report, failure.original.report)
-    assert(io.open(failure.original.report)):close()
-    assert.matches("before shrinking: neap replay " .. failure.original.recording, failure.text,
-      1, true)
-    local player = replay.open(replay.read(failure.original.recording))
-    player:play()
-    assert.is_true(player.same and player.channels.cho ~= nil)
-    player.sim:close()
   end)
 
   it("does not make a condition fail by removing the member that it is about", function()
@@ -108,12 +94,6 @@ describe("shrinking a scenario", function()
     for ms in failure.text:gmatch "\n +(%d+%.%d)  " do
       assert.is_true(ms / 1000 <= seconds, failure.text)
     end
-  end)
-
-  it("names the original report after a path without an extension", function()
-    local path = os.tmpname()
-    local failure = fails { stack = losing, schedule = TWO_SENDS, report = path }
-    assert.equal(path .. "-original", failure.original.report)
   end)
 
   it("keeps the size of the socket buffers in the run without faults", function()

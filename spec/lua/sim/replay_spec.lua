@@ -399,7 +399,7 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     classes.remove "replay_picky"
   end)
 
-  it("names a layer that is not available", function()
+  it("needs trust for a layer that a program defined", function()
     local layer = neap.layer "replay_typed" { doc = "Made by a script.",
       each_up = function(self, m) self:pass_up(m) end }
     local entries = record(function(sim)
@@ -407,8 +407,10 @@ return neap.layer "replay_third" { doc = "Drops a third.", peer = function() ret
     end)
     assert_replays(entries)
     classes.remove "replay_typed"
-    local ok, problem = pcall(assert_replays, entries)
-    assert.is_false(ok)
+    local _, problem = pcall(replay.open, entries)
+    assert.matches("contains code.*layer 'replay_typed', from ", problem)
+    for _, entry in ipairs(entries) do entry.closure = nil end
+    _, problem = pcall(assert_replays, entries)
     assert.matches("layer 'replay_typed' is neither loaded nor .*; it was defined in ", problem)
   end)
 

@@ -1,0 +1,135 @@
+-- Describes the failure of a scenario. Runs its case once more, to write a recording, a report
+-- and a text that fits a screen. Whatever the text leaves out is in the report.
+
+local Recorder = require "neap.runtime.recorder"
+local errors = require "neap.base.errors"
+local explain = require "neap.scenario.explain"
+local format = require "neap.base.format"
+local fs = require "neap.base.fs"
+local introspect = require "neap.runtime.introspect"
+local quantity = require "neap.base.quantity"
+local runner = require "neap.scenario.runner"
+
+local diagnosis = {}
+
+diagnosis.NONDETERMINISM_HINT = "does the scenario keep state between runs, or use the real clock?"
+
+local LOG_PACKETS = 20000
+local ROWS, COLUMNS = 35, 100 -- A screen of 40 rows also has the paths and commands.
+local MAX_LINE_BYTES = 390
+
+local function shell_word(text)
+  if text:find "^[%w_./:=,+@%%-]+$" then return text end
+  return "'" .. text:gsub("'", [['\'']]) .. "'"
+end
+
+local function rerun_command(seed)
+  -- Suggest `neap run` if it started this script, because plain busted might not find Neap.
+  local launcher = arg and arg.launcher or package.loaded.busted and "busted" or "neap run"
+  local words = { ("NEAP_SEED=%d"):format(seed), launcher }
+  if launcher ~= "busted" and arg and arg[0] then
+    for index = 0, #arg do table.insert(words, shell_word(tostring(arg[index]))) end
+  else
+    local _, file = errors.where()
+    table.insert(words, shell_word(tostring(file)))
+  end
+  return table.concat(words, " ")
+end
+
+-- Returns the diagnosis from neap.why if the group is stuck at the end of the simulation, or nil.
+local function explain_stall(run)
+  for _, name in ipairs(run.names) do
+    local member = run.channels[name]
+    if not introspect.is_closed(member) then
+      local ok, answer = pcall(require "neap.why", nil, member)
+      return ok and answer.stuck and "why: " .. tostring(answer) or nil
+    end
+  end
+end
+
+-- Joins sections { heading, body } into at most ROWS rows, counting lines that the terminal wraps.
+-- The sections take turns to add a line from the start of their bodies. One with `is_timeline` adds
+-- two, from the end.
+local function fit(sections, has_report)
+  local free, output = ROWS, {}
+  local function height(line) return math.ceil(#line / COLUMNS) end
+  for _, section in ipairs(sections) do
+    section.rest, section.shown = {}, {}
+    for line in (section[2] or ""):gsub("\t", "  "):gmatch "[^\n]+" do
+      table.insert(section.rest, format.printable(line, MAX_LINE_BYTES):sub(1, 4 * COLUMNS))
+    end
+    section.heading = section[1] and format.printable(section[1], MAX_LINE_BYTES) or nil
+    free = free - height(section.heading or "") - math.min(1, #section.rest) -- for "(3 more)"
+  end
+  local function take(section)
+    local index = section.is_timeline and #section.rest or 1
+    local cost = height(section.rest[index] or "") - (#section.rest == 1 and 1 or 0)
+    if not section.rest[index] or cost > free then return end
+    free = free - cost
+    table.insert(section.shown, section.is_timeline and 1 or #section.shown + 1,
+      table.remove(section.rest, index))
+  end
+  for _ = 1, ROWS do
+    for _, section in ipairs(sections) do
+      for _ = 1, section.is_timeline and 2 or 1 do take(section) end
+    end
+  end
+  for _, section in ipairs(sections) do
+    if section.rest[1] then
+      table.insert(section.shown, section.is_timeline and 1 or #section.shown + 1,
+        ("  (%d more%s)"):format(#section.rest, has_report and " in the report" or ""))
+    end
+    output[#output + 1] = section.heading
+    output[#output + 1] = section.shown[1] and table.concat(section.shown, "\n")
+  end
+  return table.concat(output, "\n")
+end
+
+-- Returns the options of a scenario that runs only this case, as Lua source.
+local function case_source(spec, case, steps)
+  local with = next(case.varied or {}) and runner.overrides(spec, case.members, case.varied)
+  return ("seeds = { %d }, members = %s, net = %s,\n%sschedule = {\n%s\n},"):format(case.seed,
+    Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
+    with and ("with = %s,\n"):format(Recorder.text(Recorder.plain(with))) or "", steps or "")
+end
+
+--- Sets the fields `recording`, `report`, `diagnosis` and `text` of a failure.
+---@param spec table result of runner.prepare
+---@param failure table with the result of shrink.case as `case`
+---@param reason? string why the case was not shrunk
+function diagnosis.add(spec, failure, reason)
+  local case, base = failure.case, fs.temp_file()
+  failure.recording = base .. ".run"
+  local repeated, run = runner.run_case(spec, case, { record = failure.recording, report = true,
+    log = LOG_PACKETS, is_stepwise = true })
+  local shown, recorder = repeated or failure, run.sim.world.recorder
+  local stall, steps = shown.is_liveness and explain_stall(run), explain.schedule(run)
+  local story = explain.run(run, shown, stall, case_source(spec, case, steps))
+  local cause = { ("%s: seed %d, at %s: %s"):format(spec[1], case.seed,
+    quantity.short(quantity.time(shown.at)), explain.headline(shown)), explain.detail(shown) }
+  if repeated then recorder.failure, recorder.failed_at = fit { cause }, shown.at end
+  local path = type(spec.report) == "string" and spec.report or base .. ".html"
+  failure.report = spec.report ~= false and run.sim:report(path, { title = spec[1] }) and path
+    or nil
+  run.sim:close()
+  os.remove(base)
+  local warning = not (repeated and repeated.signature == failure.signature)
+    and "warning: the failure did not repeat, so what follows shows another run; "
+    .. diagnosis.NONDETERMINISM_HINT
+  local shrinking = reason and "not shrunk, because " .. reason
+    or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
+  local text = fit({
+    cause, { warning, stall },
+    { ("members %s; %s:"):format(format.names(case.members), shrinking), steps },
+    { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },
+    { next(case.varied or {}) and "  parameters: " .. Recorder.text(case.varied) },
+    { "timeline in ms (* is a fault or other event):", story.timeline, is_timeline = true },
+    { story.states and "last state of each member:", story.states }, { story.unknown },
+  }, failure.report)
+  failure.diagnosis = ("%s%s\nto replay: %s --repl"):format(text,
+    failure.report and "\nreport: " .. path or "",
+    recorder:replay_command(shell_word(failure.recording)))
+  failure.text = failure.diagnosis .. "\nto reproduce: " .. rerun_command(case.seed)
+end
+
+return diagnosis
