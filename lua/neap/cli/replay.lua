@@ -141,6 +141,8 @@ function command.main(options)
   local text = ok and describe_outcome(player, result) or tostring(result)
   print(text:sub(1, #options.file) == options.file and text
     or ("%s: %s"):format(options.file, text))
+  local cause = not ok and player.sim.world.unhandled[1]
+  if cause then print(format.printable_lines(errors.trimmed(cause))) end
   for _, note in ipairs(player.notes) do print(note) end
   if failure then
     print(format.printable_lines(tostring(failure.text)))

@@ -163,12 +163,13 @@ function showStory() {
   ].filter(Boolean).join(" ");
 }
 
-// Fits the diagram to the events that are scrolled into view. After the last event, it has only the
-// next few packets, because a stall is reported long after its cause.
+// Fits the diagram to the events that are scrolled into view. The end of a stall is left out,
+// because it comes long after the cause.
 function followStory() {
   const box = byId("story").getBoundingClientRect();
   const lines = byId("story").querySelectorAll("tbody tr");
-  const rows = failure.rows.filter((_, i) => {
+  const events = failure.is_liveness ? failure.rows : [...failure.rows, { time: failure.at }];
+  const rows = events.filter((_, i) => {
     const { top } = lines[i].getBoundingClientRect();
     return top >= box.top && top < box.bottom;
   });

@@ -138,9 +138,11 @@ const deliveries = groupByKey(simulated ? unpackDeliveries(run.deliveries) : fir
 const marks = run.marks.map(([time, kind, lane, text, label]) =>
   ({ time, kind, lane, text, label }));
 if (run.failure) {
-  for (const { time, kind, members, text } of run.failure.rows) {
+  for (const { times, kind, members, text } of run.failure.rows) {
     if (kind !== "state") continue;
-    for (const name of members) marks.push({ time, kind, lane: run.lanes.indexOf(name), text });
+    for (const name of members) {
+      marks.push({ time: times[name], kind, lane: run.lanes.indexOf(name), text });
+    }
   }
   marks.push({ time: run.failure.at, kind: "violation", lane: -1, text: run.failure.summary });
   marks.sort((a, b) => a.time - b.time);

@@ -186,5 +186,6 @@ window.neapReport = {
   },
   selected: () => view.selected && view.selected.index,
   arrowCount: () => arrowsInView().length,
+  timeSpan: () => [yTime(HEADER), yTime(view.height)],
   draw: drawDiagram,
 };

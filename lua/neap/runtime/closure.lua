@@ -8,7 +8,9 @@
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local util = require "jit.util"
 
+local GET_GLOBAL = util.funcbc(function() return _G end, 1) % 256 -- An opcode.
 local STANDARD = keys.set { "_G", "bit", "coroutine", "debug", "ffi", "io", "jit", "math", "os",
   "package", "string", "table" }
 local PROLOGUE = [[
@@ -18,6 +20,19 @@ local function fail() error("a recording cannot hold this value; define the laye
 local missing = setmetatable({}, { __index = fail, __newindex = fail, __call = fail })]]
 
 local function is_native(f) return type(f) == "function" and debug.getinfo(f, "S").what == "C" end
+
+-- Adds the globals that a function or its nested functions read to the set `found`.
+local function find_globals(f, found)
+  local info = util.funcinfo(f)
+  for position = 1, info.bytecodes - 1 do
+    local code = util.funcbc(f, position)
+    if code % 256 == GET_GLOBAL then found[util.funck(f, -1 - bit.rshift(code, 16))] = true end
+  end
+  for index = 1, info.gcconsts do
+    if type(util.funck(f, -index)) == "proto" then find_globals(util.funck(f, -index), found) end
+  end
+  return found
+end
 
 -- Returns an expression for each value of a library, by value.
 local function library_names()
@@ -44,8 +59,7 @@ return function(literal)
   local function emit(format, ...) lines[#lines + 1] = format:format(...) end
 
   local function save_function(f, name)
-    local code, globals = string.dump(f), getfenv(f)
-    emit("%s = setfenv(assert(loadstring(%s)), v.globals)", name, literal(code))
+    emit("%s = setfenv(assert(loadstring(%s)), v.globals)", name, literal(string.dump(f)))
     for index = 1, debug.getinfo(f, "u").nups do
       local id, _, value = debug.upvalueid(f, index), debug.getupvalue(f, index)
       if upvalues[id] then
@@ -55,9 +69,11 @@ return function(literal)
         emit("debug.setupvalue(%s, %s)", upvalues[id], save(value))
       end
     end
-    for _, key in ipairs(keys.sorted(globals)) do -- Bytecode has the name of each global it uses.
-      if keys.is_name(key) and code:find(key, 1, true) then
-        emit("v.globals.%s = %s", key, save(globals[key]))
+    for _, key in ipairs(keys.sorted(find_globals(f, {}))) do
+      local ok, value = pcall(function() return getfenv(f)[key] end)
+      -- The standard functions stay, although busted and the REPL replace some of them.
+      if ok and key ~= "assert" and not is_native(rawget(_G, key)) then
+        emit("v.globals.%s = %s", key, save(value))
       end
     end
   end

@@ -61,13 +61,16 @@ local function fit(sections, has_report)
     section.heading = section[1] and format.printable(section[1], MAX_LINE_BYTES) or nil
     free = free - height(section.heading or "") - math.min(1, #section.rest) -- for "(3 more)"
   end
+  local function show(section, line)
+    local position = section.is_timeline and 1 or #section.shown + 1
+    table.insert(section.shown, position, line)
+  end
   local function take(section)
     local index = section.is_timeline and #section.rest or 1
     local cost = height(section.rest[index] or "") - (#section.rest == 1 and 1 or 0)
     if not section.rest[index] or cost > free then return end
     free = free - cost
-    table.insert(section.shown, section.is_timeline and 1 or #section.shown + 1,
-      table.remove(section.rest, index))
+    show(section, table.remove(section.rest, index))
   end
   for _ = 1, ROWS do
     for _, section in ipairs(sections) do
@@ -76,8 +79,7 @@ local function fit(sections, has_report)
   end
   for _, section in ipairs(sections) do
     if section.rest[1] then
-      table.insert(section.shown, section.is_timeline and 1 or #section.shown + 1,
-        ("  (%d more%s)"):format(#section.rest, has_report and " in the report" or ""))
+      show(section, ("  (%d more%s)"):format(#section.rest, has_report and " in the report" or ""))
     end
     output[#output + 1] = section.heading
     output[#output + 1] = section.shown[1] and table.concat(section.shown, "\n")

@@ -96,7 +96,9 @@ local function merge_rows(rows)
     else
       last = keys.copy(row)
       last.members, merged[#merged + 1] = { row.member }, last
+      last.times = {} -- By member, so that the diagram shows no change before its cause.
     end
+    if row.member then last.times[row.member] = row.time end
   end
   return merged
 end
@@ -237,6 +239,7 @@ local function report_data(run, failure)
   end
   local result = failure.verdict
   return { summary = explain.headline(failure), at = failure.at, detail = explain.detail(failure),
+    is_liveness = failure.is_liveness,
     rows = rows, earlier = earlier, omitted = omitted, fields = fields, changes = changes,
     operations = result and result.operations and operations_data(run, result) }
 end

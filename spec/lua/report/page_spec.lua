@@ -49,9 +49,10 @@ describe("the report page #real #slow #serial", function()
     assert.matches("role%s+leader%s+leader", text "states")
     assert.matches("crown claim.*crown beat", text "kinds")
     assert(page:value [[(() => {
-      const [a, b] = ["story", "diagram"].map((id) => byId(id).getBoundingClientRect());
-      return b.left > a.right && b.top < 400 && yTime(HEADER) <= failure.rows[0].time
-        && yTime(view.height) >= failure.at;
+      const [a, b] = ["story", "diagram"]
+        .map((id) => document.getElementById(id).getBoundingClientRect());
+      const [from, to] = neapReport.timeSpan();
+      return b.left > a.right && b.top < 400 && from <= 100e6 && to >= 525e6;
     })()]], "the packets are not beside the events")
     assert.not_matches("ot checked", page:value "document.body.innerText")
     assert.matches('schedule = {.*at "425ms"', text "failure-source")
