@@ -105,7 +105,7 @@ static bool push_field(
 
 static void push_header(lua_State *L, const struct neap_msg *m, const struct neap_slot *slot)
 {
-  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = neap_slot_header(slot, m);
   const void *hdr = neap_slot_at(slot, m);
   bool complete = true;
   lua_newtable(L);
@@ -114,8 +114,10 @@ static void push_header(lua_State *L, const struct neap_msg *m, const struct nea
   neap_bind_put_number(L, "protocol", header->protocol);
   lua_newtable(L); /* Becomes header.fields, which maps field names to values. */
   lua_newtable(L); /* Becomes header.order, which lists the field names in wire order. */
-  for (unsigned f = 0; f < slot->field_count; f++) {
-    const struct neap_field *field = &slot->fields[f];
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  for (unsigned f = 0; f < count; f++) {
+    const struct neap_field *field = &fields[f];
     if (!neap_field_present(field, hdr)) continue;
     lua_pushstring(L, field->name);
     lua_rawseti(L, -2, (int)lua_objlen(L, -2) + 1);

@@ -124,8 +124,7 @@ NEAP_EXPORT void neap_wire_header(struct neap_wire *wire, int n, struct neap_wir
 {
   NEAP_ASSERT(n >= 0 && n < wire->arrival.order_count);
   const struct neap_slot *slot = &wire->registry.slots[wire->arrival.order[n]];
-  neap_wire_describe_header(
-    hdr, slot->variants[*neap_slot_variant(slot, wire->msg)], neap_slot_at(slot, wire->msg));
+  neap_wire_describe_header(hdr, neap_slot_header(slot, wire->msg), neap_slot_at(slot, wire->msg));
 }
 
 /* Points `cursor` at the encoded headers of the message that was last decoded, which must have an
@@ -197,7 +196,7 @@ NEAP_EXPORT int neap_wire_put(
   *neap_slot_variant(slot, wire->msg) = (uint8_t)variant;
   wire->arrival.order[wire->arrival.order_count++] = (uint8_t)number;
   memset(neap_slot_at(slot, wire->msg), 0, slot->size);
-  neap_wire_describe_header(hdr, slot->variants[variant], neap_slot_at(slot, wire->msg));
+  neap_wire_describe_header(hdr, &slot->variants[variant], neap_slot_at(slot, wire->msg));
   return 1;
 }
 

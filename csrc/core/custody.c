@@ -213,7 +213,7 @@ static uint32_t added_bytes(const struct neap_custodian *c, const struct neap_ms
   }
   for (uint64_t left = m->present & c->layer->hdr_mask; left; left &= left - 1) {
     const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
-    added += neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
+    added += neap_slot_encoded_size(slot, m);
   }
   return added;
 }

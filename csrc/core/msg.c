@@ -233,8 +233,10 @@ static uint32_t move_header_slices(struct neap_msg *m, uint8_t *to)
   uint32_t size = 0;
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &m->stack->registry.slots[__builtin_ctzll(mask)];
-    for (unsigned f = 0; f < slot->field_count; f++) {
-      struct neap_slice *slice = slice_of(&slot->fields[f], neap_slot_at(slot, m));
+    unsigned count;
+    const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+    for (unsigned f = 0; f < count; f++) {
+      struct neap_slice *slice = slice_of(&fields[f], neap_slot_at(slot, m));
       if (!slice || !slice->at) continue;
       if (to) slice->at = memcpy(to + size, slice->at, slice->len);
       size += slice->len;

@@ -12,8 +12,6 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { INDEX_SIZE = 256 };
-
 _Static_assert(offsetof(struct neap_msg, hdrs) == sizeof(struct neap_msg),
   "header slots must start at the end of struct neap_msg");
 _Static_assert(
@@ -29,7 +27,7 @@ void neap_registry_init(struct neap_registry *registry)
 
 static unsigned hash(uint16_t protocol, uint16_t class)
 {
-  return (protocol * 37u + class) % INDEX_SIZE;
+  return (protocol * 37u + class) % NEAP_REGISTRY_BUCKETS;
 }
 
 /* Returns the bucket that holds a header's protocol and class ids, or the empty bucket in which
@@ -40,9 +38,9 @@ static uint16_t *find_bucket(
   unsigned at = hash(protocol, class);
   while (registry->index[at]) {
     unsigned entry = registry->index[at] - 1u;
-    const struct neap_header *header = registry->slots[entry >> 8].variants[entry & 255];
+    const struct neap_header *header = &registry->slots[entry >> 8].variants[entry & 255];
     if (header->protocol == protocol && header->class == class) break;
-    at = (at + 1) % INDEX_SIZE;
+    at = (at + 1) % NEAP_REGISTRY_BUCKETS;
   }
   return (uint16_t *)&registry->index[at];
 }
@@ -83,9 +81,9 @@ static int check_definitions(
   for (const struct neap_header *def = defs; def->name; def++) {
     unsigned slot, variant;
     if (neap_registry_find(registry, def->protocol, def->class, &slot, &variant)) {
-      char detail[80];
-      snprintf(detail, sizeof detail, "has ids that %s already uses",
-        registry->slots[slot].variants[variant]->name);
+      char detail[128];
+      snprintf(detail, sizeof detail, "has ids that %s already uses; give it another id",
+        registry->slots[slot].variants[variant].name);
       return refuse(reason, size, def, detail);
     }
     for (const struct neap_header *other = defs; other < def; other++)
@@ -94,7 +92,8 @@ static int check_definitions(
     bool is_variant = def > defs && neap_header_same(def - 1, def);
     in_slot = is_variant ? in_slot + 1 : 1;
     slots += !is_variant;
-    if (slots > NEAP_SLOTS_MAX || ++variants > INDEX_SIZE / 2 || in_slot > NEAP_VARIANTS_MAX)
+    if (slots > NEAP_SLOTS_MAX || ++variants > NEAP_REGISTRY_BUCKETS / 2 ||
+        in_slot > NEAP_VARIANTS_MAX)
       return refuse(reason, size, def, "cannot be added: the stack has too many headers");
     if (def->size > NEAP_HEADER_MAX)
       return refuse(reason, size, def, "is larger than NEAP_HEADER_MAX bytes");
@@ -171,16 +170,18 @@ static struct neap_slot *add_slot(
   struct neap_registry *registry, const struct neap_header *def, unsigned owner, unsigned number)
 {
   struct neap_slot *slot = &registry->slots[registry->count];
-  unsigned field_count;
+  unsigned field_count = 0;
   slot->owner = (uint8_t)owner;
   slot->owner_index = (uint16_t)number;
+  slot->variants = def;
   slot->size = def->size;
-  slot->fields = neap_header_fields(def, &field_count);
+  for (const struct neap_header *other = def + 1; other->is_alternative; other++)
+    slot->size = (uint16_t)neap_max(slot->size, other->size);
+  if (!def[1].is_alternative) slot->fields = neap_header_fields(def, &field_count);
   slot->field_count = (uint16_t)field_count;
   slot->seqno = find_numeric_field(slot, "seqno");
   slot->type = find_numeric_field(slot, "type");
   slot->counter = find_counter(slot);
-  if (slot->seqno) registry->seqno_mask |= (uint64_t)1 << registry->count;
   place_slot(registry, slot);
   registry->order[registry->count] = (uint8_t)registry->count;
   registry->count++;
@@ -202,7 +203,9 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
     }
     *find_bucket(registry, def->protocol, def->class) =
       (uint16_t)(((registry->count - 1) << 8 | slot->count) + 1);
-    slot->variants[slot->count++] = def;
+    if (neap_header_field(def, "seqno"))
+      registry->seqno_mask |= (uint64_t)1 << (registry->count - 1);
+    slot->count++;
     registry->variant_count++;
   }
   sort_slots(registry);
@@ -219,14 +222,15 @@ void neap_registry_init_stack(struct neap_registry *registry)
 
 /* ---- Changes at run time ---- */
 
-/* Returns true if the slot can store and encode the header `def`. A class that is defined again at
+/* Returns true if `def` is stored and encoded like `old`. A class that is defined again at
  * run time has equal fields at another address. */
-static bool has_same_fields(const struct neap_slot *slot, const struct neap_header *def)
+static bool has_same_fields(const struct neap_header *old, const struct neap_header *def)
 {
-  unsigned count;
+  unsigned count, old_count;
+  const struct neap_field *old_fields = neap_header_fields(old, &old_count);
   const struct neap_field *fields = neap_header_fields(def, &count);
-  if (count != slot->field_count || def->size != slot->size) return false;
-  for (const struct neap_field *a = fields, *b = slot->fields; a < fields + count; a++, b++) {
+  if (count != old_count || def->size != old->size) return false;
+  for (const struct neap_field *a = fields, *b = old_fields; a < fields + count; a++, b++) {
     if (strcmp(a->name, b->name) || a->at != b->at || a->type != b->type) return false;
     if (a->when_at != b->when_at || a->when_mask != b->when_mask) return false;
     if (a->of && (!b->of || strcmp(a->of, b->of))) return false;
@@ -243,7 +247,7 @@ static int reuse_slots(const struct neap_registry *registry, const struct neap_h
     variants = is_variant ? variants + 1 : 0;
     if (!neap_registry_find(registry, def->protocol, def->class, &slot, &variant) ||
         variant != variants || (is_variant && slot != slots[headers - 1]) ||
-        !has_same_fields(&registry->slots[slot], def))
+        !has_same_fields(&registry->slots[slot].variants[variant], def))
       return refuse(reason, size, def,
         "differs from an earlier header with these ids, which old messages may still carry");
     if (!is_variant) slots[headers++] = (uint8_t)slot;

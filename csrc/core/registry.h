@@ -2,7 +2,8 @@
  *
  * Every descriptor has one slot per header type, at a fixed offset. Headers with the same fields
  * but different ids (such as those of NAKACK2 and NAKACK3) are variants of one header and share a
- * slot. The first byte of the slot's prefix records the variant:
+ * slot. So do the message kinds of a Lua layer, whose slot is as large as the largest of them. The
+ * first byte of the slot's prefix records the variant:
  *
  *     m->hdrs:  [variant, padding][struct neap_nak_hdr][variant, padding][struct neap_rsvp_hdr]
  *                                 ^ slots[0].at                          ^ slots[1].at
@@ -21,9 +22,8 @@
 
 enum {
   NEAP_SLOTS_MAX = 64,
-  /* Maximum number of variants of a header. Variants have the same fields but different wire ids,
-   * like the headers of NAKACK2 and NAKACK3. */
-  NEAP_VARIANTS_MAX = 8,
+  NEAP_VARIANTS_MAX = 255, /* Maximum number of headers that share a slot. */
+  NEAP_REGISTRY_BUCKETS = 2048,
   /* Number of bytes reserved before each header struct in a message. Some protocols, such as
    * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. The rest is padding. */
   NEAP_SLOT_PREFIX = 8,
@@ -48,10 +48,8 @@ enum {
 enum { NEAP_SLOT_CALL, NEAP_SLOT_CALL_MANY, NEAP_CALL_HEADERS = 3 };
 
 struct neap_slot {
-  uint32_t at; /* Offset of the header struct from the start of struct neap_msg. */
-  /* Number of entries in `variants`. These are headers with the same fields but different wire ids,
-   * such as NAKACK2 and NAKACK3. */
-  uint8_t count;
+  uint32_t at;                /* Offset of the header struct from the start of struct neap_msg. */
+  uint8_t count;              /* Number of entries in `variants`. */
   uint8_t owner;              /* Index in the stack of the header's layer; 0 is the top. */
   uint16_t owner_index;       /* Index among the headers of the owning layer. */
   uint16_t field_count, size; /* Length of `fields`, and size of the header struct in bytes. */
@@ -60,8 +58,8 @@ struct neap_slot {
   /* 1-based index in `fields` of the u32 field named "count", or 0. Like a seqno, it is expected to
    * change with every message. */
   uint8_t counter;
-  const struct neap_field *fields;
-  const struct neap_header *variants[NEAP_VARIANTS_MAX];
+  const struct neap_field *fields;    /* NULL if the variants differ; see neap_slot_fields(). */
+  const struct neap_header *variants; /* Borrowed; consecutive entries of a layer's table. */
 };
 
 struct neap_registry {
@@ -73,14 +71,14 @@ struct neap_registry {
   struct neap_slot slots[NEAP_SLOTS_MAX];
   /* Indexes into `slots`, in the order in which headers are encoded: upper layers first. */
   uint8_t order[NEAP_SLOTS_MAX];
-  uint64_t seqno_mask;   /* Bit i is set if the header in slots[i] has a "seqno" field. */
+  uint64_t seqno_mask;   /* Bit i is set if a header in slots[i] has a "seqno" field. */
   uint64_t unowned_mask; /* The slots that belong to no layer of the stack. */
   /* Number of registered pairs of protocol id and class id. It is limited to half the size of the
    * hash table `index`. */
   uint32_t variant_count;
   /* Hash table that finds a header by its protocol id and class id. The value (s << 8 | v) + 1
    * refers to slots[s].variants[v], and 0 marks an empty bucket. */
-  uint16_t index[256];
+  uint16_t index[NEAP_REGISTRY_BUCKETS];
 };
 
 /* Initializes an empty registry. A registry owns no memory. */
@@ -128,6 +126,30 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
 static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
+}
+
+/* Returns the definition of the header that `m` carries in the slot. */
+static inline const struct neap_header *neap_slot_header(
+  const struct neap_slot *slot, const struct neap_msg *m)
+{
+  return &slot->variants[*neap_slot_variant(slot, m)];
+}
+
+/* Returns the fields of the header that `m` carries in the slot, and their number in `*count`. */
+static inline const struct neap_field *neap_slot_fields(
+  const struct neap_slot *slot, const struct neap_msg *m, unsigned *count)
+{
+  *count = slot->fields ? slot->field_count : neap_slot_header(slot, m)->dynamic_count;
+  return slot->fields ? slot->fields : neap_slot_header(slot, m)->dynamic_fields;
+}
+
+/* Returns an upper bound on the encoded size of the fields that `m` carries in the slot. */
+static inline uint32_t neap_slot_encoded_size(
+  const struct neap_slot *slot, const struct neap_msg *m)
+{
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  return neap_fields_size(fields, count, neap_slot_at(slot, m));
 }
 
 /* A value of neap_msg.stray_slot: all layers may see the message, but the application may not. */

@@ -418,10 +418,11 @@ static int report_unknown_field(
   struct neap_suggestion suggestion = neap_suggestion_for(edit->field);
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
-    if (strcmp(slot->variants[0]->name, edit->header) != 0) continue;
+    if (strcmp(slot->variants[0].name, edit->header) != 0) continue;
     header = true;
-    for (unsigned f = 0; f < slot->field_count; f++)
-      neap_suggestion_consider(&suggestion, slot->fields[f].name);
+    unsigned count;
+    const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+    for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
   }
   if (header) {
     neap_text_add(&text, "no field '%s' in the header of %s", edit->field, edit->header);
@@ -434,11 +435,14 @@ static int report_unknown_field(
 
 /* Returns true if editing a header, for example its type, made an optional non-numeric field
  * present. That field was never given a value, so the header could not be encoded. */
-static bool enables_unset_field(const struct neap_slot *slot, const void *before, const void *after)
+static bool enables_unset_field(
+  const struct neap_slot *slot, const struct neap_msg *m, const void *before)
 {
-  for (unsigned f = 0; f < slot->field_count; f++) {
-    const struct neap_field *field = &slot->fields[f];
-    if (!neap_field_is_number(field->type) && neap_field_present(field, after) &&
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  for (unsigned f = 0; f < count; f++) {
+    const struct neap_field *field = &fields[f];
+    if (!neap_field_is_number(field->type) && neap_field_present(field, neap_slot_at(slot, m)) &&
         !neap_field_present(field, before))
       return true;
   }
@@ -507,7 +511,7 @@ static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
   const struct neap_field *field, const struct neap_held_field *edit, char *reason, size_t size)
 {
   uint64_t before[NEAP_HEADER_MAX / 8];
-  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = neap_slot_header(slot, m);
   char *hdr = neap_slot_at(slot, m), *at = hdr + field->at;
   memcpy(before, hdr, slot->size);
   bool number = neap_field_is_number(field->type);
@@ -520,7 +524,7 @@ static int edit_field(struct neap_msg *m, const struct neap_slot *slot,
     return NEAP_CONFIG;
   }
   if (!edit->text) put_number(field, at, (int64_t)edit->number);
-  if (!enables_unset_field(slot, before, hdr)) return 0;
+  if (!enables_unset_field(slot, m, before)) return 0;
   memcpy(hdr, before, slot->size);
   snprintf(reason, size,
     "%s.%s: the new value requires header fields that this message does not have", header->name,
@@ -538,10 +542,9 @@ int neap_held_edit(struct neap_world *world, uint32_t index, const struct neap_h
   recount(neap_held(world));
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
-    if (strcmp(slot->variants[0]->name, field->header) != 0) continue;
-    for (unsigned f = 0; f < slot->field_count; f++)
-      if (!strcmp(slot->fields[f].name, field->field))
-        return edit_field(m, slot, &slot->fields[f], field, reason, size);
+    if (strcmp(slot->variants[0].name, field->header) != 0) continue;
+    const struct neap_field *found = neap_header_field(neap_slot_header(slot, m), field->field);
+    if (found) return edit_field(m, slot, found, field, reason, size);
   }
   return report_unknown_field(m, field, reason, size);
 }

@@ -6,11 +6,12 @@
 
 #include "core/stack.h"
 #include "schema/items.h"
+#include "schema/value.h"
 
 #include <inttypes.h>
 #include <string.h>
 
-enum { MAX_ITEMS = 8, MAX_CHARACTERS = 32, MAX_HEX_BYTES = 16 };
+enum { MAX_ITEMS = 8, MAX_CHARACTERS = 32, MAX_HEX_BYTES = 16, MAX_TABLE_CHARACTERS = 48 };
 
 struct printer {
   struct neap_text *text;
@@ -141,9 +142,39 @@ static void add_items(const struct printer *p, struct neap_reader *r,
   neap_text_add(p->text, "%s", is_map ? "}" : "]");
 }
 
+/* Appends the next value of a `value` field, such as {7 8 term=2}. Omits the entries of tables
+ * once the text has the length `limit`. */
+static void add_lua_value(struct neap_text *text, struct neap_reader *r, size_t limit)
+{
+  struct neap_value_token token = neap_value_next(r);
+  if (token.text.at) {
+    add_string(text, token.text);
+    neap_text_add(text, "%s", token.tag == 'm' ? "ns" : token.tag == 'z' ? "B" : "");
+  } else if (token.tag != 'T') {
+    neap_text_add(text, "%s", token.tag == 't' ? "true" : token.tag == 'f' ? "false" : "nil");
+  } else {
+    uint32_t shown = 0;
+    neap_text_add(text, "{");
+    for (; shown < token.count && text->len < limit; shown++) {
+      struct neap_reader at_key = *r;
+      struct neap_value_token key = neap_value_next(r);
+      if (shown) neap_text_add(text, " ");
+      if (key.tag != 'd' || neap_value_number(key) != shown + 1) {
+        add_lua_value(text, &at_key, limit);
+        neap_text_add(text, "=");
+      }
+      add_lua_value(text, r, limit);
+    }
+    if (shown < token.count) neap_text_add(text, "%s...+%u", shown ? " " : "", token.count - shown);
+    neap_text_add(text, "}");
+  }
+}
+
 static void add_compound(const struct printer *p, uint8_t type, struct neap_reader *r)
 {
-  if (type == NEAP_FIELD_addrs || type == NEAP_FIELD_addrs32) {
+  if (type == NEAP_FIELD_value) {
+    add_lua_value(p->text, r, p->text->len + MAX_TABLE_CHARACTERS);
+  } else if (type == NEAP_FIELD_addrs || type == NEAP_FIELD_addrs32) {
     add_list(p, r, type == NEAP_FIELD_addrs ? neap_read_u16(r) : neap_read_u32(r), NEAP_FIELD_addr);
   } else if (type == NEAP_FIELD_seq2s) {
     add_list(p, r, neap_read_u16(r), NEAP_FIELD_seq2);

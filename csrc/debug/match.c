@@ -9,6 +9,7 @@
 #include "wire/packet.h"
 #include "schema/items.h"
 #include "schema/protocols.h"
+#include "schema/value.h"
 
 #include <ctype.h>
 #include <stdio.h>
@@ -41,6 +42,26 @@ static bool address_matches(const struct neap_rule_context *ctx, const struct ne
          neap_addr_equal(&wanted, addr);
 }
 
+static bool text_matches(struct neap_slice text, const struct neap_rule_term *term)
+{
+  return term->text && text.len == term->len &&
+         (!text.len || !memcmp(text.at, term->text, text.len));
+}
+
+/* Matches the next value of a `value` field. A table matches if a value or string key does. */
+static bool lua_value_matches(struct neap_reader *r, const struct neap_rule_term *term)
+{
+  struct neap_value_token token = neap_value_next(r);
+  for (uint32_t i = 0; i < token.count; i++) {
+    struct neap_value_token key = neap_value_next(r);
+    if ((key.tag == 's' && text_matches(key.text, term)) || lua_value_matches(r, term)) return true;
+  }
+  if (token.tag == 's') return text_matches(token.text, term);
+  double number = neap_value_number(token);
+  if (term->range) return number >= term->number && number <= term->last;
+  return !term->text && number == term->number;
+}
+
 static bool value_matches(const struct neap_rule_context *ctx, const struct neap_header *header,
   const struct neap_field *field, const void *hdr, const struct neap_rule_term *term)
 {
@@ -55,11 +76,14 @@ static bool value_matches(const struct neap_rule_context *ctx, const struct neap
                                                              : number == named;
     return !strcmp(term->name, "type") && neap_header_type_matches(header, number, term->text);
   }
+  const struct neap_slice *slice = at;
+  if (field->type == NEAP_FIELD_value) {
+    struct neap_reader r = neap_reader_of(slice->at, slice->len);
+    return lua_value_matches(&r, term);
+  }
   if (!term->text) return false;
   if (is_address(field->type)) return address_matches(ctx, at, term);
-  if (!is_text(field->type)) return false;
-  const struct neap_slice *slice = at;
-  return slice->len == term->len && (!term->len || !memcmp(slice->at, term->text, term->len));
+  return is_text(field->type) && text_matches(*slice, term);
 }
 
 /* A list or map matches if the first value of one of its items does. */
@@ -81,22 +105,13 @@ static bool field_matches(const struct neap_rule_context *ctx, const struct neap
   return false;
 }
 
-static const struct neap_field *find_field(const struct neap_header *header, const char *name)
-{
-  unsigned count;
-  const struct neap_field *fields = neap_header_fields(header, &count);
-  for (unsigned f = 0; f < count; f++)
-    if (!strcmp(fields[f].name, name)) return &fields[f];
-  return NULL;
-}
-
 /* Returns the header field that a filter term such as seqno=5 names, or NULL if there is none. The
  * field "seqno" is used most often, so its index is cached to avoid a search by name. */
 static const struct neap_field *field_of(
   const struct neap_slot *slot, const struct neap_header *header, const struct neap_rule_term *term)
 {
-  if (term->is_seqno) return slot->seqno ? &slot->fields[slot->seqno - 1u] : NULL;
-  return find_field(header, term->name);
+  if (term->is_seqno && slot->seqno) return &slot->fields[slot->seqno - 1u];
+  return neap_header_field(header, term->name);
 }
 
 /* Returns true if the term selects one of a user-defined layer's headers, as in type=ping. */
@@ -109,7 +124,7 @@ static bool names_header(const struct neap_rule_term *term, const struct neap_he
 static bool header_matches(const struct neap_rule_context *ctx, const struct neap_rule *rule,
   const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = neap_slot_header(slot, m);
   const void *hdr = neap_slot_at(slot, m);
   if (rule->layer && strcmp(rule->layer, header->name) != 0) return false;
   for (uint32_t r = 0; r < rule->field_count; r++) {
@@ -150,7 +165,7 @@ static bool comparable(const struct neap_field *field, const struct neap_rule_te
   struct neap_item_type item;
   unsigned type = neap_item_type_of(field, &item) ? item.types[0] : field->type;
   if (neap_field_is_number(type)) return !term->text || term->range || !strcmp(term->name, "type");
-  return term->text && (is_address(type) || is_text(type));
+  return type == NEAP_FIELD_value || (term->text && (is_address(type) || is_text(type)));
 }
 
 /* Returns true if the term gives a field of `header` one of its named values, as in mode=ack. */
@@ -168,11 +183,11 @@ static bool field_known(
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
-      const struct neap_field *field = find_field(slot->variants[f], term->name);
+      if (layer && strcmp(layer, slot->variants[f].name) != 0) continue;
+      const struct neap_field *field = neap_header_field(&slot->variants[f], term->name);
       if (field && comparable(field, term)) return true;
-      if (names_value(term, slot->variants[f])) return true;
-      if (slot->variants[f]->label && term->text && !strcmp(term->name, "type")) return true;
+      if (names_value(term, &slot->variants[f])) return true;
+      if (slot->variants[f].label && term->text && !strcmp(term->name, "type")) return true;
     }
   }
   return false;
@@ -187,17 +202,19 @@ static int report_unknown_field(const struct neap_registry *registry, const char
   struct neap_suggestion suggestion = neap_suggestion_for(term->name);
   for (unsigned r = 0; reserved[r]; r++) neap_suggestion_consider(&suggestion, reserved[r]);
   for (uint32_t s = 0; s < registry->count; s++) {
-    const struct neap_header *header = registry->slots[s].variants[0];
-    unsigned count;
-    const struct neap_field *fields = neap_header_fields(header, &count);
-    if (layer && strcmp(layer, header->name) != 0) continue;
-    for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
-    const struct neap_field_enum *names = neap_field_enum_of(header, term->name);
-    if (!names || !term->text) continue;
-    neap_text_add(&text, "%s: unknown value '%s'; %s has", term->name, term->text, header->name);
-    for (unsigned i = 0; names->values[i].name; i++)
-      neap_text_add(&text, "%s %s", i ? "," : "", names->values[i].name);
-    return NEAP_CONFIG;
+    for (unsigned v = 0; v < registry->slots[s].count; v++) {
+      const struct neap_header *header = &registry->slots[s].variants[v];
+      unsigned count;
+      const struct neap_field *fields = neap_header_fields(header, &count);
+      if (layer && strcmp(layer, header->name) != 0) continue;
+      for (unsigned f = 0; f < count; f++) neap_suggestion_consider(&suggestion, fields[f].name);
+      const struct neap_field_enum *names = neap_field_enum_of(header, term->name);
+      if (!names || !term->text) continue;
+      neap_text_add(&text, "%s: unknown value '%s'; %s has", term->name, term->text, header->name);
+      for (unsigned i = 0; names->values[i].name; i++)
+        neap_text_add(&text, "%s %s", i ? "," : "", names->values[i].name);
+      return NEAP_CONFIG;
+    }
   }
   if (suggestion.word && !strcmp(suggestion.word, term->name)) {
     neap_text_add(&text, "%s: this header field cannot be compared with a %s", term->name,
@@ -216,7 +233,7 @@ static int validate_layer(
   struct neap_suggestion suggestion = neap_suggestion_for(layer);
   for (uint32_t s = 0; s < registry->count; s++) {
     for (unsigned f = 0; f < registry->slots[s].count; f++) {
-      const char *name = registry->slots[s].variants[f]->name;
+      const char *name = registry->slots[s].variants[f].name;
       if (!strcmp(name, layer)) return 0;
       neap_suggestion_consider(&suggestion, name);
     }
@@ -234,13 +251,13 @@ static int validate_type(const struct neap_registry *registry, const char *layer
   for (uint32_t s = 0; s < registry->count; s++) {
     const struct neap_slot *slot = &registry->slots[s];
     for (unsigned f = 0; f < slot->count; f++) {
-      if (layer && strcmp(layer, slot->variants[f]->name) != 0) continue;
-      if (names_header(term, slot->variants[f]) || names_value(term, slot->variants[f])) return 0;
-      if (slot->variants[f]->label) neap_suggestion_consider(&suggestion, slot->variants[f]->label);
+      if (layer && strcmp(layer, slot->variants[f].name) != 0) continue;
+      if (names_header(term, &slot->variants[f]) || names_value(term, &slot->variants[f])) return 0;
+      if (slot->variants[f].label) neap_suggestion_consider(&suggestion, slot->variants[f].label);
       for (int type = 0; type <= TYPES_MAX; type++) {
-        const char *type_name = neap_header_type_name(slot->variants[f], type);
+        const char *type_name = neap_header_type_name(&slot->variants[f], type);
         if (!type_name) continue;
-        if (neap_header_type_matches(slot->variants[f], type, term->text)) return 0;
+        if (neap_header_type_matches(&slot->variants[f], type, term->text)) return 0;
         neap_suggestion_consider(&suggestion, type_name);
       }
     }

@@ -70,7 +70,7 @@ static uint64_t seqno_headers(const struct neap_registry *registry, const struct
 {
   uint64_t all = m->present & registry->seqno_mask, builtin = all;
   for (uint64_t mask = all; mask; mask &= mask - 1)
-    if (registry->slots[__builtin_ctzll(mask)].variants[0]->protocol >= NEAP_USER_HEADERS)
+    if (registry->slots[__builtin_ctzll(mask)].variants[0].protocol >= NEAP_USER_HEADERS)
       builtin &= ~(mask & -mask);
   return builtin ? builtin : all;
 }
@@ -80,8 +80,11 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
   for (uint64_t mask = seqno_headers(registry, m); mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
     const char *hdr = neap_slot_at(slot, m);
-    if (!neap_field_present(&slot->fields[slot->seqno - 1u], hdr)) continue;
-    return (uint64_t)neap_field_number(&slot->fields[slot->seqno - 1u], hdr);
+    const struct neap_field *field = slot->seqno
+                                       ? &slot->fields[slot->seqno - 1u]
+                                       : neap_header_field(neap_slot_header(slot, m), "seqno");
+    if (field && neap_field_is_number(field->type) && neap_field_present(field, hdr))
+      return (uint64_t)neap_field_number(field, hdr);
   }
   return 0;
 }
@@ -90,7 +93,7 @@ static uint64_t seqno_of(const struct neap_registry *registry, const struct neap
 static uint64_t transport_mask(const struct neap_registry *registry)
 {
   for (unsigned i = 0; i < registry->count; i++)
-    if (registry->slots[i].variants[0]->protocol == NEAP_P_TP) return UINT64_C(1) << i;
+    if (registry->slots[i].variants[0].protocol == NEAP_P_TP) return UINT64_C(1) << i;
   return 0;
 }
 
@@ -99,9 +102,11 @@ static void format_fields(
 {
   const void *hdr = neap_slot_at(slot, m);
   struct neap_text text = neap_text_of(entry->fields, sizeof entry->fields);
-  for (unsigned f = 0; f < slot->field_count; f++)
-    if (neap_field_present(&slot->fields[f], hdr))
-      neap_field_text(&text, m->stack->world, &slot->fields[f], hdr);
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  for (unsigned f = 0; f < count; f++)
+    if (neap_field_present(&fields[f], hdr))
+      neap_field_text(&text, m->stack->world, &fields[f], hdr);
   if (text.truncated) memcpy(entry->fields + text.len - 3, "...", 3);
   if (text.len) memmove(entry->fields, entry->fields + 1, text.len); /* Drops the first space. */
 }
@@ -124,7 +129,7 @@ static struct shown_header select_header(const struct neap_layer *layer, const s
   if (!candidates) candidates = m->present;
   if (!candidates) return (struct shown_header){.type = -1};
   const struct neap_slot *slot = &registry->slots[63 - __builtin_clzll(candidates)];
-  struct shown_header shown = {slot, slot->variants[*neap_slot_variant(slot, m)], -1};
+  struct shown_header shown = {slot, neap_slot_header(slot, m), -1};
   if (slot->type)
     shown.type = (int32_t)neap_field_number(&slot->fields[slot->type - 1u], neap_slot_at(slot, m));
   return shown;

@@ -44,6 +44,7 @@ static inline bool seqno_matches(const struct neap_rule *rule, const struct neap
   if (!rule->seqno) return true;
   for (uint64_t mask = m->present & registry->seqno_mask; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(mask)];
+    if (!slot->seqno) return true; /* Only the full match can find the field. */
     int64_t seqno = neap_field_number(&slot->fields[slot->seqno - 1u], neap_slot_at(slot, m));
     if (seqno >= rule->seqno_first && seqno <= rule->seqno_last) return true;
   }

@@ -11,6 +11,7 @@
 
 #include "base/assert.h"
 #include "schema/header.h"
+#include "schema/value.h"
 
 /* ---- validation of compound types ---- */
 
@@ -168,6 +169,7 @@ enum encoding {
    * 0 if it is 4. */
   LIST,
   ITEMS, /* list or map */
+  VALUE, /* Lua value; a null slice stands for nil */
 };
 
 struct codec {
@@ -209,6 +211,7 @@ static const struct codec codecs[NEAP_FIELD_TYPE_COUNT] = {
   [NEAP_FIELD_seq2s] = {COMPOUND, 0, skip_pairs},
   [NEAP_FIELD_seqnos] = {COMPOUND, 0, skip_seqnos},
   [NEAP_FIELD_frames] = {COMPOUND, 0, skip_frames},
+  [NEAP_FIELD_value] = {VALUE, 1, neap_value_skip},
   [NEAP_FIELD_list] = {ITEMS, 2, NULL},
   [NEAP_FIELD_map] = {ITEMS, 2, NULL},
 };
@@ -272,6 +275,7 @@ static struct neap_slice read_compound(struct neap_reader *r, const struct codec
   if (r->fault) return none;
   uint32_t len = (uint32_t)(r->at - start);
   if (codec->encoding == LIST && codec->width == 2 && start[0] == 0xff) return none;
+  if (codec->encoding == VALUE && start[0] == 'n') return none;
   return (struct neap_slice){start, len};
 }
 
@@ -283,6 +287,7 @@ static void write_compound(
   if (codec->encoding == LIST && !slice.at)
     neap_write_be(w, codec->width == 2 ? UINT16_MAX : 0, codec->width);
   if (codec->encoding == ITEMS && !slice.at) neap_write_u16(w, 0);
+  if (codec->encoding == VALUE && !slice.at) neap_write_u8(w, 'n');
   neap_write_bytes(w, slice.at, slice.len);
 }
 
@@ -327,6 +332,7 @@ void neap_field_read(struct neap_reader *r, enum neap_field_type type, void *at)
   case COMPOUND:
   case COMPOUND_OPT:
   case LIST:
+  case VALUE:
     *slice = read_compound(r, codec);
     break;
   case ITEMS:
@@ -379,6 +385,7 @@ void neap_field_write(struct neap_writer *w, enum neap_field_type type, const vo
   case COMPOUND:
   case COMPOUND_OPT:
   case LIST:
+  case VALUE:
   case ITEMS:
     write_compound(w, codec, *slice);
     break;
@@ -423,6 +430,7 @@ uint32_t neap_field_size(enum neap_field_type type, const void *at)
   case TEXT:
   case TEXT_OPT:
   case LIST:
+  case VALUE:
   case ITEMS:
     return codec->width + slice->len;
   case COMPOUND:

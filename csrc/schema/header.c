@@ -12,9 +12,18 @@ const struct neap_field *neap_header_fields(const struct neap_header *header, un
   return header->dynamic_fields;
 }
 
+const struct neap_field *neap_header_field(const struct neap_header *header, const char *name)
+{
+  unsigned count;
+  const struct neap_field *fields = neap_header_fields(header, &count);
+  for (unsigned f = 0; f < count; f++)
+    if (!strcmp(fields[f].name, name)) return &fields[f];
+  return NULL;
+}
+
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b)
 {
-  return a->fields == b->fields && a->dynamic_fields == b->dynamic_fields;
+  return b->is_alternative || (a->fields == b->fields && a->dynamic_fields == b->dynamic_fields);
 }
 
 static uint32_t controlling_value(const struct neap_field *field, const void *hdr)

@@ -45,6 +45,7 @@
  *     seq2s        i16 count, that many seq2 (a digest without its addresses)
  *     seqnos       i32 number of bits, i64 first seqno, bitmap in 64-bit words
  *     frames       Java stack trace: i16 count; for each: str class, method and file, cint line
+ *     value        any Lua value; see value.h
  *     list, map    u16 count, items of the declared type; see items.h */
 
 #ifndef NEAP_SCHEMA_HEADER_H
@@ -91,6 +92,7 @@ struct neap_seq2 {
   X(seq2s, struct neap_slice)                                                                      \
   X(seqnos, struct neap_slice)                                                                     \
   X(frames, struct neap_slice)                                                                     \
+  X(value, struct neap_slice)                                                                      \
   X(list, struct neap_slice)                                                                       \
   X(map, struct neap_slice)
 
@@ -174,6 +176,9 @@ struct neap_header {
   const char *doc;
   const struct neap_field *dynamic_fields; /* Fields of a header defined at run time; borrowed. */
   unsigned dynamic_count;
+  /* Makes this header a variant of the previous one although their fields differ, as for the
+   * message kinds of a Lua layer. Both must be defined at run time. */
+  bool is_alternative;
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */
   const char *label;
@@ -182,8 +187,10 @@ struct neap_header {
 /* Returns a header's field definitions (borrowed) and stores their number in `*count`. */
 const struct neap_field *neap_header_fields(const struct neap_header *header, unsigned *count);
 
-/* Returns true if `a` and `b` share their field definitions, which makes them variants of one
- * header, such as NAKACK2 and NAKACK4. */
+/* Returns the header's field called `name`, or NULL. */
+const struct neap_field *neap_header_field(const struct neap_header *header, const char *name);
+
+/* Returns true if the consecutive table entries `a` and `b` are variants of one header. */
 bool neap_header_same(const struct neap_header *a, const struct neap_header *b);
 
 /* First ids of Neap's extension headers and of user-defined headers. */
@@ -198,6 +205,9 @@ static inline bool neap_header_is_extension(uint16_t protocol, uint16_t class)
 
 /* Maximum size of a decoded header struct, in bytes. */
 enum { NEAP_HEADER_MAX = 512 };
+
+/* Maximum nesting of the tables in a `value` field. */
+enum { NEAP_FIELD_DEPTH_MAX = 32 };
 
 /* Helpers for NEAP_HEADER. They expand each FIELD or WHEN entry of a field list into a struct
  * member (NEAP_MEMBER) or a struct neap_field initializer (NEAP_FIELD_DEF). */
@@ -243,7 +253,7 @@ enum { NEAP_HEADER_MAX = 512 };
 
 /* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
 #define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
-  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, NULL}
+  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, NULL}
 
 /* ---- codecs; errors are reported through the reader or writer ---- */
 

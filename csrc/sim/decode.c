@@ -205,10 +205,10 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
   bool any = false;
   unsigned headers = 0;
   for (unsigned i = 0; i < arrival->order_count; i++)
-    headers += registry->slots[arrival->order[i]].variants[0]->protocol != NEAP_P_TP;
+    headers += registry->slots[arrival->order[i]].variants[0].protocol != NEAP_P_TP;
   for (unsigned i = 0; i < arrival->order_count; i++) {
     const struct neap_slot *slot = &registry->slots[arrival->order[i]];
-    const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
+    const struct neap_header *header = neap_slot_header(slot, m);
     const void *hdr = neap_slot_at(slot, m);
     unsigned count;
     const struct neap_field *fields = neap_header_fields(header, &count);
@@ -221,7 +221,8 @@ void neap_summarize_message(struct neap_text *text, const struct neap_registry *
     if (header->label) neap_text_add(text, " %s", header->label);
     for (unsigned f = 0; f < count; f++) {
       if (!neap_field_present(&fields[f], hdr)) continue;
-      if (header->protocol >= NEAP_USER_HEADERS && f + 1 != slot->seqno)
+      bool is_seqno = neap_field_is_number(fields[f].type) && !strcmp(fields[f].name, "seqno");
+      if (header->protocol >= NEAP_USER_HEADERS && !is_seqno)
         neap_field_text(text, summary->world, &fields[f], hdr);
       else
         add_number(text, header, &fields[f], hdr, headers == 1, summary);

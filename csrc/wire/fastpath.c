@@ -371,7 +371,7 @@ static bool learn_field(
   const uint8_t *value = (const uint8_t *)neap_slot_at(slot, l->m) + field->at;
   _Alignas(8) uint8_t scratch[sizeof(struct neap_addr)];
   const uint8_t *at = l->r.at;
-  if (field->of) return false; /* Lists and maps rarely repeat. */
+  if (field->of || field->type == NEAP_FIELD_value) return false; /* These rarely repeat. */
   neap_field_read(&l->r, field->type, scratch);
   if (l->r.fault) return false;
   if (field->type == NEAP_FIELD_clong) {
@@ -413,6 +413,7 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   if (l->r.fault || !neap_registry_find(registry, protocol, class, &number, &variant)) return false;
   if (p->slot_count == NEAP_PATTERN_SLOTS) return false;
   const struct neap_slot *slot = &registry->slots[number];
+  if (slot->variants[1].is_alternative) return false; /* A pattern needs the fields of its slot. */
   uint32_t words = 1 + (slot->size + 7u) / 8, word = 0;
   if (p->slot_count) word = p->slots[p->slot_count - 1].first + p->slots[p->slot_count - 1].count;
   if (words > NEAP_PATTERN_BLOCK || word + words > NEAP_PATTERN_HDR_WORDS) return false;

@@ -94,15 +94,17 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   if ((m->marks & NEAP_STRAY) && m->stray_slot == UINT8_MAX) m->stray_slot = (uint8_t)number;
 
   void *hdr = neap_slot_at(slot, m);
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
   memset(hdr, 0, slot->size);
   if (!neap_header_is_extension(protocol, class)) {
-    neap_fields_read(r, slot->fields, slot->field_count, hdr);
+    neap_fields_read(r, fields, count, hdr);
     return;
   }
   /* Ignore trailing bytes in an extension header, so that later versions can append fields. */
   struct neap_slice body = neap_read_slice(r, neap_read_u16(r));
   struct neap_reader body_reader = neap_reader_of(body.at, body.len);
-  neap_fields_read(&body_reader, slot->fields, slot->field_count, hdr);
+  neap_fields_read(&body_reader, fields, count, hdr);
   if (body_reader.fault) neap_fault(r, body_reader.fault);
 }
 
@@ -227,17 +229,19 @@ void neap_packet_end_list(uint8_t *count_at, uint32_t count)
 static void write_header(
   struct neap_writer *w, const struct neap_slot *slot, const struct neap_msg *m)
 {
-  const struct neap_header *header = slot->variants[*neap_slot_variant(slot, m)];
+  const struct neap_header *header = neap_slot_header(slot, m);
   const void *hdr = neap_slot_at(slot, m);
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
   neap_write_u16(w, header->protocol);
   neap_write_u16(w, header->class);
   if (!neap_header_is_extension(header->protocol, header->class)) {
-    neap_fields_write(w, slot->fields, slot->field_count, hdr);
+    neap_fields_write(w, fields, count, hdr);
     return;
   }
   uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
-  neap_fields_write(w, slot->fields, slot->field_count, hdr);
+  neap_fields_write(w, fields, count, hdr);
   if (w->full) return;
   size_t len = (size_t)(w->at - start);
   NEAP_ASSERT(len <= UINT16_MAX);
@@ -326,8 +330,7 @@ uint32_t neap_packet_size(const struct neap_registry *registry, const struct nea
   uint32_t size = NEAP_MESSAGE_MIN_SIZE + 5 + m->len;
   for (uint64_t left = m->present; left; left &= left - 1) {
     const struct neap_slot *slot = &registry->slots[__builtin_ctzll(left)];
-    size += NEAP_HEADER_MIN_SIZE + 2 +
-            neap_fields_size(slot->fields, slot->field_count, neap_slot_at(slot, m));
+    size += NEAP_HEADER_MIN_SIZE + 2 + neap_slot_encoded_size(slot, m);
   }
   return size;
 }

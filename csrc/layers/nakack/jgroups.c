@@ -19,7 +19,7 @@ bool nakack_adapt_repair(const struct nakack *n, struct neap_msg *m, const struc
   bool has_upper_header = false;
   for (uint64_t mask = m->present; mask; mask &= mask - 1) {
     const struct neap_slot *slot = &n->layer.stack->registry.slots[__builtin_ctzll(mask)];
-    if (neap_header_is_extension(slot->variants[0]->protocol, slot->variants[0]->class))
+    if (neap_header_is_extension(slot->variants[0].protocol, slot->variants[0].class))
       extensions |= mask & -mask;
     else
       has_upper_header |= slot->owner < n->layer.position;

@@ -195,7 +195,7 @@ static void observe_headers(
     /* The fast path lists the transport's header, but leaves its slot uninitialized. */
     if (!(m->present >> arrival->order[i] & 1)) continue;
     const struct neap_slot *slot = &t->layer.stack->registry.slots[arrival->order[i]];
-    uint16_t protocol = slot->variants[*neap_slot_variant(slot, m)]->protocol;
+    uint16_t protocol = neap_slot_header(slot, m)->protocol;
     neap_compat_observe(&t->layer, m->from, protocol, false);
   }
   if (arrival->stray_protocol)

@@ -10,15 +10,16 @@
 --     T2:<key><value>...   table, prefixed with its number of entries
 --
 -- The decoder handles untrusted input: it limits the nesting depth and checks every length
--- against the remaining bytes.
+-- against the remaining bytes. csrc/schema/value.c reads the same encoding in headers.
 
+local C = require "neap.base.cdef"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
 
 local serialize = {}
 
-local MAX_DEPTH = 32 -- Maximum nesting of tables. It also stops the encoder on a cyclic table.
+local MAX_DEPTH = C.NEAP_FIELD_DEPTH_MAX -- It also stops the encoder on a cyclic table.
 local MAX_BYTES = 1000000 -- Larger data should use state transfer or several messages.
 
 local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"

@@ -17,11 +17,11 @@ local inject = {}
 
 local MAX_HEADER_BYTES = require("neap.layer.header").MAX_BYTES
 local NOT_HEADERS = keys.set { "from", "to", "body" }
-local SIMPLE_TEXT = keys.set { "str", "utf", "ascii", "bytes" }
+local OPAQUE_TYPES = keys.set { "str", "utf", "ascii", "bytes", "value" }
 
 -- Returns a copy of a field's value in which addresses replace the names of members.
 local function resolve(addresses, type_name, value)
-  if SIMPLE_TEXT[type_name] then return value end
+  if OPAQUE_TYPES[type_name] then return value end
   if type(value) ~= "table" then return addresses[value] or value end
   local item, copy = slice.item_type(type_name), {}
   for key, part in keys.each(value) do -- any order: a copy
@@ -96,7 +96,7 @@ local function build_header(layer, given, addresses)
     if value ~= nil then
       local problem, path = validators[field.type](value)
       if problem then errors.raise("inject: %s.%s%s %s", layer, field.name, path or "", problem) end
-      if SIMPLE_TEXT[field.type] or type(value) == "table" and field.type ~= "seq2" then
+      if OPAQUE_TYPES[field.type] or type(value) == "table" and field.type ~= "seq2" then
         size = size + #Field.content(field.type, value)
       end
     elseif field.type == "ip" then

@@ -32,7 +32,7 @@ local suggest = require "neap.base.suggest"
 ---@field conflicts? string Guarantees that must not hold below this layer.
 ---@field provides? string Guarantees that hold above this layer.
 ---@field breaks? string Guarantees that no longer hold above this layer.
----@field headers? neap.HeaderDeclaration|table[] One header, or a list of up to 6.
+---@field headers? neap.HeaderDeclaration|table[] One header, or a list of up to 255.
 ---@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
 ---@field constraints? neap.Constraint[] Pairs of parameters that must not contradict each other.
 ---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
@@ -400,7 +400,8 @@ return function(name, definition, methods)
   c.constraints = class.constraints
   class.header = {}
   if definition.headers then
-    class.header, class.headers = header.build(name, definition.headers, definition.doc)
+    class.header, class.headers, class.headers_signature =
+      header.build(name, definition.headers, definition.doc)
     c.headers = class.headers
   end
   class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.

@@ -13,13 +13,17 @@ local ffi = require "ffi"
 local items = require "neap.layer.items"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local suggest = require "neap.base.suggest"
 local validators = require "neap.layer.validators"
 
 --- The declaration of a layer's header. The list part contains the fields in wire order, each as
---- `{ name, type, description }`. If a layer has several headers, each starts with its name.
+--- `{ name, type, description }`, or as a bare name if it holds any Lua value. If a layer has
+--- several headers, its kinds of message, each starts with its name. A message carries one of them,
+--- unless the layer has at most 6 headers and each has an `id`.
 ---
----     headers = { id = 3001, { "seqno", "clong", "assigned by the sender" } }
+---     headers = { { "seqno", "clong", "assigned by the sender" } }
+---     headers = { { "promise", "ballot", "log" }, { "get", { "key", "str" } }, { "heartbeat" } }
 ---     headers = { { "request", id = 3001, { "key", "str" } }, { "vote", id = 13, class = 56 } }
 ---
 --- examples/guides/13-layers.md lists the types. A `list` needs its item type, `of`, and
@@ -27,7 +31,8 @@ local validators = require "neap.layer.validators"
 --- `when = { "kind", 1, 3 }` is sent only if the earlier field `kind` is 1 or 3. To use a built-in
 --- header, give its ids and no fields.
 ---@class neap.HeaderDeclaration
----@field id integer The protocol id on the wire. Use 2048 to 32767 for your own headers.
+---@field id? integer The protocol id on the wire, from 2048 to 32767 for your own headers. By
+---  default, the ids follow from the layer's name and all its headers, and change with them.
 ---@field class? integer The header's class id (its JGroups magic number). Default: `id`.
 
 local header = {}
@@ -84,23 +89,36 @@ local function declare_struct(fields)
   return struct
 end
 
--- Building a header adds `at` and `item_type` to its fields, and a declaration may be built again.
-local FIELD_OPTIONS = { "any", "any", "any", of = "any", key = "any", value = "any", when = "any",
-  at = "any", item_type = "any" }
+local FIELD_OPTIONS = { "any", "any", "any", of = "any", key = "any", value = "any", when = "any" }
 
-local function check_field(layer, index, field)
+-- Tests for the name of a number, address or string type. The names of the other types, such as
+-- "view" and "value", are also common names of fields.
+local function is_simple_type(name)
+  return TYPES[name] and TYPES[name].code <= C.NEAP_FIELD_bytes
+end
+
+-- Validates the declaration of a field. Returns a copy in table form, with `item_type`.
+local function parse_field(layer, index, field)
+  if is_simple_type(field) then
+    errors.raise("%s: header field %d is the type '%s'; write { NAME, %q }, or "
+      .. '{ %q, "value" } for a field of that name', layer, index, field, field, field)
+  end
+  if type(field) == "string" then field = { field, "value" } end
   if type(field) ~= "table" or type(field[1]) ~= "string" or
     not field[1]:match "^[%a_][%w_]*$" then
-    errors.raise("%s: header field %d must be a table that starts with an identifier, "
+    errors.raise("%s: header field %d must be an identifier or a table that starts with one, "
       .. 'for example { "seq", "clong" }', layer, index)
   end
   argument.typed(layer, ("the description of header field '%s'"):format(field[1]), field[3] or "",
     "string")
   if not TYPES[field[2]] then
-    errors.raise("%s: header field '%s' has unknown type '%s'%s", layer, field[1],
-      tostring(field[2]), suggest.nearest(tostring(field[2]), TYPE_NAMES))
+    errors.raise("%s: header field '%s' has unknown type '%s'%s; %s", layer, field[1],
+      tostring(field[2]), suggest.nearest(tostring(field[2]), TYPE_NAMES), items.VALUE_HINT)
   end
   Options.check(("%s: header field '%s'"):format(layer, field[1]), field, FIELD_OPTIONS)
+  field = keys.copy(field)
+  field.item_type = items.type_text(layer, field)
+  return field
 end
 
 -- Builds the array of struct neap_field, and records each field's offset in field.at.
@@ -166,7 +184,7 @@ local function check_values(layer, names, types, values)
   end
   for index = 1, #names do
     local name = names[index]
-    if values[name] ~= nil then
+    if values[name] ~= nil and types[name] ~= "value" then -- Encoding checks a `value`.
       local problem, path = validators[types[name]](values[name])
       if problem then errors.raise("put: header field '%s%s' %s", name, path or "", problem) end
     end
@@ -175,9 +193,12 @@ end
 
 -- Writes a valid value to a zeroed field. Returns the bytes of a variable-length value instead of
 -- storing them.
-local function write_field(hdr, member, field, value)
+local function write_field(layer, hdr, member, field, value)
   local ctype = TYPES[field[2]].ctype
-  if ctype == SLICE then
+  if field[2] == "value" then
+    local bytes, problem = serialize.write(value, field[1])
+    return bytes or errors.raise("put: header of %s: field %s", layer, problem)
+  elseif ctype == SLICE then
     return Field.content(type_name_of(field), value)
   elseif ctype == ADDR and value:find "^raw:" then
     local encoding = Field.write("addr", value)
@@ -192,13 +213,23 @@ local function write_field(hdr, member, field, value)
   end
 end
 
--- Returns the functions that write and read a header, and its field names. The header's index and
--- its byte offset in a message differ between protocol stacks, so they are passed on each call.
+local function report_too_large(layer, contents, total, limit)
+  local largest
+  for _, name in ipairs(keys.sorted(contents)) do
+    if not largest or #contents[name] > #contents[largest] then largest = name end
+  end
+  errors.raise("put: header has %d bytes, but the maximum is %d; send field '%s' of %s in parts, "
+    .. "or use the message body", total, limit, largest, layer)
+end
+
+-- Returns the functions that write and read a header's struct, and its field names. Its byte offset
+-- in a message differs between protocol stacks, so it is passed on each call.
 local function build_accessors(layer, fields, struct, c_fields)
   local ctype, pointer = ffi.typeof(struct), ffi.typeof(struct .. " *")
   local names, members, types, all_scalar = {}, {}, {}, true
   for index, field in ipairs(fields) do
     local name, type_name = field[1], type_name_of(field)
+    if members[name] then errors.raise("%s: header field '%s' is declared twice", layer, name) end
     names[index], members[name], types[name] = name, "f_" .. name, type_name
     all_scalar = all_scalar and not TYPES[field[2]].ctype:find "^struct"
   end
@@ -220,17 +251,14 @@ local function build_accessors(layer, fields, struct, c_fields)
     local hdr, contents, total = ctype(), {}, 0
     for index, name in ipairs(names) do
       if values[name] ~= nil then
-        contents[name] = write_field(hdr, members[name], fields[index], values[name])
+        contents[name] = write_field(layer, hdr, members[name], fields[index], values[name])
         total = total + #(contents[name] or "")
       elseif NOT_NULLABLE[types[name]] and C.neap_field_present(c_fields + index - 1, hdr) then
         errors.raise("put: header field '%s' is required, because a %s cannot be null", name,
           types[name])
       end
     end
-    if total > MAX_BYTES then
-      errors.raise("put: header has %d bytes, but the maximum is %d; use the message body instead",
-        total, MAX_BYTES)
-    end
+    if total > MAX_BYTES then report_too_large(layer, contents, total, MAX_BYTES) end
     for _, name in ipairs(names) do
       local slice, bytes = hdr[members[name]], contents[name]
       if bytes then
@@ -241,24 +269,18 @@ local function build_accessors(layer, fields, struct, c_fields)
     return hdr
   end
 
-  local function put(m, slot, at, values)
+  local function put(m, at, values)
     check_values(layer, names, types, values)
-    local start = ffi.cast("char *", m) + at
-    local hdr = ffi.cast(pointer, start)
+    local hdr = ffi.cast(pointer, ffi.cast("char *", m) + at)
     if all_scalar then
       for index = 1, #names do hdr[members[names[index]]] = values[names[index]] or 0 end
     else
       hdr[0] = encode(m, values)
     end
-    m.present = bit.bor(m.present, bit.lshift(1ULL, slot))
-    -- A byte in front of the header struct selects the header's variant (wire format). Headers
-    -- defined in Lua have only variant 0.
-    start[-C.NEAP_SLOT_PREFIX] = 0
   end
 
   -- Returns a copy, because the layer may keep it longer than the message.
-  local function get(m, slot, at)
-    if bit.band(bit.rshift(m.present, slot), 1ULL) == 0 then return nil end
+  local function get(m, at)
     local hdr = ffi.cast(pointer, ffi.cast("char *", m) + at)
     if all_scalar then return ctype(hdr[0]) end
     local decoded = {}
@@ -282,24 +304,51 @@ local function builtin_fields(c_fields, count)
   return fields
 end
 
--- Validates the definition of one message header and fills in `c`, its struct neap_header. Returns
--- a table with the functions that read and write this header in a message.
-local function build_header(layer, definition, doc, c)
+-- Tells the fields of one unnamed header, { { "seqno", "clong" } }, from a list of kinds.
+local function is_field_list(list)
+  local has_field = false
+  for _, entry in ipairs(list) do
+    if type(entry) ~= "table" or type(entry[2]) ~= "string" or entry.id then return false end
+    local has_description = type(entry[3]) == "string" and entry[3]:find " "
+    has_field = has_field or is_simple_type(entry[2]) or has_description or entry.of or entry.key
+  end
+  return has_field
+end
+
+-- Validates the declaration of a header. Returns its `name`, `id`, `class` and `fields`, and its
+-- `signature`, a text of everything that affects its encoding.
+local function parse_header(layer, definition)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil
-  if type(id) ~= "number" or id < 0 or id > MAX_ID or id ~= math.floor(id) then
+  if class and not argument.is_integer(id, 0, MAX_ID + 1) then
     errors.raise("%s: header 'id' must be an integer (%d to %d for a custom header), got %s", layer,
       C.NEAP_USER_HEADERS, MAX_ID, tostring(id))
   end
   local fields, schema = {}, { id = "number", class = "number" }
+  local signature = ("%s %s %s"):format(name, id, class)
   for index = 1, table.maxn(definition) do schema[index] = "any" end
   Options.check(layer .. ": header", definition, schema)
   for index = name and 2 or 1, #schema do
-    check_field(layer, index - (name and 1 or 0), definition[index])
-    local field = definition[index]
-    field.item_type = items.type_text(layer, field)
+    local field = parse_field(layer, #fields + 1, definition[index])
     fields[#fields + 1] = field
+    signature = ("%s %s:%s:%s"):format(signature, field[1], type_name_of(field),
+      serialize.write(field.when))
   end
+  return { name = name, id = id, class = class, fields = fields, signature = signature }
+end
+
+-- Returns a protocol id, and a class id with room for all kinds after it, from a polynomial hash.
+-- The stack's validation reports a collision. For two layers of 64 kinds, the odds are 1 in 7
+-- million.
+local function derive_ids(signature)
+  local hash, range = 0, MAX_ID - C.NEAP_USER_HEADERS - C.NEAP_VARIANTS_MAX
+  for index = 1, #signature do hash = (hash + signature:byte(index)) * 48271 % (2 ^ 31 - 1) end
+  return C.NEAP_USER_HEADERS + hash % range, C.NEAP_USER_HEADERS + math.floor(hash / range) % range
+end
+
+-- Fills in `c`, the struct neap_header of the parsed header `hdr`, and adds the accessors to `hdr`.
+local function build_header(layer, hdr, doc, c)
+  local name, id, class, fields = hdr.name, hdr.id, hdr.class, hdr.fields
   local c_fields, count = ffi.new "const struct neap_field *[1]", ffi.new "unsigned[1]"
   local known = C.neap_bind_known_header(id, class, c_fields, count)
   local custom_fields
@@ -321,8 +370,32 @@ local function build_header(layer, definition, doc, c)
   for _, field in ipairs(fields) do
     assert(field.at == ffi.offsetof(ffi.typeof(struct), "f_" .. field[1]), field[1])
   end
-  local put, get, names = build_accessors(layer, fields, struct, custom_fields or c_fields[0])
-  return { name = name, custom_fields = custom_fields, put = put, get = get, names = names }
+  hdr.custom_fields, hdr.declaration = custom_fields, c
+  hdr.put, hdr.get, hdr.names = build_accessors(name and ("%s '%s'"):format(layer, name) or layer,
+    fields, struct, custom_fields or c_fields[0])
+end
+
+-- Gives each header the `index` of its slot within the layer and its `variant` there, as the
+-- registry does (csrc/core/registry.h). The first header of each slot links to that of the next.
+local function assign_slots(layer, accessors, are_alternatives)
+  local first
+  for _, hdr in ipairs(accessors) do
+    local c = hdr.declaration
+    if first and c.fields == first.declaration.fields and (are_alternatives or c.fields ~= nil) then
+      c.is_alternative = c.fields == nil
+      hdr.index, hdr.variants = first.index, first.variants
+    else
+      hdr.index, hdr.variants = first and first.index + 1 or 0, {}
+      if first then first.next_slot = hdr end
+      first = hdr
+    end
+    hdr.variant = #hdr.variants
+    table.insert(hdr.variants, hdr)
+  end
+  if first.index >= C.NEAP_LAYER_HEADERS then
+    errors.raise("%s: too many built-in headers; the maximum is %d, and each run of custom headers "
+      .. "counts as one", layer, C.NEAP_LAYER_HEADERS)
+  end
 end
 
 --- Builds the headers of a layer. Raises a usage error if a declaration is invalid.
@@ -331,28 +404,84 @@ end
 ---@param doc string the description given to custom headers
 ---@return table accessors one entry per header, by position and by name; owns the field tables
 ---@return ffi.cdata* headers array of struct neap_header, terminated by a zeroed entry
+---@return string signature equal for declarations that have the same encoding
 function header.build(layer, definition, doc)
-  local list = definition.id and { definition } or definition
-  if #list == 0 or #list > C.NEAP_LAYER_HEADERS then
-    errors.raise("%s: 'headers' must be one header with an id, or a list of 1 to %d headers, "
-      .. "got a table with no id and %d list entries", layer, C.NEAP_LAYER_HEADERS, #list)
+  local is_single = definition.id or is_field_list(definition)
+    or type(definition[1]) == "string" and type(definition[2]) == "table"
+  local list = is_single and { definition } or definition
+  if #list == 0 or #list > C.NEAP_VARIANTS_MAX then
+    errors.raise("%s: 'headers' must be one header or a list of 1 to %d, such as "
+      .. '{ { "ping", "round" }, { "pong" } }, got %d list entries', layer, C.NEAP_VARIANTS_MAX,
+      #list)
   end
   argument.list(layer, "'headers'", list)
   local headers, accessors = ffi.new("struct neap_header[?]", #list + 1), {}
+  local signature, are_alternatives = layer, #list > C.NEAP_LAYER_HEADERS
   for index, entry in ipairs(list) do
     if type(entry) ~= "table" then
-      errors.raise("%s: header %d must be a table, got %s", layer, index, type(entry))
+      errors.raise("%s: header %d must be a table, got %s; write each as { KIND, FIELD, ... }",
+        layer, index, type(entry))
     end
-    local hdr = build_header(layer, entry, doc, headers[index - 1])
-    hdr.index = index - 1
+    local hdr = parse_header(layer, entry)
     accessors[index] = hdr
     if #list > 1 and not hdr.name then
       errors.raise("%s: header %d must start with a name, because the layer has several headers",
         layer, index)
     end
+    if accessors[hdr.name] then errors.raise("%s: two headers are called '%s'", layer, hdr.name) end
     if hdr.name then accessors[hdr.name] = hdr end
+    signature = signature .. "\n" .. hdr.signature
+    are_alternatives = are_alternatives or not hdr.id
   end
-  return accessors, headers
+  local id, class = derive_ids(signature)
+  for index, hdr in ipairs(accessors) do
+    if not hdr.id then hdr.id, hdr.class = id, class + index end
+    build_header(layer, hdr, doc, headers[index - 1])
+  end
+  assign_slots(layer, accessors, are_alternatives)
+  return accessors, headers, signature
+end
+
+-- ---- Messages ----
+
+--- Returns the header that a message carries in the slot of `hdr`: that one, another kind, or nil.
+---@param hdr table an entry of the accessors
+---@param layer ffi.cdata* struct neap_layer
+---@param m ffi.cdata* struct neap_msg
+---@return table? carried
+function header.in_slot(hdr, layer, m)
+  if bit.band(bit.rshift(m.present, layer.slots[hdr.index]), 1ULL) == 0 then return nil end
+  return hdr.variants[ffi.cast("uint8_t *", m)[layer.at[hdr.index] - C.NEAP_SLOT_PREFIX] + 1]
+end
+
+--- Returns the first of a layer's headers that a message carries, with one test per slot.
+---@param accessors table from header.build
+---@param layer ffi.cdata* struct neap_layer
+---@param m ffi.cdata* struct neap_msg
+---@return table? hdr its fields are hdr.get(m, layer.at[hdr.index])
+function header.find(accessors, layer, m)
+  local first = accessors[1]
+  while first do
+    local hdr = header.in_slot(first, layer, m)
+    if hdr then return hdr end
+    first = first.next_slot
+  end
+end
+
+--- Adds a header to a message, as self:put does.
+---@param hdr table an entry of the accessors
+---@param layer ffi.cdata* struct neap_layer
+---@param m ffi.cdata* struct neap_msg
+---@param values table
+function header.put(hdr, layer, m, values)
+  local carried, at = header.in_slot(hdr, layer, m), layer.at[hdr.index]
+  if carried and carried ~= hdr then
+    errors.raise("put: a message of kind '%s' cannot also be of kind '%s'; first call "
+      .. "self:remove_header(m, %q)", carried.name, hdr.name, carried.name)
+  end
+  hdr.put(m, at, values)
+  m.present = bit.bor(m.present, bit.lshift(1ULL, layer.slots[hdr.index]))
+  ffi.cast("uint8_t *", m)[at - C.NEAP_SLOT_PREFIX] = hdr.variant
 end
 
 return header

@@ -29,6 +29,7 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local message = require "neap.runtime.message"
 local public = require "neap.base.public"
@@ -622,7 +623,7 @@ function Layer:put(box, fields, name)
   local instance = instance_of(self)
   local hdr = find_header(instance, name)
   local layer = instance.c.layer
-  hdr.put(unbox(instance, box), layer.slots[hdr.index], layer.at[hdr.index], fields)
+  header.put(hdr, layer, unbox(instance, box), fields)
   if box.place ~= IN_BATCH then return box end
   -- The message is still in the input batch, so add the new header to the batch's set of headers.
   local batch = instance.c.input
@@ -640,7 +641,7 @@ function Layer:get(box, name)
   local hdr, layer = instance.header[name or 1], instance.c.layer
   local m = unbox(instance, box)
   if not hdr then return name and find_header(instance, name) or nil end
-  return hdr.get(m, layer.slots[hdr.index], layer.at[hdr.index])
+  return header.in_slot(hdr, layer, m) == hdr and hdr.get(m, layer.at[hdr.index]) or nil
 end
 
 --- Removes one of the layer's headers from a message.
@@ -649,8 +650,9 @@ end
 ---@param name? string The header's name. Default: the layer's first header.
 function Layer:remove_header(box, name)
   local instance = instance_of(self)
-  local m, slot = unbox(instance, box), instance.c.layer.slots[find_header(instance, name).index]
-  m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, slot)))
+  local m, hdr, layer = unbox(instance, box), find_header(instance, name), instance.c.layer
+  if header.in_slot(hdr, layer, m) ~= hdr then return end
+  m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, layer.slots[hdr.index])))
 end
 
 -- ---- Per-member state ----

@@ -8,6 +8,9 @@ local suggest = require "neap.base.suggest"
 
 local items = {}
 
+--- Ends an error message about a field's type.
+items.VALUE_HINT = 'a field of type "value" holds any number, string, boolean, list or table'
+
 local TYPE_NAMES = {}
 for code = 0, C.NEAP_FIELD_bytes do
   TYPE_NAMES[code + 1] = ffi.string(C.neap_bind_field_type_name(code))
@@ -19,8 +22,8 @@ local texts = {} -- Keeps alive the strings that C field tables point to.
 
 local function check_type(what, name)
   if IS_TYPE[name] then return name end
-  errors.raise("%s must be one of %s, got %s%s", what, table.concat(TYPE_NAMES, ", "),
-    tostring(name), suggest.nearest(tostring(name), TYPE_NAMES))
+  errors.raise("%s must be one of %s, got %s%s; %s", what, table.concat(TYPE_NAMES, ", "),
+    tostring(name), suggest.nearest(tostring(name), TYPE_NAMES), items.VALUE_HINT)
 end
 
 local function value_text(what, value)

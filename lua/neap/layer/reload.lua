@@ -32,21 +32,7 @@ local function attrs_signature(class)
   return table.concat(lines, "\n")
 end
 
-local function headers_signature(class)
-  local lines = {}
-  local function add(part)
-    if type(part) ~= "table" then
-      lines[#lines + 1] = tostring(part)
-      return
-    end
-    lines[#lines + 1] = ("%s %s"):format(tostring(part.id), tostring(part.class))
-    for index = 1, #part do add(part[index]) end
-    add(part.of or part.value or "")
-    add(part.key or "")
-  end
-  add(class.definition.headers or "")
-  return table.concat(lines, "\n")
-end
+local function headers_signature(class) return class.headers_signature end
 
 local function ops_signature(class)
   return table.concat(keys.sorted(class.ops), " ")

@@ -8,6 +8,7 @@ local Timers = require "neap.layer.timer"
 local argument = require "neap.base.argument"
 local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
+local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
 local message = require "neap.runtime.message"
@@ -94,9 +95,9 @@ local function message_record(copier, box)
   local is_held = instance.held[box.place] == box -- Otherwise it may belong to another stack.
   copier.names = copier.names or member_names(instance)
   for _, hdr in ipairs(is_held and instance.header or {}) do
-    if bit.band(bit.rshift(box.m.present, layer.slots[hdr.index]), 1ULL) ~= 0 then
+    if header.in_slot(hdr, layer, box.m) == hdr then
       texts[#texts + 1] = wire_format.header(copier.names, dissect.header(
-        layer.class.headers + hdr.index, ffi.cast("char *", box.m) + layer.at[hdr.index]))
+        hdr.declaration, ffi.cast("char *", box.m) + layer.at[hdr.index]))
     end
   end
   return { from = box.from, to = box.to or "all", body = box.body or "",

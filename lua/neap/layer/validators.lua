@@ -8,6 +8,7 @@ local Field = require "neap.wire.field"
 local argument = require "neap.base.argument"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
+local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 local suggest = require "neap.base.suggest"
 
@@ -108,6 +109,11 @@ validators.seq2 = ascending(compound { validators.clong, validators.clong }, 1, 
 validators.addr = address "a member's address, such as self:address() or m.from_address"
 validators.ip = address("an IP address and port, such as '127.0.0.1:7800'", true)
 for _, name in ipairs { "str", "utf", "ascii", "bytes" } do validators[name] = of_type "string" end
+
+function validators.value(value)
+  local _, problem = serialize.write(value)
+  return problem and "has an invalid " .. problem
+end
 
 -- Inside a compound value, the decoder returns integers from 2^63 as negative numbers. A layer must
 -- be able to send on what it has received.

@@ -20,9 +20,11 @@
 
 local C = require "neap.base.cdef"
 local ffi = require "ffi"
+local format = require "neap.wire.format"
 local keys = require "neap.base.keys"
 local mutf8 = require "neap.wire.mutf8"
 local quantity = require "neap.base.quantity"
+local serialize = require "neap.base.serialize"
 local slice = require "neap.wire.slice"
 
 local Field = {}
@@ -144,6 +146,10 @@ Field.cursor = new_cursor
 -- Converts a value decoded by C to a Lua value.
 local function to_lua(name, value)
   if addresses[name] then return Field.addr(value) end
+  if name == "value" then
+    if value.at == nil then return nil end
+    return format.mark_plain(Field.content_of(name, value.at, value.len))
+  end
   if name == "flag" then return value.number ~= 0 end
   if name == "seq2" then return { exact(value.number), exact(value.second) } end
   if not texts[name] and not slices[name] then return exact(value.number) end
@@ -233,6 +239,8 @@ local function to_c(value, name, input, anchors)
     value.number = input and 1 or 0
   elseif name == "seq2" then
     value.number, value.second = input[1], input[2]
+  elseif name == "value" then
+    bytes = builders.value(input)
   elseif texts[name] then
     bytes = input and (texts[name] == from_java and to_java(input) or input)
   elseif builders[name] then
@@ -248,7 +256,7 @@ local function to_c(value, name, input, anchors)
 end
 
 local nullable = { addrs = true, addrs32 = true, view_id_opt = true, view_opt = true,
-  digest_opt = true }
+  digest_opt = true, value = true }
 
 --- Sets the fields of a header or structure. Raises an error if one is invalid or missing.
 ---@param wire ffi.cdata* codec context
@@ -297,6 +305,7 @@ end
 ---@param len integer
 ---@return any value
 function Field.content_of(name, at, len)
+  if name == "value" then return (serialize.read(ffi.string(at, len))) end
   if texts[name] then return texts[name](ffi.string(at, len)) end
   return slices[name](new_cursor(ffi.cast(byte_t, at), len))
 end
@@ -341,6 +350,7 @@ local function seqno_pairs(list)
   return flattened
 end
 
+function builders.value(value) return assert(serialize.write(value)) end
 function builders.addrs(list) return write_list("i16", "addr", list) end
 function builders.addrs32(list) return write_list("i32", "addr", list) end
 function builders.seq2s(list) return write_list("i16", "seq2", seqno_pairs(list)) end

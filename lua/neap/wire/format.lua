@@ -4,6 +4,7 @@
 -- The Wireshark dissector embeds this module, so it may not depend on LuaJIT.
 
 local C = require "neap.base.cdef"
+local keys = require "neap.base.keys"
 local value_names = require "neap.wire.value_names"
 
 local format = {}
@@ -63,11 +64,34 @@ local KEY_ORDER = { "class", "kind", "bits", "creator", "number", "old_creator",
   "wanted", "view", "merge_view", "delta_view", "digest", "pairs", "failure", "first", "value",
   "installed", "pending", "merge_rank", "counts", "annotations", "rank", "count" }
 
+local Plain = {}
+
+--- Marks the contents of a `value` field, so that a table is not taken for a view or a digest.
+---@param value any
+---@return any value
+function format.mark_plain(value)
+  return type(value) == "table" and setmetatable(value, Plain) or value
+end
+
+-- Formats the contents of a `value` field, such as "{7 8 term=2}".
+local function plain_text(names, value)
+  if type(value) ~= "table" then
+    local text = value_text(names, value)
+    return (value == "" or text == value and text:find " ") and ('"%s"'):format(text) or text
+  end
+  local parts = {}
+  for n, key in ipairs(keys.sorted(value)) do
+    parts[n] = (key == n and "" or plain_text(names, key) .. "=") .. plain_text(names, value[key])
+  end
+  return "{" .. table.concat(parts, " ") .. "}"
+end
+
 -- Formats a view as "ann|3[ann bob]", a digest entry as "ann:delivered/received", an annotation by
 -- its topic and length, a map as "{ann:1 bob:2}", a record as "(member=ann state=1)", and any other
 -- table as key=value pairs.
 local function table_text(names, value)
   local meta = getmetatable(value) or {}
+  if meta == Plain then return plain_text(names, value) end
   if meta.wire_keys or meta.field_names then
     local parts = {}
     for n, key in ipairs(meta.wire_keys or meta.field_names) do

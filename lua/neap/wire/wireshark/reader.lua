@@ -204,7 +204,30 @@ local function read_fields(c, list)
   return fields, order, spans
 end
 
+local UNITS = { d = "", i = "", u = "", m = "ns", z = "B" }
+
+-- Reads a `value` field; see neap.base.serialize. A number that Lua cannot hold remains text.
+local function read_lua_value(c, depth)
+  local tag = string.char(u8(c))
+  if c.fault or tag == "n" then return nil end
+  if tag == "t" or tag == "f" then return tag == "t" end
+  local digits = c.bytes:match(UNITS[tag] and "^([-+.%dainfe]+);" or "^(%d+):", c.at)
+  if not digits then return fault(c, "value") end
+  scalar.bytes(c, #digits + 1)
+  if UNITS[tag] then return tag == "d" and tonumber(digits) or digits .. UNITS[tag] end
+  if tag == "s" then return scalar.bytes(c, tonumber(digits)) end
+  if tag ~= "T" or depth == C.NEAP_FIELD_DEPTH_MAX then return fault(c, "value") end
+  local result = {}
+  for _ = 1, tonumber(digits) do
+    local key = read_lua_value(c, depth + 1)
+    if key == nil or key ~= key or type(key) == "table" then return fault(c, "value") end
+    result[key] = read_lua_value(c, depth + 1)
+  end
+  return result
+end
+
 function read_value(c, name, as_struct)
+  if name == "value" then return format.mark_plain(read_lua_value(c, 0)) end
   if schema.tables[name] and (as_struct or not skip[name]) then
     local fields = read_fields(c, schema.tables[name])
     return not c.fault and fields or nil
