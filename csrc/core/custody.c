@@ -226,9 +226,30 @@ static bool is_retransmitted(const struct neap_stack *stack, const struct neap_m
            has_header_of(m, find_provider(stack, 0, stack->count, "consensus")));
 }
 
+/* Reports a `value` field without which `m` would fit a packet. Returns false if there is none. */
+static bool report_large_value(struct neap_stack *stack, const struct neap_msg *m, int64_t excess)
+{
+  for (uint64_t left = m->present & ~stack->registry.unowned_mask; left; left &= left - 1) {
+    const struct neap_slot *slot = &stack->registry.slots[__builtin_ctzll(left)];
+    const struct neap_header *header = neap_slot_header(slot, m);
+    struct neap_custodian *c = stack->layers[slot->owner]->custodian;
+    for (unsigned f = 0; c && f < header->dynamic_count; f++) {
+      const struct neap_field *field = &header->dynamic_fields[f];
+      uint32_t size = neap_fields_size(field, 1, neap_slot_at(slot, m));
+      if (field->type != NEAP_FIELD_value || size < excess) continue;
+      report_broken_rule(c,
+        "has made a message too large for a packet: field '%s' of '%s' has %u bytes and the body "
+        "%u; send the field in parts",
+        field->name, header->label ? header->label : header->name, size, m->len);
+      return true;
+    }
+  }
+  return false;
+}
+
 void neap_custody_on_too_big(struct neap_stack *stack, const struct neap_msg *m, int64_t excess)
 {
-  if (!is_retransmitted(stack, m)) return;
+  if (report_large_value(stack, m, excess) || !is_retransmitted(stack, m)) return;
   struct neap_custodian *culprit = NULL;
   uint32_t len = m->len;
   for (unsigned i = stack->count; i--;) {

@@ -55,6 +55,13 @@ bool neap_registry_find(const struct neap_registry *registry, uint16_t protocol,
   return true;
 }
 
+uint32_t neap_slot_encoded_size(const struct neap_slot *slot, const struct neap_msg *m)
+{
+  unsigned count;
+  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
+  return neap_fields_size(fields, count, neap_slot_at(slot, m));
+}
+
 static int refuse(char *reason, size_t size, const struct neap_header *def, const char *detail)
 {
   snprintf(reason, size, "header of %s (protocol %u, class %u) %s", def->name, def->protocol,

@@ -144,13 +144,7 @@ static inline const struct neap_field *neap_slot_fields(
 }
 
 /* Returns an upper bound on the encoded size of the fields that `m` carries in the slot. */
-static inline uint32_t neap_slot_encoded_size(
-  const struct neap_slot *slot, const struct neap_msg *m)
-{
-  unsigned count;
-  const struct neap_field *fields = neap_slot_fields(slot, m, &count);
-  return neap_fields_size(fields, count, neap_slot_at(slot, m));
-}
+uint32_t neap_slot_encoded_size(const struct neap_slot *slot, const struct neap_msg *m);
 
 /* A value of neap_msg.stray_slot: all layers may see the message, but the application may not. */
 enum { NEAP_STRAY_AT_TOP = UINT8_MAX - 1 };

@@ -4,6 +4,7 @@
 
 #include "debug/header_text.h"
 
+#include "base/minmax.h"
 #include "core/stack.h"
 #include "schema/items.h"
 #include "schema/value.h"
@@ -173,7 +174,8 @@ static void add_lua_value(struct neap_text *text, struct neap_reader *r, size_t 
 static void add_compound(const struct printer *p, uint8_t type, struct neap_reader *r)
 {
   if (type == NEAP_FIELD_value) {
-    add_lua_value(p->text, r, p->text->len + MAX_TABLE_CHARACTERS);
+    size_t share = (p->text->size - p->text->len) / 3; /* Leaves room for the later fields. */
+    add_lua_value(p->text, r, p->text->len + neap_min(share, (size_t)MAX_TABLE_CHARACTERS));
   } else if (type == NEAP_FIELD_addrs || type == NEAP_FIELD_addrs32) {
     add_list(p, r, type == NEAP_FIELD_addrs ? neap_read_u16(r) : neap_read_u32(r), NEAP_FIELD_addr);
   } else if (type == NEAP_FIELD_seq2s) {

@@ -76,7 +76,8 @@ describe("header registry", function()
 
   it("rejects a header id that another layer already uses", function()
     local _, reason = stack "nakack frag nakack"
-    assert.equal("header of nakack (protocol 41, class 78) has ids that nakack already uses",
+    assert.equal("header of nakack (protocol 41, class 78) has ids that nakack already uses"
+      .. "; give it another id",
       reason)
   end)
 

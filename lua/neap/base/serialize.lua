@@ -28,28 +28,33 @@ local signed, unsigned = ffi.typeof "int64_t", ffi.typeof "uint64_t"
 
 local writers = {}
 
-local function fail(...) error({ message = string.format(...) }) end
+-- Reports a problem with the value at out.path[0] to out.path[depth].
+local function fail(out, depth, ...)
+  local path = out.path[0]
+  for index = 1, depth do path = path .. "." .. tostring(out.path[index]) end
+  error({ message = path .. ": " .. string.format(...) })
+end
 
-local function write(out, path, value, depth)
+local function write(out, value, depth)
   local writer = writers[type(value)]
-  local text = writer and writer(out, path, value, depth)
-  if not text then fail("%s: cannot serialize a %s", path, type(value)) end
+  local text = writer and writer(value, out, depth)
+  if not text then fail(out, depth, "cannot serialize a %s", type(value)) end
   out[#out + 1] = text
   out.bytes = out.bytes + #text
-  if out.bytes > out.limit then fail("%s: serialized size exceeds %d bytes", path, out.limit) end
+  if out.bytes > out.limit then fail(out, depth, "serialized size exceeds %d bytes", out.limit) end
 end
 
 writers["nil"] = function() return "n" end
-function writers.boolean(_, _, value) return value and "t" or "f" end
-function writers.string(_, _, value) return ("s%d:%s"):format(#value, value) end
+function writers.boolean(value) return value and "t" or "f" end
+function writers.string(value) return ("s%d:%s"):format(#value, value) end
 
-function writers.number(_, _, value)
+function writers.number(value)
   if value ~= value then return "dnan;" end
   if value == math.huge then return "dinf;" elseif value == -math.huge then return "d-inf;" end
   return ("d%.17g;"):format(value)
 end
 
-function writers.cdata(_, _, value)
+function writers.cdata(value)
   if ffi.istype(signed, value) then return "i" .. tostring(value):match "^-?%d+" .. ";" end
   if ffi.istype(unsigned, value) then return "u" .. tostring(value):match "^%d+" .. ";" end
   if not quantity.is(value) then return nil end
@@ -57,17 +62,28 @@ function writers.cdata(_, _, value)
   return kind .. tostring(value.number):match "^%d+" .. ";"
 end
 
-function writers.table(out, path, value, depth)
-  if depth >= MAX_DEPTH then fail("%s: table nesting exceeds %d levels", path, MAX_DEPTH) end
-  local names = keys.sorted(value)
+-- Like keys.sorted, but saves the sorting if the table is a list.
+local function sorted_keys(value)
+  local list = {}
+  for key in keys.each(value) do -- any order: only the sorted one is accepted
+    if key ~= #list + 1 then return keys.sorted(value) end
+    list[key] = key
+  end
+  return list
+end
+
+function writers.table(value, out, depth)
+  if depth >= MAX_DEPTH then fail(out, depth, "table nesting exceeds %d levels", MAX_DEPTH) end
+  local names = sorted_keys(value)
   out[#out + 1] = ("T%d:"):format(#names)
   out.bytes = out.bytes + #out[#out]
   for _, name in ipairs(names) do
     if type(name) == "table" or type(name) == "cdata" then
-      fail("%s: cannot serialize a %s as a table key", path, type(name))
+      fail(out, depth, "cannot serialize a %s as a table key", type(name))
     end
-    write(out, path, name, depth + 1)
-    write(out, ("%s.%s"):format(path, tostring(name)), value[name], depth + 1)
+    write(out, name, depth)
+    out.path[depth + 1] = name
+    write(out, value[name], depth + 1)
   end
   return ""
 end
@@ -79,8 +95,9 @@ end
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
 function serialize.write(value, path, limit)
-  local out = { bytes = 0, limit = limit or MAX_BYTES }
-  local ok, err = pcall(write, out, path or "value", value, 0)
+  if type(value) == "number" and not limit then return writers.number(value) end
+  local out = { bytes = 0, limit = limit or MAX_BYTES, path = { [0] = path or "value" } }
+  local ok, err = pcall(write, out, value, 0)
   if ok then return table.concat(out) end
   if type(err) ~= "table" then error(err, 0) end
   return nil, err.message
@@ -103,7 +120,22 @@ reader("n", function(_, at) return nil, at end)
 reader("t", function(_, at) return true, at end)
 reader("f", function(_, at) return false, at end)
 
+local COLON, SEMICOLON, ZERO = (":;0"):byte(1, 3)
+
+-- Reads up to 10 decimal digits and the byte `terminator`. LuaJIT does not compile patterns.
+local function read_count(text, at, terminator)
+  local count = 0
+  for index = at, math.min(at + 10, #text) do
+    local byte = text:byte(index)
+    if byte == terminator and index > at then return count, index + 1 end
+    if byte < ZERO or byte > ZERO + 9 then return nil end
+    count = count * 10 + (byte - ZERO)
+  end
+end
+
 reader("d", function(text, at)
+  local count, after = read_count(text, at, SEMICOLON)
+  if count then return count, after end
   local digits, last = text:match("^([-+%.%dainfe]+);()", at)
   if not digits or #digits > 32 then return nil end
   if digits == "nan" then return 0 / 0, last end
@@ -145,15 +177,13 @@ reader("m", quantity_reader(quantity.time))
 reader("z", quantity_reader(quantity.size))
 
 reader("s", function(text, at)
-  local digits, from = text:match("^(%d+):()", at)
-  local size = digits and #digits <= 10 and tonumber(digits)
+  local size, from = read_count(text, at, COLON)
   if not size or from + size - 1 > #text then return nil end
   return text:sub(from, from + size - 1), from + size
 end)
 
 reader("T", function(text, at, depth)
-  local digits, from = text:match("^(%d+):()", at)
-  local count = digits and #digits <= 8 and tonumber(digits)
+  local count, from = read_count(text, at, COLON)
   if not count or depth >= MAX_DEPTH or count * 2 > #text - from + 1 then return nil end
   local result = {}
   for _ = 1, count do

@@ -37,9 +37,9 @@ local validators = require "neap.layer.validators"
 
 local header = {}
 
--- Limit on the total size of a header's variable-length fields. It keeps an `ascii` field below
--- its maximum of 32767 bytes, and the encoded header below 65535.
-local MAX_BYTES = 30000
+-- Limit on the total size of a header's variable-length fields. A header is not fragmented, so it
+-- must fit one datagram together with the other headers.
+local MAX_BYTES = 60000
 header.MAX_BYTES = MAX_BYTES
 local MAX_ID = 32767 -- Ids are signed 16-bit integers on the wire.
 local SLICE, ADDR, SEQ2 = "struct neap_slice", "struct neap_addr", "struct neap_seq2"
@@ -213,13 +213,13 @@ local function write_field(layer, hdr, member, field, value)
   end
 end
 
-local function report_too_large(layer, contents, total, limit)
+local function report_too_large(layer, contents, total)
   local largest
   for _, name in ipairs(keys.sorted(contents)) do
     if not largest or #contents[name] > #contents[largest] then largest = name end
   end
   errors.raise("put: header has %d bytes, but the maximum is %d; send field '%s' of %s in parts, "
-    .. "or use the message body", total, limit, largest, layer)
+    .. "or use the message body", total, MAX_BYTES, largest, layer)
 end
 
 -- Returns the functions that write and read a header's struct, and its field names. Its byte offset
@@ -258,7 +258,7 @@ local function build_accessors(layer, fields, struct, c_fields)
           types[name])
       end
     end
-    if total > MAX_BYTES then report_too_large(layer, contents, total, MAX_BYTES) end
+    if total > MAX_BYTES then report_too_large(layer, contents, total) end
     for _, name in ipairs(names) do
       local slice, bytes = hdr[members[name]], contents[name]
       if bytes then

@@ -613,7 +613,7 @@ end
 
 --- Adds one of the layer's headers to a message, or overwrites it. Raises an error, and leaves the
 --- message unchanged, if a field is unknown, if its type cannot represent the value, or if the
---- variable-length fields exceed 30,000 bytes in total.
+--- variable-length fields exceed 60,000 bytes in total.
 ---@api self:put
 ---@param m neap.Message
 ---@param fields table Values by field name. Omitted fields are 0, false or null.

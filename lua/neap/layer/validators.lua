@@ -108,7 +108,7 @@ validators.flag = of_type "boolean"
 validators.seq2 = ascending(compound { validators.clong, validators.clong }, 1, 2)
 validators.addr = address "a member's address, such as self:address() or m.from_address"
 validators.ip = address("an IP address and port, such as '127.0.0.1:7800'", true)
-for _, name in ipairs { "str", "utf", "ascii", "bytes" } do validators[name] = of_type "string" end
+for _, name in ipairs { "str", "utf", "bytes" } do validators[name] = of_type "string" end
 
 function validators.value(value)
   local _, problem = serialize.write(value)
@@ -172,6 +172,7 @@ for _, name in ipairs { "str", "utf", "ascii", "bytes" } do
     return mismatch(("a string of at most %d bytes"):format(MAX_ITEM_BYTES), value)
   end
 end
+validators.ascii = item_validators.ascii
 
 local function map(check_key, check_item)
   return function(value)

@@ -248,7 +248,7 @@ end
 local function stream_position(message, packet, header)
   local seqno = header and seqno_of(header)
   if not seqno then return nil end
-  local conn = header.fields.conn
+  local conn = header.fields.conn and wire_format.value({}, header.fields.conn)
   return ("%s>%s%s%s"):format(message.src or "?", stream_destination(message, packet, header),
     header.name, conn and " " .. conn or ""), seqno
 end

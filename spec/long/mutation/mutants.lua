@@ -392,7 +392,7 @@ return {
     { name = "breakpoint-enables-empty-field",
       specs = { "lua/debug/held_messages_spec" },
       doc = "Editing a header may enable a field that has no value.",
-      from = "if (!enables_unset_field(slot, before, hdr)) return 0;",
+      from = "if (!enables_unset_field(slot, m, before)) return 0;",
       to = "return 0;" },
     { name = "breakpoint-dangling-stack",
       specs = { "lua/debug/breakpoint_spec" },

@@ -48,8 +48,8 @@ end)
 describe("more headers than a layer may have", function()
   it("are rejected in a Lua layer", function()
     local headers = {}
-    for n = 1, 7 do headers[n] = { id = 2500 + n, name = "h" .. n, { "x", "u8" } } end
-    expect.fails("1 to 6", neap.layer "seven", { doc = "Has seven headers.", headers = headers })
+    for n = 1, 256 do headers[n] = { "h" .. n, id = 2500 + n, { "x", "u8" } } end
+    expect.fails("1 to 255", neap.layer "many", { doc = "Has many headers.", headers = headers })
   end)
 
   it("are rejected in a plug-in", function()

@@ -26,7 +26,7 @@ describe("neap.layer", function()
       make { doc = "x", attrs = { param { "n", unit = "ns", default = 5, doc = "x" } } })
     fails("bad.n: 'unit' must be a string, got number",
       make { doc = "x", attrs = { param { "n", default = 1, unit = 5, doc = "x" } } })
-    fails("header 'id' must be an integer", make { doc = "x", headers = { { "a", "u8" } } })
+    fails("header 'id' must be an integer", make { doc = "x", headers = { id = 2100.5 } })
     fails("has unknown type 'u9'", make { doc = "x", headers = { id = 2100, { "a", "u9" } } })
     fails("is not an earlier field",
       make { doc = "x", headers = { id = 2100, { "a", "u8", when = { "b", 1 } } } })

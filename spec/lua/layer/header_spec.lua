@@ -99,7 +99,7 @@ describe("the headers of a Lua layer", function()
     local function make(headers)
       return function() layer { headers = headers } end
     end
-    fails("a list of 1 to 6 headers", make {})
+    fails("a list of 1 to 255", make {})
     fails("header 1 must start with a name", make { { id = 2805 }, { id = 2806 } })
     fails("header id 999 is reserved", make { id = 999 })
     fails("has unknown type 'strr' (did you mean 'str'?)", make { id = 2805, { "a", "strr" } })
@@ -113,7 +113,7 @@ describe("the headers of a Lua layer", function()
     local sim, m = start_members { wrong }
     m.ann:send "x"
     fails("header field 'who' must be a member's address", sim.settle, sim)
-    for _, sizes in ipairs { { 40000, 0 }, { 20000, 20000 } } do
+    for _, sizes in ipairs { { 40000, 0 }, { 0, 70000 }, { 30000, 40000 } } do
       local large = layer {
         headers = { id = 2808, { "one", "ascii" }, { "two", "str" } },
         each_down = function(self, msg)
@@ -123,7 +123,8 @@ describe("the headers of a Lua layer", function()
       }
       sim, m = start_members { large }
       m.ann:send "x"
-      fails("header has 40000 bytes, but the maximum is 30000; use the message", sim.settle, sim)
+      fails(sizes[2] == 0 and "at most 32767 bytes"
+        or "header has 70000 bytes, but the maximum is 60000; send field", sim.settle, sim)
     end
     local missing = layer { each_up = function(self, msg) self:get(msg, "nix") end }
     sim, m = start_members { missing }

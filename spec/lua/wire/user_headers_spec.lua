@@ -187,7 +187,7 @@ describe("a user-defined header", function()
         { { stamp = { type = "mark", n = -1 } }, "stamp.n must be an integer from 0" },
         { { stamp = { m = 1 } }, 'or { type = "mark", n }' },
         { { stamp = { n = 1 } }, "field 'seen': a value is required" },
-        { { stamp = { note = ("x"):rep(70000) } }, "the maximum is 30000" },
+        { { stamp = { note = ("x"):rep(70000) } }, "the maximum is 60000" },
         { { stamq = {} }, "did you mean 'stamp'" },
         { { to = "cho" }, "unknown member 'cho'" },
         { { bytes = "", stamp = {} }, "cannot combine 'bytes' with 'stamp'" },
