@@ -65,7 +65,7 @@ NEAP_EXPORT void neap_timer_reduce(
   struct neap_layer *layer, struct neap_timer *timer, uint64_t delay);
 
 /* Makes a running timer count as foreground work until it expires. */
-void neap_timer_promote(struct neap_timer *timer);
+NEAP_EXPORT void neap_timer_promote(struct neap_timer *timer);
 
 /* Stops the timer if it is running. */
 NEAP_EXPORT void neap_timer_stop(struct neap_timer *timer);

@@ -5,13 +5,16 @@
 -- struct points to must also be referenced by the Lua class table.
 
 local C = require "neap.base.cdef"
+local Durable = require "neap.layer.durable"
 local Options = require "neap.base.options"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local handlers = require "neap.layer.handlers"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
+local members = require "neap.layer.members"
 local quantity = require "neap.base.quantity"
 local suggest = require "neap.base.suggest"
 
@@ -34,6 +37,15 @@ local suggest = require "neap.base.suggest"
 ---@field breaks? string Guarantees that no longer hold above this layer.
 ---@field headers? neap.HeaderDeclaration|table[] One header, or a list of up to 255.
 ---@field attrs? table[] Up to 32 results of neap.param, neap.gauge and neap.counter.
+---@field on? table<string,fun(self:neap.Layer,from:string,fields:table,m:neap.Message)> A handler
+---  for each header, by its name. `from` is the sender's name. Only messages without any of the
+---  layer's headers go to `up` or `each_up`. Needs a discovery layer below.
+---@field fixed_members? boolean Adds the parameter `members`, a list of names, and sets
+---  `self.members` (sorted), `self.name` and `self.majority`. The layer's messages from other
+---  senders are dropped with a warning. Needs a discovery layer below.
+---@field durable? table<string,any> The initial values of fields of `self` that survive restarts.
+---  They are restored before `open`. The changes that a callback makes, at any depth, are synced
+---  atomically before any message of that callback or a later one leaves the layer.
 ---@field constraints? neap.Constraint[] Pairs of parameters that must not contradict each other.
 ---@field ops? table<string,neap.OperationDeclaration> Operations, by name.
 ---@field events? table<string,neap.EventDeclaration> New kinds of event, by name.
@@ -164,13 +176,14 @@ local FIELDS = {
   "doc", "requires", "requires_above", "provides", "breaks", "peer", "peer_gone", "headers",
   "attrs", "ops", "events", "open", "down", "up", "each_down", "each_up", "event",
   "end_turn", "validate", "changed", "close", "check", "bypass", "constraints", "conflicts",
-  "removing",
+  "removing", "on", "fixed_members", "durable",
 }
 local STRING_FIELDS = { doc = true, requires = true, requires_above = true, provides = true,
   conflicts = true, breaks = true, bypass = true }
 local BYPASS = { up_mcast = C.NEAP_BYPASS_UP_MCAST, up_ucast = C.NEAP_BYPASS_UP_UCAST,
   down_mcast = C.NEAP_BYPASS_DOWN_MCAST, down_ucast = C.NEAP_BYPASS_DOWN_UCAST }
-local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true, constraints = true }
+local TABLE_FIELDS = { headers = true, attrs = true, ops = true, events = true, constraints = true,
+  on = true, durable = true }
 
 -- ---- Attributes ----
 
@@ -239,7 +252,7 @@ local function fill_attr(layer, def, index, c, methods)
   c.at = ffi.offsetof("struct neap_bind_layer", "values") + VALUE_SIZE * index
   if def.choices then c.choices = def.choices end
   if def.words then c.words = def.words end
-  c.or_zero = def.or_zero == true
+  c.or_zero, c.is_list = def.or_zero == true, def.is_list == true
   if def.type == C.NEAP_CHOICE then
     c.value = def.kind == "param" and default_choice_index(layer, def) or 0
   elseif def.type == C.NEAP_TEXT then
@@ -308,6 +321,7 @@ local function check_fields(layer, definition)
     for _, field in ipairs(FIELDS) do known = known or field == key end
     if STRING_FIELDS[key] then expected = "string" end
     if TABLE_FIELDS[key] then expected = "table" end
+    if key == "fixed_members" then expected = "boolean" end
     if not known then
       errors.raise("%s: unknown field '%s' in the layer definition%s", layer, tostring(key),
         suggest.choices(tostring(key), FIELDS))
@@ -326,12 +340,16 @@ local function pointer(f) return ffi.cast("void *", f) end
 
 -- Sets the C callbacks of the class. open, close, changed and peer_gone are always needed for
 -- bookkeeping. The others stay NULL unless the layer defines them, which saves a call into Lua.
-local function set_callbacks(c, definition)
+local function set_callbacks(c, definition, uses_names)
   c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
   c.removing = pointer(C.neap_bind_layer_removing)
   c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
-  if definition.up or definition.each_up then c.up = pointer(C.neap_bind_layer_up) end
-  if definition.down or definition.each_down then c.down = pointer(C.neap_bind_layer_down) end
+  if definition.up or definition.each_up or definition.durable or uses_names then
+    c.up = pointer(C.neap_bind_layer_up)
+  end
+  if definition.down or definition.each_down or definition.durable then
+    c.down = pointer(C.neap_bind_layer_down)
+  end
   if definition.event then c.event = pointer(C.neap_bind_layer_event) end
   if definition.end_turn then c.end_turn = pointer(C.neap_bind_layer_end_turn) end
   if definition.validate then c.validate = pointer(C.neap_bind_layer_validate) end
@@ -387,8 +405,14 @@ return function(name, definition, methods)
   local c = ffi.new "struct neap_class"
   local class = { name = name, class = c, definition = definition }
   class.attr_defs = argument.list(name, "'attrs'", definition.attrs or {})
+  if definition.fixed_members then class.attr_defs = members.declare(name, class.attr_defs) end
+  class.uses_names = definition.on ~= nil or definition.fixed_members
+  class.requires = definition.requires or "" -- Keeps the string alive for C.
+  if class.uses_names and not class.requires:find "%f[%S]discovery%f[%s%z]" then
+    class.requires = ("discovery " .. class.requires):gsub(" $", "")
+  end
   c.name, c.doc, c.abi = name, definition.doc, C.NEAP_ABI
-  c.requires, c.requires_above = definition.requires or "", definition.requires_above or ""
+  c.requires, c.requires_above = class.requires, definition.requires_above or ""
   c.conflicts = definition.conflicts or ""
   c.provides, c.bypass = definition.provides or "", parse_bypass(name, definition.bypass)
   c.size = ffi.sizeof "struct neap_bind_layer"
@@ -419,7 +443,11 @@ return function(name, definition, methods)
     class.readonly = table.concat(readonly, " ") -- Keeps the string alive for C.
     c.readonly = class.readonly
   end
-  set_callbacks(c, definition)
+  class.kinds = {}
+  for index, hdr in ipairs(class.header) do class.kinds[index] = hdr.name end
+  if definition.on then handlers.check(class, definition.on) end
+  if definition.durable then Durable.check(class, definition.durable) end
+  set_callbacks(c, definition, class.uses_names)
   event.register(name, definition.events or {})
   return class
 end

@@ -11,10 +11,12 @@
 --                                +-- otherwise -------> c.discarded
 --
 -- Invariants:
---   - When a callback has returned, the layer owns only the messages in instance.held.
+--   - When a callback has returned, the layer owns only the messages in instance.held, and those
+--     that wait for the disk (durable.lua).
 --   - No FFI function called from here calls back into Lua, which LuaJIT would not allow.
 
 local C = require "neap.base.cdef"
+local Durable = require "neap.layer.durable"
 local Options = require "neap.base.options"
 local Recorder = require "neap.runtime.recorder"
 local Timers = require "neap.layer.timer"
@@ -27,10 +29,12 @@ local core = require "neap.core"
 local errors = require "neap.base.errors"
 local event = require "neap.layer.event"
 local ffi = require "ffi"
+local handlers = require "neap.layer.handlers"
 local host = require "neap.stack.host"
 local keys = require "neap.base.keys"
 local fs = require "neap.base.fs"
 local layer_api = require "neap.layer.instance"
+local members = require "neap.layer.members"
 local message = require "neap.runtime.message"
 local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
@@ -172,6 +176,7 @@ local function finish_call(instance, discarded)
   if instance.strict and instance.boxes_used > 0 then instance.boxes = {} end
   instance.boxes_used, instance.callback_count = 0, instance.callback_count + 1
   publish_metrics(instance)
+  if instance.durable then instance.durable:commit() end
 end
 
 --- The messages that the callbacks `down` and `up` receive. Iterate with batch:each().
@@ -194,7 +199,10 @@ end
 ---     for m in batch:each() do self:pass_up(m) end
 ---@api batch:each
 ---@return fun():neap.Message iterator Returns the next message.
-function Batch:each() return next_message, instance_of_batch(self) end
+function Batch:each()
+  local instance = instance_of_batch(self)
+  return instance.direction > 0 and instance.next_up or next_message, instance
+end
 
 --- Returns the number of messages in the batch. Call it before iterating, because messages that
 --- have been handled may no longer be counted.
@@ -210,6 +218,9 @@ local function batch_entry(instance, direction)
   return function()
     instance.direction, instance.in_batch = sign, true
     instance[direction](object, batch)
+    if sign > 0 and instance.next_up then
+      repeat until not instance.next_up(instance) -- `up` need not have iterated to the end.
+    end
     instance.in_batch = false
     finish_call(instance, instance.discarded)
   end
@@ -249,8 +260,11 @@ local function call_passive(instance, name, ...)
 end
 
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
-  local open = instance.class.definition.open
-  if open then open(instance.object) end
+  local definition = instance.class.definition
+  if definition.fixed_members then members.open(instance) end
+  if instance.class.uses_names then instance.object:require_names() end
+  if definition.durable then instance.durable = Durable.open(instance) end
+  if definition.open then definition.open(instance.object) end
   finish_call(instance)
 end
 
@@ -273,6 +287,7 @@ callbacks[C.NEAP_CALLBACK_REMOVING] = function(instance)
   local removing = instance.class.definition.removing or pass_held
   removing(instance.object)
   finish_call(instance)
+  if instance.durable then instance.durable:close(true) end
 end
 
 -- The metatable of an instance whose C struct has been freed, while `self` is still in use.
@@ -295,6 +310,7 @@ callbacks[C.NEAP_CALLBACK_CLOSE] = function(instance)
   end
   instance.held, instance.held_count = {}, 0
   instance.timers:cancel_all()
+  if instance.durable then instance.durable:close() end
   store.close_all(instance.stores)
   for _, tracker in keys.each(instance.trackers) do -- any order: trackers are independent
     tracker:close()
@@ -411,6 +427,7 @@ end
 
 -- Installs the batch handlers. A direction without a handler forwards every message.
 local function set_batch_handlers(instance, definition)
+  instance.next_up = instance.class.uses_names and handlers.next_unhandled
   instance.up = definition.up or definition.each_up and wrap_each_up(definition.each_up)
     or pass "pass_up"
   instance.down = definition.down or definition.each_down and wrap_each_down(definition.each_down)

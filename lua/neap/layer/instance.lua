@@ -36,6 +36,7 @@ local public = require "neap.base.public"
 local quantity = require "neap.base.quantity"
 local running = require "neap.layer.running"
 local store = require "neap.runtime.store"
+local suggest = require "neap.base.suggest"
 local view_of = require "neap.runtime.view"
 
 --- The private state of a running Lua layer, stored as self[INSTANCE]. A "box" is the Lua object
@@ -62,6 +63,8 @@ local view_of = require "neap.runtime.view"
 ---@field has_new_held boolean true if the current callback has held one of `boxes`
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
+---@field members? string[] with `fixed_members`; `ranks` has their positions by name
+---@field durable? DurableFields
 ---@field timers LayerTimers
 ---@field stores neap.Store[] those that are open
 ---@field trackers table<string,table> open receipt trackers and byte counters, by C address
@@ -193,6 +196,14 @@ local function inherit(instance, m, up)
   if up or instance.packed == box.arrival then C.neap_msg_inherit(m, box.m) end
 end
 
+local function output(instance, m, up)
+  if instance.durable then
+    instance.durable:add_output(m, up)
+  else
+    C.neap_bind_output(instance.c, m, up)
+  end
+end
+
 --- Passes a message to the layer above. The message must not be used afterwards.
 ---@api self:pass_up
 ---@param m neap.Message
@@ -200,7 +211,7 @@ function Layer:pass_up(box)
   local instance = instance_of(self)
   unbox(instance, box)
   local c = instance.c
-  if box.place == IN_BATCH then
+  if box.place == IN_BATCH and not instance.durable then
     if c.down_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.place = nil, 0
     c.up_run = c.up_run + 1
@@ -211,7 +222,7 @@ function Layer:pass_up(box)
       m.marks = bit.band(m.marks, bit.bnot(C.NEAP_INTERNAL))
       inherit(instance, m, true)
     end
-    C.neap_bind_output(c, m, true)
+    output(instance, m, true)
   end
 end
 
@@ -232,14 +243,14 @@ function Layer:pass_down(box)
   local instance = instance_of(self)
   local c = instance.c
   if unbox(instance, box).from ~= c.layer.stack.self then check_foreign_sender(instance, box.m) end
-  if box.place == IN_BATCH then
+  if box.place == IN_BATCH and not instance.durable then
     if c.up_run > 0 then C.neap_bind_move_runs(c) end
     box.m, box.place = nil, 0
     c.down_run = c.down_run + 1
   else
     local m = take_message(instance, box)
     if box.arrival == CREATED_HERE and instance.packed then inherit(instance, m, false) end
-    C.neap_bind_output(c, m, false)
+    output(instance, m, false)
   end
 end
 
@@ -655,6 +666,63 @@ function Layer:remove_header(box, name)
   m.present = bit.band(m.present, bit.bnot(bit.lshift(1ULL, layer.slots[hdr.index])))
 end
 
+-- ---- Sending by name ----
+
+local SEND_OPTIONS = message_options { body = "string" }
+SEND_OPTIONS.to, SEND_OPTIONS.from, SEND_OPTIONS.loopback = nil, nil, nil
+
+local function send(instance, operation, to, kind, fields, options)
+  options = options == nil and {} or keys.copy(Options.check(operation, options, SEND_OPTIONS))
+  if type(kind) ~= "string" or not instance.header[kind] then
+    errors.raise("%s: %s has no message kind %s%s", operation, instance.class.name,
+      argument.describe(kind), suggest.choices(kind, instance.class.kinds))
+  end
+  if fields ~= nil then argument.typed(operation, "the fields", fields, "table") end
+  local self = instance.object
+  options.to = to
+  local box = Layer.new(self, options)
+  if not to or box.m.to == box.m.from then apply_options(box.m, { loopback = true }) end
+  Layer.pass_down(self, Layer.put(self, box, fields or {}, kind))
+end
+
+--- Sends a message of the layer's protocol to one member. A message to the local member arrives
+--- after the callback, like any other. It is only as reliable as the layers below make it.
+---
+---     self:send(from, "promise", { ballot = 7 })
+---@api self:send
+---@param to string A member's name. Without `fixed_members`, it can also be an address.
+---@param kind string The name of one of the layer's headers.
+---@param fields? table As for self:put. Later changes do not affect the message.
+---@param options? neap.LayerMessageOptions All except `to`, `from` and `loopback`.
+function Layer:send(to, kind, fields, options)
+  local instance = instance_of(self)
+  argument.typed("send", "the member's name", to, "string")
+  local is_known
+  if instance.ranks then
+    is_known = instance.ranks[to]
+  else -- Without a view, only discovery can tell.
+    is_known = instance.c.layer.view == nil or find_peer(instance, to, true)
+  end
+  if not is_known then
+    errors.raise("send: unknown member '%s'%s", to,
+      suggest.choices(to, instance.members or Layer.view(self).members))
+  end
+  send(instance, "send", to, kind, fields, options)
+end
+
+--- Like self:send, to all members including the local one. With `fixed_members`, each gets a
+--- unicast. Otherwise the message is a multicast.
+---@api self:broadcast
+---@param kind string
+---@param fields? table
+---@param options? neap.LayerMessageOptions
+function Layer:broadcast(kind, fields, options)
+  local instance = instance_of(self)
+  for _, to in ipairs(instance.members or { false }) do
+    send(instance, "broadcast", to, kind, fields, options)
+  end
+end
+
 -- ---- Per-member state ----
 
 -- Creates the state for a peer, and asks C to call peer_gone when the peer is removed.
@@ -858,20 +926,24 @@ end
 --- The member announces itself, and from then on self:name_of knows the sender of every message. A
 --- name stands for the address that was heard last, so it follows a member that restarts. A message
 --- to a name that is still unknown is unreliable: it is sent if discovery finds the name within
---- 2 s, and is lost otherwise. Without a view, sending to a name implies this call.
---- Raises an error if no discovery layer is below this one.
+--- 2 s, and is lost otherwise. Without a view, sending to a name implies this call. So do `on` and
+--- `fixed_members`. Raises an error if no discovery layer is below this one.
 ---@api self:require_names
 function Layer:require_names()
   if C.neap_require_names(pointer(instance_of(self))) then return end
   errors.raise "require_names: the layer needs a discovery layer, such as ping, below it"
 end
 
---- Returns a member's position in the layer's view.
+--- Returns a member's position in `self.members` if the layer has `fixed_members`, and otherwise in
+--- the layer's view, where the coordinator is first.
 ---@api self:rank
----@param member string|neap.Message
----@return integer|nil rank 1 for the coordinator; nil if the member is not in the view.
-function Layer:rank(member)
-  local instance = instance_of(self)
+---@param member? string|neap.Message Without an argument, the local member.
+---@return integer|nil rank From 1; nil if the member is not listed, or the argument is nil.
+function Layer:rank(...)
+  local instance, member = instance_of(self), ...
+  public.check_count("self:rank", 2, self, ...)
+  if select("#", ...) == 0 then member = Layer.address(self) end
+  if instance.ranks then return instance.ranks[Layer.name_of(self, member)] end
   local peer = find_peer(instance, member, true)
   local rank = peer and C.neap_bind_rank(pointer(instance), peer) or -1
   return rank >= 0 and rank + 1 or nil

@@ -38,8 +38,13 @@ local function ops_signature(class)
   return table.concat(keys.sorted(class.ops), " ")
 end
 
-local SIGNATURES =
-  { attributes = attrs_signature, headers = headers_signature, operations = ops_signature }
+local function durable_signature(class)
+  return table.concat(keys.sorted(class.definition.durable or {}), " ")
+end
+
+local SIGNATURES = { attributes = attrs_signature, headers = headers_signature,
+  operations = ops_signature, ["durable fields"] = durable_signature,
+  ["options 'on' and 'fixed_members'"] = function(class) return not class.uses_names end }
 
 local function check_compatible(old, new)
   for _, part in ipairs(keys.sorted(SIGNATURES)) do
@@ -73,6 +78,9 @@ local function functions_by_name(definition)
       found[key] = definition[key]
       collect_upvalues(definition[key], found, seen)
     end
+  end
+  for _, kind in ipairs(keys.sorted(definition.on or {})) do
+    collect_upvalues(definition.on[kind], found, seen)
   end
   for _, op in ipairs(keys.sorted(definition.ops or {})) do
     collect_upvalues(definition.ops[op].run, found, seen)

@@ -11,6 +11,7 @@ local ffi = require "ffi"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
+local members = require "neap.layer.members"
 local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 local store = require "neap.runtime.store"
@@ -68,11 +69,12 @@ function state.names(instance)
   return { unpack(names, 1, math.min(#names, MAX_FIELDS)) }
 end
 
---- Tests whether a part of a layer's state is data, and not a timer, a function or the like.
+--- Tests whether a part of a layer's state is data, and not a constant, a timer or the like.
 ---@param instance LayerInstance
 ---@param name string one of state.names()
 ---@return boolean
 function state.is_data(instance, name)
+  if instance.members and members.FIELDS[name] then return false end
   local value = find(instance, name)
   return type(value) ~= "function" and not Timers.is_timer(value)
     and not layer_api.is_tracker(value) and not store.is_store(value)

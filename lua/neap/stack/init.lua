@@ -1151,22 +1151,32 @@ function stack.prepare(source, changes)
   return { description = description, spec = spec, anchors = anchors }
 end
 
---- Makes the initial members of a simulated group the voters of its raft layer, if it has one and
---- lists none. Each member would otherwise be a cluster of its own.
+-- Returns the name of the parameter that lists a layer's members, if the stack leaves it empty.
+local function unset_member_list(layer)
+  local name = layer.class.name == "raft" and "voters"
+    or layer.class.definition and layer.class.definition.fixed_members and "members"
+  for _, setting in ipairs(layer.settings) do
+    if setting.name == name and setting.value ~= "" then return nil end
+  end
+  return name
+end
+
+--- Gives the names of a simulated group's initial members to raft and to each layer with
+--- `fixed_members`, unless the stack or `changes` lists some.
 ---@param source any as for stack.prepare
 ---@param changes? table the option `with` of neap.join; it is not modified
 ---@param names string[]
 ---@return table|nil changes
 function stack.with_voters(source, changes, names)
   local description = stack.load(source, {}) -- The join reports any problem.
-  local _, layer = find_class(description and description.layers or {}, "raft")
-  if not layer then return changes end
-  for _, setting in ipairs(layer.settings) do
-    if setting.name == "voters" and setting.value ~= "" then return changes end
+  for _, layer in ipairs(description and description.layers or {}) do
+    local parameter = unset_member_list(layer)
+    if parameter then
+      changes = keys.copy(changes or {})
+      changes[layer.name] = keys.copy(changes[layer.name] or {})
+      changes[layer.name][parameter] = changes[layer.name][parameter] or table.concat(names, ",")
+    end
   end
-  changes = keys.copy(changes or {})
-  changes[layer.name] = keys.copy(changes[layer.name] or {})
-  changes[layer.name].voters = changes[layer.name].voters or table.concat(names, ",")
   return changes
 end
 

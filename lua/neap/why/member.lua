@@ -342,7 +342,12 @@ local function check_layers(findings, snapshot, channel)
       text.count(snapshot:number(channel, "barrier", "buffered"), "message"))
   end
   for _, layer in ipairs(snapshot:lua_layers(channel)) do
-    local held = layer.instance.held
+    local held, durable = layer.instance.held, layer.instance.durable
+    if durable and durable.waiting > 0 then
+      add_fault(findings, "held by layer", "if this lasts, check the disk of " .. channel.name,
+        "layer %s of %s holds %s until the disk has synced its durable fields", layer.name,
+        channel.name, text.count(durable.waiting, "message"))
+    end
     if #held > 0 then
       add_fault(findings, "held by layer",
         ("trace { member = %q, layer = %q }"):format(channel.name, layer.name),

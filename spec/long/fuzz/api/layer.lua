@@ -208,6 +208,10 @@ layer.calls = {
   ["self:violation"] = function(_, self) return self, "%s %d", "text", 1 end,
   ["self:warn"] = function(f, self) return self, "text", member(f, self) end,
   ["self:wrap"] = with_message,
+  ["self:send"] = function(f, self)
+    return self, member(f, self), "numbers", { b = f.random:below(3) }, flags(f, {})
+  end,
+  ["self:broadcast"] = function(f, self) return self, "numbers", { b = f.random:below(3) } end,
   ["self:require_names"] = plain,
   ["self:open_store"] = function(f, self)
     return self, f.random:pick { "a", "b" }, { failed = on_timer }
