@@ -15,7 +15,7 @@ neap.layer "impatient" {
   doc = "Delivers in FIFO order, but skips a gap once three messages are buffered.",
   requires = "multicast",
   attrs = { neap.counter { "skipped", unit = "messages", doc = "Missing messages skipped." } },
-  headers = { id = 2090, { "seq", "clong", "Sequence number, counted per sender." } },
+  headers = { { "seq", "clong", "Sequence number, counted per sender." } },
   open = function(self) self.next = 0 end,
   peer = function() return { next = 0, buffered = {}, count = 0 } end,
 

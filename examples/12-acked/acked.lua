@@ -14,7 +14,7 @@ end
 return neap.layer "acked" {
   doc = "Delivers each unicast exactly once, using acks and retransmission.",
   requires = "unicast", provides = "ucast_reliable",
-  headers = { id = 2212, { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." } },
+  headers = { { "ack", "flag", "Set in acks." }, { "seq", "clong", "Message number." } },
   attrs = { neap.param { "interval", unit = "ns", default = "20ms", live = "now",
     doc = "Time between retransmissions." } },
   open = function(self) self.resend = self:timer(retransmit) end,

@@ -6,7 +6,7 @@ local neap = require "neap"
 return neap.layer "check_once" {
   doc = "Checks that each unicast is delivered exactly once.",
   requires = "ucast_reliable",
-  headers = { id = 2213, { "n", "clong", "Sequence number, counted per destination." } },
+  headers = { { "n", "clong", "Sequence number, counted per destination." } },
   peer = function() return { sent = 0, received = {} } end,
   each_down = function(self, m, p)
     if p then

@@ -6,7 +6,7 @@ local neap = require "neap"
 return neap.layer "check_reach" {
   doc = "Checks that multicasts reach enough members, without duplicates.",
   requires = "view",
-  headers = { id = 2215, { "n", "clong", "Sequence number, counted per sender." } },
+  headers = { { "n", "clong", "Sequence number, counted per sender." } },
   attrs = { neap.param { "min_fraction", default = 0.9, real = true, max = 1, live = "now",
     doc = "Fraction of the members that each multicast must reach." } },
   open = function(self) self.sent = 0 end,

@@ -23,7 +23,7 @@ end
 return neap.layer "gossip" {
   doc = "Spreads multicasts by forwarding them to random members.",
   requires = "unicast view",
-  headers = { id = 2214,
+  headers = {
     { "origin", "addr", "Address of the original sender." },
     { "seq", "clong", "Sequence number, counted per original sender." },
     { "hops", "u8", "Number of links that this copy has crossed." },

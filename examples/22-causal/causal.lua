@@ -68,7 +68,7 @@ return neap.layer "causal" {
   doc = "Delivers each multicast after those that its sender had sent or delivered before.",
   requires = "mcast_reliable mcast_fifo view",
   provides = "causal ordered", -- `ordered` keeps the order when callbacks yield.
-  headers = { id = 2220,
+  headers = {
     { "is_marker", "flag", "The message only announces its number." },
     { "view", "clong", "Number of the view in which it was sent." },
     { "clock", "map", "Preceding multicasts of each member, including this one.",

@@ -15,7 +15,7 @@ end
 
 return neap.layer "check_causal" {
   doc = "Checks that no multicast is delivered after one that it causally precedes.",
-  headers = { id = 2221, { "n", "clong", "Sequence number, counted per sender." } },
+  headers = { { "n", "clong", "Sequence number, counted per sender." } },
   ops = { check_complete = { doc = "Reports undelivered multicasts.", run = check_complete } },
 
   -- `past` has, for each sender, the highest number that is or precedes a delivered multicast.

@@ -7,8 +7,6 @@
 -- subprotocol and membership lists.
 local neap = require "neap"
 
-local PING, PING_REQ, ACK = 1, 2, 3
-
 -- Returns the other members in random order.
 local function shuffled_others(self, except)
   local list = {}
@@ -24,9 +22,8 @@ end
 -- `probe` has the fields `origin`, `target` and `seq`, which every message of a probe repeats.
 local function send(self, to, kind, probe)
   if not self:rank(to) then return end
-  local m = self:new { to = to, oob = true, background = true }
-  self:pass_down(self:put(m, { kind = kind, origin = probe.origin, target = probe.target,
-    seq = probe.seq, suspects = self.suspects }))
+  self:send(to, kind, { origin = probe.origin, target = probe.target, seq = probe.seq,
+    suspects = self.suspects }, { oob = true, background = true })
 end
 
 local function suspect(self, address, periods, reason)
@@ -39,11 +36,11 @@ end
 local function start_probe(self, target)
   self.probes = self.probes + 1
   local probe = { origin = self:address(), target = target, seq = self.probes }
-  send(self, target, PING, probe)
+  send(self, target, "ping", probe)
   self.pending[probe.seq] = self:after(self.ack_timeout, function()
     self.indirect = self.indirect + 1
     for n, helper in ipairs(shuffled_others(self, target)) do
-      if n <= self.helpers then send(self, helper, PING_REQ, probe) end
+      if n <= self.helpers then send(self, helper, "ping_req", probe) end
     end
     self.pending[probe.seq] = self:after(self.indirect_timeout, function()
       self.pending[probe.seq], self.failed = nil, self.failed + 1
@@ -65,13 +62,27 @@ local function tick(self)
   if self:rank(target) then start_probe(self, target) end
 end
 
+local function header(kind)
+  return { kind, { "origin", "addr", "The member that probes." },
+    { "target", "addr", "The probed member." }, { "seq", "clong", "Counted per origin." },
+    { "suspects", "map", "Periods left to spread each suspicion.", key = "addr", value = "u8" } }
+end
+
+-- Returns a handler that adopts the sender's suspicions, and then calls `f`.
+local function with_suspicions(f)
+  return function(self, from, h, m)
+    if not self:rank(m) then return end
+    for _, address in ipairs(self:view().addresses) do
+      suspect(self, address, (h.suspects[address] or 0) - 1, "reported by " .. from)
+    end
+    f(self, h, m.from_address)
+  end
+end
+
 return neap.layer "swim" {
   doc = "Failure detection by direct and indirect probes.",
   requires = "unicast", requires_above = "view", provides = "suspicion",
-  headers = { id = 2223, { "kind", "u8", "1 for a ping, 2 for a request to ping, 3 for an ack." },
-    { "origin", "addr", "The member that probes." }, { "target", "addr", "The probed member." },
-    { "seq", "clong", "Number of the probe at its origin." },
-    { "suspects", "map", "Periods left to spread each suspicion.", key = "addr", value = "u8" } },
+  headers = { header "ping", header "ping_req", header "ack" },
   attrs = {
     neap.param { "period", unit = "ns", default = "1s", min = "1ms", doc = "Time between probes." },
     neap.param { "ack_timeout", unit = "ns", default = "200ms", doc = "Wait for a direct ack." },
@@ -84,18 +95,13 @@ return neap.layer "swim" {
     self.pending, self.targets, self.suspects = {}, {}, {} -- `pending` has each probe's timer.
     tick(self)
   end,
-  each_up = function(self, m)
-    local h = self:get(m)
-    if not h then return self:pass_up(m) end
-    if not self:rank(m) then return end
-    for _, address in ipairs(self:view().addresses) do
-      suspect(self, address, (h.suspects[address] or 0) - 1, "reported by " .. m.from)
-    end
-    if h.kind == PING then return send(self, m, ACK, h) end
-    if h.kind == PING_REQ then return send(self, h.target, PING, h) end
-    if h.kind ~= ACK then return end
-    if h.origin ~= self:address() then return send(self, h.origin, ACK, h) end
-    if self.pending[h.seq] then self.pending[h.seq]:cancel() end
-    self.pending[h.seq] = nil
-  end,
+  on = {
+    ping = with_suspicions(function(self, h, sender) send(self, sender, "ack", h) end),
+    ping_req = with_suspicions(function(self, h) send(self, h.target, "ping", h) end),
+    ack = with_suspicions(function(self, h)
+      if h.origin ~= self:address() then return send(self, h.origin, "ack", h) end
+      if self.pending[h.seq] then self.pending[h.seq]:cancel() end
+      self.pending[h.seq] = nil
+    end),
+  },
 }

@@ -25,7 +25,7 @@ end
 
 return neap.layer "compress" {
   doc = "Compresses message bodies with zlib.",
-  headers = { id = 2224, { "length", "u32", "Size of the body before compression, in bytes." } },
+  headers = { { "length", "u32", "Size of the body before compression, in bytes." } },
   attrs = {
     neap.param { "min_size", unit = "bytes", default = "256B", min = "16B", live = "now",
       doc = "Smaller bodies are sent as they are." },

@@ -51,7 +51,7 @@ end
 return neap.layer "window" {
   doc = "Blocks a sender until the other members have processed its earlier multicasts.",
   requires = "mcast_reliable mcast_fifo ucast_reliable view",
-  headers = { id = 2227,
+  headers = {
     { "is_ack", "flag", "The message is an ack, not a multicast." },
     { "seqno", "clong", "Number of this multicast, or of the one that is acked." } },
   attrs = {

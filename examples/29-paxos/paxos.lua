@@ -16,74 +16,57 @@
 
 local neap = require "neap"
 
--- Sends a message once everything that this member has written is durable.
-local function send(self, to, kind, fields)
-  self.store:sync(function()
-    self:pass_down(self:put(self:new { to = to, loopback = true }, fields, kind))
-  end)
-end
-
 local function start_phase(self, phase, kind, fields)
   self.phase, self.replies = phase, {}
-  for name in self.members:gmatch "%S+" do send(self, name, kind, fields) end
+  self:broadcast(kind, fields)
 end
 
 -- Counts a reply, and returns true if it completes a majority.
 local function completes_majority(self, from)
-  local count, size = 0, 0
   self.replies[from] = true
-  for name in self.members:gmatch "%S+" do
-    count, size = count + (self.replies[name] and 1 or 0), size + 1
-  end
-  return count > size / 2
+  local count = 0
+  for _ in pairs(self.replies) do count = count + 1 end
+  return count >= self.majority
 end
 
+-- Phase 1a. The proposer's rank, in the last two digits, makes a ballot unique.
 local function start_ballot(self)
-  -- The last two digits, the position of the name in the list, make a ballot unique.
-  local position = (" " .. self.members .. " "):find(" " .. self.name .. " ", 1, true)
-  self.ballot = (math.floor(math.max(self.ballot, self.promised) / 100) + 1) * 100 + position
-  self.store:put("ballot", tostring(self.ballot))
-  self.highest_reported = 0
+  local round = math.floor(math.max(self.ballot, self.promised) / 100) + 1
+  self.ballot, self.highest_reported = round * 100 + self:rank(), 0
   start_phase(self, "preparing", "prepare", { ballot = self.ballot })
   self.retry:start(self.timeout * (0.5 + self:random(1000) / 2000))
 end
 
-local function promise(self, ballot)
-  self.promised = ballot
-  if self.mistake ~= "promise_not_stored" then self.store:put("promised", tostring(ballot)) end
-end
-
 local on = {}
 
+-- Phase 1b: promise to ignore lower ballots, and report what was accepted last.
 function on.prepare(self, from, h)
   if h.ballot < self.promised then return end
-  promise(self, h.ballot)
-  send(self, from, "promise", { ballot = h.ballot, accepted = self.accepted, value = self.value })
+  self.promised = h.ballot
+  self:send(from, "promise", { ballot = h.ballot, accepted = self.accepted, value = self.value })
 end
 
+-- Phase 2a: propose the value of the highest ballot that a majority reports, or else the own one.
 function on.promise(self, from, h)
   if self.phase ~= "preparing" then return end
   if h.ballot ~= self.ballot and self.mistake ~= "stale_promise" then return end
   if h.accepted > self.highest_reported and self.mistake ~= "own_value" then
-    self.highest_reported = self.mistake == "any_value" and math.huge or h.accepted
-    self.proposal = h.value
+    self.highest_reported, self.proposal = h.accepted, h.value
+    if self.mistake == "any_value" then self.highest_reported = math.huge end
   end
-  if completes_majority(self, from) then
-    start_phase(self, "proposing", "accept", { ballot = self.ballot, value = self.proposal })
-  end
+  if not completes_majority(self, from) then return end
+  start_phase(self, "proposing", "accept", { ballot = self.ballot, value = self.proposal })
 end
 
+-- Phase 2b: accept, unless that breaks a promise.
 function on.accept(self, from, h)
   if h.ballot < self.promised and self.mistake ~= "broken_promise" then return end
-  promise(self, math.max(h.ballot, self.promised))
+  self.promised = math.max(h.ballot, self.promised)
   self.accepted, self.value = h.ballot, h.value
-  if self.mistake ~= "accept_not_stored" then
-    self.store:put("accepted", tostring(h.ballot))
-    self.store:put("value", h.value)
-  end
-  send(self, from, "accepted", { ballot = h.ballot })
+  self:send(from, "accepted", { ballot = h.ballot })
 end
 
+-- A value is chosen once a majority has accepted it in one ballot.
 function on.accepted(self, from, h)
   if self.phase == "proposing" and h.ballot == self.ballot and completes_majority(self, from) then
     self.phase = "decided"
@@ -94,15 +77,12 @@ end
 
 return neap.layer "paxos" {
   doc = "Agrees on one of the proposed values.",
-  requires = "unicast",
-  headers = {
-    { "prepare", id = 3210, { "ballot", "clong" } },
-    { "promise", id = 3211, { "ballot", "clong" }, { "accepted", "clong" }, { "value", "bytes" } },
-    { "accept", id = 3212, { "ballot", "clong" }, { "value", "bytes" } },
-    { "accepted", id = 3213, { "ballot", "clong" } },
-  },
+  fixed_members = true,
+  headers = { { "prepare", "ballot" }, { "promise", "ballot", "accepted", "value" },
+    { "accept", "ballot", "value" }, { "accepted", "ballot" } },
+  on = on,
+  durable = { ballot = 0, promised = 0, accepted = 0, value = false },
   attrs = {
-    neap.param { "members", default = "", doc = "All names, separated by spaces; under 100 B." },
     neap.param { "timeout", unit = "ns", default = "100ms", doc = "Longest time for a ballot." },
     neap.param { "mistake", default = "none", doc = "A deliberate bug.",
       choices = "none own_value any_value stale_promise broken_promise promise_not_stored "
@@ -114,25 +94,13 @@ return neap.layer "paxos" {
   },
 
   open = function(self)
-    self:require_names()
-    self.name, self.retry = self:name_of(self:address()), self:timer(start_ballot)
-    self.store = self:open_store "paxos"
-    for _, key in ipairs { "ballot", "promised", "accepted" } do
-      self[key] = tonumber(self.store:get(key) or 0)
-    end
-    self.value = self.store:get "value"
+    if self.mistake == "promise_not_stored" then self.promised = 0 end
+    if self.mistake == "accept_not_stored" then self.accepted, self.value = 0, false end
   end,
 
   each_down = function(self, m)
     if self.phase ~= "idle" then return end
-    self.proposal = m.body
+    self.proposal, self.retry = m.body, self:timer(start_ballot)
     start_ballot(self)
-  end,
-
-  each_up = function(self, m)
-    for _, kind in ipairs { "prepare", "promise", "accept", "accepted" } do
-      local header = self:get(m, kind)
-      if header then return on[kind](self, self:name_of(m), header) end
-    end
   end,
 }

@@ -10,9 +10,7 @@ return function(mistake)
   return {
     "Paxos",
     stack = function(s) return s.stack "paxos" { "Paxos.", paxos {}, s.ping {}, s.udp {} } end,
-    with = function(names)
-      return { paxos = { members = table.concat(names, " "), mistake = mistake } }
-    end,
+    with = { paxos = { mistake = mistake } },
     never = { ["two values are chosen"] = function(members, sim)
       for _, member in pairs(members) do
         local value = member.received[1]

@@ -15,10 +15,6 @@
 
 local neap = require "neap"
 
-local function send(self, to, kind, fields)
-  self:pass_down(self:put(self:new { to = to }, fields, kind))
-end
-
 -- Reports a violation if a transaction has had another outcome anywhere.
 local function check_atomicity(self, id, outcome)
   local first = self:shared()[id] or { outcome = outcome, name = self.name }
@@ -28,49 +24,44 @@ local function check_atomicity(self, id, outcome)
   end
 end
 
-local function finish(self, id, outcome)
-  check_atomicity(self, id, outcome)
-  self.store:put("outcome/" .. id, outcome)
+local function record(self, id, outcome)
+  self.outcomes[id] = outcome
   self[outcome] = self[outcome] + 1
-end
-
--- ---- The coordinator ----
-
-local function decide(self, id, outcome)
-  local function announce()
-    self.votes[id] = nil
-    finish(self, id, outcome)
-    for _, name in ipairs(self.participants) do
-      send(self, name, "outcome", { id = id, commit = outcome == "committed" })
-    end
-  end
-  self.votes[id] = "deciding"
-  if outcome == "aborted" or self.mistake == "decision_not_stored" then return announce() end
-  self.store:put("outcome/" .. id, outcome)
-  self.store:sync(announce)
-end
-
-local function begin(self, m)
-  local id, votes = m.body, {}
-  self.votes[id] = votes
-  for _, name in ipairs(self.participants) do send(self, name, "prepare", { id = id }) end
-  self:after(self.timeout, function()
-    if self.votes[id] == votes then decide(self, id, "aborted") end
-  end)
 end
 
 local on = {}
 
+-- ---- The coordinator ----
+
+local function decide(self, id, outcome)
+  self.votes[id] = nil
+  if self.mistake == "decision_not_stored" then
+    self.unrecorded[id] = outcome
+    self:after(self.timeout, function() record(self, id, outcome) end)
+  else
+    record(self, id, outcome)
+  end
+  self:broadcast("outcome", { id = id, outcome = outcome })
+end
+
+local function begin(self, m)
+  local id = m.body
+  self.votes[id] = { [self.name] = true }
+  self:broadcast("prepare", { id = id })
+  self:after(self.timeout, function()
+    if self.votes[id] then decide(self, id, "aborted") end
+  end)
+end
+
 function on.vote(self, from, h)
   local votes = self.votes[h.id]
   if not votes then
-    local commit = self.store:get("outcome/" .. h.id) == "committed"
-    return send(self, from, "outcome", { id = h.id, commit = commit })
+    local outcome = self.outcomes[h.id] or self.unrecorded[h.id] or "aborted"
+    return self:send(from, "outcome", { id = h.id, outcome = outcome })
   end
-  if votes == "deciding" then return end
   if not h.yes then return decide(self, h.id, "aborted") end
   votes[from] = true
-  for _, name in ipairs(self.participants) do
+  for _, name in ipairs(self.members) do
     if not votes[name] then return end
   end
   decide(self, h.id, "committed")
@@ -79,50 +70,42 @@ end
 -- ---- A participant ----
 
 local function resolve(self, id, outcome)
+  check_atomicity(self, id, outcome)
   if not self.doubts[id] then return end
   self.doubts[id], self.in_doubt = nil, self.in_doubt - 1
-  self.store:remove("prepared/" .. id)
-  finish(self, id, outcome)
+  record(self, id, outcome)
 end
 
 local function vote_yes(self, id)
-  if not self.doubts[id] then return end
-  send(self, self.doubts[id], "vote", { id = id, yes = true })
+  self:send(self.doubts[id], "vote", { id = id, yes = true })
   self:after(self.timeout, function()
-    if self.mistake == "abort_in_doubt" then resolve(self, id, "aborted") end
+    if not self.doubts[id] then return end
+    if self.mistake == "abort_in_doubt" then return resolve(self, id, "aborted") end
     vote_yes(self, id)
   end)
 end
 
 function on.prepare(self, from, h)
-  if self.doubts[h.id] or self.store:get("outcome/" .. h.id) then return end
+  if from == self.name or self.doubts[h.id] or self.outcomes[h.id] then return end
   if self:random(5) == 0 then
-    -- After a crash, a duplicate of the request must not get another answer.
-    self.store:put("outcome/" .. h.id, "aborted")
-    return self.store:sync(function()
-      finish(self, h.id, "aborted")
-      send(self, from, "vote", { id = h.id, yes = false })
-    end)
+    record(self, h.id, "aborted") -- A duplicate of the request must not get another answer.
+    self:send(self.name, "outcome", { id = h.id, outcome = "aborted" }) -- Checked once durable.
+    return self:send(from, "vote", { id = h.id, yes = false })
   end
   self.doubts[h.id], self.in_doubt = from, self.in_doubt + 1
-  if self.mistake ~= "vote_not_stored" then self.store:put("prepared/" .. h.id, from) end
-  self.store:sync(function() vote_yes(self, h.id) end)
+  vote_yes(self, h.id)
 end
 
-function on.outcome(self, _, h)
-  resolve(self, h.id, h.commit and "committed" or "aborted")
-end
+function on.outcome(self, _, h) resolve(self, h.id, h.outcome) end
 
 return neap.layer "commit" {
   doc = "Commits each transaction at all members or at none.",
-  requires = "unicast",
-  headers = {
-    { "prepare", id = 3220, { "id", "bytes" } },
-    { "vote", id = 3221, { "id", "bytes" }, { "yes", "flag" } },
-    { "outcome", id = 3222, { "id", "bytes" }, { "commit", "flag" } },
-  },
+  fixed_members = true,
+  headers = { { "prepare", "id" }, { "vote", "id", "yes" }, { "outcome", "id", "outcome" } },
+  on = on,
+  -- `doubts` has the coordinator of each transaction that is in doubt.
+  durable = { outcomes = {}, doubts = {}, in_doubt = 0, committed = 0, aborted = 0 },
   attrs = {
-    neap.param { "members", default = "", doc = "All names, separated by spaces." },
     neap.param { "timeout", unit = "ns", default = "100ms", doc = "Wait for votes or an outcome." },
     neap.param { "mistake", default = "none", doc = "A deliberate bug.",
       choices = "none abort_in_doubt decision_not_stored vote_not_stored" },
@@ -132,27 +115,13 @@ return neap.layer "commit" {
   },
 
   open = function(self)
-    self:require_names()
-    self.name, self.store = self:name_of(self:address()), self:open_store "commit"
-    self.participants, self.votes, self.doubts = {}, {}, {}
-    for name in self.members:gmatch "%S+" do
-      if name ~= self.name then table.insert(self.participants, name) end
-    end
-    for _, outcome in self.store:each("outcome/", "outcome0") do
-      self[outcome] = self[outcome] + 1
-    end
-    for key, coordinator in self.store:each("prepared/", "prepared0") do
-      self.doubts[key:match "/(.*)"], self.in_doubt = coordinator, self.in_doubt + 1
-      vote_yes(self, key:match "/(.*)")
-    end
+    self.votes, self.unrecorded = {}, {}
+    if self.mistake == "vote_not_stored" then self.doubts, self.in_doubt = {}, 0 end
+    local ids = {}
+    for id in pairs(self.doubts) do table.insert(ids, id) end
+    table.sort(ids) -- The order of `pairs` would make a seed's run differ between processes.
+    for _, id in ipairs(ids) do vote_yes(self, id) end
   end,
 
   each_down = begin,
-
-  each_up = function(self, m)
-    for _, kind in ipairs { "prepare", "vote", "outcome" } do
-      local header = self:get(m, kind)
-      if header then return on[kind](self, self:name_of(m), header) end
-    end
-  end,
 }

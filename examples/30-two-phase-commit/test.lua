@@ -7,9 +7,7 @@ return function(mistake)
   return {
     "Two-phase commit",
     stack = function(s) return s.stack "commit" { "2PC.", commit {}, s.ping {}, s.udp {} } end,
-    with = function(names)
-      return { commit = { members = table.concat(names, " "), mistake = mistake } }
-    end,
+    with = { commit = { mistake = mistake } },
     eventually = { ["all members commit the same transactions"] = function(members)
       local count = select(2, next(members)).commit.committed
       for _, member in pairs(members) do

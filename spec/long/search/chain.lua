@@ -7,12 +7,10 @@
 --   sent_not_resent      After the removal of a server, its predecessor does not send the new
 --                        successor what only the removed server had received (section 3.1).
 --   forward_before_sync  A server passes on an update that is not durable yet.
+--
+-- It uses a store, because durable fields would make the second mistake impossible.
 
 local neap = require "neap"
-
-local function send(self, to, kind, fields)
-  self:pass_down(self:put(self:new { to = to }, fields, kind))
-end
 
 local function words(text)
   local list = {}
@@ -27,7 +25,7 @@ local function propagate(self, first)
   for index = first, self.mistake == "forward_before_sync" and self.length or self.durable do
     if self.successor then
       if index > self.acked + self.window then return end
-      send(self, self.successor, "update",
+      self:send(self.successor, "update",
         { epoch = self.epoch, index = index, body = self.log[index] })
     elseif (committed[index] or self.log[index]) ~= self.log[index] then
       return self:violation('commits "%s" at index %d, after "%s" was committed there',
@@ -79,7 +77,7 @@ end
 local function tick(self)
   self:after(self.interval, tick, { background = true })
   if self.role == "master" then return remove_silent_server(self) end
-  send(self, self.master, "ping", {})
+  self:send(self.master, "ping")
   propagate(self, self.acked + 1)
 end
 
@@ -87,7 +85,7 @@ local on = {}
 
 function on.ping(self, from)
   self.heard[from] = self:now()
-  send(self, from, "config", { epoch = self.epoch, chain = self.chain })
+  self:send(from, "config", { epoch = self.epoch, chain = self.chain })
 end
 
 function on.config(self, _, h)
@@ -101,7 +99,7 @@ end
 function on.update(self, from, h)
   if h.epoch ~= self.epoch then return end
   if h.index == self.length + 1 then append(self, h.body) end
-  self.store:sync(function() send(self, from, "ack", { index = self.durable }) end)
+  self.store:sync(function() self:send(from, "ack", { index = self.durable }) end)
 end
 
 function on.ack(self, from, h)
@@ -113,16 +111,16 @@ end
 
 return neap.layer "chain" {
   doc = "Replicates a list of updates along a chain.",
-  requires = "unicast",
+  fixed_members = true,
+  on = on,
   headers = {
-    { "ping", id = 3230 },
-    { "config", id = 3231, { "epoch", "clong" }, { "chain", "bytes" } },
-    { "request", id = 3232, { "body", "bytes" } },
-    { "update", id = 3233, { "epoch", "clong" }, { "index", "clong" }, { "body", "bytes" } },
-    { "ack", id = 3234, { "index", "clong" } },
+    { "ping" },
+    { "config", { "epoch", "clong" }, { "chain", "bytes" } },
+    { "request", { "body", "bytes" } },
+    { "update", { "epoch", "clong" }, { "index", "clong" }, { "body", "bytes" } },
+    { "ack", { "index", "clong" } },
   },
   attrs = {
-    neap.param { "members", default = "", doc = "The master, then the servers in their order." },
     neap.param { "timeout", unit = "ns", default = "300ms", doc = "Silence before a removal." },
     neap.param { "interval", unit = "ns", default = "100ms", doc = "Time between pings." },
     neap.param { "window", default = 16, min = 1, doc = "Updates that may await an ack." },
@@ -135,14 +133,13 @@ return neap.layer "chain" {
   },
 
   open = function(self)
-    self:require_names()
-    self.name, self.master = self:name_of(self:address()), self.members:match "%S+"
+    self.master = self.members[1]
     self.store, self.log, self.heard = self:open_store "chain", {}, {}
     for _, body in self.store:each("log/", "log0") do table.insert(self.log, body) end
     self.length, self.durable, self.chain = #self.log, #self.log, ""
     if self.name == self.master then
       install(self, tonumber(self.store:get "epoch" or 1),
-        self.store:get "chain" or self.members:match "%S+%s*(.*)")
+        self.store:get "chain" or table.concat(self.members, " ", 2))
     end
     tick(self)
   end,
@@ -150,13 +147,6 @@ return neap.layer "chain" {
   each_down = function(self, m)
     local head = self.chain:match "%S+"
     if head == self.name then return on.request(self, head, m) end
-    if head then send(self, head, "request", { body = m.body }) end
-  end,
-
-  each_up = function(self, m)
-    for _, kind in ipairs { "update", "ack", "ping", "config", "request" } do
-      local header = self:get(m, kind)
-      if header then return on[kind](self, self:name_of(m), header) end
-    end
+    if head then self:send(head, "request", { body = m.body }) end
   end,
 }

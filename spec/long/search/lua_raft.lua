@@ -23,43 +23,20 @@ local function term_at(self, index)
   return index > 0 and TERMS[self.log[index]] or 0
 end
 
-local function log_key(index) return ("log/%08d"):format(index) end
-
-local function send(self, to, kind, fields, body)
+local function send(self, to, kind, fields)
   fields.term = self.term
-  local function transmit()
-    self:pass_down(self:put(self:new { to = to, body = body }, fields, kind))
-  end
-  local own = state[self]
-  if own.durable == own.writes then return transmit() end
-  local writes = own.writes
-  self.store:sync(function()
-    own.durable = writes
-    transmit()
-  end)
-end
-
-local function write(self, key, value)
-  state[self].writes = state[self].writes + 1
-  if value then self.store:put(key, value) else self.store:remove_range(key, "log0") end
+  self:send(to, kind, fields)
 end
 
 local function append(self, entry)
   self.last_index = self.last_index + 1
   self.log[self.last_index] = entry
-  write(self, log_key(self.last_index), entry)
 end
 
 local function truncate(self, last)
   if last >= self.last_index then return end
   for index = last + 1, self.last_index do self.log[index] = nil end
   self.last_index, self.commit_index = last, math.min(self.commit_index, last)
-  write(self, log_key(last + 1))
-end
-
-local function vote_for(self, name)
-  self.vote = name
-  write(self, "vote", self.mistake ~= "vote_not_stored" and name or "")
 end
 
 local function draw_timeout(self)
@@ -72,8 +49,7 @@ local function restart_timer(self) self.election_timer:start(state[self].timeout
 local function enter_term(self, term)
   self.term, self.role, state[self].leader = term, "follower", nil
   draw_timeout(self)
-  write(self, "term", tostring(term))
-  vote_for(self, false)
+  self.vote = false
 end
 
 local function commit(self, last)
@@ -81,7 +57,7 @@ local function commit(self, last)
   for index = self.commit_index + 1, last do
     local entry = self.log[index]
     committed[index] = committed[index]
-      or { entry = entry, by = state[self].name, term = self.term }
+      or { entry = entry, by = self.name, term = self.term }
     if committed[index].entry ~= entry then
       self:violation('commits "%s" at index %d, where %s committed "%s"', entry, index,
         committed[index].by, committed[index].entry)
@@ -121,7 +97,7 @@ local function check_new_leader(self)
   if shared[key] then
     self:violation("is elected in term %d, and so was %s", self.term, shared[key])
   end
-  shared[key] = state[self].name
+  shared[key] = self.name
   for index, committed in ipairs(shared) do
     if committed.term < self.term and self.log[index] ~= committed.entry then
       return self:violation('is elected in term %d without "%s", which %s committed at index %d',
@@ -143,7 +119,7 @@ end
 local function start_election(self)
   if self.role ~= "leader" then
     enter_term(self, self.term + 1)
-    vote_for(self, state[self].name)
+    self.vote = self.name
     self.role, state[self].votes = "candidate", {}
     for _, name in ipairs(state[self].others) do
       send(self, name, "request_vote",
@@ -164,7 +140,7 @@ function handlers.request_vote(self, from, h)
     is_current = h.last_term > last_term
   end
   if h.term == self.term and is_current and (self.vote or from) == from then
-    vote_for(self, from)
+    self.vote = from
     restart_timer(self)
   end
   send(self, from, "vote", { granted = h.term == self.term and self.vote == from })
@@ -175,7 +151,7 @@ function handlers.vote(self, from, h)
   local votes = state[self].votes
   if votes[from] and self.mistake ~= "vote_counted_twice" then return end
   votes[from], votes[#votes + 1] = true, from
-  if #votes >= #state[self].others / 2 then become_leader(self) end
+  if #votes + 1 >= self.majority then become_leader(self) end
 end
 
 function handlers.append(self, from, h)
@@ -217,26 +193,34 @@ function handlers.ack(self, from, h)
   if term_at(self, stored) == self.term or self.mistake == "figure_8" then commit(self, stored) end
 end
 
-function handlers.forward(self, _, _, body)
-  if self.role == "leader" then propose(self, body) end
+function handlers.forward(self, _, h)
+  if self.role == "leader" then propose(self, h.body) end
 end
 
-local KINDS = { "append", "ack", "forward", "request_vote", "vote" }
+local on = {}
+for kind, handler in pairs(handlers) do
+  on[kind] = function(self, from, h)
+    if h.term > self.term then enter_term(self, h.term) end
+    handler(self, from, h)
+  end
+end
+
 local function term() return { "term", "clong" } end
 
 return neap.layer "lua_raft" {
   doc = "Replicates a log with Raft.",
-  requires = "unicast",
+  fixed_members = true,
+  on = on,
+  durable = { term = 0, vote = false, log = {} },
   headers = {
-    { "request_vote", id = 3200, term(), { "last_index", "clong" }, { "last_term", "clong" } },
-    { "vote", id = 3201, term(), { "granted", "flag" } },
-    { "append", id = 3202, term(), { "previous", "clong" }, { "previous_term", "clong" },
+    { "request_vote", term(), { "last_index", "clong" }, { "last_term", "clong" } },
+    { "vote", term(), { "granted", "flag" } },
+    { "append", term(), { "previous", "clong" }, { "previous_term", "clong" },
       { "commit", "clong" }, { "entries", "list", of = "bytes" } },
-    { "ack", id = 3203, term(), { "ok", "flag" }, { "index", "clong" } },
-    { "forward", id = 3204, term() },
+    { "ack", term(), { "ok", "flag" }, { "index", "clong" } },
+    { "forward", term(), { "body", "bytes" } },
   },
   attrs = {
-    param { "voters", default = "", doc = "The names of all members, separated by spaces." },
     param { "election_timeout", unit = "ns", default = "300ms", doc = "Longest silence." },
     param { "heartbeat_interval", unit = "ns", default = "60ms", doc = "Time between appends." },
     param { "max_entries", default = 16, min = 1, doc = "Entries in one append." },
@@ -249,16 +233,9 @@ return neap.layer "lua_raft" {
   },
 
   open = function(self)
-    self:require_names()
-    local name = self:name_of(self:address())
-    state[self] = { name = name, others = {}, writes = 0, durable = 0 }
-    for voter in self.voters:gmatch "%S+" do
-      if voter ~= name then table.insert(state[self].others, voter) end
-    end
-    self.store, self.log = self:open_store "raft", {}
-    self.term = tonumber(self.store:get "term" or 0)
-    self.vote = (self.store:get "vote" or ""):match ".+" or false
-    for _, entry in self.store:each("log/", "log0") do table.insert(self.log, entry) end
+    state[self] = { others = { unpack(self.members) } }
+    table.remove(state[self].others, self:rank())
+    if self.mistake == "vote_not_stored" then self.vote = false end
     self.last_index = #self.log
     draw_timeout(self)
     self.election_timer = self:timer(start_election, { background = true })
@@ -268,16 +245,6 @@ return neap.layer "lua_raft" {
 
   each_down = function(self, m)
     if self.role == "leader" then return propose(self, m.body) end
-    if state[self].leader then send(self, state[self].leader, "forward", {}, m.body) end
-  end,
-
-  each_up = function(self, m)
-    for _, kind in ipairs(KINDS) do
-      local header = self:get(m, kind)
-      if header then
-        if header.term > self.term then enter_term(self, header.term) end
-        return handlers[kind](self, self:name_of(m), header, m.body)
-      end
-    end
+    if state[self].leader then send(self, state[self].leader, "forward", { body = m.body }) end
   end,
 }

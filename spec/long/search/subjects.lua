@@ -16,9 +16,7 @@ subjects.raft = {
   scenario = function(mistake)
     return {
       "Raft", stack = stack_of(lua_raft),
-      with = function(names)
-        return { lua_raft = { voters = table.concat(names, " "), mistake = mistake } }
-      end,
+      with = { lua_raft = { mistake = mistake } },
       eventually = { ["all members commit the whole log"] = function(members)
         local length = select(2, next(members)).lua_raft.last_index
         for _, member in pairs(members) do
@@ -36,9 +34,7 @@ subjects.chain = {
   scenario = function(mistake)
     return {
       "Chain replication", stack = stack_of(chain),
-      with = function(names)
-        return { chain = { members = table.concat(names, " "), mistake = mistake } }
-      end,
+      with = { chain = { mistake = mistake } },
       eventually = { ["all servers in the chain have all updates"] = function(members)
         local length
         for _, member in pairs(members) do

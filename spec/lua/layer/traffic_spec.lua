@@ -156,9 +156,9 @@ describe("an address from the network", function()
       stack = neap.stack(function(s) return s.extend("lan", { s.replace("fd_all", swim {}) }) end) }
     finally(function() g.sim:close() end)
     for _, address in ipairs(ADDRESSES) do
-      for kind = 0, 4 do
+      for _, kind in ipairs { "ping", "ping_req", "ack" } do
         g.sim:inject { from = "ann", to = "bob",
-          swim = { kind = kind, origin = address, target = "ann", suspects = { [address] = 3 } } }
+          swim = { type = kind, origin = address, target = "ann", suspects = { [address] = 3 } } }
       end
     end
     g.ann:send "alive"
