@@ -30,7 +30,6 @@ return neap.layer "NAME" {
   requires = "multicast",
 
   headers = {
-    id = ID, -- Must be at least 2048 and unique within the stack.
     { "seq", "clong", "Sequence number, counted per sender." },
   },
 
@@ -215,7 +214,104 @@ describe("NAME", function()
 end)
 ]=]
 
+local PROTOCOL = [=[
+-- NAME: uniform reliable broadcast. Replace this with a description of your protocol.
+--
+-- A member stores each body that it learns of, and repeats it to every member until that one has
+-- acknowledged it. It delivers a body once a majority has it. All bodies must be different. A
+-- restarted application has lost its state, so it gets all bodies again. Only the body is
+-- delivered: its sender appears to be the local member.
+
+local neap = require "neap"
+
+local function repeat_later(self, body)
+  self:after(self.interval, function()
+    local acks = self.acks[body]
+    for _, name in ipairs(self.members) do
+      if not acks.from[name] then self:send(name, "data", { body = body }) end
+    end
+    if acks.count < #self.members then repeat_later(self, body) end
+  end)
+end
+
+local function spread(self, body)
+  self.acks[body] = { count = 0, from = {} }
+  self:broadcast("data", { body = body })
+  repeat_later(self, body)
+end
+
+local function learn(self, body)
+  if self.acks[body] then return end
+  table.insert(self.bodies, body)
+  spread(self, body)
+end
+
+return neap.layer "NAME" {
+  doc = "Delivers each multicast at all members.",
+  fixed_members = true,
+  headers = { { "data", "body" }, { "ack", "body" } }, -- Each kind of message, and its fields.
+  durable = { bodies = {} }, -- Messages leave only when the changes to these are on disk.
+  attrs = {
+    neap.param { "interval", unit = "ns", default = "100ms", doc = "Time between repetitions." },
+  },
+
+  open = function(self)
+    self.acks = {}
+    for _, body in ipairs(self.bodies) do spread(self, body) end
+  end,
+
+  each_down = function(self, m)
+    if m.to then return self:pass_down(m) end
+    learn(self, m.body)
+  end,
+
+  on = {
+    data = function(self, from, fields)
+      learn(self, fields.body)
+      self:send(from, "ack", fields)
+    end,
+    ack = function(self, from, fields)
+      local acks = self.acks[fields.body]
+      if not acks or acks.from[from] then return end
+      acks.from[from], acks.count = true, acks.count + 1
+      if acks.count == self.majority then self:pass_up(self:new { body = fields.body }) end
+    end,
+  },
+}
+]=]
+
+local PROTOCOL_STACK = [=[
+-- Scenarios and `neap repl` supply the members. Real processes need NEAP_MEMBERS=ann,bob,cho.
+
+return stack "NAME" { "NAME over UDP.",
+  NAME { members = env("NEAP_MEMBERS", "") }, ping {}, udp {},
+}
+]=]
+
+local PROTOCOL_SPEC = [=[
+-- Searches for faults that break NAME: neap run NAME_spec.lua [RUNS]
+
+local scenario = require "neap.scenario"
+local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
+
+scenario {
+  "NAME", stack = here .. "NAME_stack.lua", seeds = tonumber(arg[1] or 100),
+  eventually = { ["all members deliver all stored bodies"] = function(members)
+    local first = select(2, next(members)).NAME
+    for name in first.members:gmatch "[^,]+" do
+      if members[name] and #members[name].received ~= #first.bodies then return false end
+    end
+    return true
+  end },
+}
+]=]
+
 local TEMPLATES = {
+  protocol = {
+    { suffix = ".lua", text = PROTOCOL },
+    { suffix = "_spec.lua", text = PROTOCOL_SPEC },
+    { suffix = "_stack.lua", text = PROTOCOL_STACK },
+  },
   layer = {
     { suffix = ".lua", text = LAYER },
     { suffix = "_spec.lua", text = SPEC },

@@ -179,10 +179,12 @@ end):argname "<version>"
 
 local new = add_command("new", "Create a layer in Lua or C from a template.", [[
 Writes NAME.lua, NAME_spec.lua and NAME_stack.lua to the current directory. A c-layer has NAME.c and
-NAME.mk instead of NAME.lua, and builds against this Neap, whether it is installed or not.]])
-new:argument("kind", "The kind of template."):argname "{layer,c-layer}":convert(function(text)
-  if text == "layer" or text == "c-layer" then return text end -- argparse 0.6 has no `choices`.
-  return nil, "argument 'kind' must be one of 'layer', 'c-layer'"
+NAME.mk instead of NAME.lua, and builds against this Neap, whether it is installed or not.
+A protocol is a layer with fixed members and durable state, whose spec is a fault search.]])
+local template = new:argument("kind", "The kind of template."):argname "{layer,protocol,c-layer}"
+template:convert(function(text) -- argparse 0.6 has no `choices`.
+  if text == "layer" or text == "protocol" or text == "c-layer" then return text end
+  return nil, "argument 'kind' must be one of 'layer', 'protocol', 'c-layer'"
 end)
 new:argument("name", "Lower-case letters, digits and underscores.")
 

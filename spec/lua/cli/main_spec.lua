@@ -241,6 +241,11 @@ describe("neap new layer #slow", function()
     text, code = run_in_new "../../neap new layer counting"
     has(text, "already exists")
     assert.equal(1, code)
+    has(run_in_new "../../neap new protocol spread", "next: neap run spread_spec.lua")
+    text, code = run_in_new "$LIMIT ../../neap run spread_spec.lua 3"
+    assert(code == 0, text)
+    has(run_in_new [[echo 'ann:send "hi"; run "1s"; print(#bob.spread.bodies .. " stored")' |
+      ../../neap repl spread_stack.lua]], "1 stored")
     has(run_in_new "../../neap new c-layer native", "next: make -f native.mk, neap run native_spec")
     text = run_in_new("LD_PRELOAD= make -s -f native.mk CC='cc -Werror'"
       .. " && ../../neap check native_stack.lua && $LIMIT ../../neap run native_spec.lua")
