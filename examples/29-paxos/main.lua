@@ -4,7 +4,8 @@
 
 local scenario = require "neap.scenario"
 
-local definition = dofile(arg[0]:match "^(.-)[^/]*$" .. "test.lua")(arg[1] or "none")
-definition.seeds = tonumber(arg[2])
-scenario(definition)
-print "no failure found"
+scenario {
+  "Paxos", workload = "consensus", seeds = tonumber(arg[2]),
+  stack = function(s) return s.stack "paxos" { "Paxos.", s.paxos {}, s.ping {}, s.udp {} } end,
+  with = { paxos = { mistake = arg[1] or "none" } },
+}

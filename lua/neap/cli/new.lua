@@ -296,13 +296,7 @@ local here = debug.getinfo(1, "S").source:match "^@(.*/)" or "./"
 
 scenario {
   "NAME", stack = here .. "NAME_stack.lua", seeds = tonumber(arg[1] or 100),
-  eventually = { ["all members deliver all stored bodies"] = function(members)
-    local first = select(2, next(members)).NAME
-    for name in first.members:gmatch "[^,]+" do
-      if members[name] and #members[name].received ~= #first.bodies then return false end
-    end
-    return true
-  end },
+  workload = "broadcast",
 }
 ]=]
 

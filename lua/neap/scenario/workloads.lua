@@ -232,8 +232,8 @@ local function read(channel)
     local operation = instance and instance.class.ops.read
     if operation then return Recorder.plain((operation(instance.object))) end
   end
-  errors.raise("workload 'convergence': no layer has ops = { read = function(self) ... end }, "
-    .. "which returns the replicated value")
+  errors.raise("workload 'convergence': no layer has an operation that returns its value; add "
+    .. 'ops = { read = { doc = "...", run = function(self) return ... end } }')
 end
 
 local function contains(value, element) return type(value) == "table" and value[element] == true end

@@ -3,6 +3,7 @@
 
 local chain = require "long.search.chain"
 local lua_raft = require "long.search.lua_raft"
+local paxos = dofile "examples/29-paxos/paxos.lua"
 
 local subjects = {}
 
@@ -52,7 +53,10 @@ subjects.chain = {
 subjects.paxos = {
   mistakes = { "own_value", "any_value", "stale_promise", "broken_promise", "promise_not_stored",
     "accept_not_stored" },
-  scenario = dofile "examples/29-paxos/test.lua",
+  scenario = function(mistake)
+    return { "Paxos", workload = "consensus", stack = stack_of(paxos),
+      with = { paxos = { mistake = mistake } } }
+  end,
 }
 
 subjects.commit = {

@@ -45,7 +45,7 @@ local function new_layer(service)
     headers = { { "poll", "applied", "entries" }, { "entries", "applied", "entries" } },
     attrs = { neap.param { "interval", unit = "ns", default = "100ms", doc = "Between polls." } },
     durable = { life = 0, outbox = {}, log = {}, taken = {} },
-    ops = { read = function(self) return self.state end },
+    ops = { read = { doc = "Returns the set.", run = function(self) return self.state end } },
     open = function(self)
       self.life, self.applied, self.logged, self.state = self.life + 1, 0, {}, {}
       if service.first_request then submit(self, service.first_request) end
