@@ -224,6 +224,14 @@ NEAP_EXPORT void neap_bind_attr_value(
   neap_attr_text(attr, value, reading->text, sizeof reading->text);
 }
 
+/* Implements attribute.number. LuaJIT cannot compile a call that returns a struct. */
+NEAP_EXPORT double neap_bind_attr_number(
+  const struct neap_layer *layer, const struct neap_attr *attr)
+{
+  struct neap_value value = neap_attr_get(layer, attr);
+  return value.type == NEAP_REAL ? value.real : (double)value.number;
+}
+
 /* Stores the current value of a layer's attribute, with its type and unit, in `reading`. */
 NEAP_EXPORT void neap_bind_attr_read(
   const struct neap_layer *layer, const struct neap_attr *attr, struct neap_reading *reading)

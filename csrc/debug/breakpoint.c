@@ -34,17 +34,21 @@ static struct neap_stack *find_stack(const struct neap_world *world, const char 
 
 /* Returns the value of the layer attribute that a counter breakpoint watches, or NAN if the member,
  * layer or attribute does not exist. */
-static double read_counter(const struct neap_world *world, const struct neap_breakpoint *bp)
+static double read_counter(const struct neap_world *world, struct neap_breakpoint *bp)
 {
-  struct neap_stack *stack = find_stack(world, bp->filter.member);
-  struct neap_layer *layer = stack ? neap_stack_layer(stack, bp->filter.layer) : NULL;
-  for (const struct neap_attr *attr = layer ? layer->class->attrs : NULL; attr && attr->kind;
-    attr++) {
-    if (strcmp(attr->name, bp->counter) != 0) continue;
-    struct neap_value value = neap_attr_get(layer, attr);
-    return value.type == NEAP_REAL ? value.real : (double)value.number;
+  if (!bp->attr) {
+    struct neap_stack *stack = find_stack(world, bp->filter.member);
+    bp->layer = stack ? neap_stack_layer(stack, bp->filter.layer) : NULL;
+    bp->attr = bp->layer ? neap_attr_find(bp->layer->class, bp->counter) : NULL;
   }
-  return (double)NAN;
+  if (!bp->attr) return (double)NAN;
+  struct neap_value value = neap_attr_get(bp->layer, bp->attr);
+  return value.type == NEAP_REAL ? value.real : (double)value.number;
+}
+
+static void forget_layers(struct neap_breakpoints *state)
+{
+  for (uint32_t s = 0; state && s < state->count; s++) state->entries[s].attr = NULL;
 }
 
 static void breakpoint_free(struct neap_breakpoint *bp)
@@ -68,6 +72,7 @@ uint32_t neap_breakpoint_add(struct neap_world *world, struct neap_breakpoint *b
   bp->id = ++state->last_id;
   bp->previous = bp->kind == NEAP_BREAK_ON_COUNTER ? read_counter(world, bp) : 0;
   if (bp->kind == NEAP_BREAK_ON_VIOLATION) state->violations_seen = neap_oracle_violations(world);
+  if (bp->kind == NEAP_BREAK_ON_TRACE) state->trace_count++;
   state->entries[state->count++] = *bp;
   return bp->id;
 }
@@ -85,6 +90,7 @@ bool neap_breakpoint_clear(struct neap_world *world, uint32_t id)
   struct neap_breakpoint *bp = neap_breakpoint_find(world, id);
   if (!bp) return false;
   const struct neap_breakpoint *end = &world->breakpoints->entries[world->breakpoints->count--];
+  if (bp->kind == NEAP_BREAK_ON_TRACE) world->breakpoints->trace_count--;
   breakpoint_free(bp);
   memmove(bp, bp + 1, (size_t)(end - (bp + 1)) * sizeof *bp);
   return true;
@@ -125,7 +131,7 @@ bool neap_breakpoints_before_item(
   struct neap_breakpoints *state = world->breakpoints;
   const struct neap_item *item = mailbox->first;
   bool at_position = world->steps == state->steps && stack->sweep.processed + 1 == state->items;
-  if (!state->armed || (!state->count && !at_position)) return false;
+  if (!state->armed || (!state->trace_count && !at_position)) return false;
   /* The batch is empty if the user removed all its messages at a breakpoint. */
   if (!item->is_event && !item->batch.first) return false;
   struct neap_halt where = {
@@ -148,7 +154,7 @@ bool neap_breakpoints_before_timer(struct neap_world *world, const struct neap_t
   struct neap_breakpoints *state = world->breakpoints;
   struct neap_layer *layer = timer->layer;
   bool at_position = world->steps == state->steps && state->items == NEAP_BEFORE_TIMER;
-  if (timer->id == state->resumed_timer || !state->armed || (!state->count && !at_position))
+  if (timer->id == state->resumed_timer || !state->armed || (!state->trace_count && !at_position))
     return false;
   if (!layer || layer->stack->paused) return false;
   struct neap_halt where = {.stack = layer->stack, .layer = layer, .timer = timer->id};
@@ -168,7 +174,7 @@ void neap_breakpoints_on_trace(struct neap_world *world, const struct neap_trace
   const struct neap_trace_entry *entry)
 {
   struct neap_breakpoints *state = world->breakpoints;
-  if (!state->armed || state->halt.pending || !state->count) return;
+  if (!state->armed || state->halt.pending || !state->trace_count) return;
   struct neap_halt where = {.pending = true, .entry = *entry};
   struct neap_breakpoint *bp = find_match(world, point, NULL, &where);
   if (bp) halt(state, bp, &where);
@@ -240,6 +246,7 @@ bool neap_breakpoints_at_position(struct neap_world *world)
 void neap_breakpoints_on_stack_close(struct neap_stack *stack)
 {
   struct neap_halt *where = &stack->world->breakpoints->halt;
+  forget_layers(stack->world->breakpoints);
   if (where->stack != stack) return;
   where->stack = NULL;
   where->layer = NULL;
@@ -373,6 +380,7 @@ void neap_breakpoints_on_layer_removing(struct neap_layer *layer)
     if (delayed->timer.layer == layer) on_delay_expired(layer, &delayed->timer);
   }
   struct neap_breakpoints *state = stack->world->breakpoints;
+  forget_layers(state);
   if (state && state->halt.layer == layer) state->halt.layer = NULL;
 }
 

@@ -69,7 +69,7 @@ struct neap_violation {
 const struct neap_violation *neap_oracle_violation(const struct neap_world *world, uint64_t index);
 /* Returns how many violations of guarantees, such as FIFO order, checker layers have reported. The
  * count includes reports that were not stored because there were too many. */
-uint64_t neap_oracle_violations(const struct neap_world *world);
+NEAP_EXPORT uint64_t neap_oracle_violations(const struct neap_world *world);
 
 /* Frees a world's list of checkers and recorded violations. All checkers must be closed. */
 void neap_oracle_free(struct neap_world *world);

@@ -19,18 +19,20 @@ local keys = {}
 ---@return table t
 function keys.each(t) return next, t end
 
+local function precedes(a, b)
+  local kind = type(a)
+  if kind ~= type(b) then return kind < type(b) end -- "boolean" < "number" < "string"
+  if kind == "string" or kind == "number" then return a < b end
+  return tostring(a) < tostring(b)
+end
+
 --- Returns the keys of a table, sorted by type name and then by value.
 ---@param t table
 ---@return any[]
 function keys.sorted(t)
   local list = {}
   for key in keys.each(t) do list[#list + 1] = key end -- any order: sorted below
-  table.sort(list, function(a, b)
-    local kind = type(a)
-    if kind ~= type(b) then return kind < type(b) end -- "boolean" < "number" < "string"
-    if kind == "string" or kind == "number" then return a < b end
-    return tostring(a) < tostring(b)
-  end)
+  table.sort(list, precedes)
   return list
 end
 

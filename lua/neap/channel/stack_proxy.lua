@@ -97,26 +97,25 @@ local function check_self(value, name)
   if debug.getmetatable(value) ~= LayerProxy then reject_self("layer:" .. name) end
 end
 
+-- Separate from __index, which LuaJIT would not compile if it contained a closure.
+local function operation_method(instance, name)
+  return function(self, ...)
+    check_self(self, name)
+    if instance then
+      record_operation(self[CHANNEL][PRIVATE], self[LAYER_NAME], name, ...)
+      return lua_layer.run_operation(instance, name, ...)
+    end
+    public.check_count(self[LAYER_NAME] .. ":" .. name, 2, self, ...)
+    return Stack.run_operation(self[CHANNEL], self[LAYER_NAME], name, (...))
+  end
+end
+
 function LayerProxy.__index(self, name)
   local layer = live_layer(self[CHANNEL], self[LAYER_NAME])
   local attr = attribute.find(layer, name)
   if attr ~= nil then return read(layer, attr) end
   local instance = lua_layer.instance(layer)
-  local op = find_operation(layer.class, name)
-  if op and instance then
-    return function(layer_self, ...)
-      check_self(layer_self, name)
-      local private = layer_self[CHANNEL][PRIVATE]
-      record_operation(private, layer_self[LAYER_NAME], name, ...)
-      return lua_layer.run_operation(instance, name, ...)
-    end
-  elseif op then
-    return function(layer_self, argument, ...)
-      check_self(layer_self, name)
-      public.check_count(self[LAYER_NAME] .. ":" .. name, 2, layer_self, argument, ...)
-      return Stack.run_operation(layer_self[CHANNEL], layer_self[LAYER_NAME], name, argument)
-    end
-  end
+  if find_operation(layer.class, name) then return operation_method(instance, name) end
   -- The state of a Lua layer is not declared, so any other name may be a field that is now nil.
   if instance then return layer_state.copy(instance, name) end
   local known = attribute_names(layer.class)

@@ -49,7 +49,7 @@ local function convert_reading()
   if reading.type == C.NEAP_REAL then return reading.real, text end
   if reading.type ~= C.NEAP_NUMBER then return text, text end
   if reading.kind == C.NEAP_COUNTER then return quantity.exact(reading.number), text end
-  if text:match "^%a" then return text, text end -- a keyword such as "auto"
+  if text:byte() > ("9"):byte() then return text, text end -- a keyword such as "auto"
   if reading.unit == C.NEAP_UNIT_TIME then return quantity.time(reading.number), text end
   if reading.unit == C.NEAP_UNIT_SIZE then return quantity.size(reading.number), text end
   return quantity.exact(reading.number), text
@@ -79,10 +79,7 @@ end
 
 --- Like attribute.read, but returns a number: 0 or 1 for a boolean, and the index of a choice.
 ---@return number
-function attribute.number(layer, attr)
-  local value = C.neap_attr_get(layer, attr)
-  return value.type == C.NEAP_REAL and value.real or tonumber(value.number)
-end
+function attribute.number(layer, attr) return (C.neap_bind_attr_number(layer, attr)) end
 
 local text_buffer = ffi.new "char[256]"
 

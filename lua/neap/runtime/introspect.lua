@@ -81,6 +81,13 @@ function introspect.layer(channel, name)
   return layer ~= nil and layer or nil
 end
 
+--- Returns the bottom layer, like introspect.layer.
+function introspect.transport(channel)
+  if not introspect.has_stack(channel) then return nil end
+  local stack = channel[PRIVATE].pointer.stack
+  return stack.layers[stack.count - 1]
+end
+
 --- Lists the layers from top to bottom, like introspect.layer. The list is empty without a stack.
 ---@return ffi.cdata*[] layers
 function introspect.layers(channel)

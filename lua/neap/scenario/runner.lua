@@ -24,6 +24,7 @@
 ---@field on_step? fun(self) called after every simulation step
 
 local Activity = require "neap.scenario.activity"
+local C = require "neap.base.cdef"
 local Deliveries = require "neap.scenario.deliveries"
 local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
@@ -237,14 +238,14 @@ end
 
 -- Counts steps and messages, because in a storm one step handles thousands of bundled messages.
 local function check_budget(run, stepping)
-  local steps, messages = stepping.steps and core.sim_position(run.sim.handle), 0
+  local steps, messages = stepping.steps and tonumber(run.sim.world.pointer.steps), 0
   if not steps or steps < stepping.steps then return nil end
   run.next_budget_check = steps + BUDGET_CHECK_STEPS
   stepping.steps = run.next_budget_check
   for _, name in ipairs(run.names) do
-    local layers = introspect.layers(run.channels[name])
-    local counter = layers[1] and attribute.find(layers[#layers], "messages_sent")
-    messages = messages + (counter and attribute.number(layers[#layers], counter) or 0)
+    local transport = introspect.transport(run.channels[name])
+    local counter = transport and attribute.find(transport, "messages_sent")
+    if counter then messages = messages + attribute.number(transport, counter) end
   end
   if steps + messages < run.case.budget then return nil end
   local failure = runner.new_failure("storm", "the run has used up its budget")
@@ -279,8 +280,9 @@ end
 
 -- Returns a failure for the first violation that a checker has reported, or nil.
 local function first_violation(run)
+  local world = run.sim.world.pointer
+  if world and C.neap_oracle_violations(world) == 0 then return nil end
   local first = run.sim:violation_records()[1]
-  if not first then return nil end
   local failure = runner.new_failure("checker", first.member .. " " .. first.layer, first.text)
   failure.at = first.time
   -- A step that calls check_complete is like `eventually`: it fails if it comes too early.
