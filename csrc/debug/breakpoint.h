@@ -41,7 +41,7 @@ struct neap_breakpoint {
   /* The watched attribute and its layer, once found. Borrowed; reset when any layer closes. */
   const struct neap_layer *layer;
   const struct neap_attr *attr;
-  double limit;  /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
+  double limit; /* Threshold for NEAP_BREAK_IF_ABOVE and NEAP_BREAK_IF_BELOW. */
   /* Value of the watched layer attribute after the previous simulation step. It is compared with
    * the current value to detect a change or a crossing of `limit`. */
   double previous;
@@ -79,7 +79,7 @@ struct neap_halt {
 struct neap_breakpoints {
   uint32_t count, last_id;
   uint32_t trace_count; /* Entries of the kind NEAP_BREAK_ON_TRACE. */
-  bool armed; /* True during neap_sim_run(). Breakpoints are ignored at other times. */
+  bool armed;           /* True during neap_sim_run(). Breakpoints are ignored at other times. */
   /* Id of the timer before which the simulation last halted. Breakpoints ignore this timer, so that
    * it can fire when the simulation resumes. */
   uint64_t resumed_timer;

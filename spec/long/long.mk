@@ -29,9 +29,15 @@ long-sweep: built-for-tests
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/sweep/main.lua --jobs=$(JOBS) --random=$(RANDOM) \
 	  --seed=$(SEED) --only="$(ONLY)" --point="$(POINT)" --with="$(WITH)" $(if $(REAL),--real)
 
-## search: time the fault search on planted mistakes (ONLY=raft TRIALS=10 RUNS=2000)
+## search: time the fault search (ONLY=raft TRIALS=10 RUNS=2000) or run it (STACKS=all SEEDS=1..200)
 long-search: built
+ifeq ($(STACKS)$(STACK)$(SEEDS)$(SEED),)
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/search/main.lua "$(ONLY)" "$(TRIALS)" "$(RUNS)"
+else
+	@$(call reject,ONLY TRIALS RUNS,STACKS and SEEDS)
+	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/search/stacks_main.lua \
+	  "$(or $(STACKS),$(STACK),all)" "$(or $(SEEDS),$(SEED),1..200)" $(JOBS)
+endif
 
 ## equivalence: compare packets and deliveries with those of commit BASE (default HEAD; SEEDS=3)
 long-equivalence: built

@@ -73,6 +73,11 @@ function attribute.read(layer, attr)
   if attr.type == C.NEAP_TEXT and attr.kind == C.NEAP_PARAM then -- It may exceed the buffer.
     return attribute.text(attr, C.neap_attr_get(layer, attr))
   end
+  local has_unit = attr.unit ~= nil and attr.unit[0] ~= 0
+  if attr.type == C.NEAP_NUMBER and attr.words == nil and not has_unit then
+    local number = C.neap_bind_attr_number(layer, attr) -- Saves formatting it.
+    if number < 2 ^ 53 then return number end
+  end
   C.neap_bind_attr_read(layer, attr, reading)
   return (convert_reading())
 end

@@ -66,6 +66,8 @@ local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
 local JOIN_POLLS, JOIN_POLL_NS = 300, 100e6 -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
 local BUDGET_CHECK_STEPS = 32 -- A storm can double in a few steps.
+-- See check_budget. Under linear growth, laps 2 to 5 each beat the one before by more than a tenth.
+local MIN_LAP_NS, FAST_LAP_NS, RECORD_RATIO, MAX_RECORDS = 1e9, 10e9, 0.9, 4
 local NO_FAULTS =
   { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0,
     multicast_black_hole = 0 }
@@ -237,6 +239,8 @@ function runner.new_failure(kind, subject, detail)
 end
 
 -- Counts steps and messages, because in a storm one step handles thousands of bundled messages.
+-- A "lap" is the time in which a run uses its budget once. A steady run may have many laps.
+-- A storm has a very short one, or fast ones that keep breaking the record.
 local function check_budget(run, stepping)
   local steps, messages = stepping.steps and tonumber(run.sim.world.pointer.steps), 0
   if not steps or steps < stepping.steps then return nil end
@@ -247,10 +251,18 @@ local function check_budget(run, stepping)
     local counter = transport and attribute.find(transport, "messages_sent")
     if counter then messages = messages + attribute.number(transport, counter) end
   end
-  if steps + messages < run.case.budget then return nil end
-  local failure = runner.new_failure("storm", "the run has used up its budget")
-  failure.values = ("%d messages in %d steps; if that is normal, raise search.budget or shorten "
-    .. "search.period"):format(messages, steps)
+  run.lap = run.lap or { start = 0, steps = 0, messages = 0, records = 0 }
+  local lap, now = run.lap, run.sim.world:now()
+  local lap_steps, lap_messages, ns = steps - lap.steps, messages - lap.messages, now - lap.start
+  if lap_steps + lap_messages < run.case.budget then return nil end
+  lap.start, lap.steps, lap.messages, lap.best = now, steps, messages, lap.best or ns
+  if ns < math.min(FAST_LAP_NS, RECORD_RATIO * lap.best) then
+    lap.best, lap.records = ns, lap.records + 1
+  end
+  if ns >= MIN_LAP_NS and lap.records < MAX_RECORDS then return nil end
+  local failure = runner.new_failure("storm", "the traffic keeps growing, or exceeds the budget")
+  failure.values = ("the last %s had %d messages in %d steps; if that is normal, raise "
+    .. "search.budget"):format(quantity.short(quantity.time(ns)), lap_messages, lap_steps)
   return failure
 end
 

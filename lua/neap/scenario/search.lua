@@ -20,21 +20,23 @@
 
 --- The limits of a fault search. The defaults come from the declarations of the layers under test.
 ---@class neap.SearchOptions: NeapStrict
----@field layers? string[] The layers under test (default: your own, or else the top layer). Changes
+---@field layers? string[] The layers under test (default: your own, or else all of them). Changes
 ---  of their gauges and counters trigger faults, and fault rules match their header types.
 ---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
 ---  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless an `always`
 ---  or `never` condition would see the stopped member. There are also "wipe" and "drift".
 ---@field max_faults? integer most faults in a run, apart from network settings (default 15)
----@field period? neap.DurationLike the time scale of the protocol (default: the longest duration
----  parameter of the layers other than raft.timeout, or "1s")
+---@field period? neap.DurationLike The time scale of the protocol. The default is the longest
+---  duration parameter of the layers (of the failure detectors, for a whole stack), or "1s". If it
+---  is over 100 times the shortest, nine runs in ten use a period between the two.
 ---@field vary? table Lists of values by "LAYER.PARAMETER", of which each run takes one. By default,
 ---  an integer parameter that the stack does not set is at its positive minimum in half the runs.
+---  Of a whole stack, only the top layer is varied.
 ---@field workload? function|false Called as `workload(random, member, n)` for the nth step of the
 ---  application, which it returns. The default sends the requests of the scenario's `workload`, or
 ---  else multicasts "m1", "m2" and so on, unless the scenario has a `program`.
----@field budget? integer simulation steps plus messages after which a run fails as a storm (default
----  200000)
+---@field budget? integer A run fails as a storm if it has this many simulation steps plus messages
+---  within a simulated second, or in ever shorter times (default 200000).
 ---@field jobs? integer number of processes (default: one per core)
 ---@field progress? boolean false hides the progress on standard error
 
@@ -48,6 +50,7 @@ local classes = require "neap.stack.classes"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local guarantees = require "neap.runtime.guarantees"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -65,10 +68,11 @@ local OPTIONS = { layers = "list", faults = "string", max_faults = "number", per
 local DEFAULT_FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"
 local ALL_FAULTS = DEFAULT_FAULTS .. " crash wipe drift"
 local DEFAULT_MAX_FAULTS = 15 -- More short runs find as much as fewer long ones, and shrink better.
-local DEFAULT_BUDGET = 200000 -- Several times what a busy run of five Raft members needs.
+local DEFAULT_BUDGET = 200000 -- Allows five members a heartbeat every millisecond.
 local DEFAULT_PERIOD_NS = 1e9
--- Only limits a caller's wait. At that scale, the heartbeats of a run would use up the budget.
-local NOT_A_PERIOD = { ["raft.timeout"] = true }
+-- The longest period of an ordinary run and of a slow one, in multiples of the shortest duration.
+local MAX_SPREAD, MAX_SLOW_SPREAD = 100, 10000
+local SLOW_RUN_INTERVAL, SLOW_RUN_FAULTS = 10, 3 -- Guesses that limit the cost of slow runs.
 search.FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
@@ -174,6 +178,7 @@ end
 
 -- ---- Reading the declarations -------------------------------------------------------------------
 
+-- Returns the layers, and whether they are the whole stack because nothing singles any out.
 local function layers_under_test(description, names)
   local is_checker, candidates, chosen = {}, {}, {}
   for _, checker in ipairs(checkers.all()) do is_checker[checker.name] = true end
@@ -189,40 +194,86 @@ local function layers_under_test(description, names)
       or errors.raise("search: the stack has no layer '%s'%s", tostring(name),
         suggest.choices(tostring(name), { unpack(candidates) })))
   end
-  return chosen[1] and chosen or { candidates[candidates[1]] }
+  if chosen[1] then return chosen, false end
+  -- The transport's many counters say nothing about the state of a protocol.
+  for index = 1, math.max(1, #candidates - 1) do chosen[index] = candidates[candidates[index]] end
+  return chosen, true
 end
 
 local function is_valid(spec, varied)
   return not stacks.problems(spec.stack, runner.overrides(spec, spec.members, varied))[1]
 end
 
-local function read_parameter(plan, spec, layer, attr)
-  local declared, value = C.neap_attr_find(layer.class.class, attr.name), nil
-  for _, setting in ipairs(layer.settings) do
-    if setting.name == attr.name then
-      value = ffi.new "struct neap_value"
-      attribute.parse(declared, setting.value, value)
+-- Lists the numeric parameters of layers. Users need not tolerate other values of hidden ones.
+local function read_parameters(layers)
+  local list, parsed = {}, ffi.new "struct neap_value"
+  for _, layer in ipairs(layers) do
+    for _, attr in ipairs(reference.attributes(layer.class.class)) do
+      if attr.kind == "param" and attr.type == "number" and attr.visibility ~= "hidden" then
+        local declared = C.neap_attr_find(layer.class.class, attr.name)
+        local parameter = { id = layer.name .. "." .. attr.name, is_duration = attr.unit == "ns",
+          value = tonumber(declared.value), min = tonumber(declared.min) }
+        for _, setting in ipairs(layer.settings) do
+          if setting.name == attr.name then
+            attribute.parse(declared, setting.value, parsed)
+            parameter.value, parameter.is_set = tonumber(parsed.number), true
+          end
+        end
+        table.insert(list, parameter)
+      end
     end
   end
-  local id, min = layer.name .. "." .. attr.name, tonumber(declared.min)
-  if NOT_A_PERIOD[id] then return end
-  if attr.unit == "ns" then
-    local ns = tonumber(value and value.number or declared.value)
-    if ns < 2 ^ 53 then plan.period = math.max(plan.period, ns) end -- Otherwise it means "never".
-  elseif not value and min > 0 and min < declared.value and is_valid(spec, { [id] = min }) then
-    plan.vary[id] = { min, tonumber(declared.value) }
-  end
+  return list
 end
 
-local function read_layer(plan, spec, layer)
+local function default_vary(spec, layers)
+  local vary = {}
+  for _, p in ipairs(read_parameters(layers)) do
+    local can_shrink = not p.is_duration and not p.is_set and p.min > 0 and p.min < p.value
+    if can_shrink and is_valid(spec, { [p.id] = p.min }) then vary[p.id] = { p.min, p.value } end
+  end
+  return vary
+end
+
+-- A fault changes the membership if it outlasts the timeouts of these layers. Returns nil if none.
+local function failure_detectors(layers)
+  local list = {}
+  for _, layer in ipairs(layers) do
+    if guarantees.of(layer.class, "provides").suspicion then table.insert(list, layer) end
+  end
+  return list[1] and list
+end
+
+-- Faults must outlast the longest duration, but the shortest may be a heartbeat, which sets the
+-- cost of a run. Returns the period, and if the two are far apart, a longer one for "slow" runs.
+local function default_periods(layers)
+  local durations = {}
+  for _, p in ipairs(read_parameters(layers)) do
+    -- Other values mean "auto" or "never".
+    if p.is_duration and p.value > 0 and p.value < 2 ^ 53 then table.insert(durations, p.value) end
+  end
+  if not durations[1] then return DEFAULT_PERIOD_NS end
+  local shortest = math.min(unpack(durations))
+  local longest = math.min(math.max(unpack(durations)), MAX_SLOW_SPREAD * shortest)
+  local period = math.floor(math.sqrt(shortest * longest))
+  for _, ns in ipairs(durations) do
+    if ns <= MAX_SPREAD * shortest then period = math.max(period, ns) end
+  end
+  return period, longest > period and longest or nil
+end
+
+-- Returns the plan for one seed, which differs if that has a slow run.
+local function plan_of_seed(plan, seed)
+  if not plan.slow_period or seed % SLOW_RUN_INTERVAL ~= 0 then return plan end
+  local slow = keys.copy(plan)
+  slow.period, slow.max_faults = plan.slow_period, math.min(plan.max_faults, SLOW_RUN_FAULTS)
+  return slow
+end
+
+local function read_layer(plan, layer)
   local class = layer.class.class
   for _, attr in ipairs(reference.attributes(class)) do
-    if attr.kind == "param" then
-      -- Users cannot be expected to tolerate other values of a hidden parameter.
-      if attr.type == "number" and attr.visibility ~= "hidden" then
-        read_parameter(plan, spec, layer, attr)
-      end
-    elseif attr.type ~= "text" then
+    if attr.kind ~= "param" and attr.type ~= "text" then
       table.insert(plan.triggers, { layer = layer.name, name = attr.name })
       for index = 1, attr.values and #attr.values or 0 do
         table.insert(plan.triggers, { layer = layer.name, name = attr.name, becomes = index - 1 })
@@ -288,19 +339,23 @@ function search.plan(spec)
     argument.integer("search", ("option '%s'"):format(name), options[name] or 1, 1, 2 ^ 31)
   end
   local default_faults = DEFAULT_FAULTS .. ((spec.always or spec.never) and "" or " crash")
-  local plan = { allowed = read_faults(options.faults or default_faults), period = 0, vary = {},
+  local plan = { allowed = read_faults(options.faults or default_faults),
     triggers = {}, headers = {}, jobs = options.jobs, progress = options.progress ~= false,
     max_faults = options.max_faults or DEFAULT_MAX_FAULTS,
     budget = options.budget or DEFAULT_BUDGET }
   local description = stacks.prepare(spec.stack, runner.overrides(spec, spec.members)).description
-  for _, layer in ipairs(layers_under_test(description, options.layers)) do
-    read_layer(plan, spec, layer)
-  end
+  local layers, is_whole_stack = layers_under_test(description, options.layers)
+  for _, layer in ipairs(layers) do read_layer(plan, layer) end
   plan.packet_sent = { layer = description.layers[#description.layers].name, name = "packets_sent" }
   plan.headers[1] = plan.headers[1] or {}
-  plan.period = options.period and quantity.ns(options.period) or plan.period
-  if plan.period == 0 then plan.period = DEFAULT_PERIOD_NS end
-  plan.vary = options.vary and check_vary(spec, options.vary) or plan.vary
+  plan.period = quantity.ns(options.period or 0)
+  if plan.period == 0 then
+    local detectors = is_whole_stack and failure_detectors(layers)
+    plan.period, plan.slow_period = default_periods(detectors or layers)
+  end
+  -- The parameters of different layers constrain each other.
+  plan.vary = options.vary and check_vary(spec, options.vary)
+    or default_vary(spec, is_whole_stack and { layers[1] } or layers)
   plan.workload = read_workload(spec, options.workload)
   return plan
 end
@@ -520,6 +575,7 @@ end
 ---@return table case with the steps that were drawn
 ---@return string hash of the run
 function search.explore(spec, plan, seed)
+  plan = plan_of_seed(plan, seed)
   local random = Random.new(seed)
   return run_mix(spec, plan, seed, draw_mix(spec, plan, random), random)
 end
@@ -539,6 +595,7 @@ end
 ---@return table|nil failure only if it is of the same kind, and simpler
 ---@return table? case
 function search.simplify(spec, plan, failure, case, attempt)
+  plan = plan_of_seed(plan, case.seed)
   local random, mix = Random.new(attempt), keys.copy(case.mix)
   mix.net, mix.triggers, mix.max_faults = keys.copy(mix.net), {}, case.fault_count
   for _, name in ipairs(keys.sorted(mix.net)) do
