@@ -238,6 +238,11 @@ function runner.new_failure(kind, subject, detail)
   }
 end
 
+local function count(layer, name)
+  local counter = layer and attribute.find(layer, name)
+  return counter and attribute.number(layer, counter) or 0
+end
+
 -- Counts steps and messages, because in a storm one step handles thousands of bundled messages.
 -- A "lap" is the time in which a run uses its budget once. A steady run may have many laps.
 -- A storm has a very short one, or fast ones that keep breaking the record.
@@ -248,8 +253,7 @@ local function check_budget(run, stepping)
   stepping.steps = run.next_budget_check
   for _, name in ipairs(run.names) do
     local transport = introspect.transport(run.channels[name])
-    local counter = transport and attribute.find(transport, "messages_sent")
-    if counter then messages = messages + attribute.number(transport, counter) end
+    messages = messages + count(transport, "messages_sent") + count(transport, "looped_back")
   end
   run.lap = run.lap or { start = 0, steps = 0, messages = 0, records = 0 }
   local lap, now = run.lap, run.sim.world:now()

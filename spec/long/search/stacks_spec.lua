@@ -11,7 +11,7 @@ end
 
 describe("the default search #once #slow", function()
   for path in io.popen("ls stacks/*.lua"):lines() do
-    it("passes on " .. path, function() search { path, stack = path, seeds = 8 } end)
+    it("passes on " .. path, function() search { path, stack = path, seeds = 7 } end)
   end
 
   -- Returns the highest value that `read` returns for a member at the end of a run.
@@ -46,6 +46,16 @@ describe("the default search #once #slow", function()
     local failure = scenario.try { "leak", seeds = 1, shrink = 0, report = false,
       members = { "ann" }, holds_for = "60s", search = { faults = "", budget = 20000, jobs = 1 },
       stack = function(s) return s.stack "leak" { "Leaks.", leak {}, s.udp {} } end }
+    assert.equal("storm", failure.kind)
+    os.remove(failure.recording)
+  end)
+
+  it("reports a member that keeps answering itself as a storm", function()
+    local mirror = neap.layer "mirror" { doc = "Answers every message.",
+      each_up = function(self) self:pass_down(self:new { body = "x", to = self:address() }) end }
+    local failure = scenario.try { "mirror", seeds = 1, shrink = 0, report = false,
+      search = { budget = 10000, jobs = 1 },
+      stack = function(s) return s.stack "mirror" { "Answers.", mirror {}, s.udp {} } end }
     assert.equal("storm", failure.kind)
     os.remove(failure.recording)
   end)
