@@ -162,6 +162,7 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
     neap_stack_close(stack);
     return NULL;
   }
+  if (stack->nonempty_mask) neap_stack_ready(stack);
   return stack;
 }
 

@@ -29,8 +29,8 @@ end
 local function key_of(from, kind, body) return from .. kind .. (body or "") end
 
 local function is_reliable(channel, kind)
-  local top = introspect.layers(channel)[1]
-  return top ~= nil and C.neap_stack_provides(top.stack, GUARANTEES[kind])
+  local layer = introspect.transport(channel)
+  return layer ~= nil and C.neap_stack_provides(layer.stack, GUARANTEES[kind])
 end
 
 local function view_id(channel)
