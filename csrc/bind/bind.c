@@ -140,6 +140,7 @@ int luaopen_neap_core(lua_State *L)
   luaL_setfuncs(L, neap_bind_trace_functions, 0);
   luaL_setfuncs(L, neap_bind_line_functions, 0);
   luaL_setfuncs(L, neap_bind_guard_functions, 0);
+  luaL_setfuncs(L, neap_bind_watchdog_functions, 0);
   luaL_setfuncs(L, neap_bind_unix_functions, 0);
   luaL_setfuncs(L, neap_bind_fs_functions, 0);
   luaL_setfuncs(L, neap_bind_netif_functions, 0);

@@ -47,6 +47,11 @@ static struct guard *interruptible;
 /* Prefix of the chunk names of Neap's own Lua files. */
 static _Thread_local char source_prefix[512];
 
+void neap_bind_set_source_prefix(const char *prefix)
+{
+  snprintf(source_prefix, sizeof source_prefix, "%s", prefix);
+}
+
 bool neap_bind_is_user_code(lua_State *L, lua_Debug *ar)
 {
   size_t len = strlen(source_prefix);
@@ -137,7 +142,7 @@ static int guard_call(lua_State *L)
   struct guard outer = guard;
   struct neap_bind *bind = lua_isnil(L, 1) ? NULL : luaL_checkudata(L, 1, "neap.world");
   lua_Number seconds = luaL_checknumber(L, 2);
-  snprintf(source_prefix, sizeof source_prefix, "%s", luaL_checkstring(L, 3));
+  neap_bind_set_source_prefix(luaL_checkstring(L, 3));
   luaL_checktype(L, 4, LUA_TFUNCTION);
   sigemptyset(&interrupt.sa_mask);
   begin_guard(L, bind, seconds);
@@ -161,10 +166,10 @@ static int guard_call(lua_State *L)
 }
 
 /* core.guard_interrupted() -> boolean
- * Returns true if Ctrl-C or a timeout is aborting the current core.guard_call. */
+ * Returns true if Ctrl-C or a timeout is aborting core.guard_call or core.watchdog_call. */
 static int guard_interrupted(lua_State *L)
 {
-  lua_pushboolean(L, guard.L && guard.stopped);
+  lua_pushboolean(L, (guard.L && guard.stopped) || neap_bind_watchdog_is_aborting());
   return 1;
 }
 

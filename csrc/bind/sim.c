@@ -5,6 +5,7 @@
 
 #include "bind/bind.h"
 
+#include "debug/coverage.h" /* For ffi.cdef. */
 #include "debug/oracle.h"
 #include "sim/sim.h"
 

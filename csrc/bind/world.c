@@ -384,6 +384,7 @@ static int world_close(lua_State *L)
   if (!bind->world) return 0;
   lua_settop(L, 1);
   neap_bind_enter(L);
+  neap_bind_watchdog_forget(bind->world);
   free_in_flight(bind, NULL);
   while (bind->channels) channel_free(bind, bind->channels);
   neap_world_free(bind->world);

@@ -29,6 +29,7 @@ struct neap_header;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
+struct neap_probe;
 struct neap_stack;
 struct neap_stream;
 struct neap_breakpoints;
@@ -361,6 +362,8 @@ struct neap_world {
   uint64_t items; /* Number of batches and events that the layers of all stacks have processed. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;
+  struct neap_probe *probes; /* Borrowed. They are updated while tracing is on. */
+  uint32_t probe_count;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */
 
   /* Optional NULL-terminated list of the available layer classes. If a parameter change is refused

@@ -4,6 +4,7 @@
 
 #include "debug/breakpoint.h"
 #include "debug/capture.h"
+#include "debug/coverage.h"
 #include "debug/oracle.h"
 #include "debug/packet_buffer.h"
 #include "debug/trace.h"
@@ -23,7 +24,14 @@ static bool is_hidden(const struct neap_stack *stack, const struct neap_layer *l
 static void on_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
+  neap_probes_update(stack, layer, up && !item->is_event ? &item->batch : NULL, NULL);
   if (!is_hidden(stack, layer)) neap_trace_item(stack, layer, item, up);
+}
+
+static void on_output(const struct neap_layer *layer, const struct neap_batch *batch, bool up)
+{
+  if (!up) neap_probes_update(layer->stack, layer, NULL, batch);
+  neap_trace_output(layer, batch, up);
 }
 
 static bool should_break(
@@ -42,11 +50,14 @@ static void on_dropped(const struct neap_layer *layer, struct neap_msg *m)
 
 static void on_timer(struct neap_world *world, const struct neap_layer *layer)
 {
+  if (layer) neap_probes_update(layer->stack, layer, NULL, NULL);
   neap_trace_write(world, layer, NEAP_TRACE_TIMER, "", 0, 0);
 }
 
 static void on_stack_closing(struct neap_stack *stack)
 {
+  for (uint32_t i = 0; i < stack->count; i++)
+    neap_probes_update(stack, stack->layers[i], NULL, NULL);
   if (stack->world->breakpoints) neap_breakpoints_on_stack_close(stack);
   neap_held_free_delayed(stack);
 }
@@ -71,7 +82,7 @@ static void print_recent_trace(const struct neap_world *world)
 const struct neap_observer neap_debug_observer = {
   .should_break = should_break,
   .item = on_item,
-  .output = neap_trace_output,
+  .output = on_output,
   .dropped = on_dropped,
   .delivered = neap_packet_buffer_delivered,
   .timer = on_timer,

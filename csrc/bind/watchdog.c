@@ -1,0 +1,210 @@
+/* Ends a scenario's run when its virtual time stands still, or on Ctrl-C.
+ *
+ * A timer on the thread's CPU clock samples the simulation. To end the run, its signal handler sets
+ * a hook that raises an error at every instruction of user code, as in interrupt.c.
+ *
+ * Compiled code runs no hooks, and a search without the compiler takes up to 1.8 times as long. But
+ * while LuaJIT's profiler is on, every trace returns to the interpreter after a SIGPROF. So the
+ * profiler runs without a timer of its own, and the handler raises that signal. */
+
+#include "bind/bind.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <luajit.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <time.h>
+#include <unistd.h>
+
+#ifndef sigev_notify_thread_id /* Older versions of glibc lack this name. */
+#define sigev_notify_thread_id _sigev_un._tid
+#endif
+
+enum {
+  TICKS_PER_SECOND = 20,
+  /* After the limit: the time to wait for user code to blame, and then for C code to return. */
+  BLAME_TICKS = TICKS_PER_SECOND,
+  FATAL_TICKS = 10 * TICKS_PER_SECOND,
+  MAX_GROWTH_BYTES = 1 << 30, /* At one instant. A loop can fill the memory within the limit. */
+};
+
+static _Thread_local volatile struct watchdog {
+  lua_State *L;             /* The caller of core.watchdog_call, or NULL. */
+  struct neap_world *world; /* Borrowed; may be NULL. */
+  const char *last_words;   /* Borrowed. */
+  const char *cause;        /* Why the run must end, or NULL. */
+  uint64_t now, steps;      /* Of the world, at the previous tick. */
+  long ticks, max_ticks;    /* Since the virtual time has changed, or `cause` was set. */
+  long resident_bytes;      /* At the first of these ticks. */
+  bool is_paused, is_stepping, is_aborting, has_place, is_interpreting;
+} dog;
+
+static long resident_bytes(void)
+{
+  char text[64] = "";
+  int fd = open("/proc/self/statm", O_RDONLY | O_CLOEXEC);
+  if (fd < 0) return 0;
+  const char *pages = read(fd, text, sizeof text - 1) > 0 ? strchr(text, ' ') : NULL;
+  close(fd);
+  return pages ? atol(pages) * getpagesize() : 0;
+}
+
+static void abort_run(void)
+{
+  dog.is_aborting = true;
+  if (dog.world) dog.world->halt = true;
+}
+
+static void stop_hook(lua_State *L, lua_Debug *ar)
+{
+  if (!dog.is_interpreting) {
+    dog.is_interpreting = true;
+    luaJIT_setmode(L, 0, LUAJIT_MODE_ENGINE | LUAJIT_MODE_OFF);
+    luaJIT_setmode(L, 0, LUAJIT_MODE_ENGINE | LUAJIT_MODE_FLUSH);
+  }
+  if (!neap_bind_is_user_code(L, ar) || !lua_getinfo(L, "l", ar) || ar->currentline <= 0) return;
+  if (!dog.is_aborting) {
+    /* Conditions run between the steps, but are not what causes them. */
+    if (dog.is_stepping && L == dog.L && !neap_bind_in_layer) return;
+    lua_pushfstring(L, "%s:%d", ar->short_src, ar->currentline);
+    lua_setfield(L, LUA_REGISTRYINDEX, "neap.loop_place");
+    luaL_traceback(L, L, "", 0);
+    lua_setfield(L, LUA_REGISTRYINDEX, "neap.loop_traceback");
+    dog.has_place = true;
+    abort_run();
+  }
+  luaL_error(L, "the run was stopped");
+}
+
+static void stop(const char *cause)
+{
+  if (!dog.cause) dog.ticks = 0;
+  dog.cause = cause;
+  lua_sethook(dog.L, stop_hook, LUA_MASKCOUNT, 1);
+  raise(SIGPROF);
+}
+
+static void check_progress(void)
+{
+  struct neap_world *world = dog.world;
+  if (dog.is_paused || (world && world->now != dog.now)) dog.ticks = 0;
+  dog.is_stepping = world && world->steps != dog.steps;
+  dog.now = world ? world->now : 0;
+  dog.steps = world ? world->steps : 0;
+  if (dog.ticks == 1) dog.resident_bytes = resident_bytes();
+  if (dog.ticks >= dog.max_ticks)
+    stop("time");
+  else if (dog.ticks > 1 && resident_bytes() - dog.resident_bytes > MAX_GROWTH_BYTES)
+    stop("memory");
+}
+
+static void on_signal(int signum)
+{
+  if (!dog.L) return;
+  int saved_errno = errno;
+  dog.ticks++;
+  if (signum == SIGINT) {
+    abort_run();
+    stop("interrupted");
+  } else if (!dog.cause) {
+    check_progress();
+  } else if (dog.ticks < FATAL_TICKS) {
+    if (dog.ticks >= BLAME_TICKS) abort_run();
+    stop(dog.cause); /* Other code may have replaced the hook. */
+  } else {
+    (void)!write(STDERR_FILENO, dog.last_words, strlen(dog.last_words));
+    abort();
+  }
+  errno = saved_errno;
+}
+
+bool neap_bind_watchdog_is_aborting(void)
+{
+  return dog.is_aborting;
+}
+
+void neap_bind_watchdog_forget(const struct neap_world *world)
+{
+  if (dog.world != world) return;
+  dog.world = NULL;
+  dog.is_paused = false;
+}
+
+/* core.watchdog_call(seconds, source_prefix, last_words, f) -> error, cause?, place?, traceback?
+ * Calls f, which must not nest this call. `error` is its error or nil. `cause` is "time", "memory",
+ * "request" or "interrupted" if f was stopped, which turns the compiler off. If C code does not
+ * return, the process prints `last_words` and aborts. A profiler must be running. */
+static int watchdog_call(lua_State *L)
+{
+  struct watchdog start = {.L = L,
+    .max_ticks = (long)(luaL_checknumber(L, 1) * TICKS_PER_SECOND),
+    .last_words = luaL_checkstring(L, 3)};
+  neap_bind_set_source_prefix(luaL_checkstring(L, 2));
+  struct sigevent event = {.sigev_notify = SIGEV_THREAD_ID, .sigev_signo = SIGVTALRM};
+  event.sigev_notify_thread_id = gettid();
+  timer_t timer;
+  if (timer_create(CLOCK_THREAD_CPUTIME_ID, &event, &timer) < 0)
+    return luaL_error(L, "scenario: cannot create a CPU timer: %s", strerror(errno));
+  lua_Hook hook = lua_gethook(L);
+  int hook_mask = lua_gethookmask(L), hook_count = lua_gethookcount(L);
+  dog = start;
+
+  struct sigaction action = {.sa_handler = on_signal}, old_interrupt, old_alarm;
+  sigfillset(&action.sa_mask);
+  sigaction(SIGINT, &action, &old_interrupt);
+  action.sa_flags = SA_RESTART;
+  sigaction(SIGVTALRM, &action, &old_alarm);
+  struct timespec tick = {.tv_nsec = NEAP_S(1) / TICKS_PER_SECOND};
+  timer_settime(timer, 0, &(struct itimerspec){tick, tick}, NULL);
+  if (lua_pcall(L, 0, 0, 0) == 0) lua_pushnil(L);
+  timer_delete(timer);
+  sigaction(SIGVTALRM, &old_alarm, NULL);
+  sigaction(SIGINT, &old_interrupt, NULL);
+
+  struct watchdog end = dog;
+  dog = (struct watchdog){0};
+  if (end.cause) lua_sethook(L, hook, hook_mask, hook_count);
+  lua_pushstring(L, end.cause);
+  if (!end.has_place) return 2;
+  lua_getfield(L, LUA_REGISTRYINDEX, "neap.loop_place");
+  lua_getfield(L, LUA_REGISTRYINDEX, "neap.loop_traceback");
+  return 4;
+}
+
+/* core.watchdog_watch(world?)
+ * Names the simulation whose time must advance. Without one, pauses until that is closed. */
+static int watchdog_watch(lua_State *L)
+{
+  dog.is_paused = lua_isnoneornil(L, 1);
+  if (!dog.L || dog.is_paused) return 0;
+  dog.world = ((struct neap_bind *)luaL_checkudata(L, 1, "neap.world"))->world;
+  return 0;
+}
+
+/* core.watchdog_stop() -> boolean
+ * Stops at the next instruction of user code. Returns false outside core.watchdog_call. */
+static int watchdog_stop(lua_State *L)
+{
+  if (dog.L) stop("request");
+  lua_pushboolean(L, dog.L != NULL);
+  return 1;
+}
+
+/* core.is_profiling() -> boolean: true if SIGPROF has a handler. */
+static int is_profiling(lua_State *L)
+{
+  struct sigaction action;
+  sigaction(SIGPROF, NULL, &action);
+  lua_pushboolean(L, action.sa_handler != SIG_DFL && action.sa_handler != SIG_IGN);
+  return 1;
+}
+
+const luaL_Reg neap_bind_watchdog_functions[] = {
+  {"is_profiling", is_profiling},
+  {"watchdog_call", watchdog_call},
+  {"watchdog_stop", watchdog_stop},
+  {"watchdog_watch", watchdog_watch},
+  {NULL, NULL},
+};
