@@ -53,6 +53,10 @@ local store = require_lazily "neap.runtime.store"
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
 ---@field collector? table simulations: samples metrics for a report (report/collector.lua)
+---@field probes? ffi.cdata* simulations: see scenario/coverage.lua
+---@field on_yield? fun(ns: number): boolean simulations: sees neap.sleep(0); true cancels it
+---@field is_stalled? boolean simulations: a test has given up waiting, and neap.why may know more
+---@field is_livelocked? boolean simulations: a livelock has been reported
 ---@field repl_server? table serves attached REPLs (repl/server.lua)
 ---@field poll_repl? function checks for the input of neap.repl (repl/here.lua)
 local World = {}
@@ -414,6 +418,7 @@ local function run_queued(world)
 end
 
 local function raise_livelock(world, cause)
+  world.is_livelocked = true
   errors.raise("livelock: virtual time has stopped at %.6fs (seed %d), because %s",
     world:now() / 1e9,
     world.seed, cause)

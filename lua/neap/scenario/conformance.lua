@@ -52,6 +52,7 @@ local function await(run, find_problem)
     if delivered ~= run.counts.delivered then
       deadline, delivered = run.sim:now() + PATIENCE_NS, run.counts.delivered
     elseif run.sim:now() >= deadline then
+      run.sim.world.is_stalled = true
       error(("%s, after %s without progress"):format(find_problem(), quantity.time(PATIENCE_NS)), 0)
     end
     sleep(run, POLL_NS)
@@ -66,6 +67,12 @@ local function start(run, what, delay, f)
     f()
     run.tasks[what] = nil
   end)
+end
+
+-- Describes a task that is still running, if any.
+local function find_task(run)
+  local task = keys.sorted(run.tasks)[1]
+  return task and task .. " has not returned"
 end
 
 local function await_view(run, names)
@@ -116,10 +123,7 @@ local function phase(run, action, is_partitioned)
   for _, name in ipairs(run.names) do start_sender(run, name) end
   sleep(run, run.random:between(5, 25) * MS)
   action(run)
-  await(run, function()
-    local task = keys.sorted(run.tasks)[1]
-    return task and task .. " has not returned" or run.history:first_missing()
-  end)
+  await(run, function() return find_task(run) or run.history:first_missing() end)
   await_view(run, run.names)
   run.history:end_phase(is_partitioned)
   run.has_departure = false
@@ -193,14 +197,17 @@ local function split_and_heal(run)
   run.sim:partition(majority, minority)
   await_view(run, majority)
   await_view(run, minority)
-  await(run, function() return keys.sorted(run.tasks)[1] and "a send has not returned" end)
+  await(run, function() return find_task(run) end)
   run.sim:heal()
   -- The merge comes at an unknown time, and should find messages under way.
   local deadline = run.sim:now() + PATIENCE_NS
-  while #run.channels[minority[1]]:view().members == 1 and run.sim:now() < deadline do
-    send(run, run.channels[run.random:pick(run.names)])
-    sleep(run, run.random:below(40) * MS)
-  end
+  start(run, "a send during the merge", 0, function()
+    while #run.channels[minority[1]]:view().members == 1 and run.sim:now() < deadline do
+      send(run, run.channels[run.random:pick(run.names)])
+      sleep(run, run.random:below(40) * MS)
+    end
+  end)
+  await(run, function() return find_task(run) end)
   await_view(run, run.names)
   run.counts.merges = run.counts.merges + 1
 end

@@ -95,6 +95,20 @@ local function case_source(spec, case, steps)
     with and ("with = %s,\n"):format(Recorder.text(Recorder.plain(with))) or "", steps or "")
 end
 
+--- Returns one line with the title of the scenario, the seed if there is one, and the cause.
+function diagnosis.headline(spec, failure)
+  local seed = failure.seed and (" seed %d:"):format(failure.seed) or ""
+  return ("%s:%s %s"):format(spec[1], seed, explain.headline(failure))
+end
+
+--- Sets `diagnosis` and `text` of a failure that has no run to repeat, and returns the failure.
+function diagnosis.add_brief(spec, failure)
+  failure.diagnosis = fit { { diagnosis.headline(spec, failure), failure.detail } }
+  failure.text = failure.diagnosis
+    .. (failure.seed and "\nto reproduce: " .. rerun_command(failure.seed) or "")
+  return failure
+end
+
 --- Sets the fields `recording`, `report`, `diagnosis` and `text` of a failure.
 ---@param spec table result of runner.prepare
 ---@param failure table with the result of shrink.case as `case`
@@ -121,7 +135,7 @@ function diagnosis.add(spec, failure, reason)
   local shrinking = reason and "not shrunk, because " .. reason
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
   local text = fit({
-    cause, { warning, stall },
+    cause, { failure.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps },
     { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },
     { next(case.varied or {}) and "  parameters: " .. Recorder.text(case.varied) },

@@ -16,8 +16,8 @@
 ---@field stacks? table different stacks for individual members, by name
 ---@field with? table|function parameter overrides for all members, as for neap.join, or a function
 ---  that builds them from the list of the members' names
----@field seeds? integer|integer[] Number of seeds, or a list of them (default 20, or 2000 for a
----  search). The environment variable NEAP_SEED selects a single seed.
+---@field seeds? integer|integer[] Number of seeds, or a list of them (default 20; for a search,
+---  see `search.time`). The environment variable NEAP_SEED selects a single seed.
 ---@field workload? "broadcast"|"log"|"consensus"|"convergence"|"mutex"|"register" A ready-made
 ---  application with its checks, as described in the guide "Writing and testing a protocol". A
 ---  search draws its requests; a schedule has them as sends.
@@ -32,6 +32,8 @@
 ---@field always? function|table conditions that must be true after every simulation step
 ---@field never? function|table conditions that must be false after every simulation step
 ---@field eventually? function|table conditions that must all be true at once after the schedule
+---@field sometimes? function|table conditions that must each be true after some step of some run;
+---  not required if NEAP_SEED selects a single run
 ---@field within? neap.DurationLike time allowed for `eventually` (default "30s")
 ---@field holds_for? neap.DurationLike time to keep checking `always` and `never` after that
 ---  (default "1s")
@@ -51,10 +53,12 @@
 ---  1000 for a search)
 ---@field report? string|false path of the HTML report; false for none (default: a temporary file)
 
---- The result of scenario.try for a scenario that failed.
+--- The result of scenario.try for a scenario that failed. Four kinds have no case, time, recording
+--- or report: "loop" (virtual time stood still), "crash" (a worker process ended), "sometimes", and
+--- "untested" (a search exercised nothing). The last two concern all runs, and have no seed.
 ---@class neap.ScenarioFailure
----@field kind string "always", "never", "eventually", "checker", "delivery", "history", "storm" or
----  "error"
+---@field kind string "always", "never", "eventually", "checker", "delivery", "history", "storm",
+---  "error", or one of the four above
 ---@field subject string name of the condition, source of the violation, kind of the undelivered
 ---  message, or first line of the error
 ---@field detail? string the complete violation or error, or the undelivered message
@@ -68,26 +72,33 @@
 ---@field diagnosis string one screen with the cause, minimized schedule, timeline and paths
 ---@field text string the diagnosis, followed by the command that reproduces the failure
 
+local Coverage = require "neap.scenario.coverage"
+local argument = require "neap.base.argument"
 local compare = require "neap.scenario.compare"
 local conformance = require "neap.scenario.conformance"
+local core = require "neap.core"
 local diagnosis = require "neap.scenario.diagnosis"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
 local new_progress = require "neap.scenario.progress"
 local public = require "neap.base.public"
+local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
 local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
 local search = require "neap.scenario.search"
 local shrink = require "neap.scenario.shrink"
 local suggest = require "neap.base.suggest"
+local watchdog = require "neap.scenario.watchdog"
 local workers = require "neap.scenario.workers"
 
 local scenario = { at = schedule.at }
 
 local DEFAULT_SHRINK_RUNS = 300
 local SEARCH_SEEDS, SEARCH_SHRINK_RUNS = 2000, 1000
+local SEARCH_NS = 60e9
+local REDUCE_NS = 20e9 -- The real time for simplifying a failure, and again for shrinking it.
 local STORM_SHRINK_RUNS = 30 -- Each of them may use up the whole budget.
 local QUIET_SECONDS = 2 -- A shorter search shows no progress.
 local NONDETERMINISM_HINT = diagnosis.NONDETERMINISM_HINT
@@ -104,18 +115,25 @@ end
 -- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
 local function minimize(spec, case, failure, limit, show)
   local fails, reason, tries = nil, "'shrink' is 0", 0
+  local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"
   if limit > 0 then
     fails, reason = same_failure.new_predicate(case, failure, function(other)
-      return try_case(spec, other)
+      local result = watchdog.run(case.seed, function() return try_case(spec, other) end)
+      if result and result.kind == "loop" then ending = "it met an " .. result.summary end
+      return result
     end)
   end
   failure.seed, failure.case = case.seed, shrink.case(case, function(other)
+    if core.monotonic_clock() > deadline then ending = ending or "its time is used up" end
+    if ending then return false end
     tries = tries + 1
     show(tries, limit)
     return fails(other)
   end, fails and limit or 0)
+  failure.case.tries = tries
   show()
+  failure.note = failure.note or ending and "shrinking ended early, because " .. ending
   diagnosis.add(spec, failure, reason)
   return failure
 end
@@ -124,27 +142,22 @@ local function show_nothing() end
 
 -- Looks for a simpler run with the same failure, in `limit` attempts. Returns its failure and case.
 local function simplify(spec, plan, failure, case, limit, show)
-  local done = 0
+  local done, deadline = 0, core.monotonic_clock() + REDUCE_NS
   local function attempt(index) return search.simplify(spec, plan, failure, case, done + index) end
-  while done < limit and case.fault_count > 0 do
-    local index = workers.first_failure(limit - done, plan.jobs, attempt, function(passed)
-      show(done + passed, limit)
-    end)
-    if not index then break end
-    local simpler, its_case = attempt(index)
-    failure, case, done = simpler or failure, its_case or case, done + index
+  while done < limit and case.fault_count > 0 and core.monotonic_clock() < deadline do
+    local index, found = workers.first_failure { count = limit - done, jobs = plan.jobs,
+      run = attempt, seed = function() return case.seed end,
+      on_pass = function(passed)
+        show(done + passed, limit)
+        return core.monotonic_clock() > deadline
+      end }
+    if not index or found.kind ~= failure.kind then break end -- Not a loop or crash again.
+    local simpler, its_case = watchdog.run(case.seed, function() return attempt(index) end)
+    if its_case then failure, case = simpler, its_case end
+    done = done + index
   end
   show()
   return failure, case
-end
-
--- Raises an error if the runs have passed only because their histories had no results to check.
-local function check_history_use(spec)
-  if spec.history_use == runner.INVOCATIONS then
-    errors.raise("%s: nothing was checked, because no run has called operation:ok", spec[1])
-  elseif spec.history_use == 0 and spec.history then
-    errors.raise("%s: nothing was checked, because no run has called scenario.invoke", spec[1])
-  end
 end
 
 -- Raises an error if `program` has an entry that would never run.
@@ -164,45 +177,92 @@ local function check_programs(spec)
   end
 end
 
-local function run_schedule(spec)
-  for _, seed in ipairs(runner.seeds_of(spec.seeds)) do
-    local case = runner.new_case(spec, seed)
-    local failure = try_case(spec, case)
-    if failure then
-      return minimize(spec, case, failure, spec.shrink or DEFAULT_SHRINK_RUNS, show_nothing)
-    end
+-- Returns the number of seeds, a function from an index to its seed, and the time limit in ns.
+local function read_limits(spec)
+  local given, time = spec.seeds, math.huge
+  if spec.search and spec.search.time ~= nil then
+    local ok, ns = pcall(quantity.ns, spec.search.time)
+    time = ok and ns > 0 and ns or errors.raise("search: option 'time' must be a positive duration "
+      .. 'such as "30s", got %s', argument.describe(spec.search.time))
+    if not given and not os.getenv "NEAP_SEED" then return math.huge, tonumber, time end
+  elseif spec.search and not given then
+    given, time = SEARCH_SEEDS, SEARCH_NS
   end
+  local seeds = runner.seeds_of(given)
+  return #seeds, function(index) return seeds[index] end, time
 end
 
-local function run_search(spec)
-  if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
-  luajit.raise_limits()
-  local plan, seeds = search.plan(spec), runner.seeds_of(spec.seeds or SEARCH_SEEDS)
-  local function progress(label)
-    return plan.progress and new_progress(label, QUIET_SECONDS) or show_nothing
+local function progress(plan, label)
+  return plan and plan.progress and new_progress(label, QUIET_SECONDS) or show_nothing
+end
+
+-- Reduces and describes a failure. `plan` is nil unless it comes from a search.
+local function reduce(spec, plan, failure, case)
+  local place
+  if failure.is_runaway then
+    local _, run = runner.run_case(spec, case, {})
+    place = watchdog.locate(run.sim)
+    run.sim:close()
+    if place and failure.kind ~= "storm" then
+      return diagnosis.add_brief(spec, { kind = "loop", seed = case.seed, subject = place,
+        summary = "endless loop at " .. place, detail = failure.subject })
+    end
   end
-  local show, failure, case = progress "searching", nil, nil
-  local index = workers.first_failure(#seeds, plan.jobs, function(index)
-    failure, case = search.explore(spec, plan, seeds[index])
-    return failure, spec.history_use
-  end, function(done, history_use)
-    spec.history_use = math.max(spec.history_use, history_use)
-    show(done, #seeds)
-  end)
+  local limit = spec.shrink or failure.is_runaway and STORM_SHRINK_RUNS
+    or plan and SEARCH_SHRINK_RUNS or DEFAULT_SHRINK_RUNS
+  if plan then
+    local half = math.floor(limit / 2)
+    failure, case = simplify(spec, plan, failure, case, half, progress(plan, "simplifying"))
+    limit = limit - half
+  end
+  failure.note = place and "when the budget ran out, the storm was running " .. place
+  return minimize(spec, case, failure, limit, progress(plan, "shrinking"))
+end
+
+-- Implements scenario.try. `plan` is nil unless the scenario is a search.
+local function run_seeds(spec, plan)
+  local count, seed_of, time = read_limits(spec)
+  local start, show, ended_by = core.monotonic_clock(), progress(plan, "searching"), "seeds"
+  local failure, case
+  spec.coverage = Coverage.new(spec, plan and plan.layers)
+  local function run(index)
+    if plan then
+      failure, case = search.explore(spec, plan, seed_of(index))
+    else
+      case = runner.new_case(spec, seed_of(index))
+      failure = try_case(spec, case)
+    end
+    return failure, spec.coverage:tally()
+  end
+  local function on_pass(done, tally)
+    spec.coverage:add(tally)
+    local share = (core.monotonic_clock() - start) / time
+    show(done, math.min(count, math.ceil(done / math.min(share, 1))))
+    if share >= 1 and done < count then ended_by = "time" end
+    return share >= 1
+  end
+  local index, found = workers.first_failure { count = count, jobs = not plan and 1 or plan.jobs,
+    seed = seed_of, run = run, on_pass = on_pass }
   show()
-  if not index then return nil end
-  local seed = seeds[index]
-  if not failure then -- A worker has found it. If that crashed, this process is about to.
-    if plan.progress then io.stderr:write(("searching: seed %d fails\n"):format(seed)) end
-    failure, case = search.explore(spec, plan, seed)
+  if not index then
+    failure = spec.coverage:check()
+    if failure then return diagnosis.add_brief(spec, failure) end
+    return nil, spec.coverage:summary((core.monotonic_clock() - start) / 1e9,
+      os.getenv "NEAP_SEED" and "NEAP_SEED" or ended_by)
   end
-  if not failure then
-    errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; was the "
-      .. "worker killed, or %s", spec[1], seed, NONDETERMINISM_HINT)
+  found.seed = seed_of(index)
+  if found.kind == "loop" or found.kind == "crash" then return diagnosis.add_brief(spec, found) end
+  if plan and plan.progress then
+    io.stderr:write("found: ", diagnosis.headline(spec, found), "\n")
   end
-  local limit = spec.shrink or failure.kind == "storm" and STORM_SHRINK_RUNS or SEARCH_SHRINK_RUNS
-  failure, case = simplify(spec, plan, failure, case, math.floor(limit / 2), progress "simplifying")
-  return minimize(spec, case, failure, math.ceil(limit / 2), progress "shrinking")
+  local repeated = failure or watchdog.run(found.seed, function() return run(index) end)
+  if not repeated then
+    errors.raise("%s: seed %d failed in a worker process, but passes when it is repeated; %s",
+      spec[1], found.seed, NONDETERMINISM_HINT)
+  end
+  repeated.seed = found.seed
+  if repeated.kind == "loop" then return diagnosis.add_brief(spec, repeated) end
+  return reduce(spec, plan, failure, case)
 end
 
 -- ---- Entry points -------------------------------------------------------------------------------
@@ -234,18 +294,20 @@ function scenario.invoke(invocation)
   return (runner.history:invoke(invocation))
 end
 
---- Like `scenario`, but returns a failure instead of raising it.
+--- Like `scenario`, but returns a failure instead of raising it, and prints no summary.
 --- An invalid definition or stack still raises an error.
 ---@api scenario.try
 ---@param spec neap.ScenarioOptions
 ---@return neap.ScenarioFailure|nil failure for the first seed that fails; nil if all pass
+---@return neap.ScenarioSummary? summary if all pass
 function scenario.try(spec)
   spec = runner.prepare(spec)
   spec.search = spec.search or not spec.schedule and {} or nil
   check_programs(spec)
-  local failure = (spec.search and run_search or run_schedule)(spec)
-  if not failure then check_history_use(spec) end
-  return failure
+  if not spec.search then return watchdog.enable(run_seeds, spec) end
+  if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
+  luajit.raise_limits()
+  return watchdog.enable(run_seeds, spec, search.plan(spec))
 end
 
 --- Options of scenario.conformance. The first element is the layer, such as `my_layer {}`.
@@ -266,14 +328,14 @@ end
 ---@param options neap.ConformanceOptions
 ---@return table result `passed` lists the positions tested, and `rejected` the others with reasons
 function scenario.conformance(options)
-  return conformance.run(options, scenario.try)
+  return (watchdog.enable(conformance.run, options, scenario.try))
 end
 
 --- Runs a schedule against a simulated group for many seeds and checks conditions.
 --- A run fails if a condition is not met, a checker reports a violation or an error is raised. The
---- failing schedule is shrunk and raised as an error, with the seed, a timeline, and the
---- paths of a report and a recording. Works in busted specs
---- and in plain scripts. Without a schedule, it draws faults and a workload, on all cores.
+--- failing schedule is shrunk and raised as an error, with the seed, a timeline, and the paths of a
+--- report and a recording. Works in busted specs and in plain scripts. Without a schedule, it draws
+--- faults and a workload, on all cores, and prints a summary if it finds no failure.
 ---
 ---     local scenario = require "neap.scenario"
 ---     scenario {
@@ -286,6 +348,10 @@ end
 ---@param spec neap.ScenarioOptions
 return public.module(setmetatable(scenario, { __call = function(_, spec, ...)
   public.check_count("scenario", 1, spec, ...)
-  local failure = scenario.try(spec)
+  local failure, summary = scenario.try(spec)
   if failure then errors.raise_verdict(failure.text) end
+  local is_excused = spec.sometimes and summary.ended_by == "NEAP_SEED"
+  if spec.search or not spec.schedule or is_excused then
+    io.stdout:write(tostring(summary), "\n")
+  end
 end }), "scenario", "pass options in the scenario's table")

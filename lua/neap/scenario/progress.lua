@@ -21,6 +21,7 @@ end
 ---@return function show
 return function(label, quiet_seconds)
   local is_terminal = core.is_tty(2) and os.getenv "TERM" ~= "dumb"
+  local lines_shown = 0
   local start, start_cpu = os.time(), os.clock()
   return function(done, total)
     -- CPU time is precise, but too short on a busy machine. The wall clock has whole seconds.
@@ -38,7 +39,8 @@ return function(label, quiet_seconds)
       local filled = scaled(done, BAR_WIDTH)
       local bar = ("[%s%s] %s"):format(("#"):rep(filled), (" "):rep(BAR_WIDTH - filled), text)
       io.stderr:write("\r\27[K", done < total and label .. " " .. bar or "")
-    elseif done > 0 and scaled(done, PLAIN_LINES) > scaled(done - 1, PLAIN_LINES) then
+    elseif done > 0 and scaled(done, PLAIN_LINES) > lines_shown then
+      lines_shown = scaled(done, PLAIN_LINES)
       io.stderr:write(label, ": ", text, "\n")
     end
   end

@@ -46,6 +46,7 @@ local same_failure = require "neap.scenario.same_failure"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
+local watchdog = require "neap.scenario.watchdog"
 local workloads = require "neap.scenario.workloads"
 
 local runner = {}
@@ -57,10 +58,8 @@ runner.OPTIONS = { "string", members = "list", stack = "any", stacks = "table", 
   direct = "any", within = "any", holds_for = "any", checkers = "any", on = "any",
   shrink = "number", report = "any", watch = "table", history = "table",
   program = "function|table", check_delivery = "boolean", workload = "any",
-  expect_isolated = "boolean" }
+  expect_isolated = "boolean", sometimes = "function|table" }
 runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
---- Values of `history_use` in a prepared spec: the most that a checked history has contained.
-runner.INVOCATIONS, runner.RESULTS = 1, 2
 
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
 local JOIN_POLLS, JOIN_POLL_NS = 300, 100e6 -- Wait up to 30 s for the group to form.
@@ -93,7 +92,7 @@ local function check_spec(spec)
     errors.raise("scenario: the first element must be a title string, got %s", type(spec[1]))
   end
   Options.check("scenario", spec, runner.OPTIONS)
-  for _, key in ipairs { "always", "never", "eventually", "program" } do
+  for _, key in ipairs { "always", "never", "eventually", "sometimes", "program" } do
     local functions = type(spec[key]) == "table" and spec[key] or {}
     for _, f in keys.each(functions) do -- any order: the loop only checks types
       if type(f) ~= "function" then
@@ -154,7 +153,7 @@ function runner.prepare(spec)
     stacks.prepare(stack, runner.overrides(spec, spec.members))
     return stack
   end
-  copy.stack, copy.stacks, copy.history_use = prepare(spec.stack or "lan"), {}, 0
+  copy.stack, copy.stacks = prepare(spec.stack or "lan"), {}
   for _, name in ipairs(keys.sorted(spec.stacks or {})) do
     copy.stacks[name] = prepare(spec.stacks[name])
   end
@@ -294,6 +293,17 @@ local function check_conditions(run, kind)
   end
 end
 
+-- Marks the `sometimes` conditions that are true. Returns a failure if one raises an error.
+local function check_sometimes(run)
+  for _, condition in ipairs(run.sometimes) do
+    if not condition.is_reached then
+      local ok, value = pcall(condition.test, run.channels, run.sim)
+      if not ok then return condition_error("sometimes", condition, tostring(value)) end
+      condition.is_reached = value
+    end
+  end
+end
+
 -- Returns a failure for the first violation that a checker has reported, or nil.
 local function first_violation(run)
   local world = run.sim.world.pointer
@@ -353,10 +363,10 @@ function runner.advance(run, goal, is_done)
   local function holds()
     if on_step then on_step(run.observer) end
     failure = run.failure or first_violation(run) or check_conditions(run, "always")
-      or check_conditions(run, "never") or check_budget(run, stepping)
+      or check_conditions(run, "never") or check_sometimes(run) or check_budget(run, stepping)
     return not failure
   end
-  local is_stepwise = run.is_stepwise or on_step or #run.always + #run.never > 0
+  local is_stepwise = run.is_stepwise or on_step or #run.always + #run.never + #run.sometimes > 0
   stepping.once, stepping.again = is_stepwise and true, holds
   stepping.items = stepping.steps and 0
   world:drive(goal, false, is_done, (is_stepwise or stepping.steps) and stepping)
@@ -411,6 +421,7 @@ end
 local function start_testing(run)
   run.sim:set(run.case.net)
   run.always, run.never = conditions(run.spec.always), conditions(run.spec.never)
+  run.sometimes = conditions(run.spec.sometimes)
 end
 
 -- Phase 1. Returns a failure or nil.
@@ -535,9 +546,8 @@ end
 
 -- Returns a failure unless the operations recorded with scenario.invoke are linearizable.
 local function check_history(run)
+  core.watchdog_watch(nil) -- The check has its own limits.
   local ok, text, verdict = run.history:check(run.spec.history)
-  run.spec.history_use = math.max(run.spec.history_use, run.history:has_results() and runner.RESULTS
-    or run.history.operations[1] and runner.INVOCATIONS or 0)
   if ok then return nil end
   local failure = runner.new_failure("history", verdict.status, text)
   failure.at, failure.verdict = verdict.at, verdict
@@ -556,7 +566,7 @@ function runner.run_case(spec, case, options)
   math.randomseed(case.seed) -- Handlers and steps may use math.random.
   local latency = case.net.latency or "1ms"
   local run = { spec = spec, case = case, channels = {}, names = {},
-    always = {}, never = {}, -- See start_testing.
+    always = {}, never = {}, sometimes = {}, -- See start_testing.
     counts = { operations = 0, deliveries = 0, performed = {}, refused = {} },
     eventually = conditions(spec.eventually), is_stepwise = options.is_stepwise }
   run.deliveries = spec.check_delivery and not options.observer and Deliveries.new()
@@ -566,6 +576,8 @@ function runner.run_case(spec, case, options)
     log = options.log, record = options.record, report = options.report }
   run.history, run.states = history.new(), options.report and States.new(run.sim, spec.watch)
   run.history.world, runner.history = run.sim.world, run.history
+  watchdog.watch(run.sim)
+  if spec.coverage then spec.coverage:attach(run) end
   run.activity, run.workload = Activity.new(run), spec.workload and workloads.new(run)
   function run.join(name) return join(run, name) end
   function run.fail(kind, subject, values) -- For code that runs within the simulation.
@@ -605,10 +617,12 @@ function runner.run_case(spec, case, options)
   if not ok and not failure then
     failure = runner.new_failure("error", problem:match "^[^\n]*", problem)
     failure.at = run.sim.world.first_error_time -- The run goes on after an error in a coroutine.
+    failure.is_liveness = run.sim.world.is_stalled
   end
   if failure then
     failure.at = failure.at or run.sim:now()
     failure.signature = same_failure.signature(failure, run.names)
+    failure.is_runaway = failure.kind == "storm" or run.sim.world.is_livelocked
     failure.outcome = same_failure.outcome(run.channels)
   end
   return failure, run

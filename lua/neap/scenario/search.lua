@@ -23,8 +23,8 @@
 ---@field layers? string[] The layers under test (default: your own, or else all of them). Changes
 ---  of their gauges and counters trigger faults, and fault rules match their header types.
 ---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
----  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless an `always`
----  or `never` condition would see the stopped member. There are also "wipe" and "drift".
+---  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless `always`,
+---  `never` or `sometimes` would see the stopped member. There are also "wipe" and "drift".
 ---@field max_faults? integer most faults in a run, apart from network settings (default 15)
 ---@field period? neap.DurationLike The time scale of the protocol. The default is the longest
 ---  duration parameter of the layers (of the failure detectors, for a whole stack), or "1s". If it
@@ -37,6 +37,8 @@
 ---  else multicasts "m1", "m2" and so on, unless the scenario has a `program`.
 ---@field budget? integer A run fails as a storm if it has this many simulation steps plus messages
 ---  within a simulated second, or in ever shorter times (default 200000).
+---@field time? neap.DurationLike Real time after which no further run starts. Without `seeds`, the
+---  search uses all of it. Without either, it ends after 2000 seeds or 60 s.
 ---@field jobs? integer number of processes (default: one per core)
 ---@field progress? boolean false hides the progress on standard error
 
@@ -64,7 +66,7 @@ local search = {}
 
 local OPTIONS = { layers = "list", faults = "string", max_faults = "number", period = "any",
   vary = "table", workload = "function|boolean", budget = "number", jobs = "number",
-  progress = "boolean" }
+  progress = "boolean", time = "any" }
 local DEFAULT_FAULTS = "loss duplicate reorder jitter isolate minority cut pause restart drop delay"
 local ALL_FAULTS = DEFAULT_FAULTS .. " crash wipe drift"
 local DEFAULT_MAX_FAULTS = 15 -- More short runs find as much as fewer long ones, and shrink better.
@@ -338,13 +340,15 @@ function search.plan(spec)
   for _, name in ipairs { "max_faults", "budget", "jobs" } do
     argument.integer("search", ("option '%s'"):format(name), options[name] or 1, 1, 2 ^ 31)
   end
-  local default_faults = DEFAULT_FAULTS .. ((spec.always or spec.never) and "" or " crash")
+  local sees_members = spec.always or spec.never or spec.sometimes
+  local default_faults = DEFAULT_FAULTS .. (sees_members and "" or " crash")
   local plan = { allowed = read_faults(options.faults or default_faults),
     triggers = {}, headers = {}, jobs = options.jobs, progress = options.progress ~= false,
     max_faults = options.max_faults or DEFAULT_MAX_FAULTS,
     budget = options.budget or DEFAULT_BUDGET }
   local description = stacks.prepare(spec.stack, runner.overrides(spec, spec.members)).description
   local layers, is_whole_stack = layers_under_test(description, options.layers)
+  plan.layers = layers
   for _, layer in ipairs(layers) do read_layer(plan, layer) end
   plan.packet_sent = { layer = description.layers[#description.layers].name, name = "packets_sent" }
   plan.headers[1] = plan.headers[1] or {}
@@ -441,6 +445,7 @@ function Explorer:strike(kind, name)
     if other ~= name then table.insert(others, position, other) end
   end
   self.fault_count = self.fault_count + 1
+  table.insert(self.run.case.faults, kind)
   if kind then faults[kind](self, name, others) end
   if self.mix.last_sends and self.fault_count >= self.mix.max_faults then
     self.max_sends, self.last_victim = self.sends + self.mix.last_sends, name
@@ -491,6 +496,7 @@ end
 -- Runs the simulation of `seed` with a mix, and draws the steps from `random`.
 local function run_mix(spec, plan, seed, mix, random)
   local case = runner.new_case(spec, seed)
+  case.faults = {}
   case.members, case.net, case.varied, case.budget = mix.members, mix.net, mix.varied, plan.budget
   local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
     steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0,

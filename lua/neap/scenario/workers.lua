@@ -1,10 +1,13 @@
--- Runs numbered tests in forked processes, and finds the first that fails.
+-- Runs numbered tests in forked processes.
 --
--- With n workers, each runs every nth test and writes one byte to its pipe for each that passes.
--- The parent reads the pipes in turn, so the result does not depend on n or on timing. A worker
--- ends at a failure or a crash, and is killed if the parent ends, even in a test that loops.
+-- With n workers, each runs every nth test and writes its result to a pipe, after its length. The
+-- parent reads the pipes in turn, so the outcome does not depend on n or on timing. A worker is
+-- killed when the parent has seen enough, or ends.
 
+local buffer = require "string.buffer"
+local core = require "neap.core"
 local ffi = require "ffi"
+local watchdog = require "neap.scenario.watchdog"
 
 ffi.cdef [[
   int neap_workers_fork(void) asm("fork");
@@ -44,10 +47,12 @@ local function start(work, earlier)
     libc.neap_workers_prctl(PR_SET_PDEATHSIG, ffi.new("long", SIGKILL))
     libc.neap_workers_close(fds[0])
     for _, worker in ipairs(earlier) do libc.neap_workers_close(worker.fd) end
-    pcall(work, function(note)
-      return libc.neap_workers_write(fds[1], string.char(note), 1) == 1
+    pcall(work, function(result)
+      local bytes = buffer.encode(result)
+      bytes = ffi.string(ffi.new("uint32_t[1]", #bytes), 4) .. bytes
+      libc.neap_workers_fflush(nil)
+      assert(libc.neap_workers_write(fds[1], bytes, #bytes) == #bytes)
     end)
-    libc.neap_workers_fflush(nil)
     libc.neap_workers_exit(0)
   end
   libc.neap_workers_close(fds[1])
@@ -55,52 +60,76 @@ local function start(work, earlier)
   libc.neap_workers_close(fds[0])
 end
 
--- Returns what `fails` has returned for the worker's next test.
-local function read_result(worker)
-  local note = ffi.new "uint8_t[1]"
-  local count
-  repeat count = libc.neap_workers_read(worker.fd, note, 1)
-  until count >= 0 or ffi.errno() ~= EINTR
-  return count ~= 1, note[0]
+-- Returns `size` bytes, or nil if the worker has ended.
+local function read(worker, size)
+  local bytes, done = ffi.new("uint8_t[?]", size), 0
+  while done < size do
+    if core.guard_interrupted() then error("interrupted", 0) end
+    local count = tonumber(libc.neap_workers_read(worker.fd, bytes + done, size - done))
+    if count == 0 or count < 0 and ffi.errno() ~= EINTR then return nil end
+    done = done + math.max(count, 0)
+  end
+  return bytes
 end
 
---- Finds the first test that fails, raises an error or crashes its worker.
----@param count integer
----@param jobs? integer number of processes (default: one per core); 1 uses this process
----@param fails fun(index: integer): any, integer? Its side effects stay in the worker. The second
----  result is a note from 0 to 255 for `on_pass`.
----@param on_pass fun(index: integer, note: integer) called in this process, in order
+local function read_result(worker)
+  local prefix = read(worker, 4)
+  local size = prefix and ffi.cast("uint32_t *", prefix)[0]
+  local bytes = size and read(worker, size)
+  if bytes then return buffer.decode(ffi.string(bytes, size)) end
+  local status = ffi.new "int[1]"
+  libc.neap_workers_waitpid(worker.pid, status, 0)
+  worker.pid = nil
+  local signal = bit.band(status[0], 0x7f)
+  local subject = signal > 0 and "signal " .. signal or "exit status " .. bit.rshift(status[0], 8)
+  return { failure = { kind = "crash", subject = subject,
+    summary = "the worker process ended with " .. subject } }
+end
+
+--- Runs tests until one fails. Call it inside watchdog.enable. Raises the error of a test.
+---@param tests table `count` may be math.huge. `jobs` is the number of processes (default: one per
+---  core); 1 uses this process. `seed(index)` names a test. `run(index)` returns a failure or nil,
+---  and plain data; its side effects stay in the worker. `on_pass(index, data)` is called in this
+---  process, in order, and ends the series by returning true.
 ---@return integer|nil index
-function workers.first_failure(count, jobs, fails, on_pass)
-  jobs = math.min(jobs or count_cores(), count)
-  local started = {}
+---@return table? failure its `kind`, `subject`, `summary` and `detail`; may be a loop or a crash
+function workers.first_failure(tests)
+  local jobs, started = math.min(tests.jobs or count_cores(), tests.count), {}
+  local function run(index)
+    local failure, data = watchdog.run(tests.seed(index), function() return tests.run(index) end)
+    if not failure then return { data = data } end
+    return { failure = { kind = failure.kind, subject = failure.subject, summary = failure.summary,
+      detail = failure.detail } }
+  end
   for first = 1, jobs > 1 and jobs or 0 do
-    started[first] = start(function(report_pass)
-      for index = first, count, jobs do
-        local has_failed, note = fails(index)
-        if has_failed or not report_pass(note or 0) then return end
+    started[first] = start(function(send)
+      for index = first, tests.count, jobs do
+        local ok, result = pcall(run, index)
+        send(ok and result or { error = tostring(result) })
+        if not ok or result.failure then return end
       end
     end, started)
   end
-  local ok, result = pcall(function()
-    for index = 1, count do
-      local worker = started[(index - 1) % math.max(jobs, 1) + 1]
-      local has_failed, note
-      if worker then has_failed, note = read_result(worker) else has_failed, note = fails(index) end
-      if has_failed then return index end
-      on_pass(index, note or 0)
+  local ok, result, failure = pcall(function()
+    for index = 1, tests.count do
+      local worker = started[(index - 1) % jobs + 1]
+      local result = not worker and run(index)
+        or watchdog.run(tests.seed(index), function() return read_result(worker) end)
+      if result.error then error(result.error, 0) end
+      if result.failure then return index, result.failure end
+      if tests.on_pass(index, result.data) then return end
     end
   end)
   for first = 1, jobs do
     local worker = started[first]
-    if worker then
+    if worker and worker.pid then
       libc.neap_workers_kill(worker.pid, SIGKILL)
       libc.neap_workers_waitpid(worker.pid, nil, 0)
-      libc.neap_workers_close(worker.fd)
     end
+    if worker then libc.neap_workers_close(worker.fd) end
   end
   if not ok then error(result, 0) end
-  return result
+  return result, failure
 end
 
 return workers

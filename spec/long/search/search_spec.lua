@@ -8,7 +8,6 @@ local runner = require "neap.scenario.runner"
 local scenario = require "neap.scenario"
 local search = require "neap.scenario.search"
 local subjects = require "long.search.subjects"
-local workers = require "neap.scenario.workers"
 
 local has = expect.has
 
@@ -22,7 +21,7 @@ local function try(definition)
   definition.report, definition.search = false, definition.search or {}
   definition.search.progress = false
   local failure = scenario.try(definition)
-  if failure then
+  if failure and failure.recording then
     os.remove(failure.recording)
   end
   return failure
@@ -156,7 +155,7 @@ describe("the fault search #once", function()
   it("passes only if some run has a result in its history", function()
     local function search_with(program)
       return select(2, pcall(try, { "idle", stack = "bare", seeds = 2, history = {},
-        program = program, search = { jobs = 2, max_faults = 1 } }))
+        program = program, search = { jobs = 2, max_faults = 1, workload = true } }))
     end
     local function read() return scenario.invoke { client = "ann", op = "read" } end
     has(search_with(function() end), "no run has called scenario.invoke")
@@ -181,17 +180,6 @@ describe("the fault search #once", function()
     for _, name in ipairs { "29-paxos", "30-two-phase-commit" } do
       has(build.run(("$LIMIT %s run examples/%s/main.lua none 4"):format(build.neap, name)),
         "no failure found")
-    end
-  end)
-end)
-
-describe("workers #once", function()
-  it("return the first test that fails, raises an error or ends its process", function()
-    for _, fail in ipairs { function() return true end, error, function() os.exit(1) end } do
-      local passed = {}
-      assert.equal(5, workers.first_failure(20, 3, function(index) return index >= 5 and fail() end,
-        function(index) table.insert(passed, index) end))
-      assert.same({ 1, 2, 3, 4 }, passed)
     end
   end)
 end)
