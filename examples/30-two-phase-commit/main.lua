@@ -7,4 +7,3 @@ local scenario = require "neap.scenario"
 local definition = dofile(arg[0]:match "^(.-)[^/]*$" .. "test.lua")(arg[1] or "none")
 definition.seeds = tonumber(arg[2])
 scenario(definition)
-print "no failure found"

@@ -172,23 +172,12 @@ local function count_refusals(total)
   return counts
 end
 
--- The label of a generated step is its action. That of a hand-written one is its text.
-local function is_generated(label) return not label:find " " end
-
-local function has_workload(labels)
-  for _, label in ipairs(keys.sorted(labels)) do
-    if is_generated(label) and not schedule.is_fault { label } then return true end
-  end
-end
-
 -- Returns why the runs have not tested what they should, and details.
 local function find_untested(self)
   local spec, total = self.spec, self.total
-  if has_workload(total.refused) and not has_workload(total.performed) then
-    return "every step of the workload was refused", counts_text(count_refusals(total))
-  end
+  -- The label of a generated step is its action. That of a hand-written one is its text.
   for _, label in ipairs(keys.sorted(total.refused)) do
-    if not is_generated(label) and not total.performed[label] then
+    if not total.performed[label] and not schedule.is_fault { label } then
       return "a step never had its effect: " .. label, counts_text(total.refused[label])
     end
   end

@@ -58,7 +58,7 @@
 --- "untested" (a search exercised nothing). The last two concern all runs, and have no seed.
 ---@class neap.ScenarioFailure
 ---@field kind string "always", "never", "eventually", "checker", "delivery", "history", "storm",
----  "error", or one of the four above
+---  "workload", "formation", "step", "blocked", "error", or one of the four above
 ---@field subject string name of the condition, source of the violation, kind of the undelivered
 ---  message, or first line of the error
 ---@field detail? string the complete violation or error, or the undelivered message
@@ -160,9 +160,9 @@ local function simplify(spec, plan, failure, case, limit, show)
   return failure, case
 end
 
--- Raises an error if `program` has an entry that would never run.
-local function check_programs(spec)
-  if type(spec.program) ~= "table" then return end
+-- Raises an error if an option that has entries by member has one that would never be used.
+local function check_member_keys(spec, option)
+  if type(spec[option]) ~= "table" then return end
   if type(spec.schedule) == "function" or spec.search and spec.search.workload then return end
   local names = keys.copy(spec.members or spec.search and search.FIVE_MEMBERS
     or runner.DEFAULT_MEMBERS)
@@ -170,9 +170,9 @@ local function check_programs(spec)
     if type(step[1]) == "function" then return end -- It may add any member.
     if step[1] == "join" then table.insert(names, step[2]) end
   end
-  local name = keys.unknown(spec.program, keys.set(names))
+  local name = keys.unknown(spec[option], keys.set(names))
   if name then
-    errors.raise("scenario: option 'program' has an entry for '%s', which is not a member%s",
+    errors.raise("scenario: option '%s' has an entry for '%s', which is not a member%s", option,
       tostring(name), suggest.choices(tostring(name), names))
   end
 end
@@ -303,7 +303,8 @@ end
 function scenario.try(spec)
   spec = runner.prepare(spec)
   spec.search = spec.search or not spec.schedule and {} or nil
-  check_programs(spec)
+  check_member_keys(spec, "program")
+  check_member_keys(spec, "stacks")
   if not spec.search then return watchdog.enable(run_seeds, spec) end
   if spec.members and not spec.members[1] then errors.raise "scenario: a search needs a member" end
   luajit.raise_limits()

@@ -4,9 +4,9 @@
 -- parent reads the pipes in turn, so the outcome does not depend on n or on timing. A worker is
 -- killed when the parent has seen enough, or ends.
 
-local buffer = require "string.buffer"
 local core = require "neap.core"
 local ffi = require "ffi"
+local serialize = require "neap.base.serialize"
 local watchdog = require "neap.scenario.watchdog"
 
 ffi.cdef [[
@@ -48,7 +48,7 @@ local function start(work, earlier)
     libc.neap_workers_close(fds[0])
     for _, worker in ipairs(earlier) do libc.neap_workers_close(worker.fd) end
     pcall(work, function(result)
-      local bytes = buffer.encode(result)
+      local bytes = assert(serialize.write(result))
       bytes = ffi.string(ffi.new("uint32_t[1]", #bytes), 4) .. bytes
       libc.neap_workers_fflush(nil)
       assert(libc.neap_workers_write(fds[1], bytes, #bytes) == #bytes)
@@ -76,7 +76,7 @@ local function read_result(worker)
   local prefix = read(worker, 4)
   local size = prefix and ffi.cast("uint32_t *", prefix)[0]
   local bytes = size and read(worker, size)
-  if bytes then return buffer.decode(ffi.string(bytes, size)) end
+  if bytes then return (serialize.read(ffi.string(bytes, size))) end
   local status = ffi.new "int[1]"
   libc.neap_workers_waitpid(worker.pid, status, 0)
   worker.pid = nil

@@ -179,7 +179,7 @@ describe("the fault search #once", function()
   it("runs the examples", function()
     for _, name in ipairs { "29-paxos", "30-two-phase-commit" } do
       has(build.run(("$LIMIT %s run examples/%s/main.lua none 4"):format(build.neap, name)),
-        "no failure found")
+        "4 runs passed")
     end
   end)
 end)

@@ -8,8 +8,8 @@ local scenario = require "neap.scenario"
 local function deliver(self, body) self:pass_up(self:new { body = body }) end
 
 local function submit(self, body)
-  table.insert(self.outbox, { from = self.name, life = self.life, number = #self.outbox + 1,
-    body = body })
+  local number = #self.outbox + 1
+  table.insert(self.outbox, { from = self.name, life = self.life, number = number, body = body })
 end
 
 local function is_own(self, entry) return entry.from == self.name and entry.life == self.life end
