@@ -502,10 +502,12 @@ end
 
 -- Returns a failure if a fault has named a member that never existed, or nil.
 local function check_names(run)
-  local name = not run.case.is_reduction and run.sim:first_unknown()
-  if not name then return nil end
-  return describe_failure("step", ("no member '%s' has joined%s"):format(name,
-    suggest.choices(name, run.names)))
+  for _, name in ipairs(run.case.is_reduction and {} or keys.sorted(run.sim.named_early)) do
+    if not (run.sim.world.processes[name] or run.sim.launches[name]) then
+      return describe_failure("step", ("no member '%s' has joined%s"):format(name,
+        suggest.choices(name, run.names)))
+    end
+  end
 end
 
 -- Phase 3, and the wait of phase 4. Returns a failure or nil.

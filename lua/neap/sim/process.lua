@@ -59,14 +59,6 @@ function Sim:warn_unknown(names)
   return lines[1] and table.concat(lines, "\n") or nil
 end
 
---- Returns a name that a fault has used, and under which no member has joined since, or nil.
----@return string|nil name
-function Sim:first_unknown()
-  for _, name in ipairs(keys.sorted(self.named_early)) do
-    if not (self.world.processes[name] or self.launches[name]) then return name end
-  end
-end
-
 local is_logged = {} -- By text, because a scenario repeats its calls in every run.
 
 --- Logs the warnings of Sim:warn_unknown that still hold after time has passed. Few scripts read

@@ -110,7 +110,7 @@ describe("the fault search #once", function()
 
   it("crashes members by default, unless a condition would see a stopped member", function()
     assert.is_true(select(2, prepare(subjects.raft.scenario "none")).allowed.crash)
-    assert.is_nil(select(2, prepare(subjects.paxos.scenario "none")).allowed.crash)
+    assert.is_nil(select(2, prepare { "x", stack = "bare", never = error }).allowed.crash)
   end)
 
   it("keeps to the user's limits", function()

@@ -176,7 +176,7 @@ describe("a search", function()
     assert.is_nil(try { stack = mute, never = nothing, members = { "ann" } })
     assert.is_nil(try { stack = mute, never = nothing, expect_isolated = true })
     local function too_large(_, member) return { "send", member, ("x"):rep(70000) } end
-    has(try { search = { workload = too_large } }.text, "every step of the workload was refused")
+    has(try { search = { workload = too_large } }.text, "a step never had its effect: send")
     local hole = stack_of { each_up = nothing }
     assert.equal("untested", try { stack = hole }.kind)
     assert.is_nil(try { stack = hole, never = nothing })
