@@ -60,7 +60,7 @@ return function(options)
     if not options.no_checkers then stack = checkers.add_hidden(stack) end
     return application.join(self, name, function(on)
       return sim:join(options.group or "chat", { stack = stack, name = name,
-        with = stacks.with_voters(stack, nil, nodes), on = on })
+        with = stacks.with_members(stack, nil, nodes), on = on })
     end)
   end
   self.env.sim = sim

@@ -54,6 +54,7 @@ end
 ---@param step table
 function Activity:start_step(step)
   local run, world = self.run, self.run.sim.world
+  table.insert(run.steps, step)
   run.sim:spawn(function()
     world:wait(world:waiter(), run.start + step.at - world:now())
     local call = begin_call(self, { kind = "step", step = step,
@@ -71,10 +72,17 @@ function Activity:start_program(channel)
   local program = self.run.spec.program
   if type(program) == "table" then program = program[channel.name] end
   if not program then return end
-  Process.named(self.run.sim.world, channel.name):run(function()
-    local call = begin_call(self, { kind = "program", channel = channel })
+  local world, info = self.run.sim.world, debug.getinfo(program, "S")
+  Process.named(world, channel.name):run(function()
+    local call = begin_call(self, { kind = "program", channel = channel, resumed = world:now(),
+      source = ("%s:%d"):format(info.short_src, info.linedefined) })
+    world.guards[call.coroutine] = function(...)
+      call.resumed = world:now()
+      return coroutine.resume(...)
+    end
     program(channel)
     end_call(self, call)
+    add(self.run.counts.live_programs, call.source)
   end)
 end
 
@@ -111,12 +119,17 @@ local function is_pending(self, call)
   return not call.channel or call.channel:is_open()
 end
 
---- Tests whether a program, or a step that is a function, has yet to return.
+--- Tests whether a program, or a step that is a function, has yet to return, or a coroutine of
+--- neap.spawn is asleep.
 ---@return boolean
 function Activity:is_code_running()
   for _, call in ipairs(self.calls) do
     local is_code = call.kind == "program" or call.step and type(call.step[1]) == "function"
     if is_code and is_pending(self, call) then return true end
+  end
+  local world = self.run.sim.world
+  for _, waiter in ipairs(world.sleepers) do
+    if world.cancellable[waiter.co] then return true end
   end
   return false
 end
@@ -129,6 +142,22 @@ local function waiting_line(co)
     if info.currentline > 0 and info.source:sub(1, #errors.source_prefix) ~= errors.source_prefix
     then
       return ("%s:%d"):format(info.short_src, info.currentline)
+    end
+  end
+end
+
+--- Counts the programs that have not returned in the time `within`. One that has run in the second
+--- half of that time is taken for a loop that is meant to be endless.
+function Activity:count_unfinished_programs()
+  local run, counts = self.run, self.run.counts
+  for _, call in ipairs(self.calls) do
+    if call.kind == "program" and is_pending(self, call) then
+      if call.resumed > run.sim:now() - run.case.within / 2 then
+        add(counts.live_programs, call.source)
+      else
+        counts.stuck_programs[call.source] = counts.stuck_programs[call.source] or {}
+        add(counts.stuck_programs[call.source], waiting_line(call.coroutine) or call.source)
+      end
     end
   end
 end

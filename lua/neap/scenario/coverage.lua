@@ -70,8 +70,9 @@ local function add_layer_probes(probes, layer)
   end
   for _, attr in ipairs(reference.attributes(class)) do
     for index, choice in ipairs(attr.kind == "gauge" and attr.values or {}) do
-      table.insert(probes, { list = "unreached", class = class, value = index - 1,
-        gauge = C.neap_attr_find(class, attr.name),
+      local gauge = C.neap_attr_find(class, attr.name)
+      table.insert(probes, { list = "unreached", class = class, gauge = gauge,
+        value = gauge.type == C.NEAP_BOOL and (choice == "on" and 1 or 0) or index - 1,
         name = ("%s.%s=%s"):format(layer.name, attr.name, choice) })
     end
   end
@@ -134,6 +135,10 @@ function Coverage:tally()
   for _, kind in ipairs(run.case.faults or {}) do
     for _, part in ipairs(PARTS[kind] or { kind }) do add(tally.faults, { [part] = 1 }) end
   end
+  for _, step in ipairs(run.steps) do
+    local is_counted = step.is_generated and self.spec.search
+    if schedule.is_fault(step) and not is_counted then add(tally.faults, { [step[1]] = 1 }) end
+  end
   for _, name in ipairs { "loss", "duplicate", "reorder", "jitter" } do
     if tostring(run.case.net[name]):find "[1-9]" then tally.faults[name] = 1 end
   end
@@ -181,8 +186,16 @@ local function find_untested(self)
       return "a step never had its effect: " .. label, counts_text(total.refused[label])
     end
   end
+  local absent = type(spec.program) == "table" and keys.unknown(spec.program, total.joined)
+  if absent then return ("'%s' has a program, but never joined"):format(absent) end
+  local stuck = keys.unknown(total.stuck_programs, total.live_programs)
+  if stuck then
+    return ("the program at %s never returned"):format(stuck), ("it waits at %s; let it return, or "
+      .. "raise 'within'"):format(counts_text(total.stuck_programs[stuck]))
+  end
   if not spec.search or total.hits["the application hears"] then return nil end
-  if not total.hits["top layer hears"] and total.with_peers > 0 and not spec.expect_isolated then
+  local is_alone = total.with_peers == 0 or spec.expect_isolated
+  if not total.hits["top layer hears"] and not is_alone then
     return "no top layer received another member's message",
       "check the workload and what each layer passes on, or set expect_isolated = true"
   end
@@ -191,8 +204,8 @@ local function find_untested(self)
   -- Layers use self:shared to compare the members with each other.
   local has_check = self.has_check or total.with_shared > 0 or total.invocations > 0
     or spec.always or spec.never or spec.eventually or spec.sometimes or spec.workload
-  if is_default and total.deliveries == 0 and not has_check then
-    return "no message was delivered, and nothing else is checked",
+  if is_default and not has_check and not (is_alone and total.deliveries > 0) then
+    return "no message was delivered from another member, and nothing else is checked",
       "pass messages up, or add a condition, a history or a checker"
   end
 end

@@ -11,7 +11,8 @@
 --- A condition may return a second value, such as a text with the values involved, for the failure.
 ---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] Members that join before the schedule starts. The default is ann, bob
----  and cho; a search adds dee and eve in a quarter of its runs.
+---  and cho; a search adds dee and eve in a quarter of its runs. A stack that lists fixed members
+---  gets those.
 ---@field stack? any as for neap.join (default "lan")
 ---@field stacks? table different stacks for individual members, by name
 ---@field with? table|function parameter overrides for all members, as for neap.join, or a function
@@ -22,9 +23,9 @@
 ---  application with its checks, as described in the guide "Writing and testing a protocol". A
 ---  search draws its requests; a schedule has them as sends.
 ---@field expect_isolated? boolean do not fail because the members never hear each other
----@field net? neap.NetworkOptions Network settings, which apply once the group has formed. Cuts end
----  after the last step, and random faults, jitter and bandwidth limits when the programs have
----  returned too, or after `within`. Fault rules and link overrides remain.
+---@field net? neap.NetworkOptions Network settings, which apply once the group has formed. Their
+---  faults end only if the run has waited under them for `within`. Cuts end when the steps and
+---  programs have returned. Fault rules and link overrides remain.
 ---@field schedule? table|function A list of steps (see scenario.at), or a function that builds one
 ---  from a neap.Random. Without it, the scenario searches for faults; for a run without any, use
 ---  `schedule = {}`.
@@ -34,7 +35,8 @@
 ---@field eventually? function|table conditions that must all be true at once after the schedule
 ---@field sometimes? function|table conditions that must each be true after some step of some run;
 ---  not required if NEAP_SEED selects a single run
----@field within? neap.DurationLike time allowed for `eventually` (default "30s")
+---@field within? neap.DurationLike time allowed for `eventually` (default "30s", or 20 periods
+---  of a search if that is longer)
 ---@field holds_for? neap.DurationLike time to keep checking `always` and `never` after that
 ---  (default "1s")
 ---@field on? function called as `on(name, members)`; returns the handlers for that member

@@ -6,9 +6,10 @@
 --
 --   1. The members join. If the stack has views, they must form one group without faults.
 --   2. The programs start, and the schedule runs.
---   3. Cuts heal. The other network faults end when the programs and steps have returned. The run
---      then continues until all `eventually` conditions are true, the workload has finished, the
---      reliable messages have been delivered (deliveries.lua), and no call is blocked.
+--   3. When the programs and steps have returned, cuts heal. The run continues until all
+--      `eventually` conditions are true, the workload has finished, the reliable messages have been
+--      delivered (deliveries.lua), and no call is blocked. The faults of the network settings end
+--      only if one of these waits times out, which then starts again.
 --   4. The run continues for `holds_for`, to catch late violations. If a Lua layer has the
 --      operation check_complete, the run then settles and that operation is called.
 --
@@ -67,7 +68,8 @@ local EVENTUALLY_POLL_NS = 50e6
 local BUDGET_CHECK_STEPS = 32 -- A storm can double in a few steps.
 -- See check_budget. Under linear growth, laps 2 to 5 each beat the one before by more than a tenth.
 local MIN_LAP_NS, FAST_LAP_NS, RECORD_RATIO, MAX_RECORDS = 1e9, 10e9, 0.9, 4
-local NO_FAULTS =
+--- The network settings that are faults, with the values that end them.
+runner.NO_FAULTS =
   { loss = 0, duplicate = 0, reorder = 0, jitter = "0ms", capacity = 0, black_hole = 0,
     multicast_black_hole = 0 }
 
@@ -141,6 +143,22 @@ function runner.overrides(spec, members, varied)
   return with
 end
 
+-- Returns the names that the stack or a table `with` gives to a layer with `fixed_members`, or nil.
+local function listed_members(spec)
+  if type(spec.with) == "function" then return nil end
+  for _, layer in ipairs(stacks.prepare(spec.stack, spec.with).description.layers) do
+    local definition = layer.class.definition
+    for _, setting in ipairs(definition and definition.fixed_members and layer.settings or {}) do
+      if setting.name == "members" and setting.value ~= "" then
+        if type(setting.value) == "table" then return setting.value end
+        local names = {}
+        for name in setting.value:gmatch "[^,%s]+" do table.insert(names, name) end
+        return names
+      end
+    end
+  end
+end
+
 --- Validates a definition, and returns a copy whose stacks have their checkers.
 ---@param spec neap.ScenarioOptions
 ---@return table spec for the other functions of this module
@@ -157,6 +175,7 @@ function runner.prepare(spec)
   for _, name in ipairs(keys.sorted(spec.stacks or {})) do
     copy.stacks[name] = prepare(spec.stacks[name])
   end
+  copy.members = spec.members or listed_members(copy)
   if spec.check_delivery == nil then
     copy.check_delivery = spec.checkers ~= false and not spec.workload
   end
@@ -198,7 +217,8 @@ function runner.new_case(spec, seed)
   local given = spec.schedule or {}
   if type(given) == "function" then given = given(Random.new(seed)) end
   local case = { seed = seed, members = {}, net = {}, steps = schedule.read(given),
-    awaits_programs = true, has_fixed_bodies = spec.workload ~= nil }
+    within = quantity.ns(spec.within or DEFAULT_WITHIN), awaits_programs = true,
+    has_fixed_bodies = spec.workload ~= nil }
   for _, step in ipairs(case.steps) do
     if step.is_generated == nil then step.is_generated = type(spec.schedule) == "function" end
   end
@@ -385,7 +405,7 @@ local function join(run, name)
   if not (on.message or on.batch) then on.message = discard_message end
   local stack = spec.stacks[name] or spec.stack
   local channel, code, detail = run.sim:join("scenario", { stack = stack,
-    with = stacks.with_voters(stack, run.with, case.members), name = name, on = on })
+    with = stacks.with_members(stack, run.with, case.members), name = name, on = on })
   if not channel then
     errors.raise("scenario: member '%s' cannot join: %s, %s", name, code, tostring(detail))
   end
@@ -400,6 +420,7 @@ local function join(run, name)
   run.channels[name] = rawset(channel, "received", {})
   if run.observer then run.observer:on_join(channel) end
   if run.workload then run.workload:on_join(channel) end
+  run.counts.joined[name] = 1
   run.activity:on_join(channel)
   run.sim:on_restart(name, "scenario", function() return join(run, name) end)
   if run.start then run.activity:start_program(channel) end
@@ -441,12 +462,17 @@ local function join_members(run)
   return not run.spec.expect_isolated and check_formation(with_views) or nil
 end
 
--- Runs until `check` returns no failure, for at most `within`. Returns a failure or nil.
+local function deadline(run) return run.sim:now() + run.case.within end
+
+-- Runs until `check` returns no failure. Returns a failure or nil.
 local function await(run, check)
-  local now = run.sim:now()
-  local goal = now + quantity.ns(run.spec.within or DEFAULT_WITHIN)
+  local now, goal = run.sim:now(), deadline(run)
   while true do
     local failure = check()
+    if failure and now >= goal and run.has_network_faults then
+      run.sim:set(runner.NO_FAULTS)
+      run.has_network_faults, goal = false, deadline(run)
+    end
     if not failure or failure.kind == "error" or now >= goal then return failure end
     now = math.min(now + EVENTUALLY_POLL_NS, goal)
     failure = runner.advance(run, now)
@@ -460,33 +486,50 @@ local function check_deliveries(run)
   return kind and runner.new_failure("delivery", kind, text)
 end
 
+-- Runs until the programs and steps have returned, for at most `within`. Returns a failure or nil.
+local function await_code(run)
+  local function has_returned() return not run.activity:is_code_running() end
+  if not run.case.awaits_programs or has_returned() then return nil end
+  return runner.advance(run, deadline(run), has_returned)
+    or runner.advance(run, run.sim:now() + 1) -- The last sends reach the network.
+end
+
+-- Ends the network's faults, except those that `net` and the steps "net" have left in force.
+local function reset_network(run)
+  local settings = keys.copy(runner.NO_FAULTS)
+  for _, name in ipairs(keys.sorted(settings)) do
+    local value = run.case.net[name]
+    for _, step in ipairs(run.steps) do
+      if step[1] == "net" and not step[2].from then value = step[2][name] or value end
+    end
+    if value and value ~= settings[name] then settings[name], run.has_network_faults = nil, true end
+  end
+  run.sim:set(settings)
+end
+
 -- Ends the faults of the schedule. Returns a failure or nil.
 local function end_faults(run)
   for id, rule in ipairs(run.spec.search and run.sim.rules or {}) do
     if run.sim:hits(id) < (rule.match.times or math.huge) then run.sim:clear(id) end
   end
+  local failure = await_code(run)
+  if failure then return failure end
+  local was_cut = run.sim.cuts[1]
   run.sim:heal()
   local collector = run.sim.world.collector
   local heal = collector and collector.last_mark
-  if run.case.awaits_programs and run.activity:is_code_running() then
-    local goal = run.sim:now() + quantity.ns(run.spec.within or DEFAULT_WITHIN)
-    local failure = runner.advance(run, goal, function()
-      return not run.activity:is_code_running()
-    end) or runner.advance(run, run.sim:now() + 1) -- The last sends reach the network.
-    if failure then return failure end
-    heal = nil
-  end
-  run.sim:set(NO_FAULTS)
+  reset_network(run)
   if heal and collector.last_mark ~= heal then -- One labelled event stands for both calls.
-    heal.text, collector.last_mark = "(the schedule is over, so network faults end)", heal
+    heal.text, collector.last_mark = "(the schedule is over)", heal
     table.remove(collector.marks)
   end
+  return was_cut and await_code(run)
 end
 
 local function finish_workload(run)
   local workload = run.workload
   if not workload then return nil end
-  if not workload:open_channels()[1] then
+  if not workload:running_channels()[1] then
     return describe_failure("workload", "no member is left to finish the workload")
   end
   return workload:finish(function(find_problem)
@@ -539,7 +582,7 @@ end
 local function check_complete(run)
   if not final_checkers(run)[1] then return end
   local sim = run.sim
-  sim.world:drive(sim:now() + quantity.ns(run.spec.within or DEFAULT_WITHIN), true)
+  sim.world:drive(deadline(run), true)
   sim.world:raise_errors()
   if first_violation(run) then return end
   run.is_in_final_check = true -- A violation now means that something did not happen.
@@ -569,7 +612,9 @@ function runner.run_case(spec, case, options)
   local latency = case.net.latency or "1ms"
   local run = { spec = spec, case = case, channels = {}, names = {},
     always = {}, never = {}, sometimes = {}, -- See start_testing.
-    counts = { operations = 0, deliveries = 0, performed = {}, refused = {} },
+    counts = { operations = 0, deliveries = 0, performed = {}, refused = {}, joined = {},
+      live_programs = {}, stuck_programs = {} },
+    steps = {}, -- Those that have been started, by the case or by a search.
     eventually = conditions(spec.eventually), is_stepwise = options.is_stepwise }
   run.deliveries = spec.check_delivery and not options.observer and Deliveries.new()
   run.observer = options.observer or run.deliveries
@@ -602,6 +647,7 @@ function runner.run_case(spec, case, options)
       run.activity:start_step(step)
     end
     failure = (options.run_schedule or runner.advance)(run, start + last) or await_liveness(run)
+    if not failure and case.awaits_programs then run.activity:count_unfinished_programs() end
     -- The user's own checker can say more about a missing message than the general check.
     if not failure or failure.kind == "delivery" then check_complete(run) end
     if not failure or failure.is_liveness then failure = check_history(run) or failure end

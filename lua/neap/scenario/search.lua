@@ -79,6 +79,8 @@ search.FIVE_MEMBERS = { "ann", "bob", "cho", "dee", "eve" }
 local TRIGGER_PERIODS = 4 -- The wait for a trigger, after which a random member gets the fault.
 local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a burst cheap.
 local MIN_GAP_NS = 2e3 -- By then, the step that was added last has run.
+local RECOVERY_PERIODS = 20 -- A guess: a delayed message, and then several rounds.
+local AWAITING_INTERVAL = 10 -- Few runs await the programs, since an endless one takes `within`.
 local MAX_RULE_HITS = 10
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
@@ -89,6 +91,7 @@ local function duration_text(ns) return ("%dus"):format(math.ceil(ns / 1e3)) end
 -- ---- Faults -------------------------------------------------------------------------------------
 
 -- Each function adds the steps of one fault at the member `name`. `others` is in random order.
+-- It returns another kind if it has applied that instead.
 local faults = {}
 
 -- A fault in a burst must end before the protocol's timeouts start a new round.
@@ -151,6 +154,7 @@ function faults.wipe(self, name, others)
     self:add { "wipe", name }
   end
   faults.restart(self, name)
+  return not self.wiped[name] and "restart"
 end
 
 function faults.drift(self, name)
@@ -445,8 +449,7 @@ function Explorer:strike(kind, name)
     if other ~= name then table.insert(others, position, other) end
   end
   self.fault_count = self.fault_count + 1
-  table.insert(self.run.case.faults, kind)
-  if kind then faults[kind](self, name, others) end
+  if kind then table.insert(self.run.case.faults, faults[kind](self, name, others) or kind) end
   if self.mix.last_sends and self.fault_count >= self.mix.max_faults then
     self.max_sends, self.last_victim = self.sends + self.mix.last_sends, name
   end
@@ -501,11 +504,17 @@ local function run_mix(spec, plan, seed, mix, random)
   local self = setmetatable({ plan = plan, period = plan.period, mix = mix, random = random,
     steps = keys.copy(case.steps), wiped = {}, sends = 0, next_send = 0, fault_count = 0,
     max_sends = math.huge }, Explorer)
-  case.awaits_programs = mix.awaits_programs
+  if not spec.within then case.within = math.max(case.within, RECOVERY_PERIODS * plan.period) end
+  case.awaits_programs = seed % AWAITING_INTERVAL == 1
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
     local ok, failure = pcall(mix.is_burst and self.inject_burst or self.inject_chain, self)
-    self:add({ "heal" }, math.max(0, run.start + self.last - run.sim:now()))
+    local delay, drawn = math.max(0, run.start + self.last - run.sim:now()), {}
+    for _, name in ipairs(keys.sorted(mix.net)) do
+      if not (spec.net or {})[name] then drawn[name] = runner.NO_FAULTS[name] end
+    end
+    self:add({ "heal" }, delay)
+    if next(drawn) then self:add({ "net", drawn }, delay) end
     if not ok then error(failure, 0) end
     return failure or runner.advance(run, run.start + self.last)
   end })
@@ -569,7 +578,6 @@ local function draw_mix(spec, plan, random)
   if mix.kinds[1] and random:chance(0.5) then draw_burst(mix, spec, plan, random) end
   -- Later writes can also overwrite a difference between replicas.
   mix.last_sends = random:chance(0.5) and random:between(0, 2) or nil
-  mix.awaits_programs = random:chance(0.1) -- That takes all of `within` if a program is endless.
   return mix
 end
 

@@ -72,10 +72,16 @@ function Workload:find_request(channel, body)
       quote(body))
 end
 
-function Workload:open_channels()
+-- A schedule may leave a member paused, from which nothing can then be expected.
+function Workload:is_running(channel)
+  return channel:is_open() and not self.run.sim.world.processes[channel.name].paused
+end
+
+function Workload:running_channels()
   local channels = {}
   for _, name in ipairs(self.run.names) do
-    if self.run.channels[name]:is_open() then table.insert(channels, self.run.channels[name]) end
+    local channel = self.run.channels[name]
+    if self:is_running(channel) then table.insert(channels, channel) end
   end
   return channels
 end
@@ -87,7 +93,7 @@ function Workload:send(channel, body)
 end
 
 function Workload:send_at_all()
-  for _, channel in ipairs(self:open_channels()) do self:send(channel, self:new_value "last") end
+  for _, channel in ipairs(self:running_channels()) do self:send(channel, self:new_value "last") end
 end
 
 -- ---- Reliable broadcast -------------------------------------------------------------------------
@@ -103,7 +109,7 @@ function Broadcast:on_delivery(channel, body)
 end
 
 function Broadcast:find_missing()
-  local channels = self:open_channels()
+  local channels = self:running_channels()
   for index, request in ipairs(self.requests) do
     local holder, lacking
     for _, channel in ipairs(channels) do
@@ -113,7 +119,7 @@ function Broadcast:find_missing()
         lacking = channel
       end
     end
-    local is_sender_correct = request.channel:is_open() and not request.is_refused
+    local is_sender_correct = self:is_running(request.channel) and not request.is_refused
     if lacking and (holder or is_sender_correct) then
       return "a value does not reach every member", ("%s lacks %s from %s%s"):format(lacking.name,
         quote(request.body), request.channel.name,
@@ -159,7 +165,7 @@ function Log:on_delivery(channel, body)
 end
 
 function Log:find_lagging()
-  for _, channel in ipairs(self:open_channels()) do
+  for _, channel in ipairs(self:running_channels()) do
     local count = self.members[channel].index or self.highest[channel.name] or 0
     if count < #self.entries then
       return "a member does not catch up with the log",
@@ -168,6 +174,8 @@ function Log:find_lagging()
   end
 end
 
+-- The new values come first, because a new leader may need one to commit its predecessor's entries.
+-- They cannot hide a difference, since each entry is compared when it is delivered.
 function Log:finish(await)
   local first, retry_at, backoff = #self.requests + 1, 0, MIN_RETRY_NS
   local function find_stall()
@@ -200,7 +208,8 @@ end
 function Consensus:find_undecided()
   for _, request in ipairs(self.requests) do
     local channel = request.channel
-    if channel:is_open() and not request.is_refused and not self.members[channel].has_decided then
+    if self:is_running(channel) and not request.is_refused
+      and not self.members[channel].has_decided then
       return "a proposer does not decide",
         ("%s has proposed %s, and delivered nothing"):format(channel.name, quote(request.body))
     end
@@ -213,7 +222,7 @@ function Consensus:finish(await)
   for _, request in ipairs(self.requests) do
     if not request.is_refused then has_proposed[request.channel] = true end
   end
-  for _, channel in ipairs(self:open_channels()) do
+  for _, channel in ipairs(self:running_channels()) do
     if not has_proposed[channel] then self:send(channel, self:new_value "last") end
   end
   return await(self.find_undecided)
@@ -236,7 +245,9 @@ local function read(channel)
     .. 'ops = { read = { doc = "...", run = function(self) return ... end } }')
 end
 
-local function contains(value, element) return type(value) == "table" and value[element] == true end
+local function contains(value, element)
+  return type(value) == "table" and (value[element] or keys.set(value)[element])
+end
 
 function Convergence:open() self.removable = {} end
 
@@ -248,17 +259,7 @@ function Convergence:draw(random)
   return "add " .. self.removable[#self.removable]
 end
 
--- Notes whether the latest request has removed an element at its own member. It need not: the
--- member may not have the element yet, and some sets only grow.
-function Convergence:observe_removal()
-  local request = self.requests[#self.requests]
-  if request and request.had_element and request.channel:is_open() then
-    request.has_removed = not contains(read(request.channel), request.element)
-  end
-end
-
 function Convergence:on_send(channel, body)
-  self:observe_removal()
   local request = Workload.on_send(self, channel, body)
   request.verb, request.element = body:match "^(%a+) (.*)"
   request.had_element = request.verb == "remove" and contains(read(channel), request.element)
@@ -278,7 +279,7 @@ local function describe_difference(a, b, path)
 end
 
 function Convergence:find_difference()
-  local channels = self:open_channels()
+  local channels = self:running_channels()
   self.value = read(channels[1])
   for index = 2, #channels do
     local other = read(channels[index])
@@ -293,10 +294,10 @@ end
 function Convergence:find_wrong_element()
   for _, request in ipairs(self.requests) do
     local element, name = request.element, request.channel.name
-    if request.channel:is_open() and not request.is_refused then
+    if self:is_running(request.channel) and not request.is_refused then
       local is_present = contains(self.value, element)
-      if request.has_removed and is_present then
-        return "a removed element returns", ("%s has removed %s"):format(name, quote(element))
+      if request.had_element and is_present then
+        return "a removed element is in the set", ("%s has removed %s"):format(name, quote(element))
       elseif request.verb == "add" and not is_present
         and not self.by_body["remove " .. element] then
         return "an added element is lost", ("%s has added %s"):format(name, quote(element))
@@ -306,9 +307,8 @@ function Convergence:find_wrong_element()
 end
 
 function Convergence:finish(await)
-  self:observe_removal()
   local failure = await(self.find_difference)
-  for _, channel in ipairs(self:open_channels()) do
+  for _, channel in ipairs(self:running_channels()) do
     if failure then return failure end
     local before, element = self.value, self:new_value "last"
     self:send(channel, "add " .. element)
@@ -342,7 +342,7 @@ function Client:on_delivery(channel, body)
 end
 
 function Client:find_unanswered()
-  for _, channel in ipairs(self:open_channels()) do
+  for _, channel in ipairs(self:running_channels()) do
     local request = self:outstanding(channel)
     if request then
       return "a request gets no answer",
@@ -383,7 +383,7 @@ function Mutex:finish(await)
   end
   local failure = await(release_until_idle)
   if failure then return failure end
-  for _, channel in ipairs(self:open_channels()) do self:send(channel, "acquire") end
+  for _, channel in ipairs(self:running_channels()) do self:send(channel, "acquire") end
   return await(release_until_idle)
 end
 
@@ -414,7 +414,7 @@ function Register:finish(await)
     for _, channel in ipairs(channels) do self:send(channel, body) end
     return await(self.find_unanswered)
   end
-  local all = self:open_channels()
+  local all = self:running_channels()
   return await(self.find_unanswered) or ask(all, "read")
     or ask({ all[1] }, "write " .. self:new_value "last") or ask(all, "read")
 end

@@ -1167,7 +1167,7 @@ end
 ---@param changes? table the option `with` of neap.join; it is not modified
 ---@param names string[]
 ---@return table|nil changes
-function stack.with_voters(source, changes, names)
+function stack.with_members(source, changes, names)
   local description = stack.load(source, {}) -- The join reports any problem.
   for _, layer in ipairs(description and description.layers or {}) do
     local parameter = unset_member_list(layer)

@@ -37,8 +37,28 @@ describe("a scenario #once", function()
     assert.is_nil(try { net = { loss = 1 }, never = has_any, program = { ann = send_twice } })
     assert.is_nil(try { net = { loss = 1 }, never = has_any,
       schedule = { function(members) send_twice(members.ann) end } })
-    assert.is_nil(try { schedule = { { "cut", { from = "ann", to = "bob" } }, at "3s" { "heal" } },
+    assert.is_nil(try { schedule = { { "cut", { from = "ann", to = "bob" } } },
       never = has_any, program = { ann = send_twice } })
+  end)
+
+  it("keeps the faults of `net` until a wait times out under them", function()
+    local function send_later(channel)
+      neap.spawn(function()
+        neap.sleep "2s"
+        channel:send "x"
+      end)
+    end
+    assert.equal("never", try { never = has_any, program = { ann = send_later } }.kind)
+    assert.is_nil(try { net = { loss = 1 }, never = has_any, program = { ann = send_later } })
+    assert.equal("workload", try { net = { loss = 1 }, workload = "broadcast" }.kind)
+    assert.is_nil(try { stack = "lan", net = { loss = 1 }, within = "2s", eventually = has_any,
+      schedule = { { "send", "ann", "x" } } })
+  end)
+
+  it("fails if a program never starts or never goes on, but not if it is endless", function()
+    has(try { schedule = function() return {} end, program = { anne = error } }.text, "'anne'")
+    has(try { program = function() neap.sleep "1h" end }.text, "never returned")
+    assert.is_nil(try { program = function() while true do neap.sleep "1s" end end })
   end)
 
   it("applies faults and conditions to what a layer does when it opens", function()

@@ -52,7 +52,7 @@ describe("a failed scenario #once", function()
     local faults = {}
     for line in timeline(failure):gmatch "%d+%.%d %* %l[^\n]*" do table.insert(faults, line) end
     assert.same({ '101.0 * repartition { "ann" }, { "bob" }',
-      "1100.0 * heal (the schedule is over, so network faults end)" }, faults)
+      "1100.0 * heal (the schedule is over)" }, faults)
   end)
 
   it("shows what the option 'watch' selects, and names entries that do not exist", function()

@@ -110,9 +110,8 @@ local WRONG = {
     self.state = {}
     update_set(self, entry.body)
   end },
-  { "convergence", "a removed element returns", apply = function(self, entry)
-    update_set(self, entry.body:find "last" and "add m1" or entry.body)
-    update_set(self, entry.body)
+  { "convergence", "a removed element is in the set", apply = function(self, entry)
+    self.state[#self.state + 1] = entry.body:match "add (.*)"
   end },
   { "mutex", "two members hold the lock", request = function(self, body)
     if body == "acquire" then deliver(self, "granted") end
@@ -126,7 +125,8 @@ local WRONG = {
 
 local function try(workload, changes, options)
   local layer = new_layer(setmetatable(changes, { __index = CORRECT[workload] }))
-  options[1], options.workload, options.within, options.report = "test", workload, "5s", false
+  options[1], options.workload, options.report = "test", workload, false
+  options.within = options.within == nil and "5s" or nil
   options.shrink = options.shrink or 0
   options.search = not options.schedule and { jobs = 1, progress = false } or nil
   function options.stack(s) return s.stack "test" { "A test.", layer {}, s.ping {}, s.udp {} } end
@@ -158,6 +158,15 @@ describe("the workload #once", function()
     local case = failure.case
     assert.equal(failure.summary, try("mutex", { first_request = false }, { schedule = case.steps,
       members = case.members, net = case.net, seeds = { failure.seed } }).summary)
+  end)
+
+  it("runs at the members that the stack lists, at the pace of its timeouts #slow", function()
+    assert.is_nil((try("log", {}, { seeds = 3, within = false,
+      with = { service = { members = { "x", "y" }, interval = "40s" } } })))
+  end)
+
+  it("expects nothing from a member that stays paused", function()
+    assert.is_nil((try("broadcast", {}, { seeds = 1, schedule = { { "pause", "cho" } } })))
   end)
 
   it("is named in the error for a wrong word or place", function()
