@@ -88,6 +88,10 @@ local function select_operations(model, order, completion)
       break
     end
   end
+  -- If the source could have taken effect later, an operation that has seen it shows otherwise.
+  local is_open = source and (order[source].status ~= "ok"
+    or order[source].complete_order > order[spoiler].invoke_order)
+  if is_open and source + 1 < spoiler then note(source + 1, "shows that the state was already") end
   note(source, "makes the state")
   note(spoiler, "makes the state")
   note(latest, "makes the state")

@@ -686,7 +686,7 @@ local function send(instance, operation, to, kind, fields, options)
 end
 
 --- Sends a message of the layer's protocol to one member. A message to the local member arrives
---- after the callback, like any other. It is only as reliable as the layers below make it.
+--- after the callback, and meets no network fault. Others are as reliable as the layers below.
 ---
 ---     self:send(from, "promise", { ballot = 7 })
 ---@api self:send

@@ -11,7 +11,7 @@
 --- A condition may return a second value, such as a text with the values involved, for the failure.
 ---@class neap.ScenarioOptions: NeapStrict
 ---@field members? string[] Members that join before the schedule starts. The default is ann, bob
----  and cho; a search adds dee and eve in a quarter of its runs. A stack that lists fixed members
+---  and cho; a search adds dee and eve in some of its runs. A stack that lists fixed members
 ---  gets those.
 ---@field stack? any as for neap.join (default "lan")
 ---@field stacks? table different stacks for individual members, by name

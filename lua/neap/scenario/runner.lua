@@ -509,9 +509,6 @@ end
 
 -- Ends the faults of the schedule. Returns a failure or nil.
 local function end_faults(run)
-  for id, rule in ipairs(run.spec.search and run.sim.rules or {}) do
-    if run.sim:hits(id) < (rule.match.times or math.huge) then run.sim:clear(id) end
-  end
   local failure = await_code(run)
   if failure then return failure end
   local was_cut = run.sim.cuts[1]

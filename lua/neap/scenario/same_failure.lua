@@ -60,7 +60,7 @@ local function lasting_faults(case)
       rules = rules + 1
       active["rule " .. rules] = step.index
     elseif action == "clear" then
-      active["rule " .. tostring(step[2])] = nil
+      for id = step[2] or 1, step[2] or rules do active["rule " .. id] = nil end
     elseif action == "pause" or action == "resume" then
       active["pause " .. step[2]] = action == "pause" and step.index or nil
     elseif action == "kill" or action == "wipe" or action == "restart" then

@@ -4,13 +4,16 @@
 -- such as just after an election. So each fault waits for a "trigger", a change of a metric of the
 -- layers under test, and then hits the member at which it changed. Each run uses only a few kinds
 -- of fault and half of the triggers (Groce et al., "Swarm Testing", 2012), which makes a particular
--- sequence of them likely. There are two forms of run:
+-- sequence of them likely. There are three forms of run:
 --
 --   chain   Faults follow each other at about one per period, mostly partitions. This builds up
 --           histories that diverge over several rounds of the protocol.
 --   burst   A short run of three members, in which any change may bring a fault. One member is
 --           restarted, mostly just after the packet that tells the others of the change, and the
 --           rest are held up. This finds races within a round, and state that is not durable.
+--   rounds  Each round has its own partition and blocked kinds of message, and may end with a
+--           restart (Bano et al., "Twins", 2021; Dragoi et al., "Testing Consensus Implementations
+--           Using Communication Closure", 2020). This finds what takes several faults at once.
 --
 -- Times are multiples of the `period`, and ranges are log-uniform. The constants were chosen on the
 -- subjects in spec/long/search, and `make long WHAT=search` measures their effect.
@@ -25,7 +28,8 @@
 ---@field faults? string The kinds of fault, separated by spaces. The default is "loss duplicate
 ---  reorder jitter isolate minority cut pause restart drop delay", and "crash" unless `always`,
 ---  `never` or `sometimes` would see the stopped member. There are also "wipe" and "drift".
----@field max_faults? integer most faults in a run, apart from network settings (default 15)
+---@field max_faults? integer most faults or rounds in a run, apart from network settings
+---  (default 15)
 ---@field period? neap.DurationLike The time scale of the protocol. The default is the longest
 ---  duration parameter of the layers (of the failure detectors, for a whole stack), or "1s". If it
 ---  is over 100 times the shortest, nine runs in ten use a period between the two.
@@ -81,6 +85,8 @@ local BURST_PERIODS, BURST_FAULTS, BURST_BREAKPOINTS = 10, 8, 24 -- These keep a
 local MIN_GAP_NS = 2e3 -- By then, the step that was added last has run.
 local RECOVERY_PERIODS = 20 -- A guess: a delayed message, and then several rounds.
 local AWAITING_INTERVAL = 10 -- Few runs await the programs, since an endless one takes `within`.
+local BLOCKED_SHARE, MAX_BLOCKED = 0.3, 3 -- Kinds in a round, on average. Guesses.
+local MAX_ROUNDS = 30 -- A simulation has room for 256 rules.
 local MAX_RULE_HITS = 10
 local MAX_DRIFT = 0.04 -- Two clocks then differ by less than 10%.
 
@@ -96,7 +102,7 @@ local faults = {}
 
 -- A fault in a burst must end before the protocol's timeouts start a new round.
 local function fault_duration(self)
-  return log_uniform(self.random, 0.1, self.mix.is_burst and 1 or 10) * self.period
+  return log_uniform(self.random, 0.1, self.mix.max_periods) * self.period
 end
 
 function faults.isolate(self, name, others)
@@ -441,15 +447,19 @@ function Explorer:await(triggers, members, periods)
   return failure, fired
 end
 
--- Applies a fault of the given kind, if any, to a member.
-function Explorer:strike(kind, name)
+function Explorer:apply(kind, name)
   local others = {}
   for _, other in ipairs(self.mix.members) do
     local position = self.random:between(1, #others + 1)
     if other ~= name then table.insert(others, position, other) end
   end
+  table.insert(self.run.case.faults, faults[kind](self, name, others) or kind)
+end
+
+-- Applies a fault of the given kind, if any, to a member, and counts it towards `max_faults`.
+function Explorer:strike(kind, name)
   self.fault_count = self.fault_count + 1
-  if kind then table.insert(self.run.case.faults, faults[kind](self, name, others) or kind) end
+  if kind then self:apply(kind, name) end
   if self.mix.last_sends and self.fault_count >= self.mix.max_faults then
     self.max_sends, self.last_victim = self.sends + self.mix.last_sends, name
   end
@@ -496,6 +506,38 @@ function Explorer:inject_burst()
   return failure or self:wait(self.period)
 end
 
+-- Replaces the faults of the previous round.
+function Explorer:start_round()
+  local random, mix = self.random, self.mix
+  self:add { "clear" }
+  if self.plan.allowed.isolate then
+    self:apply(random:chance(0.75) and "isolate" or "heal", random:pick(mix.members))
+  end
+  for _, header in ipairs(self.plan.headers) do
+    if random:chance(math.min(BLOCKED_SHARE, MAX_BLOCKED / #self.plan.headers)) then
+      local rule = keys.copy(header)
+      rule.to = random:chance(0.5) and random:pick(mix.members) or nil
+      self:add { "drop", rule }
+      table.insert(self.run.case.faults, "drop")
+    end
+  end
+end
+
+-- The schedule phase of a run in rounds. Returns a failure or nil.
+function Explorer:inject_rounds()
+  local random, mix = self.random, self.mix
+  while true do
+    self:start_round()
+    local failure = self:wait(log_uniform(random, 0.5, 2) * self.period)
+    if failure or self.fault_count >= mix.max_faults then return failure end
+    local name = random:pick(mix.members)
+    local restarts = self.plan.allowed.restart and random:chance(mix.restart_share)
+    failure = restarts and self:await({ self.plan.packet_sent }, { name }, 0.5)
+    if failure then return failure end
+    self:strike(restarts and "restart", name)
+  end
+end
+
 -- Runs the simulation of `seed` with a mix, and draws the steps from `random`.
 local function run_mix(spec, plan, seed, mix, random)
   local case = runner.new_case(spec, seed)
@@ -508,12 +550,13 @@ local function run_mix(spec, plan, seed, mix, random)
   case.awaits_programs = seed % AWAITING_INTERVAL == 1
   local failure, run = runner.run_case(spec, case, { run_schedule = function(run, goal)
     self.run, self.last = run, goal - run.start
-    local ok, failure = pcall(mix.is_burst and self.inject_burst or self.inject_chain, self)
+    local ok, failure = pcall(mix.inject, self)
     local delay, drawn = math.max(0, run.start + self.last - run.sim:now()), {}
     for _, name in ipairs(keys.sorted(mix.net)) do
       if not (spec.net or {})[name] then drawn[name] = runner.NO_FAULTS[name] end
     end
     self:add({ "heal" }, delay)
+    if run.sim.rules[1] then self:add({ "clear" }, delay) end
     if next(drawn) then self:add({ "net", drawn }, delay) end
     if not ok then error(failure, 0) end
     return failure or runner.advance(run, run.start + self.last)
@@ -541,7 +584,8 @@ end
 
 -- Turns the mix of a chain into that of a burst.
 local function draw_burst(mix, spec, plan, random)
-  mix.is_burst, mix.members, mix.triggers = true, spec.members or runner.DEFAULT_MEMBERS, {}
+  mix.inject, mix.max_periods = Explorer.inject_burst, 1
+  mix.members, mix.triggers = spec.members or runner.DEFAULT_MEMBERS, {}
   mix.kinds = draw_kinds(random, plan.allowed, { outlive = true, hold = true })
   mix.max_faults = math.min(plan.max_faults, random:between(3, BURST_FAULTS))
   mix.warm_up = random:chance(0.25) and log_uniform(random, 1, BURST_PERIODS) * plan.period or 0
@@ -554,12 +598,20 @@ local function draw_burst(mix, spec, plan, random)
   mix.triggers[1] = mix.triggers[1] or plan.packet_sent
 end
 
+-- Turns the mix of a chain into that of a run in rounds.
+local function draw_rounds(mix, spec, plan, random)
+  mix.inject, mix.members = Explorer.inject_rounds, spec.members or runner.DEFAULT_MEMBERS
+  mix.net = keys.copy(spec.net or {})
+  mix.max_faults, mix.restart_share = math.min(plan.max_faults, MAX_ROUNDS), uniform(random)
+  mix.send_gap, mix.race_share = log_uniform(random, 1 / 4, 1) * plan.period, 0
+end
+
 -- Returns a "mix": what stays the same throughout a run.
 local function draw_mix(spec, plan, random)
   local mix = { net = keys.copy(spec.net or {}), varied = {}, triggers = {},
     members = spec.members or random:pick { runner.DEFAULT_MEMBERS, search.FIVE_MEMBERS },
     kinds = draw_kinds(random, plan.allowed, { isolate = true, minority = true }),
-    max_faults = plan.max_faults,
+    inject = Explorer.inject_chain, max_faults = plan.max_faults, max_periods = 10,
     send_gap = log_uniform(random, 1 / 15, 1) * plan.period,
     race_share = random:pick { 0, 0.5 }, -- Sends that closely follow the previous one.
     late_share = random:pick { 0, 0.3 } } -- Faults that do not follow their trigger at once.
@@ -575,7 +627,9 @@ local function draw_mix(spec, plan, random)
   end
   -- Liveness is checked only at the end, by when further faults may have hidden a stall.
   if random:chance(0.25) then mix.max_faults = math.min(plan.max_faults, random:between(1, 3)) end
-  if mix.kinds[1] and random:chance(0.5) then draw_burst(mix, spec, plan, random) end
+  local form = random:pick { "chain", "burst", "rounds" }
+  if form == "burst" and mix.kinds[1] then draw_burst(mix, spec, plan, random) end
+  if form == "rounds" and plan.allowed.drop then draw_rounds(mix, spec, plan, random) end
   -- Later writes can also overwrite a difference between replicas.
   mix.last_sends = random:chance(0.5) and random:between(0, 2) or nil
   return mix

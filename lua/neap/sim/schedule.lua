@@ -32,6 +32,7 @@ local is_bare_time = setmetatable({}, { __mode = "k" }) -- The results of schedu
 --- - join: the name of a new member.
 --- - kill, restart, pause, resume, wipe, fail_disk, drift, inject_view, cut, heal, partition, drop,
 ---   delay, duplicate, clear, inject, dns, write_file, reset: as for the simulation method.
+---   Without a number, clear ends all rules.
 --- - repartition: heal, and then partition with these lists of members.
 --- - net: the settings for sim:set.
 ---
@@ -156,6 +157,14 @@ function schedule.read(list)
   return steps
 end
 
+local function clear_rules(sim, ...)
+  if ... then return sim:clear(...), "no such rule" end
+  for id, rule in ipairs(sim.rules) do
+    if not rule.cleared and sim:hits(id) < (rule.match.times or math.huge) then sim:clear(id) end
+  end
+  return true
+end
+
 --- Executes a schedule step. Must be called from a coroutine of the simulation, and may yield.
 ---@param step table
 ---@param run table `sim`, `channels` (by name) and the function `join(name)`
@@ -170,7 +179,7 @@ function schedule.perform(step, run)
   if type(action) == "function" then return action(run.channels, run.sim, run.join) end
   if action == "join" then return run.join(step[2]) end
   if action == "net" then return run.sim:set(step[2]) end
-  if action == "clear" then return run.sim:clear(unpack(step, 2)), "no such rule" end
+  if action == "clear" then return clear_rules(run.sim, unpack(step, 2)) end
   if action == "repartition" then return run.sim:heal() and run.sim:partition(unpack(step, 2)) end
   if not channel_actions[action] then return run.sim[action](run.sim, unpack(step, 2)) end
   local channel = run.channels[step[2]]

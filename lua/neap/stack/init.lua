@@ -737,7 +737,8 @@ local function describe_unknown_global(name)
     return message .. "; a stack file inserts a layer with before(\"udp\", layer {}) or after(...)"
   elseif rawget(_G, name) ~= nil then
     return ("Lua's '%s' is not available in a stack file%s"):format(name,
-      name == "os" and "; to read an environment variable, use env(\"NAME\", default)" or "")
+      name == "os" and "; to read an environment variable, use env(\"NAME\", default)"
+        or "; a function that builds a stack can use the local variables around it")
   end
   local suggestion = suggest.nearest(name, { "over_tcp", "encrypted", unpack(classes.names()) })
   if suggestion ~= "" then return message .. suggestion end

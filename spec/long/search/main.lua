@@ -16,7 +16,7 @@ local only, trials, correct_runs = arg[1] or "", tonumber(arg[2]) or 10, tonumbe
 local SEEDS_PER_TRIAL, MAX_FAULTS = 100000, 15
 local CPU_SECONDS = { vote_counted_twice = 10, stale_append_truncates = 10, compare_lengths = 10 }
 local DEFAULT_CPU_SECONDS = 60
-local IS_NO_FAULT = { send = true, heal = true, net = true, resume = true }
+local IS_NO_FAULT = { send = true, heal = true, net = true, clear = true, resume = true }
 
 -- Returns the first failing seed or nil, the number of runs and their CPU seconds.
 local function find(definition, first, max_runs, max_seconds)

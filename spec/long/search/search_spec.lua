@@ -127,6 +127,18 @@ describe("the fault search #once", function()
       { case.members, case.net, case.varied })
   end)
 
+  it("loses several kinds of message in a round, and ends that in the recorded steps", function()
+    local spec, plan = prepare(subjects.paxos.scenario "none", { faults = "drop isolate" })
+    local seed, counts = 0, {}
+    while (counts.clear or 0) < 2 and seed < 20 do
+      seed = seed + 1
+      local failure, case = search.explore(spec, plan, seed)
+      assert.is_nil(failure)
+      counts = actions(case)
+    end
+    assert.is_true(counts.clear > 15 and counts.drop > 5 and counts.repartition > 5)
+  end)
+
   it("tests a built-in layer", function()
     assert.is_nil(try { "lan", stack = "lan", seeds = 2, members = { "ann", "bob", "cho" },
       search = { layers = { "nakack" }, period = "50ms", faults = "drop delay reorder" } })
