@@ -57,6 +57,36 @@ function keys.copy(t)
   return copy
 end
 
+--- Copies a value and the tables in it, without their metatables unless `with_metatables` is set.
+---@param value any must not contain cycles
+---@param with_metatables? boolean
+---@return any
+function keys.deep_copy(value, with_metatables)
+  if type(value) ~= "table" then return value end
+  local copy = {}
+  for key, item in keys.each(value) do -- any order: a copy
+    copy[key] = keys.deep_copy(item, with_metatables)
+  end
+  return with_metatables and setmetatable(copy, getmetatable(value)) or copy
+end
+
+--- Compares two values, and tables by their contents. NaN equals NaN. One must be free of cycles.
+---@return boolean
+function keys.deep_equal(a, b)
+  if rawequal(a, b) then return true end
+  if type(a) ~= type(b) then return false end
+  if type(a) == "cdata" then return tostring(a) == tostring(b) end -- == takes -1 for 2^64 - 1.
+  if type(a) ~= "table" then return a ~= a and b ~= b end
+  for key, item in keys.each(a) do -- any order: all must be equal
+    local other = rawget(b, key)
+    if not rawequal(item, other) and not keys.deep_equal(item, other) then return false end
+  end
+  for key in keys.each(b) do -- any order: all must be present
+    if rawequal(rawget(a, key), nil) then return false end
+  end
+  return true
+end
+
 --- Converts a list to a set.
 ---@param list any[]
 ---@return table<any, true>

@@ -33,26 +33,7 @@ local MAX_WAITING = 100000
 local Durable = {}
 Durable.__index = Durable
 
-local function deep_copy(value)
-  if type(value) ~= "table" then return value end
-  local copy = {}
-  for key, item in keys.each(value) do copy[key] = deep_copy(item) end -- any order: a copy
-  return copy
-end
-
-local function is_same(value, saved)
-  if rawequal(value, saved) then return true end
-  if type(value) ~= "table" or type(saved) ~= "table" then
-    return value ~= value and saved ~= saved -- Both are NaN.
-  end
-  for key, item in keys.each(value) do -- any order: all must match
-    if not rawequal(item, saved[key]) and not is_same(item, saved[key]) then return false end
-  end
-  for key in keys.each(saved) do -- any order: all must match
-    if rawequal(rawget(value, key), nil) then return false end
-  end
-  return true
-end
+local deep_copy, deep_equal = keys.deep_copy, keys.deep_equal
 
 --- Raises a usage error unless `fields` is a valid value of `durable` in a layer's definition.
 ---@param class LayerClass
@@ -101,7 +82,7 @@ end
 local function write_entries(self, name, value)
   local saved, records, changed = self.saved[name], self.records[name], {}
   for key, item in keys.each(value) do -- any order: sorted below
-    if not is_same(item, saved[key]) then changed[key] = true end
+    if not deep_equal(item, saved[key]) then changed[key] = true end
   end
   for key in keys.each(saved) do -- any order: sorted below
     if rawequal(rawget(value, key), nil) then changed[key] = true end
@@ -173,7 +154,7 @@ function Durable:commit()
   local object, unsynced, has_changed = self.instance.object, self.unsynced, false
   for _, name in ipairs(self.names) do
     local value = rawget(object, name) -- A field such as `log` hides a method only while it is set.
-    if not is_same(value, self.saved[name]) then
+    if not deep_equal(value, self.saved[name]) then
       write_field(self, name, value)
       has_changed = true
     end

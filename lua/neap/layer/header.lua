@@ -213,15 +213,6 @@ local function write_field(layer, hdr, member, field, value)
   end
 end
 
-local function report_too_large(layer, contents, total)
-  local largest
-  for _, name in ipairs(keys.sorted(contents)) do
-    if not largest or #contents[name] > #contents[largest] then largest = name end
-  end
-  errors.raise("put: header has %d bytes, but the maximum is %d; send field '%s' of %s in parts, "
-    .. "or use the message body", total, MAX_BYTES, largest, layer)
-end
-
 -- Returns the functions that write and read a header's struct, and its field names. Its byte offset
 -- in a message differs between protocol stacks, so it is passed on each call.
 local function build_accessors(layer, fields, struct, c_fields)
@@ -253,12 +244,15 @@ local function build_accessors(layer, fields, struct, c_fields)
       if values[name] ~= nil then
         contents[name] = write_field(layer, hdr, members[name], fields[index], values[name])
         total = total + #(contents[name] or "")
+        if total > MAX_BYTES then
+          errors.raise("put: header has %d bytes, but the maximum is %d; send field '%s' of %s in "
+            .. "parts, or use the message body", total, MAX_BYTES, name, layer)
+        end
       elseif NOT_NULLABLE[types[name]] and C.neap_field_present(c_fields + index - 1, hdr) then
         errors.raise("put: header field '%s' is required, because a %s cannot be null", name,
           types[name])
       end
     end
-    if total > MAX_BYTES then report_too_large(layer, contents, total) end
     for _, name in ipairs(names) do
       local slice, bytes = hdr[members[name]], contents[name]
       if bytes then

@@ -70,16 +70,6 @@ local function wrap_stack(channel, reason)
   end)
 end
 
---- Copies a value recursively, so that user code cannot modify a channel's own view table.
----@param value any must not contain cycles
----@return any copy
-function readonly.deep_copy(value)
-  if type(value) ~= "table" then return value end
-  local copy = setmetatable({}, getmetatable(value))
-  for key, part in keys.each(value) do copy[key] = readonly.deep_copy(part) end -- any order
-  return copy
-end
-
 local GETTERS = { view = true, is_open = true }
 local FIELDS = { name = true, address = true, group = true }
 
@@ -91,7 +81,9 @@ function readonly.wrap(channel, reason)
   if not introspect.is_channel(channel) then return channel end
   return new_proxy(channel, channel.name, reason, function(_, key)
     if FIELDS[key] then return channel[key] end
-    if GETTERS[key] then return function() return readonly.deep_copy(channel[key](channel)) end end
+    if GETTERS[key] then -- User code must not modify the channel's own view table.
+      return function() return keys.deep_copy(channel[key](channel), true) end
+    end
     if key == "stack" then return wrap_stack(channel, reason) end
     local value = channel[key]
     if type(value) == "function" then return refused_method(channel.name, key, reason) end

@@ -27,19 +27,6 @@ local MAX_ENTRY_BYTES = 80
 
 -- ---- Values -------------------------------------------------------------------------------------
 
-local function is_equal(a, b)
-  if type(a) ~= "table" or type(b) ~= "table" then
-    return type(a) == type(b) and (a == b or a ~= a and b ~= b)
-  end
-  for key, value in keys.each(a) do -- any order: all must be equal
-    if not is_equal(value, b[key]) then return false end
-  end
-  for key in keys.each(b) do -- any order: all must be present
-    if a[key] == nil then return false end
-  end
-  return true
-end
-
 local function entry_text(self, value)
   if keys.is_name(value) then return value:sub(1, MAX_ENTRY_BYTES) end
   local text = Recorder.text(Recorder.plain(value))
@@ -70,7 +57,7 @@ local function differences(self, old, new)
   local changed, list = {}, {}
   for _, side in ipairs { old, new } do
     for key in keys.each(side) do -- any order: builds a set
-      changed[key] = not is_equal(old[key], new[key]) or nil
+      changed[key] = not keys.deep_equal(old[key], new[key]) or nil
     end
   end
   for _, key in ipairs(keys.sorted(changed)) do
@@ -101,7 +88,7 @@ end
 local function record(self, member, field, value)
   local id = (field.layer and field.layer .. "." or "") .. field.name
   local series = member.series[id] or {}
-  if is_equal(series.value, value) then return end
+  if keys.deep_equal(series.value, value) then return end
   if not self.fields[id] then
     field.id, self.fields[id] = id, field
     table.insert(self.fields, field)

@@ -223,8 +223,8 @@ function Sim.new(options)
   local sim = setmetatable({
     handle = handle, world = world,
     hosts = {},         -- names of all hosts, in order of first appearance
-    awaited = {},
-    named_early = {}, -- names that were used before they joined; see Sim:warn_unknown
+    awaited = {}, -- names that were used before they joined; see Sim:warn_unknown
+    named_early = {}, -- set of all names that have been in `awaited`
     has_host = {}, -- set of the names in `hosts`
     launches = {}, -- by member name, what sim:restart does (process.lua)
     cuts = {}, -- active link cuts and partitions, for display in the REPL

@@ -3,7 +3,7 @@
 local attribute = require "neap.runtime.attribute"
 local config = require "neap.stack.config"
 local format = require "neap.base.format"
-local readonly = require "neap.repl.readonly"
+local keys = require "neap.base.keys"
 
 local inspect = { title = "Inspect" }
 
@@ -51,7 +51,7 @@ end
 function inspect.register(session, define)
   local resolve = session.member
   define("members", function() return members(session) end)
-  define("view", function(member) return readonly.deep_copy(resolve(member):view()) end)
+  define("view", function(member) return keys.deep_copy(resolve(member):view(), true) end)
   define("stack", function(member) return stack(resolve(member)) end)
 end
 
