@@ -212,7 +212,11 @@ local function read_value(text, from, depth, result)
     result[key] = value
     at = text:match("^%s*,()", after)
   until not at
-  return result, skip(text, after, close)
+  at = skip(text, after, close)
+  if first == "[" and result[count] == nil then -- Lua could not tell it from a shorter array.
+    fail(start, "null cannot end an array; use another value in the array")
+  end
+  return result, at
 end
 
 --- Decodes one value. null becomes nil, and an integer beyond 2^53 an int64_t or uint64_t.

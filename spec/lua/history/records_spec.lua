@@ -87,6 +87,15 @@ describe("the values of a history #once", function()
   end)
 end)
 
+describe("null in an array #once", function()
+  it("keeps its place, and is refused at the end", function()
+    assert.equal("not linearizable", (check(write(1, "[null,1]") .. read(2, "[1]"))))
+    for _, value in ipairs { "[1,null]", "[null]", '{"a":[{},null]}' } do
+      has(select(2, check(write(1, value) .. read(2, "[1]"))), ":1: null cannot end an array")
+    end
+  end)
+end)
+
 describe("a torn record #once", function()
   local VALUE = '{"a":[-1.5e+3,true,null,{}],"b":"{\\"\\u00e9"}'
   local INVOKE = record(20, "invoke", '"op":"write","value":' .. VALUE)
