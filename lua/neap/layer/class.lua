@@ -424,8 +424,7 @@ return function(name, definition, methods)
   c.constraints = class.constraints
   class.header = {}
   if definition.headers then
-    class.header, class.headers, class.headers_signature =
-      header.build(name, definition.headers, definition.doc)
+    class.header, class.headers, class.headers_signature = header.build(name, definition)
     c.headers = class.headers
   end
   class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.

@@ -98,8 +98,8 @@ local function is_simple_type(name)
 end
 
 -- Validates the declaration of a field. Returns a copy in table form, with `item_type`.
-local function parse_field(layer, index, field)
-  if is_simple_type(field) then
+local function parse_field(layer, index, field, may_be_type)
+  if may_be_type and is_simple_type(field) then
     errors.raise("%s: header field %d is the type '%s'; write { NAME, %q }, or "
       .. '{ %q, "value" } for a field of that name', layer, index, field, field, field)
   end
@@ -298,20 +298,32 @@ local function builtin_fields(c_fields, count)
   return fields
 end
 
--- Tells the fields of one unnamed header, { { "seqno", "clong" } }, from a list of kinds.
-local function is_field_list(list)
-  local has_field = false
+local LUA_TYPES = keys.set { "number", "integer", "string", "boolean", "table" }
+
+-- Tells the fields of one unnamed header, { { "seqno", "clong" } }, from a list of kinds. Raises a
+-- usage error if it could be either.
+local function is_field_list(layer, list, needs_kinds)
+  local are_pairs, has_type, unclear = true, false, nil
   for _, entry in ipairs(list) do
     if type(entry) ~= "table" or type(entry[2]) ~= "string" or entry.id then return false end
-    local has_description = type(entry[3]) == "string" and entry[3]:find " "
-    has_field = has_field or is_simple_type(entry[2]) or has_description or entry.of or entry.key
+    if type(entry[3]) == "string" and entry[3]:find "[ .]" or entry.of or entry.key then
+      return true
+    end
+    are_pairs = are_pairs and #entry == 2
+    has_type = has_type or TYPES[entry[2]] or LUA_TYPES[entry[2]]
+    if not is_simple_type(entry[2]) then unclear = entry end
   end
-  return has_field
+  if needs_kinds or not are_pairs or #list ~= 1 and not has_type then return false end
+  if not unclear then return true end
+  local name, word = unpack(unclear)
+  errors.raise('%s: { %q, %q } in \'headers\' is ambiguous; write { %q, { %q, "value" } } for a '
+    .. 'kind of message, or { %q, TYPE, "A description." } for a field%s', layer, name, word, name,
+    word, name, TYPES[word] and "" or suggest.nearest(word, TYPE_NAMES))
 end
 
 -- Validates the declaration of a header. Returns its `name`, `id`, `class` and `fields`, and its
 -- `signature`, a text of everything that affects its encoding.
-local function parse_header(layer, definition)
+local function parse_header(layer, definition, needs_kinds)
   local id, class = definition.id, definition.class or definition.id
   local name = type(definition[1]) == "string" and definition[1] or nil
   if class and not argument.is_integer(id, 0, MAX_ID + 1) then
@@ -323,7 +335,7 @@ local function parse_header(layer, definition)
   for index = 1, table.maxn(definition) do schema[index] = "any" end
   Options.check(layer .. ": header", definition, schema)
   for index = name and 2 or 1, #schema do
-    local field = parse_field(layer, #fields + 1, definition[index])
+    local field = parse_field(layer, #fields + 1, definition[index], index > 2 or not needs_kinds)
     fields[#fields + 1] = field
     signature = ("%s %s:%s:%s"):format(signature, field[1], type_name_of(field),
       serialize.write(field.when))
@@ -394,19 +406,19 @@ end
 
 --- Builds the headers of a layer. Raises a usage error if a declaration is invalid.
 ---@param layer string the layer's name
----@param definition neap.HeaderDeclaration|neap.HeaderDeclaration[]
----@param doc string the description given to custom headers
+---@param options neap.LayerDefinition
 ---@return table accessors one entry per header, by position and by name; owns the field tables
 ---@return ffi.cdata* headers array of struct neap_header, terminated by a zeroed entry
 ---@return string signature equal for declarations that have the same encoding
-function header.build(layer, definition, doc)
-  local is_single = definition.id or is_field_list(definition)
+function header.build(layer, options)
+  local definition, needs_kinds = options.headers, options.on or options.fixed_members
+  local is_single = definition.id or is_field_list(layer, definition, needs_kinds)
     or type(definition[1]) == "string" and type(definition[2]) == "table"
   local list = is_single and { definition } or definition
   if #list == 0 or #list > C.NEAP_VARIANTS_MAX then
     errors.raise("%s: 'headers' must be one header or a list of 1 to %d, such as "
-      .. '{ { "ping", "round" }, { "pong" } }, got %d list entries', layer, C.NEAP_VARIANTS_MAX,
-      #list)
+      .. '{ { "ping", "round" }, { "pong" } }, got %s', layer, C.NEAP_VARIANTS_MAX,
+      #list == 0 and next(list) and "a table with names as keys" or #list .. " entries")
   end
   argument.list(layer, "'headers'", list)
   local headers, accessors = ffi.new("struct neap_header[?]", #list + 1), {}
@@ -416,7 +428,7 @@ function header.build(layer, definition, doc)
       errors.raise("%s: header %d must be a table, got %s; write each as { KIND, FIELD, ... }",
         layer, index, type(entry))
     end
-    local hdr = parse_header(layer, entry)
+    local hdr = parse_header(layer, entry, needs_kinds)
     accessors[index] = hdr
     if #list > 1 and not hdr.name then
       errors.raise("%s: header %d must start with a name, because the layer has several headers",
@@ -430,7 +442,7 @@ function header.build(layer, definition, doc)
   local id, class = derive_ids(signature)
   for index, hdr in ipairs(accessors) do
     if not hdr.id then hdr.id, hdr.class = id, class + index end
-    build_header(layer, hdr, doc, headers[index - 1])
+    build_header(layer, hdr, options.doc, headers[index - 1])
   end
   assign_slots(layer, accessors, are_alternatives)
   return accessors, headers, signature

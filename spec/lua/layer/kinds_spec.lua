@@ -85,9 +85,10 @@ describe("message kinds", function()
   end)
 
   it("get ids from the declaration alone, and report a collision", function()
-    local beat = header.build("px", PAXOS, "").beat
+    local beat = header.build("px", { headers = PAXOS }).beat
     assert.same({ 6999, 16850 }, { beat.id, beat.class })
-    assert.not_equal(beat.id, header.build("px", { PAXOS[1], PAXOS[3], PAXOS[2] }, "").beat.id)
+    local reordered = header.build("px", { headers = { PAXOS[1], PAXOS[3], PAXOS[2] } })
+    assert.not_equal(beat.class, reordered.beat.class)
     fails("has ids that px already uses; give it another id", start, "bare", define("px", PAXOS),
       define("rival", { { "x", id = beat.id, class = beat.class } }))
   end)
@@ -103,8 +104,20 @@ describe("message kinds", function()
   end)
 
   it("are told from the fields of one header", function()
-    local function names(headers) return header.build("x", headers, "")[1].names end
-    assert.same({ "seqno", "log" }, names { { "seqno", "clong" }, { "log", "value" } })
+    local function names(headers, on)
+      return header.build("x", { headers = headers, on = on })[1].names
+    end
+    for _, unclear in ipairs { { { "vote", "flag" }, { "decide", "value" } }, { { "n", "number" } },
+      { { "seq", "clnog" } }, { { "who", "addrs" }, { "v", "view" } } } do
+      fails("is ambiguous", names, unclear)
+      assert.same({ unclear[1][2] }, names(unclear, {}))
+    end
+    assert.same({ "a" }, names { { "a", "addr" } })
+    assert.same({ "addr" }, names({ { "a", "addr" } }, {}))
+    assert.same({ "n" }, names { { "ping", "n" }, { "pong", "n" } })
+    fails("names as keys", names, { prepare = { "ballot" } })
+    fails('write { NAME, "clong" }', names, { { "prepare", "ballot", "clong" } }, {})
+    assert.same({ "seqno", "log" }, names { { "seqno", "clong" }, { "log", "value", "A log." } })
     assert.same({ "view", "op" }, names { { "prepare", "view", "op" }, { "accept", "value" } })
     fails("list of 1 to 255", names, many(256))
     fails("{ KIND, FIELD, ... }", names, { "ping", "pong" })
