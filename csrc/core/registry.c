@@ -59,7 +59,8 @@ uint32_t neap_slot_encoded_size(const struct neap_slot *slot, const struct neap_
 {
   unsigned count;
   const struct neap_field *fields = neap_slot_fields(slot, m, &count);
-  return neap_fields_size(fields, count, neap_slot_at(slot, m));
+  uint32_t trailer = neap_slot_header(slot, m)->has_fingerprint ? sizeof(uint32_t) : 0;
+  return neap_fields_size(fields, count, neap_slot_at(slot, m)) + trailer;
 }
 
 static int refuse(char *reason, size_t size, const struct neap_header *def, const char *detail)
@@ -122,8 +123,8 @@ static void sort_slots(struct neap_registry *registry)
     uint8_t moving = registry->order[n];
     unsigned at = n;
     for (;
-      at && encoded_before(&registry->slots[moving], &registry->slots[registry->order[at - 1]]);
-      at--)
+         at && encoded_before(&registry->slots[moving], &registry->slots[registry->order[at - 1]]);
+         at--)
       registry->order[at] = registry->order[at - 1];
     registry->order[at] = moving;
   }

@@ -25,7 +25,7 @@ enum {
   NEAP_VARIANTS_MAX = 255, /* Maximum number of headers that share a slot. */
   NEAP_REGISTRY_BUCKETS = 2048,
   /* Number of bytes reserved before each header struct in a message. Some protocols, such as
-   * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. The rest is padding. */
+   * NAKACK2 and NAKACK3, share one struct; the first byte tells them apart. */
   NEAP_SLOT_PREFIX = 8,
   /* At least this many bytes stay free for the headers of layers that are added at run time. */
   NEAP_HDR_RESERVE = 256,
@@ -126,6 +126,16 @@ static inline void *neap_slot_at(const struct neap_slot *slot, const struct neap
 static inline uint8_t *neap_slot_variant(const struct neap_slot *slot, const struct neap_msg *m)
 {
   return (uint8_t *)m + slot->at - NEAP_SLOT_PREFIX;
+}
+
+/* The fingerprint of a header with a known protocol id but an unknown class. Its fields are zero. */
+enum { NEAP_OTHER_HEADERS = 1 };
+
+/* Returns the address of the fingerprint, in the slot's prefix; see neap_header.has_fingerprint. */
+static inline uint32_t *neap_slot_fingerprint(
+  const struct neap_slot *slot, const struct neap_msg *m)
+{
+  return (uint32_t *)neap_slot_at(slot, m) - 1;
 }
 
 /* Returns the definition of the header that `m` carries in the slot. */

@@ -179,6 +179,9 @@ struct neap_header {
   /* Makes this header a variant of the previous one although their fields differ, as for the
    * message kinds of a Lua layer. Both must be defined at run time. */
   bool is_alternative;
+  /* The encoding ends with a u32, the sender's hash of its Lua layer's declarations and members,
+   * which the receiving layer compares with its own. An injected message has 0, which always fits. */
+  bool has_fingerprint;
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */
   const char *label;
@@ -253,7 +256,9 @@ enum { NEAP_FIELD_DEPTH_MAX = 32 };
 
 /* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
 #define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
-  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, NULL}
+  {                                                                                                \
+    owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, NULL            \
+  }
 
 /* ---- codecs; errors are reported through the reader or writer ---- */
 

@@ -427,7 +427,12 @@ static bool learn_header(struct learner *l, const struct neap_registry *registry
   /* The length of an extension header is cached, so the header must not contain the seqno. */
   uint16_t len = neap_read_u16(&l->r);
   const uint8_t *start = l->r.at, *seqno = l->number;
-  return learn_fields(l, slot, word) && l->number == seqno && l->r.at - start == len;
+  if (!learn_fields(l, slot, word)) return false;
+  if (slot->variants[variant].has_fingerprint) {
+    require_match(p, word, NEAP_SLOT_PREFIX - sizeof(uint32_t), sizeof(uint32_t));
+    neap_read_u32(&l->r);
+  }
+  return l->number == seqno && l->r.at - start == len;
 }
 
 /* Sorts the cached headers by their offset in the message. copy_slots writes past the end of each

@@ -71,6 +71,25 @@ static void skip_unregistered_header(struct neap_reader *r, uint16_t protocol, u
   }
 }
 
+/* If an unknown header is from another version of a layer in the receiving stack, gives `m` an
+ * empty header of that layer, which will drop it. The layers below must still see the message. */
+static void mark_other_version(
+  const struct neap_registry *registry, uint16_t protocol, struct neap_msg *m)
+{
+  if (!m->stack) return;
+  for (unsigned number = 0; number < registry->count; number++) {
+    const struct neap_slot *slot = &registry->slots[number];
+    for (uint8_t v = 0; v < slot->count; v++) {
+      if (!slot->variants[v].has_fingerprint || slot->variants[v].protocol != protocol) continue;
+      m->present |= (uint64_t)1 << number;
+      *neap_slot_variant(slot, m) = v;
+      *neap_slot_fingerprint(slot, m) = NEAP_OTHER_HEADERS;
+      memset(neap_slot_at(slot, m), 0, slot->size);
+      break;
+    }
+  }
+}
+
 static void read_header(struct neap_reader *r, const struct neap_registry *registry,
   struct neap_msg *m, struct neap_decode_info *info)
 {
@@ -80,6 +99,7 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   if (r->fault) return;
   if (!neap_registry_find(registry, protocol, class, &number, &variant)) {
     skip_unregistered_header(r, protocol, class, m, info);
+    mark_other_version(registry, protocol, m);
     return;
   }
   const struct neap_slot *slot = &registry->slots[number];
@@ -103,6 +123,14 @@ static void read_header(struct neap_reader *r, const struct neap_registry *regis
   }
   /* Ignore trailing bytes in an extension header, so that later versions can append fields. */
   struct neap_slice body = neap_read_slice(r, neap_read_u16(r));
+  if (slot->variants[variant].has_fingerprint) {
+    if (body.len < sizeof(uint32_t)) neap_fault(r, NEAP_FAULT_LENGTH);
+    if (r->fault) return;
+    body.len -= (uint32_t)sizeof(uint32_t);
+    struct neap_reader trailer = neap_reader_of(body.at + body.len, sizeof(uint32_t));
+    *neap_slot_fingerprint(slot, m) = neap_read_u32(&trailer);
+    if (*neap_slot_fingerprint(slot, m) == NEAP_OTHER_HEADERS) return;
+  }
   struct neap_reader body_reader = neap_reader_of(body.at, body.len);
   neap_fields_read(&body_reader, fields, count, hdr);
   if (body_reader.fault) neap_fault(r, body_reader.fault);
@@ -241,7 +269,9 @@ static void write_header(
   }
   uint8_t *len_at = neap_writer_reserve(w, 2);
   const uint8_t *start = w->at;
+  if (header->has_fingerprint && *neap_slot_fingerprint(slot, m) == NEAP_OTHER_HEADERS) count = 0;
   neap_fields_write(w, fields, count, hdr);
+  if (header->has_fingerprint) neap_write_u32(w, *neap_slot_fingerprint(slot, m));
   if (w->full) return;
   size_t len = (size_t)(w->at - start);
   NEAP_ASSERT(len <= UINT16_MAX);

@@ -245,7 +245,7 @@ describe("examples", function()
     local packet = sim:log()[#sim:log()].bytes
     local function inject(bytes) sim:inject { from = "eve", to = "bob", bytes = bytes } end
     for _, length in ipairs { "\0\0\0\0", "\0\0\15\255", "\0\0\16\1", "\255\255\255\255" } do
-      inject((packet:gsub("(%z\4)%z%z\16%z", "%1" .. length, 1)))
+      inject((packet:gsub("(%z\8)%z%z\16%z", "%1" .. length, 1)))
     end
     inject(packet:sub(1, -5) .. "junk")
     sim:settle()

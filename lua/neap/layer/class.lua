@@ -340,11 +340,11 @@ local function pointer(f) return ffi.cast("void *", f) end
 
 -- Sets the C callbacks of the class. open, close, changed and peer_gone are always needed for
 -- bookkeeping. The others stay NULL unless the layer defines them, which saves a call into Lua.
-local function set_callbacks(c, definition, uses_names)
+local function set_callbacks(c, definition, checks_input)
   c.open, c.close = pointer(C.neap_bind_layer_open), pointer(C.neap_bind_layer_close)
   c.removing = pointer(C.neap_bind_layer_removing)
   c.changed, c.peer_gone = pointer(C.neap_bind_layer_changed), pointer(C.neap_bind_layer_peer_gone)
-  if definition.up or definition.each_up or definition.durable or uses_names then
+  if definition.up or definition.each_up or definition.durable or checks_input then
     c.up = pointer(C.neap_bind_layer_up)
   end
   if definition.down or definition.each_down or definition.durable then
@@ -424,7 +424,8 @@ return function(name, definition, methods)
   c.constraints = class.constraints
   class.header = {}
   if definition.headers then
-    class.header, class.headers, class.headers_signature = header.build(name, definition)
+    class.header, class.headers, class.headers_signature, class.has_derived_ids =
+      header.build(name, definition)
     c.headers = class.headers
   end
   class.breaks = broken_guarantees(definition, class.header) -- Keeps the string alive for C.
@@ -446,7 +447,8 @@ return function(name, definition, methods)
   for index, hdr in ipairs(class.header) do class.kinds[index] = hdr.name end
   if definition.on then handlers.check(class, definition.on) end
   if definition.durable then Durable.check(class, definition.durable) end
-  set_callbacks(c, definition, class.uses_names)
+  class.checks_input = class.uses_names or class.has_derived_ids
+  set_callbacks(c, definition, class.checks_input)
   event.register(name, definition.events or {})
   return class
 end

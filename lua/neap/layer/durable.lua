@@ -14,6 +14,7 @@ local C = require "neap.base.cdef"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
+local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local members = require "neap.layer.members"
 local message = require "neap.runtime.message"
@@ -117,13 +118,16 @@ local function write_field(self, name, value)
   write_entries(self, name, value)
 end
 
---- Opens the store that has the layer's name, and sets the durable fields of `self`.
+--- Opens the store of this layer and group, and sets the durable fields of `self`.
 ---@param instance LayerInstance
 ---@return DurableFields
 function Durable.open(instance)
   local layer, initial = instance.c.layer, instance.class.definition.durable
+  local label = ffi.string(layer.name) .. "-" .. ffi.string(layer.stack.cluster)
+  local suffix = ("-%08x"):format(header.hash(label)) -- Covers what a store's name cannot contain.
+  label = label:gsub("[^%w_-]", "_"):sub(1, C.NEAP_STORE_NAME_MAX - #suffix)
   local self = setmetatable({ instance = instance, names = keys.sorted(initial),
-    store = store.open_for_layer(instance, ffi.string(layer.name)), saved = deep_copy(initial),
+    store = store.open_for_layer(instance, label .. suffix), saved = deep_copy(initial),
     records = {}, last_number = 0, output = {}, unsynced = {}, waiting = 0 }, Durable)
   if not World.of(layer.stack.world).is_sim and (os.getenv "NEAP_DATA_DIR" or "") == "" then
     instance.object:log("warning", "NEAP_DATA_DIR is not set, so the durable fields are in "

@@ -3,11 +3,11 @@
 -- The handlers run inside the iterator of an upward batch, which returns only the other messages.
 -- All messages are thus processed in their order, whether the layer has `up`, `each_up` or neither.
 
+local C = require "neap.base.cdef"
 local errors = require "neap.base.errors"
 local header = require "neap.layer.header"
 local keys = require "neap.base.keys"
 local layer_api = require "neap.layer.instance"
-local members = require "neap.layer.members"
 local suggest = require "neap.base.suggest"
 
 local handlers = {}
@@ -35,6 +35,22 @@ function handlers.check(class, on)
   end
 end
 
+--- Sets the fingerprint of an instance: a hash of what must be the same at every member.
+---@param instance LayerInstance
+function handlers.open(instance)
+  local signature = instance.class.has_derived_ids and instance.class.headers_signature or ""
+  instance.fingerprint = header.hash(signature .. table.concat(instance.members or {}, ","))
+end
+
+-- Counts a dropped message, and warns whenever the count has doubled.
+local function reject(instance, m, reason)
+  local count = (instance.rejected or 0) + 1
+  instance.rejected = count
+  if m.replayed or bit.band(count, count - 1) ~= 0 then return end
+  instance.object:warn(("dropped a message from '%s', %s (%d so far)")
+    :format(m.from, reason, count))
+end
+
 -- Returns the fields of a header as a table, which a handler can change, store or send on.
 local function read_fields(hdr, layer, m)
   local decoded = hdr.get(m, layer.at[hdr.index])
@@ -52,11 +68,14 @@ function handlers.next_unhandled(instance)
   for m in next_message, instance do
     local hdr = header.find(instance.header, layer, m.m)
     if not hdr then return m end
-    local from = m.from
-    if instance.ranks and not instance.ranks[from] then
-      members.report_non_member(instance, from)
+    local fingerprint = hdr.declaration.has_fingerprint and header.fingerprint(hdr, layer, m.m)[0]
+    if instance.ranks and not instance.ranks[m.from] then
+      reject(instance, m, "which is not in 'members'")
+    elseif fingerprint and fingerprint ~= 0 and fingerprint ~= instance.fingerprint then
+      local part = instance.ranks and fingerprint ~= C.NEAP_OTHER_HEADERS and "members" or "headers"
+      reject(instance, m, ("whose '%s' differ; use the same at every member"):format(part))
     elseif on then
-      on[hdr.name](instance.object, from, read_fields(hdr, layer, m.m), m)
+      on[hdr.name](instance.object, m.from, read_fields(hdr, layer, m.m), m)
     else
       return m
     end

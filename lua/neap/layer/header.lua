@@ -343,13 +343,17 @@ local function parse_header(layer, definition, needs_kinds)
   return { name = name, id = id, class = class, fields = fields, signature = signature }
 end
 
--- Returns a protocol id, and a class id with room for all kinds after it, from a polynomial hash.
--- The stack's validation reports a collision. For two layers of 64 kinds, the odds are 1 in 7
--- million.
-local function derive_ids(signature)
-  local hash, range = 0, MAX_ID - C.NEAP_USER_HEADERS - C.NEAP_VARIANTS_MAX
-  for index = 1, #signature do hash = (hash + signature:byte(index)) * 48271 % (2 ^ 31 - 1) end
-  return C.NEAP_USER_HEADERS + hash % range, C.NEAP_USER_HEADERS + math.floor(hash / range) % range
+--- Returns a polynomial hash of a string, which is never one of the reserved fingerprints.
+function header.hash(text)
+  local hash = 0
+  for index = 1, #text do hash = (hash + text:byte(index)) * 48271 % (2 ^ 31 - 1) end
+  return hash + C.NEAP_OTHER_HEADERS + 1
+end
+
+-- Returns an id with room for all kinds after it. The stack's validation reports a collision.
+local function derive_id(text)
+  local range = MAX_ID - C.NEAP_USER_HEADERS - C.NEAP_VARIANTS_MAX
+  return C.NEAP_USER_HEADERS + header.hash(text) % range
 end
 
 -- Fills in `c`, the struct neap_header of the parsed header `hdr`, and adds the accessors to `hdr`.
@@ -410,6 +414,7 @@ end
 ---@return table accessors one entry per header, by position and by name; owns the field tables
 ---@return ffi.cdata* headers array of struct neap_header, terminated by a zeroed entry
 ---@return string signature equal for declarations that have the same encoding
+---@return boolean has_derived_ids
 function header.build(layer, options)
   local definition, needs_kinds = options.headers, options.on or options.fixed_members
   local is_single = definition.id or is_field_list(layer, definition, needs_kinds)
@@ -439,13 +444,15 @@ function header.build(layer, options)
     signature = signature .. "\n" .. hdr.signature
     are_alternatives = are_alternatives or not hdr.id
   end
-  local id, class = derive_ids(signature)
+  local id, class, has_derived_ids = derive_id(layer), derive_id(signature), false
   for index, hdr in ipairs(accessors) do
-    if not hdr.id then hdr.id, hdr.class = id, class + index end
-    build_header(layer, hdr, options.doc, headers[index - 1])
+    local c = headers[index - 1]
+    c.has_fingerprint = not hdr.id or hdr.id >= C.NEAP_USER_HEADERS and options.fixed_members or 0
+    if not hdr.id then hdr.id, hdr.class, has_derived_ids = id, class + index, true end
+    build_header(layer, hdr, options.doc, c)
   end
   assign_slots(layer, accessors, are_alternatives)
-  return accessors, headers, signature
+  return accessors, headers, signature, has_derived_ids
 end
 
 -- ---- Messages ----
@@ -472,6 +479,13 @@ function header.find(accessors, layer, m)
     if hdr then return hdr end
     first = first.next_slot
   end
+end
+
+local uint32_pointer = ffi.typeof "uint32_t *"
+
+--- Returns a pointer to a header's fingerprint in a message, like neap_slot_fingerprint().
+function header.fingerprint(hdr, layer, m)
+  return ffi.cast(uint32_pointer, ffi.cast("char *", m) + layer.at[hdr.index]) - 1
 end
 
 --- Adds a header to a message, as self:put does.

@@ -262,6 +262,7 @@ end
 callbacks[C.NEAP_CALLBACK_OPEN] = function(instance)
   local definition = instance.class.definition
   if definition.fixed_members then members.open(instance) end
+  handlers.open(instance)
   if instance.class.uses_names then instance.object:require_names() end
   if definition.durable then instance.durable = Durable.open(instance) end
   if definition.open then definition.open(instance.object) end
@@ -427,7 +428,7 @@ end
 
 -- Installs the batch handlers. A direction without a handler forwards every message.
 local function set_batch_handlers(instance, definition)
-  instance.next_up = instance.class.uses_names and handlers.next_unhandled
+  instance.next_up = instance.class.checks_input and handlers.next_unhandled
   instance.up = definition.up or definition.each_up and wrap_each_up(definition.each_up)
     or pass "pass_up"
   instance.down = definition.down or definition.each_down and wrap_each_down(definition.each_down)

@@ -64,6 +64,7 @@ local view_of = require "neap.runtime.view"
 ---@field states table<integer,table> per-member state by peer slot; `names` and `peers` match it
 ---@field max_slot integer highest slot ever used in `states`, or -1
 ---@field members? string[] with `fixed_members`; `ranks` has their positions by name
+---@field fingerprint integer see neap_header.has_fingerprint
 ---@field durable? DurableFields
 ---@field timers LayerTimers
 ---@field stores neap.Store[] those that are open
@@ -635,6 +636,7 @@ function Layer:put(box, fields, name)
   local hdr = find_header(instance, name)
   local layer = instance.c.layer
   header.put(hdr, layer, unbox(instance, box), fields)
+  header.fingerprint(hdr, layer, box.m)[0] = instance.fingerprint
   if box.place ~= IN_BATCH then return box end
   -- The message is still in the input batch, so add the new header to the batch's set of headers.
   local batch = instance.c.input

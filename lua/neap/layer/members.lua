@@ -57,20 +57,9 @@ function members.open(instance)
     reject(instance, "lacks this member, '%s'; add it, or join with one of the names %s", own_name,
       table.concat(names, ", "))
   end
-  instance.members, instance.ranks, instance.dropped_non_member = names, ranks, 0
+  instance.members, instance.ranks = names, ranks
   object.members, object.name = keys.copy(names), own_name
   object.majority = math.floor(#names / 2) + 1
-end
-
---- Counts a message from a sender that is not listed. Warns whenever the count has doubled.
----@param instance LayerInstance
----@param from string
-function members.report_non_member(instance, from)
-  local count = instance.dropped_non_member + 1
-  instance.dropped_non_member = count
-  if bit.band(count, count - 1) ~= 0 then return end
-  instance.object:warn(("dropped a message from '%s', which is not in 'members' (%d so far)")
-    :format(from, count))
 end
 
 return members

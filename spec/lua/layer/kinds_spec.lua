@@ -86,7 +86,7 @@ describe("message kinds", function()
 
   it("get ids from the declaration alone, and report a collision", function()
     local beat = header.build("px", { headers = PAXOS }).beat
-    assert.same({ 6999, 16850 }, { beat.id, beat.class })
+    assert.same({ 15347, 7002 }, { beat.id, beat.class })
     local reordered = header.build("px", { headers = { PAXOS[1], PAXOS[3], PAXOS[2] } })
     assert.not_equal(beat.class, reordered.beat.class)
     fails("has ids that px already uses; give it another id", start, "bare", define("px", PAXOS),

@@ -27,9 +27,9 @@ local function stack_of(layer, members)
   end)
 end
 
-local function join(name, stack)
+local function join(name, stack, group)
   local function report(problem) table.insert(problems, problem.text or tostring(problem)) end
-  return neap.assert(sim:join("g", { name = name, stack = stack, on = { error = report,
+  return neap.assert(sim:join(group or "g", { name = name, stack = stack, on = { error = report,
     warning = report, message = function(m) table.insert(log, name .. ":" .. m.body) end } }))
 end
 
@@ -115,6 +115,40 @@ describe("a protocol layer", function()
     has(problems[1], "'eve', which is not in 'members' (1 so far)")
   end)
 
+  for _, id in ipairs { false, 3000 } do
+    it("drops the messages of a member with another list, with id " .. tostring(id), function()
+      local layer = define { headers = { { "note", "n", id = id or nil } } }
+      join("ann", stack_of(layer, "ann,bob"))
+      join("bob", stack_of(layer, "ann,bob,cho")).subject:call(function(self)
+        for n = 1, 7 do self:send("ann", "note", { n = n }) end
+      end)
+      assert.equal("", run "1s")
+      assert.equal(3, #problems, table.concat(problems, "\n"))
+      has(problems[3], "subject: dropped a message from 'bob', whose 'members' differ")
+    end)
+  end
+
+  for _, on in ipairs { false, { note = note } } do
+    it("drops only the messages with other headers" .. (on and ", with `on`" or ""), function()
+      local channel
+      for _, name in ipairs { "ann", "bob" } do
+        local fields = name == "ann" and { { "v", "view" }, { "a", "addr" }, "n" } or {}
+        local layer = define { fixed_members = false, on = on,
+          headers = { { "note", unpack(fields) } } }
+        channel = join(name, function(s) return s.extend("lan", { s.before("frag", layer {}) }) end)
+        sim:run "3s"
+      end
+      sim:trace { print = function() end }
+      channel.subject:call(function(self)
+        self:send("ann", "note")
+        self:send("ann", "note", {}, { body = ("x"):rep(100000) })
+      end)
+      channel:send("later", { to = "ann" })
+      assert.equal("ann:later", run "1s")
+      has(table.concat(problems), "'headers' differ; use the same at every member (2 so far)")
+    end)
+  end
+
   it("works with views", function()
     local layer = define { fixed_members = false, durable = { x = 0 } }
     local function stack(s) return s.extend("lan", { s.before("gms", layer {}) }) end
@@ -164,6 +198,31 @@ describe("a protocol layer", function()
 
   describe("with durable fields", function()
     local function durable_pair() return pair { durable = { x = 0, t = { a = { 1 }, b = 2 } } } end
+
+    it("keeps those of each group apart", function()
+      local stack, long = stack_of(define { durable = { x = 0 } }, "ann"), ("g"):rep(62)
+      for round = 0, 1 do
+        for _, group in ipairs { "a/b", "a b", long .. "1", long .. "2" } do
+          local ann = join("ann", stack, group)
+          assert.equal(round, layers.ann.x)
+          ann.subject:call(function(self) self.x = self.x + 1 end)
+          sim:run "200ms"
+          ann:close()
+        end
+      end
+    end)
+
+    it("lets no view change overtake the messages that wait #slow", function()
+      local function count(method)
+        return function(self, m)
+          self.n = self.n + 1
+          self[method](self, m)
+        end
+      end
+      local layer = neap.layer "subject" { doc = "A test.", durable = { n = 0 },
+        each_up = count "pass_up", each_down = count "pass_down" }
+      assert.same({}, scenario.conformance { layer {}, stacks = { "vsync" } }.rejected)
+    end)
 
     it("holds all output, in order, until a change is durable", function()
       local ann = durable_pair()
