@@ -1,4 +1,4 @@
-/* Ends a scenario's run when its virtual time stands still, or on Ctrl-C.
+/* Ends a scenario's run when its virtual time stands still or crawls, or on Ctrl-C.
  *
  * A timer on the thread's CPU clock samples the simulation. To end the run, its signal handler sets
  * a hook that raises an error at every instruction of user code, as in interrupt.c.
@@ -27,7 +27,8 @@ enum {
   /* After the limit: the time to wait for user code to blame, and then for C code to return. */
   BLAME_TICKS = TICKS_PER_SECOND,
   FATAL_TICKS = 10 * TICKS_PER_SECOND,
-  MAX_GROWTH_BYTES = 1 << 30, /* At one instant. A loop can fill the memory within the limit. */
+  MAX_GROWTH_BYTES = 1 << 30,   /* A loop or storm can fill the memory within the limit. */
+  GROWTH_PERIOD_NS = 100000000, /* Of virtual time, for MAX_GROWTH_BYTES. */
 };
 
 static _Thread_local volatile struct watchdog {
@@ -36,8 +37,10 @@ static _Thread_local volatile struct watchdog {
   const char *last_words;   /* Borrowed. */
   const char *cause;        /* Why the run must end, or NULL. */
   uint64_t now, steps;      /* Of the world, at the previous tick. */
-  long ticks, max_ticks;    /* Since the virtual time has changed, or `cause` was set. */
-  long resident_bytes;      /* At the first of these ticks. */
+  int64_t load_ns;          /* Likewise. */
+  long ticks, max_ticks;    /* Since the last progress, or since `cause` was set. */
+  uint64_t period;          /* The number of the current GROWTH_PERIOD_NS. */
+  long resident_bytes;      /* At its first tick. */
   bool is_paused, is_stepping, is_aborting, has_place, is_interpreting;
 } dog;
 
@@ -89,14 +92,21 @@ static void stop(const char *cause)
 static void check_progress(void)
 {
   struct neap_world *world = dog.world;
-  if (dog.is_paused || (world && world->now != dog.now)) dog.ticks = 0;
-  dog.is_stepping = world && world->steps != dog.steps;
-  dog.now = world ? world->now : 0;
-  dog.steps = world ? world->steps : 0;
-  if (dog.ticks == 1) dog.resident_bytes = resident_bytes();
+  if (world) {
+    int64_t elapsed = (int64_t)(world->now - dog.now);
+    if (dog.ticks > 0 && elapsed > 0 && elapsed > world->load_ns - dog.load_ns) dog.ticks = 0;
+    dog.is_stepping = world->steps != dog.steps;
+    dog.now = world->now;
+    dog.steps = world->steps;
+    dog.load_ns = world->load_ns;
+  }
+  uint64_t period = dog.now / GROWTH_PERIOD_NS + 1;
+  if (dog.is_paused) dog.ticks = 0;
+  if (dog.is_paused || period != dog.period) dog.resident_bytes = resident_bytes();
+  dog.period = period;
   if (dog.ticks >= dog.max_ticks)
     stop("time");
-  else if (dog.ticks > 1 && resident_bytes() - dog.resident_bytes > MAX_GROWTH_BYTES)
+  else if (resident_bytes() - dog.resident_bytes > MAX_GROWTH_BYTES)
     stop("memory");
 }
 
@@ -129,12 +139,12 @@ void neap_bind_watchdog_forget(const struct neap_world *world)
 {
   if (dog.world != world) return;
   dog.world = NULL;
-  dog.is_paused = false;
+  dog.is_paused = dog.is_stepping = false;
 }
 
 /* core.watchdog_call(seconds, source_prefix, last_words, f) -> error, cause?, place?, traceback?
- * Calls f, which must not nest this call. `error` is its error or nil. `cause` is "time", "memory",
- * "request" or "interrupted" if f was stopped, which turns the compiler off. If C code does not
+ * Calls f, which must not nest this call. `error` is its error or nil. `cause` is "time", "memory"
+ * or "interrupted" if f was stopped, which turns the compiler off. If C code does not
  * return, the process prints `last_words` and aborts. A profiler must be running. */
 static int watchdog_call(lua_State *L)
 {
@@ -153,7 +163,8 @@ static int watchdog_call(lua_State *L)
 
   struct sigaction action = {.sa_handler = on_signal}, old_interrupt, old_alarm;
   sigfillset(&action.sa_mask);
-  sigaction(SIGINT, &action, &old_interrupt);
+  sigaction(SIGINT, NULL, &old_interrupt);
+  if (old_interrupt.sa_handler != SIG_IGN) sigaction(SIGINT, &action, NULL);
   action.sa_flags = SA_RESTART;
   sigaction(SIGVTALRM, &action, &old_alarm);
   struct timespec tick = {.tv_nsec = NEAP_S(1) / TICKS_PER_SECOND};
@@ -173,23 +184,20 @@ static int watchdog_call(lua_State *L)
   return 4;
 }
 
-/* core.watchdog_watch(world?)
- * Names the simulation whose time must advance. Without one, pauses until that is closed. */
+/* core.watchdog_watch(world, extra_seconds)
+ * Names the simulation whose time must advance, and restarts the limit with an extension. A
+ * negative one stops at the next instruction of user code, and an infinite one pauses. */
 static int watchdog_watch(lua_State *L)
 {
-  dog.is_paused = lua_isnoneornil(L, 1);
-  if (!dog.L || dog.is_paused) return 0;
+  if (!dog.L) return 0;
   dog.world = ((struct neap_bind *)luaL_checkudata(L, 1, "neap.world"))->world;
+  if (dog.cause) return 0;
+  lua_Number seconds = luaL_checknumber(L, 2);
+  dog.is_paused = seconds > INT32_MAX;
+  dog.ticks = dog.is_paused ? 0 : (long)(-seconds * TICKS_PER_SECOND);
+  dog.is_stepping = false;
+  if (seconds < 0) stop("time");
   return 0;
-}
-
-/* core.watchdog_stop() -> boolean
- * Stops at the next instruction of user code. Returns false outside core.watchdog_call. */
-static int watchdog_stop(lua_State *L)
-{
-  if (dog.L) stop("request");
-  lua_pushboolean(L, dog.L != NULL);
-  return 1;
 }
 
 /* core.is_profiling() -> boolean: true if SIGPROF has a handler. */
@@ -204,7 +212,6 @@ static int is_profiling(lua_State *L)
 const luaL_Reg neap_bind_watchdog_functions[] = {
   {"is_profiling", is_profiling},
   {"watchdog_call", watchdog_call},
-  {"watchdog_stop", watchdog_stop},
   {"watchdog_watch", watchdog_watch},
   {NULL, NULL},
 };

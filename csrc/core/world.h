@@ -344,6 +344,7 @@ struct neap_world {
   /* The layers whose input traces and breakpoints skip, as in " check_view check_order ". Borrowed;
    * may be NULL. */
   const char *hidden_layers;
+  int64_t load_ns;         /* Simulations: grows faster than `now` in a busy wait; see sim.c. */
   volatile bool halt;      /* Asks `step` to return as soon as possible. */
   struct neap_slab *slabs; /* Free list of slabs of NEAP_SLAB_BYTES. */
   uint32_t slab_count;     /* Number of slabs in the free list. */

@@ -122,9 +122,16 @@ static bool is_livelocked(const struct sim *sim)
   return work_done(sim) - sim->work_at_advance > MAX_WORK_AT_ONCE + MAX_WORK_PER_PAIR * pairs;
 }
 
+/* A busy wait stops the clock more often than this per second. With five members, the limit is
+ * below the rate of neap.sleep(0), and far above that of a heartbeat every millisecond. Useful work
+ * may be as dense, so each delivery to the application offsets some hundreds of instants. */
+enum { MAX_INSTANTS = 40000, MAX_INSTANTS_PER_PAIR = 2000, DELIVERY_CREDIT_NS = 10000000 };
+
 static void set_clock(struct sim *sim, uint64_t time)
 {
   if (time <= sim->world.now) return;
+  int64_t pairs = (int64_t)sim->host_count * sim->host_count;
+  sim->world.load_ns += (int64_t)NEAP_S(1) / (MAX_INSTANTS + MAX_INSTANTS_PER_PAIR * pairs);
   sim->world.now = time;
   sim->work_at_advance = work_done(sim);
 }
@@ -151,6 +158,7 @@ static int advance_clock(struct sim *sim, const struct neap_sim_run *options)
   sim->phase = PHASE_TURNS;
   if (!neap_list_empty(&world->busy)) {
     world->steps++;
+    world->load_ns -= DELIVERY_CREDIT_NS;
     return NEAP_STEP_WORK;
   }
   if (!neap_list_empty(&world->ready)) return KEEP_RUNNING;

@@ -146,10 +146,7 @@ function neap.sleep(time)
   local world = world_for "sleep"
   local length = quantity.ns(time)
   world:check_can_wait "sleep"
-  if length == 0 and world.is_sim then
-    length = SIMULATED_YIELD
-    if world.on_yield and world.on_yield(length) then return end
-  end
+  if length == 0 and world.is_sim then length = SIMULATED_YIELD end
   if world.process then return world.process:sleep(length) end
   world:wait(world:waiter(), length)
 end

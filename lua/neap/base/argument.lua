@@ -126,4 +126,11 @@ function argument.list(operation, name, value)
     argument.describe(keys.unknown(value, indices)))
 end
 
+--- Returns the environment variable NEAP_SEED, or 1.
+function argument.default_seed(operation)
+  local text = os.getenv "NEAP_SEED" or "1"
+  return tonumber(text:match "^%d+$")
+    or errors.raise("%s: NEAP_SEED must be a non-negative integer, got '%s'", operation, text)
+end
+
 return argument

@@ -54,7 +54,6 @@ local store = require_lazily "neap.runtime.store"
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
 ---@field collector? table simulations: samples metrics for a report (report/collector.lua)
 ---@field probes? ffi.cdata* simulations: see scenario/coverage.lua
----@field on_yield? fun(ns: number): boolean simulations: sees neap.sleep(0); true cancels it
 ---@field is_stalled? boolean simulations: a test has given up waiting, and neap.why may know more
 ---@field is_livelocked? boolean simulations: a livelock has been reported
 ---@field repl_server? table serves attached REPLs (repl/server.lua)

@@ -7,6 +7,7 @@
 local Process = require "neap.runtime.process"
 local errors = require "neap.base.errors"
 local schedule = require "neap.sim.schedule"
+local watchdog = require "neap.scenario.watchdog"
 
 local Activity = {}
 Activity.__index = Activity
@@ -91,6 +92,7 @@ local function after_send(self, call, request, has_returned, ...)
   if not has_returned then error((...), 0) end
   if (...) then
     add(self.run.counts, "operations")
+    watchdog.on_send(self.run.sim, self.run.counts.operations)
   elseif request then
     request.is_refused = true
   end

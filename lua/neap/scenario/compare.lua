@@ -73,6 +73,7 @@ local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 local suggest = require "neap.base.suggest"
 local traffic = require "neap.scenario.traffic"
+local watchdog = require "neap.scenario.watchdog"
 
 local OWN_OPTIONS = { grid = "table", workload = "table", drain = "any", measures = "table",
   csv = "string", html = "string", progress = "boolean|function" }
@@ -134,8 +135,10 @@ local function check_net(net)
 end
 
 -- Returns the validated steps of the option `schedule` for one cell and seed.
-local function read_schedule(given, random, cell)
-  if type(given) == "function" then given = given(random, cell.settings) end
+local function read_schedule(given, random, cell, seed)
+  local loop = type(given) == "function"
+    and watchdog.run(seed, function() given = given(random, cell.settings) end)
+  if loop then errors.raise("schedule: seed %d: %s", seed, loop.summary) end
   return schedule.read(given or {})
 end
 
@@ -149,12 +152,12 @@ local function cell_spec(options, cell, seed)
   spec = runner.prepare(spec)
   local add_workload = load and traffic.read(load, spec.members)
   function spec.schedule(random)
-    local steps = read_schedule(given, random, cell)
+    local steps = read_schedule(given, random, cell, spec.seed)
     for _, step in ipairs(steps) do step.is_generated = type(given) == "function" end
     if add_workload then add_workload(steps) end
     return steps
   end
-  read_schedule(given, Random.new(seed), cell) -- Report an invalid step before the first run.
+  read_schedule(given, Random.new(seed), cell, seed) -- Report an invalid step before any run.
   check_net(spec.net or {})
   return spec
 end
@@ -254,9 +257,14 @@ local function measure_run(spec, seed, measures, sources, drain)
       end
     end
   end
-  local failure, run = runner.run_case(spec, runner.new_case(spec, seed),
-    { observer = meter, run_schedule = run_schedule })
-  run.sim:close()
+  spec.seed = seed
+  local case = runner.new_case(spec, seed)
+  local failure = watchdog.run(seed, function()
+    local failure, run = runner.run_case(spec, case,
+      { observer = meter, run_schedule = run_schedule })
+    run.sim:close()
+    return failure
+  end)
   local metered = meter.start and meter:values() or {}
   for _, measure in ipairs(measures) do
     values[measure.name] = values[measure.name] or metered[sources[measure.name] or measure.name]

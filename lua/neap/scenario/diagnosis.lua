@@ -2,6 +2,7 @@
 -- and a text that fits a screen. Whatever the text leaves out is in the report.
 
 local Recorder = require "neap.runtime.recorder"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local explain = require "neap.scenario.explain"
 local format = require "neap.base.format"
@@ -9,12 +10,14 @@ local fs = require "neap.base.fs"
 local introspect = require "neap.runtime.introspect"
 local quantity = require "neap.base.quantity"
 local runner = require "neap.scenario.runner"
+local watchdog = require "neap.scenario.watchdog"
 
 local diagnosis = {}
 
 diagnosis.NONDETERMINISM_HINT = "does the scenario keep state between runs, or use the real clock?"
 
 local LOG_PACKETS = 20000
+local RENDER_SECONDS = 120 -- Of CPU time. A guess, far above that for LOG_PACKETS.
 local ROWS, COLUMNS = 35, 100 -- A screen of 40 rows also has the paths and commands.
 local MAX_LINE_BYTES = 390
 
@@ -103,7 +106,8 @@ end
 
 --- Sets `diagnosis` and `text` of a failure that has no run to repeat, and returns the failure.
 function diagnosis.add_brief(spec, failure)
-  failure.diagnosis = fit { { diagnosis.headline(spec, failure), failure.detail } }
+  failure.diagnosis = fit { { diagnosis.headline(spec, failure), failure.detail },
+    { failure.note } }
   failure.text = failure.diagnosis
     .. (failure.seed and "\nto reproduce: " .. rerun_command(failure.seed) or "")
   return failure
@@ -118,6 +122,9 @@ function diagnosis.add(spec, failure, reason)
   failure.recording = base .. ".run"
   local repeated, run = runner.run_case(spec, case, { record = failure.recording, report = true,
     log = LOG_PACKETS, is_stepwise = true })
+  os.remove(base)
+  if core.guard_interrupted() then return run.sim:close() end
+  watchdog.watch(run.sim, RENDER_SECONDS)
   local shown, recorder = repeated or failure, run.sim.world.recorder
   local stall, steps = shown.is_liveness and explain_stall(run), explain.schedule(run)
   local story = explain.run(run, shown, stall, case_source(spec, case, steps))
@@ -128,7 +135,6 @@ function diagnosis.add(spec, failure, reason)
   failure.report = spec.report ~= false and run.sim:report(path, { title = spec[1] }) and path
     or nil
   run.sim:close()
-  os.remove(base)
   local warning = not (repeated and repeated.signature == failure.signature)
     and "warning: the failure did not repeat, so what follows shows another run; "
     .. diagnosis.NONDETERMINISM_HINT

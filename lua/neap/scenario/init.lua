@@ -116,7 +116,7 @@ end
 
 -- Shrinks the case of a failure, and describes it. `show` is as for progress.lua.
 local function minimize(spec, case, failure, limit, show)
-  local fails, reason, tries = nil, "'shrink' is 0", 0
+  local fails, reason = nil, "'shrink' is 0"
   local deadline, ending = core.monotonic_clock() + REDUCE_NS, nil
   case.is_reduction = failure.kind ~= "step"
   if limit > 0 then
@@ -126,18 +126,18 @@ local function minimize(spec, case, failure, limit, show)
       return result
     end)
   end
-  failure.seed, failure.case = case.seed, shrink.case(case, function(other)
-    if core.monotonic_clock() > deadline then ending = ending or "its time is used up" end
-    if ending then return false end
-    tries = tries + 1
+  failure.seed, failure.case = case.seed, shrink.case(case, function(other, tries)
     show(tries, limit)
-    return fails(other)
-  end, fails and limit or 0)
-  failure.case.tries = tries
+    local has_failed = fails(other)
+    if core.monotonic_clock() > deadline then ending = ending or "its time is used up" end
+    return has_failed, ending
+  end, fails and not ending and limit or 0)
   show()
   failure.note = failure.note or ending and "shrinking ended early, because " .. ending
-  diagnosis.add(spec, failure, reason)
-  return failure
+  local loop = watchdog.run(case.seed, function() diagnosis.add(spec, failure, reason) end)
+  if not loop then return failure end
+  failure.note = "no further diagnosis, because its run met an " .. loop.summary
+  return diagnosis.add_brief(spec, failure)
 end
 
 local function show_nothing() end
@@ -202,9 +202,13 @@ end
 local function reduce(spec, plan, failure, case)
   local place
   if failure.is_runaway then
-    local _, run = runner.run_case(spec, case, {})
-    place = watchdog.locate(run.sim)
-    run.sim:close()
+    local sim
+    place = watchdog.run(case.seed, function() -- Find the user code that runs next.
+      sim = select(2, runner.run_case(spec, case, {})).sim
+      watchdog.watch(sim, -1)
+      sim.world:drive(sim:now() + 1)
+    end).place
+    if sim then sim:close() end
     if place and failure.kind ~= "storm" then
       return diagnosis.add_brief(spec, { kind = "loop", seed = case.seed, subject = place,
         summary = "endless loop at " .. place, detail = failure.subject })
@@ -283,7 +287,7 @@ end
 ---@return neap.Comparison result
 ---@return string? problem why `csv` or `html` could not be written, also shown on standard error
 function scenario.compare(options)
-  return compare(options)
+  return watchdog.enable(compare, options)
 end
 
 --- Records the start of an operation in the history of the scenario that is running, as

@@ -65,6 +65,7 @@ runner.DEFAULT_MEMBERS = { "ann", "bob", "cho" }
 local DEFAULT_SEEDS, DEFAULT_WITHIN = 20, "30s"
 local JOIN_POLLS, JOIN_POLL_NS = 300, 100e6 -- Wait up to 30 s for the group to form.
 local EVENTUALLY_POLL_NS = 50e6
+local SECONDS_PER_STEP = 200e-6 -- Of CPU time. The coroutines of all steps start at one instant.
 local BUDGET_CHECK_STEPS = 32 -- A storm can double in a few steps.
 -- See check_budget. Under linear growth, laps 2 to 5 each beat the one before by more than a tenth.
 local MIN_LAP_NS, FAST_LAP_NS, RECORD_RATIO, MAX_RECORDS = 1e9, 10e9, 0.9, 4
@@ -200,10 +201,7 @@ end
 ---@param given? integer|integer[] the option `seeds`
 ---@return integer[]
 function runner.seeds_of(given)
-  local only = os.getenv "NEAP_SEED"
-  if only then
-    return { tonumber(only) or errors.raise("NEAP_SEED must be a number, got '%s'", only) }
-  end
+  if os.getenv "NEAP_SEED" then return { argument.default_seed "scenario" } end
   if type(given) == "table" then return given end
   local list = {}
   for seed = 1, given or DEFAULT_SEEDS do list[seed] = seed end
@@ -588,8 +586,24 @@ end
 
 -- Returns a failure unless the operations recorded with scenario.invoke are linearizable.
 local function check_history(run)
-  core.watchdog_watch(nil) -- The check has its own limits.
-  local ok, text, verdict = run.history:check(run.spec.history)
+  local options = keys.copy(run.spec.history or {})
+  local model = options.model
+  -- The check has its own limits, but cannot enforce them during a call of the user's model.
+  local function watched(f)
+    if type(f) ~= "function" then return f end
+    return function(...)
+      watchdog.watch(run.sim)
+      local first, second = f(...)
+      watchdog.watch(run.sim, math.huge)
+      return watched(first), second -- `classify` returns a function.
+    end
+  end
+  if type(model) == "table" then
+    options.model = setmetatable({}, { __index = function(_, key) return watched(model[key]) end })
+  end
+  watchdog.watch(run.sim, math.huge)
+  local ok, text, verdict = run.history:check(options)
+  watchdog.watch(run.sim)
   if ok then return nil end
   local failure = runner.new_failure("history", verdict.status, text)
   failure.at, failure.verdict = verdict.at, verdict
@@ -620,7 +634,7 @@ function runner.run_case(spec, case, options)
     log = options.log, record = options.record, report = options.report }
   run.history, run.states = history.new(), options.report and States.new(run.sim, spec.watch)
   run.history.world, runner.history = run.sim.world, run.history
-  watchdog.watch(run.sim)
+  watchdog.watch(run.sim, #case.steps * SECONDS_PER_STEP)
   if spec.coverage then spec.coverage:attach(run) end
   run.activity, run.workload = Activity.new(run), spec.workload and workloads.new(run)
   function run.join(name) return join(run, name) end

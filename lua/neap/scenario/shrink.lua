@@ -28,7 +28,9 @@ function Shrinker:try(changes)
   self.tries = self.tries + 1
   local case = keys.copy(self.case)
   for _, key in ipairs(keys.sorted(changes)) do case[key] = changes[key] end
-  if not self.fails(case) then return false end
+  local has_failed, is_last = self.fails(case, self.tries)
+  if is_last then self.limit = self.tries end
+  if not has_failed then return false end
   self.case, self.progressed = case, true
   return true
 end
@@ -144,7 +146,8 @@ end
 
 --- Minimizes a failing case.
 ---@param case table `steps`, `members` and `net`; other fields are copied. It is not modified.
----@param fails function runs a candidate case and returns true if it fails in the same way
+---@param fails function Gets a candidate case and its number. Returns true if it fails in the same
+---  way, and a second true value to end the shrinking.
 ---@param limit integer maximum number of calls of `fails`
 ---@return table case the smallest case found, with `tries` and `original_steps`
 function shrink.case(case, fails, limit)
@@ -158,7 +161,7 @@ function shrink.case(case, fails, limit)
     remove_settings(self)
     shorten_gaps(self)
     if not case.has_fixed_bodies then shorten_bodies(self) end
-  until not self.progressed or self.tries >= limit
+  until not self.progressed or self.tries >= self.limit
   local result = keys.copy(self.case)
   result.tries, result.original_steps = self.tries, original_steps
   return result

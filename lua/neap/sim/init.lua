@@ -158,12 +158,6 @@ local function check_report(report)
   end
 end
 
-local function default_seed()
-  local text = os.getenv "NEAP_SEED" or "1"
-  return tonumber(text:match "^%d+$")
-    or errors.raise("sim: NEAP_SEED must be a non-negative integer, got '%s'", text)
-end
-
 --- Options of neap.sim. The fields of neap.NetworkOptions go in the same table.
 ---@class neap.SimOptions: neap.NetworkOptions
 ---@field seed? integer default: the environment variable NEAP_SEED, or 1
@@ -189,7 +183,7 @@ function Sim.new(options)
   World.check_not_in_stack_file()
   options = Options.check("sim", options, { checking = "boolean", direct = "boolean",
     ["*"] = "any" })
-  local seed, settings = options.seed or default_seed(), {}
+  local seed, settings = options.seed or argument.default_seed "sim", {}
   local log = options.log or (options.report or options.follow) and DEFAULT_LOG or 0
   if type(seed) ~= "number" or not argument.is_integer(seed, 0, 2 ^ 63) then
     errors.raise("sim: option 'seed' must be a non-negative integer, got %s", tostring(seed))

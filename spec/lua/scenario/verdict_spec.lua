@@ -43,6 +43,9 @@ describe("an endless loop #slow", function()
   local function stubborn() while true do pcall(function() repeat until false end) end end
   local function sleepless() while true do neap.sleep(0) end end
   local function rearm(self) self:after(0, rearm) end
+  local function poll() while true do neap.sleep "1us" end end
+  local function crawl(self) self:after("1ns", crawl) end
+  local function invoke() scenario.invoke { client = "a", op = "x" }:ok(1) end
   local function hoard(self) while true do self:hold(self:new { body = "x" }) end end
 
   for _, case in ipairs {
@@ -53,6 +56,11 @@ describe("an endless loop #slow", function()
     { "a condition", spin, { schedule = {}, always = spin } },
     { "a workload", spin, { search = { jobs = 1, workload = spin } } },
     { "a program that sleeps for no time", sleepless, { schedule = {}, program = sleepless } },
+    { "a program that polls", poll, { schedule = {}, program = poll } },
+    { "a timer with a tiny delay", crawl, layer = "open", { schedule = {} } },
+    { "a model", spin, { schedule = { invoke }, history = { model = { apply = spin } } } },
+    { "a watch", spin, { schedule = { at "0ms" { "send", "ann", "x" } }, watch = { x = spin },
+      shrink = 0, never = function(members) return members.bob.received[1] end } },
     { "a timer without delay", rearm, layer = "each_down",
       { schedule = { at "1ms" { "send", "ann", "x" } }, never = function() end } },
     { "a timer that uses up the budget", rearm, layer = "each_down",
@@ -85,11 +93,45 @@ describe("an endless loop #slow", function()
     has(select(2, pcall(scenario.conformance, { layer {}, stacks = { "lan" } })), place_of(spin))
   end)
 
-  it("is not seen in a long run that advances", function()
-    assert.is_nil(try { seeds = 1, schedule = { at "0ms" (function()
-      local finish = os.clock() + 2 * watchdog.seconds
-      while os.clock() < finish do neap.sleep "1ns" end
-    end) } })
+  it("is located in a comparison", function()
+    local result = scenario.compare { "test", stack = stack_of { each_down = spin }, seeds = 1,
+      workload = { rate = 10 }, grid = { { "net.loss", { 0 } } }, progress = false }
+    has(result.cells[1].runs[1].failure, place_of(spin))
+  end)
+
+  it("is located under another profiler", function()
+    local profile, was_compiling = require "jit.profile", jit.status()
+    profile.start("f", function() end)
+    finally(profile.stop)
+    has(try { schedule = { spin } }.text, place_of(spin))
+    assert.equal(was_compiling, (jit.status()))
+  end)
+
+  local function repeat_for(limits, f)
+    local finish = os.clock() + limits * watchdog.seconds
+    while os.clock() < finish do f() end
+  end
+
+  it("is not seen in a long run that advances or delivers", function()
+    assert.is_nil(try { seeds = 1, within = "1h", schedule = { function(members)
+      repeat_for(2, function() neap.sleep "100us" end)
+      for _ = 1, 900 do
+        members.ann:send "x"
+        repeat_for(0.002, function() end)
+        neap.sleep "1us"
+      end
+      for _ = 1, 100 do members.ann:send "x" end -- The thousandth send extends the limit.
+      repeat_for(2, function() end)
+    end } })
+  end)
+
+  it("is not seen in a long check of a history", function()
+    local function apply(state)
+      repeat_for(0.1, function() end)
+      return state, 1
+    end
+    assert.is_nil(try { seeds = 1, history = { model = { apply = apply } },
+      schedule = { function() for _ = 1, 20 do invoke() end end } })
   end)
 end)
 
@@ -133,6 +175,16 @@ describe("a search", function()
             repeat until false
           end }]]):format(jobs)), "interrupted! (at seed 7)")
     end
+  end)
+
+  it("leaves an ignored SIGINT ignored #slow #once", function()
+    has(run_script([[
+      local ffi, pid = require "ffi", io.open "/proc/self/stat":read "*n"
+      ffi.cdef "void *signal(int, intptr_t);"
+      ffi.C.signal(2, 1)
+      scenario { "test", stack = "bare", seeds = 1,
+        schedule = { function() ffi.C.neap_workers_kill(pid, 2) end } }
+      print "survived"]]), "survived")
   end)
 
   it("announces a failure, and prints the summary of a pass #slow #once", function()
