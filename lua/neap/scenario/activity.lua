@@ -6,6 +6,7 @@
 
 local Process = require "neap.runtime.process"
 local errors = require "neap.base.errors"
+local keys = require "neap.base.keys"
 local schedule = require "neap.sim.schedule"
 local watchdog = require "neap.scenario.watchdog"
 
@@ -15,21 +16,17 @@ Activity.__index = Activity
 ---@param run table see runner.run_case
 function Activity.new(run)
   -- A call has a `kind` ("step", "program" or "send"), a `coroutine`, and a `channel` or a `step`.
-  return setmetatable({ run = run, calls = {} }, Activity)
+  return setmetatable({ run = run, calls = {}, call_count = 0 }, Activity)
 end
 
 local function begin_call(self, call)
-  call.coroutine = coroutine.running()
-  table.insert(self.calls, call)
+  self.call_count = self.call_count + 1
+  call.number, call.coroutine = self.call_count, coroutine.running()
+  self.calls[call.number] = call
   return call
 end
 
-local function end_call(self, call)
-  call.has_returned = true
-  for index = #self.calls, 1, -1 do
-    if self.calls[index] == call then return table.remove(self.calls, index) end
-  end
-end
+local function end_call(self, call) self.calls[call.number] = nil end
 
 local function add(counts, key) counts[key] = (counts[key] or 0) + 1 end
 
@@ -117,7 +114,8 @@ local function is_pending(self, call)
   local world = self.run.sim.world
   local process = call.channel and world.processes[call.channel.name]
     or world.owners[call.coroutine]
-  if call.has_returned or process and (process.paused or process.dead) then return false end
+  if not self.calls[call.number] then return false end
+  if process and (process.paused or process.dead) then return false end
   return not call.channel or call.channel:is_open()
 end
 
@@ -125,7 +123,7 @@ end
 --- neap.spawn is asleep.
 ---@return boolean
 function Activity:is_code_running()
-  for _, call in ipairs(self.calls) do
+  for _, call in keys.each(self.calls) do -- any order: the calls are independent
     local is_code = call.kind == "program" or call.step and type(call.step[1]) == "function"
     if is_code and is_pending(self, call) then return true end
   end
@@ -152,7 +150,7 @@ end
 --- half of that time is taken for a loop that is meant to be endless.
 function Activity:count_unfinished_programs()
   local run, counts = self.run, self.run.counts
-  for _, call in ipairs(self.calls) do
+  for _, call in keys.each(self.calls) do -- any order: the calls are independent
     if call.kind == "program" and is_pending(self, call) then
       if call.resumed > run.sim:now() - run.case.within / 2 then
         add(counts.live_programs, call.source)
@@ -169,7 +167,8 @@ end
 ---@return fun(): string?, string? first_blocked returns the kind of call, and its place
 function Activity:watch_calls()
   local calls = {}
-  for _, call in ipairs(self.calls) do
+  for _, number in ipairs(keys.sorted(self.calls)) do
+    local call = self.calls[number]
     if call.kind ~= "program" then table.insert(calls, call) end
   end
   return function()

@@ -93,8 +93,9 @@ end
 -- Returns the options of a scenario that runs only this case, as Lua source.
 local function case_source(spec, case, steps)
   local with = next(case.varied or {}) and runner.overrides(spec, case.members, case.varied)
-  return ("seeds = { %d }, members = %s, net = %s,\n%sschedule = {\n%s\n},"):format(case.seed,
-    Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
+  return ("seeds = { %d }, members = %s, net = %s, within = %q,\n%sschedule = {\n%s\n},"):format(
+    case.seed, Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
+    tostring(quantity.time(case.within)),
     with and ("with = %s,\n"):format(Recorder.text(Recorder.plain(with))) or "", steps or "")
 end
 

@@ -554,7 +554,7 @@ local function await_liveness(run)
     or await(run, function() return check_conditions(run, "eventually") end)
     or finish_workload(run)
     or await(run, function() return check_deliveries(run) end)
-    or await_calls(run)
+    or not run.is_measured and await_calls(run)
     or runner.advance(run, run.sim:now() + quantity.ns(run.spec.holds_for or "1s"))
 end
 
@@ -615,7 +615,8 @@ end
 ---@param case table
 ---@param options table `log`, `record` and `report` are as for neap.sim. With `is_stepwise`, which
 ---  is slower, the run ends at the very step of a violation. `observer` is a scenario.Observer that
----  replaces the delivery check. `run_schedule` replaces runner.advance in phase 2.
+---  replaces the checks of deliveries and blocked calls.
+---  `run_schedule` replaces runner.advance in phase 2.
 ---@return table|nil failure nil if the case passed
 ---@return table run with the simulation `sim`, which the caller must close, and its `channels`
 function runner.run_case(spec, case, options)
@@ -628,7 +629,7 @@ function runner.run_case(spec, case, options)
     steps = {}, -- Those that have been started, by the case or by a search.
     eventually = conditions(spec.eventually), is_stepwise = options.is_stepwise }
   run.deliveries = spec.check_delivery and not options.observer and Deliveries.new()
-  run.observer = options.observer or run.deliveries
+  run.observer, run.is_measured = options.observer or run.deliveries, options.observer ~= nil
   run.sim = Sim.new { seed = case.seed, latency = latency, direct = spec.direct,
     mtu = case.net.mtu, buffer = case.net.buffer, -- Members read these two when they join.
     log = options.log, record = options.record, report = options.report }

@@ -217,6 +217,17 @@ describe("a check that would mean nothing #once", function()
   end)
 end)
 
+describe("the explanation of a history #once", function()
+  it("has the read that shows when a write with an unknown result took effect", function()
+    local recorded = history.new()
+    recorded:invoke { client = "ann", op = "write", value = 1 }
+    recorded:invoke { client = "bob", op = "read" }:ok(1)
+    recorded:invoke { client = "cho", op = "write", value = 2 }:ok()
+    recorded:invoke { client = "dee", op = "read" }:ok(1)
+    assert.equal(4, #select(3, recorded:check()).operations)
+  end)
+end)
+
 describe("a scenario's history #once", function()
   it("fails the run if it is not linearizable, and the schedule is shrunk", function()
     local function acquire(client)
