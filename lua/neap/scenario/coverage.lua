@@ -241,8 +241,8 @@ function Summary:__tostring()
     self.runs == 1 and "" or "s", self.seconds, ENDINGS[self.ended_by]) }
   local function add_line(label, text) lines[#lines + 1] = text and label .. ": " .. text end
   add_line("faults", counts_text(self.faults) or "none")
-  add_line("work", ("%d operations, %d deliveries, %d operations in histories")
-    :format(self.operations, self.deliveries, self.invocations))
+  add_line("work", ("%d operations, %d deliveries"):format(self.operations, self.deliveries)
+    .. (self.invocations > 0 and (", %d operations in histories"):format(self.invocations) or ""))
   add_line("refused steps", counts_text(self.refused))
   add_line("sometimes", counts_text(self.sometimes))
   add_line("never sent", list_text(self.unsent))

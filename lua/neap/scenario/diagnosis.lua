@@ -51,8 +51,8 @@ local function explain_stall(run)
 end
 
 -- Joins sections { heading, body } into at most ROWS rows, counting lines that the terminal wraps.
--- The sections take turns to add a line from the start of their bodies. One with `is_timeline` adds
--- two, from the end.
+-- The sections take turns to add `weight` lines (default 1) from the start of their bodies, or with
+-- `is_timeline` from the end.
 local function fit(sections, has_report)
   local free, output = ROWS, {}
   local function height(line) return math.ceil(#line / COLUMNS) end
@@ -77,7 +77,7 @@ local function fit(sections, has_report)
   end
   for _ = 1, ROWS do
     for _, section in ipairs(sections) do
-      for _ = 1, section.is_timeline and 2 or 1 do take(section) end
+      for _ = 1, section.weight or 1 do take(section) end
     end
   end
   for _, section in ipairs(sections) do
@@ -90,10 +90,12 @@ local function fit(sections, has_report)
   return table.concat(output, "\n")
 end
 
--- Returns the options of a scenario that runs only this case, as Lua source.
+-- Returns the options of a scenario that runs only this case, as Lua source. The steps count as
+-- generated, because some may be refused, especially once the fault has been fixed.
 local function case_source(spec, case, steps)
   local with = next(case.varied or {}) and runner.overrides(spec, case.members, case.varied)
-  return ("seeds = { %d }, members = %s, net = %s, within = %q,\n%sschedule = {\n%s\n},"):format(
+  return ("seeds = { %d }, members = %s, net = %s, within = %q,\n"
+    .. "%sschedule = function() return {\n%s\n} end,"):format(
     case.seed, Recorder.text(case.members), Recorder.text(Recorder.plain(case.net)),
     tostring(quantity.time(case.within)),
     with and ("with = %s,\n"):format(Recorder.text(Recorder.plain(with))) or "", steps or "")
@@ -143,10 +145,12 @@ function diagnosis.add(spec, failure, reason)
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
   local text = fit({
     cause, { failure.note }, { warning, stall },
-    { ("members %s; %s:"):format(format.names(case.members), shrinking), steps },
+    { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,
+      weight = #case.steps <= ROWS / 2 and #case.steps },
     { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },
     { next(case.varied or {}) and "  parameters: " .. Recorder.text(case.varied) },
-    { "timeline in ms (* is a fault or other event):", story.timeline, is_timeline = true },
+    { "timeline in ms (* is a fault or other event):", story.timeline, is_timeline = true,
+      weight = 2 },
     { story.states and "last state of each member:", story.states }, { story.unknown },
   }, failure.report)
   failure.diagnosis = ("%s%s\nto replay: %s --repl"):format(text,

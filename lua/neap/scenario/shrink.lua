@@ -74,12 +74,26 @@ end
 
 -- ---- Members and network ------------------------------------------------------------------------
 
+-- Returns a step as it is in a group without this member, or nil if it has no meaning there.
+local function without_member(step, name)
+  local link = type(step[2]) == "table" and step[2] or {}
+  if schedule.member(step) == name or link.from == name or link.to == name then return nil end
+  if step[1] ~= "partition" and step[1] ~= "repartition" then return step end
+  local copy = keys.copy(step)
+  for index = #step, 2, -1 do
+    for position, other in ipairs(type(step[index]) == "table" and step[index] or {}) do
+      if other == name then copy[index] = without(step[index], position, 1) end
+    end
+    if #copy[index] == 0 then table.remove(copy, index) end
+  end
+  if #copy > 2 then return copy end
+  return step[1] == "repartition" and { "heal", at = step.at, index = step.index } or nil
+end
+
 local function remove_members(self)
   for index = #self.case.members, 1, -1 do
     local name, rest = self.case.members[index], {}
-    for _, step in ipairs(self.case.steps) do
-      if schedule.member(step) ~= name then rest[#rest + 1] = step end
-    end
+    for _, step in ipairs(self.case.steps) do rest[#rest + 1] = without_member(step, name) end
     if #self.case.members > 1 then
       self:try { members = without(self.case.members, index, 1), steps = rest }
     end

@@ -21,7 +21,6 @@
 
 local Recorder = require "neap.runtime.recorder"
 local argument = require "neap.base.argument"
-local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local is_equal = require("neap.history.values").is_equal
 local keys = require "neap.base.keys"
@@ -53,8 +52,8 @@ function Workload:draw() return self:new_value "m" end
 
 function Workload:on_send(channel, body)
   if self.by_body[body] then
-    errors.raise("workload '%s': the bodies must be distinct, but %s is sent twice",
-      self.run.spec.workload, quote(body))
+    error(("workload '%s': the bodies must be distinct, but %s is sent twice")
+      :format(self.run.spec.workload, quote(body)), 0)
   end
   self.by_body[body] = { channel = channel, body = body }
   table.insert(self.requests, self.by_body[body])
@@ -241,8 +240,8 @@ local function read(channel)
     local operation = instance and instance.class.ops.read
     if operation then return Recorder.plain((operation(instance.object))) end
   end
-  errors.raise("workload 'convergence': no layer has an operation that returns its value; add "
-    .. 'ops = { read = { doc = "...", run = function(self) return ... end } }')
+  error("workload 'convergence': no layer has an operation that returns its value; add "
+    .. 'ops = { read = { doc = "...", run = function(self) return ... end } }', 0)
 end
 
 local function contains(value, element)

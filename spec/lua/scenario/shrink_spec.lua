@@ -161,3 +161,14 @@ describe("a short message body", function()
     assert.equal("12", shrink.case(one, function(c) return c.steps[1] end, 50).steps[1][3])
   end)
 end)
+
+describe("a case without a member #once", function()
+  it("does not name it in partitions and rules", function()
+    local steps = { { "repartition", { "ann" }, { "bob", "cho" }, at = 0 },
+      { "repartition", { "cho" }, { "ann", "bob" }, at = 0 }, { "drop", { to = "cho" }, at = 0 } }
+    local small = shrink.case({ members = { "ann", "bob", "cho" }, net = {}, steps = steps },
+      function(other) return #other.members == 2 and #other.steps == 2 end, 100)
+    assert.same({ { "repartition", { "ann" }, { "bob" }, at = 0 }, { "heal", at = 0 } },
+      small.steps)
+  end)
+end)
