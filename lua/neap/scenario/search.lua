@@ -609,7 +609,7 @@ end
 -- Returns a "mix": what stays the same throughout a run.
 local function draw_mix(spec, plan, random)
   local mix = { net = keys.copy(spec.net or {}), varied = {}, triggers = {},
-    members = spec.members or random:pick { runner.DEFAULT_MEMBERS, search.FIVE_MEMBERS },
+    members = spec.members or random:chance(0.7) and search.FIVE_MEMBERS or runner.DEFAULT_MEMBERS,
     kinds = draw_kinds(random, plan.allowed, { isolate = true, minority = true }),
     inject = Explorer.inject_chain, max_faults = plan.max_faults, max_periods = 10,
     send_gap = log_uniform(random, 1 / 15, 1) * plan.period,
@@ -627,7 +627,7 @@ local function draw_mix(spec, plan, random)
   end
   -- Liveness is checked only at the end, by when further faults may have hidden a stall.
   if random:chance(0.25) then mix.max_faults = math.min(plan.max_faults, random:between(1, 3)) end
-  local form = random:pick { "chain", "burst", "rounds" }
+  local form = random:pick { "chain", "chain", "burst", "burst", "rounds" }
   if form == "burst" and mix.kinds[1] then draw_burst(mix, spec, plan, random) end
   if form == "rounds" and plan.allowed.drop then draw_rounds(mix, spec, plan, random) end
   -- Later writes can also overwrite a difference between replicas.

@@ -208,14 +208,4 @@ function schedule.line(step)
   return ("at %q %s,"):format(time, Recorder.text(copy))
 end
 
---- Formats steps as Lua source, one per line.
----@param steps table[]
----@param indent? string prefix for each line
----@return string text
-function schedule.text(steps, indent)
-  local lines = {}
-  for index, step in ipairs(steps) do lines[index] = (indent or "") .. schedule.line(step) end
-  return table.concat(lines, "\n")
-end
-
 return schedule

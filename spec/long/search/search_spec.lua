@@ -35,22 +35,22 @@ end
 
 describe("the fault search #once", function()
   for _, found in ipairs {
-    { "raft", "vote_counted_twice", 4, "is elected in term" },
-    { "raft", "stale_append_truncates", 5, "committed" },
-    { "raft", "compare_lengths", 13, "committed" },
-    { "raft", "figure_8", 500195, "committed" },
-    { "raft", "vote_not_stored", 500277, "is elected in term" },
-    { "chain", "sent_not_resent", 499, "all servers in the chain have all updates" },
-    { "chain", "forward_before_sync", 225, "was committed there" },
-    { "paxos", "own_value", 1, "two values are chosen" },
-    { "paxos", "any_value", 15, "two values are chosen" },
-    { "paxos", "stale_promise", 500002, "two values are chosen" },
-    { "paxos", "broken_promise", 11, "two values are chosen" },
-    { "paxos", "promise_not_stored", 1188, "two values are chosen" },
-    { "paxos", "accept_not_stored", 3, "two values are chosen" },
-    { "commit", "abort_in_doubt", 3, "here, but was" },
-    { "commit", "decision_not_stored", 12, "here, but was" },
-    { "commit", "vote_not_stored", 2, "all members commit the same transactions" },
+    { "raft", "vote_counted_twice", 100013, "is elected in term" },
+    { "raft", "stale_append_truncates", 100001, "committed" },
+    { "raft", "compare_lengths", 100001, "committed" },
+    { "raft", "figure_8", 100001, "committed" },
+    { "raft", "vote_not_stored", 100018, "is elected in term" },
+    { "chain", "sent_not_resent", 100401, "all servers in the chain have all updates" },
+    { "chain", "forward_before_sync", 100003, "was committed there" },
+    { "paxos", "own_value", 100001, "two values are chosen" },
+    { "paxos", "any_value", 100012, "two values are chosen" },
+    { "paxos", "stale_promise", 101336, "two values are chosen" },
+    { "paxos", "broken_promise", 100011, "two values are chosen" },
+    { "paxos", "promise_not_stored", 100325, "two values are chosen" },
+    { "paxos", "accept_not_stored", 100012, "two values are chosen" },
+    { "commit", "abort_in_doubt", 100002, "here, but was" },
+    { "commit", "decision_not_stored", 100006, "here, but was" },
+    { "commit", "vote_not_stored", 100003, "all members commit the same transactions" },
   } do
     local name, mistake, seed, text = unpack(found)
     it(("finds the mistake %s in %s #slow"):format(mistake, name), function()
