@@ -180,7 +180,7 @@ struct neap_header {
    * message kinds of a Lua layer. Both must be defined at run time. */
   bool is_alternative;
   /* The encoding ends with a u32, the sender's hash of its Lua layer's declarations and members,
-   * which the receiving layer compares with its own. An injected message has 0, which always fits. */
+   * which the receiving layer compares with its own. An injected message has 0, which fits all. */
   bool has_fingerprint;
   /* Tells the headers of a user-defined layer apart in traces and rules, such as "ping". May be
    * NULL. */

@@ -738,7 +738,7 @@ local function describe_unknown_global(name)
   elseif rawget(_G, name) ~= nil then
     return ("Lua's '%s' is not available in a stack file%s"):format(name,
       name == "os" and "; to read an environment variable, use env(\"NAME\", default)"
-        or "; a function that builds a stack can use the local variables around it")
+        or name == "arg" and "; in a script, copy it to a local variable first" or "")
   end
   local suggestion = suggest.nearest(name, { "over_tcp", "encrypted", unpack(classes.names()) })
   if suggestion ~= "" then return message .. suggestion end
