@@ -188,7 +188,7 @@ NEAP_EXPORT int neap_wire_put(
   struct neap_wire *wire, int protocol, int class, struct neap_wire_hdr *hdr)
 {
   unsigned number, variant;
-  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t) class, &number, &variant))
+  if (!neap_registry_find(&wire->registry, (uint16_t)protocol, (uint16_t)class, &number, &variant))
     return 0;
   const struct neap_slot *slot = &wire->registry.slots[number];
   if (wire->msg->present >> number & 1) return 0;

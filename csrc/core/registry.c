@@ -123,8 +123,8 @@ static void sort_slots(struct neap_registry *registry)
     uint8_t moving = registry->order[n];
     unsigned at = n;
     for (;
-         at && encoded_before(&registry->slots[moving], &registry->slots[registry->order[at - 1]]);
-         at--)
+      at && encoded_before(&registry->slots[moving], &registry->slots[registry->order[at - 1]]);
+      at--)
       registry->order[at] = registry->order[at - 1];
     registry->order[at] = moving;
   }

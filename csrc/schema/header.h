@@ -256,9 +256,7 @@ enum { NEAP_FIELD_DEPTH_MAX = 32 };
 
 /* Initializer of a struct neap_header for a header declared with NEAP_HEADER. */
 #define NEAP_HEADER_DEF(owner, protocol, class, hdr, doc)                                          \
-  {                                                                                                \
-    owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, NULL            \
-  }
+  {owner, protocol, class, sizeof(struct hdr), hdr##_fields, doc, NULL, 0, false, false, NULL}
 
 /* ---- codecs; errors are reported through the reader or writer ---- */
 

@@ -126,8 +126,13 @@ function api.describe(name, width)
   end
   local function is_exact(entry) return entry.name == name end
   local function is_same(entry) return entry.name:lower() == name:lower() end
+  local function has_short_name(entry) return short_name(entry):lower() == short end
+  local function is_outside_layer(entry)
+    return has_short_name(entry) and not entry.name:find "^self:"
+  end
   return name:find "[.:]" and (describe_all(is_exact, width) or describe_all(is_same, width))
-    or describe_all(function(entry) return short_name(entry):lower() == short end, width)
+    or name:find ":" and describe_all(is_outside_layer, width)
+    or describe_all(has_short_name, width)
     or name:find "%." and describe_all(has_field, width) or nil
 end
 

@@ -41,7 +41,7 @@ describe("the fault search #once", function()
     { "raft", "figure_8", 100001, "committed" },
     { "raft", "vote_not_stored", 100018, "is elected in term" },
     { "chain", "sent_not_resent", 100401, "all servers in the chain have all updates" },
-    { "chain", "forward_before_sync", 100003, "was committed there" },
+    { "chain", "forward_before_sync", 110, "was committed there" },
     { "paxos", "own_value", 100001, "two values are chosen" },
     { "paxos", "any_value", 100012, "two values are chosen" },
     { "paxos", "stale_promise", 101336, "two values are chosen" },
@@ -49,7 +49,7 @@ describe("the fault search #once", function()
     { "paxos", "promise_not_stored", 100325, "two values are chosen" },
     { "paxos", "accept_not_stored", 100012, "two values are chosen" },
     { "commit", "abort_in_doubt", 100002, "here, but was" },
-    { "commit", "decision_not_stored", 100006, "here, but was" },
+    { "commit", "decision_not_stored", 32, "here, but was" },
     { "commit", "vote_not_stored", 100003, "all members commit the same transactions" },
   } do
     local name, mistake, seed, text = unpack(found)

@@ -55,7 +55,7 @@ describe("the report page #real #slow #serial", function()
       return b.left > a.right && b.top < 400 && from <= 100e6 && to >= 525e6;
     })()]], "the packets are not beside the events")
     assert.not_matches("ot checked", page:value "document.body.innerText")
-    assert.matches('schedule = {.*at "425ms"', text "failure-source")
+    assert.matches('schedule = function%(%) return {.*at "425ms"', text "failure-source")
     page:value 'document.querySelector("#story tr.state").dispatchEvent(new Event("focus"))'
     assert.matches("role%s+leader%s+follower", text "states")
     assert.same({}, page:errors())
