@@ -134,6 +134,11 @@ struct neap_stack_owner {
   struct neap_origins *origins; /* Borrowed; where the values come from (config/origin.h). */
   /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
   struct neap_packet_buffer *packet_buffer;
+  /* What the membership layer keeps of an unfinished join when it takes a new address. */
+  struct {
+    uint64_t attempts;                   /* 0 if the next join is a new one. */
+    struct neap_addr silent_coordinator; /* It has not answered the last request. */
+  } join;
 };
 
 /* Callbacks from a stack to its owner, normally the channel. All are required. */

@@ -745,8 +745,9 @@ static void gms_close(struct neap_layer *layer)
   neap_view_unref(g->deferred.view);
   g->deferred.view = NULL;
   neap_peer_unref(g->join.target);
+  neap_peer_unref(g->join.asked);
   neap_peer_unref(g->leave.target);
-  g->join.target = g->leave.target = NULL;
+  g->join.target = g->join.asked = g->leave.target = NULL;
   g->state = GMS_LEFT;
 }
 

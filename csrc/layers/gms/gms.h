@@ -189,8 +189,10 @@ struct gms_join {
   uint64_t attempts;
   uint64_t unanswered;    /* Attempts that found a group, but got no answer from a coordinator. */
   uint64_t missing_since; /* When discovery first found a group without its coordinator, or 0. */
-  /* Owned, or NULL. The coordinator of the latest attempt, and then the one that has admitted. */
+  /* Owned, or NULL. The coordinator of the latest attempt. */
   struct neap_peer *target;
+  struct neap_peer *asked; /* Owned, or NULL. The one coordinator that this address has asked. */
+  bool is_withdrawn;       /* That request is withdrawn, and a new address is about to be taken. */
   /* Owned, or NULL. A JOIN_RSP that waits for its JGroups sender's multicast of the view. */
   struct neap_msg *response;
   bool has_waited;         /* A response has done so. */
@@ -395,6 +397,7 @@ void gms_log_routine_decision(
 /* ---- join.c ---- */
 
 void gms_connect(struct gms *g);
+void gms_restart_join(struct gms *g, const char *cause);
 bool gms_is_incompatible(
   const struct gms *g, const struct neap_peer *peer, char reason[NEAP_EVENT_TEXT]);
 void gms_on_members_found(struct gms *g, const struct neap_members_found_event *event);
@@ -427,6 +430,7 @@ void gms_cancel_proposal(struct gms *g);
 
 /* ---- leave.c ---- */
 
+void gms_send_leave_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver);
 void gms_leave(struct gms *g);
 void gms_leave_with_failure(struct gms *g, const char *reason);
 void gms_continue_leave(struct gms *g);

@@ -14,8 +14,9 @@
  *
  * The join fails if the messages of a JGroups member show that its stack is incompatible.
  *
- * A joiner that has asked several coordinators accepts one admission, and declines the others. The
- * digest of each is valid only for its own view: in another, the senders may have purged more.
+ * An address asks only one coordinator; a joiner that turns to another takes a new address. The
+ * first may have admitted it in a view that only some members have installed. They would expect it
+ * to receive their multicasts since that view, which the digest of a second admission skips.
  *
  * Members that miss each other found separate groups, which the merge layer unites later. */
 
@@ -49,8 +50,27 @@ static void start_attempt(struct gms *g)
 void gms_connect(struct gms *g)
 {
   if (g->state != GMS_IDLE) return;
-  g->join.attempts = 1;
+  struct neap_stack_owner *owner = g->layer.stack->owner;
+  if (owner->join.attempts)
+    g->join.target =
+      neap_peer_ref(neap_peer_intern(g->layer.stack, &owner->join.silent_coordinator));
+  g->join.attempts = neap_max(owner->join.attempts, 1);
+  owner->join.attempts = 0;
   start_attempt(g);
+}
+
+/* Asks the channel to join again under a new address, because the group may have seen this one, and
+ * a member without a view cannot merge. The coordinator's name follows `cause` in the log. */
+void gms_restart_join(struct gms *g, const char *cause)
+{
+  struct neap_event event = NEAP_EVENT(rejoin);
+  char name[NEAP_ADDR_TEXT];
+  snprintf(event.rejoin.reason, sizeof event.rejoin.reason, "%s %s before the join completed",
+    cause, neap_peer_text(g->join.asked, name));
+  gms_log_decision(g, gms_self(g), "rejoining", event.rejoin.reason);
+  g->state = GMS_LEFT;
+  gms_stop(g);
+  neap_event_up(&g->layer, &event);
 }
 
 /* ---- Join attempts ---- */
@@ -132,7 +152,9 @@ void gms_on_join_timer(struct neap_layer *layer, struct neap_timer *timer)
     gms_on_join_rsp(g, response);
     neap_msg_free(response);
   }
-  if (g->state == GMS_BACKOFF)
+  if (g->join.is_withdrawn)
+    gms_restart_join(g, "lost the coordinator");
+  else if (g->state == GMS_BACKOFF)
     start_attempt(g);
   else if (g->state == GMS_JOINING)
     retry_join(g, 0, true);
@@ -200,8 +222,27 @@ static const struct neap_member_info *choose_coordinator(
   return best ? best : fallback;
 }
 
+/* Gives up this address, and schedules the rest of the join under a new one. Either coordinator may
+ * have it in its view; if the leave request is lost, failure detection removes it. */
+static void change_coordinator(struct gms *g, struct neap_peer *next)
+{
+  struct neap_stack_owner *owner = g->layer.stack->owner;
+  owner->join.attempts = g->join.attempts;
+  owner->join.silent_coordinator = g->join.asked->addr;
+  gms_send_leave_req(g, g->join.asked, gms_self(g));
+  gms_send_leave_req(g, next, gms_self(g));
+  g->join.is_withdrawn = true;
+  g->state = GMS_BACKOFF;
+  neap_timer_start(&g->layer, &g->join.timer, DISCOVERY_RETRY_DELAY);
+}
+
 static void send_join_req(struct gms *g, struct neap_peer *coordinator)
 {
+  if (!g->join.asked) g->join.asked = neap_peer_ref(coordinator);
+  if (g->join.asked != coordinator) {
+    change_coordinator(g, coordinator);
+    return;
+  }
   struct neap_msg *m = gms_msg_new(g, coordinator, NEAP_OOB, NEAP_GMS_JOIN_REQ, &gms_self(g)->addr);
   /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
@@ -328,7 +369,7 @@ static void complete_join(
 static void decline_join(struct gms *g, struct neap_msg *m)
 {
   g->metrics.dropped_non_member++;
-  gms_send(g, gms_msg_new(g, m->from, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &gms_self(g)->addr));
+  gms_send_leave_req(g, m->from, gms_self(g));
 }
 
 /* Postpones the response `m` of a JGroups coordinator if no message has shown its NAKACK protocol
@@ -353,7 +394,7 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
   struct neap_view_parts parts;
   char reason[NEAP_EVENT_TEXT];
   bool joining = g->state == GMS_DISCOVERING || g->state == GMS_BACKOFF || g->state == GMS_JOINING;
-  if (!joining && g->state != GMS_MEMBER) return;
+  if (g->join.is_withdrawn || (!joining && g->state != GMS_MEMBER)) return;
   if (!neap_join_rsp_read((struct neap_slice){m->body, m->len}, &rsp)) {
     g->metrics.malformed++;
     return;
@@ -388,15 +429,11 @@ void gms_on_join_rsp(struct gms *g, struct neap_msg *m)
     return;
   }
   if (joining) {
-    set_target(g, m->from);
     complete_join(g, m, view, &rsp);
     return;
   }
-  /* Among Neap members, only the coordinator that has admitted a member repeats the response. A
-   * merge has set all streams anew, and makes every response obsolete. */
-  bool is_second_admission =
-    neap_peer_is_neap(m->from) && m->from != g->join.target && !g->last_merge.number;
-  if (is_second_admission || !neap_in_view(gms_view(g), m->from)) {
+  /* A merge has set all streams anew, and makes a repeated response obsolete. */
+  if (!neap_in_view(gms_view(g), m->from)) {
     decline_join(g, m);
   } else if (view->number > gms_view(g)->number && !g->last_merge.number) {
     complete_join(g, m, view, &rsp);

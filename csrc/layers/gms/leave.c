@@ -20,7 +20,8 @@
 
 #include <stdio.h>
 
-static void send_leave_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver)
+/* Asks `to` to remove `leaver` from its view. */
+void gms_send_leave_req(struct gms *g, struct neap_peer *to, const struct neap_peer *leaver)
 {
   gms_send(g, gms_msg_new(g, to, NEAP_OOB, NEAP_GMS_LEAVE_REQ, &leaver->addr));
 }
@@ -67,7 +68,8 @@ void gms_forward_leave_reqs(struct gms *g)
   for (uint32_t i = 0; i < gms_view(g)->count; i++) {
     const struct neap_peer *peer = gms_view(g)->members[i];
     const struct gms_peer *p = neap_peer_state_find(&g->layer, peer);
-    if (p && p->leaving) send_leave_req(g, target, peer); /* Includes this member's own request. */
+    if (p && p->leaving)
+      gms_send_leave_req(g, target, peer); /* Includes this member's own request. */
   }
 }
 
@@ -107,7 +109,7 @@ static void notify_successor(struct gms *g)
   int rank = neap_rank(view, g->leave.target);
   for (uint32_t i = (uint32_t)(rank + 1); i < view->count; i++) {
     if (view->members[i]->self || gms_peer_is_departing(g, view->members[i])) continue;
-    send_leave_req(g, view->members[i], gms_self(g));
+    gms_send_leave_req(g, view->members[i], gms_self(g));
     return;
   }
 }
@@ -135,7 +137,7 @@ void gms_leave(struct gms *g)
   if (g->state != GMS_MEMBER) {
     /* If JOIN_REQ was sent, the coordinator may already have added this member to its view. Ask to
      * be removed, but do not wait for the response. */
-    if (g->state == GMS_JOINING) send_leave_req(g, g->join.target, gms_self(g));
+    if (g->state == GMS_JOINING) gms_send_leave_req(g, g->join.target, gms_self(g));
     gms_finish_leave(g);
     return;
   }
@@ -185,7 +187,7 @@ void gms_on_leave_req(struct gms *g, struct neap_msg *m, const struct neap_gms_h
   } else if (gms_is_acting_coordinator(g)) {
     gms_schedule_view_change(g);
   } else if (is_new && acting && acting != m->from) {
-    send_leave_req(g, acting, leaver);
+    gms_send_leave_req(g, acting, leaver);
   }
   gms_update_view_poll(g);
 }

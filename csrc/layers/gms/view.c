@@ -197,25 +197,11 @@ bool gms_notify_former_member(struct gms *g, struct neap_peer *peer)
   return true;
 }
 
-/* Asks the channel to join again under a new address. The group has seen this address come and go,
- * and a member without a view cannot merge. */
-static void restart_join(struct gms *g)
-{
-  struct neap_event event = NEAP_EVENT(rejoin);
-  char name[NEAP_ADDR_TEXT];
-  snprintf(event.rejoin.reason, sizeof event.rejoin.reason,
-    "excluded by %s before the join completed", neap_peer_text(g->join.target, name));
-  gms_log_decision(g, gms_self(g), "rejoining", event.rejoin.reason);
-  g->state = GMS_LEFT;
-  gms_stop(g);
-  neap_event_up(&g->layer, &event);
-}
-
 /* Acts on a notice that a view has excluded this member. See gms_on_view_without_self(). A member
  * whose join has not completed starts again under a new address. */
 void gms_on_excluded(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr)
 {
-  if (g->state == GMS_JOINING && m->from == g->join.target) restart_join(g);
+  if (g->state == GMS_JOINING && m->from == g->join.asked) gms_restart_join(g, "excluded by");
   if (g->state != GMS_MEMBER && g->state != GMS_LEAVING) return;
   if (!neap_in_view(gms_view(g), m->from)) {
     g->metrics.dropped_non_member++;

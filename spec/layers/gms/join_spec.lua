@@ -301,52 +301,32 @@ describe("gms choice of coordinator", function()
     end)
   end)
 
-  it("declines a late join response after joining another group", function()
-    local g = group.empty()
-    g.sim:partition({ "ann", "cho" }, { "bob" })
-    g:join "ann":join "bob":run "1100ms"
-    -- ann admits cho, but her join response is delayed until cho has joined bob's group instead.
-    g.sim:delay { layer = "gms", type = "join_rsp", from = "ann", by = "2500ms" }
-    g:join "cho"
-    repeat g:run "1ms" until g:view "ann":find "cho"
-    g:run "100ms"
-    g.sim:heal()
-    g.sim:partition({ "ann" }, { "bob", "cho" })
+  it("declines a late join response after founding a group", function()
+    local g = group.empty { with = { gms = { max_join_attempts = 1 } } }:form { "ann" }
     g.sim:drop { layer = "merge" } -- Keep the groups apart.
-    repeat g:run "10ms" until g.cho:view()
-    assert.equal("bob", g.cho:view().coordinator)
-    g.sim:heal()
-    g:run "1500ms"
-    assert.is_true(g:gms("cho").dropped_non_member > 0)
+    g.sim:delay { layer = "gms", type = "join_rsp", by = "2500ms" }
+    g:join "cho":run "3s"
+    assert.same({ "cho" }, g.cho:view().members)
     assert.same({ "ann" }, g.ann:view().members)
     assert.equal(1, g:gms("ann").leaves)
     g:close()
   end)
 
-  for _, lag in ipairs { "0ms", "20ms", "300ms" } do
-    it(("declines a second admission %s after the first"):format(lag), function()
-      local g = group.empty { with = { fd_all = { timeout = "30s" } } }:form { "ann", "bob" }
-      -- bob splits off, unnoticed by ann, and purges multicasts that her digest does not include.
-      local no_merge = g.sim:drop { layer = "merge" }
-      g.sim:cut { from = "bob", to = "ann" }
-      g.sim:inject_view("bob", { "bob" })
-      g.bob:send "alone"
-      g:run "6s"
-      local rules = {}
-      for _, name in ipairs { "ann", "bob" } do
-        rules[name] = g.sim:drop { layer = "gms", type = "join_rsp", from = name }
-      end
-      g:join "cho":run_until(function() return g:view "bob" == "bob|3 {bob cho}" end)
-      g.sim:clear(rules.ann)
-      g:run_until(function() return g.cho:view() end)
-      g:run(lag)
-      g.sim:clear(rules.bob)
-      g:run "1s"
-      assert.equal("bob|4 {bob}", g:view "bob")
-      g.sim:heal()
-      g.sim:clear(no_merge)
-      g:wait({ "ann", "bob", "cho" }, 30e9)
-      g:close()
-    end)
-  end
+  it("withdraws from one coordinator, and asks the next under a new address", function()
+    local g = group.empty()
+    g.sim:cut { from = "ann", to = "bob" }
+    g.sim:cut { from = "bob", to = "ann" }
+    g.sim:drop { layer = "merge" }
+    g:join "ann":join "bob":run "1100ms"
+    local lost = g.sim:drop { layer = "gms", type = "join_rsp" }
+    g:join "cho":run "500ms"
+    local first, address = g:gms("ann").joins == 1 and "ann" or "bob", g.cho.address
+    g.sim:drop { layer = "gms", type = "join_rsp", from = first }
+    g.sim:clear(lost)
+    g:run_until(function() return g.cho:view() end)
+    assert.not_equal(address, g.cho.address)
+    assert.not_equal(first, g.cho:view().coordinator)
+    assert.same({ first }, g[first]:view().members)
+    g:close()
+  end)
 end)

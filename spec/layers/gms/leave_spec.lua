@@ -167,10 +167,11 @@ describe("gms leave", function()
       -- view change before she leaves; otherwise her leave request would reach bob before the view.
       g.sim:delay { layer = "gms", type = "view", to = "bob", by = "20ms", times = 1 }
       g:join "dee":run(step .. "ms")
-      local address = g.dee.address
+      local address, is_admitted = g.dee.address, g:gms("ann").joins == 3
       g:leave "ann"
       g:wait({ "bob", "cho", "dee" }, 3e9)
-      assert.equal(address, g.dee.address, ("leave after %d ms"):format(step))
+      assert.is_true(is_admitted or step < 10)
+      if is_admitted then assert.equal(address, g.dee.address, ("after %d ms"):format(step)) end
       g:run "700ms"
       assert.is_true(g.left.ann.time < 700e6)
       g:close()

@@ -55,4 +55,33 @@ describe("gms lost join response", function()
       assert.equal("now", g:received "cho")
     end)
   end)
+
+  for _, stack in ipairs { "lan", "tcp" } do
+    it("shows a sender that the joiner starts afresh if the successor missed it, on " .. stack,
+      group.seeds(function()
+        local g = group.new { stack = stack }
+        g.sim:drop { from = "ann", to = "bob", layer = "gms" }
+        g.sim:drop { from = "ann", to = "dan", layer = "gms" }
+        g:join("dan", { stack = stack })
+        g:run_until(function() return #g.cho:view().members == 4 end)
+        local first_address = g.dan.address
+        g.sim:kill "ann"
+        local handle = g.cho:send("missed", { rsvp = true, wait = false, timeout = "60s" })
+        local ok, result = g:call(function() return handle:wait() end)
+        assert.same({ true, { "ann", "dan" } }, { ok, result.left })
+        g:run_until(function() return g.dan:view() end)
+        assert.are_not.equal(first_address, g.dan.address)
+      end))
+  end
+
+  it("still counts the attempts of a joiner that alternates between coordinators", function()
+    local g = group.empty { with = { gms = { max_join_attempts = 4 } } }
+    g.sim:cut { from = "ann", to = "bob" }
+    g.sim:cut { from = "bob", to = "ann" }
+    g:join "ann":join "bob":run "3s"
+    g.sim:drop { layer = "gms", type = "join_req" }
+    g:join "cho":run_until(function() return g.cho:view() end)
+    assert.same({ "cho" }, g.cho:view().members)
+    g:close()
+  end)
 end)
