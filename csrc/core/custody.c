@@ -41,9 +41,13 @@ struct neap_custody {
   uint32_t copies;              /* Messages that the layer holds with this record. */
   uint32_t charge;              /* With charge_count: not passed down or refunded yet. */
   uint32_t request_id;          /* Of a synchronous send that has not been passed down yet. */
+  uint32_t piece_request_id;    /* Of a synchronous send whose first piece has been. */
+  uint32_t len;                 /* Of the body that arrived. */
   uint8_t charge_count;
   bool up, is_pending, is_reliable;
   bool has_continued; /* A copy has been passed on in the direction of travel. */
+  bool has_companion; /* The layer has sent a new message of the same stream while it held this. */
+  bool is_split;      /* The outgoing message continues in pieces. */
   bool is_forwarded;  /* The content has left the layer in some form, so it may not be lost. */
 };
 
@@ -64,7 +68,8 @@ struct neighbors {
   /* The nearest providers of these guarantees above the layer. */
   const struct neap_layer *frag, *sync, *total, *state;
   bool has_sync_below, has_reliable_above[KINDS], has_rsvp_above, has_flow_above;
-  bool provides_reliable[KINDS], provides_filter, provides_order; /* Of the layer itself. */
+  bool provides_reliable[KINDS], provides_filter, provides_order,
+    breaks_digest; /* Of the layer itself. */
 };
 
 /* The arrays of two elements are indexed by `up`. */
@@ -106,6 +111,7 @@ static __attribute__((noinline)) void find_neighbors(struct neap_custodian *c)
     .has_sync_below = find_provider(stack, at, stack->count, "sync"),
     .has_rsvp_above = find_provider(stack, 0, at, "rsvp"),
     .has_flow_above = find_provider(stack, 0, at, "flow"),
+    .breaks_digest = neap_layer_breaks(c->layer, "digest"),
     .provides_filter = find_provider(stack, at, at + 1, "filter"),
     .provides_order = find_provider(stack, at, at + 1, "ordered") ||
                       find_provider(stack, at, at + 1, "causal") ||
@@ -459,6 +465,7 @@ struct neap_msg *neap_custody_take(struct neap_layer *layer, struct neap_msg *m,
     .to = neap_peer_ref(m->to),
     .arrival = ++c->arrivals,
     .copies = 1,
+    .len = m->len,
     .charge = m->charge,
     .charge_count = m->charge_count,
     .request_id = !up && m->flags & NEAP_RSVP ? m->request_id : 0,
@@ -520,7 +527,8 @@ void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy)
 void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
 {
   const uint16_t inherited = NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT | NEAP_BACKGROUND |
-                             NEAP_TO_SEEDS | NEAP_EXPEDITED | NEAP_RETRANSMITTED | NEAP_OWN_PACKET;
+                             NEAP_TO_SEEDS | NEAP_EXPEDITED | NEAP_RETRANSMITTED | NEAP_OWN_PACKET |
+                             NEAP_PIECE;
   if (m->custody || !original->custody) return;
   m->seqno = original->seqno;
   m->marks |= original->marks & inherited;
@@ -534,18 +542,24 @@ void neap_custody_on_pack(const struct neap_msg *m)
   m->custody->is_forwarded = true;
 }
 
-static void end_pending(struct neap_custody *r)
+/* Restarts the stall timer if deferred output waits for `r`, of which something has left. */
+static void note_progress(const struct neap_custody *r)
 {
   struct neap_custodian *c = r->layer->custodian;
+  if (!r->is_reliable || neap_list_empty(&c->deferred[r->up])) return;
+  neap_timer_reduce(r->layer, &c->due_timer, 0);
+  if (awaits(deferred_at(c->deferred[r->up].next), r) && c->deferred_count <= DEFERRED_MAX)
+    neap_timer_start(r->layer, &c->stall_timer, STALL_TIME);
+}
+
+static void end_pending(struct neap_custody *r)
+{
   r->is_pending = false;
   neap_gate_refund(r->layer->stack, r->layer->position + 1u, r->to, r->charge, r->charge_count);
   r->charge = r->charge_count = 0;
   if (r->origin) neap_msg_free(r->origin);
   neap_link_remove(&r->link);
-  if (!r->is_reliable || neap_list_empty(&c->deferred[r->up])) return;
-  neap_timer_reduce(r->layer, &c->due_timer, 0);
-  if (awaits(deferred_at(c->deferred[r->up].next), r) && c->deferred_count <= DEFERRED_MAX)
-    neap_timer_start(r->layer, &c->stall_timer, STALL_TIME);
+  note_progress(r);
 }
 
 /* Sends a msg_dropped event for the last copy `m`. Without `has_headers`, the event concerns only
@@ -629,9 +643,33 @@ void neap_custody_on_charge(struct neap_layer *layer, struct neap_msg *m)
 
 /* ---- Passing messages on ---- */
 
+/* Returns true if `m`, the first copy to continue, may have only a part of the outgoing body: its
+ * length has changed, and the layer has more to send or declares what a splitting layer must. */
+static bool is_first_piece(const struct neap_custody *r, const struct neap_msg *m)
+{
+  if (r->up || !r->is_reliable || m->len == r->len) return false;
+  return r->copies > 1 || r->has_companion || neighbors_of(r->layer->custodian)->breaks_digest;
+}
+
+static void mark_piece(const struct neap_custody *r, struct neap_msg *m)
+{
+  if (neighbors_of(r->layer->custodian)->has_rsvp_above) {
+    m->flags &= (uint16_t)~NEAP_RSVP;
+  } else if (r->piece_request_id) {
+    m->request_id = r->piece_request_id;
+    m->flags |= NEAP_RSVP;
+    m->marks |= NEAP_PIECE;
+  }
+}
+
 /* Gives `m`, which continues in the direction of the message that arrived, the accounting. */
 static void hand_over(struct neap_custody *r, struct neap_msg *m)
 {
+  if (!r->has_continued && is_first_piece(r, m)) {
+    r->is_split = true;
+    r->piece_request_id = r->request_id;
+  }
+  if (r->is_split && m->to == r->to) mark_piece(r, m);
   r->has_continued = true;
   if (r->origin) {
     m->origin = r->origin;
@@ -644,7 +682,11 @@ static void hand_over(struct neap_custody *r, struct neap_msg *m)
     r->charge = r->charge_count = 0;
   }
   if (m->request_id == r->request_id && m->flags & NEAP_RSVP) r->request_id = 0;
-  if (r->is_pending) end_pending(r);
+  /* What a splitting layer still holds is further pieces, which nothing may overtake. */
+  if (r->is_split && neighbors_of(r->layer->custodian)->breaks_digest)
+    note_progress(r);
+  else if (r->is_pending)
+    end_pending(r);
 }
 
 /* Prepares a message that the layer has created or turned around, and passes up. */
@@ -668,6 +710,9 @@ void neap_custody_strip_lower_headers(const struct neap_layer *layer, struct nea
 static void originate_down(struct neap_layer *layer, struct neap_msg *m)
 {
   const char *reliable = m->from->self ? NULL : neap_custody_reliable_below(layer, m);
+  struct neap_link *held = &layer->custodian->pending[false][kind_of(m->to)];
+  if (!neap_list_empty(held) && m->len)
+    NEAP_CONTAINER_OF(held->prev, struct neap_custody, link)->has_companion = true;
   if (neap_msg_is_reliable(m) && neap_msg_is_tracked(m)) neap_msg_free(move_trackers(m));
   m->marks &= (uint16_t)~(NEAP_RELIABLE | NEAP_REPLAYED | NEAP_IN_DOUBT);
   if (m->custody && m->custody->up) neap_custody_strip_lower_headers(layer, m);

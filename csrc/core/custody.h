@@ -19,6 +19,8 @@
  *
  *   - Likewise, a protocol message of a higher layer does not overtake the outgoing messages of its
  *     stream. A layer can therefore delay only the application's messages.
+ *   - The arrival of one piece must not confirm a synchronous send. Above rsvp, the pieces are
+ *     marked NEAP_PIECE. Below it, they lose NEAP_RSVP, so that no `stored` event reports them.
  *
  * The engine also reports a layer that breaks one of the rules in core/layer.h, with a warning. If
  * world->checking is set, it also stores the text in stack->broken_rule.

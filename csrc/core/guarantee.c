@@ -550,6 +550,13 @@ int neap_find_provider(struct neap_layer *const *layers, unsigned count, const c
   return -1;
 }
 
+bool neap_layer_breaks(struct neap_layer *layer, const char *guarantee)
+{
+  struct neap_layer_config config = {
+    .class = layer->class, .value = running_value, .context = layer};
+  return evaluate_list(&config, layer->class->breaks) & evaluate_list(&config, guarantee);
+}
+
 bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee)
 {
   struct neap_layer_config layers[NEAP_LAYERS_MAX];

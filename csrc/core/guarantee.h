@@ -60,6 +60,9 @@ bool neap_guarantee_holds(
  * parameters, or -1. */
 int neap_find_provider(struct neap_layer *const *layers, unsigned count, const char *guarantee);
 
+/* Returns true if `layer` declares that it breaks `guarantee`. */
+bool neap_layer_breaks(struct neap_layer *layer, const char *guarantee);
+
 /* Returns true if a running stack, with its current parameters, provides the property `guarantee`
  * (such as "mcast_fifo") to the application. */
 NEAP_EXPORT bool neap_stack_provides(const struct neap_stack *stack, const char *guarantee);

@@ -13,10 +13,14 @@
  * If no `stored` event preceded it, a regular message with ack_on = reception or completion is
  * acked when it is passed up.
  *
+ * If a layer above has split the message, its pieces are requests with the same id and increasing
+ * numbers. They share a record, and the highest number is acked when all have been consumed.
+ *
  * A beacon is an empty message with which the sender asks again for an ack. It is ordered after its
- * request. So when a beacon reaches this layer, the request has been passed up, or was sent before
- * this member began to receive. The beacon is acked unless the application is still processing the
- * request. A beacon that is stored behind a gap can only cause an earlier ack to be repeated.
+ * request. So when a beacon reaches this layer, the request has been passed up, or was sent in a
+ * view without this member, whose ack the sender ignores. The beacon is acked unless the
+ * application is still processing the request. A beacon that is stored behind a gap can only cause
+ * an earlier ack to be repeated.
  *
  * During a flush, a multicast beacon that does not ask for delivery is acked once it is stored with
  * no gap before it. Members that leave together would otherwise wait for the flush that the first
@@ -24,7 +28,9 @@
  *
  * A merge skips messages of a reunited sender, which may not have installed the merge view yet.
  * Acks therefore carry the number of that view, and do not confirm a request from an earlier one.
- * Without the extension header this is impossible, so such a sender's beacons are not acked.
+ * Without the extension header this is impossible, so such a sender's beacons are not acked. Nor
+ * are any if a JGroups coordinator has admitted this member, because it answers a repeated join
+ * request with a later digest.
  *
  * Invariant: a peer's state is kept alive (neap_peer_hold) exactly while it has records. A
  * PROCESSING record thus survives if its sender leaves the view and returns. */
@@ -32,6 +38,8 @@
 #include "layers/rsvp/rsvp.h"
 
 #include <stdlib.h>
+
+#include "base/minmax.h"
 
 /* When the application has processed a message, the stack returns a tag that this layer attached to
  * the message. The low 16 bits of the tag hold the RSVP id. This bit is set if the message had
@@ -46,7 +54,9 @@ static struct ack_record *find_record(struct peer *p, uint16_t id, uint64_t numb
   if (!p || !p->peer) return NULL;
   for (struct neap_link *at = p->records.next; at != &p->records; at = at->next) {
     struct ack_record *record = NEAP_CONTAINER_OF(at, struct ack_record, link);
-    if (record->id == id && record->number == number && record->state & states) return record;
+    if (record->id != id || !(record->state & states)) continue;
+    if (record->state == PROCESSING ? record->number >= number : record->number == number)
+      return record;
   }
   return NULL;
 }
@@ -205,7 +215,13 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
     free_record(r, p, acked);
   } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
     neap_msg_watch(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
-    add_record(r, m->from, &info, PROCESSING);
+    struct ack_record *earlier = info.has_ext ? find_record(p, info.id, 1, PROCESSING) : NULL;
+    if (earlier) {
+      earlier->later_pieces++;
+      earlier->number = neap_max(earlier->number, info.number);
+    } else {
+      add_record(r, m->from, &info, PROCESSING);
+    }
   } else if (info.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
     struct ack_record *stored = find_record(p, info.id, info.number, OOB_STORED);
     if (stored)
@@ -226,6 +242,11 @@ void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event 
   struct peer *p = neap_peer_state_find(&r->layer, event->peer);
   struct ack_record *record = find_record(p, info.id, info.number, PROCESSING);
   if (!record) return; /* The record was freed because the layer is closing. */
+  if (record->later_pieces) {
+    record->later_pieces--;
+    return;
+  }
+  info.number = record->number;
   free_record(r, p, record);
   send_ack(r, event->peer, &info);
 }
@@ -236,7 +257,8 @@ void neap_rsvp_on_beacon(struct rsvp *r, const struct neap_msg *m)
   if (m->from->self || !parse_request(r, m, NEAP_RSVP_BEACON, &info)) return;
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
   if (find_record(p, info.id, info.number, PROCESSING)) return;
-  if (p && p->reunited_in && !info.has_ext) return;
+  bool may_have_skipped = (p && p->reunited_in) || (r->joined_jgroups && !m->to);
+  if (may_have_skipped && !info.has_ext) return;
   struct ack_record *record = find_record(p, info.id, info.number, ACKED_EARLY | OOB_DELIVERED);
   if (record) free_record(r, p, record);
   r->beacons_acked++;
@@ -250,6 +272,8 @@ void neap_rsvp_receiver_on_view(struct rsvp *r)
 {
   const struct neap_view *view = r->layer.view;
   struct peer *p;
+  if (!r->has_view) r->joined_jgroups = neap_peer_is_jgroups(view->members[0]);
+  r->has_view = true;
   for (uint32_t i = 0; i < view->reunited_count; i++) {
     p = neap_peer_state(&r->layer, view->reunited[i]);
     p->reunited_in = view->number;

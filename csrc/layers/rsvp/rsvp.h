@@ -113,7 +113,8 @@ enum ack_state {
 /* Tracks a received RSVP message until it has been both acked and passed up. */
 struct ack_record {
   struct neap_link link; /* In peer.records, oldest first. */
-  uint64_t number;
+  uint64_t number;       /* In state PROCESSING, that of the latest piece. */
+  uint32_t later_pieces; /* In state PROCESSING, how many more than one are being processed. */
   uint16_t id;
   uint8_t state; /* enum ack_state */
   bool has_ext;  /* The request had an extension header, so the ack needs one. */
@@ -153,6 +154,8 @@ struct rsvp {
   uint64_t admitted;
   struct uncharged_beacons uncharged; /* For multicasts. */
   bool in_flush;                      /* Incoming multicasts are being held below this layer. */
+  bool has_view;
+  bool joined_jgroups; /* The coordinator of the first view was a JGroups member. */
   uint64_t next_number;
   uint16_t next_id;
   struct neap_link requests;

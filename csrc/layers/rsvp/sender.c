@@ -371,6 +371,12 @@ void neap_rsvp_on_dropped(struct rsvp *r, uint32_t request_id)
 void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
 {
   struct request *req = find_by_request_id(r, m->request_id);
+  bool is_piece = m->marks & NEAP_PIECE;
+  if (req && req->in_flight && is_piece && m->to == req->to && !neap_oob(m)) {
+    req->number = ++r->next_number; /* Acks of the earlier pieces alone no longer count. */
+    put_headers(r, m, req, NEAP_RSVP_REQUEST);
+    return;
+  }
   /* The channel announces each synchronous send with an rsvp_request event. A layer above may have
    * duplicated the message, or held it until the request ended. It is then sent asynchronously. */
   if (!req || req->in_flight) {
@@ -378,7 +384,11 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     return;
   }
   set_targets(r, req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
-  if (!allocate_id(r, req)) {
+  /* Only its delivery shows that a split message is whole. Out of band, that does not imply
+   * completion. */
+  bool is_unsupported = is_piece && neap_oob(m) && req->ack_on == NEAP_ACK_ON_COMPLETION;
+  if (is_piece) req->ack_on = NEAP_ACK_ON_DELIVERY;
+  if (is_unsupported || !allocate_id(r, req)) {
     m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */
     refuse_request(r, req);
     return;

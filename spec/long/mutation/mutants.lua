@@ -49,6 +49,11 @@ return {
         l->event->stored.msg->refs--;]] },
   },
   ["csrc/core/custody.c"] = {
+    { name = "custody-piece-confirms-message",
+      specs = { "layers/rsvp/split_spec" },
+      doc = "The first piece of a split message confirms a synchronous send.",
+      from = "r->is_split = true;",
+      to = "" },
     { name = "custody-clone-not-reliable",
       specs = { "long/conformance/matrix_spec" },
       doc = "A clone that is passed up does not count as reliable, and passes a state transfer.",
@@ -1169,6 +1174,12 @@ return {
       to = ".bypass = NEAP_BYPASS_UP_UCAST | NEAP_BYPASS_UP_MCAST," },
   },
   ["csrc/layers/gms/join.c"] = {
+    { name = "gms-joiner-is-admitted-twice",
+      specs = { "layers/gms/lost_join_response_spec" },
+      doc = "A joiner keeps its address when it turns to another coordinator.",
+      from = "if (!g->join.asked) g->join.asked = neap_peer_ref(coordinator);",
+      to = "neap_peer_ref(coordinator); neap_peer_unref(g->join.asked); "
+        .. "g->join.asked = coordinator;" },
     { name = "gms-joins-before-nakack-seen",
       specs = { "core/compat_spec" },
       doc = "A joiner does not wait to see the NAKACK protocol.",
