@@ -7,8 +7,7 @@
 --              unicast stream starts at its first message. Each merge that reunites the two members
 --              allows one gap, of messages that were sent before that merge.
 --   reliable   A message reaches every destination that stays with the sender from the view in
---              which it was sent until the end. A joiner that was dropped before it had a view has
---              not stayed, even if the sender skipped the view without it.
+--              which it was sent until the end.
 --   oob        Out-of-band messages are delivered exactly once, in any order.
 --   view       View numbers increase, each id has one member list, and `joined` and `left` are
 --              non-empty exactly when members were added or removed.
@@ -141,7 +140,7 @@ function Oracle:on_view(address, name, view)
   local before = member.views[#member.views]
   local shared = self.views[key]
   if not shared then
-    shared = { list = list, came_from = {}, number = number, set = set_of(view.addresses) }
+    shared = { list = list, came_from = {} }
     self.views[key] = shared
   end
   if shared.list ~= list then
@@ -395,9 +394,7 @@ function Oracle:delivered(entry, address)
   local member = self.members[address]
   if not member then return false end
   local received = member.received[entry.stream.key]
-  if received and (predates_provider(received, entry) or self:has(entry, member, received)) then
-    return true
-  end
+  if received and self:has(entry, member, received) then return true end
   for _, past in ipairs(member.past) do
     if past.key == entry.stream.key and self:has(entry, member, past.received) then return true end
   end
@@ -444,20 +441,6 @@ local function describe_stream(oracle, stream)
     stream.to and "unicasts" or "multicasts")
 end
 
--- Returns true if the join that the sender of `entry` saw never completed, and `member` joined
--- afresh later. The sender cannot tell, if it has skipped the view that lacked the joiner.
-local function joined_afresh(oracle, entry, member)
-  local first = member.views[1].number
-  if first <= entry.view.number then return false end
-  for _, view in pairs(oracle.views) do
-    if view.number >= entry.view.number and view.number < first and view.set[entry.stream.from]
-      and not view.set[member.address] then
-      return true
-    end
-  end
-  return false
-end
-
 -- Returns true if the message `entry` must be in `received`, the final history of `member`.
 local function is_required(oracle, entry, member, received)
   local sender, final = oracle.members[entry.stream.from], view_of(member)
@@ -465,7 +448,6 @@ local function is_required(oracle, entry, member, received)
     and oracle:always_in_view(entry, member.address)
     and not reunited_after(sender, member.address, entry)
     and not predates_provider(received, entry)
-    and not joined_afresh(oracle, entry, member)
 end
 
 -- Returns the record of the next message after `entry` whose send did not fail.

@@ -4,6 +4,7 @@
 -- that no call is still blocked and that the layers have released their buffers.
 
 local PRIVATE = require "neap.runtime.private"
+local Confirmations = require "long.swarm.confirmations"
 local Oracle = require "long.swarm.oracle"
 local keys = require "neap.base.keys"
 local maps = require "long.swarm.maps"
@@ -17,10 +18,11 @@ Scenario.__index = Scenario
 
 --- Creates a scenario with no members, for a plan from swarm.plan.
 function Scenario.new(plan, sim)
-  return setmetatable({
+  local self = setmetatable({
     plan = plan, sim = sim, rng = plan.rng, oracle = Oracle.new(), names = {},
     -- Indexed by member name.
     channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, replicas = {},
+    name_of = {}, -- By address.
     -- One entry per state provided so far: a snapshot of the multicasts that its provider had.
     states = {},
     breakpoints = {}, -- The function that handles each breakpoint, by id.
@@ -35,6 +37,8 @@ function Scenario.new(plan, sim)
     large_bytes = 0, -- The part of plan.large_bytes that faults.large_messages has used.
     coverage = {}, -- How often each kind of event has happened.
   }, Scenario)
+  self.confirmations = Confirmations.new(self)
+  return self
 end
 
 --- Adds `amount`, by default 1, to a coverage counter.
@@ -119,7 +123,7 @@ function Scenario:random_message(name)
   end
   if has.oob and rng:chance(0.2) then options.oob, message.oob = true, true end
   if has.no_loopback and rng:chance(0.2) then options.loopback, message.loopback = false, false end
-  if has.rsvp and rng:chance(0.15) then
+  if has.rsvp and rng:chance(self.plan.rsvp_probability or 0.15) then
     options.rsvp = rng:pick { "completion", "delivery", "reception", true }
     options.wait = false
   end
@@ -128,33 +132,6 @@ function Scenario:random_message(name)
   if message.oob or has.table_losses and message.to then size = math.max(size, #label) end
   message.body = body_of(label, size)
   return message, options
-end
-
---- Checks that a successful synchronous send was delivered at every live destination that was in
---- the sender's view throughout the send, except those that `result` rightly lists as split.
-function Scenario:check_rsvp(name, entry, view, ack_on, result)
-  local split = keys.set(result.split or {})
-  if ack_on ~= "delivery" then return end
-  local lacking = {}
-  for index, address in ipairs(view.addresses) do
-    local other = view.members[index]
-    local target = not entry.stream.to or entry.stream.to == address
-    local mine = address == entry.stream.from
-    if target and self:is_alive(other) and not (mine and entry.loopback == false)
-      and self.channels[other].address == address and not self.oracle:delivered(entry, address) then
-      lacking[#lacking + 1] = index
-    end
-  end
-  for _, index in ipairs(lacking) do
-    local other, address = view.members[index], view.addresses[index]
-    if self:await_views(name) and (not split[other] or self:await_views(other))
-      and self.oracle:always_in_view(entry, address)
-      and not (split[other] and self.oracle:was_split(entry, address)) then
-      self:log("%s has a false ack from %s, for a message sent in %s", name, other, view.id)
-      self.oracle:fail("rsvp: send by %s returned before %s delivered %q", name, other,
-        entry.body:sub(1, 30))
-    end
-  end
 end
 
 --- Returns true once the member's application has seen the views that its stack has now, or false
@@ -183,7 +160,8 @@ function Scenario:send(name)
   self.waiting = self.waiting - 1
   -- Determine when the receivers ack. `rsvp = true` leaves that to the parameter rsvp.ack_on, which
   -- is known to be "delivery" only if this run never changes parameters.
-  local ack_on = options.rsvp == true and not self.plan.has.changes and "delivery" or options.rsvp
+  local ack_on = options.rsvp
+  if ack_on == true then ack_on = self.plan.has.changes and "reception" or "delivery" end
   if not ok then
     entry.refused = true
     if not Scenario.EXPECTED_ERRORS[code] then
@@ -197,9 +175,10 @@ function Scenario:send(name)
     ok, code = ok:wait()
     self.waiting = self.waiting - 1
     if code == "split" or ok and code.split then self:count "synchronous sends ended by a merge" end
-    if ok and self:is_alive(name) then
-      self:check_rsvp(name, entry, view, ack_on, code)
-    elseif not ok and not Scenario.EXPECTED_ERRORS[code] then
+    if ok then
+      self:count(("confirmed, %s of a %s"):format(ack_on, options.to and "unicast" or "multicast"))
+      self.confirmations:check(name, entry, view, ack_on, code)
+    elseif not Scenario.EXPECTED_ERRORS[code] then
       self.oracle:fail("rsvp: unexpected error at %s: %s", name, tostring(code))
     end
   end
@@ -444,7 +423,7 @@ function Scenario:on_view(name, address, view)
     self.oracle:gone(known)
     self.oracle:fail("merge: %s changed its address before view %s", name, view.id)
   end
-  self.addresses[name] = address
+  self.addresses[name], self.name_of[address] = address, name
   local views, present = self.oracle:member(address, name).views, keys.set(view.addresses)
   for _, other in ipairs(#views > 0 and views[#views].addresses or {}) do
     local member = self.oracle.members[other]
@@ -456,6 +435,7 @@ function Scenario:on_view(name, address, view)
   self.oracle:on_view(address, name, view)
   if self.gone[name] then self.oracle:gone(address) end
   if view.merged and self.rng:chance(0.5) then self:send_burst(name) end
+  if self.plan.on_view then self.plan.on_view(self, name) end
 end
 
 --- Opens a member's channel and starts the coroutines that send its messages and write its map.
@@ -480,7 +460,7 @@ function Scenario:join(name)
   })
   -- An inbox this small overflows, so that dropped messages must be retransmitted.
   if self.plan.has.small_inboxes then channel[PRIVATE].pointer.rx_limit = 20000 end
-  self.channels[name] = channel
+  self.channels[name], self.name_of[channel.address] = channel, name
   self.gone[name], self.finished[name], self.addresses[name] = nil, nil, nil
   local function is_running() return self:is_alive(name) and self.channels[name] == channel end
   if self.plan.map_stack then self.sim:spawn(maps.run, self, name, is_running) end
@@ -572,7 +552,7 @@ function Scenario:check_end()
     if not self.finished[name] then
       self.oracle:fail("liveness: %s has not finished sending", name)
     end
-    self:check_empty(name)
+    if self.plan.idle_time then self:check_empty(name) end -- Some buffers take minutes to expire.
   end
   for _, name in ipairs(self.names) do
     if not self.gone[name] and not self:is_alive(name) then
@@ -587,6 +567,7 @@ function Scenario:check_end()
   end
   for _, text in ipairs(self.sim:violations()) do self.oracle:fail("checker: %s", text) end
   self:check_settings()
+  self.confirmations:check_end()
   self.oracle:verdict(alive)
 end
 

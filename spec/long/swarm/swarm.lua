@@ -507,7 +507,7 @@ end
 function swarm.try(seed, verbose, planner)
   local plan = (planner or swarm.plan)(seed)
   plan.verbose = verbose
-  local ok, scenario = xpcall(function() return swarm.run(plan) end, debug.traceback)
+  local ok, scenario = xpcall(plan.run or swarm.run, debug.traceback, plan)
   if plan.key_file then os.remove(plan.key_file) end
   if not ok then return tostring(scenario), plan end
   local violations = scenario.oracle.violations

@@ -98,26 +98,6 @@ describe("the oracle", function()
     assert.equal("", case({ "", "", "x" }, { "", "", "x" }))
   end)
 
-  it("excuses a late first view only if a view in between has dropped the joiner", function()
-    local function run(is_dropped)
-      local o = Oracle.new()
-      local function install(address, id, addresses, joined)
-        o:on_view(address, NAMES[address],
-          { id = id, members = addresses, addresses = addresses, joined = { joined }, left = {} })
-      end
-      install(A, "ann|2", { A, B, C })
-      send(o, "1")
-      install(B, "bob|2", { B, A, not is_dropped and C or nil })
-      for _, address in ipairs { A, B } do get(o, address, "1") end
-      for _, address in ipairs { A, B, C } do
-        install(address, "bob|3", { B, A, C }, is_dropped and address == B and "cho" or nil)
-      end
-      return verdict(o)
-    end
-    assert.equal("", run(true))
-    assert.matches("cho never received #1", run(false))
-  end)
-
   it("accepts a reset of the connection from a joiner that crashed without a view", function()
     local o = new_oracle()
     o:on_table_loss("address of dee", A)
