@@ -20,7 +20,8 @@ local function send_slowly(self, m)
 end
 
 local function send_rest_as_new(self, m)
-  local last = self:put(self:new { body = m.body:sub(3), to = m.to_address }, { last = true })
+  local last = self:new { body = m.body:sub(3), to = m.to_address, loopback = false }
+  self:put(last, { last = true })
   self:pass_down(self:put(self:set_body(m, m.body:sub(1, 2)), { last = false }))
   self:pass_down(last)
 end
