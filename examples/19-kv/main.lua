@@ -27,15 +27,15 @@ end
 
 -- Sets a key, or removes it if `value` is nil.
 local function write(key, value, query)
-  local ok, code, detail
+  local ok, code, detail, current
   if query.expect or query.absent then
-    ok, code, detail = map:cas(key, query.expect, value, REQUEST)
+    ok, code, detail, current = map:cas(key, query.expect, value, REQUEST)
   elseif value then
     ok, code, detail = map:put(key, value, REQUEST)
   else
     ok, code, detail = map:remove(key, REQUEST)
   end
-  if code == "mismatch" then return 412, detail end
+  if code == "mismatch" then return 412, current end
   if ok then
     writes.acknowledged = writes.acknowledged + 1
     return 204

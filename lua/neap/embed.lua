@@ -176,7 +176,7 @@ end
 ---@param id integer
 ---@param above string
 ---@param text string the layer as in a stack file
----@return string|nil code an error code of stack:insert
+---@return neap.ErrorCode? code an error code of stack:insert
 ---@return string|nil error
 function embed.insert_layer(id, above, text)
   local chunk, problem = load("return " .. text, "=layer", "t", LAYER_NAMES)

@@ -128,7 +128,7 @@ function credits.cases(layer)
     assert.is_nil(ended)
     g.ann:close()
     g.sim:run "1ms"
-    assert.same({ nil, "closed" }, ended)
+    assert.same({ nil, "closed", "the channel is closed" }, ended)
   end)
 
   case("unblocks the sender when a view excludes the slow member", function()

@@ -80,10 +80,61 @@ function errors.at(location, f, ...)
   return result
 end
 
+--- Why a call has failed: the `code` in its results `nil, code, detail`.
+--- A service, an `apply` function or an operation of a Lua layer may return codes of its own.
+---@alias neap.ErrorCode
+---| "address" # A network address is in use, or does not belong to this host.
+---| "closed" # The channel, replica or store is closed, or an error has stopped it.
+---| "config" # A layer has rejected a parameter, or the argument of an operation.
+---| "error" # The service has raised an error or a Java exception.
+---| "invalid" # A file or a reply cannot be read or is malformed.
+---| "left" # The other member has left the view during the operation.
+---| "memory" # There is not enough memory.
+---| "mismatch" # shared_map:cas has found another value, and has changed nothing.
+---| "no answer" # The mode of a call did not wait for this member.
+---| "not a member" # The other member is not in the view, or is not running in the simulation.
+---| "not joined" # This member has no view, because it is joining or rejoining.
+---| "not linearizable" # history:check has found operations that cannot be ordered.
+---| "refused" # The operation is not possible with this stack, in this state or in this callback.
+---| "reset" # A rejoin, a view change or a lost connection has interrupted the operation.
+---| "split" # The other member is in another partition, or has returned from one.
+---| "stopped" # The simulation has reached a breakpoint.
+---| "system" # The operating system has reported an error, for example of a file or a socket.
+---| "timeout" # The time limit has passed. What was already sent may still take effect.
+---| "too big" # The data exceeds a size limit.
+---| "undecided" # history:check has run out of time or memory, or a torn record leaves a doubt.
+---| "unknown" # A write to a replica may have taken effect, or may still do so.
+---| "would block" # There is no capacity for the operation now; try again later.
+
 --- Returns the name under which the Lua API reports an error code from C, such as "timeout".
 ---@param code integer negative
 ---@return string
 function errors.code_name(code) return ffi.string(C.neap_code_text(code)) end
+
+local DEFAULT_DETAILS = {
+  closed = "the channel is closed",
+  ["not joined"] = "this member has no view; wait until it has joined",
+  ["would block"] = "too many messages or requests are pending; try again later",
+}
+
+--- Returns `nil, code, detail`, with a general detail if `detail` is nil or empty.
+---@param code neap.ErrorCode|integer a name, or a negative code from C
+function errors.failure(code, detail)
+  if type(code) ~= "string" then code = errors.code_name(code) end
+  if detail and detail ~= "" then return nil, code, detail end
+  return nil, code, DEFAULT_DETAILS[code] or "the stack has given no further reason"
+end
+
+--- The `__concat` of a table that has a `__tostring`.
+function errors.concat(a, b) return tostring(a) .. tostring(b) end
+
+--- Returns the table `fields` as the detail of a failure, which prints and concatenates as `text`.
+---@param text? string by default, it names the members in `fields.missing`
+function errors.detail(fields, text)
+  text = text or "no confirmation from "
+    .. (fields.missing[1] and table.concat(fields.missing, ", ") or "the group")
+  return setmetatable(fields, { __tostring = function() return text end, __concat = errors.concat })
+end
 
 --- Removes C frames and Neap's own frames from a traceback, unless no frame would remain.
 ---@param text string an error message, optionally followed by a traceback

@@ -157,7 +157,7 @@ function methods.__tostring(q)
   return ffi.string(text)
 end
 
-function methods.__concat(a, b) return tostring(a) .. tostring(b) end
+methods.__concat = errors.concat
 function methods.__lt(a, b) return less(a, b) end
 function methods.__le(a, b) return not less(b, a) end
 

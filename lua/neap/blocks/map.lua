@@ -135,7 +135,7 @@ end
 ---@api map:refresh
 ---@param progress? function as for channel:get_state
 ---@return true|nil ok
----@return string? code an error code of channel:get_state
+---@return neap.ErrorCode? code an error code of channel:get_state
 ---@return string? detail
 function Map:refresh(progress) return self[REPLICA].loader:refresh(progress) end
 

@@ -22,6 +22,7 @@
 -- from them. They are alive and may be holders, so it waits for a merge before it starts a map.
 
 local State = require "neap.channel.state"
+local errors = require "neap.base.errors"
 
 local Loader = {}
 Loader.__index = Loader
@@ -167,7 +168,7 @@ local function search(self, progress)
   self.silent_since = self.world:now()
   while true do
     local view = update_view(self)
-    if not view then return nil, self.channel:is_open() and "not joined" or "closed" end
+    if not view then return errors.failure(self.channel:is_open() and "not joined" or "closed") end
     local providers, awaited = evaluate(self, view)
     if #providers > 0 then
       local from, statuses = providers[refusals % #providers + 1], self.statuses
@@ -199,7 +200,7 @@ end
 --- Yields until the state of a holder has been installed, or this member is to be the first holder.
 ---@param progress? function as for channel:get_state
 ---@return true|nil ok
----@return string? code an error code of channel:get_state
+---@return neap.ErrorCode? code an error code of channel:get_state
 ---@return string? detail
 function Loader:load(progress)
   local ok, code, detail

@@ -67,8 +67,8 @@ Replica.__index = Replica
 ---@param command any a boolean, number, string or table of these, up to 1 MiB
 ---@param options? neap.WriteOptions
 ---@return any result the results of `apply`, at most three; true if it has returned nothing
----@return string? code "unknown" if the command may have been applied, or may still be, as after a
----  timeout. With "timeout", "closed" or "too big", it has not been proposed.
+---@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be, as
+---  after a timeout. With "timeout", "closed" or "too big", it has not been proposed.
 ---@return string? detail names the members that have not answered
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
@@ -84,7 +84,8 @@ end
 ---@param f function must not change the state
 ---@param options? neap.ReadOptions
 ---@return any result the results of `f`, or nil after a failure
----@return string? code "timeout", "closed", or "would block" if thousands of reads are waiting
+---@return neap.ErrorCode? code "timeout", "closed", or "would block" if thousands of reads are
+---  waiting
 ---@return string? detail names the members that have not answered
 function Replica:read(f, options)
   argument.typed("read", "the first argument", f, "function")

@@ -218,7 +218,8 @@ end
 ---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
 ---  by default, it waits for as long as it takes
 ---@return integer|nil token The fencing token, which exceeds that of every earlier grant.
----@return string? code "timeout", "closed", or "refused" if lock:release was called meanwhile
+---@return neap.ErrorCode? code "timeout", "closed", or "refused" if lock:release was called
+---  meanwhile
 ---@return string? detail
 function Lock:acquire(options)
   local locks, log = self.locks, self.locks.log
@@ -256,7 +257,7 @@ function Lock:acquire(options)
     end
   end
   if log:is_running() then return nil, "refused", "released while waiting" end
-  return nil, "closed", log.failure
+  return nil, "closed", log.failure or "the replica has left the group"
 end
 
 --- Tests whether this contender has the lock now. That is never true for two contenders at once, if
@@ -275,7 +276,7 @@ end
 ---@api lock:release
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return string? code as for replica:submit
+---@return neap.ErrorCode? code as for replica:submit
 ---@return string? detail
 function Lock:release(options)
   local log = self.locks.log

@@ -125,7 +125,7 @@ local function explain(self, code, detail)
   if code == "timeout" and self.channel:is_open() then return self:describe_wait() end
   if code == "reset" then return "this member has fallen behind, and has missed the result" end
   if code == "closed" then return self.failure or "the channel is closed" end
-  return type(detail) == "string" and detail or nil
+  return tostring(detail or "the entry is committed, but this member has missed its result")
 end
 
 -- Sends an entry synchronously. `limit` is in nanoseconds, or nil for the default.

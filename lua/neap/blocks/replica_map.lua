@@ -118,7 +118,7 @@ end
 ---@param key string
 ---@param options? neap.ReadOptions
 ---@return any value a copy
----@return string? code as for replica:read
+---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:get(key, options)
   argument.typed("get", "the key", key, "string")
@@ -131,7 +131,7 @@ end
 ---@api shared_map:keys
 ---@param options? neap.ReadOptions
 ---@return string[]|nil keys
----@return string? code as for replica:read
+---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:keys(options)
   local ok, code, detail = self.log:barrier("keys", options)
@@ -143,7 +143,7 @@ end
 ---@api shared_map:size
 ---@param options? neap.ReadOptions
 ---@return integer|nil count
----@return string? code as for replica:read
+---@return neap.ErrorCode? code as for replica:read
 ---@return string? detail
 function Map:size(options)
   local ok, code, detail = self.log:barrier("size", options)
@@ -157,7 +157,7 @@ end
 ---@param value any not nil
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return string? code as for replica:submit
+---@return neap.ErrorCode? code as for replica:submit
 ---@return string? detail
 function Map:put(key, value, options)
   if value == nil then errors.raise "put: the value must not be nil; use remove" end
@@ -169,7 +169,7 @@ end
 ---@param key string
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return string? code as for replica:submit
+---@return neap.ErrorCode? code as for replica:submit
 ---@return string? detail
 function Map:remove(key, options) return write(self, "remove", options, key, nil) end
 
@@ -179,14 +179,15 @@ function Map:remove(key, options) return write(self, "remove", options, key, nil
 ---@param expected any nil if the key must be absent; tables are compared by content
 ---@param value any nil removes the key
 ---@param options? neap.WriteOptions
----@return boolean|nil ok false if the key has another value, and nil after a failure
----@return string? code "mismatch", or as for replica:submit
----@return any detail after a mismatch, the value of the key
+---@return true|nil ok
+---@return neap.ErrorCode? code "mismatch" if the key has another value, or as for replica:submit
+---@return string? detail
+---@return any current after a mismatch, the value of the key
 function Map:cas(key, expected, value, options)
   local ok, code, detail = write(self, "cas", options, key, value,
     encode("cas", "expected", expected))
-  if ok == false then return false, "mismatch", decode(code) end
-  return ok, code, detail
+  if ok ~= false then return ok, code, detail end
+  return nil, "mismatch", argument.describe(key) .. " has another value", decode(code)
 end
 
 --- Calls a function for each key of the local copy, and then for each change, in the order of the

@@ -59,8 +59,8 @@ local function survey(channel, variables, options)
         format.printable(tostring(reason or failure or report), 200))
     end
   end
-  if missing[1] then return nil, "timeout", reconfig.timeout_detail(missing, false) end
-  return members
+  if not missing[1] then return members end
+  return nil, "timeout", errors.detail { missing = missing, committed = false }
 end
 
 -- Sets `wanted` of another member to the configuration of `source` there, or returns why not.
@@ -346,7 +346,7 @@ end
 function apply.diff(channel, source, options)
   options = check_options(channel, "diff", options)
   if options.wait == false then errors.raise "diff: option 'wait' is not supported" end
-  if not introspect.has_stack(channel) then return nil, "closed" end
+  if not introspect.has_stack(channel) then return errors.failure "closed" end
   local file, description = sources.evaluate(sources.report(channel), source)
   local diff, code, detail = examine(channel, file, description, options)
   if not diff then return nil, code, detail end
@@ -379,7 +379,7 @@ end
 --- Implements stack:apply, which documents the parameters and results.
 function apply.apply(channel, source, options)
   options = check_options(channel, "apply", options)
-  if not introspect.has_stack(channel) then return nil, "closed" end
+  if not introspect.has_stack(channel) then return errors.failure "closed" end
   local file, description = sources.evaluate(sources.report(channel), source)
   if options.wait ~= false then return apply_file(channel, file, description, options, 1) end
   options.wait = nil

@@ -31,7 +31,7 @@ function barrier.run(private, options)
   local refusal = private.dispatcher:wait_refusal "a read barrier"
   if refusal then return nil, "refused", refusal end
   local id = barrier.start(private, limit)
-  if id < 0 then return nil, errors.code_name(id) end
+  if id < 0 then return errors.failure(id) end
   private.pending_barriers[id] = private.world:waiter()
   return private.world:wait(private.pending_barriers[id])
 end
@@ -46,7 +46,8 @@ function barrier.on_done(private, payload)
   if payload.code == 0 then
     waiter.wake(true, quantity.exact(payload.index))
   else
-    waiter.wake(nil, errors.code_name(payload.code))
+    waiter.wake(nil, errors.code_name(payload.code),
+      "no majority has confirmed the read, or this member has yet to apply earlier entries")
   end
 end
 

@@ -41,11 +41,11 @@ function flush.run(private, options)
     local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
     if timed_out then limit = 1 end
     if timed_out and not private.pointer.is_blocked then
-      return nil, "timeout", { missing = timed_out }
+      return nil, "timeout", errors.detail { missing = timed_out }
     end
   end
   local id, reason = flush.start(private, limit)
-  if id < 0 then return nil, errors.code_name(id), reason end
+  if id < 0 then return errors.failure(id, reason) end
   private.pending_flushes[id] = private.world:waiter()
   return private.world:wait(private.pending_flushes[id])
 end
@@ -62,7 +62,7 @@ function flush.on_done(private, payload)
   for index, member in ipairs(PendingSend.read_outcomes(payload.missing)) do
     missing[index] = member.name
   end
-  waiter.wake(nil, errors.code_name(payload.code), { missing = missing })
+  waiter.wake(nil, errors.code_name(payload.code), errors.detail { missing = missing })
 end
 
 --- Fails all pending flushes, because the stack has closed, failed or restarted.

@@ -27,7 +27,7 @@ function Handle.refusal(_, _) return nil end
 
 --- Returns the detail for a wait that has timed out.
 ---@package
-function Handle.progress(_) return nil end
+function Handle.progress(_) return "the operation is still in progress" end
 
 --- Completes the operation and wakes its waiters. Only the first call has an effect.
 --- The arguments are the results for handle:wait.
@@ -42,7 +42,7 @@ end
 ---@api handle:wait
 ---@param limit? neap.DurationLike maximum time to wait; the operation continues after it expires
 ---@return true|nil ok
----@return any result what the operation returns without `wait = false`, or an error code
+---@return any|neap.ErrorCode result what the operation returns without `wait = false`, or the code
 ---@return any detail
 function Handle:wait(limit)
   if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then

@@ -6,6 +6,7 @@ local message = require "neap.runtime.message"
 local quantity = require "neap.base.quantity"
 
 --- The details of a finished synchronous send. All lists contain member names.
+--- As the detail of a failure, it prints and concatenates as a sentence.
 ---@class neap.SendResult
 ---@field left string[] Targets that left the view, or were cut off, after the call and before they
 ---  acknowledged. The targets include all members of `channel:view()` at the call, even if the
@@ -91,17 +92,21 @@ function PendingSend.interim_result(missing, departures)
   return result
 end
 
---- Returns the result so far.
+--- Returns the result so far, as the detail of a failure.
+---@param text? string the cause, if it is not a missing confirmation
 ---@return neap.SendResult result
 ---@package
-function PendingSend:progress()
-  if self.sender.private.has_consensus then return { unknown = true, left = {} } end
+function PendingSend:progress(text)
+  if self.sender.private.has_consensus then
+    return errors.detail({ unknown = true, left = {} },
+      text or "the entry is not confirmed; it may be committed, now or later")
+  end
   local departures = {}
   for _, outcome in ipairs(self.sender:departures(self.entry)) do
     local has_acked = self.acked[outcome.name] or self.acked[outcome.address]
     if not has_acked then table.insert(departures, outcome) end
   end
-  return PendingSend.interim_result(self.missing, departures)
+  return errors.detail(PendingSend.interim_result(self.missing, departures), text)
 end
 
 --- Records an acknowledgement.
@@ -146,6 +151,8 @@ function PendingSend:on_done(code, outcomes)
   end
   local text = errors.code_name(code)
   local is_unsupported = text == "refused" and self.entry.flush
+  local has_left = result.left[1] and not result.missing[1]
+  errors.detail(result, has_left and table.concat(result.left, ", ") .. " left without confirming")
   self:finish(nil, text,
     is_unsupported and "flush_sent cannot ask a JGroups member for a confirmation" or result)
 end

@@ -189,17 +189,17 @@ end
 ---@param channel neap.Channel
 ---@param options table from reconfig.check_options
 ---@return string[]|nil names
----@return string? code "closed", "not joined", or "refused" if a named member is not in the view or
----  the stack has no membership layer
+---@return neap.ErrorCode? code "closed", "not joined", or "refused" if a named member is not in the
+---  view or the stack has no membership layer
 ---@return string? detail
 function reconfig.targets(channel, options)
-  if not introspect.has_stack(channel) then return nil, "closed" end
+  if not introspect.has_stack(channel) then return errors.failure "closed" end
   if not options.all then return { channel.name } end
   if not introspect.has_membership(channel) then
     return nil, "refused", "the stack has no membership layer; change each member separately"
   end
   local view = introspect.newest_view(channel)
-  if not view then return nil, "not joined" end
+  if not view then return errors.failure "not joined" end
   for _, name in ipairs(options.members or {}) do
     if not keys.set(view.members)[name] then
       return nil, "refused", ("no member is called '%s'%s"):format(name,
@@ -444,16 +444,6 @@ local function mark_undone(channel, set)
   C.neap_journal_mark_undone(private.pointer.journal, set)
 end
 
-local TimeoutDetail = {
-  __tostring = function(detail) return "missing " .. table.concat(detail.missing, ", ") end,
-}
-
---- Builds the error detail for a change that timed out. `missing` lists the members that did not
---- answer. `committed` is true if the change took effect anyway.
-function reconfig.timeout_detail(missing, committed)
-  return setmetatable({ missing = missing, committed = committed }, TimeoutDetail)
-end
-
 -- ---- Mode switches ------------------------------------------------------------------------------
 
 -- Checks the layers named in `plans`, a list of parameter changes. Returns the name of a layer that
@@ -463,7 +453,7 @@ local function switching_layer(channel, plans)
   local pointer = channel[PRIVATE].pointer
   for _, item in ipairs(plans) do
     if item.name == "retransmission" then
-      if not pointer or pointer.stack == nil then return nil, "closed" end
+      if not pointer or pointer.stack == nil then return errors.failure "closed" end
       local layer = introspect.layer(channel, item.layer)
       local gauge = layer and C.neap_attr_find(layer.class, "mode_pending")
       if gauge ~= nil and attribute.read(layer, gauge) ~= 0 then return item.layer end
@@ -486,7 +476,7 @@ function reconfig.await_mode_switch(channel, plans)
     if not ok then return nil, code, detail end
     layer, gone = switching_layer(channel, plans)
   end
-  if gone then return nil, gone end
+  if gone then return errors.failure(gone) end
   return true
 end
 
@@ -505,7 +495,8 @@ function reconfig.on_mode_switched(channel, layer, code, unconfirmed)
     elseif code < 0 then
       local missing = {}
       for index, item in ipairs(unconfirmed) do missing[index] = item.name end
-      entry.waiter.wake(nil, errors.code_name(code), reconfig.timeout_detail(missing, true))
+      entry.waiter.wake(nil, errors.code_name(code),
+        errors.detail { missing = missing, committed = true })
     else
       entry.waiter.wake(true)
     end
@@ -545,9 +536,9 @@ local function finish(channel, request, code, epoch, text)
   if code == C.NEAP_TIMEOUT then
     local missing = {}
     for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
-    return request:finish(nil, "timeout", reconfig.timeout_detail(missing, epoch > 0))
+    return request:finish(nil, "timeout", errors.detail { missing = missing, committed = epoch > 0 })
   elseif code < 0 then
-    return request:finish(nil, errors.code_name(code), text ~= "" and text or nil)
+    return request:finish(errors.failure(code, text))
   end
   local entry = reconfig.last_entry(channel, function(entry) return entry.epoch == epoch end)
   local private = channel[PRIVATE]
@@ -586,9 +577,7 @@ end
 local function request_change(channel, plans, options)
   local private = channel[PRIVATE]
   local request_id, problem = submit(channel, plans, options)
-  if request_id < 0 then
-    return nil, errors.code_name(request_id), problem ~= "" and problem or nil
-  end
+  if request_id < 0 then return errors.failure(request_id, problem) end
   local request = Request.new(private.world, request_id, options.undoes)
   private.pending_changes[request_id] = request
   if options.wait == false then return request end
@@ -618,7 +607,7 @@ end
 function reconfig.apply_step(channel, plans, options)
   if options.all then return apply_to_group(channel, plans, options) end
   local code, problem = submit(channel, plans, options)
-  if code < 0 then return nil, errors.code_name(code), problem ~= "" and problem or nil end
+  if code < 0 then return errors.failure(code, problem) end
   local entry = reconfig.last_entry(channel, function() return true end)
   if options.undoes then mark_undone(channel, options.undoes) end
   local ok, detail

@@ -295,7 +295,7 @@ function save.write(channel, path, options)
     errors.raise("save: expected the path of a file, got %s",
       type(path) == "string" and ("%q"):format(path) or type(path))
   end
-  if not introspect.has_stack(channel) then return nil, "closed" end
+  if not introspect.has_stack(channel) then return errors.failure "closed" end
   if fs.type(path) and not options.overwrite then
     return nil, "refused", ("%s exists; to replace it, pass { overwrite = true }"):format(path)
   elseif (fs.type(path) or "file") ~= "file" then

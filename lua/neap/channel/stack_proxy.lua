@@ -181,7 +181,7 @@ end
 --- Runs an operation of a C layer.
 ---@param argument? any converted to a string; a table becomes `name=value` pairs
 ---@return any result a scalar or a neap.Result; true if there is no value; nil on failure
----@return string? code
+---@return neap.ErrorCode? code
 ---@return string? detail
 function Stack.run_operation(channel, layer, name, argument)
   local private = channel[PRIVATE]
@@ -236,9 +236,9 @@ end
 ---  layers as in a stack file: `{ stable { interval = "5s" } }`.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|string entry Or an error code: "refused" (also if a member is not Neap
----  or has no settings layer), "timeout", "reset" (the view changed and nothing was applied here;
----  try again), "too big", "would block", "not joined" or "closed".
+---@return neap.JournalEntry|neap.ErrorCode entry Or an error code: "refused" (also if a member is
+---  not Neap or has no settings layer), "timeout", "reset" (the view changed and nothing was
+---  applied here; try again), "too big", "would block", "not joined" or "closed".
 ---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
 ---  the members that did not answer, and `committed` is true if the change took effect anyway.
 function methods:set(values, options)
@@ -266,9 +266,9 @@ end
 ---  neap.layer, as in `my_layer { limit = 3 }`. The parameter `as` gives it another name.
 ---@param options neap.EditOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|string entry Or an error code: "refused" if the resulting stack would
----  be invalid or the change needs `all`, "closed", the code of a layer that cannot open or, with
----  `all`, a code of stack:set. The layers are then unchanged.
+---@return neap.JournalEntry|neap.ErrorCode entry Or an error code: "refused" if the resulting stack
+---  would be invalid or the change needs `all`, "closed", the code of a layer that cannot open or,
+---  with `all`, a code of stack:set. The layers are then unchanged.
 ---@return any detail The reason.
 function methods:insert(layer, options)
   return layer_edit.insert(channel_of(self, "insert"), layer, options)
@@ -280,7 +280,7 @@ end
 ---@param name string
 ---@param options? neap.EditOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|string entry
+---@return neap.JournalEntry|neap.ErrorCode entry
 ---@return any detail
 function methods:remove(name, options)
   return layer_edit.remove(channel_of(self, "remove"), name, options)
@@ -293,7 +293,7 @@ end
 ---@param layer string|table The new layer, as for stack:insert.
 ---@param options? neap.EditOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|string entry
+---@return neap.JournalEntry|neap.ErrorCode entry
 ---@return any detail
 function methods:replace(name, layer, options)
   return layer_edit.replace(channel_of(self, "replace"), name, layer, options)
@@ -341,7 +341,7 @@ end
 ---@param source string|function|neap.StackDescription As for neap.stack.
 ---@param options? neap.SetOptions Without `wait`.
 ---@return neap.StackDiff|nil diff
----@return string? code An error code of stack:apply.
+---@return neap.ErrorCode? code An error code of stack:apply.
 ---@return any detail
 function methods:diff(source, options)
   return apply.diff(channel_of(self, "diff"), source, options)
@@ -361,7 +361,8 @@ end
 ---@param source string|function|neap.StackDescription As for neap.stack.
 ---@param options? neap.SetOptions
 ---@return true|neap.Handle|nil ok a handle if `wait` is false
----@return neap.JournalEntry|string|nil entry nil if nothing differs. Or an error code of stack:set.
+---@return neap.JournalEntry|neap.ErrorCode|nil entry nil if nothing differs. Or an error code of
+---  stack:set.
 ---@return any detail For "refused", the members and settings that prevent the change.
 function methods:apply(source, options)
   return apply.apply(channel_of(self, "apply"), source, options)
@@ -380,9 +381,9 @@ end
 ---@param path string
 ---@param options? neap.SaveOptions
 ---@return true|nil ok
----@return string[]|string|nil notes What was left out, if anything; `tostring` joins the lines. Or
----  an error code: "refused" if the file exists, has been edited since this member loaded or saved
----  it, or would not be valid; "system" or "closed".
+---@return string[]|neap.ErrorCode|nil notes What was left out, if anything; `tostring` joins the
+---  lines. Or an error code: "refused" if the file exists, has been edited since this member loaded
+---  or saved it, or would not be valid; "system" or "closed".
 ---@return string? detail
 function methods:save(path, options) return save.write(channel_of(self, "save"), path, options) end
 
@@ -392,8 +393,8 @@ function methods:save(path, options) return save.write(channel_of(self, "save"),
 --- had, unless it has changed the parameter since. That needs a coroutine, and yields.
 ---@api stack:undo
 ---@return true|nil ok
----@return neap.JournalEntry|string entry Or an error code of stack:set; "refused" if there is
----  nothing to undo or one of the parameters or layers has been changed again since.
+---@return neap.JournalEntry|neap.ErrorCode entry Or an error code of stack:set; "refused" if there
+---  is nothing to undo or one of the parameters or layers has been changed again since.
 ---@return any detail
 function methods:undo() return undo.last(channel_of(self, "undo")) end
 
@@ -413,7 +414,7 @@ function methods:journal() return reconfig.journal(channel_of(self, "journal")) 
 ---@param n? integer|neap.JournalEntry An entry of stack:journal, or its position there: 1 is the
 ---  oldest. The default is the latest.
 ---@return neap.Effect|nil effect
----@return string? code "closed", or "refused" if there is no such change or it is too old
+---@return neap.ErrorCode? code "closed", or "refused" if there is no such change or it is too old
 ---@return string? detail
 function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
 
@@ -421,7 +422,7 @@ function methods:effect(n) return effect.of(channel_of(self, "effect"), n) end
 ---@api stack:applied
 ---@return table|nil seqnos by member name, such as `{ ann = 10, bob = 2 }`; by address if a name is
 ---  unknown or means a newer incarnation
----@return string? code "closed", or "refused" if no layer provides digests
+---@return neap.ErrorCode? code "closed", or "refused" if no layer provides digests
 ---@return string? detail
 function methods:applied()
   return channel_of(self, "applied")[PRIVATE].state:applied()

@@ -119,7 +119,7 @@ local function write(self, session, text)
     self.world:wait(session.waiter)
     session.waiter = nil
   end
-  return nil, "closed"
+  return nil, "closed", "the state transfer has ended"
 end
 
 local function new_writer(self, session)
@@ -413,7 +413,7 @@ end
 
 -- Returns an error code and detail if the Lua side is not ready for a transfer.
 local function refusal(self)
-  if self.private.closed then return "closed" end
+  if self.private.closed then return "closed", "the channel is closed" end
   if self.channel.state_transfer and not self.private.handlers.state then
     return "refused", "no state handler is registered: set one with on(\"state\", f)"
   end
@@ -468,7 +468,7 @@ function State:get(options)
     if not peer then return nil, code, detail end
   end
   local id, reason = self:start(peer)
-  if id < 0 then return nil, errors.code_name(id), reason end
+  if id < 0 then return errors.failure(id, reason) end
   if id == 0 then return true, { from = peer and self.channel.name, bytes = 0 } end
   local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
@@ -476,12 +476,12 @@ function State:get(options)
   local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
   if ok then return ok, result end
   if result == "timeout" and not text then text = time_out(self, fetch) end
-  return nil, result, text
+  return errors.failure(result, text)
 end
 
 --- Implements stack:applied, which documents the results.
 function State:applied()
-  if self.private.closed then return nil, "closed" end
+  if self.private.closed then return errors.failure "closed" end
   local triples = core.applied(self.world.handle, self.private.id)
   if not triples then return nil, "refused", "the stack has no layer that provides digests" end
   local positions, seqno = {}, ffi.new "uint64_t[1]"

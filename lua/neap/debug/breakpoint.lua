@@ -219,7 +219,7 @@ end
 ---@field mid_turn boolean true if a stack was stopped while processing its queued messages
 ---@field held boolean true if sim:held() has messages
 ---@field index? integer position of the matching message in sim:held()
-local StopLocation = {}
+local StopLocation = { __concat = errors.concat }
 
 local function milliseconds(ns) return ("%.6f"):format(ns / 1e6):gsub("%.?0+$", "") .. "ms" end
 
@@ -316,7 +316,7 @@ end
 ---@package
 ---@param member string|neap.Channel
 ---@return boolean|nil progressed false if nothing was pending; nil on failure
----@return string? code set if the member is unknown or not paused
+---@return neap.ErrorCode? code set if the member is unknown or not paused
 function Sim:step_paused(member)
   local name = introspect.name_of(member)
   if type(name) ~= "string" then
@@ -372,8 +372,8 @@ end
 ---@param f function
 ---@param limit? neap.DurationLike maximum virtual time to run (default "1h")
 ---@return true|nil ok
----@return string? code "timeout", or "stopped" at a breakpoint
----@return neap.StopLocation? where
+---@return neap.ErrorCode? code "timeout", or "stopped" at a breakpoint
+---@return neap.StopLocation|string|nil detail
 function Sim:run_until(f, limit)
   self:check_not_inside "run_until"
   if type(f) ~= "function" then
@@ -386,7 +386,7 @@ function Sim:run_until(f, limit)
   if self:stopped() then return self:run_result(result) end
   self.world:raise_errors()
   if result == "halt" then return true end
-  return nil, "timeout"
+  return nil, "timeout", "the predicate is still false at " .. milliseconds(self.world:now())
 end
 
 --- Returns how far the simulation has progressed (its time and step count), for sim:run_to.
@@ -407,7 +407,7 @@ end
 ---@package
 ---@param position table result of sim:position
 ---@return true|nil ok
----@return string? code "timeout" if the run does not reach the position
+---@return neap.ErrorCode? code "timeout" if the run does not reach the position
 ---@return string? detail
 function Sim:run_to(position)
   self:check_not_inside "run_to"

@@ -457,7 +457,7 @@ function live.html(channel, options) return run_tool("report", render_report, ch
 ---@param path string
 ---@param options? table `title`, and the fields of neap.FetchOptions
 ---@return true|nil ok
----@return string? code "system" if the file cannot be written
+---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function live.report(channel, path, options)
   require("neap.report").check_path(path)

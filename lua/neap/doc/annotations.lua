@@ -78,6 +78,8 @@ local function parse_block(lines, entries)
     elseif (tag == "class" or tag == "alias") and rest:find "^neap%." then
       block.kind, names[#names + 1] = "type", rest:match "^[%w_.]+"
       block.base = rest:match(tag == "class" and "^[%w_.]+%s*:%s*(neap%.%w+)" or "^%S+%s+(.+)")
+    elseif line:find '^| %b"" # ' then -- A value of an alias, with its meaning.
+      description[#description + 1] = line:gsub('^| (%b"") #', "- `%1`:")
     elseif line:find "^|" and block.base then
       block.base = block.base .. line:gsub("^| ", "|")
     elseif item then

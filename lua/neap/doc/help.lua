@@ -214,9 +214,10 @@ end
 
 -- ---- Lists and search ---------------------------------------------------------------------------
 
--- Returns the list for the topic "layers", "guarantees" or "parameters", and otherwise nil.
+-- Returns the list for the topic "layers", "guarantees", "parameters" or "errors", or else nil.
 local function describe_list(topic, width)
   local rows = {}
+  if topic == "errors" or topic == "error_codes" then return api.describe("ErrorCode", width) end
   if topic == "parameters" then
     for index, param in ipairs(reference.common_parameters(reference.layer_names())) do
       rows[index] = { param.layer .. "." .. param.name, param.default, param.summary }
@@ -232,7 +233,7 @@ end
 
 local function overview(width)
   local rows = {
-    { "commands, layers", "lists; also parameters and guarantees" },
+    { "commands, layers", "lists; also parameters, guarantees and errors" },
     { "nakack, lan, send", "a layer, parameter, stack, command or function" },
     { "NAKACK2, ip_mcast", "a protocol, attribute or message of JGroups" },
   }

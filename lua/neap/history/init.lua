@@ -49,12 +49,12 @@ local CHECK_OPTIONS = { model = "string|table", timeout = "any", memory = "any" 
 ---     local history = require("neap.history").new()
 ---     history:invoke { client = "ann", op = "write", key = "x", value = 1 }:ok()
 ---     history:invoke { client = "bob", op = "read", key = "x" }:ok(1)
----     assert(history:check { model = "register" })
+---     neap.assert(history:check { model = "register" })
 ---@api history.new
 ---@param path? string Append each event to this file at once, instead of keeping it. Each process
 ---  needs its own file, which it may continue after a restart. Strings must be UTF-8.
 ---@return neap.History|nil history
----@return string? code "system" if the file cannot be opened
+---@return neap.ErrorCode? code "system" if the file cannot be opened
 ---@return string? detail
 function history.new(path)
   local self = setmetatable({ operations = {}, event_count = 0, torn = {} }, History)
@@ -163,7 +163,7 @@ function Operation:fail() record_completion(self, "fail") end
 ---@api history.read
 ---@param paths string[]
 ---@return neap.History|nil history
----@return string? code "invalid"
+---@return neap.ErrorCode? code "invalid"
 ---@return string? detail names the file and line
 function history.read(paths)
   if type(paths) == "table" then argument.list("history.read", "the paths", paths) end
@@ -236,9 +236,9 @@ end
 --- event loop, and raises the errors of the model.
 ---@api history:check
 ---@param options? neap.CheckOptions
----@return boolean ok
----@return string text the verdict, with the operations that cannot be ordered
----@return neap.Verdict verdict
+---@return true|nil ok
+---@return string|neap.ErrorCode result a summary, or the code "not linearizable" or "undecided"
+---@return neap.Verdict verdict prints as its `text`, with the operations that cannot be ordered
 function History:check(options)
   local model, limits = history.read_options(options)
   if self.file then errors.raise("check: the history is in %s; use history.read", self.path) end
@@ -251,7 +251,9 @@ function History:check(options)
   for _, record in ipairs(self.torn) do
     result.text = ("%s\n%s: skipped a torn record"):format(result.text, record.location)
   end
-  return result.status == "linearizable", result.text, result
+  errors.detail(result, result.text)
+  if result.status == "linearizable" then return true, result.text, result end
+  return nil, result.status, result
 end
 
 public.class(History, "history", "pass options to history:check")

@@ -39,7 +39,7 @@ end
 ---@param name string the member's name
 ---@param open fun(on: neap.Handlers): neap.Channel?, string?, string? joins with these handlers
 ---@return neap.Channel? channel
----@return string? code
+---@return neap.ErrorCode? code
 ---@return string? detail
 function application.join(session, name, open)
   local state = ""

@@ -242,7 +242,7 @@ end
 
 --- Writes the result of report.html(source, options) to the file `path`.
 ---@return true|nil ok
----@return string? code "system" if the file cannot be written
+---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function report.write(source, path, options)
   report.check_path(path)

@@ -40,7 +40,7 @@ end
 ---@param world table
 ---@param options? neap.MetricsOptions
 ---@return neap.MetricsServer|nil server
----@return string? code
+---@return neap.ErrorCode? code
 ---@return string? detail
 function metrics.serve(world, options)
   options = Options.check("metrics.serve", options, { port = "number", address = "string" })

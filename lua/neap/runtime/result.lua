@@ -140,10 +140,10 @@ end
 ---@param code integer 0, or a negative error code
 ---@param items table|string type, name and bytes of each item in sequence; or the error message
 ---@return any result true if the operation returned no value, nil if it failed
----@return string? code the name of the error
+---@return neap.ErrorCode? code the name of the error
 ---@return string? detail the error message
 function result.decode(code, items)
-  if code < 0 then return nil, errors.code_name(code), items end
+  if code < 0 then return errors.failure(code, items) end
   local order, seen, top = {}, {}, {}
   local meta, open = new_metatable(order), { top }
   for i = 1, #items, 3 do

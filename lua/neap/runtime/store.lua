@@ -137,7 +137,7 @@ end
 ---@api store:sync
 ---@param f? function only for a layer
 ---@return true|nil ok for an application
----@return string? code "system" if the disk has failed, or "closed"
+---@return neap.ErrorCode? code "system" if the disk has failed, or "closed"
 ---@return string? detail
 function Store:sync(f)
   local c, world = pointer(self, "sync"), self.world
@@ -154,7 +154,7 @@ function Store:sync(f)
     local waiter = world:waiter()
     if not world.is_sim then table.insert(self.waiters, waiter) end
     world:wait(waiter, world.is_sim and math.max(tonumber(c.poll_at) - world:now(), 0) or nil)
-    if not self.c then return nil, "closed" end
+    if not self.c then return nil, "closed", "the store was closed during the sync" end
   end
   return true
 end

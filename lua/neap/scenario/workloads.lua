@@ -360,7 +360,7 @@ function Mutex:draw(_, channel)
 end
 
 function Mutex:on_send(channel, body)
-  if body ~= self:draw(nil, channel) then return nil, "out of turn" end
+  if body ~= self:draw(nil, channel) then return nil, "refused" end
   local request = { body = body }
   if body == "release" then self.holder = nil else self.members[channel].request = request end
   return request
@@ -397,7 +397,7 @@ end
 
 function Register:on_send(channel, body)
   local value = body:match "^write (.+)"
-  if self:outstanding(channel) or not value and body ~= "read" then return nil, "out of turn" end
+  if self:outstanding(channel) or not value and body ~= "read" then return nil, "refused" end
   local operation = self.run.history:invoke { client = channel.name,
     op = value and "write" or "read", value = value }
   self.members[channel].request = { body = body, operation = operation }

@@ -240,11 +240,6 @@ end
 
 local member_name = Sim.member_name
 
-local function to_result(code)
-  if code >= 0 then return true end
-  return nil, errors.code_name(code)
-end
-
 --- Options of sim:interface. Those that are omitted return to their defaults.
 ---@class neap.InterfaceOptions: NeapStrict
 ---@field up? boolean false takes the interface down
@@ -277,7 +272,7 @@ end
 ---@param member string|neap.Channel
 ---@param members string[] names in the new view, coordinator first
 ---@return true|nil ok
----@return string? code
+---@return neap.ErrorCode? code
 ---@return string? detail
 function Sim:inject_view(member, members)
   if type(members) ~= "table" then
@@ -286,8 +281,7 @@ function Sim:inject_view(member, members)
   argument.list("inject_view", "the members", members)
   local code, problem = core.sim_view(self.handle, self:known_name(member, "inject_view"), members)
   if code >= 0 then return true end
-  local ok, text = to_result(code)
-  return ok, text, problem ~= "" and problem or nil
+  return errors.failure(code, problem)
 end
 
 -- ---- Network faults -----------------------------------------------------------------------------
@@ -557,7 +551,7 @@ end
 ---@api sim:run
 ---@param time neap.DurationLike how long to run, for example "3s"
 ---@return true|nil ok
----@return string? code "stopped" at a breakpoint
+---@return neap.ErrorCode? code "stopped" at a breakpoint
 ---@return neap.StopLocation? where
 function Sim:run(time)
   check_not_inside(self, "run")
@@ -570,7 +564,7 @@ end
 --- Raises an error if that takes more than one virtual hour. Otherwise behaves like sim:run.
 ---@api sim:settle
 ---@return true|nil ok
----@return string? code "stopped" at a breakpoint
+---@return neap.ErrorCode? code "stopped" at a breakpoint
 ---@return neap.StopLocation? where
 function Sim:settle()
   check_not_inside(self, "settle")
@@ -694,7 +688,7 @@ end
 ---  `title` is the report's title. `events` is the number of most recent packet log entries that
 ---  the diagram shows (default 20000).
 ---@return true|nil ok
----@return string? code "system" if the file cannot be written
+---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function Sim:report(path, options) return require("neap.report").write(self, path, options) end
 
@@ -728,7 +722,7 @@ end
 ---@param path string|false file to write, or false to stop
 ---@param options? neap.CaptureOptions
 ---@return true|table|nil result true when starting, `{ frames, bytes, dropped }` when stopping
----@return string? code "system" if the file cannot be written
+---@return neap.ErrorCode? code "system" if the file cannot be written
 ---@return string? detail
 function Sim:capture(path, options) return capture(self.world, path, options) end
 

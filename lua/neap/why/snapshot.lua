@@ -64,7 +64,7 @@ end
 --- Returns the reply of a member in another process, or nil and, if it was asked, the error code.
 ---@param address string|nil
 ---@return SurveyReply|nil reply
----@return string|nil code
+---@return neap.ErrorCode? code
 function Snapshot:reply(address)
   local other = self.survey and self.survey.by_address[address] or {}
   return other.report, other.code

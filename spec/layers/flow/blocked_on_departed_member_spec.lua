@@ -37,8 +37,10 @@ describe("a sender blocked by an unresponsive member", function()
     it("resumes when that member is excluded, in " .. mode .. " mode", function()
       group.each_seed(20, function(seed)
         local g, latest = blocked_group(seed, mode)
-        assert.same({ nil, "would block" }, { g.ann:send(BODY, { to = "cho", block = false }) })
-        assert.same({ nil, "would block" }, { g.ann:send(BODY, { block = false }) })
+        assert.same({ nil, "would block" },
+          { unpack({ g.ann:send(BODY, { to = "cho", block = false }) }, 1, 2) })
+        assert.same({ nil, "would block" },
+          { unpack({ g.ann:send(BODY, { block = false }) }, 1, 2) })
         local view_time
         g.ann:on("view", function() view_time = g.sim:now() end)
         for _ = 1, 4000 do
@@ -71,7 +73,7 @@ describe("a sender blocked by an unresponsive member", function()
         g.sim:run "10ms"
         assert.same({ nil, "closed" }, { latest.cho.ok, latest.cho.code })
         assert.same({ nil, "closed" }, { latest.all.ok, latest.all.code })
-        assert.same({ nil, "closed" }, { g.ann:send(BODY) })
+        assert.same({ nil, "closed", "the channel is closed" }, { g.ann:send(BODY) })
       end)
     end)
   end

@@ -34,7 +34,8 @@ describe("on a long path", function()
       g.ann[layer].mode_timeout = "2s"
       g.sim:cut { from = "ann", to = "cho" }
       local _, code, detail = g:call(function() return g.ann.stack:set(change) end)
-      assert.same({ "timeout", true, "missing cho" }, { code, detail.committed, tostring(detail) })
+      assert.same({ "timeout", true, "no confirmation from cho" },
+        { code, detail.committed, tostring(detail) })
       g:close()
     end)
   end

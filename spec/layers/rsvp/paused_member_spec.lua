@@ -49,7 +49,7 @@ describe("a synchronous send to a paused member", function()
         result = { ok = ok, code = code, missing = detail.missing, left = detail.left }
       end)
       assert.is_false(raised[1])
-      assert.matches("paused_member_spec.lua:%d+: timeout: missing cho$", raised[2])
+      assert.matches("paused_member_spec.lua:%d+: timeout: no confirmation from cho$", raised[2])
       assert.equal(3000, elapsed)
       assert.same({ code = "timeout", missing = { "cho" }, left = {} }, result)
       g.sim:run "4s"

@@ -272,7 +272,8 @@ describe("a group-wide change of layers", function()
     g.sim:run "1s"
     assert.same({ "bob" }, { unpack(g.cho.stack.flush:status().waiting_for) })
     assert.equal(1, g.ann.wrap.key)
-    assert.same({ nil, "would block" }, { g.ann:send("x", { to = "bob", block = false }) })
+    assert.same({ nil, "would block" },
+      { unpack({ g.ann:send("x", { to = "bob", block = false }) }, 1, 2) })
     local answer = tostring(why.settings(g.ann))
     assert.matches("the change of layers (epoch 2) is committed", answer, 1, true)
     assert.matches("cho .* waiting for the last unicasts that bob sent", answer)

@@ -346,7 +346,7 @@ describe("settings, an interrupted change", function()
     g.sim:run "500us"
     g.bob:close()
     g.sim:run "1ms"
-    assert.same({ nil, "closed" }, result)
+    assert.same({ nil, "closed", "the channel is closed" }, result)
   end)
 end)
 

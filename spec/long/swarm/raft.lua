@@ -124,6 +124,7 @@ function Run:operate(replica)
     result, code = map:get(key, options)
   elseif op == "cas" then
     result, code = map:cas(key, expect, value, options)
+    result = result or false
   else
     code = select(2, map:put(key, value, options))
   end
@@ -516,7 +517,7 @@ function Run:run()
   end
   self:check_majority()
   self.coverage.entries, self.coverage.terms = c.states.ann.count, c[c:leader()].raft.term
-  assert(self.history:check { model = "register" })
+  neap.assert(self.history:check { model = "register" })
   if self.rng:chance(0.2) then self:check_offline_recovery() end
 end
 

@@ -26,7 +26,8 @@ local function record(invocation, f)
   local operation = scenario.invoke(invocation)
   local result, code = f()
   if code == "unknown" then return end
-  if code and code ~= "mismatch" then return operation:fail() end
+  if code == "mismatch" then return operation:ok(false) end
+  if code then return operation:fail() end
   if invocation.op == "write" then operation:ok() else operation:ok(result) end
   return result
 end

@@ -185,13 +185,14 @@ describe("a linearizable map", function()
     g:call(function()
       local ann, bob = g.ann:map "m", g.bob:map "m"
       assert.is_true(ann:cas("key", nil, { a = 1, b = 2 }))
-      assert.same({ false, "mismatch", { a = 1, b = 2 } }, { bob:cas("key", nil, 1) })
+      assert.same({ nil, "mismatch", "'key' has another value", { a = 1, b = 2 } },
+        { bob:cas("key", nil, 1) })
       bob:get "key".a = 5
       assert.is_true(bob:cas("key", { b = 2, a = 1 }, false))
       assert.is_false(ann:get "key")
       assert.same({ { "key" }, 1, 0 }, { ann:keys(), ann:size(), g.ann:map "other":size() })
       assert.is_true(ann:cas("key", false, nil))
-      assert.same({ false, "mismatch" }, { bob:cas("key", false, 1) })
+      assert.same({ nil, "mismatch", "'key' has another value" }, { bob:cas("key", false, 1) })
       assert.same({ 0 }, { bob:size(), bob:get "key" })
     end)
   end)

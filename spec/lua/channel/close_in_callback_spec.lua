@@ -74,7 +74,7 @@ describe("a channel shut down from its own callback", function()
         local m, sim = group.together { names = NAMES, seed = 5 }
         context[2](sim, m, shutdown[2])
         assert.is_false(m.bob:is_open())
-        assert.same({ nil, "closed" }, { m.bob:send "x" })
+        assert.same({ nil, "closed", "the channel is closed" }, { m.bob:send "x" })
         sim:run "40s"
         for _, name in ipairs(m.ann:view().members) do assert.is_true(name ~= "bob") end
         sim:close()

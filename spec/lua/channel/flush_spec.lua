@@ -316,7 +316,8 @@ for _, stack in ipairs { "vsync", "total" } do
       g.sim:run "1ms"
       g.ann:close()
       g.sim:run "1ms"
-      assert.same({ { nil, "closed" }, { nil, "closed" } }, { g.flushed, result })
+      local closed = { nil, "closed", "the channel is closed" }
+      assert.same({ closed, closed }, { g.flushed, result })
       assert.equal("closed", select(2, g:call(function() return g.ann:flush_group() end)))
     end)
 
@@ -335,7 +336,8 @@ for _, stack in ipairs { "vsync", "total" } do
       assert(g.bob:send("rejoin", { to = "bob" }))
       g.sim:resume "cho"
       g.sim:run "1min"
-      assert.same({ nil, "reset" }, result)
+      assert.same({ nil, "reset", "this member is rejoining the group under a new address" },
+        result)
       assert.is_nil(try(g.bob, "1"))
       g.sim:run "1s"
       assert.equal("1", g:received "cho")

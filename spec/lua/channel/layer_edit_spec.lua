@@ -176,7 +176,7 @@ describe("changing the layers of one member", function()
     check("must start with the layer's name", { up = 1 }, { above = "udp" })
     assert.error_matches(function() ann.stack.remove "drop" end, "with a colon")
     ann:close()
-    assert.same({ nil, "closed" }, { ann.stack:remove "drop" })
+    assert.same({ nil, "closed", "the channel is closed" }, { ann.stack:remove "drop" })
   end)
 
   describe("passes on the messages held by", function()

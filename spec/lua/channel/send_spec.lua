@@ -100,7 +100,7 @@ describe("send", function()
     end)
     sim:run "60s"
     assert.equal(300, sent)
-    assert.same({ nil, "would block" }, refused)
+    assert.same({ nil, "would block" }, { unpack(refused, 1, 2) })
     assert.equal(300, #m.bodies.bob)
   end)
 

@@ -135,7 +135,7 @@ describe("stack:set", function()
     sim:run "100ms"
     m.ann.mode_kick:now()
     sim:run "100ms"
-    assert.same({ nil, "reset" }, result)
+    assert.same({ nil, "reset", "this member is rejoining the group under a new address" }, result)
   end)
 
   it("lists the members that have not switched mode on timeout", function()

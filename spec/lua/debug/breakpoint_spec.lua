@@ -353,7 +353,7 @@ describe("sim:step", function()
       return g:received "cho" == "x"
     end))
     assert.is_true(steps > 3 and g.sim:now() <= 6002e6)
-    assert.same({ nil, "timeout" }, { g.sim:run_until(function() end, "1ms") })
+    assert.equal("timeout", (select(2, g.sim:run_until(function() end, "1ms"))))
   end)
 
   it("advances time while a predicate calls a read-only operation", function()

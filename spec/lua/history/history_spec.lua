@@ -88,7 +88,8 @@ describe("the linearizability checker #once", function()
       for round = 1, 1000 do
         local recorded = generate(random, variant)
         local ok, text = recorded:check { model = variant.model }
-        assert(ok == brute_force(variant.model, recorded.operations, nil, {}), round .. text)
+        local expected = brute_force(variant.model, recorded.operations, nil, {})
+        assert(ok == (expected or nil), round .. text)
         passed = passed + (ok and 1 or 0)
       end
       assert(passed > 200 and passed < 900, passed)
@@ -115,7 +116,7 @@ describe("the linearizability checker #once", function()
     assert.equal("not linearizable", verdict.status)
     assert.equal(stale.completed, verdict.at)
     assert(#verdict.operations <= 9, text)
-    has(text, "makes the state " .. first)
+    has(verdict.text, "makes the state " .. first)
   end)
 
   it("does not pass when it runs out of time or memory #slow", function()
@@ -124,9 +125,9 @@ describe("the linearizability checker #once", function()
     for _, write in ipairs(writes) do write:ok() end
     recorded:invoke { client = 1, op = "read" }:ok(0)
     for limit, options in pairs { time = { timeout = "20ms" }, memory = { memory = "2MB" } } do
-      local ok, text = recorded:check(options)
-      assert.is_false(ok)
-      has(text, "undecided: the check ran out of " .. limit)
+      local ok, code, verdict = recorded:check(options)
+      assert.same({ nil, "undecided" }, { ok, code })
+      has(tostring(verdict), "undecided: the check ran out of " .. limit)
     end
   end)
 

@@ -70,9 +70,9 @@ describe("the values of a history #once", function()
     it(("%s and %s are %s"):format(a, b, is_equal and "equal" or "different"), function()
       for index, use in ipairs(USES) do
         local recorded, path = history.new(), file_with ""
-        assert.equal(is_equal, recorded:check(use(recorded, a, b)), index)
+        assert.equal(is_equal or nil, recorded:check(use(recorded, a, b)), index)
         local options = use(history.new(path), a, b)
-        assert.equal(is_equal, history.read { path }:check(options), index)
+        assert.equal(is_equal or nil, history.read { path }:check(options), index)
       end
     end)
   end

@@ -121,11 +121,11 @@ describe("a Lua layer that provides rsvp", function()
 
   it("limits synchronous sends, but not other sends, with set_rsvp_limit", function()
     for _ = 1, 2 do assert(start {}) end
-    assert.same({ nil, "would block" }, { start {} })
+    assert.same({ nil, "would block" }, { unpack({ start {} }, 1, 2) })
     assert.is_true(g.ann:send "asynchronous")
     in_layer(function(self) self:set_rsvp_limit(3) end)
     assert(start {})
-    assert.same({ nil, "would block" }, { start {} })
+    assert.same({ nil, "would block" }, { unpack({ start {} }, 1, 2) })
   end)
 end)
 
