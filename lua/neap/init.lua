@@ -60,8 +60,8 @@ end
 ---  SIGPIPE, and SIGHUP applies each channel's stack file again at that member.
 ---  On by default only under `neap run`.
 ---@field shutdown_timeout? neap.DurationLike Time limit for the shutdown hooks, and then again
----  for leaving the groups (default "5s"). If it expires, the remaining hooks are skipped or the
----  channels are closed, and neap.run raises an error.
+---  for leaving the groups (default "5s"; 0 for none). If it expires, the remaining hooks are
+---  skipped or the channels are closed, and neap.run raises an error.
 ---@field done? function Only for neap.start: called at the end, with the error that neap.run would
 ---  raise, or nil. Without it, an error is printed and the process exits with status 1.
 
@@ -71,7 +71,7 @@ local function new_run(operation, f, options, schema)
   end
   options = Options.check(operation, options, schema)
   local repl = repl_setting(options)
-  local timeout = quantity.ns(options.shutdown_timeout or "5s")
+  local timeout = math.min(quantity.limit(options.shutdown_timeout or "5s"), quantity.LONGEST)
   if World.current() or Run.active then
     errors.raise("%s: cannot be called inside neap.run, neap.start or a simulation", operation)
   end

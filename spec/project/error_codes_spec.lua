@@ -7,7 +7,7 @@ local source = require "project.source"
 local LIST = "lua/neap/base/errors.lua"
 
 -- These return `nil, reason` to other modules, never to an application.
-local INTERNAL = { "^lua/neap/wire/", "/layer/event%.lua$", "/repl/session%.lua$" }
+local INTERNAL = { "/wire/", "/cli/", "/layer/event%.lua$", "/repl/session%.lua$" }
 local NOT_CODES = { ["applies immediately"] = true } -- A column of stack:diff.
 
 -- Each captures an expression whose strings of up to three words are codes.

@@ -305,7 +305,7 @@ describe("the packet buffer #real #slow", function()
         return ("\0"):rep(32000)
       end)
       assert_has(ann:ladder { history = "4MiB", timeout = "200ms" },
-        "no packets from cho: its answers took more than 1s")
+        "no packets from cho: timed out after 200ms")
     end)
   end)
 

@@ -89,6 +89,7 @@ static struct request *enqueue_request(struct settings *s, struct neap_peer *req
   r->undo = hdr->bits & NEAP_SETTINGS_UNDO;
   r->is_edit = hdr->bits & NEAP_SETTINGS_LAYERS;
   r->below_epoch = hdr->epoch;
+  r->has_caller_limit = hdr->time != 0;
   r->timeout = hdr->time ? hdr->time : s->timeout;
   r->deadline = neap_now(&s->layer) + r->timeout;
   if (text.len) memcpy(r->text, text.at, text.len);
@@ -231,7 +232,8 @@ static void commit_round(struct settings *s)
 {
   s->round.committed = true;
   s->commits++;
-  s->round.deadline = neap_now(&s->layer) + first_request(s)->timeout;
+  if (!first_request(s)->has_caller_limit)
+    s->round.deadline = neap_now(&s->layer) + first_request(s)->timeout;
   expect_responses(s);
   send_phase(s);
   if (!s->round.layout.epoch) {

@@ -69,7 +69,8 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
 {
   if (reject_locally(s, event)) return;
   struct neap_peer *coordinator = s->layer.view->members[0];
-  uint64_t timeout = event->timeout ? event->timeout : s->timeout;
+  /* The coordinator ends earlier, so that its report arrives in time. A tenth is a guess. */
+  uint64_t report_time = coordinator->self ? 0 : neap_min(event->timeout / 10, GRACE_PERIOD);
   struct neap_slice text = {event->msg->body, event->msg->len};
   /* A serial from the clock keeps increasing if this layer is replaced. */
   s->serial = neap_max(s->serial + 1, neap_now(&s->layer));
@@ -78,14 +79,15 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
     .epoch = event->below_epoch,
     .request_id = event->request_id,
     .bits = (event->is_undo ? NEAP_SETTINGS_UNDO : 0) | (event->is_edit ? NEAP_SETTINGS_LAYERS : 0),
-    .time = timeout};
+    .time = event->timeout - report_time};
   unsigned slot = 0;
   while (s->requests[slot].request_id) slot++;
-  /* The deadline allows one timeout for each phase of the two-phase commit. */
+  /* The default allows one timeout for each phase of the two-phase commit. */
+  uint64_t limit = event->timeout ? event->timeout : 2 * s->timeout + GRACE_PERIOD;
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
     .is_edit = event->is_edit,
-    .deadline = neap_now(&s->layer) + 2 * timeout + GRACE_PERIOD};
+    .deadline = neap_now(&s->layer) + limit};
   s->pending++;
   if (coordinator->self) {
     settings_on_request(s, coordinator, &hdr, text);

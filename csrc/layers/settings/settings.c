@@ -52,7 +52,7 @@ static const struct neap_header settings_headers[] = {
 #define AT(member) offsetof(struct settings, member)
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
-    .doc = "Default time to wait for all members in each phase (prepare and commit) of a change "
+    .doc = "Default time that the coordinator waits for all members in each phase of a change "
            "of group-wide settings. It is also the time that a new member has to report its "
            "settings to the coordinator. Without that report, the coordinator assumes that the "
            "member has no `settings` layer and refuses changes."},
@@ -342,8 +342,8 @@ static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct settings *s = NEAP_CONTAINER_OF(timer, struct settings, timer);
   if (s->prepared.deadline && s->prepared.deadline <= neap_now(layer)) settings_clear_prepared(s);
   if (s->round.resend_at && s->round.resend_at <= neap_now(layer)) settings_resend_phase(s);
+  settings_expire_queue(s, neap_now(layer)); /* First, because it can name the missing members. */
   settings_expire_local_requests(s, neap_now(layer));
-  settings_expire_queue(s, neap_now(layer));
   settings_process_queue(s);
   update_timer(s);
 }

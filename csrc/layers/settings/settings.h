@@ -70,7 +70,8 @@ struct request {
   bool is_edit;
   uint64_t deadline; /* When the request fails if it is still queued or awaiting votes. */
   uint64_t timeout;
-  uint64_t below_epoch; /* As in the settings_request event. */
+  bool has_caller_limit; /* `deadline` also ends the commit phase. */
+  uint64_t below_epoch;  /* As in the settings_request event. */
   /* The requested settings, as NUL-terminated text in the format that table.c describes. */
   char text[];
 };

@@ -270,6 +270,20 @@ function quantity.ns(value)
   return number
 end
 
+--- Converts a time limit like quantity.ns, except that 0, which means no limit, becomes math.huge.
+function quantity.limit(value)
+  local ns = quantity.ns(value)
+  return ns > 0 and ns or math.huge
+end
+
+--- Returns the time limit, as a duration, that ends at `deadline`. It is 0 only for math.huge.
+function quantity.time_left(deadline, now)
+  return quantity.time(deadline == math.huge and 0 or math.max(deadline - now, 1))
+end
+
+--- Stands for "no limit" where a number of nanoseconds must be finite: 73 years.
+quantity.LONGEST = 2 ^ 61
+
 --- Converts a size argument to bytes, or raises a usage error.
 ---@param value neap.SizeLike
 ---@return number|ffi.cdata* bytes a Lua number, or a uint64_t if the value exceeds 2^53

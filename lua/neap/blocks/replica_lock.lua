@@ -201,7 +201,7 @@ end
 local function await_change(attempt, deadline)
   local log = attempt.lock.locks.log
   attempt.changed = log.world:waiter()
-  log.world:wait(attempt.changed, deadline and math.ceil(math.max(deadline - log:now(), 0)))
+  log.world:wait(attempt.changed, math.ceil(math.max(deadline - log:now(), 0)))
 end
 
 local function watch_for_loss(attempt)
@@ -216,14 +216,14 @@ end
 --- Raises an error if the contender holds the lock or waits for it already.
 ---@api lock:acquire
 ---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
----  by default, it waits for as long as it takes
+---  by default, or with 0, it waits for as long as it takes
 ---@return integer|nil token The fencing token, which exceeds that of every earlier grant.
 ---@return neap.ErrorCode? code "timeout", "closed", or "refused" if lock:release was called
 ---  meanwhile
 ---@return string? detail
 function Lock:acquire(options)
   local locks, log = self.locks, self.locks.log
-  local limit = log.limit("acquire", options)
+  local limit = quantity.limit(Options.check("acquire", options, { timeout = "any" }).timeout or 0)
   log:check_can_wait "acquire"
   local previous = self.attempt
   if previous and (not previous.token or is_granted(previous)) then
@@ -238,7 +238,7 @@ function Lock:acquire(options)
     trusted_until = -math.huge, changed = log.world:waiter(), ended = log.world:waiter() }
   self.attempt, locks.attempts[attempt.id] = attempt, attempt
   log:spawn(keep_renewing, attempt)
-  local deadline = limit and limit > 0 and log:now() + limit or nil
+  local deadline = log:now() + limit
   while self.attempt == attempt do
     if is_granted(attempt) then
       attempt.token = first_claim(locks, self.name).token
@@ -247,7 +247,7 @@ function Lock:acquire(options)
       return attempt.token
     elseif not log:is_running() then
       give_up(attempt)
-    elseif deadline and log:now() >= deadline then
+    elseif log:now() >= deadline then
       abandon(attempt)
       local first = first_claim(locks, self.name)
       return nil, "timeout", log:now() < attempt.trusted_until and first

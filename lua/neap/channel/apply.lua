@@ -35,11 +35,12 @@ local function survey(channel, variables, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
   local world, replies = channel[PRIVATE].world, {}
+  local timeout = reconfig.time_left(channel, options) or DEFAULT_TIMEOUT
   if options.all then
     reconfig.wait(channel, (world:spawn_each(names, function(name)
       if name == channel.name then return end
       replies[name] = { pcall(channel.call, channel, name, rpc.INSPECT_SERVICE,
-        { "config", variables }, { timeout = options.timeout or DEFAULT_TIMEOUT }) }
+        { "config", variables }, { timeout = timeout }) }
     end)))
   end
   local remaining

@@ -40,7 +40,8 @@ end
 
 --- Yields until the operation completes. May be called more than once.
 ---@api handle:wait
----@param limit? neap.DurationLike maximum time to wait; the operation continues after it expires
+---@param limit? neap.DurationLike Maximum time to wait (default 0: no limit). The operation
+---  continues after it expires, so "1ns" polls.
 ---@return true|nil ok
 ---@return any|neap.ErrorCode result what the operation returns without `wait = false`, or the code
 ---@return any detail
@@ -48,10 +49,10 @@ function Handle:wait(limit)
   if type(self) ~= "table" or getmetatable(getmetatable(self)) ~= Handle then
     argument.reject_self "handle:wait"
   end
-  limit = limit ~= nil and quantity.ns(limit) or nil
+  limit = quantity.limit(limit or 0)
   if not self.result then
     self.world:check_can_wait "wait"
-    local reason = self:refusal(limit)
+    local reason = self:refusal(limit < math.huge and limit or nil)
     if reason then return nil, "refused", reason end
     local waiter = self.world:waiter()
     table.insert(self.waiters, waiter)

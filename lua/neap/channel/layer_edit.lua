@@ -72,7 +72,7 @@ end
 local function check_options(op, options)
   options = Options.check(op, options, op == "insert" and INSERT_OPTIONS or OPTIONS)
   reconfig.check_options(op, { all = options.all, timeout = options.timeout, wait = options.wait })
-  return options
+  return keys.copy(options)
 end
 
 --- Builds an edit from the fields of a LayerEdit. Raises an error if its layer's parameters are

@@ -43,10 +43,21 @@ reconfig.consoles = setmetatable({}, { __mode = "kv" })
 --- Like World:wait, for a part of a change.
 ---@param channel neap.Channel
 ---@param waiter table
-function reconfig.wait(channel, waiter)
+---@param deadline? number
+function reconfig.wait(channel, waiter, deadline)
+  local world = channel[PRIVATE].world
   local console = reconfig.consoles[coroutine.running()]
-  if console then console.await(channel, function() return waiter.done end) end
-  return channel[PRIVATE].world:wait(waiter)
+  local function is_over() return waiter.done or deadline and world:now() >= deadline end
+  if console then console.await(channel, is_over) end
+  return world:wait(waiter, deadline and math.max(deadline - world:now(), 0))
+end
+
+--- Returns what is left of `options.timeout`, if given. The first call sets `options.deadline`.
+function reconfig.time_left(channel, options)
+  if not options.timeout then return nil end
+  local now = channel[PRIVATE].world:now()
+  options.deadline = options.deadline or now + quantity.limit(options.timeout)
+  return quantity.time_left(options.deadline, now)
 end
 
 -- ---- Validation ---------------------------------------------------------------------------------
@@ -268,7 +279,7 @@ local function submit(channel, plans, options)
   for index, item in ipairs(plans) do fill_change(list[index - 1], item, options.all) end
   set.changes, set.count, set.undo = list, #plans, options.undo or false
   set.below_epoch = options.below_epoch or 0
-  set.timeout = options.timeout and quantity.ns(options.timeout) or 0
+  set.timeout = options.timeout and math.min(quantity.limit(options.timeout), quantity.LONGEST) or 0
   -- The last arguments keep the memory that `set` points to alive while Lua layers run.
   return core.set(private.world.handle, private.id, set, edit_set, options.check_only, list,
     edit_list, plans)
@@ -465,15 +476,16 @@ end
 --- retransmission. Returns at once in a message callback or outside a coroutine.
 ---@param channel neap.Channel
 ---@param plans table[] each with `layer` and `name`
-function reconfig.await_mode_switch(channel, plans)
+---@param deadline? number
+function reconfig.await_mode_switch(channel, plans, deadline)
   local private = channel[PRIVATE]
   if not private.world:can_wait() or private.dispatcher:current() then return true end
   local layer, gone = switching_layer(channel, plans)
   while layer do
     local waiter = private.world:waiter()
     table.insert(private.mode_waiters, { layer = layer, waiter = waiter })
-    local ok, code, detail = reconfig.wait(channel, waiter)
-    if not ok then return nil, code, detail end
+    local ok, code, detail = reconfig.wait(channel, waiter, deadline)
+    if not ok then return nil, code, detail or errors.detail { missing = {}, committed = true } end
     layer, gone = switching_layer(channel, plans)
   end
   if gone then return errors.failure(gone) end
@@ -536,7 +548,10 @@ local function finish(channel, request, code, epoch, text)
   if code == C.NEAP_TIMEOUT then
     local missing = {}
     for name in text:gmatch "[^\n]+" do missing[#missing + 1] = name end
-    return request:finish(nil, "timeout", errors.detail { missing = missing, committed = epoch > 0 })
+    local view = introspect.newest_view(channel)
+    local is_unknown = epoch == 0 and missing[1] == view.members[1] -- The coordinator decides.
+    return request:finish(nil, "timeout",
+      errors.detail { missing = missing, committed = epoch > 0, unknown = is_unknown or nil })
   elseif code < 0 then
     return request:finish(errors.failure(code, text))
   end
@@ -576,6 +591,7 @@ end
 -- of stack:set.
 local function request_change(channel, plans, options)
   local private = channel[PRIVATE]
+  options.timeout = reconfig.time_left(channel, options)
   local request_id, problem = submit(channel, plans, options)
   if request_id < 0 then return errors.failure(request_id, problem) end
   local request = Request.new(private.world, request_id, options.undoes)
@@ -592,7 +608,7 @@ local function apply_to_group(channel, plans, options)
     or (plans.edits and plans.edits[1] and plans.edits[1].op or "set") .. " with all = true")
   local ok, result, detail = request_change(channel, plans, options)
   if not ok then return nil, result, detail end
-  local switched, code, missing = reconfig.await_mode_switch(channel, plans)
+  local switched, code, missing = reconfig.await_mode_switch(channel, plans, options.deadline)
   if not switched then return nil, code, missing end
   return true, result
 end

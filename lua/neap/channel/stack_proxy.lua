@@ -214,7 +214,8 @@ end
 ---@field all? boolean Apply the change at every member of the view, or at none.
 ---@field members? string[] Like `all`, but change only the members of these names. Their values are
 ---  group settings: they outlast a restart, until the parameter is next set for all.
----@field timeout? neap.DurationLike With `all`: time limit for the members to confirm.
+---@field timeout? neap.DurationLike With `all`: time limit from the call; 0 for none. By default,
+---  each of the two phases may take settings.timeout.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
 ---  Outside a coroutine, `all` requires this.
 
@@ -241,6 +242,7 @@ end
 ---  applied here; try again), "too big", "would block", "not joined" or "closed".
 ---@return any detail For "refused", one line per refusing member. For "timeout", `missing` lists
 ---  the members that did not answer, and `committed` is true if the change took effect anyway.
+---  `unknown` is true if it may still do so, because the coordinator did not answer.
 function methods:set(values, options)
   return reconfig.set(channel_of(self, "set"), values, options)
 end
@@ -250,7 +252,7 @@ end
 ---@field above? string For stack:insert: the layer directly above which the new one goes.
 ---@field below? string For stack:insert, instead of `above`: the layer below which it goes.
 ---@field all? boolean Make the change at every member of the view, or at none.
----@field timeout? neap.DurationLike With `all`: time limit for the members to confirm.
+---@field timeout? neap.DurationLike With `all`: as for stack:set.
 ---@field wait? boolean With `all`: as for stack:set.
 
 --- Inserts a layer into the running stack. No queued message is lost, and the change survives a

@@ -370,7 +370,7 @@ end
 --- Runs until a predicate is true. It is evaluated at the start and after every step.
 ---@api sim:run_until
 ---@param f function
----@param limit? neap.DurationLike maximum virtual time to run (default "1h")
+---@param limit? neap.DurationLike maximum virtual time to run (default "1h"; 0 for no limit)
 ---@return true|nil ok
 ---@return neap.ErrorCode? code "timeout", or "stopped" at a breakpoint
 ---@return neap.StopLocation|string|nil detail
@@ -379,10 +379,9 @@ function Sim:run_until(f, limit)
   if type(f) ~= "function" then
     errors.raise("run_until: expected a predicate function, got %s", type(f))
   end
+  local deadline = self.world:now() + quantity.limit(limit or TIME_LIMIT)
   if f() then return true end
-  local result = run_steps(self, self.world:now() + quantity.ns(limit or TIME_LIMIT), function()
-    return not f()
-  end)
+  local result = run_steps(self, deadline, function() return not f() end)
   if self:stopped() then return self:run_result(result) end
   self.world:raise_errors()
   if result == "halt" then return true end

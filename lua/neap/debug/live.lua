@@ -32,8 +32,7 @@ local MAX_TOTAL_HISTORY = 2 ^ 22
 -- Limit on the omitted bytes that are restored for all members together, and the least that each
 -- member gets: enough for the default history, as a block stands for about 1 MiB at most.
 local MAX_TOTAL_RESTORED, MIN_RESTORED = 32 * 2 ^ 20, 12 * 2 ^ 20
-local DEFAULT_TIMEOUT = "2s"
-local TIMEOUTS_PER_MEMBER = 5 -- Limit on the time for all answers of one member together.
+local MEMBER_TIMEOUT = 10e9 -- Default limit (ns) for all answers of one member together.
 local POLL_INTERVAL = 10e6 -- For waiting until another command has finished, in ns.
 local MAX_ENTRIES = 50000 -- Of the merged log, which has one for each receiver of a packet.
 local MAX_LINKS_SHOWN = 8
@@ -46,8 +45,8 @@ local SWITCH_ON = "packet_buffer(true) at a REPL, channel:packet_buffer(true, { 
 ---  256 KiB, holds about 2,000 packets. The maximum is 4 MiB, which is also the limit for all
 ---  members together.
 ---@field ago? neap.DurationLike Use the packets up to this long ago, instead of the latest.
----@field timeout? neap.DurationLike Time to wait for each answer of a member (default "2s").
----  All its answers together may take five times as long.
+---@field timeout? neap.DurationLike Time limit for fetching from all members; 0 for none. By
+---  default, a member has 2 s for each answer, and 10 s for all its packets.
 local FETCH_OPTIONS = { "history", "ago", "timeout" }
 
 -- ---- Asking the members -------------------------------------------------------------------------
@@ -89,7 +88,7 @@ local function for_each_member(world, names, f)
 end
 
 -- Splits `options` into the fetch options, validated, and a table with the others.
-local function split_options(what, options)
+local function split_options(channel, what, options)
   if options ~= nil and type(options) ~= "table" then
     errors.raise("%s: expected a table of options, got %s", what, type(options))
   end
@@ -101,22 +100,26 @@ local function split_options(what, options)
       tostring(options.history))
   end
   fetch.ago = fetch.ago and tonumber(quantity.ns(fetch.ago))
-  fetch.timeout = fetch.timeout or DEFAULT_TIMEOUT
-  quantity.ns(fetch.timeout) -- Raises an error if it is invalid.
+  fetch.deadline = fetch.timeout and introspect.world(channel):now() + quantity.limit(fetch.timeout)
   return fetch, rest
 end
 
--- Returns the `ask` of buffer_transfer for one member. Its calls share a deadline.
-local function new_ask(channel, name, fetch)
+-- Returns the `ask` of buffer_transfer for one member. Its calls share a deadline. A phase that
+-- others follow gets only a `share` of the caller's time, because a silent member uses all of it.
+local function new_ask(channel, name, fetch, share)
   local world = introspect.world(channel)
-  local limit = tonumber(quantity.ns(fetch.timeout)) * TIMEOUTS_PER_MEMBER
+  local limit = fetch.deadline and math.max(fetch.deadline - world:now(), 0) * share
+    or MEMBER_TIMEOUT
   local deadline = world:now() + limit
   return function(request)
     if fetch.is_over then error("cancelled", 0) end
-    if name ~= channel.name and world:now() > deadline then
-      error(("its answers took more than %s"):format(tostring(quantity.time(limit))), 0)
+    local ok, answer = pcall(remote.ask, channel, name, request,
+      fetch.deadline and quantity.time_left(deadline, world:now()))
+    if name ~= channel.name and world:now() >= deadline then
+      error("timed out after " .. (fetch.timeout or quantity.time(limit)), 0)
     end
-    return remote.ask(channel, name, request, fetch.timeout)
+    if not ok then error(answer, 0) end
+    return answer
   end
 end
 
@@ -130,7 +133,7 @@ local function fetch_excerpts(channel, fetch, lead, anchor)
   local request = { history = math.min(fetch.history, MAX_TOTAL_HISTORY / #names), ago = fetch.ago,
     anchor = anchor }
   local first = for_each_member(world, { lead }, function()
-    return buffer_transfer.select(new_ask(channel, lead, fetch), request)
+    return buffer_transfer.select(new_ask(channel, lead, fetch, 0.5), request)
   end)[1]
   if anchor and anchor.unicast then request.anchor = nil end -- Only its receiver can find it.
   if first.value then
@@ -138,7 +141,7 @@ local function fetch_excerpts(channel, fetch, lead, anchor)
   end
   return for_each_member(world, names, function(name)
     if name == lead and first.problem then error(first.problem, 0) end
-    local ask, excerpt = new_ask(channel, name, fetch), first.value
+    local ask, excerpt = new_ask(channel, name, fetch, 1), first.value
     if name ~= lead then excerpt = buffer_transfer.select(ask, request) end
     if excerpt then buffer_transfer.read(ask, excerpt) end
     return excerpt
@@ -300,7 +303,7 @@ end
 
 local function draw_ladder(channel, options)
   local ladder = require "neap.debug.ladder"
-  local fetch, rest = split_options("ladder", options)
+  local fetch, rest = split_options(channel, "ladder", options)
   ladder.text({}, {}, rest) -- Reports invalid options before any work is done.
   local run = collect("ladder", channel, fetch, {})
   local names = lanes(channel, run)
@@ -327,7 +330,7 @@ end
 
 local function follow_message(channel, query, options)
   local follow = require "neap.debug.follow"
-  local fetch, rest = split_options("follow", options)
+  local fetch, rest = split_options(channel, "follow", options)
   Options.check("follow", rest, {})
   local target, view = follow.parse_query(query), introspect.newest_view(channel)
   local address, lead = nil, channel.name
@@ -357,13 +360,11 @@ local function follow_message(channel, query, options)
 end
 
 local function render_report(channel, options)
-  local fetch, rest = split_options("report", options)
+  local fetch, rest = split_options(channel, "report", options)
   Options.check("report", rest, { title = "string" })
   -- The histories come first, so that they do not show the transfer of the packets.
   local recent, missing = history.combine(for_each_member(introspect.world(channel),
-    member_names(channel), function(name)
-      return remote.ask(channel, name, "history", fetch.timeout)
-    end))
+    member_names(channel), function(name) return new_ask(channel, name, fetch, 0.5) "history" end))
   local run = collect("report", channel, fetch, { starts_at_zero = true, may_be_empty = true })
   if missing[1] then table.insert(run.notes, "no metrics from " .. format.names(missing)) end
   local members, warnings = {}, {}

@@ -160,9 +160,9 @@ end
 -- its calls share one deadline, which is `limit` from now.
 local function new_query(channel, name, limit)
   local world = introspect.world(channel)
-  local deadline = world:now() + quantity.ns(limit)
+  local deadline = world:now() + quantity.limit(limit)
   return function(path)
-    local timeout = quantity.time(math.max(tonumber(deadline) - world:now(), 1))
+    local timeout = quantity.time_left(deadline, world:now())
     local value, code, detail = channel:call(name, SERVICE, path, { timeout = timeout })
     if not code then return value end
     if code == "timeout" then
@@ -177,7 +177,7 @@ end
 ---@param channel neap.Channel
 ---@param name string
 ---@param request string|table
----@param timeout? string default "2s"
+---@param timeout? neap.DurationLike default "2s"
 ---@return any value
 function remote.ask(channel, name, request, timeout)
   if name == channel.name then return remote.answer(channel, request) end
@@ -278,7 +278,7 @@ end
 ---@param channel neap.Channel the local member that sends the requests
 ---@param name string the member to inspect
 ---@param options? { timeout?: neap.DurationLike, [string]: "unknown option" }
----  `timeout`: deadline for all uses of the proxy, from now (default "2s")
+---  `timeout`: deadline for all uses of the proxy, from now (default "2s"; 0 for none)
 ---@return table proxy
 function remote.member(channel, name, options)
   introspect.check_channel("remote.member", channel)

@@ -31,7 +31,7 @@
 --- Options of a trace. They go in the same table as the fields of neap.TraceFilter.
 ---@class neap.TraceOptions
 ---@field count? integer number of events to print; later ones are only counted (default 100)
----@field time? neap.DurationLike time after which the trace ends (default "10s")
+---@field time? neap.DurationLike time after which the trace ends (default "10s"; 0 for never)
 ---@field where? function additional predicate on the event; an error in it ends the trace
 ---@field print? function Called as `print(text, event)` instead of writing to standard output.
 ---  `event` is nil for status lines.
@@ -185,7 +185,7 @@ function trace.new(world, options)
   -- that pass the predicate are counted.
   local max_events = options.where and MAX_COUNT or count
   local tap, problem = core.tap_open(world.handle, trace.filter_terms(options, NON_FILTER_OPTIONS),
-    max_events, quantity.ns(time), not options.internal)
+    max_events, math.min(quantity.limit(time), quantity.LONGEST), not options.internal)
   if not tap then errors.raise("trace: %s", problem) end
   world.last_trace = world.last_trace + 1
   local t = setmetatable({ id = world.last_trace, tap = tap, where = options.where, count = count,

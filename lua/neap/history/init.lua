@@ -200,7 +200,7 @@ end
 --- Options of history:check.
 ---@class neap.CheckOptions: NeapStrict
 ---@field model? string|neap.Model "register" (the default), "lock" or your own
----@field timeout? neap.DurationLike limit of processor time (default "60s")
+---@field timeout? neap.DurationLike limit of processor time (default "60s"; 0 for none)
 ---@field memory? string|number limit of additional memory (default "1GB")
 
 --- Validates the options of a check.
@@ -217,7 +217,7 @@ function history.read_options(options)
   if not Options.check("model", model, MODEL).apply then
     errors.raise "model: the function 'apply' is required"
   end
-  return model, { seconds = tonumber(quantity.ns(options.timeout or "60s")) / 1e9,
+  return model, { seconds = quantity.limit(options.timeout or "60s") / 1e9,
     bytes = tonumber(quantity.bytes(options.memory or "1GB")) }
 end
 

@@ -91,7 +91,9 @@ local function outcome(session, member, ok, entry, detail)
   end
   if not ok and entry == "timeout" and type(detail) == "table" then
     detail = (detail.committed and "the change is made, but still waits for %s; see why()"
-      or "nothing was changed: no answer from %s; see why()"):format(format.names(detail.missing))
+      or detail.unknown and "the change may still be made: no answer from %s; see why()"
+      or "nothing was changed: no answer from %s; see why()")
+      :format(detail.missing[1] and format.names(detail.missing) or "the group")
   end
   if entry == "not joined" then detail = member.name .. " has not joined yet; see why()" end
   if not ok then return nil, entry, detail end

@@ -603,10 +603,10 @@ end
 
 --- Continues the replay. Raises an error if it diverges from the recording.
 ---@api player:play
----@param limit? number virtual time at which to pause, in nanoseconds (default: play to the end)
----@return string reason "end", "time" (at the limit) or "stop" (a breakpoint or player:stop)
-function Player:play(limit)
-  limit = limit or FOREVER
+---@param time? number virtual time at which to pause, in nanoseconds (default: play to the end)
+---@return string reason "end", "time" or "stop" (a breakpoint or player:stop)
+function Player:play(time)
+  local limit = time or FOREVER
   self.stopped = false
   while not self.detached do
     local result = self.driving and drive(self, limit)

@@ -58,7 +58,8 @@ describe("send_batch", function()
     local result
     sim:spawn(function() result = { m.ann:send_batch({ "" }, { block = false }) } end)
     sim:run "30s"
-    assert.same({ nil, "would block", nil, 0 }, result)
+    local detail = "too many messages or requests are pending; try again later"
+    assert.same({ nil, "would block", detail, 0 }, result)
   end)
 
   it("fails if the destination leaves while it waits", function()

@@ -448,7 +448,7 @@ describe("a send that a callback has queued", function()
     local g = new_group()
     stall_flush(g)
     g.bob:close()
-    assert.same({ "send: 1 queued messages were not sent: closed" }, g.warnings)
+    assert.same({ "send: 1 queued messages were not sent: the channel is closed" }, g.warnings)
   end)
 
   it("is reported by a leave that gives up", function()

@@ -224,7 +224,7 @@ describe("stack:set", function()
     assert.equal("20s", tostring(m.bob.stable.interval))
     sim:spawn(function() result = { handle:wait "1us" } end)
     sim:run "1s"
-    assert.same({ nil, "timeout" }, result)
+    assert.same({ nil, "timeout", "the operation is still in progress" }, result)
     local ok, entry = handle:wait()
     assert.same({ true, 1 }, { ok, entry.epoch })
     assert.equal("5s", tostring(m.bob.stable.interval))

@@ -118,7 +118,7 @@ local function gather(session, names, f, timeout)
     query.result.ok, query.result.value = pcall(f, member)
   end)
   for _, co in ipairs(coroutines) do session.guard_coroutine(co) end
-  local limit = tonumber(quantity.ns(timeout)) * 2
+  local limit = quantity.limit(timeout) * 2
   if remotes[1] and world.driving then -- The application is already running the event loop.
     world:check_can_wait "a remote query"
     session.enter_foreground()
