@@ -25,7 +25,9 @@ function writers.view_rsp(value) return "\1" .. Field.write("view", value) end
 function writers.value(value) return object.write(value, "buffer") end
 
 -- The decoder skips each sender's mode epoch (u32) and mode (u8), so they become 0.
-function writers.digest(digest) return Field.write("digest", digest) .. ("\0"):rep(5 * #digest) end
+function writers.digest(digest)
+  return Field.write("digest", digest) .. ("\0"):rep((4 + 1 + 8) * #digest)
+end
 
 function writers.records(records)
   local parts = { (Field.write("i32", #records)) }

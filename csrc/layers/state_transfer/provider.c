@@ -33,8 +33,6 @@
 #include <stdio.h>
 #include <string.h>
 
-/* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
-#define DRAIN_POLL_INTERVAL NEAP_MS(10)
 #define VIEW_REASON "the view changed before the state had been read"
 
 /* The window holds what is transferred in this time plus WINDOW_ROUNDS round trips. It grows only
@@ -637,7 +635,7 @@ static void send_digest(struct provider *p)
       .number = p->current.number,
       .mode = p->current.mode,
       .view = p->current.mode == STATE_FLUSH ? p->current.view : p->layer->view->number});
-  if (p->provided_digest) state_write_digest(m, p->provided_digest);
+  if (p->provided_digest) state_write_digest(p->shared, m, p->provided_digest);
   neap_pass_down_msg(p->layer, m);
 }
 
@@ -742,7 +740,7 @@ static void send_end(struct provider *p)
   if (neap_peer_is_neap(p->current.peer)) {
     struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
       (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = p->current.number});
-    if (p->provided_digest) state_write_digest(m, p->provided_digest);
+    if (p->provided_digest) state_write_digest(p->shared, m, p->provided_digest);
     neap_pass_down_msg(p->layer, m);
   } else {
     state_jgroups_send_response(

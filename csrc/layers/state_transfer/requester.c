@@ -1,6 +1,7 @@
 /* The requester role of state_transfer. See state_transfer.c for the protocol.
  *
- *   IDLE -> REQUESTED -> [AWAIT_VIEW] -> [CLOSING] -> REWIND -> READING -> INSTALLING -> IDLE
+ *   IDLE -> REQUESTED -> [AWAIT_VIEW] -> [DRAINING] -> [CLOSING] -> REWIND -> READING
+ *        -> INSTALLING -> IDLE
  *
  * In mode flush, the steps are
  *
@@ -243,6 +244,7 @@ static void release_own_hold(struct requester *r)
 static void reset_fetch(struct requester *r)
 {
   if (!r->caught_up) release_own_hold(r);
+  neap_timer_stop(&r->drain_timer);
   neap_timer_stop(&r->retry_timer);
   neap_digest_unref(r->held_digest);
   r->held_digest = NULL;
@@ -593,17 +595,40 @@ static void rewind_streams(struct requester *r)
                               .digest = neap_digest_ref(from)));
 }
 
+/* Counts the unprocessed multicasts that the start digest covers although the state may lack them.
+ * With virtual synchrony, those belong to earlier views, which precede the state anyway. */
+static uint64_t count_undrained(struct requester *r)
+{
+  if (state_has_virtual_synchrony(r->layer->view)) return 0;
+  struct neap_event query = NEAP_EVENT(get_digest);
+  neap_ask_down(r->layer, &query);
+  uint64_t count = 0;
+  for (uint32_t i = 0; i < r->start_digest->count; i++) {
+    const struct neap_digest_entry *start = &r->start_digest->entries[i];
+    const struct neap_digest_entry *local = neap_digest_find(query.get_digest.digest, start->peer);
+    const struct state_peer *p = neap_peer_state(r->layer, start->peer);
+    uint64_t last = neap_min(p->missed_seqno, start->delivered);
+    if (local && local->delivered < last) count += last - local->delivered;
+  }
+  neap_event_release(&query);
+  return count;
+}
+
 /* Prepares to rewind nakack, that is, to make it redeliver the multicasts after the provider's
  * digest. The rewind must wait for the view in which the digest was taken and, in barrier mode, for
  * the barrier to close. Restarts the transfer if this member already has a newer view. */
 static void prepare_rewind(struct requester *r)
 {
   uint64_t local_view = r->layer->view->number;
+  r->undrained = count_undrained(r);
   if (local_view > r->provider_view) {
     restart(r, "the view changed during the state transfer", NEAP_RESET);
   } else if (local_view < r->provider_view) {
     r->step = FETCH_AWAIT_VIEW;
     neap_event_down(r->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(r->provider)));
+  } else if (r->undrained) {
+    r->step = FETCH_DRAINING;
+    neap_timer_start(r->layer, &r->drain_timer, DRAIN_POLL_INTERVAL);
   } else if (r->mode == STATE_BARRIER) {
     r->step = FETCH_CLOSING;
     r->barrier_id = ++r->shared->last_barrier_id;
@@ -801,6 +826,13 @@ static void on_replay_advanced(struct requester *r)
   if (now - r->renewed_at < state_keepalive_interval(r->shared->params.hold_timeout)) return;
   r->renewed_at = now;
   notify_provider(r, NEAP_STATE_RENEW);
+}
+
+static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct requester *r = ((struct state_transfer *)layer)->requester;
+  if (count_undrained(r) < r->undrained) on_replay_advanced(r);
+  prepare_rewind(r);
 }
 
 /* Sends STORED, so that the provider lets the senders purge the replayed multicasts. */
@@ -1023,6 +1055,7 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
   r->layer = &shared->layer;
   neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timer);
   neap_timer_init(r->layer, &r->retry_timer, on_retry_timer);
+  neap_timer_init(r->layer, &r->drain_timer, on_drain_timer);
 }
 
 /* Frees what the requester owns. */

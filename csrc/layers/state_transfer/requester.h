@@ -13,6 +13,7 @@ enum fetch_step {
   FETCH_FLUSHING,   /* Mode flush: waiting for the view that carries the request. */
   FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
   FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
+  FETCH_DRAINING,   /* Processing the multicasts that the provider has missed. */
   FETCH_CLOSING,    /* Waiting for the barrier to close. */
   /* The requester has asked nakack to deliver again the multicasts that the provider's state lacks,
    * and is waiting for nakack to confirm. */
@@ -69,6 +70,8 @@ struct requester {
   /* Chunks of state that arrived before the application was told to expect them. They are passed to
    * the application when the transfer reaches FETCH_READING. */
   struct neap_batch early_chunks;
+  uint64_t undrained;               /* The multicasts for which FETCH_DRAINING waits. */
+  struct neap_timer drain_timer;    /* Counts them again. */
   struct neap_timer progress_timer; /* Checks periodically for a stall. */
   uint64_t silent_link_until;       /* Until then, one of this member's links counts as silent. */
   /* The series of reports since the last progress that list the provider's link as silent. */

@@ -50,8 +50,9 @@
  * Chunks are not numbered, so a transfer must complete within one unicast connection. It restarts
  * if the connection is reset or expires.
  *
- * Invariant: D never covers a multicast that is missing from the state, and is never lower than an
- * ack or a stability vote that the provider has sent.
+ * Invariant: D is never lower than an ack or a stability vote that the provider has sent. It covers
+ * no multicast that is missing from the state, except up to missed_seqno. The requester processes
+ * those before the state, so it never discards, and thereby acks, one that the state lacks.
  *
  * Source: STATE_TRANSFER in JGroups, and JGRP-1742. Unlike that protocol, this one buffers messages
  * instead of dropping them, takes the digest of applied messages, uses a hold instead of suspending
@@ -283,26 +284,32 @@ void state_update(struct state_transfer *s)
   state_update_stall_timer(s->provider);
 }
 
-/* Encodes `digest` as the payload of `m`. The encoding includes each sender's retransmission mode
- * (ack or nak) and the number of times that mode has changed.
- *
- * Appends two fields per sender to the standard digest encoding: the number of times the sender has
- * changed its retransmission mode (u32), and its current mode, ack or nak (u8). */
-void state_write_digest(struct neap_msg *m, const struct neap_digest *digest)
+static void record_missed(struct state_transfer *s, struct neap_peer *sender, uint64_t seqno)
+{
+  struct state_peer *p = neap_peer_state(&s->layer, sender);
+  p->missed_seqno = neap_max(p->missed_seqno, seqno);
+}
+
+/* Encodes `digest` as the payload of `m`. Three fields per sender follow the standard encoding: the
+ * number of changes of its retransmission mode (u32), that mode (u8), and missed_seqno (u64). */
+void state_write_digest(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_digest *digest)
 {
   uint8_t bytes[STATE_DIGEST_BYTES_MAX];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
   neap_write_digest(&w, digest);
   for (uint32_t i = 0; i < digest->count; i++) {
+    const struct state_peer *p = neap_peer_state(&s->layer, digest->entries[i].peer);
     neap_write_u32(&w, digest->entries[i].epoch);
     neap_write_u8(&w, digest->entries[i].mode);
+    neap_write_u64(&w, p->missed_seqno);
   }
   NEAP_ASSERT(!w.full);
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
 }
 
-/* Decodes the payload of m into a digest owned by the caller. Returns NULL and counts the message
- * as malformed if the payload is invalid. */
+/* Decodes the payload of m into a digest owned by the caller. Adopts the provider's missed_seqno.
+ * Returns NULL and counts the message as malformed if the payload is invalid. */
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
@@ -310,6 +317,7 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
   for (uint32_t i = 0; digest && i < digest->count; i++) {
     digest->entries[i].epoch = neap_read_u32(&r);
     digest->entries[i].mode = neap_read_u8(&r) & 1;
+    record_missed(s, digest->entries[i].peer, neap_read_u64(&r));
   }
   if (digest && !r.fault && !neap_reader_remaining(&r)) return digest;
   neap_digest_unref(digest);
@@ -424,9 +432,21 @@ static void on_barrier_closed(struct state_transfer *s, uint64_t barrier_id, int
   if (barrier_id == s->provider->barrier_id) state_provide_on_barrier(s->provider, code);
 }
 
+static void on_first_view(struct state_transfer *s)
+{
+  struct neap_event query = NEAP_EVENT(get_digest);
+  neap_ask_down(&s->layer, &query);
+  const struct neap_digest *digest = query.get_digest.digest;
+  for (uint32_t i = 0; digest && i < digest->count; i++)
+    record_missed(s, digest->entries[i].peer, digest->entries[i].delivered);
+  neap_event_release(&query);
+  s->has_joined = true;
+}
+
 static enum neap_verdict on_view(struct state_transfer *s, const struct neap_event *event)
 {
   bool has_vsync = state_has_virtual_synchrony(s->layer.view);
+  if (!s->has_joined) on_first_view(s);
   if (has_vsync) state_defer_event(s, event);
   state_fetch_on_view(s->requester);
   state_provide_on_view(s->provider);
@@ -525,6 +545,7 @@ static enum neap_verdict state_transfer_event(
     verdict = NEAP_PASS;
     break;
   case NEAP_EVENT_SKIPPED:
+    record_missed(s, event->skipped.peer, event->skipped.seqno);
     state_fetch_on_skipped(s->requester, &event->skipped);
     return NEAP_PASS;
   case NEAP_EVENT_REPLAY_STATUS:

@@ -29,6 +29,9 @@ enum { STATE_APPLIED, STATE_BARRIER, STATE_FLUSH };
 /* Size of the buffer for encoding a digest, enough for NEAP_MEMBERS_MAX entries. */
 enum { STATE_DIGEST_BYTES_MAX = NEAP_SLAB_BYTES };
 
+/* Interval between checks in DRAINING. A guess; it only adds to the duration of the transfer. */
+#define DRAIN_POLL_INTERVAL NEAP_MS(10)
+
 /* Per-member state. */
 struct state_peer {
   /* True if this peer refused to provide its state during the current get_state call. Other members
@@ -46,6 +49,9 @@ struct state_peer {
   /* The last fetched state may or may not include this peer's multicasts in (start_seqno,
    * end_seqno]. They are delivered with the NEAP_REPLAYED mark, as possible duplicates. */
   uint64_t end_seqno;
+  /* The local state may lack this peer's multicasts up to here, whatever a digest says: they
+   * preceded a join or a merge, of this member or of a provider whose state it has requested. */
+  uint64_t missed_seqno;
   /* start_seqno comes from a JGroups provider, so it can lie between two fragments of a message. */
   bool from_jgroups;
 };
@@ -80,6 +86,7 @@ struct state_transfer {
   struct state_params params;
   struct state_metrics metrics;
   struct state_pause pause;
+  bool has_joined;          /* The first view has arrived. */
   bool backpressure;        /* More than max_buffered_bytes are waiting; see buffer.c. */
   uint64_t unprocessed;     /* Multicasts that wait or have waited, and have not been freed yet. */
   uint64_t last_barrier_id; /* The last id used in a close_barrier or drain event. */
@@ -133,7 +140,8 @@ struct neap_peer *state_read_annotation(
 struct neap_msg *state_msg_new(
   struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
 void state_send(struct state_transfer *s, struct neap_peer *to, struct neap_state_ext_hdr hdr);
-void state_write_digest(struct neap_msg *m, const struct neap_digest *digest);
+void state_write_digest(
+  struct state_transfer *s, struct neap_msg *m, const struct neap_digest *digest);
 struct neap_digest *state_read_digest(struct state_transfer *s, const struct neap_msg *m);
 
 /* ---- jgroups.c ---- */

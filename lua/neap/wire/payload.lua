@@ -116,11 +116,11 @@ function readers.order(bytes)
   return runs, state.used
 end
 
--- Each sender's mode epoch (u32) and mode (u8) follow the digest; see state_write_digest().
+-- Three fields per sender (u32, u8, u64) follow the digest; see state_write_digest().
 function readers.digest(bytes)
   local digest, used = Field.read("digest", bytes)
   if not digest then return nil, type(used) == "string" and used or "value" end
-  used = used + #digest * (4 + 1)
+  used = used + #digest * (4 + 1 + 8)
   if used > #bytes then return nil, "length" end
   return digest, used
 end
