@@ -170,6 +170,7 @@ struct neap_channel {
   struct neap_state_provide provide;
 
   uint32_t last_request_id;
+  uint64_t sent, confirmed;       /* Messages, and how many of them flush_sent has confirmed. */
   struct neap_link confirmations; /* Those in progress, oldest first; owned. See flush_sent.c. */
   bool leave_requested;
   uint64_t leave_started_at;

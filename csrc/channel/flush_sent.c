@@ -38,6 +38,7 @@ struct confirmation {
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   struct neap_view *view;           /* Owned; the view in which the confirmation began. */
+  uint64_t sent;                    /* channel->sent at that time, if all streams are covered. */
   uint32_t count, started, finished;
   struct stream_request streams[];
 };
@@ -73,12 +74,38 @@ static void add_member(struct confirmation *c, struct neap_member_info entry)
   neap_member_list_add(c->members, entry);
 }
 
+void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap_event *event)
+{
+  if (event->kind == NEAP_EVENT_CONNECTION_RESET) {
+    struct neap_peer *peer = event->connection_reset.peer;
+    if (peer->unicasts_sent != peer->unicasts_confirmed) peer->sent_loss = NEAP_RESET;
+  } else if (event->kind == NEAP_EVENT_VIEW && channel->sent != channel->confirmed) {
+    const struct neap_view *view = event->view.view;
+    for (uint32_t i = 0; i < view->reunited_count; i++) view->reunited[i]->sent_loss = NEAP_SPLIT;
+  }
+}
+
+/* Adds the losses from before the confirmation, about which the acks say nothing. */
+static void report_losses(struct confirmation *c)
+{
+  for (uint32_t i = 0; i < c->view->count; i++) {
+    struct neap_peer *peer = c->view->members[i];
+    if (!peer->sent_loss || (c->streams[0].to && c->streams[0].to != peer)) continue;
+    if (c->code && c->code != peer->sent_loss) continue; /* A retry must still report it. */
+    if (peer->sent_loss == NEAP_RESET) c->code = NEAP_RESET;
+    add_member(c, (struct neap_member_info){.peer = peer, .split = peer->sent_loss == NEAP_SPLIT});
+    peer->sent_loss = 0;
+  }
+  if (!c->code) c->channel->confirmed = neap_max(c->channel->confirmed, c->sent);
+}
+
 /* Records the result of one stream. After the last, reports the merged result and frees `c`. */
 static void finish_stream(struct confirmation *c, int code)
 {
   struct neap_channel *channel = c->channel;
   if (!c->code) c->code = code;
   if (++c->finished < c->count) return;
+  if (c->request_id) report_losses(c);
   struct neap_event done =
     NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
   if (c->request_id)
@@ -183,6 +210,7 @@ static struct confirmation *confirm_all(
 {
   const struct neap_view *view = channel->stack->view;
   struct confirmation *c = confirmation_new(channel, request_id, NULL, timeout);
+  c->sent = channel->sent;
   for (uint32_t i = 0; i < view->count; i++) {
     struct neap_peer *peer = view->members[i];
     if (!peer->self && peer->unicasts_sent != peer->unicasts_confirmed)

@@ -99,6 +99,9 @@ void neap_flush_clear(struct neap_channel *channel);
 /* Consumes the result of an RSVP request and returns true, if it belongs to a confirmation. */
 bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsvp_done_event *done);
 
+/* Marks the members that may lack unconfirmed messages, if `event` is a merge or a reset. */
+void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap_event *event);
+
 /* Continues the confirmations that wait because of rsvp.max_pending. */
 void neap_flush_sent_on_writable(struct neap_channel *channel);
 

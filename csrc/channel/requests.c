@@ -102,6 +102,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   stack->gate.backlog += len + NEAP_GATE_MESSAGE_OVERHEAD;
   struct neap_msg *m =
     send->null_body ? neap_msg_new(stack) : neap_msg_new_bytes(stack, send->body, len);
+  channel->sent++;
   if (send->to) {
     neap_msg_set_to(m, send->to);
     send->to->unicasts_sent++;
