@@ -2,7 +2,7 @@
  *
  * The sender numbers its multicasts and its unicasts to each member, with separate counters for
  * regular and OOB messages. The receiver expects consecutive numbers for regular messages, starting
- * at the first one it sees. OOB messages may arrive in any order, but only once.
+ * at 0 or at the first multicast it sees. OOB messages may arrive in any order, but only once.
  *
  * The counters survive a partition, so a duplicate is always a violation. A gap is allowed only
  * between reunited members, and only for messages sent before the sender installed the merge view.
@@ -137,9 +137,9 @@ static void check_regular(struct neap_layer *layer, struct stream_state *rx,
   }
   if (hdr->incarnation > rx->incarnation) rx->started = false;
   rx->incarnation = hdr->incarnation;
-  /* Accept any number on the first message, because the sender may have sent others before this
+  /* Accept any number on the first multicast, because the sender may have sent others before this
    * member joined. */
-  if (!rx->started) rx->next = position;
+  if (!rx->started) rx->next = m->to && !layer->inserted ? 0 : position;
   rx->started = true;
   if (position < rx->next)
     neap_checker_violation(layer, "%s's %s #%llu is a duplicate or out of order, expected #%llu",

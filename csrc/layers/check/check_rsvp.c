@@ -50,6 +50,7 @@ struct request {
   uint32_t request_id;
   uint8_t ack_on;
   bool without_self;
+  bool must_list_left; /* `view` is the application's, so the result lists those that left it. */
   /* True once the send has been reported as successful. The request is kept after that to check
    * later that the receivers pass the message up. */
   bool ended;
@@ -143,6 +144,7 @@ static void on_request(struct check_rsvp *c, const struct neap_rsvp_request_even
   req->ack_on =
     event->ack_on > NEAP_ACK_ON_DELIVERY ? default_ack_on(&c->layer) : (uint8_t)event->ack_on;
   req->view = neap_view_ref(c->layer.view);
+  req->must_list_left = req->view == event->view;
   c->requests = req;
 }
 
@@ -232,8 +234,8 @@ static bool check_targets(struct check_rsvp *c, const struct request *req)
   bool all = true;
   for (uint32_t i = 0; req->view && i < req->view->count; i++) {
     struct neap_peer *member = req->view->members[i];
-    if (is_target(req, member) && neap_in_view(c->layer.view, member) &&
-        !is_exempt(req->exempt, member))
+    bool is_due = neap_in_view(c->layer.view, member) || (!req->ended && req->must_list_left);
+    if (is_target(req, member) && is_due && !is_exempt(req->exempt, member))
       all &= check_target(c, req, member);
   }
   return all;

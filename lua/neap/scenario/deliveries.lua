@@ -6,8 +6,8 @@
 --
 -- A message is due at another member if the two had the same view when it was sent, and both stacks
 -- provide reliability. It stops being due if either member closes or installs a view without the
--- other, or if groups merge. Nothing is due at a member with a `state` handler, because a
--- transferred state may take the place of messages.
+-- other, or one that reunites them. No multicast is due at a member that has installed a state,
+-- which may take its place.
 
 local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
@@ -96,9 +96,12 @@ end
 
 --- Settles the messages between the member `name` and those from which it has been separated.
 function Deliveries:on_view(name, view)
-  local present, remaining = keys.set(view.addresses), {}
+  local part_of, remaining = keys.set(view.addresses), {}
+  for _, part in ipairs(view.parts or {}) do
+    for _, address in ipairs(part.addresses) do part_of[address] = part end
+  end
   for _, entry in ipairs(self.messages) do
-    local is_separated = view.merged or not present[entry.from] or not present[entry.to]
+    local is_separated = part_of[entry.from] ~= part_of[entry.to]
     if is_separated and (entry.sender.name == name or entry.receiver.name == name) then
       entry.is_settled = true
     end
@@ -108,8 +111,12 @@ function Deliveries:on_view(name, view)
 end
 
 -- Tests whether a channel is in a group, and takes messages rather than a state.
-local function is_receiving(channel)
-  return view_id(channel) and not introspect.handler(channel, "state")
+local function is_receiving(channel, kind)
+  if not view_id(channel) then return false end
+  local layer = keys.set(channel.stack:layers()).state_transfer and channel.stack.state_transfer
+  local has_state = introspect.handler(channel, "state")
+    and (not layer or layer.states_received > 0)
+  return (kind == "unicast" or not has_state)
     and (introspect.handler(channel, "message") or introspect.handler(channel, "batch"))
 end
 
@@ -119,7 +126,7 @@ end
 function Deliveries:first_missing()
   for _, entry in ipairs(self.messages) do
     if entry.is_accepted and not entry.is_settled and view_id(entry.sender)
-      and is_receiving(entry.receiver) then
+      and is_receiving(entry.receiver, entry.kind) then
       return entry.kind, ("%s has not received %s's %s %s, although the stack provides %s"):format(
         entry.receiver.name, entry.sender.name, entry.kind, argument.describe(entry.body),
         GUARANTEES[entry.kind])

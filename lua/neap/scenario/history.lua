@@ -82,7 +82,7 @@ function History:on_confirmed(message, result)
   self.counts.confirmed = self.counts.confirmed + 1
   for _, name in ipairs(message.to and { message.to } or keys.sorted(message.members)) do
     local member = self.members[name]
-    if not (member.applied[message.number] or left[name] or member.has_fetched or message.may_drop)
+    if not (member.had[message.number] or left[name] or message.may_drop)
       and provides(self, message, "reliable") then
       fail("the synchronous send of %s succeeded before %s had processed it", describe(message),
         name)
@@ -116,7 +116,7 @@ local function on_message(self, member, msg)
     local world = World.current()
     world:wait(world:waiter(), SLOW_CALLBACK_NS)
   end
-  member.applied[number] = true
+  member.applied[number], member.had[number] = true, true
 end
 
 -- With virtual synchrony, compares the multicasts of the view that a member is leaving with those
@@ -154,7 +154,9 @@ local function install_state(self, member, text)
   for number, message in ipairs(self.messages) do
     if not message.to then member.applied[number], member.latest[message.from] = nil, nil end
   end
-  for number in text:gmatch "%d+" do member.applied[tonumber(number)] = true end
+  for number in text:gmatch "%d+" do
+    member.applied[tonumber(number)], member.had[tonumber(number)] = true, true
+  end
   local layer = self.channels[member.name].stack.state_transfer
   member.has_fetched, member.has_digest_state = true, not layer or layer.mode ~= "flush"
 end
@@ -162,7 +164,8 @@ end
 --- Adds a member, and returns its handlers.
 ---@param name string
 function History:add_member(name)
-  local member = { name = name, applied = {}, latest = {}, separated = {}, view_log = {} }
+  local member = { name = name, applied = {}, latest = {}, separated = {}, view_log = {},
+    had = {} } -- Like `applied`, but a state does not remove what it causes to be replayed.
   self.members[name] = member
   return {
     message = function(msg) on_message(self, member, msg) end,

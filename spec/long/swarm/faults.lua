@@ -283,7 +283,7 @@ function faults.table_losses(scenario, name)
   local other = scenario.rng:pick(view.addresses)
   if other == channel.address then return end
   if scenario.rng:chance(0.5) then
-    scenario.oracle:on_table_loss(other, channel.address)
+    scenario.oracle:on_table_loss(other, channel.address, true)
     channel.stack.unicast:drop_receiver(other)
   else
     scenario.oracle:on_table_loss(channel.address, other)

@@ -16,10 +16,11 @@
 --              virtual synchrony, the first part also has the members that join in that view.
 --
 -- A state transfer replaces the requester's multicast history with the provider's. The requester
--- may then lack earlier messages that were sent while the provider was not a member.
+-- may then lack earlier messages that were sent while the provider was not a member, but it must
+-- have had them before the transfer.
 --
 -- Each loss of unicast connection state allows the stream to repeat or skip messages once. Messages
--- sent before the loss need not be delivered.
+-- sent before a loss at the sender need not be delivered.
 --
 -- Very short bodies are not unique, so deliveries are matched as sequences of bodies.
 
@@ -419,10 +420,11 @@ function Oracle:has(entry, member, received)
 end
 
 --- Records that either end has lost the state of the unicast connection from `from` to `to`.
-function Oracle:on_table_loss(from, to)
+function Oracle:on_table_loss(from, to, is_at_receiver)
   for _, oob in ipairs { false, true } do
     local stream = self:stream(from, to, oob)
-    stream.losses, stream.lost_at = (stream.losses or 0) + 1, #stream.sent
+    stream.losses = (stream.losses or 0) + 1
+    stream.lost_at = is_at_receiver and (stream.lost_at or 0) or #stream.sent
   end
 end
 
@@ -447,7 +449,7 @@ local function is_required(oracle, entry, member, received)
   return not member.gone and not sender.gone and final and final.set[sender.address]
     and oracle:always_in_view(entry, member.address)
     and not reunited_after(sender, member.address, entry)
-    and not predates_provider(received, entry)
+    and not (predates_provider(received, entry) and oracle:delivered(entry, member.address))
 end
 
 -- Returns the record of the next message after `entry` whose send did not fail.

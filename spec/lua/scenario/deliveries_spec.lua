@@ -41,6 +41,13 @@ describe("the delivery check of a scenario", function()
     assert.equal("a reliable unicast was not delivered", failure.summary)
   end)
 
+  it("covers a member that could install a state, but has not", function()
+    local failure = assert(try { shrink = 0, within = "2s", schedule = STEPS,
+      stack = function(s) return s.extend("state", { s.before("state_transfer", stalls {}) }) end,
+      on = function() return { message = function() end, state = function() end } end })
+    assert.equal("a reliable multicast was not delivered", failure.summary)
+  end)
+
   it("can be turned off", function()
     assert.is_nil(try { stack = stalling, schedule = STEPS, check_delivery = false })
     assert.is_nil(try { stack = stalling, schedule = STEPS, checkers = false })
