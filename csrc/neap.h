@@ -106,6 +106,7 @@ enum neap_status {
   NEAP_E_MEMORY = -14,      /**< Memory is exhausted. */
   NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
   NEAP_E_RAISED = -16,      /**< The handler of a call reported an error or threw an exception. */
+  NEAP_E_SKIPPED = -17,     /**< A transferred state already includes the request of a call. */
   NEAP_E_INVALID = -100,    /**< An argument, a stack file or a parameter value is invalid. */
 };
 
@@ -152,6 +153,13 @@ struct neap_view_info {
   struct neap_member_set transitional;
 };
 
+/** Whether a member has executed the request of a call. */
+enum neap_run_status {
+  NEAP_STATUS_NOT_RUN, /**< It has not, and will not. */
+  NEAP_STATUS_UNKNOWN, /**< It may have, or may yet. */
+  NEAP_STATUS_RAN,     /**< It has, even if `code` is not 0. */
+};
+
 /** What became of a call at one member. */
 struct neap_reply_info {
   const char *from;         /**< Name of the member. */
@@ -159,11 +167,13 @@ struct neap_reply_info {
   /** 0 if the member has answered. Otherwise NEAP_E_RAISED, NEAP_E_REFUSED (it has no handler),
    * NEAP_E_LEFT (it left or crashed), NEAP_E_TIMEOUT, NEAP_E_NO_ANSWER (the call did not wait for
    * it), NEAP_E_NOT_A_MEMBER, NEAP_E_SPLIT, NEAP_E_RESET, NEAP_E_CLOSED, NEAP_E_TOO_BIG (its
-   * answer), or NEAP_E_WOULD_BLOCK (it is overloaded, or flow control held back the request). */
+   * answer), NEAP_E_MEMORY (it had no space to queue its answer), NEAP_E_SKIPPED,
+   * or NEAP_E_WOULD_BLOCK (it is overloaded, or flow control held back the request). */
   int code;
   const char *detail; /**< Explains `code`, for example with a Java exception. Never NULL. */
   const void *body;   /**< The answer, or NULL if it has no payload or `code` is not 0. */
   size_t len;         /**< Size of the answer in bytes. */
+  enum neap_run_status status; /**< Says whether a retry could execute the request twice. */
 };
 
 /** The outcome of neap_call(). */
@@ -251,7 +261,8 @@ struct neap_callbacks {
   /** Delivers the request of a call from neap_call(), a Lua member or a JGroups dispatcher, in
    * order with the caller's messages. Answer each `request_id` once with neap_reply() or
    * neap_reply_error(), now or after returning. While 256 requests are unanswered, further ones are
-   * rejected. Without this callback, all are refused. */
+   * rejected. Without this callback, all are refused. `state_request` and `state_begin` wait for
+   * the replies to earlier requests, so apply a request before answering it. */
   void (*request)(
     struct neap_member *member, int request_id, const struct neap_message *request, void *context);
 
@@ -536,7 +547,7 @@ NEAP_API int neap_call(struct neap_member *member, const void *body, size_t len,
  * @param body       The answer, or NULL for no payload. A Java caller gets a byte array or null.
  * @param len        Its size in bytes.
  * @return 0, or `NEAP_E_CLOSED` if the request has been answered, or the member has closed or
- *   rejoined since. `NEAP_E_TOO_BIG`, or `NEAP_E_WOULD_BLOCK` if 64 MB of replies are held back;
+ *   rejoined since. `NEAP_E_TOO_BIG`, or `NEAP_E_MEMORY` if 64 MB of replies are held back;
  *   the caller then gets that error as the reply. */
 NEAP_API int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len);
 

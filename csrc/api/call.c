@@ -91,6 +91,9 @@ int neap_call(
 
 void neap_api_report_call(struct neap_member *member, struct neap_call *call)
 {
+  static const enum neap_run_status statuses[] = {[NEAP_CALL_NOT_RUN] = NEAP_STATUS_NOT_RUN,
+    [NEAP_CALL_UNKNOWN] = NEAP_STATUS_UNKNOWN,
+    [NEAP_CALL_RAN] = NEAP_STATUS_RAN};
   struct neap_reply_info *replies = calloc(call->count + 1, sizeof *replies);
   const struct neap_reply_info **list = calloc(call->count + 1, sizeof(void *));
   NEAP_ASSERT(replies && list);
@@ -100,6 +103,7 @@ void neap_api_report_call(struct neap_member *member, struct neap_call *call)
     replies[i] = (struct neap_reply_info){.from = result->name,
       .from_address = result->address,
       .code = result->code,
+      .status = statuses[result->status],
       .detail = result->code && result->data ? result->data : "",
       .body = result->code ? NULL : result->data,
       .len = result->code ? 0 : result->len};

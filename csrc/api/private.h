@@ -50,14 +50,18 @@ struct neap_api_fetch {
   uint32_t id;    /* The channel's request id; 0 if there is no transfer. */
   bool has_begun; /* `state_begin` has been called, but neither a commit nor an abort. */
   uint64_t bytes; /* Received since then. */
+  char provider[NEAP_ADDR_TEXT];
+  bool awaits_services; /* `state_begin` is due when the running services have replied. */
 };
 
 /* The state transfer in which a member is the provider. */
 struct neap_api_provide {
   uint32_t id;
-  bool is_active;  /* The application has been asked for the state, and has not finished. */
-  bool is_reading; /* Messages that are delivered now may still affect that state. */
-  bool is_blocked; /* The last write was short. */
+  bool is_active;       /* The application has been asked for the state, and has not finished. */
+  bool is_reading;      /* Messages that are delivered now may still affect that state. */
+  bool is_blocked;      /* The last write was short. */
+  bool awaits_services; /* `state_request` is due when the running services have replied. */
+  char requester[NEAP_ADDR_TEXT];
 };
 
 struct neap_member {

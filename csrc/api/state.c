@@ -17,6 +17,13 @@ static int reply(struct neap_member *member, unsigned kind, struct neap_state_ar
   return code;
 }
 
+/* Returns true if services are running. A state_waiting event follows when they have replied. */
+static bool await_services(struct neap_member *member)
+{
+  reply(member, NEAP_EVENT_STATE_WAITING, (struct neap_state_args){0});
+  return member->channel->calls.awaited_count > 0;
+}
+
 /* ---- Requester ---- */
 
 int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
@@ -45,6 +52,7 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
 
 static void abort_fetch(struct neap_member *member, const char *reason)
 {
+  member->fetch.awaits_services = false;
   if (!member->fetch.has_begun) return;
   member->fetch.has_begun = false;
   if (member->on.state_abort) member->on.state_abort(member, reason, member->context);
@@ -72,15 +80,22 @@ static void reject_state(struct neap_member *member)
   finish_fetch(member, NEAP_REFUSED, "the application rejected the state");
 }
 
-static void on_begin(struct neap_member *member, const struct neap_peer *provider)
+static void begin_fetch(struct neap_member *member)
 {
-  char name[NEAP_ADDR_TEXT];
+  member->fetch.awaits_services = false;
   member->fetch.bytes = 0;
   /* If this fails, the transfer has ended, and a later event says why. */
   if (reply_as_requester(member, NEAP_EVENT_STATE_CONSUMED) < 0) return;
   member->fetch.has_begun = true;
   if (member->on.state_begin)
-    member->on.state_begin(member, neap_peer_text(provider, name), member->context);
+    member->on.state_begin(member, member->fetch.provider, member->context);
+}
+
+static void on_begin(struct neap_member *member, const struct neap_peer *provider)
+{
+  neap_peer_text(provider, member->fetch.provider);
+  member->fetch.awaits_services = await_services(member);
+  if (!member->fetch.awaits_services) begin_fetch(member);
 }
 
 static void on_chunk(struct neap_member *member, const struct neap_msg *m, uint64_t total_bytes)
@@ -189,19 +204,27 @@ int neap_state_refuse(struct neap_member *member, const char *reason)
 
 static void stop_providing(struct neap_member *member)
 {
+  member->provide.awaits_services = false;
   if (!member->provide.is_active) return;
   member->provide.is_active = false;
   if (member->on.state_stop) member->on.state_stop(member, member->context);
 }
 
-static void on_request(struct neap_member *member, uint32_t id, const struct neap_peer *requester)
+static void begin_providing(struct neap_member *member)
 {
-  char name[NEAP_ADDR_TEXT];
-  stop_providing(member);
-  member->provide = (struct neap_api_provide){.id = id, .is_reading = true};
+  member->provide.awaits_services = false;
   if (reply_as_provider(member, NEAP_EVENT_STATE_READ_BEGIN) < 0) return;
   member->provide.is_active = true;
-  member->on.state_request(member, neap_peer_text(requester, name), member->context);
+  member->on.state_request(member, member->provide.requester, member->context);
+}
+
+static void on_request(struct neap_member *member, uint32_t id, const struct neap_peer *requester)
+{
+  stop_providing(member);
+  member->provide = (struct neap_api_provide){.id = id, .is_reading = true};
+  neap_peer_text(requester, member->provide.requester);
+  member->provide.awaits_services = await_services(member);
+  if (!member->provide.awaits_services) begin_providing(member);
 }
 
 static void on_credit(struct neap_member *member)
@@ -230,6 +253,15 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
   case NEAP_EVENT_STATE_REQUEST:
     if (!member->on.state_request) return false;
     on_request(member, event->state_request.request_id, event->state_request.peer);
+    break;
+  case NEAP_EVENT_STATE_WAITING:
+    if (member->channel->calls.awaited_count) return false;
+    if (member->fetch.awaits_services)
+      begin_fetch(member);
+    else if (member->provide.awaits_services)
+      begin_providing(member);
+    else
+      return false;
     break;
   case NEAP_EVENT_STATE_CREDIT:
     if (event->state_credit.request_id != member->provide.id) return false;

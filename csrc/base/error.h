@@ -25,7 +25,8 @@
   X(SYSTEM, -13, "system")                                                                         \
   X(MEMORY, -14, "memory")                                                                         \
   X(CONFIG, -15, "config")                                                                         \
-  X(RAISED, -16, "error")
+  X(RAISED, -16, "error")                                                                          \
+  X(SKIPPED, -17, "skipped")
 
 enum neap_code {
   NEAP_OK = 0,

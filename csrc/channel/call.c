@@ -20,6 +20,7 @@ static void store_result(
   struct neap_call *call, struct neap_call_result *result, int code, struct neap_slice data)
 {
   result->code = code;
+  if (!code) result->status = NEAP_CALL_RAN;
   call->unsettled--;
   if (!code && !call->answered++) call->first = (uint32_t)(result - call->results);
   if (!data.at) return;
@@ -180,7 +181,8 @@ int neap_channel_call(
     .id = ++channel->calls.last_call_id,
     .timeout = args->timeout,
     .mode = args->mode,
-    .is_multicast = !args->to,
+    /* A multicast would wait for a flush or a state transfer. */
+    .is_multicast = !args->to && args->correlator != NEAP_CORRELATOR_INSPECTION,
     .code = NEAP_CALL_PENDING,
     .results = calloc(args->to ? args->to_count + 1 : view->count, sizeof *call->results)};
   NEAP_ASSERT(call->results);
@@ -229,7 +231,12 @@ static void store_exception(
     return;
   }
   int code = -m->body[0];
-  if (code != NEAP_REFUSED && code != NEAP_WOULD_BLOCK && code != NEAP_TOO_BIG) code = NEAP_RAISED;
+  if (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK || code == NEAP_SKIPPED)
+    result->status = NEAP_CALL_NOT_RUN;
+  else if (code == NEAP_RAISED || code == NEAP_TOO_BIG || code == NEAP_MEMORY)
+    result->status = NEAP_CALL_RAN;
+  else if (code != NEAP_RESET)
+    code = NEAP_RAISED;
   uint32_t len = m->len < sizeof detail ? m->len : sizeof detail;
   store_result(call, result, code, (struct neap_slice){m->body + 1, len - 1});
 }
@@ -244,6 +251,29 @@ static struct neap_call *call_after(struct neap_channel *channel, struct neap_li
 static struct neap_call *first_call(struct neap_channel *channel)
 {
   return call_after(channel, &channel->calls.pending);
+}
+
+/* Searches from the newest call, whose request is the most likely to be sent. */
+static struct neap_call *find_call(struct neap_calls *calls, uint64_t id)
+{
+  for (struct neap_link *at = calls->pending.prev; at != &calls->pending; at = at->prev) {
+    struct neap_call *call = NEAP_CONTAINER_OF(at, struct neap_call, link);
+    if (call->id == id) return call;
+  }
+  return NULL;
+}
+
+bool neap_calls_has_ended(struct neap_channel *channel, uint64_t id)
+{
+  return id && id <= channel->calls.last_call_id && !find_call(&channel->calls, id);
+}
+
+void neap_calls_on_sent(struct neap_channel *channel, const struct neap_send *send)
+{
+  struct neap_call *call = find_call(&channel->calls, send->call_id);
+  for (uint32_t i = 0; call && i < call->count; i++)
+    if (!send->to || neap_addr_equal(&call->results[i].addr, &send->to->addr))
+      call->results[i].status = NEAP_CALL_UNKNOWN;
 }
 
 static void fail_peer(struct neap_call *call, const struct neap_peer *peer, const char *detail)

@@ -15,9 +15,13 @@
  * like its other messages. Replies that would block wait in the channel instead. A reply, or a
  * request for inspection, does not enter an inbox. A suspended callback can therefore call the
  * sender of its message, and a member that is stuck can still be inspected.
+ * Both also pass a closed barrier and, up to a limit, a full gate.
+ *
+ * To the layers, a request is applied once it has been accepted. Otherwise a stuck service would
+ * fill the caller's send window. State transfers account for running services; see state.c.
  *
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
- * negated error code in one byte, followed by a text.
+ * negated error code in one byte, followed by a text. The code implies whether the service has run.
  *
  * Invariant: each result of a call is settled by a reply, the member's departure, a merge, a
  * connection reset, the timeout, the stack's closing, or the other results. */
@@ -46,9 +50,14 @@ enum neap_correlator {
 /* How many of the called members must answer without an error. */
 enum neap_call_mode { NEAP_CALL_ALL, NEAP_CALL_FIRST, NEAP_CALL_MAJORITY };
 
+/* Whether a member has run the service. */
+enum neap_call_status { NEAP_CALL_NOT_RUN, NEAP_CALL_UNKNOWN, NEAP_CALL_RAN };
+
 enum {
   NEAP_CALL_TIMEOUT_SECONDS = 5, /* The default of both APIs. */
   NEAP_CALL_PENDING = 1,         /* The code of a result that is not known yet. */
+  NEAP_CALL_NAME_MAX = 64,       /* Maximum length of the name of a service. */
+  NEAP_CALL_ERROR_SIZE = 1024,   /* Maximum size of the explanation of an error reply. */
 };
 
 /* What became of a call at one member. It does not refer to the stack, and can outlive it. */
@@ -56,6 +65,7 @@ struct neap_call_result {
   struct neap_addr addr; /* Null if the member is not in the view. */
   char name[NEAP_ADDR_TEXT], address[NEAP_ADDR_TEXT];
   bool is_superseded; /* A newer member has the same name. */
+  uint8_t status;     /* enum neap_call_status */
   int code;           /* NEAP_CALL_PENDING, 0 for an answer, or a negative code. */
   /* Owned, and followed by a NUL: the answer, or the explanation of `code`. May be NULL. */
   char *data;
@@ -85,6 +95,7 @@ struct neap_calls {
   struct neap_link unanswered; /* Owned; the requests that the application has accepted. */
   struct neap_link unsent;     /* Owned; replies that could not be sent yet, oldest first. */
   uint32_t pending_count, unanswered_count, unsent_count;
+  uint32_t awaited_count; /* Unanswered requests for which a state transfer waits or has waited. */
   uint32_t queued_inspections; /* Requests for inspection in the delivery queue. */
   uint64_t unsent_bytes;
   uint64_t last_call_id;
@@ -109,7 +120,7 @@ struct neap_call_args {
 /* Starts a call, and stores it in *call. While its code is NEAP_CALL_PENDING, the caller sends the
  * request with neap_channel_send: as a multicast if `is_multicast` is set, and otherwise to each
  * member whose result is pending. The call comes out of neap_channel_next when it has ended, and is
- * borrowed until then.
+ * borrowed until then. Once it has ended, a send of its request fails with NEAP_NO_ANSWER.
  *
  * Returns 0, NEAP_NOT_JOINED, NEAP_CLOSED, NEAP_TOO_BIG, NEAP_WOULD_BLOCK if too many calls are
  * pending, or NEAP_REFUSED if `to` has more entries than a view can or the stack has consensus. */
@@ -140,7 +151,7 @@ NEAP_EXPORT int neap_channel_accept(
  * reports that error instead, and `body` explains it. Sends nothing if the caller expects no reply.
  *
  * Returns 0, or NEAP_CLOSED if the request is unknown, for example because the stack has closed. A
- * reply that is NEAP_TOO_BIG, or NEAP_WOULD_BLOCK because too many wait, is replaced by that error,
+ * reply that is NEAP_TOO_BIG, or NEAP_MEMORY because too many wait, is replaced by that error,
  * which is also returned. */
 NEAP_EXPORT int neap_channel_reply(
   struct neap_channel *channel, int request_id, int code, const void *body, size_t len);

@@ -135,6 +135,8 @@ void neap_channel_handle_event(struct neap_channel *channel, struct neap_event *
     return;
   }
   if (kind == NEAP_EVENT_VIEW) install_view(channel, event);
+  if (kind == NEAP_EVENT_REQUEST_SKIPPED)
+    neap_serve_on_skipped(channel, event->request_skipped.msg);
   if (kind == NEAP_EVENT_DRAIN) channel->suspended = event->drain.suspend_delivery;
   if (kind == NEAP_EVENT_RESUME_DELIVERY) channel->suspended = false;
   if (neap_event_describe(kind)->flags & NEAP_EVF_APP) neap_delivery_add_event(channel, event);
@@ -298,6 +300,7 @@ void neap_channel_free(struct neap_channel *channel)
   struct neap_delivery entry;
   neap_channel_close(channel);
   while (neap_channel_next(channel, &entry)) neap_delivery_release(&entry);
+  neap_serve_free(channel);
   neap_link_remove(&channel->busy);
   neap_link_remove(&channel->link);
   neap_stack_spec_free(&channel->spec);

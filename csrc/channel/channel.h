@@ -64,8 +64,9 @@ struct neap_inbox {
   uint64_t exempt;   /* The part of `bytes` that does not count against the channel's limit. */
   /* Highest seqno of a reliable multicast that the application has taken; 0 if none. */
   uint64_t highest_taken;
-  uint64_t highest_replied; /* Highest id of the sender's calls that has got a reply; 0 if none. */
-  bool is_interrupted;      /* The time slice expired while the application was taking messages. */
+  uint64_t highest_replied;  /* Highest id of the sender's calls that has got a reply; 0 if none. */
+  uint64_t highest_repeated; /* Highest seqno that a state transfer has delivered again. */
+  bool is_interrupted;       /* The time slice expired while the application was taking messages. */
 };
 
 /* An entry of the application's delivery queue. It has exactly one of `event`, `inbox`, `call` and
@@ -105,6 +106,7 @@ struct neap_state_fetch {
   uint32_t request_id; /* Of the current or last fetch. */
   enum neap_fetch_phase phase;
   bool has_begun; /* A state_begin event has not been followed by state_aborted. */
+  char waiting_for[NEAP_EVENT_TEXT]; /* The reason of the last state_waiting event. */
   struct neap_timer timer;
 };
 
@@ -400,6 +402,10 @@ NEAP_EXPORT int neap_channel_order_view(
  * state_read_begin, neap_channel_write_state, state_read_end and a state_write without data. Chunks
  * may also follow state_read_end. A state_stop event in either direction cancels the transfer.
  * A rejoin or closed event ends the transfers in both directions.
+ *
+ * Before either member answers state_begin or state_request, it sends state_waiting to wait for the
+ * services that are running. If calls.awaited_count is then not 0, a state_waiting event follows
+ * once it is.
  *
  * With consensus, these events write and install snapshots. A fetch then begins unasked. */
 

@@ -320,6 +320,9 @@ void neap_delivery_add_batch(struct neap_stack_owner *owner, struct neap_batch *
         neap_msg_free(m);
         continue;
       }
+      inbox = neap_delivery_inbox(channel, m->from);
+      if (m->marks & NEAP_REPLAYED)
+        inbox->highest_repeated = neap_max(inbox->highest_repeated, m->seqno);
       m->marks &= (uint16_t)~NEAP_REPLAYED; /* The new state has replaced the first delivery. */
       if (m->marks & NEAP_IN_DOUBT) m->marks |= NEAP_REPLAYED;
     }

@@ -30,6 +30,12 @@ uint64_t neap_requests_param(
 
 /* ---- call.c ---- */
 
+/* Returns true if the call `id` has been started and is no longer pending. */
+bool neap_calls_has_ended(struct neap_channel *channel, uint64_t id);
+
+/* Notes that the destinations of a request may now run it. */
+void neap_calls_on_sent(struct neap_channel *channel, const struct neap_send *send);
+
 /* Settles a result with the reply `m`, which is borrowed. */
 void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m);
 
@@ -43,9 +49,6 @@ void neap_calls_on_reset(struct neap_channel *channel, const struct neap_peer *p
 void neap_calls_clear(struct neap_channel *channel);
 
 /* ---- serve.c ---- */
-
-/* Size of a buffer for the explanation of an error reply. */
-enum { NEAP_CALL_ERROR_SIZE = 1024 };
 
 /* Returns either header of a message for which neap_msg_is_call() is true. */
 struct neap_correlator_many_hdr neap_calls_header(const struct neap_msg *m);
@@ -77,8 +80,22 @@ void neap_serve_on_view(struct neap_channel *channel);
 /* Tells `peer` that a reset of the connection to it may have discarded replies. */
 void neap_serve_on_reset(struct neap_channel *channel, struct neap_peer *peer);
 
-/* Discards all requests and replies, because the stack has closed. */
+/* Answers the request `m`, which is borrowed, with NEAP_SKIPPED. */
+void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *m);
+
+/* Makes a state transfer wait for the services that are running now. */
+void neap_serve_await_running(struct neap_channel *channel);
+
+/* Returns `seqno`, or less, so that it precedes the multicasts of `peer` whose services run. */
+uint64_t neap_serve_finished_seqno(
+  struct neap_channel *channel, const struct neap_peer *peer, uint64_t seqno);
+
+/* Discards all replies, because the stack has closed. Unanswered requests remain, because their
+ * services can still change the state after a rejoin. */
 void neap_serve_clear(struct neap_channel *channel);
+
+/* Frees the unanswered requests. */
+void neap_serve_free(struct neap_channel *channel);
 
 /* ---- flush.c ---- */
 

@@ -15,6 +15,10 @@
 /* Buffer sizes for one parameter value and for a whole group settings request. */
 enum { MAX_VALUE_TEXT = 256, MAX_SETTINGS_TEXT = 4096 };
 
+/* Bytes that may pass a full gate, because the receiver may be stuck until it gets a reply. The
+ * values are guesses. The second is larger, so that replies cannot use up that of inspection. */
+enum { REPLY_OVERDRAFT = 256 << 10, INSPECTION_OVERDRAFT = 2 << 20 };
+
 uint64_t neap_requests_param(
   const struct neap_channel *channel, const char *guarantee, const char *name, uint64_t fallback)
 {
@@ -77,6 +81,12 @@ static int would_block(struct neap_channel *channel)
   return NEAP_WOULD_BLOCK;
 }
 
+static uint64_t max_overdraft(const struct neap_send *send)
+{
+  if (send->correlator == NEAP_CORRELATOR_INSPECTION) return INSPECTION_OVERDRAFT;
+  return send->correlator && send->call_type != NEAP_CALL_REQUEST ? REPLY_OVERDRAFT : 0;
+}
+
 int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *send)
 {
   int code = validate_send(channel, send);
@@ -85,7 +95,9 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   struct neap_stack *stack = channel->stack;
   uint32_t len = send->null_body ? 0 : send->len;
   bool is_reply = send->correlator && send->call_type != NEAP_CALL_REQUEST;
-  if (send->to && send->to->reply_was_overtaken && !is_reply &&
+  if (send->correlator && !is_reply && neap_calls_has_ended(channel, send->call_id))
+    return NEAP_NO_ANSWER;
+  if (send->to && send->to->reply_was_overtaken && !max_overdraft(send) &&
       !neap_serve_take_turn(channel, send->to))
     return would_block(channel);
   if (send->rsvp && !neap_gate_rsvp_available(stack)) return would_block(channel);
@@ -95,7 +107,8 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   if (mcast && neap_gate_fits(mcast, len)) { /* Inlined fast path of neap_gate_admit. */
     mcast->admitted.bytes += len;
     mcast->admitted.messages++;
-  } else if (!neap_gate_admit(stack, send->to, len)) {
+  } else if (!neap_gate_admit(stack, send->to, len) &&
+             !neap_gate_overdraw(stack, send->to, len, max_overdraft(send))) {
     return would_block(channel);
   }
   channel->history.accepted++;
@@ -115,6 +128,7 @@ int64_t neap_channel_send(struct neap_channel *channel, const struct neap_send *
   bool excludes_self = send->no_loopback && !send->to && channel->is_total;
   if (send->no_loopback && !excludes_self) m->marks |= NEAP_NO_LOOPBACK;
   if (send->correlator) neap_calls_put_header(m, send, excludes_self);
+  if (send->correlator && !is_reply) neap_calls_on_sent(channel, send);
   if (send->rsvp) {
     neap_gate_admit_rsvp(stack);
     m->request_id = neap_channel_new_request_id(channel);

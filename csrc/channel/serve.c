@@ -7,6 +7,7 @@
  * Waiting replies and the application's unicasts to the caller take turns at the gate. A stream of
  * unicasts would otherwise use all the space before the replies are retried. */
 
+#include "base/seqno.h"
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
@@ -18,7 +19,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Limits on the requests that the application has not answered, and on the unsent replies. They
+/* Limits on the unanswered requests of each service, and on the unsent replies. They
  * are guesses. The last is that of frag.max_message. */
 enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
 
@@ -33,6 +34,10 @@ struct request {
   int id;
   struct neap_addr caller;
   bool is_from_jgroups;
+  bool is_awaited;                      /* A state transfer waits for the reply. */
+  bool is_orphan;                       /* The stack that delivered the request has closed. */
+  uint64_t seqno;                       /* Of a reliable multicast, or else 0. */
+  char service[NEAP_CALL_NAME_MAX + 1]; /* Empty for the service without a name. */
   /* The reply. Its body is owned while the request is in the `unsent` list; `to` is not kept. */
   struct neap_send reply;
 };
@@ -122,7 +127,7 @@ static void free_unsent(struct neap_calls *calls, struct request *request)
   free(request);
 }
 
-/* Sends request->reply, or keeps a copy for later. Returns 0, NEAP_TOO_BIG, or NEAP_WOULD_BLOCK if
+/* Sends request->reply, or keeps a copy for later. Returns 0, NEAP_TOO_BIG, or NEAP_MEMORY if
  * there is no space for the copy. */
 static int send_reply(struct neap_channel *channel, const struct request *request)
 {
@@ -131,7 +136,7 @@ static int send_reply(struct neap_channel *channel, const struct request *reques
   int code = try_send(channel, request);
   if (code != NEAP_WOULD_BLOCK && code != NEAP_NOT_A_MEMBER) return code == NEAP_TOO_BIG ? code : 0;
   if (reply->call_type == NEAP_CALL_REPLY && calls->unsent_bytes + reply->len > MAX_UNSENT_BYTES)
-    return NEAP_WOULD_BLOCK;
+    return NEAP_MEMORY;
   if (calls->unsent_count == MAX_UNSENT) {
     free_unsent(calls, request_at(calls->unsent.next));
     neap_calls_drop(channel, NULL, "a reply, because too many are waiting to be sent");
@@ -156,11 +161,17 @@ static void send_error(
   struct neap_writer w = {body, body + sizeof body, false};
   if (!request.reply.call_id) return;
   if (request.is_from_jgroups) {
+    if (explanation.len)
+      explanation.len = (uint32_t)strnlen((const char *)explanation.at, explanation.len);
     neap_calls_add_printable(&text, explanation);
     request.reply.flags |= NEAP_SERIALIZED;
     neap_write_u8(&w, NEAP_VALUE_JAVA);
     neap_java_write_exception(&w, code == NEAP_REFUSED, message);
   } else {
+    /* A rejection is not final if the state that is being fetched may need the request again. */
+    bool may_repeat =
+      request.seqno && !channel->is_total && channel->fetch.phase != NEAP_FETCH_IDLE;
+    if (may_repeat && (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK)) code = NEAP_RESET;
     neap_write_u8(&w, (uint8_t)-code);
     neap_write_bytes(
       &w, explanation.at, explanation.len < sizeof message ? explanation.len : sizeof message);
@@ -219,28 +230,71 @@ static struct request *find_unanswered(struct neap_calls *calls, int id)
   return NULL;
 }
 
-int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
+/* Copies the service name from the start of a named request: "s", its length, ":" and its bytes. */
+static void read_service_name(struct request *request, const struct neap_msg *m)
 {
-  struct neap_calls *calls = &channel->calls;
-  if (m->stack != channel->stack) return 0;
+  char start[sizeof "s64:" + NEAP_CALL_NAME_MAX] = "", *colon;
+  if (m->len) memcpy(start, m->body, m->len < sizeof start ? m->len : sizeof start - 1);
+  unsigned long len = strtoul(start + 1, &colon, 10);
+  if (*colon == ':' && len <= NEAP_CALL_NAME_MAX)
+    snprintf(request->service, sizeof request->service, "%.*s", (int)len, colon + 1);
+}
+
+/* Fills in `request`. Returns false if `m` is malformed or not for this member. */
+static bool read_request(
+  struct neap_channel *channel, const struct neap_msg *m, struct request *request)
+{
+  if (m->stack != channel->stack) return false;
   struct neap_correlator_many_hdr hdr = neap_calls_header(m);
-  if (is_excluded(&hdr, channel->stack->self)) return 0;
+  if (is_excluded(&hdr, channel->stack->self)) return false;
   bool is_from_jgroups = neap_peer_is_jgroups(m->from);
   bool is_named =
     hdr.correlator == NEAP_CORRELATOR_NAMED || hdr.correlator == NEAP_CORRELATOR_INSPECTION;
   if (hdr.type != NEAP_CALL_REQUEST ||
       !(hdr.correlator == NEAP_CORRELATOR_BYTES || (is_named && !is_from_jgroups))) {
     neap_calls_drop(channel, m->from, "a call message that is not a known kind of request");
-    return 0;
+    return false;
   }
-  struct request request = {.caller = m->from->addr,
+  *request = (struct request){.caller = m->from->addr,
+    .seqno = !m->to && neap_msg_is_reliable(m) ? m->seqno : 0,
     .is_from_jgroups = is_from_jgroups,
     .reply = {.flags = m->flags & (NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC | NEAP_INSPECTION),
       .correlator = (uint16_t)hdr.correlator,
       .call_type = NEAP_CALL_REPLY,
       .call_id = hdr.id}};
-  if (calls->unanswered_count == MAX_UNANSWERED) {
-    if (!hdr.id) neap_calls_drop(channel, m->from, "a request, because too many are in progress");
+  if (!is_from_jgroups) request->reply.flags |= NEAP_SKIP_BARRIER;
+  if (is_named) read_service_name(request, m);
+  return true;
+}
+
+void neap_serve_on_skipped(struct neap_channel *channel, const struct neap_msg *m)
+{
+  struct request request;
+  if (!neap_msg_is_call(m) || !m->from || !read_request(channel, m, &request)) return;
+  send_error(channel, request, NEAP_SKIPPED,
+    neap_text_slice("a transferred state already includes the request"));
+}
+
+static uint32_t count_running(struct neap_calls *calls, const char *service)
+{
+  uint32_t count = 0;
+  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
+    if (!strcmp(request_at(at)->service, service)) count++;
+  return count;
+}
+
+int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
+{
+  struct neap_calls *calls = &channel->calls;
+  struct request request;
+  if (!read_request(channel, m, &request)) return 0;
+  /* The caller of a repeated request may have its answer already, and would not learn of a
+   * rejection. The send windows limit the number of these. */
+  bool is_repeated =
+    request.seqno && request.seqno <= neap_delivery_inbox(channel, m->from)->highest_repeated;
+  if (!is_repeated && count_running(calls, request.service) >= MAX_UNANSWERED) {
+    if (!request.reply.call_id)
+      neap_calls_drop(channel, m->from, "a request, because too many are in progress");
     send_error(
       channel, request, NEAP_WOULD_BLOCK, neap_text_slice("too many requests are in progress"));
     return 0;
@@ -251,14 +305,55 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;
-  *correlator = hdr.correlator;
+  *correlator = request.reply.correlator;
   return request.id;
+}
+
+/* Tells the stack for which service a state transfer waits, and the application if none is left. */
+static void report_awaited(struct neap_channel *channel)
+{
+  struct neap_event event = NEAP_EVENT(state_waiting);
+  if (channel->calls.awaited_count) {
+    struct request *oldest = request_at(channel->calls.unanswered.next);
+    while (!oldest->is_awaited) oldest = request_at(oldest->link.next);
+    snprintf(event.state_waiting.reason, sizeof event.state_waiting.reason,
+      "the service '%s' at %s has not finished", *oldest->service ? oldest->service : "(unnamed)",
+      channel->name);
+  } else if (channel->stack) {
+    neap_delivery_add_event(channel, &event);
+  }
+  if (channel->stack) neap_stack_event_down(channel->stack, &event);
+}
+
+void neap_serve_await_running(struct neap_channel *channel)
+{
+  struct neap_calls *calls = &channel->calls;
+  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next) {
+    struct request *request = request_at(at);
+    if (request->is_awaited || request->reply.correlator == NEAP_CORRELATOR_INSPECTION) continue;
+    request->is_awaited = true;
+    calls->awaited_count++;
+  }
+  if (calls->awaited_count) report_awaited(channel);
+}
+
+uint64_t neap_serve_finished_seqno(
+  struct neap_channel *channel, const struct neap_peer *peer, uint64_t seqno)
+{
+  struct neap_link *unanswered = &channel->calls.unanswered;
+  for (struct neap_link *at = unanswered->next; at != unanswered; at = at->next) {
+    const struct request *request = request_at(at);
+    if (!request->seqno || !neap_addr_equal(&request->caller, &peer->addr)) continue;
+    if (!neap_seqno_after(request->seqno, seqno)) seqno = request->seqno - 1;
+  }
+  return seqno;
 }
 
 static void free_unanswered(struct neap_calls *calls, struct request *request)
 {
   neap_link_remove(&request->link);
   calls->unanswered_count--;
+  if (request->is_awaited) calls->awaited_count--;
   free(request);
 }
 
@@ -270,6 +365,8 @@ int neap_channel_reply(
   struct request request = *stored;
   struct neap_slice bytes = {body, len < UINT32_MAX ? (uint32_t)len : UINT32_MAX};
   free_unanswered(&channel->calls, stored);
+  if (request.is_awaited) report_awaited(channel);
+  if (request.is_orphan) return NEAP_CLOSED;
   if (code < 0) send_error(channel, request, code, bytes);
   if (code < 0 || !request.reply.call_id) return 0;
   request.reply.body = body;
@@ -315,6 +412,7 @@ void neap_serve_on_reset(struct neap_channel *channel, struct neap_peer *peer)
 {
   struct request notice = {.caller = peer->addr,
     .reply = {.null_body = true,
+      .flags = NEAP_SKIP_BARRIER,
       .correlator = NEAP_CORRELATOR_RESET,
       .call_type = NEAP_CALL_EXCEPTION,
       .call_id = neap_delivery_inbox(channel, peer)->highest_replied}};
@@ -325,6 +423,13 @@ void neap_serve_clear(struct neap_channel *channel)
 {
   struct neap_calls *calls = &channel->calls;
   while (calls->unsent_count) free_unsent(calls, request_at(calls->unsent.next));
-  while (calls->unanswered_count) free_unanswered(calls, request_at(calls->unanswered.next));
+  for (struct neap_link *at = calls->unanswered.next; at != &calls->unanswered; at = at->next)
+    request_at(at)->is_orphan = true;
   neap_timer_stop(&calls->retry_timer);
+}
+
+void neap_serve_free(struct neap_channel *channel)
+{
+  struct neap_calls *calls = &channel->calls;
+  while (calls->unanswered_count) free_unanswered(calls, request_at(calls->unanswered.next));
 }

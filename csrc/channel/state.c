@@ -26,7 +26,12 @@ enum { MAX_CHUNK_BYTES = 65536 };
  * Messages are still delivered while the provider reads its state, so two digests describe it. The
  * state certainly includes the messages that had been applied when reading began, and may include
  * any that had been passed to a callback when reading ended. For example, if seqno 5 is applied and
- * the callback for 6 is suspended, the bounds are 5 and 6. */
+ * the callback for 6 is suspended, the bounds are 5 and 6.
+ *
+ * A request counts as applied when its service starts, so its sender may have purged it by the time
+ * of a state_request. The provider therefore waits for the services that are running then. Later
+ * requests are kept by the transfer's hold, and count like suspended callbacks. Delaying them
+ * instead would block an earlier service that makes a call. */
 
 struct neap_digest *neap_channel_get_digest(struct neap_channel *channel, bool for_state)
 {
@@ -61,6 +66,17 @@ static struct neap_digest *include_taken(
   return applied;
 }
 
+/* Returns a digest of the multicasts whose callbacks and services have finished, or NULL. */
+static struct neap_digest *start_digest(struct neap_channel *channel)
+{
+  struct neap_digest *digest = neap_channel_get_digest(channel, true);
+  for (uint32_t i = 0; digest && i < digest->count; i++) {
+    struct neap_digest_entry *entry = &digest->entries[i];
+    entry->delivered = neap_serve_finished_seqno(channel, entry->peer, entry->delivered);
+  }
+  return digest;
+}
+
 /* ---- Requester ---- */
 
 static bool is_fetching(const struct neap_channel *channel, uint32_t request_id)
@@ -85,8 +101,11 @@ static void on_fetch_timeout(struct neap_layer *layer, struct neap_timer *timer)
   if (channel->fetch.has_begun)
     neap_channel_handle_event(
       channel, &NEAP_EVENT(state_aborted, .request_id = id, .reason = TIMEOUT_REASON));
-  neap_channel_handle_event(channel,
-    &NEAP_EVENT(state_failed, .request_id = id, .code = NEAP_TIMEOUT, .reason = TIMEOUT_REASON));
+  struct neap_event failure = NEAP_EVENT(state_failed, .request_id = id, .code = NEAP_TIMEOUT);
+  const char *cause = channel->fetch.waiting_for;
+  snprintf(failure.state_failed.reason, sizeof failure.state_failed.reason,
+    TIMEOUT_REASON "%s%.250s", *cause ? ": " : "", cause);
+  neap_channel_handle_event(channel, &failure);
 }
 
 int64_t neap_channel_get_state(
@@ -112,6 +131,7 @@ int64_t neap_channel_get_state(
   fetch->request_id = neap_channel_new_request_id(channel);
   fetch->phase = NEAP_FETCH_RUNNING;
   fetch->has_begun = false;
+  fetch->waiting_for[0] = 0;
   fetch->timer = (struct neap_timer){.world = world, .fire = on_fetch_timeout};
   if (timeout && timeout < UINT64_MAX - world->now)
     neap_timers_start(&world->timers, &fetch->timer, world->now + timeout);
@@ -196,6 +216,9 @@ bool neap_state_on_event(struct neap_channel *channel, const struct neap_event *
   case NEAP_EVENT_STATE_ABORTED:
   case NEAP_EVENT_STATE_FAILED:
     return on_fetch_event(channel, event);
+  case NEAP_EVENT_STATE_WAITING:
+    memcpy(channel->fetch.waiting_for, event->state_waiting.reason, NEAP_EVENT_TEXT);
+    return false;
   case NEAP_EVENT_STATE_REQUEST:
     on_request(channel, &event->state_request);
     return true;
@@ -247,6 +270,9 @@ int neap_channel_send_state(
   uint32_t id = args->request_id;
   struct neap_event stop = NEAP_EVENT(state_stop, .request_id = id);
   switch (kind) {
+  case NEAP_EVENT_STATE_WAITING:
+    neap_serve_await_running(channel);
+    return 0;
   case NEAP_EVENT_STATE_CANCEL:
     return reply_as_requester(channel, &NEAP_EVENT(state_cancel, .request_id = id));
   case NEAP_EVENT_STATE_CONSUMED:
@@ -255,8 +281,8 @@ int neap_channel_send_state(
   case NEAP_EVENT_STATE_INSTALLED:
     return reply_as_requester(channel, &NEAP_EVENT(state_installed, .request_id = id));
   case NEAP_EVENT_STATE_READ_BEGIN:
-    return reply_as_provider(channel, &NEAP_EVENT(state_read_begin, .request_id = id,
-                                        .digest = neap_channel_get_digest(channel, true)));
+    return reply_as_provider(
+      channel, &NEAP_EVENT(state_read_begin, .request_id = id, .digest = start_digest(channel)));
   case NEAP_EVENT_STATE_READ_END:
     return reply_as_provider(
       channel, &NEAP_EVENT(state_read_end, .request_id = id,

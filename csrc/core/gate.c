@@ -180,6 +180,18 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
   }
   class->admitted.bytes += len;
   class->admitted.messages++;
+  class->overdraft = 0;
+  return true;
+}
+
+bool neap_gate_overdraw(struct neap_stack *stack, struct neap_peer *to, uint32_t len, uint64_t max)
+{
+  struct neap_gate_class *class = class_of(stack, to);
+  uint64_t overdraft = class->overdraft + len + NEAP_GATE_MESSAGE_OVERHEAD;
+  if (overdraft > max) return false;
+  class->overdraft = overdraft;
+  class->admitted.bytes += len;
+  class->admitted.messages++;
   return true;
 }
 

@@ -66,6 +66,7 @@ struct neap_gate_class {
   /* owned[i] is true while layer stack->gate.owners[i] has a send limit set in owner_limit[i]. */
   bool owned[NEAP_GATE_OWNERS];
   struct neap_gate_position limit; /* Cached minimum of the limits that the layers have set. */
+  uint64_t overdraft;              /* See neap_gate_overdraw(). */
   unsigned blockers;               /* While has_waiter: bit i is set if owner i refused a send. */
   bool has_waiter;                 /* A send was refused; notify the channel when there is space. */
   bool awaits_backlog;             /* A send was refused because of stack->gate.backlog. */
@@ -139,6 +140,10 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
  * A message that exceeds the free space is admitted when every window that it exceeds is at
  * least half free. Otherwise a message larger than the window would block forever. */
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
+
+/* Admits a message that neap_gate_admit() has refused, unless the messages admitted in this way
+ * since the last regular one would exceed `max` bytes, including NEAP_GATE_MESSAGE_OVERHEAD. */
+bool neap_gate_overdraw(struct neap_stack *stack, struct neap_peer *to, uint32_t len, uint64_t max);
 
 /* Charges `m`, which `layer` has created, like a message of the application. Returns false if that
  * send would block. The layer still owns `m`. */

@@ -106,6 +106,13 @@ static bool is_gap_allowed(
          peer_state(layer, sender)->reunited_in > theirs->reunited_in;
 }
 
+/* Returns true for the messages that are numbered as OOB. The reply of a call overtakes what a
+ * barrier holds. The messages of state_transfer, which also have NO_FC, keep their order. */
+static bool may_overtake(const struct neap_msg *m)
+{
+  return neap_oob(m) || (m->to && m->flags & NEAP_SKIP_BARRIER && !(m->flags & NEAP_NO_FC));
+}
+
 static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct check_fifo *c = (struct check_fifo *)layer;
@@ -114,7 +121,8 @@ static void check_fifo_down(struct neap_layer *layer, struct neap_batch *batch)
     if (m->flags & NEAP_NO_RELIABILITY || (m->to ? neap_peer_is_jgroups(m->to) : !all_neap))
       continue;
     struct peer *p = m->to ? peer_state(layer, m->to) : NULL;
-    uint64_t *counter = neap_oob(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
+    uint64_t *counter =
+      may_overtake(m) ? (p ? &p->sent_oob : &c->sent_oob) : (p ? &p->sent : &c->sent);
     if (p && !p->incarnation) p->incarnation = neap_world_of(layer)->now + 1;
     *neap_check_fifo_hdr_put(m, layer) =
       (struct neap_check_fifo_hdr){.position = (*counter)++, .incarnation = p ? p->incarnation : 1};
@@ -191,7 +199,7 @@ static void check_fifo_up(struct neap_layer *layer, struct neap_batch *batch)
     struct peer *p = peer_state(layer, m->from);
     struct stream_state *rx = &p->rx[m->to ? UCAST : MCAST];
     c->checked++;
-    if (neap_oob(m))
+    if (may_overtake(m))
       check_oob(layer, rx, m, hdr);
     else
       check_regular(layer, rx, m, hdr);

@@ -155,6 +155,7 @@ static void finish_request(struct provider *p)
   state_jgroups_free_collected(p->shared, &p->collected);
   p->barrier_id = p->send_offset = p->acked_bytes = p->send_limit = 0;
   p->state_was_read = false;
+  p->waiting_for[0] = 0;
   state_serve_next(p);
 }
 
@@ -184,7 +185,10 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   p->shared->metrics.hold_timeouts++;
-  refuse_current(p, NEAP_RESET, "the state provider's hold_timeout expired");
+  if (*p->waiting_for) /* Another attempt would wait for the same service. */
+    refuse_current(p, NEAP_TIMEOUT, p->waiting_for);
+  else
+    refuse_current(p, NEAP_RESET, "the state provider's hold_timeout expired");
   state_update(p->shared);
 }
 
@@ -306,6 +310,20 @@ void state_provide_on_drained(struct provider *p, int code)
   }
   p->must_drain = p->shared->pause.deferred_views > 0;
   continue_request(p);
+}
+
+/* Tells the requester why the application has not begun to read its state. */
+void state_provide_on_waiting(struct provider *p, const char *reason)
+{
+  if (p->step != PROVIDE_AWAIT_APP) return;
+  snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
+  record_progress(p);
+  if (p->hold_id) renew_hold(p);
+  if (neap_peer_is_jgroups(p->current.peer)) return;
+  struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});
+  neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
+  neap_pass_down_msg(p->layer, m);
 }
 
 static bool can_serve(const struct provider *p, const struct request *r)
@@ -620,6 +638,8 @@ void state_provide_on_barrier(struct provider *p, int code)
   if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
   if (code >= 0)
     notify_application(p);
+  else if (*p->waiting_for)
+    refuse_current(p, code, p->waiting_for);
   else
     refuse_current(p, code,
       code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"

@@ -73,6 +73,7 @@ struct provider {
   bool requester_has_stalled, stalled_sent;
   uint64_t catch_up_mark; /* The result of read_catch_up_mark() when notice_timer last fired. */
 
+  char waiting_for[NEAP_EVENT_TEXT]; /* In PROVIDE_AWAIT_APP: the reason of state_waiting. */
   bool state_was_read; /* The application has finished reading the state being sent. */
   /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
@@ -96,6 +97,7 @@ void state_provide_end_pause(struct provider *p, const char *reason);
 void state_provide_on_removal(struct provider *p);
 void state_provide_on_block(struct provider *p);
 void state_provide_on_drained(struct provider *p, int code);
+void state_provide_on_waiting(struct provider *p, const char *reason);
 void state_serve_next(struct provider *p);
 void state_provide_on_request(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);

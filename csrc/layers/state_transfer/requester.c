@@ -80,6 +80,8 @@ static bool in_state(struct requester *r, struct neap_msg *m)
   uint64_t seqno = p->from_jgroups ? neap_msg_last_seqno(m) : m->seqno;
   if (!neap_seqno_after(seqno, p->start_seqno)) {
     r->shared->metrics.skipped++;
+    if (m->present & NEAP_CALL_HEADERS && !(m->marks & NEAP_REPLAYED))
+      state_notify(r->shared, NEAP_EVENT(request_skipped, .msg = neap_msg_clone(m)));
     return true;
   }
   if (!neap_seqno_after(m->seqno, p->end_seqno)) {
@@ -241,8 +243,18 @@ static void release_own_hold(struct requester *r)
     neap_event_down(r->layer, &NEAP_EVENT(release, .hold_id = STATE_REQUESTER_HOLD));
 }
 
+static void set_waiting_for(struct requester *r, const void *reason, size_t len)
+{
+  if (!len && !*r->waiting_for) return;
+  struct neap_event event = NEAP_EVENT(state_waiting);
+  snprintf(r->waiting_for, sizeof r->waiting_for, "%.*s", (int)len, (const char *)reason);
+  memcpy(event.state_waiting.reason, r->waiting_for, sizeof r->waiting_for);
+  state_notify(r->shared, event);
+}
+
 static void reset_fetch(struct requester *r)
 {
+  set_waiting_for(r, "", 0);
   if (!r->caught_up) release_own_hold(r);
   neap_timer_stop(&r->drain_timer);
   neap_timer_stop(&r->retry_timer);
@@ -413,6 +425,8 @@ static void fail_over(struct requester *r, int code, const char *reason)
   p->declined = true;
   if (code == NEAP_RESET || (!r->fixed_provider && first_candidate(r)))
     restart(r, reason, code);
+  else if (r->begin_sent && *r->waiting_for) /* The provider has lost patience with this member. */
+    fail(r, NEAP_TIMEOUT, r->waiting_for);
   else
     fail(r, code, reason);
 }
@@ -453,14 +467,24 @@ static uint64_t idle_time(const struct requester *r)
 bool state_fetch_awaits_application(const struct requester *r)
 {
   return r->step == FETCH_CLOSING || r->bytes_consumed < r->bytes_delivered ||
-         (r->end_received && r->caught_up);
+         (r->begin_sent && !r->app_ready) || (r->end_received && r->caught_up);
+}
+
+/* Notes why the local application has not answered state_begin. */
+void state_fetch_on_waiting(struct requester *r, const char *reason)
+{
+  if (!r->begin_sent || r->app_ready) return;
+  set_waiting_for(r, reason, strlen(reason));
+  record_progress(r);
 }
 
 static void on_provider_stalled(struct requester *r)
 {
   char name[NEAP_ADDR_TEXT], reason[NEAP_EVENT_TEXT];
   const char *provider = neap_peer_text(r->provider, name);
-  if (r->extended)
+  if (*r->waiting_for)
+    snprintf(reason, sizeof reason, "%s", r->waiting_for);
+  else if (r->extended)
     snprintf(reason, sizeof reason, "multicasts that the state of %.36s includes have not arrived",
       provider);
   else if (r->step != FETCH_REQUESTED)
@@ -486,7 +510,10 @@ static void on_progress_timer(struct neap_layer *layer, struct neap_timer *timer
   neap_timer_start(layer, timer, interval);
   /* A flush has its own timeout, after which it suspects the members that hold it up. */
   if (r->step < FETCH_REQUESTED) return;
-  if (state_fetch_awaits_application(r)) {
+  if (r->begin_sent && *r->waiting_for && neap_now(layer) - r->progress_at >= timeout) {
+    fail(r, NEAP_TIMEOUT, r->waiting_for);
+    state_update(r->shared);
+  } else if (state_fetch_awaits_application(r)) {
     if (r->stalled_sent || r->end_received || neap_now(layer) - r->progress_at < timeout) return;
     r->stalled_sent = true;
     notify_provider(r, NEAP_STATE_STALLED);
@@ -780,16 +807,13 @@ static void install_if_complete(struct requester *r)
 
 static void begin_reading(struct requester *r)
 {
-  struct neap_msg *m;
+  set_waiting_for(r, "", 0);
   r->begin_sent = true;
   r->step = FETCH_READING;
   record_progress(r);
   state_notify(
     r->shared, NEAP_EVENT(state_begin, .request_id = r->request_id,
                  .peer = neap_peer_ref(r->provider), .digest = neap_digest_ref(r->start_digest)));
-  while ((m = neap_batch_pop(&r->early_chunks))) deliver_chunk(r, m);
-  if (r->response) deliver_response(r);
-  install_if_complete(r);
 }
 
 /* Starts passing chunks of state to the application. Restarts the transfer instead if the view has
@@ -863,7 +887,11 @@ void state_fetch_on_consumed(struct requester *r, const struct neap_state_consum
 {
   if (!r->begin_sent || event->request_id != r->request_id) return;
   if (!event->bytes) {
+    struct neap_msg *m;
     r->app_ready = true;
+    record_progress(r);
+    while ((m = neap_batch_pop(&r->early_chunks))) deliver_chunk(r, m);
+    if (r->response) deliver_response(r);
     install_if_complete(r);
     return;
   }
@@ -923,7 +951,7 @@ void state_fetch_on_msg(
   }
   if (is_current) record_progress(r);
   if (reading && hdr->type == NEAP_STATE_CHUNK) {
-    if (r->step == FETCH_READING)
+    if (r->app_ready)
       deliver_chunk(r, m);
     else
       neap_batch_push(&r->early_chunks, m);
@@ -945,6 +973,8 @@ void state_fetch_on_msg(
     on_refusal(r, m, hdr);
   } else if (!is_current || hdr->type != NEAP_STATE_QUEUED) {
     r->shared->metrics.stale++; /* The message belongs to an earlier transfer. */
+  } else if (m->len && !r->begin_sent) {
+    set_waiting_for(r, m->body, m->len);
   }
   neap_msg_free(m);
 }

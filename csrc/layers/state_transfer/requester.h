@@ -67,8 +67,7 @@ struct requester {
   /* For each sender, the highest seqno that the fetched state may include. The provider took this
    * digest after reading its state. Owned. */
   struct neap_digest *end_digest;
-  /* Chunks of state that arrived before the application was told to expect them. They are passed to
-   * the application when the transfer reaches FETCH_READING. */
+  /* Chunks of state that arrived before the application was ready for them. */
   struct neap_batch early_chunks;
   uint64_t undrained;               /* The multicasts for which FETCH_DRAINING waits. */
   struct neap_timer drain_timer;    /* Counts them again. */
@@ -81,7 +80,8 @@ struct requester {
   uint64_t progress_at; /* When the transfer itself last advanced. */
   /* Since then, STALLED has arrived from the provider, or has been sent to it. */
   bool provider_has_stalled, stalled_sent;
-  uint64_t renewed_at; /* When the digest arrived or RENEW was last sent. */
+  uint64_t renewed_at;               /* When the digest arrived or RENEW was last sent. */
+  char waiting_for[NEAP_EVENT_TEXT]; /* The reason of state_waiting at either member. */
 
   /* With a JGroups provider */
   /* This member's digest when it made the request. It holds the later multicasts until they have
@@ -117,6 +117,7 @@ void state_fetch_on_flush(struct requester *r);
 void state_fetch_start(struct requester *r, const struct neap_get_state_event *event);
 void state_fetch_cancel(struct requester *r, uint32_t request_id);
 void state_fetch_on_consumed(struct requester *r, const struct neap_state_consumed_event *event);
+void state_fetch_on_waiting(struct requester *r, const char *reason);
 void state_fetch_on_installed(struct requester *r, uint32_t request_id);
 void state_fetch_on_msg(
   struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);

@@ -40,7 +40,8 @@
  *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
- * requesters that wait for their turn, or for it to catch up. A flush can hold back unicasts and
+ * requesters that wait for their turn, or for it to catch up. The payload of QUEUED names the service, if any,
+ * that its application is waiting for. A flush can hold back unicasts and
  * has its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
  *
  * Each message of the protocol can wait behind any amount of other unicasts, so their progress
@@ -479,6 +480,10 @@ static enum neap_verdict state_transfer_event(
   case NEAP_EVENT_STATE_INSTALLED:
     state_fetch_on_installed(s->requester, event->state_installed.request_id);
     break;
+  case NEAP_EVENT_STATE_WAITING:
+    state_fetch_on_waiting(s->requester, event->state_waiting.reason);
+    state_provide_on_waiting(s->provider, event->state_waiting.reason);
+    break;
   case NEAP_EVENT_STATE_READ_BEGIN:
   case NEAP_EVENT_STATE_READ_END:
   case NEAP_EVENT_STATE_WRITE:
@@ -620,6 +625,7 @@ static int op_status(struct neap_layer *layer, const char *argument, struct neap
   if (r->provider && neap_peer_is_jgroups(r->provider))
     neap_result_bool(result, "from_jgroups", true);
   if (r->provider_is_behind) neap_result_bool(result, "provider_is_behind", true);
+  if (*r->waiting_for) neap_result_string(result, "waiting_for", r->waiting_for);
   if (p->current.peer) neap_result_peer(result, "requester", p->current.peer);
   if (r->step == FETCH_BLOCKED || r->step == FETCH_FLUSHING)
     neap_result_bool(result, "awaits_flush", true);
@@ -635,6 +641,7 @@ static const struct neap_op state_transfer_ops[] = {
     "progress. `awaits_flush` is set while its request waits for a "
     "flush, and `awaits_callbacks` while it must process earlier views before it reads its state. "
     "`awaits_application` is set while its own application holds up the state that it fetches. "
+    "`waiting_for` names a service, at either member, for which its fetch waits. "
     "`from_jgroups` is set if the provider runs JGroups, and `provider_is_behind` if it has to be "
     "asked again because it lags behind this member.",
     op_status},

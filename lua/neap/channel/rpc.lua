@@ -7,6 +7,9 @@
 --     request   name, args
 --     reply     result
 --
+-- If a service returns nil, code, detail, the explanation in its error reply is a text for C and
+-- Java callers, a NUL, and the encoded `{ code, detail }`.
+--
 -- Each request runs in a coroutine of its own.
 
 local C = require "neap.base.cdef"
@@ -27,7 +30,10 @@ local serialize = require_lazily "neap.base.serialize"
 local Rpc = {}
 Rpc.__index = Rpc
 
-local NAME_MAX = 64
+local NAME_MAX = C.NEAP_CALL_NAME_MAX
+local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
+local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unknown",
+  [C.NEAP_CALL_RAN] = "ran" }
 local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
 local OPTIONS = { timeout = "any", loopback = "any", mode = "string" }
 local BYTES, PENDING = C.NEAP_CORRELATOR_BYTES, C.NEAP_CALL_PENDING
@@ -41,8 +47,16 @@ Rpc.INSPECT_SERVICE = INSPECT
 ---@field mode? "all"|"first"|"majority" When a call to several members returns: once each has
 ---  answered or failed (the default), at the first answer, or once more than half of them have
 ---  answered. Errors do not count as answers. The call also returns if it can no longer get enough.
----@field timeout? neap.DurationLike Time to wait for replies (default "5s"); 0 waits indefinitely.
+---@field timeout? neap.DurationLike Time limit, including any wait to send (default "5s"); 0: none.
 ---@field loopback? boolean If false, a call to all members omits the caller.
+
+--- What became of a call at one member.
+---@class neap.CallResult
+---@field member string
+---@field status "ran"|"not run"|"unknown" "unknown": the service may have run, or may yet run.
+---@field value? any The result of the service.
+---@field code? string Why there is no result; see channel:call.
+---@field detail? any
 
 --- Creates the RPC endpoint of a channel.
 ---@param channel neap.Channel
@@ -54,6 +68,7 @@ function Rpc.new(channel)
     serve_bytes = nil, -- the function for calls without a name
     names = nil, -- see Rpc:start
     waiting = {}, -- `{ call, waiter, is_named }` by the id of a pending call
+    running = {}, -- the set of the coroutines of services
   }, Rpc)
 end
 
@@ -66,33 +81,46 @@ end
 
 -- ---- Results ------------------------------------------------------------------------------------
 
+-- Returns the code and the detail of an error reply.
+local function read_failure(code, data)
+  local text, encoded = (data or ""):match "^(%Z*)%z(.*)"
+  local failure = encoded and serialize.read(encoded, 1)
+  if type(failure) == "table" and type(failure[1]) == "string" then return unpack(failure, 1, 2) end
+  return errors.code_name(code), text or data
+end
+
 -- Converts a struct neap_call_result. If it is still pending, it gets `code` and `detail`.
-local function read_result(result, is_named, code, detail)
-  local member = ffi.string(result.name)
-  if result.code == PENDING then return { member = member, code = code, detail = detail } end
-  local data = result.data ~= nil and ffi.string(result.data, result.len) or nil
-  if result.code < 0 then
-    return { member = member, code = errors.code_name(result.code), detail = data }
+local function read_result(raw, is_named, code, detail)
+  local result = { member = ffi.string(raw.name), status = STATUS[raw.status] }
+  local data = raw.data ~= nil and ffi.string(raw.data, raw.len) or nil
+  if raw.code == PENDING then
+    result.code, result.detail = code, detail
+  elseif raw.code < 0 then
+    result.code, result.detail = read_failure(raw.code, data)
+  elseif is_named then
+    local value, at = serialize.read(data or "", 1)
+    if at then result.value = value else result.code, result.detail = "error", "malformed reply" end
+  else
+    result.value = data
   end
-  if not is_named then return { member = member, value = data } end
-  local value, at = serialize.read(data or "", 1)
-  if at then return { member = member, value = value } end
-  return { member = member, code = "error", detail = "malformed reply" }
+  return result
 end
 
 -- Passes the outcome of a call to the coroutine that waits for it.
 local function wake(waiting, code, detail)
   local call, results, by_name = waiting.call, {}, {}
+  local own_code -- That of the first member that has failed like the call; a service may set it.
   for index = 0, call.count - 1 do
     local result = read_result(call.results[index], waiting.is_named, code, detail)
     results[index + 1] = result
+    if call.results[index].code == call.code then own_code = own_code or result.code end
     if not call.results[index].is_superseded then by_name[result.member] = result end
   end
   by_name.first = by_name.first or call.answered > 0 and results[call.first + 1] or nil
   if call.code == 0 then
     code, detail = nil, nil
   elseif call.code ~= PENDING then
-    code, detail = errors.code_name(call.code), ffi.string(call.detail)
+    code, detail = own_code or errors.code_name(call.code), ffi.string(call.detail)
   end
   waiting.waiter.wake(setmetatable(results, { __index = by_name }), code, detail)
 end
@@ -161,6 +189,7 @@ end
 -- Returns an explanation if the caller is an ordered callback that must not wait for this call.
 local function deadlock_reason(self, args)
   local dispatcher = self.private.dispatcher
+  if args.correlator == C.NEAP_CORRELATOR_INSPECTION then return nil end
   if not args.to then return dispatcher:wait_refusal "a call to all members" end
   for _, name in ipairs(args.to) do
     local peer = self.private.sender:peer(name)
@@ -188,7 +217,7 @@ local function send_request(self, call, body, args)
   local function send(peer)
     local flags = 0
     if args.correlator == C.NEAP_CORRELATOR_INSPECTION then
-      flags = C.NEAP_INSPECTION + (peer and C.NEAP_OOB or 0)
+      flags = C.NEAP_INSPECTION + C.NEAP_OOB
     end
     queued[#queued + 1] = self.private.sender:send_request { body = body, to = peer, flags = flags,
       no_loopback = args.no_loopback and not peer or false, correlator = args.correlator,
@@ -203,6 +232,33 @@ local function send_request(self, call, body, args)
   return queued
 end
 
+-- Returns the results of a call that could not start.
+local function not_started(self, args, code, detail)
+  local view, results, by_name = self.private.view, {}, {}
+  for _, name in ipairs(args.to or view and view.members or {}) do
+    if args.to or not args.no_loopback or name ~= self.channel.name then
+      by_name[name] = { member = name, status = "not run", code = code, detail = detail }
+      results[#results + 1] = by_name[name]
+    end
+  end
+  return setmetatable(results, { __index = by_name }), code, detail
+end
+
+-- Makes a call. Returns its results, and a code and a detail if it has failed.
+local function perform(self, args, body)
+  local reason = deadlock_reason(self, args)
+  if reason then return not_started(self, args, "refused", reason) end
+  local call, code, detail = self:start(args)
+  if not call then return not_started(self, args, code, detail) end
+  local waiting = { call = call, waiter = self.world:waiter(), is_named = args.correlator ~= BYTES }
+  self.waiting[tonumber(call.id)] = waiting
+  local queued = send_request(self, call, body, args)
+  local results
+  results, code, detail = self.world:wait(waiting.waiter)
+  for _, entry in ipairs(queued) do self.private.sender:withdraw_request(entry) end
+  return results, code, detail
+end
+
 --- Implements channel:call, which documents the parameters and results.
 function Rpc:call(to, name, request, options)
   check_name(name)
@@ -214,21 +270,12 @@ function Rpc:call(to, name, request, options)
     no_loopback = options.loopback == false, len = body and #body or 0,
     timeout = tonumber(quantity.ns(options.timeout or C.NEAP_CALL_TIMEOUT_SECONDS .. "s")) }
   self.world:check_can_wait "call"
-  local reason = deadlock_reason(self, args)
-  if reason then return nil, "refused", reason end
-  local call, code, detail = self:start(args)
-  if not call then return nil, code, detail end
-  local waiter = self.world:waiter()
-  self.waiting[tonumber(call.id)] = { call = call, waiter = waiter, is_named = name ~= nil }
-  local queued = send_request(self, call, body, args)
-  local results
-  results, code, detail = self.world:wait(waiter)
-  for _, entry in ipairs(queued) do self.private.sender:withdraw_request(entry) end
+  local results, code, detail = perform(self, args, body)
   if to ~= nil and not is_list(to) then
     if not results[1].code then return results[1].value end
-    return nil, results[1].code, results[1].detail
+    return nil, results[1].code, results[1].detail, results[1]
   end
-  if code then return results, code, detail end
+  if code then return nil, code, detail, results end
   return results
 end
 
@@ -261,26 +308,48 @@ end
 
 -- Returns the first line of an error. The traceback is of no use to a remote caller.
 local function first_line(problem)
-  return (errors.traceback(problem):match "^[^\n]*")
+  return (errors.traceback(problem):match "^[^\n%z]*")
 end
 
--- This function and the next run a service, and return the code and the body of the reply.
-local function run_bytes(self, body, from)
-  if not self.serve_bytes then
-    return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
+-- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's own
+-- codes describe the call, so they appear only in the text. So does a failure that does not fit.
+local function encode_failure(code, detail)
+  local text = tostring(code) .. (type(detail) == "string" and ": " .. detail or "")
+  text = text:match "^%Z*"
+  for own = C.NEAP_SKIPPED, -1 do
+    if code == errors.code_name(own) then return text end
   end
-  local ok, result = xpcall(self.serve_bytes, first_line, body, from)
-  if not ok then return C.NEAP_RAISED, errors.caught(result) end
-  if result == nil or type(result) == "string" then return 0, result end
-  return C.NEAP_RAISED, "the result must be a string or nil, got " .. type(result)
+  local encoded = serialize.write(type(code) == "string" and { code, detail } or { "error", code })
+  if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then return text end
+  return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
 end
 
-local function run_named(self, body, from)
+local function encode_bytes(result)
+  if result == nil or type(result) == "string" then return result end
+  return nil, "the result must be a string or nil, got " .. type(result)
+end
+
+-- This function and the next two run a service, and return the code and the body of the reply.
+local function run_service(f, encode, ...)
+  local ok, result, code, detail = xpcall(f, first_line, ...)
+  if not ok then return C.NEAP_RAISED, errors.caught(result) end
+  if not result and code then return C.NEAP_RAISED, encode_failure(code, detail) end
+  local body, problem = encode(result, "result")
+  if problem then return C.NEAP_RAISED, problem end
+  return 0, body
+end
+
+local function run_bytes(self, ...)
+  if self.serve_bytes then return run_service(self.serve_bytes, encode_bytes, ...) end
+  return C.NEAP_REFUSED, self.channel.name .. " has no handler for requests"
+end
+
+local function run_named(self, body, ...)
   local name, at = serialize.read(body or "", 1)
   local args
   if at then args, at = serialize.read(body, at) end
   if not at or type(name) ~= "string" or #name > NAME_MAX then
-    return C.NEAP_RAISED, "malformed request"
+    return C.NEAP_REFUSED, "malformed request"
   end
   local f, default = self.served[name], Rpc.default_services[name]
   if f == nil and default then f = function() return default(self.channel, args) end end
@@ -292,14 +361,17 @@ local function run_named(self, body, from)
     return C.NEAP_REFUSED,
       ("%s does not serve '%s'%s"):format(self.channel.name, name, suggest.nearest(name, served))
   end
-  local ok, result = xpcall(f, first_line, args, from)
-  if not ok then return C.NEAP_RAISED, errors.caught(result) end
-  local text, problem = serialize.write(result, "result")
-  return text and 0 or C.NEAP_RAISED, text or problem
+  return run_service(f, serialize.write, args, ...)
 end
 
-local function answer(self, id, run, body, from)
-  local ok, code, reply = pcall(run, self, body, from)
+--- Tests whether the caller is the coroutine of a service.
+---@return boolean
+function Rpc:in_service() return self.running[coroutine.running()] ~= nil end
+
+local function answer(self, id, run, ...)
+  self.running[coroutine.running()] = true
+  local ok, code, reply = pcall(run, self, ...)
+  self.running[coroutine.running()] = nil
   if not ok then code, reply = C.NEAP_RAISED, errors.text(code) end
   self:reply(id, code, reply)
 end
@@ -311,8 +383,10 @@ end
 function Rpc:run(m, id, correlator)
   local len = ffi.new "uint32_t[1]"
   local at = C.neap_bind_payload(m, len)
+  local msg = message.box(m, 0)
+  local request = { replayed = msg.replayed, seqno = msg.seqno, from_address = msg.from_address }
   self.world:start(answer, self, id, correlator == BYTES and run_bytes or run_named,
-    at ~= nil and ffi.string(at, len[0]) or nil, message.name(m.from))
+    at ~= nil and ffi.string(at, len[0]) or nil, msg.from, request)
 end
 
 --- Tests whether a message (struct neap_msg) is a request, which message callbacks never see.

@@ -4,7 +4,7 @@
 -- The requester processes the layer's events in order:
 --
 --     event           action                                        reply to the layer
---     state_begin     wait for message callbacks, then `begin`      state_consumed
+--     state_begin     wait for callbacks and services, then `begin` state_consumed
 --     state_chunk     `chunk`                                       state_consumed
 --     state_end       `commit`                                      state_installed
 --     state_aborted   `abort`; the transfer restarts or fails
@@ -27,7 +27,7 @@ State.__index = State
 
 -- The events that the channel passes to State:on_event.
 State.EVENTS = { "state_begin", "state_chunk", "state_end", "state_aborted", "state_failed",
-  "state_request", "state_credit", "state_stop" }
+  "state_request", "state_credit", "state_stop", "state_waiting" }
 local NO_HANDLER_DELAY = 1e9 -- A snapshot waits this long (ns) for a handler without a warning.
 local HANDLER_FIELDS = { begin = "function", chunk = "function", commit = "function",
   abort = "function" }
@@ -50,6 +50,7 @@ function State.new(channel)
     -- Events of an incoming transfer that await processing; `busy` while a coroutine handles them.
     queue = {}, busy = false,
     loading = nil, -- The requester's handler that has not returned; see State:running_handlers.
+    service_waiters = {}, -- Woken by every event; see await_services.
     args = ffi.new "struct neap_state_args",
   }, State)
 end
@@ -89,6 +90,22 @@ function State:send_event(name, request_id, reason, bytes)
   args.request_id, args.consumed_bytes = request_id, bytes or 0
   args.data, args.len = reason, reason and #reason or 0
   return C.neap_channel_send_state(self.private.pointer, events.describe(name).kind, args)
+end
+
+-- Yields until the services that are running now have finished, or `has_ended()` is true.
+local function await_services(self, has_ended)
+  local private = self.private
+  if private.closed or has_ended() or private.pointer.calls.unanswered_count == 0 then return end
+  self:send_event("state_waiting", 0)
+  while not private.closed and not has_ended() and private.pointer.calls.awaited_count > 0 do
+    local waiter = self.world:waiter()
+    table.insert(self.service_waiters, waiter)
+    self.world:wait(waiter)
+  end
+end
+
+local function wake_service_waiters(self)
+  for _ = 1, #self.service_waiters do table.remove(self.service_waiters, 1).wake(true) end
 end
 
 -- ---- Provider -----------------------------------------------------------------------------------
@@ -156,6 +173,7 @@ function State.restrict(handler, is_allowed) restrictions[handler] = is_allowed 
 
 local function serve(self, session, handler)
   local is_allowed = not restrictions[handler] or restrictions[handler](session.requester)
+  if is_allowed then await_services(self, function() return session.stopped end) end
   if self.private.closed or session.stopped then return end
   if not is_allowed then
     self:send_event("state_stop", session.request_id, State.no_handler_reason(self.channel.name))
@@ -277,7 +295,9 @@ function steps.state_begin(self, fetch, item)
   fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
   local drained = self.private.dispatcher:drain()
   -- The transfer may have been cancelled or restarted in the meantime.
-  if fetch.cancelled or item.attempt ~= fetch.attempt then return end
+  local function has_ended() return fetch.cancelled or item.attempt ~= fetch.attempt end
+  if drained then await_services(self, has_ended) end
+  if has_ended() then return end
   if not drained then
     return fail_fetch(self, fetch, "messages are waiting for a handler; set one before get_state")
   end
@@ -393,9 +413,9 @@ function State:on_event(kind, payload)
   -- When a recorded simulation is replayed, the application's state handlers do not run. Their
   -- responses come from the recording.
   if self.world.player then return end
-  local f = provider_events[kind]
-  if f then return f(self, payload) end
-  on_requester_event(self, payload, kind)
+  local f = provider_events[kind] or on_requester_event
+  if kind ~= "state_waiting" then f(self, payload, kind) end
+  wake_service_waiters(self)
 end
 
 --- Notifies the barrier layer once the callbacks have processed all deliverable messages.
@@ -421,6 +441,8 @@ local function refusal(self)
   if reason then return "refused", reason end
   if self.private.dispatcher:current() then
     return "refused", "get_state in a message callback would wait for itself; use neap.spawn"
+  elseif self.private.rpc:in_service() then
+    return "refused", "get_state in a service would wait for itself; use neap.spawn"
   end
 end
 
@@ -444,6 +466,8 @@ local function time_out(self, fetch)
   local detail, handler = "the state transfer timed out", self.loading and self.loading.name
   if handler then
     detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
+  elseif not self.private.closed and self.private.pointer.fetch.waiting_for[0] ~= 0 then
+    detail = detail .. ": " .. ffi.string(self.private.pointer.fetch.waiting_for)
   end
   -- The application may have replaced its state already, so the layer must not roll back.
   if fetch.is_committing then return detail .. "; the state is still being installed" end
@@ -514,6 +538,7 @@ function State:fail_pending(code, detail)
     if fetch.begun then enqueue(self, fetch, { kind = "state_aborted", text = code }) end
     fetch.waiter.wake(nil, code, detail)
   end
+  wake_service_waiters(self)
 end
 
 return State

@@ -64,6 +64,9 @@ function state.pending(snapshot, channel)
     provider or "another member", progress or "")
   if status.awaits_flush then
     check_flush(answer, snapshot, channel)
+  elseif status.waiting_for then
+    answer:blame(status.awaits_application and channel.name or provider)
+    answer:add("%s", status.waiting_for)
   elseif status.awaits_application then
     answer:blame(channel.name):add("the transfer is waiting for %s's own application", channel.name)
   elseif status.provider_is_behind then
