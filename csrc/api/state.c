@@ -122,7 +122,9 @@ static void on_end(struct neap_member *member)
 
 static void on_fetch_event(struct neap_member *member, const struct neap_event *event)
 {
-  if (member->neap->is_freeing)
+  /* Data overtakes the services only if a late reply to an aborted attempt has released it. */
+  bool is_data = event->kind == NEAP_EVENT_STATE_CHUNK || event->kind == NEAP_EVENT_STATE_END;
+  if (member->neap->is_freeing || (is_data && member->fetch.awaits_services))
     reject_state(member);
   else if (event->kind == NEAP_EVENT_STATE_BEGIN)
     on_begin(member, event->state_begin.peer);

@@ -318,7 +318,7 @@ void state_provide_on_waiting(struct provider *p, const char *reason)
   if (p->step != PROVIDE_AWAIT_APP) return;
   snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
   record_progress(p);
-  if (p->hold_id) renew_hold(p);
+  if (p->current.mode != STATE_FLUSH) renew_hold(p);
   if (neap_peer_is_jgroups(p->current.peer)) return;
   struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});

@@ -311,8 +311,8 @@ local function first_line(problem)
   return (errors.traceback(problem):match "^[^\n%z]*")
 end
 
--- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's own
--- codes describe the call, so they appear only in the text. So does a failure that does not fit.
+-- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's
+-- own codes describe the call, so they appear only in the text. So does a large failure.
 local function encode_failure(code, detail)
   local text = tostring(code) .. (type(detail) == "string" and ": " .. detail or "")
   text = text:match "^%Z*"
