@@ -40,9 +40,9 @@
  *
  * No timeout limits the duration of a transfer, only the time without progress. A requester that is
  * still refetching multicasts sends RENEW to keep the hold, and a provider sends QUEUED to the
- * requesters that wait for their turn, or for it to catch up. The payload of QUEUED names the service, if any,
- * that its application is waiting for. A flush can hold back unicasts and
+ * requesters that wait for their turn, or for it to catch up. A flush can hold back unicasts and
  * has its own timeout, so a member that is in one keeps waiting, and sends RENEW or QUEUED too.
+ * The payload of QUEUED, if any, names a service for which the provider is waiting.
  *
  * Each message of the protocol can wait behind any amount of other unicasts, so their progress
  * (core/peer.h) counts too. They must not hide a stuck application, however. A member that is

@@ -17,9 +17,10 @@ CASE(names_every_error_code)
 {
   static const char *const names[] = {"ok", "timeout", "closed", "not joined", "not a member",
     "too big", "would block", "refused", "reset", "left", "split", "no answer", "address", "system",
-    "memory", "config", "error", "unknown"};
+    "memory", "config", "error", "skipped", "unknown"};
   for (int i = 0; i < (int)(sizeof names / sizeof *names); i++)
     SAME_TEXT(neap_strerror(-i), names[i]);
+  SAME_TEXT(neap_strerror(NEAP_E_SKIPPED), "skipped");
   SAME_TEXT(neap_strerror(NEAP_E_INVALID), "invalid");
   SAME_TEXT(neap_last_error(), "");
   EQUAL(neap_last_status(), 0);

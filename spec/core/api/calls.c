@@ -4,6 +4,7 @@
 
 static struct probe ann, bob;
 static int held_request, ended_id, ended_code;
+static enum neap_run_status last_status;
 static char results[512], ended_detail[256], first[64];
 
 /* Echoes a request, unless its text asks for something else. */
@@ -30,6 +31,7 @@ static void on_call_done(
   for (unsigned i = 0; i < call->count; i++) {
     const struct neap_reply_info *reply = call->replies[i];
     const char *value = reply->body ? reply->body : "null";
+    last_status = reply->status;
     if (reply->code) value = neap_strerror(reply->code);
     len += sprintf(results + len, "%s%s=%.*s%s%s", i ? " " : "", reply->from,
       reply->body ? (int)reply->len : 64, value, *reply->detail ? ": " : "", reply->detail);
@@ -45,11 +47,11 @@ static void join_both(bool ann_serves)
   struct neap_callbacks on = probe_callbacks;
   on.call_done = on_call_done;
   on.request = ann_serves ? on_request : NULL;
-  ann.member = neap_join(neap, group, "lan", "ann", &on, &ann);
+  ann.member = neap_join(neap, group, "state", "ann", &on, &ann);
   FAILS(neap_call(ann.member, "x", 1, NULL), NEAP_E_NOT_JOINED, "neap_call: not joined");
   RUN_UNTIL(ann.view_size == 1);
   on.request = on_request;
-  bob.member = neap_join(neap, group, "lan", "bob", &on, &bob);
+  bob.member = neap_join(neap, group, "state", "bob", &on, &bob);
   RUN_UNTIL(ann.view_size == 2 && bob.view_size == 2);
 }
 
@@ -76,12 +78,14 @@ CASE(reports_the_answer_or_the_error_of_each_called_member)
   EQUAL(ended_code, 0);
   SAME_TEXT(CALL("error", .to = only_bob), "bob=error: no tea");
   EQUAL(ended_code, NEAP_E_RAISED);
+  EQUAL(last_status, NEAP_STATUS_RAN);
   SAME_TEXT(CALL("big", .to = only_bob), "bob=too big: the result is too large to send");
   CONTAINS(CALL("tea", .to = with_zed, .mode = NEAP_WAIT_FIRST), "zed=not a member");
   EQUAL(ended_code, 0);
   SAME_TEXT(first, "bob");
   SAME_TEXT(
     CALL("hold", .to = only_bob, .timeout_ms = 20), "bob=timeout: bob did not answer within 20ms");
+  EQUAL(last_status, NEAP_STATUS_UNKNOWN);
   EQUAL(bob.calls[ON_MESSAGE], 0);
 
   FAILS(START("x", .mode = 3), NEAP_E_INVALID, "invalid mode 3");
@@ -90,6 +94,34 @@ CASE(reports_the_answer_or_the_error_of_each_called_member)
   FAILS(neap_call(ann.member, NULL, 1, NULL), NEAP_E_INVALID, "no body");
   FAILS(neap_call(ann.member, "x", SIZE_MAX, NULL), NEAP_E_TOO_BIG, "neap_call: too big");
   FAILS(neap_reply_error(ann.member, 1, NULL), NEAP_E_INVALID, "'text' must not be NULL");
+}
+
+/* Fetches the state while bob owes a reply, for which its `callback` must wait. */
+static void fetch_during_request(struct probe *requester, int callback)
+{
+  ann.state_size = bob.state_size = 1000;
+  join_both(true);
+  START("hold", .timeout_ms = NEAP_NO_TIMEOUT);
+  RUN_UNTIL(held_request);
+  EQUAL(outcome(requester, neap_get_state(requester->member, NULL, 500)), NEAP_E_TIMEOUT);
+  CONTAINS(requester->detail, "at bob has not finished");
+  int id = neap_get_state(requester->member, NULL, 0);
+  for (int i = 0; i < 2; i++)
+    SAME_TEXT(CALL("tea", .to = (const char *[]){"bob", NULL}), "bob=tea");
+  EQUAL(bob.calls[callback], 0);
+  EQUAL(neap_reply(bob.member, held_request, NULL, 0), 0);
+  EQUAL(outcome(requester, id), 0);
+  EQUAL(requester->state_received, 1000);
+}
+
+CASE(provides_the_state_after_a_late_reply)
+{
+  fetch_during_request(&ann, ON_STATE_REQUEST);
+}
+
+CASE(installs_the_state_after_a_late_reply)
+{
+  fetch_during_request(&bob, ON_STATE_BEGIN);
 }
 
 CASE(ends_a_call_with_a_late_reply_a_departure_or_its_own_closing)

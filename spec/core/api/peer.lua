@@ -16,7 +16,7 @@ function roles.inspect()
   local bob = join("lan", { message = function(msg) reply = msg.body end })
   local _, code, detail = bob:call("ann", "nothing", nil, { timeout = "20s" })
   assert(code == "refused" and detail:find "ann does not serve 'nothing'", detail)
-  assert(bob:call(nil, "nothing", nil, { timeout = "20s" }).ann.code == "refused")
+  assert(select(4, bob:call(nil, "nothing", nil, { timeout = "20s" })).ann.code == "refused")
   local function inspect(path)
     return assert(bob:call("ann", "neap.look", path, { timeout = "20s" }))
   end

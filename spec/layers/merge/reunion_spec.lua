@@ -224,7 +224,7 @@ describe("requests that a merge skips", function()
   it("end as split", group.modes(function()
     local g, results = overlapping "bob", nil
     local send = g.ann:send("x", { rsvp = true, wait = false, timeout = 0 })
-    g.sim:spawn(function() results = g.ann:call(nil, "any", {}, { timeout = 0 }) end)
+    g.sim:spawn(function() results = select(4, g.ann:call(nil, "any", {}, { timeout = 0 })) end)
     g.sim:run "10ms"
     heal(g)
     local _, detail = g:call(function() return send:wait "1ms" end)

@@ -14,7 +14,7 @@ local function in_sim(sim, f)
   local result
   sim:spawn(function() result = { f() } end)
   for _ = 1, 200 do
-    if result then return unpack(result, 1, 3) end
+    if result then return unpack(result, 1, 4) end
     sim:run "100ms"
   end
   error "the coroutine did not finish within 20s"
@@ -74,7 +74,8 @@ describe("channel:call", function()
     sim:pause "bob"
     local started, ended = sim:now(), nil
     local responses, failure, detail = in_sim(sim, function()
-      local result, code, text = m.ann:call(nil, "slow", "10ms", { timeout = "300ms" })
+      local ok, code, text, result = m.ann:call(nil, "slow", "10ms", { timeout = "300ms" })
+      assert.is_nil(ok)
       ended = sim:now()
       return result, code, text
     end)
@@ -92,7 +93,9 @@ describe("channel:call", function()
 
   it("reports 'left' for a member that leaves during the call", function()
     local responses, code
-    sim:spawn(function() responses = m.ann:call(nil, "slow", "1min", { timeout = 0 }) end)
+    sim:spawn(function()
+      responses = select(4, m.ann:call(nil, "slow", "1min", { timeout = 0 }))
+    end)
     sim:spawn(function()
       code = select(2, m.ann:call("bob", "slow", "1h", { timeout = 0 }))
     end)
@@ -203,6 +206,8 @@ describe("channel:call", function()
     sim:run "1s"
     -- Calls beyond ann's limit or bob's limit are rejected without waiting for the timeout.
     assert.same({ ["would block"] = 1200 - 256 }, codes)
+    assert.truthy((in_sim(sim, function() return m.cho:call("bob", "name") end)))
+    assert.truthy((in_sim(sim, function() return m.cho:call("bob", "neap.look", "name") end)))
     sim:run "10s"
     assert.same({ ["would block"] = 1200 - 256, ok = 256 }, codes)
   end)
@@ -257,15 +262,15 @@ describe("channel:call", function()
     assert(sim:now() - started <= 100e6)
     assert.is_nil(code)
     assert.equal("ann=error bob=no answer cho=cho", summarize(responses))
-    assert.same({ member = "cho", value = "cho" }, responses.first)
+    assert.same({ member = "cho", status = "ran", value = "cho" }, responses.first)
   end)
 
   it("waits for a majority of the chosen members, or until it is impossible", function()
     local function majority(to)
-      local responses, code, detail = in_sim(sim, function()
+      local responses, code, detail, partial = in_sim(sim, function()
         return m.ann:call(to, "slow", "10ms", { mode = "majority", timeout = 0 })
       end)
-      return { summarize(responses), code, detail }
+      return { summarize(responses or partial), code, detail }
     end
     sim:pause "bob"
     assert.same({ "ann=ann bob=no answer cho=cho" }, majority(nil))
@@ -278,6 +283,41 @@ describe("channel:call", function()
     assert.equal("no answer from cho (error: not found)", majority({ "bob", "cho" })[3])
   end)
 
+  it("says whether the service has run", function()
+    local function outcome(to, name, args)
+      local _, code, _, result = in_sim(sim, function() return m.ann:call(to, name, args) end)
+      return code .. ", " .. result.status
+    end
+    m.bob:serve("bad", error)
+    m.bob:serve("text", function(n) return ("x"):rep(n) end)
+    m.bob:serve("nested", function() return m.bob:call("cho", "missing") end)
+    m.bob:serve("leave", function() m.bob:leave() end)
+    assert.equal("error, ran", outcome("bob", "bad", "no tea"))
+    assert.equal("error, ran", outcome("bob", "nested"))
+    assert.equal("too big, ran", outcome("bob", "text", 900000))
+    assert.equal("too big, not run", outcome("bob", "name", ("x"):rep(900000)))
+    assert.equal("refused, not run", outcome("bob", "missing"))
+    assert.equal("not a member, not run", outcome("zed", "name"))
+    assert.equal("timeout, unknown", outcome("bob", "slow", "1h"))
+    assert.equal("left, unknown", outcome("bob", "leave"))
+    m.ann:close()
+    assert.equal("closed, not run", outcome("cho", "name"))
+  end)
+
+  it("returns the failure that a service returns", function()
+    local function failure(to, name, code, detail)
+      m.bob:serve(name, function() return nil, code, detail end)
+      return { unpack({ in_sim(sim, function() return m.ann:call(to, name) end) }, 1, 3) }
+    end
+    assert.same({ nil, "overdrawn", { by = 3 } }, failure("bob", "pay", "overdrawn", { by = 3 }))
+    assert.same({ nil, "overdrawn", "by 3" }, failure("bob", nil, "overdrawn", "by 3"))
+    assert.same({ nil, "error", "skipped: why" }, failure("bob", "pay", "skipped", "why"))
+    assert.same({ nil, "error", 404 }, failure("bob", "pay", 404))
+    assert.same({ nil, "overdrawn", "no answer from bob (error: overdrawn)" },
+      failure({ "bob" }, "pay", "overdrawn"))
+    assert.matches("^long: xxx", failure("bob", "pay", "long", ("x"):rep(5000))[3])
+  end)
+
   it("runs the service only at the chosen members", function()
     local ran = {}
     for _, name in ipairs(NAMES) do m[name]:serve("run", function() ran[name] = true end) end
@@ -286,9 +326,10 @@ describe("channel:call", function()
   end)
 
   it("carries bytes if there is no service name", function()
-    local function call(body) return { in_sim(sim, function()
-      return m.ann:call("bob", nil, body)
-    end) } end
+    local function call(body)
+      local value, code, detail = in_sim(sim, function() return m.ann:call("bob", nil, body) end)
+      return { value, code, detail }
+    end
     assert.same({ nil, "refused", "bob has no handler for requests" }, call "x")
     m.bob:serve(nil, function(body, from) return body == "odd" and {} or body and from .. body end)
     assert.same({ "ann\0\255" }, call "\0\255")
@@ -389,15 +430,48 @@ describe("calls on a shipped stack", function()
     end)
   end
 
+  for _, stack in ipairs { "lan", "tcp" } do
+    it(("get replies and inspection through a full gate (%s)"):format(stack), function()
+      local g = group.new { stack = stack, message = function() neap.sleep "1h" end }
+      g.bob:serve(nil, echo)
+      for _, size in ipairs { 60000, 1000, 1 } do
+        while g.bob:send(("x"):rep(size), { to = "ann" }) do end
+        g:run "1s"
+      end
+      g.sim:spawn(function() while g.bob:send(("x"):rep(60000), { to = "ann" }) do end end)
+      assert.equal("tea", g:call(function() return neap.assert(g.ann:call("bob", nil, "tea")) end))
+      g:call(function() neap.assert(g.bob:call(nil, "neap.look", "name")) end)
+      g:close()
+    end)
+  end
+
+  it("report that the service has run if its reply cannot be queued #slow", function()
+    local g, outcomes, reply = group.new { stack = "lan" }, {}, ("x"):rep(8e6)
+    g.bob:serve(nil, function() return reply end)
+    for _ = 1, 12 do
+      g.sim:spawn(function()
+        local _, code, _, result = g.ann:call("bob", nil)
+        if code then outcomes[code] = result.status end
+      end)
+    end
+    g:run_until(function() return next(outcomes) end)
+    assert.same({ memory = "ran" }, outcomes)
+    g:close()
+  end)
+
   it("are not held up by a member whose window is full", function()
     local g = group.new { stack = "lan" }
     g.cho:serve(nil, echo)
     g.sim:pause "bob"
-    while g.ann:send(("x"):rep(60000), { to = "bob" }) do end
+    repeat -- The window grows at first.
+      while g.ann:send(("x"):rep(60000), { to = "bob" }) do end
+      g:run "10ms"
+    until not g.ann:send(("x"):rep(60000), { to = "bob" })
     local results = g:call(function()
       return g.ann:call({ "bob", "cho" }, nil, ("x"):rep(60000), { mode = "first" })
     end)
     assert.same({ "cho", "no answer" }, { results.first.member, results.bob.code })
+    assert.equal("not run", results.bob.status)
     assert.equal(0, g.ann[PRIVATE].sender:count_queued())
   end)
 end)

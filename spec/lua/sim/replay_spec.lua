@@ -213,6 +213,10 @@ describe("a recording", function()
       end)
       local answer, received
       sim:spawn(function() answer = assert(ann:call("bob", "twice", 21)) end)
+      ann:serve("nap", function() neap.sleep "20ms" end)
+      bob:serve("nap", function() neap.sleep "50ms" end)
+      sim:spawn(function() assert(ann:call(nil, "nap")) end)
+      sim:run "5ms"
       sim:spawn(function() received = bob:get_state { from = "zoe" } end)
       sim:run "1s"
       assert.equal(42, answer)

@@ -169,9 +169,9 @@ end
 -- Returns for each called member "echo", "wrong" or its error.
 function commands.call(args)
   local body, outcomes = filler(0, args.size or 100), {}
-  local results = neap.assert(channel:call(args.to and { args.to }, args.service, body,
-    { mode = args.mode, timeout = 0 }))
-  for _, result in ipairs(results) do
+  local results, _, _, partial = channel:call(args.to and { args.to }, args.service, body,
+    { mode = args.mode, timeout = 0 })
+  for _, result in ipairs(results or partial) do
     outcomes[result.member] = result.code and table.concat({ result.code, result.detail }, ": ")
       or result.value == body and "echo" or "wrong"
   end

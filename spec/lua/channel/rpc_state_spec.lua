@@ -1,0 +1,137 @@
+-- Calls during state transfers: each update takes effect once, and each request gets a reply.
+
+local group = require "support.group"
+local neap = require "neap"
+local why = require "neap.why"
+
+-- Returns a group whose service "add" appends to g.lists[name], after the time g.delays[name].
+local function replicas(stack, mode)
+  local g = group.new { stack = stack }
+  g.lists, g.delays = {}, {}
+  for _, name in ipairs(g.names) do
+    g.lists[name], g.delays[name] = "", "100ms"
+    g[name].state_transfer.mode = mode
+    g[name]:on("state_request", function() return g.lists[name] end)
+    g[name]:on("state", function(text) g.lists[name] = text end)
+    g[name]:serve("echo", function(value) return value end)
+    g[name]:serve("add", function(id, _, request)
+      assert(request.from_address == g.bob.address and request.seqno > 0)
+      assert(mode == "applied" or not request.replayed)
+      if g.delays[name] then neap.sleep(g.delays[name]) end
+      local item = ("<%d>"):format(id)
+      if request.replayed and g.lists[name]:find(item) then return end
+      g.lists[name] = g.lists[name] .. item
+    end)
+  end
+  return g
+end
+
+local function fetch(g, timeout)
+  return g:call(function() return g.cho:get_state { from = "ann", timeout = timeout } end)
+end
+
+for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp applied #slow",
+  "tcp barrier #slow", "vsync applied #slow", "vsync barrier #slow", "vsync flush #slow" } do
+  local stack, mode = setting:match "(%a+) (%a+)"
+
+  describe("calls during a state transfer: " .. setting, function()
+    for _, slow in ipairs { "ann", "cho" } do
+      it("take effect once if they overlap, and are slower at " .. slow, group.seeds(function()
+        local g, ended = replicas(stack, mode), 0
+        g.delays[slow] = "300ms"
+        for id = 1, 30 do
+          g.sim:spawn(function()
+            neap.sleep(id * 35 .. "ms")
+            g.bob:call(nil, "add", id, { timeout = 0 })
+            ended = ended + 1
+          end)
+        end
+        g:run "400ms"
+        assert(fetch(g))
+        g:run "3s"
+        assert.same({ 30, g.lists.bob, g.lists.bob }, { ended, g.lists.ann, g.lists.cho })
+      end))
+
+      it("name a stuck service, and release the group: " .. slow, function()
+        local g = replicas(stack, mode)
+        local cause = ("the service 'add' at %s has not finished"):format(slow)
+        g.delays[slow] = "1h"
+        g:call(function() g.bob:call({ slow }, "add", 1, { timeout = "1s" }) end)
+        for _, timeout in ipairs { "3s", 0 } do
+          local explanation
+          g.sim:spawn(function()
+            neap.sleep "1s"
+            neap.assert(g.bob:call(nil, "neap.look", "name", { timeout = "100ms" }))
+            explanation = tostring(why.no_state(g.cho))
+          end)
+          local _, code, detail = fetch(g, timeout)
+          assert.equal("timeout", code)
+          assert.matches(cause, detail)
+          assert.matches(cause, explanation)
+          g:call(function() neap.assert(g.bob:call(nil, "echo", 1, { timeout = "100ms" })) end)
+        end
+        g:close()
+      end)
+
+      it("let an awaited service make a call at " .. slow, function()
+        local g, answer = replicas(stack, mode), nil
+        g[slow]:serve("nested", function()
+          neap.sleep "100ms"
+          g.bob:send("ahead of the reply", { to = slow })
+          assert.matches("would wait for itself", select(3, g[slow]:get_state()))
+          answer = g[slow]:call("bob", "echo", 7)
+        end)
+        g.sim:spawn(function() g.bob:call(slow, "nested") end)
+        g:run "10ms"
+        assert(fetch(g, "1s"))
+        assert.equal(7, answer)
+        g:close()
+      end)
+    end
+  end)
+end
+
+describe("a state transfer in mode applied", function()
+  it("answers a request that the state includes", function()
+    local g, results = replicas("state", "applied"), nil
+    g.delays = {}
+    g.sim:set { from = "bob", to = "cho", latency = "100ms" }
+    g.sim:spawn(function() results = select(4, g.bob:call(nil, "add", 1)) end)
+    g:run "10ms"
+    assert(fetch(g))
+    g:run "1s"
+    assert.same({ "skipped", "not run" }, { results.cho.code, results.cho.status })
+    assert.equal("<1>", g.lists.cho)
+    g:close()
+  end)
+
+  it("lets an awaited service at the provider use the whole group", function()
+    local g, results = replicas("state", "applied"), nil
+    g.ann:serve("nested", function()
+      neap.sleep "100ms"
+      neap.assert(g.ann:send("x", { rsvp = true }))
+      results = g.ann:call(nil, "echo", 7)
+    end)
+    g.sim:spawn(function() g.bob:call("ann", "nested") end)
+    g:run "10ms"
+    assert(fetch(g, "1s"))
+    assert.equal(7, results.cho.value)
+    g:close()
+  end)
+
+  it("repeats more requests than a service otherwise accepts", function()
+    local g = replicas("state", "applied")
+    g.delays = { cho = "1ms" }
+    g.ann:on("message", function() neap.sleep "4s" end)
+    g.bob:send "holds up the requests at ann"
+    g:call(function()
+      for id = 1, 300 do
+        g.bob:call(nil, "add", id, { mode = "majority" })
+      end
+    end)
+    assert(fetch(g))
+    g:run "1s"
+    assert.same({ "", g.lists.bob }, { g.lists.ann, g.lists.cho })
+    g:close()
+  end)
+end)
