@@ -55,7 +55,7 @@ Rpc.INSPECT_SERVICE = INSPECT
 ---@field member string
 ---@field status "ran"|"not run"|"unknown" "unknown": the service may have run, or may yet run.
 ---@field value? any The result of the service.
----@field code? string Why there is no result; see channel:call.
+---@field code? neap.ErrorCode|string Why there is no result; see channel:call.
 ---@field detail? any
 
 --- Creates the RPC endpoint of a channel.
@@ -151,8 +151,10 @@ end
 ---@return string? detail
 function Rpc:start(args)
   local private, to = self.private, args.to
-  if private.closed or private.layer_error then return nil, "closed", private.layer_error end
-  if not private.view then return nil, "not joined" end
+  if private.closed or private.layer_error then
+    return errors.failure("closed", private.layer_error)
+  end
+  if not private.view then return errors.failure "not joined" end
   self.world:input { "call", private.label, args }
   local names = to and ffi.new("const char *[?]", #to + 1)
   for index = 1, to and #to or 0 do names[index - 1] = assert(to[index]) end
@@ -168,7 +170,7 @@ function Rpc:start(args)
       and "with consensus, there are no calls; join a second group for them"
     or code == C.NEAP_REFUSED and ("%d members are more than a view has"):format(#to)
     or code == C.NEAP_TOO_BIG and private.sender:describe_too_big(args.len) or nil
-  return nil, errors.code_name(code), detail
+  return errors.failure(code, detail)
 end
 
 local function is_list(to) return type(to) == "table" and not to.stack end
