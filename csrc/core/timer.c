@@ -135,14 +135,21 @@ void neap_timer_init_background(
   timer->background = true;
 }
 
-void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
+/* Starts `timer` to expire `delay` ns after the time `from` on the clock of `stack`. */
+static void start_from(
+  struct neap_stack *stack, struct neap_timer *timer, uint64_t from, uint64_t delay)
 {
-  struct neap_world *world = layer->stack->world;
-  uint64_t now = neap_now(layer), due = now + delay < now ? UINT64_MAX : now + delay;
-  uint64_t at = neap_max(neap_clock_when(layer->stack->clock, due), world->now);
+  struct neap_world *world = stack->world;
+  uint64_t due = from + delay < from ? UINT64_MAX : from + delay;
+  uint64_t at = neap_max(neap_clock_when(stack->clock, due), world->now);
   neap_timers_stop(&world->timers, timer);
   timer->background_now = timer->background || world->background;
   neap_timers_start(&world->timers, timer, at);
+}
+
+void neap_timer_start(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
+{
+  start_from(layer->stack, timer, neap_now(layer), delay);
 }
 
 void neap_timer_reduce(struct neap_layer *layer, struct neap_timer *timer, uint64_t delay)
@@ -161,6 +168,30 @@ void neap_timer_promote(struct neap_timer *timer)
 void neap_timer_stop(struct neap_timer *timer)
 {
   if (timer->armed) neap_timers_stop(&timer->world->timers, timer);
+}
+
+static void on_progress_due(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_progress_timer *t = NEAP_CONTAINER_OF(timer, struct neap_progress_timer, timer);
+  uint64_t progress_at = t->progress_at ? t->progress_at(layer, timer) : 0;
+  if (progress_at + t->timeout > neap_stack_now(t->stack))
+    start_from(t->stack, timer, progress_at, t->timeout);
+  else
+    t->expire(layer, timer);
+}
+
+void neap_progress_timer_init(struct neap_progress_timer *t, struct neap_stack *stack,
+  struct neap_layer *layer, neap_progress_fn *progress_at, neap_timer_fn *expire)
+{
+  *t = (struct neap_progress_timer){.stack = stack, .progress_at = progress_at, .expire = expire};
+  t->timer = (struct neap_timer){.world = stack->world, .layer = layer, .fire = on_progress_due};
+}
+
+void neap_progress_timer_start(struct neap_progress_timer *t, uint64_t timeout)
+{
+  neap_timer_stop(&t->timer);
+  t->timeout = timeout;
+  if (timeout) start_from(t->stack, &t->timer, neap_stack_now(t->stack), timeout);
 }
 
 static bool belongs_to(

@@ -73,6 +73,28 @@ NEAP_EXPORT void neap_timer_stop(struct neap_timer *timer);
 /* Returns the expiry time of a layer's timer, comparable with neap_now(). */
 NEAP_EXPORT uint64_t neap_timer_due(const struct neap_timer *timer);
 
+/* Returns the time of the latest progress of the wait that `timer` limits, on the stack's clock, or
+ * 0 if there has been none. It may be in the future; see neap_progress_due(). Only a finite amount
+ * of work may count, such as the data ahead of a request, or the wait might never end. */
+typedef uint64_t neap_progress_fn(struct neap_layer *layer, struct neap_timer *timer);
+
+/* A timer that expires once `timeout` has passed since both its start and the latest progress. It
+ * asks for the progress only when it is due, so the data path need not restart it. */
+struct neap_progress_timer {
+  struct neap_timer timer; /* Passed to the callbacks, and to neap_timer_stop(). */
+  struct neap_stack *stack;
+  neap_progress_fn *progress_at; /* If NULL, the timeout is a deadline. */
+  neap_timer_fn *expire;
+  uint64_t timeout;
+};
+
+/* Initializes a progress timer, which must not be running. `layer` is NULL for the channel. */
+void neap_progress_timer_init(struct neap_progress_timer *t, struct neap_stack *stack,
+  struct neap_layer *layer, neap_progress_fn *progress_at, neap_timer_fn *expire);
+
+/* Starts or restarts the timer. A timeout of 0 means no limit, and stops it. */
+void neap_progress_timer_start(struct neap_progress_timer *t, uint64_t timeout);
+
 /* The clock of a simulated host that drifts. It showed `reading` at the world's time `since`. */
 struct neap_clock {
   uint64_t since, reading;

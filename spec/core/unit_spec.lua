@@ -8,6 +8,7 @@ local TESTS = {
   { "digest", "round-trips through the codec and rejects truncated input" },
   { "events", "have a name and release their references; an error accumulates context" },
   { "guarantee", "reports unmet, broken and unknown guarantees" },
+  { "progress_timer", "expires one timeout after its start or the latest progress" },
   { "quantity", "round-trips exactly through text and explains parse errors" },
   { "receipt", "advances the applied seqno up to the first gap, for any release order" },
   { "rtt", "follows lasting changes and discounts stalls" },

@@ -406,24 +406,25 @@ static void finish_mode_change(struct nakack *n, int code)
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", n->layer.name);
   n->metrics.mode_changes_completed += n->mode_change.awaited;
   n->mode_change.awaited = false;
-  neap_timer_stop(&n->mode_change.timer);
+  neap_timer_stop(&n->mode_change.limit.timer);
   neap_event_up(&n->layer, &event);
 }
 
-static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
+/* Returns when the multicasts ahead of the notice last moved, for the member that is most idle. */
+static uint64_t mode_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct nakack *n = (struct nakack *)layer;
-  if (!n->mode_change.awaited) return;
-  uint64_t idle = n->metrics.mode_pending ? 0 : UINT64_MAX;
+  uint64_t at = n->metrics.mode_pending ? neap_now(layer) : 0;
   for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
     const struct stream *s = neap_peer_state_find(layer, layer->view->members[i]);
-    if (awaits_mode_ack(n, s))
-      idle = neap_max(idle, neap_now(layer) - s->peer->mcast_progress.sent_at);
+    if (awaits_mode_ack(n, s)) at = neap_min(at, s->peer->mcast_progress.sent_at);
   }
-  if (idle < n->params.mode_timeout) /* The notice is behind data that is still moving. */
-    neap_timer_start(layer, timer, n->params.mode_timeout - idle);
-  else
-    finish_mode_change(n, NEAP_TIMEOUT);
+  return at;
+}
+
+static void fail_mode_change(struct neap_layer *layer, struct neap_timer *timer)
+{
+  finish_mode_change((struct nakack *)layer, NEAP_TIMEOUT);
 }
 
 /* Sets the mode_pending gauge to the number of members that have not acked this member's switch
@@ -467,6 +468,7 @@ static void declare_protocol(struct nakack *n)
 static void change_mode(struct nakack *n)
 {
   n->mode_change.awaited = true;
+  neap_progress_timer_start(&n->mode_change.limit, n->params.mode_timeout);
   if (n->params.retransmission != n->sender.mode) {
     n->sender.mode = (uint8_t)n->params.retransmission;
     n->sender.epoch++;
@@ -477,8 +479,6 @@ static void change_mode(struct nakack *n)
     neap_event_up(
       &n->layer, &NEAP_EVENT(xmit_mode_changed, .uses_acks = n->sender.mode == NAKACK_ACK));
   }
-  if (n->mode_change.awaited && n->params.mode_timeout)
-    neap_timer_start(&n->layer, &n->mode_change.timer, n->params.mode_timeout);
   nakack_update_mode_change(n);
 }
 
@@ -707,7 +707,8 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
   neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
-  neap_timer_init(layer, &n->mode_change.timer, on_mode_timeout);
+  neap_progress_timer_init(
+    &n->mode_change.limit, layer->stack, layer, mode_progress_at, fail_mode_change);
   neap_timer_init_background(layer, &n->hold_timer, nakack_on_hold_timer);
   nakack_update_limits(n);
   return 0;
@@ -885,7 +886,8 @@ static void check_own(const struct nakack *n)
     !neap_seqno_after(w->low, n->own->receipts->applied) || n->own->receipts->completion.closed);
   NEAP_ASSERT(n->metrics.current_seqno == w->high && n->metrics.highest_purged == w->low);
   NEAP_ASSERT(!n->mode_change.seqno || neap_seqno_after(n->mode_change.seqno, n->sender.min_acked));
-  NEAP_ASSERT(!n->mode_change.awaited || n->mode_change.timer.armed || !n->params.mode_timeout);
+  NEAP_ASSERT(
+    !n->mode_change.awaited || n->mode_change.limit.timer.armed || !n->mode_change.limit.timeout);
   /* The sender asks for acks by announcing its highest seqno. The announcement timer must therefore
    * run for as long as a requested ack is missing. */
   NEAP_ASSERT(

@@ -315,7 +315,7 @@ struct nakack_mode_change {
    * the new epoch or acked this seqno. */
   uint64_t seqno;
   /* Reports a timeout if some member has not acked the new mode within mode_timeout. */
-  struct neap_timer timer;
+  struct neap_progress_timer limit;
 };
 
 /* Receive state that is not specific to one sender. */

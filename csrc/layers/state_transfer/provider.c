@@ -56,14 +56,11 @@ static void record_progress(struct provider *p)
   p->requester_has_stalled = p->stalled_sent = false;
 }
 
-/* Restarts an expired timer, and returns true, if the messages to or from the requester have been
- * waiting behind something that made progress within `timeout`. */
-static bool extend_timeout(struct provider *p, struct neap_timer *timer, uint64_t timeout)
+/* Returns the latest progress of what is ahead of the messages to or from the requester. */
+static uint64_t backlog_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
-  if (p->requester_has_stalled) return false;
-  uint64_t idle = neap_now(p->layer) - state_delayed_at(p->shared, p->current.peer);
-  if (idle < timeout) neap_timer_start(p->layer, timer, timeout - idle);
-  return idle < timeout;
+  const struct provider *p = ((struct state_transfer *)layer)->provider;
+  return p->requester_has_stalled ? 0 : state_delayed_at(p->shared, p->current.peer);
 }
 
 /* ---- Holds ---- */
@@ -79,7 +76,7 @@ static void set_hold(struct provider *p, struct neap_digest *digest)
 
 static void renew_hold(struct provider *p)
 {
-  neap_timer_start(p->layer, &p->hold_timer, p->shared->params.hold_timeout);
+  neap_progress_timer_start(&p->hold_timer, p->shared->params.hold_timeout);
   neap_event_down(p->layer, &NEAP_EVENT(hold, .hold_id = p->hold_id));
 }
 
@@ -88,7 +85,7 @@ static void release_hold(struct provider *p)
   if (!p->hold_id) return;
   struct neap_event event = NEAP_EVENT(release, .hold_id = p->hold_id);
   p->hold_id = 0;
-  neap_timer_stop(&p->hold_timer);
+  neap_timer_stop(&p->hold_timer.timer);
   neap_event_down(p->layer, &event);
 }
 
@@ -101,7 +98,7 @@ static void prolong_hold(struct provider *p)
   if (*slot) return;
   *slot = p->hold_id;
   p->hold_id = 0;
-  neap_timer_stop(&p->hold_timer);
+  neap_timer_stop(&p->hold_timer.timer);
   if (!p->linger_timer.armed)
     neap_timer_start(p->layer, &p->linger_timer, p->shared->params.jgroups_hold_time);
 }
@@ -145,7 +142,7 @@ static void send_refusal(
 static void finish_request(struct provider *p)
 {
   release_hold(p);
-  neap_timer_stop(&p->stall_timer);
+  neap_timer_stop(&p->stall_timer.timer);
   neap_timer_stop(&p->drain_timer);
   p->step = PROVIDE_IDLE;
   neap_peer_unref(p->current.peer);
@@ -175,15 +172,20 @@ static void refuse_current(struct provider *p, int code, const char *reason)
   abort_transfer(p);
 }
 
-static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
+/* Also renews the hold in the lower layers, where it must outlast the timer. */
+static uint64_t hold_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
   /* A JGroups requester is sent nothing until the state is complete. */
   bool has_sent = p->step >= (neap_peer_is_neap(p->current.peer) ? PROVIDE_READING : PROVIDE_ENDED);
-  if (has_sent && extend_timeout(p, timer, p->shared->params.hold_timeout)) {
-    set_hold(p, NULL); /* A renewal. */
-    return;
-  }
+  if (!has_sent) return 0;
+  set_hold(p, NULL);
+  return backlog_progress_at(layer, timer);
+}
+
+static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct provider *p = ((struct state_transfer *)layer)->provider;
   p->shared->metrics.hold_timeouts++;
   if (*p->waiting_for) /* Another attempt would wait for the same service. */
     refuse_current(p, NEAP_TIMEOUT, p->waiting_for);
@@ -198,7 +200,6 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
 static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  if (extend_timeout(p, timer, p->shared->params.stall_timeout)) return;
   refuse_current(
     p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
   state_update(p->shared);
@@ -213,7 +214,7 @@ static void notify_application(struct provider *p)
   if (!is_flush) {
     p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
     set_hold(p, NULL);
-    neap_timer_start(p->layer, &p->hold_timer, p->shared->params.hold_timeout);
+    neap_progress_timer_start(&p->hold_timer, p->shared->params.hold_timeout);
   }
   p->window_bytes = p->shared->params.window_bytes;
   p->send_limit = state_initial_window(p->shared);
@@ -354,9 +355,9 @@ static bool has_unacked_chunks(const struct provider *p)
 void state_update_stall_timer(struct provider *p)
 {
   if (!has_unacked_chunks(p) || (next_request(p) == p->queued && !p->shared->pause.paused))
-    neap_timer_stop(&p->stall_timer);
-  else if (!p->stall_timer.armed)
-    neap_timer_start(p->layer, &p->stall_timer, p->shared->params.stall_timeout);
+    neap_timer_stop(&p->stall_timer.timer);
+  else if (!p->stall_timer.timer.armed)
+    neap_progress_timer_start(&p->stall_timer, p->shared->params.stall_timeout);
 }
 
 /* Records the number of the peer's latest state request. Returns false if it is not new, which
@@ -827,7 +828,7 @@ void state_provide_on_msg(
     p->requester_has_stalled = true;
   } else if (hdr->type == NEAP_STATE_RENEW) {
     if (p->hold_id) renew_hold(p);
-    if (p->current.mode == STATE_FLUSH) neap_timer_stop(&p->stall_timer);
+    if (p->current.mode == STATE_FLUSH) neap_timer_stop(&p->stall_timer.timer);
   } else if (hdr->type == NEAP_STATE_STORED && p->step >= PROVIDE_READING) {
     release_hold(p);
     if (p->step == PROVIDE_ENDED) finish_request(p);
@@ -835,7 +836,7 @@ void state_provide_on_msg(
     if (hdr->bytes > p->send_offset || hdr->bytes <= p->acked_bytes) return;
     p->acked_bytes = hdr->bytes;
     p->send_limit = neap_max(p->send_limit, p->acked_bytes + send_window(p));
-    neap_timer_stop(&p->stall_timer);
+    neap_timer_stop(&p->stall_timer.timer);
     record_progress(p);
     state_notify(
       p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
@@ -849,8 +850,10 @@ void state_provide_open(struct provider *p, struct state_transfer *shared)
 {
   p->shared = shared;
   p->layer = &shared->layer;
-  neap_timer_init(p->layer, &p->hold_timer, on_hold_timeout);
-  neap_timer_init(p->layer, &p->stall_timer, on_stall_timeout);
+  neap_progress_timer_init(
+    &p->hold_timer, p->layer->stack, p->layer, hold_progress_at, on_hold_timeout);
+  neap_progress_timer_init(
+    &p->stall_timer, p->layer->stack, p->layer, backlog_progress_at, on_stall_timeout);
   neap_timer_init_background(p->layer, &p->notice_timer, on_notice_timer);
   neap_timer_init(p->layer, &p->drain_timer, on_drain_timer);
   neap_timer_init(p->layer, &p->linger_timer, on_linger_timer);
@@ -870,7 +873,7 @@ void state_provide_check(const struct provider *p)
 {
   NEAP_ASSERT((!p->queued && !p->step) || p->notice_timer.armed);
   NEAP_ASSERT(p->drain_timer.armed == (p->step == PROVIDE_DRAINING));
-  NEAP_ASSERT(!p->hold_id == !p->hold_timer.armed && !p->current.peer == !p->step);
+  NEAP_ASSERT(!p->hold_id == !p->hold_timer.timer.armed && !p->current.peer == !p->step);
   NEAP_ASSERT(p->linger_timer.armed == !!p->lingering_holds[0]);
   NEAP_ASSERT(!p->collected || p->step == PROVIDE_READING);
   NEAP_ASSERT(!p->hold_id || p->step >= PROVIDE_AWAIT_APP);

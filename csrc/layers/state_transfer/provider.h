@@ -65,10 +65,10 @@ struct provider {
   struct neap_digest *provided_digest;
   /* Aborts the transfer if the requester receives none of the multicasts that the state lacks
    * for hold_timeout. This limits how long a stuck transfer keeps senders from purging them. */
-  struct neap_timer hold_timer;
-  struct neap_timer stall_timer;  /* Aborts a stalled transfer if other requesters are waiting. */
-  struct neap_timer notice_timer; /* Sends QUEUED and STALLED. */
-  uint64_t progress_at;           /* When the current transfer last advanced. */
+  struct neap_progress_timer hold_timer;
+  struct neap_progress_timer stall_timer; /* Aborts a stalled transfer if others are waiting. */
+  struct neap_timer notice_timer;         /* Sends QUEUED and STALLED. */
+  uint64_t progress_at;                   /* When the current transfer last advanced. */
   /* Since then, STALLED has arrived from the requester, or has been sent to it. */
   bool requester_has_stalled, stalled_sent;
   uint64_t catch_up_mark; /* The result of read_catch_up_mark() when notice_timer last fired. */

@@ -299,23 +299,23 @@ static void finish_mode_change(struct unicast *u, int code)
   snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
   u->metrics.mode_changes_completed += u->reconfig_pending;
   u->reconfig_pending = false;
-  neap_timer_stop(&u->mode_timer);
+  neap_timer_stop(&u->mode_timer.timer);
   neap_event_up(&u->layer, &event);
 }
 
-static void on_mode_timeout(struct neap_layer *layer, struct neap_timer *timer)
+/* Returns when the unicasts ahead of the notice last moved, for the receiver that is most idle. */
+static uint64_t mode_progress_at(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct unicast *u = NEAP_CONTAINER_OF(timer, struct unicast, mode_timer);
-  if (!u->reconfig_pending) return;
   const struct peer *p;
-  uint64_t idle = u->metrics.mode_pending ? 0 : UINT64_MAX;
+  uint64_t at = ((struct unicast *)layer)->metrics.mode_pending ? neap_now(layer) : 0;
   neap_each_peer (layer, p)
-    if (awaits_mode_ack(p))
-      idle = neap_max(idle, neap_now(layer) - p->peer->ucast_progress.sent_at);
-  if (idle < u->params.mode_timeout) /* The notice is behind data that is still moving. */
-    neap_timer_start(layer, timer, u->params.mode_timeout - idle);
-  else
-    finish_mode_change(u, NEAP_TIMEOUT);
+    if (awaits_mode_ack(p)) at = neap_min(at, p->peer->ucast_progress.sent_at);
+  return at;
+}
+
+static void fail_mode_change(struct neap_layer *layer, struct neap_timer *timer)
+{
+  finish_mode_change((struct unicast *)layer, NEAP_TIMEOUT);
 }
 
 void neap_unicast_update_mode_pending(struct unicast *u)
@@ -375,7 +375,7 @@ static void change_all_modes(struct unicast *u)
   neap_each_peer (&u->layer, p)
     if (p->peer) change_mode(u, p, (enum neap_uni_mode)u->params.retransmission);
   u->reconfig_pending = true;
-  if (u->params.mode_timeout) neap_timer_start(&u->layer, &u->mode_timer, u->params.mode_timeout);
+  neap_progress_timer_start(&u->mode_timer, u->params.mode_timeout);
   neap_unicast_update_mode_pending(u);
 }
 
@@ -675,7 +675,7 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
   neap_repair_init(&u->repair, layer, &neap_unicast_repair_ops);
   u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
-  neap_timer_init(layer, &u->mode_timer, on_mode_timeout);
+  neap_progress_timer_init(&u->mode_timer, layer->stack, layer, mode_progress_at, fail_mode_change);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
   return 0;
 }

@@ -262,7 +262,7 @@ struct unicast {
   /* True while a change of the `retransmission` parameter waits for the peers' acks. A
    * reconfig_done event reports the result when all have acked or mode_timeout expires. */
   bool reconfig_pending;
-  struct neap_timer mode_timer;
+  struct neap_progress_timer mode_timer;
   struct neap_archive tombstones; /* Of the peers whose state was freed. */
   /* Added to first_conn_id, so that a first id is newer than those used for any freed peer. */
   uint16_t conn_offset;
