@@ -17,7 +17,7 @@ static int check_open(const struct neap_member *member, const char *function)
   int code = neap_api_check_member(member, function);
   if (code < 0 || member->channel->stack) return code;
   code = neap_channel_check_joined(member->channel);
-  return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
+  return neap_api_fail_code(code, function, NULL);
 }
 
 /* ---- Changing ---- */

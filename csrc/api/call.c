@@ -43,8 +43,7 @@ static int convert_options(const struct neap_call_options *options, struct neap_
   if (code < 0) return code;
   if ((unsigned)options->mode >= sizeof modes)
     return neap_api_fail(NEAP_E_INVALID, "neap_call: invalid mode %d", (int)options->mode);
-  if (options->timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_call: invalid timeout %d", options->timeout_ms);
+  if (neap_api_check_timeout(options->timeout_ms, "neap_call") < 0) return NEAP_E_INVALID;
   args->to = options->to;
   while (args->to && args->to[args->to_count]) args->to_count++;
   if (args->to_count > NEAP_MEMBERS_MAX)
@@ -75,7 +74,7 @@ int neap_call(
   }
   if (code == NEAP_REFUSED && member->channel->has_consensus)
     return neap_api_fail(code, "neap_call: with consensus, there are no calls");
-  if (code < 0) return neap_api_fail(code, "neap_call: %s", neap_strerror(code));
+  if (code < 0) return neap_api_fail_code(code, __func__, NULL);
   call->is_for_c_api = true;
   struct neap_send send = {.body = body,
     .len = args.len,
@@ -86,7 +85,7 @@ int neap_call(
   if (call->code != NEAP_CALL_PENDING || send_request(call, &send)) return public_id(call);
   neap_call_free(call);
   member->was_blocked = true;
-  return neap_api_fail(NEAP_E_WOULD_BLOCK, "neap_call: would block");
+  return neap_api_fail_code(NEAP_E_WOULD_BLOCK, __func__, NULL);
 }
 
 void neap_api_report_call(struct neap_member *member, struct neap_call *call)
@@ -147,7 +146,7 @@ static int reply(struct neap_member *member, int request_id, int code, const voi
   code = neap_channel_reply(member->channel, request_id, code, body, len);
   if (code == NEAP_CLOSED)
     return neap_api_fail(code, "%s: request %d is not in progress", function, request_id);
-  return code < 0 ? neap_api_fail(code, "%s: %s", function, neap_strerror(code)) : 0;
+  return code < 0 ? neap_api_fail_code(code, function, NULL) : 0;
 }
 
 int neap_reply(struct neap_member *member, int request_id, const void *body, size_t len)

@@ -38,6 +38,29 @@ int neap_api_fail(int code, const char *format, ...)
   return last_status = code;
 }
 
+static const char *usual_reason(int code)
+{
+  if (code == NEAP_CLOSED) return "the member has closed or is leaving";
+  if (code == NEAP_NOT_JOINED) return "wait for the 'view' callback";
+  if (code == NEAP_NOT_A_MEMBER) return "the destination is not in the view";
+  if (code == NEAP_TOO_BIG) return "the body is larger than this stack can carry";
+  if (code == NEAP_WOULD_BLOCK) return "too much is pending; retry in the 'writable' callback";
+  return "the stack did not accept the request";
+}
+
+int neap_api_fail_code(int code, const char *function, const char *reason)
+{
+  if (!reason) reason = usual_reason(code);
+  return neap_api_fail(code, "%s: %s: %s", function, neap_strerror(code), reason);
+}
+
+int neap_api_check_timeout(int timeout_ms, const char *function)
+{
+  if (timeout_ms >= NEAP_NO_TIMEOUT) return 0;
+  return neap_api_fail(NEAP_E_INVALID,
+    "%s: invalid timeout %d; expected milliseconds, 0 or NEAP_NO_TIMEOUT", function, timeout_ms);
+}
+
 int neap_api_fail_null(const char *function, const char *argument)
 {
   return neap_api_fail(NEAP_E_INVALID, "%s: '%s' must not be NULL", function, argument);

@@ -128,7 +128,7 @@ const char *neap_member_address(const struct neap_member *member)
 const struct neap_view_info *neap_member_view(const struct neap_member *member)
 {
   if (neap_api_check_member(member, __func__) < 0) return NULL;
-  if (!member->view) neap_api_fail(NEAP_E_NOT_JOINED, "neap_member_view: not joined");
+  if (!member->view) neap_api_fail_code(NEAP_E_NOT_JOINED, __func__, NULL);
   return member->view;
 }
 
@@ -175,7 +175,7 @@ int neap_api_find_peer(
   int code = neap_channel_check_joined(channel);
   if (code == 0)
     return neap_api_fail(NEAP_E_NOT_A_MEMBER, "%s: '%s' is not in the view", function, name);
-  return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
+  return neap_api_fail_code(code, function, NULL);
 }
 
 /* Reports that the channel has rejected a send or flush_sent with `code`. */
@@ -186,10 +186,8 @@ static int fail_send(struct neap_member *member, int code, size_t len, const str
   if (code == NEAP_TOO_BIG)
     return neap_api_fail(code, "%s: too big: %zu bytes; this stack carries at most %llu", function,
       len, (unsigned long long)member->channel->stack->max_body);
-  if (code == NEAP_CLOSED) return neap_api_fail(code, "%s: closed or leaving", function);
-  if (code != NEAP_REFUSED) return neap_api_fail(code, "%s: %s", function, neap_strerror(code));
-  return neap_api_fail(
-    code, "%s: refused: %s", function, neap_channel_refusal(member->channel, send));
+  const char *reason = code == NEAP_REFUSED ? neap_channel_refusal(member->channel, send) : NULL;
+  return neap_api_fail_code(code, function, reason);
 }
 
 /* Converts a valid timeout of the API to one of the channel. */
@@ -246,8 +244,7 @@ int neap_send_with(
   if (code < 0) return code;
   if ((unsigned)options->ack >= sizeof ack_on)
     return neap_api_fail(NEAP_E_INVALID, "neap_send: invalid ack policy %d", (int)options->ack);
-  if (options->timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_send: invalid timeout %d", options->timeout_ms);
+  if (neap_api_check_timeout(options->timeout_ms, "neap_send") < 0) return NEAP_E_INVALID;
   if ((options->ack || options->timeout_ms) && !(options->flags & NEAP_SEND_RSVP))
     return neap_api_fail(NEAP_E_INVALID, "neap_send: 'ack' and 'timeout_ms' need NEAP_SEND_RSVP");
   return send_message(member, options->to, body, len, options->flags, ack_on[options->ack],
@@ -259,15 +256,15 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
   struct neap_peer *peer = NULL;
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_flush_sent: invalid timeout %d", timeout_ms);
+  if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   if (to && (code = neap_api_find_peer(member, to, &peer, __func__)) < 0) return code;
   uint64_t timeout = request_timeout(timeout_ms);
   neap_real_update_time(member->neap->world);
   int64_t result = peer ? neap_channel_flush_sent(member->channel, peer, timeout)
                         : neap_channel_flush_sent_all(member->channel, timeout);
   if (result < 0)
-    return fail_send(member, (int)result, 0, &(struct neap_send){.rsvp = true}, __func__);
+    return fail_send(
+      member, (int)result, 0, &(struct neap_send){.to = peer, .rsvp = true}, __func__);
   return neap_api_add_request(member, (uint32_t)result);
 }
 
@@ -275,13 +272,12 @@ int neap_read_barrier(struct neap_member *member, int timeout_ms)
 {
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_read_barrier: invalid timeout %d", timeout_ms);
+  if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   int64_t result = neap_channel_read_barrier(member->channel, request_timeout(timeout_ms));
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
   if (result == NEAP_WOULD_BLOCK) member->was_blocked = true;
-  return neap_api_fail((int)result, "neap_read_barrier: %s",
-    result == NEAP_REFUSED ? "refused: the stack has no raft layer" : neap_strerror((int)result));
+  const char *reason = result == NEAP_REFUSED ? "the stack has no raft layer" : NULL;
+  return neap_api_fail_code((int)result, __func__, reason);
 }
 
 uint64_t neap_done_index(const struct neap_member *member)
@@ -294,11 +290,9 @@ int neap_flush_group(struct neap_member *member, int timeout_ms)
   const char *reason;
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_flush_group: invalid timeout %d", timeout_ms);
+  if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   neap_real_update_time(member->neap->world);
   int64_t result = neap_channel_flush(member->channel, request_timeout(timeout_ms), &reason);
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
-  if (reason) return neap_api_fail(NEAP_E_REFUSED, "neap_flush_group: refused: %s", reason);
-  return neap_api_fail((int)result, "neap_flush_group: %s", neap_strerror((int)result));
+  return neap_api_fail_code((int)result, __func__, reason);
 }

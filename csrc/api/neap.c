@@ -80,8 +80,7 @@ int neap_step(struct neap *neap, int timeout_ms)
 {
   int code = check_outside_callback(neap, __func__);
   if (code < 0) return code;
-  if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_step: invalid timeout %d", timeout_ms);
+  if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   uint64_t until = timeout_ms == NEAP_NO_TIMEOUT ? UINT64_MAX : 0;
   if (timeout_ms > 0) until = neap_real_clock() + NEAP_MS((uint64_t)timeout_ms);
   run(neap, until);

@@ -92,6 +92,12 @@ extern const char neap_api_default_root[];
 /* Sets the results of neap_last_error() and neap_last_status(). Returns `code`. */
 int neap_api_fail(int code, const char *format, ...) __attribute__((format(printf, 2, 3), cold));
 
+/* Fails with a code of the channel. If `reason` is NULL, gives the usual one for that code. */
+int neap_api_fail_code(int code, const char *function, const char *reason) __attribute__((cold));
+
+/* Fails with NEAP_E_INVALID unless `timeout_ms` is valid; see NEAP_NO_TIMEOUT. */
+int neap_api_check_timeout(int timeout_ms, const char *function);
+
 /* Fails with NEAP_E_INVALID because `argument` of the public function `function` is NULL. */
 int neap_api_fail_null(const char *function, const char *argument) __attribute__((cold));
 

@@ -31,8 +31,7 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
   struct neap_peer *provider = NULL;
   int code = neap_api_check_member(member, __func__);
   if (code < 0) return code;
-  if (timeout_ms < NEAP_NO_TIMEOUT)
-    return neap_api_fail(NEAP_E_INVALID, "neap_get_state: invalid timeout %d", timeout_ms);
+  if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   if (!member->on.state_chunk)
     return neap_api_fail(NEAP_E_INVALID, "neap_get_state: the member has no state_chunk callback");
   if (from && (code = neap_api_find_peer(member, from, &provider, __func__)) < 0) return code;
@@ -43,8 +42,7 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
   int64_t id = member->fetch.id
                  ? NEAP_REFUSED
                  : neap_channel_get_state(member->channel, provider, timeout, &reason);
-  if (id < 0)
-    return neap_api_fail((int)id, "neap_get_state: %s", reason ? reason : neap_strerror((int)id));
+  if (id < 0) return neap_api_fail_code((int)id, __func__, reason);
   if (id == 0) return 0;
   member->fetch = (struct neap_api_fetch){.id = (uint32_t)id};
   return neap_api_add_request(member, member->fetch.id);

@@ -94,10 +94,10 @@ local function handled_in_c() end
 ---@return integer|nil id
 ---@return string|nil error
 function embed.join(group, options)
-  local channel, _, problem = Channel.open(world, group, { name = options.name,
+  local channel, code, problem = Channel.open(world, group, { name = options.name,
     stack = options.stack or compile_stack(options.stack_text),
     with = parse_overrides(options.overrides) })
-  if not channel then return nil, problem end
+  if not channel then return nil, tostring(problem or code) end
   local private = channel[PRIVATE]
   private.has_c_handle = true
   private.handlers.message = handled_in_c -- Never called; it tells `why` that there is a handler.

@@ -136,7 +136,7 @@ CASE(explains_why_it_cannot_send)
 {
   struct probe ann = {0}, bare = {0};
   start(&ann, "ann", "lan");
-  FAILS(send_text(&ann, "x", 0), NEAP_E_NOT_JOINED, "neap_send: not joined");
+  FAILS(send_text(&ann, "x", 0), NEAP_E_NOT_JOINED, "neap_send: not joined: wait for the");
   FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_NOT_JOINED, "neap_flush_sent: not joined");
   FAILS(neap_set_all(ann.member, "stable.interval", "5s"), NEAP_E_NOT_JOINED, "neap_set_all");
   FAILS_NULL(neap_member_view(ann.member), NEAP_E_NOT_JOINED, "neap_member_view");
