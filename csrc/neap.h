@@ -78,7 +78,13 @@ extern "C" {
 
 #define NEAP_API __attribute__((visibility("default")))
 
-/** The timeout of a request that has no time limit. */
+/** No time limit. The `timeout_ms` of every request is one of these:
+ * - A positive number is a deadline: the request fails after that time, even if it is advancing.
+ * - 0 selects the request's default, so that a zeroed struct of options is valid. This differs from
+ *   Lua and from the parameters of layers, where 0 means no limit.
+ * - NEAP_NO_TIMEOUT waits until the request succeeds or a protocol gives up.
+ *
+ * neap_step() is not a request; its timeout is that of poll(). */
 #define NEAP_NO_TIMEOUT (-1)
 
 /** An instance of the library: an event loop that runs any number of members. */
@@ -317,8 +323,8 @@ struct neap_send_options {
   const char *to;           /**< Name or address of the destination, or NULL to multicast. */
   unsigned flags;           /**< Bitwise OR of `enum neap_send_flags`. */
   enum neap_ack_policy ack; /**< Requires NEAP_SEND_RSVP. */
-  /** Time limit in milliseconds, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout. Requires
-   * NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
+  /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout without progress (on `raft`, raft.timeout in
+   * all). Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
   void *reserved[2]; /**< Must be zero. */
 };
@@ -565,15 +571,14 @@ NEAP_API int neap_reply_error(struct neap_member *member, int request_id, const 
  * @param member     The sender.
  * @param to         Name or address of a member, to wait only for the unicasts to it. NULL waits
  *   for all multicasts and unicasts.
- * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter rsvp.timeout. It restarts
- *   while the messages keep arriving.
+ * @param timeout_ms Deadline, NEAP_NO_TIMEOUT, or 0 for the default of a send with NEAP_SEND_RSVP.
  * @return A positive request id that is later passed to `done`, or an error of neap_send(). */
 NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms);
 
 /** On a `raft` stack, starts waiting until `message` has been called for all entries that are
  * committed now. A read of the local state in `done` is then linearizable.
  * @param member     The reader.
- * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for the parameter raft.timeout.
+ * @param timeout_ms Deadline, NEAP_NO_TIMEOUT, or 0 for the parameter raft.timeout.
  * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` on other stacks,
  *   `NEAP_E_WOULD_BLOCK` if 4096 requests are in progress, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
 NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);
@@ -597,9 +602,8 @@ NEAP_API int neap_run_operation(
  * that this member sent before the call. The stack must contain the `flush` layer, as "vsync" and
  * "total" do. Each member gets the callbacks `block`, `view` and `unblock`.
  * @param member     The member that requests the flush.
- * @param timeout_ms Time limit, NEAP_NO_TIMEOUT, or 0 for 30 seconds. It restarts while data
- *   arrives that the flush needs. The flush continues after a timeout, and `done` names the members
- *   for which it waits.
+ * @param timeout_ms Deadline, NEAP_NO_TIMEOUT, or 0 for 30 seconds without progress. The flush
+ *   continues after a timeout, and `done` names the members for which it waits.
  * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` if the layer is
  *   missing or 1024 requests are in progress. Other errors are `NEAP_E_NOT_JOINED`, `NEAP_E_CLOSED`
  *   and `NEAP_E_INVALID`. */
@@ -614,8 +618,8 @@ NEAP_API int neap_flush_group(struct neap_member *member, int timeout_ms);
  * member, unless `from` was given.
  * @param member     The requester.
  * @param from       Name or address of the provider, or NULL for any other member.
- * @param timeout_ms Time limit. With 0 or NEAP_NO_TIMEOUT, only the time without progress is
- *   limited, by state_transfer.stall_timeout.
+ * @param timeout_ms Deadline, or NEAP_NO_TIMEOUT, which is also the default (0). In any case, the
+ *   transfer gives up on a provider that makes no progress for state_transfer.stall_timeout.
  * @return A positive request id that is later passed to `done`. 0 if there is nothing to fetch
  *   because the member is alone or is `from`; no callback follows then. `NEAP_E_REFUSED` if the
  *   layer is missing or a transfer is in progress. Other errors are `NEAP_E_NOT_JOINED`,

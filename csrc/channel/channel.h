@@ -266,9 +266,10 @@ NEAP_EXPORT struct neap_peer *neap_channel_find_member(
 /* Returns the id for a new request, such as a synchronous send. It is never 0. */
 uint32_t neap_channel_new_request_id(struct neap_channel *channel);
 
-/* Special values for the timeout of a synchronous send, flush_sent or a flush. */
+/* Special values for the timeout of a synchronous send, flush_sent or a flush. Any other value is
+ * a deadline. */
 #define NEAP_TIMEOUT_NONE UINT64_C(0)
-#define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* The parameter rsvp.timeout. */
+#define NEAP_TIMEOUT_DEFAULT UINT64_MAX /* Limits the time without progress. */
 
 /* The arguments of neap_channel_send. */
 struct neap_send {

@@ -2,8 +2,8 @@
  * the application requests. For waiting until sent messages have arrived, see flush_sent.c.
  *
  * The flush layer answers only the newest request that a view has covered. This file turns that
- * into one flush_done event per request, and applies the time limits. They restart while the data
- * for which the flush waits is moving.
+ * into one flush_done event per request, and applies the time limits. The default restarts while
+ * the data for which the flush waits is moving.
  *
  * Invariant: the warning timer runs only while has_blocked_sender is set. */
 
@@ -27,8 +27,7 @@ struct request {
   struct neap_link link; /* In channel->flush_requests. */
   struct neap_channel *channel;
   uint32_t id;
-  uint64_t timeout;
-  struct neap_timer timer;
+  struct neap_progress_timer limit;
 };
 
 /* Returns the members for which the flush layer waits. The caller unrefs the list. */
@@ -37,6 +36,7 @@ static struct neap_member_list *awaited_members(struct neap_channel *channel)
   struct neap_event query = NEAP_EVENT(get_awaited);
   neap_stack_ask_down(channel->stack, &query);
   struct neap_member_list *members = query.get_awaited.members;
+  neap_peer_unref(query.get_awaited.provider);
   if (!members) members = neap_member_list_new(1);
   const struct neap_view *view = channel->stack->view;
   /* A flush that has not begun waits for the coordinator to announce a view. */
@@ -103,23 +103,27 @@ static void request_free(struct request *request)
 {
   request->channel->flush_request_count--;
   neap_link_remove(&request->link);
-  neap_timer_stop(&request->timer);
+  neap_timer_stop(&request->limit.timer);
   free(request);
+}
+
+uint64_t neap_flush_progress_at(struct neap_stack *stack)
+{
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(stack, &query);
+  uint64_t at = query.get_awaited.progress_at;
+  neap_event_release(&query);
+  return at;
+}
+
+static uint64_t progress_at(struct neap_layer *layer, struct neap_timer *timer)
+{
+  return neap_flush_progress_at(NEAP_CONTAINER_OF(timer, struct request, limit.timer)->limit.stack);
 }
 
 static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct request *request = NEAP_CONTAINER_OF(timer, struct request, timer);
-  struct neap_world *world = request->channel->world;
-  struct neap_event query = NEAP_EVENT(get_awaited);
-  neap_stack_ask_down(request->channel->stack, &query);
-  uint64_t deadline = neap_clock_when(
-    request->channel->stack->clock, query.get_awaited.progress_at + request->timeout);
-  neap_event_release(&query);
-  if (deadline > world->now) {
-    neap_timers_start(&world->timers, timer, deadline);
-    return;
-  }
+  struct request *request = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
   struct neap_member_list *missing = awaited_members(request->channel);
   neap_delivery_add_event(request->channel,
     &NEAP_EVENT(flush_done, .request_id = request->id, .code = NEAP_TIMEOUT, .missing = missing));
@@ -129,7 +133,6 @@ static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 
 int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const char **reason)
 {
-  struct neap_world *world = channel->world;
   *reason = NULL;
   if (channel->stack && !neap_stack_provides(channel->stack, "sync"))
     *reason = "the stack has no flush layer; use the stack vsync, or call flush_sent";
@@ -140,15 +143,14 @@ int64_t neap_channel_flush(struct neap_channel *channel, uint64_t timeout, const
   if (code < 0) return code;
   struct request *request = malloc(sizeof *request);
   NEAP_ASSERT(request);
-  *request = (struct request){.channel = channel,
-    .id = neap_channel_new_request_id(channel),
-    .timer = {.world = world, .fire = on_timeout}};
+  *request = (struct request){.channel = channel, .id = neap_channel_new_request_id(channel)};
   neap_link_insert_before(&channel->flush_requests, &request->link);
   channel->flush_request_count++;
-  if (timeout == NEAP_TIMEOUT_DEFAULT) timeout = NEAP_S(NEAP_FLUSH_TIMEOUT_SECONDS);
-  request->timeout = timeout;
-  if (timeout && timeout < UINT64_MAX - world->now)
-    neap_timers_start(&world->timers, &request->timer, world->now + timeout);
+  bool is_default = timeout == NEAP_TIMEOUT_DEFAULT;
+  if (is_default) timeout = NEAP_S(NEAP_FLUSH_TIMEOUT_SECONDS);
+  neap_progress_timer_init(
+    &request->limit, channel->stack, NULL, is_default ? progress_at : NULL, on_timeout);
+  neap_progress_timer_start(&request->limit, timeout);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(flush_request, .request_id = request->id));
   return request->id;
 }

@@ -5,9 +5,8 @@
  * as far as rsvp.max_pending allows, and their results are merged into one rsvp_done event. A
  * unicast stream needs a request if it has messages that have not been confirmed yet.
  *
- * Invariant: the timer of a confirmation with a deadline is running while one of its requests waits
- * to start. A request that has started is timed by the rsvp layer, which restarts the timeout
- * while data moves. */
+ * Invariant: the timer of a confirmation with a timeout is running while one of its requests waits
+ * to start. A request that has started is timed by the rsvp layer. */
 
 #include "base/minmax.h"
 #include "base/text.h"
@@ -33,8 +32,7 @@ struct confirmation {
   struct neap_link link; /* In channel->confirmations. */
   struct neap_channel *channel;
   uint32_t request_id; /* 0 before a leave, where the application does not see it. */
-  uint64_t deadline;   /* 0 for none. */
-  struct neap_timer timer;
+  struct neap_progress_timer limit;
   int code;                         /* The first failure of a stream, or 0. */
   struct neap_member_list *members; /* Owned; those that did not ack as requested. */
   struct neap_view *view;           /* Owned; the view in which the confirmation began. */
@@ -53,7 +51,7 @@ static struct confirmation *confirmation_of(struct neap_link *link)
 static void confirmation_free(struct confirmation *c)
 {
   neap_link_remove(&c->link);
-  neap_timer_stop(&c->timer);
+  neap_timer_stop(&c->limit.timer);
   for (uint32_t i = 0; i < c->count; i++) neap_peer_unref(c->streams[i].to);
   neap_member_list_unref(c->members);
   neap_view_unref(c->view);
@@ -115,10 +113,32 @@ static void finish_stream(struct confirmation *c, int code)
   confirmation_free(c);
 }
 
-/* Fails the streams whose requests have not started by the deadline. */
-static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
+/* Like neap_progress_due(), for the unicasts to `to`, or the multicasts if it is NULL. */
+static uint64_t stream_progress_due(struct neap_stack *stack, const struct neap_peer *to)
 {
-  struct confirmation *c = NEAP_CONTAINER_OF(timer, struct confirmation, timer);
+  if (to) return neap_progress_due(to, false);
+  uint64_t latest = neap_flush_progress_at(stack);
+  for (uint32_t i = 0; stack->view && i < stack->view->count; i++)
+    if (!stack->view->members[i]->self)
+      latest = neap_max(latest, neap_progress_due(stack->view->members[i], true));
+  return latest;
+}
+
+/* Returns the latest progress of the running requests, for whose slots the others wait. */
+static uint64_t progress_at(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct confirmation *c = NEAP_CONTAINER_OF(timer, struct confirmation, limit.timer);
+  uint64_t latest = 0;
+  for (uint32_t i = 0; i < c->started; i++)
+    if (c->streams[i].request_id)
+      latest = neap_max(latest, stream_progress_due(c->channel->stack, c->streams[i].to));
+  return latest;
+}
+
+/* Fails the streams whose requests have not started in time. */
+static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct confirmation *c = NEAP_CONTAINER_OF(timer, struct confirmation, limit.timer);
   for (uint32_t left = c->count - c->started; left; left--) {
     struct neap_peer *to = c->streams[c->started++].to;
     if (to) add_member(c, (struct neap_member_info){.peer = to});
@@ -150,17 +170,28 @@ bool neap_flush_sent_on_done(struct neap_channel *channel, const struct neap_rsv
 static void start_stream(struct confirmation *c, struct stream_request *stream)
 {
   struct neap_channel *channel = c->channel;
-  uint64_t now = channel->world->now, timeout = 0;
-  if (c->deadline) timeout = c->deadline > now ? c->deadline - now : 1;
+  uint64_t now = channel->world->now, timeout = c->limit.timeout;
+  bool has_deadline = timeout && !c->limit.progress_at;
+  if (has_deadline)
+    timeout = c->limit.timer.at > now ? c->limit.timer.at - now : 1;
+  else
+    neap_progress_timer_start(&c->limit, timeout);
   /* The first stream has the id of the confirmation, so that list_pending and traces show that
    * id. */
   bool has_public_id = stream == c->streams && c->request_id;
   stream->request_id = has_public_id ? c->request_id : neap_channel_new_request_id(channel);
   stream->unicasts = stream->to ? stream->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
+  /* Unlike flush_sent, this event does not wait for the messages that a layer above rsvp holds. */
+  bool is_announced = has_deadline && !channel->has_consensus;
+  if (is_announced)
+    neap_stack_event_down(channel->stack,
+      &NEAP_EVENT(rsvp_request, .request_id = stream->request_id, .ack_on = NEAP_ACK_ON_COMPLETION,
+        .timeout = timeout, .view = neap_view_ref(channel->delivered_view)));
   neap_stack_event_down(channel->stack,
     &NEAP_EVENT(flush_sent, .request_id = stream->request_id, .peer = neap_peer_ref(stream->to),
-      .timeout = timeout, .view = neap_view_ref(channel->delivered_view)));
+      .timeout = timeout, .view = neap_view_ref(channel->delivered_view),
+      .is_announced = is_announced));
 }
 
 /* Starts the requests of as many streams as rsvp.max_pending allows. */
@@ -169,10 +200,7 @@ static void start_streams(struct confirmation *c)
   struct neap_channel *channel = c->channel;
   while (c->started < c->count && neap_gate_rsvp_available(channel->stack))
     start_stream(c, &c->streams[c->started++]);
-  if (c->started == c->count)
-    neap_timer_stop(&c->timer);
-  else if (c->deadline && !c->timer.armed)
-    neap_timers_start(&channel->world->timers, &c->timer, c->deadline);
+  if (c->started == c->count) neap_timer_stop(&c->limit.timer);
 }
 
 void neap_flush_sent_on_writable(struct neap_channel *channel)
@@ -190,15 +218,16 @@ static struct confirmation *confirmation_new(
   uint32_t capacity = 1 + channel->stack->view->count;
   struct confirmation *c = calloc(1, sizeof *c + capacity * sizeof *c->streams);
   NEAP_ASSERT(c);
+  bool follows_progress = timeout == NEAP_TIMEOUT_DEFAULT || !request_id; /* So does a leave. */
   if (timeout == NEAP_TIMEOUT_DEFAULT)
     timeout =
       neap_requests_param(channel, channel->has_consensus ? "consensus" : "rsvp", "timeout", 0);
-  uint64_t now = channel->world->now;
   c->channel = channel;
   c->request_id = request_id;
   c->view = neap_view_ref(channel->stack->view);
-  c->deadline = timeout && timeout < UINT64_MAX - now ? now + timeout : 0;
-  c->timer = (struct neap_timer){.world = channel->world, .fire = on_deadline};
+  neap_progress_timer_init(
+    &c->limit, channel->stack, NULL, follows_progress ? progress_at : NULL, on_timeout);
+  neap_progress_timer_start(&c->limit, timeout);
   c->members = neap_member_list_new(capacity);
   c->streams[c->count++].to = neap_peer_ref(to);
   neap_link_insert_before(&channel->confirmations, &c->link);
@@ -245,23 +274,11 @@ int64_t neap_channel_flush_sent_all(struct neap_channel *channel, uint64_t timeo
   return id;
 }
 
-static uint64_t multicast_progress_due(struct neap_stack *stack)
-{
-  struct neap_event query = NEAP_EVENT(get_awaited);
-  neap_stack_ask_down(stack, &query);
-  uint64_t latest = query.get_awaited.progress_at;
-  neap_event_release(&query);
-  for (uint32_t i = 0; stack->view && i < stack->view->count; i++)
-    if (!stack->view->members[i]->self)
-      latest = neap_max(latest, neap_progress_due(stack->view->members[i], true));
-  return latest;
-}
-
 uint64_t neap_channel_stall_time(struct neap_channel *channel, const struct neap_peer *to)
 {
   struct neap_stack *stack = to ? to->stack : channel->stack;
   if (!stack) return channel->world->now;
-  uint64_t due = to ? neap_progress_due(to, false) : multicast_progress_due(stack);
+  uint64_t due = stream_progress_due(stack, to);
   return neap_stack_now(stack) - neap_min(due, neap_stack_now(stack));
 }
 

@@ -111,6 +111,9 @@ void neap_flush_on_done(struct neap_channel *channel, uint32_t request_id);
 /* Ends the blocking and discards all requests without a result, because the stack has closed. */
 void neap_flush_clear(struct neap_channel *channel);
 
+/* Returns the latest progress of a flush or of the data that the sequencer waits for, or 0. */
+uint64_t neap_flush_progress_at(struct neap_stack *stack);
+
 /* ---- flush_sent.c ---- */
 
 /* Consumes the result of an RSVP request and returns true, if it belongs to a confirmation. */

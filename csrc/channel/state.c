@@ -97,15 +97,25 @@ static void on_fetch_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_channel *channel = NEAP_CONTAINER_OF(timer, struct neap_channel, fetch.timer);
   uint32_t id = channel->fetch.request_id;
+  struct neap_event failed = NEAP_EVENT(state_failed, .request_id = id, .code = NEAP_TIMEOUT);
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_stack_ask_down(channel->stack, &query);
+  const struct neap_member_list *flushing = query.get_awaited.members;
+  const struct neap_peer *awaited =
+    flushing && flushing->count ? flushing->entries[0].peer : query.get_awaited.provider;
+  char name[NEAP_ADDR_TEXT];
+  char *reason = failed.state_failed.reason;
+  if (*channel->fetch.waiting_for)
+    snprintf(reason, NEAP_EVENT_TEXT, TIMEOUT_REASON ": %.250s", channel->fetch.waiting_for);
+  else
+  snprintf(reason, NEAP_EVENT_TEXT,
+    TIMEOUT_REASON " waiting for %.63s", awaited ? neap_peer_text(awaited, name) : "a provider");
+  neap_event_release(&query);
   neap_stack_event_down(channel->stack, &NEAP_EVENT(state_cancel, .request_id = id));
   if (channel->fetch.has_begun)
     neap_channel_handle_event(
       channel, &NEAP_EVENT(state_aborted, .request_id = id, .reason = TIMEOUT_REASON));
-  struct neap_event failure = NEAP_EVENT(state_failed, .request_id = id, .code = NEAP_TIMEOUT);
-  const char *cause = channel->fetch.waiting_for;
-  snprintf(failure.state_failed.reason, sizeof failure.state_failed.reason,
-    TIMEOUT_REASON "%s%.250s", *cause ? ": " : "", cause);
-  neap_channel_handle_event(channel, &failure);
+  neap_channel_handle_event(channel, &failed);
 }
 
 int64_t neap_channel_get_state(

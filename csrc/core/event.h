@@ -56,6 +56,7 @@ struct neap_member_info {
   bool is_exact;        /* False if the member sends no acks and `seqno` is only a lower bound. */
   uint64_t seqno;       /* Highest seqno that the member is known to have. */
   uint64_t stalled_for; /* Nanoseconds for which `seqno` has not advanced. */
+  uint64_t reached;     /* Highest seqno that has probably arrived, even if unprocessed; or 0. */
 };
 
 /* A reference-counted array of members with a fixed capacity. */

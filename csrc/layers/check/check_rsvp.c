@@ -354,6 +354,9 @@ static enum neap_verdict check_rsvp_event(
   struct check_rsvp *c = (struct check_rsvp *)layer;
   if (event->kind == NEAP_EVENT_RSVP_REQUEST && !up) {
     on_request(c, &event->rsvp_request);
+  } else if (event->kind == NEAP_EVENT_FLUSH_SENT && !up) {
+    struct request **at = find_request(c, event->flush_sent.request_id);
+    if (*at) request_free(at); /* It has no message to track. */
   } else if (event->kind == NEAP_EVENT_RSVP_DONE && up) {
     on_done(c, &event->rsvp_done);
   } else if (event->kind == NEAP_EVENT_STORED && up) {

@@ -667,6 +667,7 @@ static void add_if_lagging(
     .is_exact =
       own || (nakack_solicits_acks(n) && nakack_may_request_acks(n)) || n->pacer.probe_timer.armed,
     .seqno = acked,
+    .reached = own ? event->highest_sent : s->remote.highest_received,
     .stalled_for = neap_now(&n->layer) - since,
   };
   neap_member_list_add(event->laggards, info);

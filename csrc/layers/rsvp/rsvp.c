@@ -21,11 +21,13 @@
  * layers report them with `stored` events.
  *
  * The `flush_sent` event starts a request that consists only of a beacon. It completes
- * when the targets have received everything sent before it; gms can use this to install views. For
- * the application, its timeout restarts while the data ahead of the beacon moves.
+ * when the targets have received everything sent before it; gms can use this to install views.
+ *
+ * A caller's timeout is a deadline. The default counts from the latest progress of the request and
+ * of the messages ahead of it; later messages do not prolong it.
  *
  * Invariants: request.waiting equals the number of targets in state WAITING, and the timer is
- * running while any request in flight has a deadline or a scheduled beacon.
+ * running while any request in flight has a scheduled poll or beacon.
  *
  * Source: JGroups RSVP and JGRP-1389. Differences: receivers ack beacons, a timeout of 0 means no
  * limit, and unicasts are awaited like multicasts. Between Neap members, an extension header
@@ -44,8 +46,9 @@ static const struct neap_header rsvp_headers[] = {
 static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .visibility = NEAP_COMMON,
-    .doc = "Default time that a synchronous send waits for acks, and that flush_sent waits without "
-           "progress. 0 means no limit. A change applies to subsequent sends."},
+    .doc = "Time for which a synchronous send or flush_sent without a `timeout` of its own waits "
+           "while neither its message nor an earlier one makes progress. 0 means no limit. A "
+           "change applies to subsequent sends."},
   {NEAP_PARAM, "ack_on", AT(ack_on), "", NEAP_ACK_ON_DELIVERY, .type = NEAP_CHOICE,
     .live = NEAP_NOW, .choices = "reception completion delivery", .visibility = NEAP_COMMON,
     .doc = "Default point at which a receiver acks a synchronous send. With the value "
@@ -282,7 +285,8 @@ static void rsvp_check(const struct neap_layer *layer)
     for (uint32_t i = 0; i < req->count; i++) waiting += req->targets[i].state == WAITING;
     NEAP_ASSERT(waiting == req->waiting && (waiting || !req->in_flight));
     NEAP_ASSERT(
-      req->finished || !(req->deadline || req->beacon_at) || !req->in_flight || r->timer.armed);
+      req->finished || !(req->poll_at || req->beacon_at) || !req->in_flight || r->timer.armed);
+    NEAP_ASSERT(req->limit.timer.armed == (req->limit.timeout && !req->finished));
     *(req->finished ? &lingering : &pending) += 1;
   }
   const struct peer *p;

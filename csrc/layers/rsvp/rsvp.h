@@ -39,6 +39,8 @@ struct target {
   struct neap_peer *peer; /* Owned reference. */
   uint8_t state;          /* enum target_state */
   uint64_t acked_in; /* The member has acked in this view, which has yet to arrive here; or 0. */
+  uint64_t position; /* The seqno that the member had processed at the last look for progress. */
+  bool was_reached;  /* The request has arrived, so that further data is no progress for it. */
 };
 
 /* An operation of this member that waits for acks: a synchronous send, a flush of earlier messages,
@@ -61,13 +63,12 @@ struct request {
   uint64_t fragments;   /* Of the message; 0 if it is whole, or has no seqno yet. */
   uint64_t view_number; /* The view from which the targets were taken. */
   uint64_t started_at;
-  uint64_t timeout;  /* 0 for none. */
-  uint64_t deadline; /* Time at which the request fails; 0 for no timeout. */
-  /* For the application's flush_sent with a timeout, which restarts while data moves: the time at
-   * which to look for progress next. Otherwise 0. */
-  uint64_t poll_at;
-  uint64_t beacon_at; /* Time of the next beacon (reminder to ack); 0 if disabled. */
-  uint64_t interval;  /* Current interval between reminders to ack. */
+  struct neap_progress_timer limit;
+  uint64_t last_seqno; /* Of the message's last fragment, or else the first beacon; 0 if unknown. */
+  uint64_t progress_at; /* The latest progress found so far. */
+  uint64_t poll_at;     /* When to ask for acks, which reveal progress; or 0. */
+  uint64_t beacon_at;   /* Time of the next beacon (reminder to ack); 0 if disabled. */
+  uint64_t interval;    /* Current interval between reminders to ack. */
   /* A lower layer made the request, as gms does to confirm that all members have received a view.
    * Its id is kept apart from the channel's ids, and request_id is 0. */
   bool from_below;
@@ -83,6 +84,7 @@ struct request {
    * by the 16-bit `id` alone. */
   bool id_only;
   bool in_flight;    /* The request has been sent. */
+  bool is_flush;     /* It is the application's flush_sent. */
   bool lacks_beacon; /* The first beacon of flush_sent has yet to pass the send gate. */
   /* True once the result has been reported. A finished request is kept only to reserve `id`, so
    * that a late ack cannot be mistaken for the ack of a new request. */
@@ -160,7 +162,7 @@ struct rsvp {
   uint16_t next_id;
   struct neap_link requests;
   struct request *buckets[RSVP_BUCKETS];
-  struct neap_timer timer; /* Fires when the next request times out or needs a reminder. */
+  struct neap_timer timer; /* Fires when the next request needs a poll or a reminder. */
 };
 
 /* ---- sender.c ---- */
@@ -202,8 +204,7 @@ void neap_rsvp_report_ack_loss(struct rsvp *r, struct neap_peer *peer);
 /* Called when `peer` reports that its acks may have been lost. For each synchronous send that still
  * waits for `peer`, schedules an immediate reminder to ack, unless reminders are disabled. */
 void neap_rsvp_on_ack_loss(struct rsvp *r, const struct neap_peer *peer);
-/* Records the seqno that nakack or unicast assigned to a synchronously sent message. The seqno is
- * used only in the output of the `list_pending` operation. */
+/* Records the seqno that nakack or unicast assigned to a synchronously sent message or a beacon. */
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event);
 /* Called when the reliability layer switches an outgoing stream between ack and nak mode.
  * Reschedules the reminders of each affected synchronous send, because ack mode needs fewer. If the
@@ -223,7 +224,7 @@ void neap_rsvp_free_requests(struct rsvp *r);
  * that still awaits acks. Ignores `argument` and always returns 0. */
 int neap_rsvp_list_pending(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
-/* Fails the requests that have timed out and sends the reminders to ack that are due. */
+/* Sends the polls and the reminders to ack that are due. */
 neap_timer_fn neap_rsvp_on_timer;
 
 /* ---- receiver.c ---- */

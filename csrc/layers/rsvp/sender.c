@@ -30,6 +30,7 @@
 #include <stdlib.h>
 
 #include "base/minmax.h"
+#include "base/seqno.h"
 #include "base/text.h"
 #include "layers/rsvp/rsvp.h"
 
@@ -44,6 +45,8 @@
 static void start_timers(struct rsvp *r, struct request *req);
 static void send_first_beacon(struct rsvp *r, struct request *req);
 static void expedite_beacon(struct rsvp *r, struct request *req);
+static neap_progress_fn update_progress;
+static neap_timer_fn on_timeout;
 
 static struct request *request_of(struct neap_link *link)
 {
@@ -102,6 +105,7 @@ static void request_free(struct rsvp *r, struct request *req)
     break;
   }
   neap_link_remove(&req->link);
+  neap_timer_stop(&req->limit.timer);
   *(req->finished ? &r->lingering : &r->pending) -= 1;
   for (uint32_t i = 0; i < req->count; i++) neap_peer_unref(req->targets[i].peer);
   neap_peer_unref(req->to);
@@ -143,6 +147,7 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   r->lingering++;
   req->finished = true;
   req->beacon_at = 0;
+  neap_timer_stop(&req->limit.timer);
   drop_payload(req);
   if (!req->id_only || !req->waiting) request_free(r, req);
   neap_rsvp_update_gate(r);
@@ -197,8 +202,8 @@ static bool is_ahead(const struct rsvp *r, const struct request *req, const stru
   const struct neap_rsvp_ext_hdr *ext)
 {
   const struct neap_view *view = r->layer.view;
-  bool is_flush_sent = req->poll_at; /* Without a timeout, it must not depend on the view. */
-  return is_flush_sent && !req->to && ext && ext->view > view->number && peer == view->members[0];
+  if (!req->limit.timeout) return false; /* The view may never arrive. */
+  return req->is_flush && !req->to && ext && ext->view > view->number && peer == view->members[0];
 }
 
 void neap_rsvp_record_ack(
@@ -282,14 +287,14 @@ static struct request *request_new(struct rsvp *r, const struct neap_rsvp_reques
 {
   struct request *req = calloc(1, sizeof *req);
   NEAP_ASSERT(req);
-  uint64_t timeout = event->timeout == UINT64_MAX ? r->timeout : event->timeout;
+  bool is_default = event->timeout == UINT64_MAX;
   req->number = ++r->next_number;
   req->request_id = event->request_id;
   req->call_view = neap_view_ref(event->view);
   req->started_at = neap_now(&r->layer);
-  req->timeout = timeout;
-  req->deadline = timeout ? req->started_at + timeout : 0;
-  if (timeout) neap_timer_reduce(&r->layer, &r->timer, timeout); /* A layer above may hold it. */
+  neap_progress_timer_init(
+    &req->limit, r->layer.stack, &r->layer, is_default ? update_progress : NULL, on_timeout);
+  neap_progress_timer_start(&req->limit, is_default ? r->timeout : event->timeout);
   req->ack_on = (uint8_t)(event->ack_on > NEAP_ACK_ON_DELIVERY ? r->ack_on : event->ack_on);
   neap_link_insert_before(&r->requests, &req->link);
   r->pending++;
@@ -418,20 +423,27 @@ static void start_beacon_request(struct rsvp *r, struct request *req)
 static uint64_t schedule_poll(struct rsvp *r, struct request *req)
 {
   uint64_t now = neap_now(&r->layer), age = neap_min(now - req->started_at, MAX_POLL_BACKOFF);
-  uint64_t delay = neap_max(req->timeout / 2, age) + 1;
+  uint64_t delay = neap_max(req->limit.timeout / 2, age) + 1;
   req->poll_at = now + delay;
   return delay;
 }
 
 void neap_rsvp_flush(struct rsvp *r, const struct neap_flush_sent_event *event)
 {
-  r->admitted++;
-  struct neap_rsvp_request_event request = {.request_id = event->request_id,
-    .ack_on = NEAP_ACK_ON_COMPLETION,
-    .timeout = event->timeout,
-    .view = event->view};
-  struct request *req = request_new(r, &request);
-  if (req->timeout) neap_timer_reduce(&r->layer, &r->timer, schedule_poll(r, req));
+  struct request *req;
+  if (event->is_announced) {
+    req = find_by_request_id(r, event->request_id);
+    if (!req || req->in_flight) return; /* A layer above held the event beyond the deadline. */
+  } else {
+    r->admitted++;
+    struct neap_rsvp_request_event request = {.request_id = event->request_id,
+      .ack_on = NEAP_ACK_ON_COMPLETION,
+      .timeout = event->timeout,
+      .view = event->view};
+    req = request_new(r, &request);
+    req->limit.progress_at = update_progress;
+  }
+  req->is_flush = true;
   set_targets(r, req, r->layer.view, event->peer, true);
   start_beacon_request(r, req);
 }
@@ -495,9 +507,13 @@ void neap_rsvp_free_requests(struct rsvp *r)
 
 void neap_rsvp_on_sent(struct rsvp *r, const struct neap_sent_event *event)
 {
-  struct request *req =
-    event->msg->request_id ? find_by_request_id(r, event->msg->request_id) : NULL;
-  if (!req) return;
+  const struct neap_rsvp_hdr *hdr = neap_rsvp_hdr_get(event->msg, &r->layer);
+  bool is_beacon = hdr && hdr->type == NEAP_RSVP_BEACON;
+  struct request *req = is_beacon ? find_by_id(r, (uint16_t)hdr->id) : NULL;
+  if (event->msg->request_id) req = find_by_request_id(r, event->msg->request_id);
+  if (!req || (is_beacon && req->last_seqno)) return;
+  req->last_seqno = event->seqno + neap_max(event->fragments, 1) - 1;
+  if (is_beacon) return;
   req->seqno = event->seqno;
   req->fragments = event->fragments;
 }
@@ -514,7 +530,8 @@ static void describe_request(struct rsvp *r, const struct request *req, struct n
   neap_result_duration(result, "age", now - req->started_at);
   /* Omit expires_in if there is no deadline or it has passed. A request can outlive its deadline
    * while the member is paused, because timers do not fire then. */
-  if (req->deadline > now) neap_result_duration(result, "expires_in", req->deadline - now);
+  uint64_t due = req->limit.timer.armed ? neap_timer_due(&req->limit.timer) : 0;
+  if (due > now) neap_result_duration(result, "expires_in", due - now);
   neap_result_string(result, "ack_on", ack_on_names[req->ack_on]);
   neap_result_list(result, "missing");
   for (uint32_t i = 0; i < req->count; i++)
@@ -552,7 +569,7 @@ static uint64_t initial_interval(const struct rsvp *r, const struct request *req
   if (uses_backoff(r, req)) return neap_max(interval, MIN_BEACON_BACKOFF);
   /* If the request would time out before the first reminder is sent, shorten the interval to a
    * third of the timeout. */
-  uint64_t third = req->timeout / 3;
+  uint64_t third = req->limit.timeout / 3;
   return third && interval >= 3 * third ? third : interval;
 }
 
@@ -605,32 +622,49 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   return NULL;
 }
 
-/* Returns when a member whose ack is missing last took more data of the request's stream, or 0. */
-static uint64_t transfer_time(const struct request *req)
+/* Returns the latest progress of `req` towards one target, or 0. Until the request arrives, any
+ * data of its stream counts. After that, only the processing of earlier messages does. */
+static uint64_t target_progress_at(const struct request *req, struct target *t,
+  const struct neap_get_send_status_event *status, uint64_t now)
 {
-  uint64_t latest = 0;
-  for (const struct target *t = req->targets; t < req->targets + req->count; t++) {
-    uint64_t at = (req->to ? t->peer->ucast_progress : t->peer->mcast_progress).sent_at;
-    if (t->state == WAITING) latest = neap_max(latest, at);
-  }
-  return latest;
+  uint64_t at = t->was_reached ? 0 : neap_progress_due(t->peer, !req->to);
+  if (!req->last_seqno) return at;
+  struct neap_member_info acked = {.seqno = status->highest_sent, .stalled_for = now};
+  for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++)
+    if (status->laggards->entries[i].peer == t->peer) acked = status->laggards->entries[i];
+  if (!neap_seqno_after(req->last_seqno, acked.seqno))
+    t->was_reached = true;
+  else if (acked.seqno != t->position)
+    at = neap_max(at, now - acked.stalled_for);
+  t->position = acked.seqno;
+  /* At the other levels, a request that has arrived is unacked only while gaps are repaired. */
+  if (req->ack_on == NEAP_ACK_ON_DELIVERY && acked.reached >= req->last_seqno)
+    t->was_reached = true;
+  return at;
 }
 
-/* Restarts the timeout of flush_sent from the latest progress. A multicast beacon can also wait for
- * the data of other members, in a flush or at the sequencer. */
-static void extend_deadline(struct rsvp *r, struct request *req)
+/* Updates and returns the time of the latest progress of a request. */
+static uint64_t update_progress(struct neap_layer *layer, struct neap_timer *timer)
 {
-  uint64_t progress_at = 0;
-  for (const struct target *t = req->targets; t < req->targets + req->count; t++)
-    if (t->state == WAITING)
-      progress_at = neap_max(progress_at, neap_progress_due(t->peer, !req->to));
-  if (!req->to) {
+  struct request *req = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
+  struct neap_event status = NEAP_EVENT(get_send_status, .peer = neap_peer_ref(req->to));
+  neap_ask_down(layer, &status);
+  bool may_be_held = false;
+  for (struct target *t = req->targets; t < req->targets + req->count; t++) {
+    if (t->state != WAITING) continue;
+    may_be_held |= !t->was_reached || t->peer->self;
+    uint64_t at = target_progress_at(req, t, &status.get_send_status, neap_now(layer));
+    req->progress_at = neap_max(req->progress_at, at);
+  }
+  neap_event_release(&status);
+  /* A multicast can also wait for the data of other members, in a flush or at the sequencer. */
+  if (!req->to && may_be_held) {
     struct neap_event query = NEAP_EVENT(get_awaited);
-    neap_ask_down(&r->layer, &query);
-    progress_at = neap_max(progress_at, query.get_awaited.progress_at);
+    neap_ask_down(layer, &query);
+    req->progress_at = neap_max(req->progress_at, query.get_awaited.progress_at);
     neap_event_release(&query);
   }
-  req->deadline = neap_max(req->deadline, progress_at + req->timeout);
+  return req->progress_at;
 }
 
 /* Reminds the receivers to ack, unless a send would block, and schedules the next reminder.
@@ -641,9 +675,9 @@ static void send_beacon(struct rsvp *r, struct request *req)
     send_first_beacon(r, req);
     return;
   }
-  uint64_t progress_at = transfer_time(req);
+  uint64_t progress_at = update_progress(&r->layer, &req->limit.timer);
   bool is_under_way =
-    progress_at > req->started_at && neap_now(&r->layer) - progress_at < req->interval;
+    progress_at > req->started_at && neap_now(&r->layer) < progress_at + req->interval;
   bool with_payload = req->payload && r->resend == RESEND_PAYLOAD && !is_under_way;
   struct neap_msg *m = with_payload ? new_payload_beacon(r, req) : new_empty_beacon(r, req);
   if (uses_backoff(r, req)) req->interval = neap_min(req->interval * 2, MAX_BEACON_BACKOFF);
@@ -683,9 +717,11 @@ static void send_first_beacon(struct rsvp *r, struct request *req)
   neap_pass_down_msg(&r->layer, m);
 }
 
-/* Ends `req`. It succeeds if all have acked, and only a view is missing; see is_ahead(). */
-static void on_deadline(struct rsvp *r, struct request *req)
+/* Ends a request. It succeeds if all have acked, and only a view is missing; see is_ahead(). */
+static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
+  struct rsvp *r = (struct rsvp *)layer;
+  struct request *req = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
   for (uint32_t i = 0; i < req->count; i++) {
     if (req->targets[i].state != WAITING || !req->targets[i].acked_in) continue;
     bool is_last = req->waiting == 1;
@@ -705,18 +741,12 @@ void neap_rsvp_on_timer(struct neap_layer *layer, struct neap_timer *timer)
     struct request *req = request_of(at);
     next = at->next;
     if (req->finished) continue;
-    if (req->poll_at && req->deadline <= now) extend_deadline(r, req);
-    if (req->deadline && req->deadline <= now) {
-      on_deadline(r, req);
-      continue;
-    }
     if (req->beacon_at && req->beacon_at <= now) send_beacon(r, req);
     if (req->poll_at && req->poll_at <= now) {
       needs_acks = true;
       schedule_poll(r, req);
     }
     if (req->poll_at && req->poll_at < due) due = req->poll_at;
-    if (req->deadline && req->deadline < due) due = req->deadline;
     if (req->beacon_at && req->beacon_at < due) due = req->beacon_at;
   }
   /* In nak mode, only acks on request show that a slow application is catching up. */
@@ -730,6 +760,9 @@ static void start_timers(struct rsvp *r, struct request *req)
   req->ack_mode = neap_ask_down(&r->layer, &query) && query.get_send_status.uses_acks;
   neap_event_release(&query);
   schedule_beacon(r, req);
+  /* A poll is a reminder too, so a send makes none if reminders are disabled. */
+  if (req->limit.timeout && (req->is_flush || (req->limit.progress_at && req->beacon_at)))
+    neap_timer_reduce(&r->layer, &r->timer, schedule_poll(r, req));
 }
 
 void neap_rsvp_on_mode_changed(struct rsvp *r, const struct neap_xmit_mode_changed_event *event)

@@ -521,6 +521,7 @@ static enum neap_verdict state_transfer_event(
     return NEAP_ANSWER;
   case NEAP_EVENT_GET_AWAITED: /* A transfer that defers flush_done has its own timeout. */
     if (s->pause.deferred_views) event->get_awaited.progress_at = neap_now(layer);
+    event->get_awaited.provider = neap_peer_ref(s->requester->provider);
     return NEAP_PASS;
   case NEAP_EVENT_FLUSH_DONE:
     if (!s->pause.deferred_views) return NEAP_PASS;

@@ -12,17 +12,18 @@ local quantity = require "neap.base.quantity"
 local flush = {}
 
 local OPTIONS = { timeout = "any" }
+local DEFAULT_TIMEOUT = bit.bnot(0ULL)
 
 --- Asks the C channel for a flush. Never yields.
 ---@param private table the channel's private state
----@param limit number timeout in nanoseconds, or 0
+---@param limit? number deadline in nanoseconds from now, 0 for none, or nil for the default
 ---@return integer result a request id or a negative error code
 ---@return string? reason
 function flush.start(private, limit)
   if private.closed or private.layer_error then return C.NEAP_CLOSED, private.layer_error end
   private.world:input { "flush", private.label, limit }
   local reason = ffi.new "const char *[1]"
-  local id = tonumber(C.neap_channel_flush(private.pointer, limit, reason))
+  local id = tonumber(C.neap_channel_flush(private.pointer, limit or DEFAULT_TIMEOUT, reason))
   return id, reason[0] ~= nil and ffi.string(reason[0]) or nil
 end
 
@@ -30,7 +31,7 @@ end
 ---@param private table the channel's private state
 function flush.run(private, options)
   options = Options.check("flush_group", options, OPTIONS)
-  local limit = tonumber(quantity.ns(options.timeout or C.NEAP_FLUSH_TIMEOUT_SECONDS .. "s"))
+  local limit = options.timeout and tonumber(quantity.ns(options.timeout))
   private.world:check_can_wait "flush_group"
   local refusal = private.dispatcher:wait_refusal "a flush"
   if refusal then return nil, "refused", refusal end
@@ -38,7 +39,9 @@ function flush.run(private, options)
   if private.sender.outbox_bytes > 0 then
     -- The sends may be waiting for a member that hangs, which a preliminary flush excludes.
     if not private.pointer.is_blocked then flush.start(private, limit) end
-    local timed_out = private.sender:wait_for_queued(limit > 0 and limit or nil, "all")
+    local began, wait = private.world:now(), limit or C.NEAP_FLUSH_TIMEOUT_SECONDS * 1e9
+    local timed_out = private.sender:wait_for_queued(wait > 0 and wait or nil, "all", limit ~= nil)
+    if limit and limit > 0 then limit = math.max(began + limit - private.world:now(), 1) end
     if timed_out then limit = 1 end
     if timed_out and not private.pointer.is_blocked then
       return nil, "timeout", errors.detail { missing = timed_out }

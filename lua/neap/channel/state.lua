@@ -468,6 +468,11 @@ local function time_out(self, fetch)
     detail = detail .. (' in %s\'s "%s" handler'):format(self.channel.name, handler)
   elseif not self.private.closed and self.private.pointer.fetch.waiting_for[0] ~= 0 then
     detail = detail .. ": " .. ffi.string(self.private.pointer.fetch.waiting_for)
+  elseif self.fetch == fetch then
+    local flush, transfer = self.channel.flush, self.channel.state_transfer
+    local awaited = flush and flush:status().waiting_for[1]
+      or transfer and transfer:status().provider
+    detail = detail .. " waiting for " .. (awaited or "a provider")
   end
   -- The application may have replaced its state already, so the layer must not roll back.
   if fetch.is_committing then return detail .. "; the state is still being installed" end

@@ -498,12 +498,14 @@ end
 --- World:can_wait first, before it starts the operation to wait for.
 ---@param w table a waiter
 ---@param limit? number timeout in nanoseconds, from the call
+---@param extend? fun(): number called when the time is up; a positive result is the time to add
 ---@return any ... the arguments of `wake`, or `nil, "timeout"`
-function World:wait(w, limit)
+function World:wait(w, limit, extend)
   if not w.done then
     w.co = current_coroutine
     if limit and limit < FOREVER and not (self.process and self.process.dead) then
       w.at = self:now() + limit
+      if extend then w.extend = extend end
       self.sleepers:add(w)
     end
     repeat coroutine.yield() until w.done
@@ -622,7 +624,17 @@ local function wake_sleepers(world)
   local sleepers = world.sleepers
   if not sleepers[1] then return FOREVER end
   local now = world:now()
-  while sleepers[1] and sleepers[1].at <= now do sleepers[1].wake(nil, "timeout") end
+  while sleepers[1] and sleepers[1].at <= now do
+    local w = sleepers[1]
+    local extra = w.extend and w.extend() or 0
+    if extra > 0 and not w.done then
+      sleepers:remove(w)
+      w.at = now + extra
+      sleepers:add(w)
+    else
+      w.wake(nil, "timeout")
+    end
+  end
   return sleepers[1] and sleepers[1].at or FOREVER
 end
 

@@ -142,6 +142,7 @@ CASE(fails_a_transfer_that_stalls_or_loses_its_provider)
   ann.holds_state = true;
   join_pair(&ann, &bob, "state");
   EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 100)), NEAP_E_TIMEOUT);
+  CONTAINS(bob.detail, "waiting for ann");
   EQUAL(neap_set(bob.member, "state_transfer.stall_timeout", "200ms"), 0);
   EQUAL(outcome(&bob, neap_get_state(bob.member, "ann", 0)), NEAP_E_TIMEOUT);
   EQUAL(

@@ -89,7 +89,7 @@ describe("a flush behind a transfer", function()
     g:run "1s"
     local flushed = {}
     for _, name in ipairs { "ann", "bob" } do
-      g.sim:spawn(function() flushed[name] = g[name]:flush_group { timeout = "3s" } or false end)
+      g.sim:spawn(function() flushed[name] = g[name]:flush_group() or false end)
     end
     g:run "40s"
     assert.same({ ann = true, bob = true }, flushed)
@@ -100,7 +100,7 @@ describe("a flush behind a transfer", function()
     g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
     assert(g.bob:send(LARGE .. LARGE))
     g:run "200ms"
-    local elapsed, ok = g:timed(function() return g.ann:flush_group { timeout = "3s" } end)
+    local elapsed, ok = g:timed(function() return g.ann:flush_group() end)
     assert.is_true(ok)
     assert.is_true(elapsed > 9000)
     g:wait_idle(THREE)

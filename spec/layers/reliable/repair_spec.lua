@@ -293,7 +293,8 @@ for _, layer in ipairs(LAYERS) do
       g:send("ann", 1, 1, layer.options):run "1s"
       for _ = 1, 30 do assert(g.ann:send(("x"):rep(600), layer.options)) end
       local elapsed, ok = g:timed(function()
-        return g.ann:flush_sent { to = layer.options and "bob", timeout = "1s" }
+        g.ann.rsvp.timeout = "1s"
+        return g.ann:flush_sent { to = layer.options and "bob" }
       end)
       assert(ok and elapsed > 2000 and elapsed < 5000, elapsed)
       g:close()

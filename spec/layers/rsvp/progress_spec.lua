@@ -1,4 +1,4 @@
--- flush_sent starts at a full window, and its timeout measures the lack of progress.
+-- flush_sent starts at a full window, and the default timeout measures the lack of progress.
 
 local group = require "support.group"
 local neap = require "neap"
@@ -17,7 +17,8 @@ describe("flush_sent", function()
   local function slow_down() g.sim:set { capacity = "125kB", queue = "32kB" } end
 
   local function flush_sent(name, to)
-    return g:timed(function() return g[name]:flush_sent { to = to, timeout = "2s" } end)
+    g[name].rsvp.timeout = "2s"
+    return g:timed(function() return g[name]:flush_sent { to = to } end)
   end
 
   for _, to in ipairs { false, "bob" } do

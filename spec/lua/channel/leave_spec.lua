@@ -202,7 +202,8 @@ describe("channel:flush_sent with a timeout far below the round trip #slow", fun
     g.ann:send(("x"):rep(300000))
     g:run "250ms":kill "cho"
     local before, code = g.ann.nakack.announcements_sent, nil
-    g.sim:spawn(function() code = select(2, g.ann:flush_sent { timeout = "20us" }) end)
+    g.ann.rsvp.timeout = "20us"
+    g.sim:spawn(function() code = select(2, g.ann:flush_sent()) end)
     g:run "3s"
     assert.equal("timeout", code)
     assert(g.ann.nakack.announcements_sent - before < 200, g.ann.nakack.announcements_sent - before)
