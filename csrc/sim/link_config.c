@@ -41,9 +41,10 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "bottleneck", AT(bottleneck), "", 0, 0, BOTTLENECKS_MAX, .live = NEAP_NOW,
     .doc = "Links with the same number share one queue and its `capacity`. A multicast passes "
            "through it once. With 0, each link has its own queue."},
-  {NEAP_PARAM, "firewall", AT(firewall), "", FIREWALL_NONE, 0, FIREWALL_DROP_ICMP, .live = NEAP_NOW,
-    .words = "none=0 drop_tcp=1 reject_tcp=2 drop_icmp=3",
-    .doc = "Drops all TCP segments, refuses new TCP connections, or drops ICMP errors."},
+  {NEAP_PARAM, "firewall", AT(firewall), "", FIREWALL_NONE, 0, FIREWALL_REJECT, .live = NEAP_NOW,
+    .words = "none=0 drop_tcp=1 reject_tcp=2 drop_icmp=3 reject=4",
+    .doc = "Drops all TCP segments, refuses new TCP connections, drops ICMP errors, or refuses "
+"both new TCP connections and unicast datagrams."},
   {NEAP_PARAM, "multicast_black_hole", AT(multicast_black_hole), "bytes", 0, 0, DATAGRAM_MAX,
     .live = NEAP_NOW, .doc = "Like `black_hole`, but for multicasts only."},
   {NEAP_PARAM, "loss_burst", AT(loss_burst), "", 0, 0, 1000000, .live = NEAP_NOW,

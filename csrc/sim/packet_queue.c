@@ -178,10 +178,17 @@ static void deliver_refusal(struct sim *sim, struct datagram *error)
   neap_sim_datagram_free(sim, error);
 }
 
+static bool is_rejected(struct sim *sim, const struct datagram *datagram)
+{
+  if (datagram->multicast) return false;
+  const struct link *link = neap_sim_link(sim, datagram->sender, datagram->to->host);
+  return (link->config ? link->config : &sim->defaults)->firewall == FIREWALL_REJECT;
+}
+
 static void deliver(struct sim *sim, struct datagram *datagram)
 {
   struct port *port = datagram->to->port;
-  if (!port) {
+  if (!port || is_rejected(sim, datagram)) {
     refuse(sim, datagram);
     drop_datagram(sim, datagram, NEAP_LOST_NO_PORT);
     return;

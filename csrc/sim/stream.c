@@ -365,7 +365,8 @@ static void abort_end(struct end *e, int code)
 static void on_syn(struct connection *c)
 {
   const struct end *listener = find_listener(c->sim, &c->addr);
-  if (!listener || config_of(&c->client)->firewall == FIREWALL_REJECT_TCP) {
+  uint64_t firewall = config_of(&c->client)->firewall;
+  if (!listener || firewall == FIREWALL_REJECT_TCP || firewall == FIREWALL_REJECT) {
     end_output(&c->server, NEAP_REFUSED);
     return;
   }

@@ -39,7 +39,7 @@ struct ring_peer {
   bool passed_up;         /* verify_suspect has been told of the suspicion. */
   uint32_t failures;      /* Consecutive rounds in which no candidate port led to the member. */
   uint32_t live_failures; /* Failed rounds during which the member was known to be alive. */
-  bool heard;             /* A datagram has arrived since the last failed round. */
+  bool heard;             /* It has been seen alive since the last failed round. */
   uint64_t refused_until; /* Its transport port counts as closed until this time. */
 };
 
@@ -235,6 +235,7 @@ static void on_neighbor_resolved(struct fd_sock *f, const struct neap_addr *addr
   bool has_tried = p->failures || !neap_addr_none(&f->neighbor_addr);
   if (!has_tried || neap_addr_none(addr) || neap_addr_equal(addr, &f->neighbor_addr)) return;
   p->failures = 0;
+  p->heard = false;
   start_round(f, addr);
 }
 
@@ -320,9 +321,10 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
 }
 
 /* Suspects the neighbor if none of its candidate ports can be reached, and its connection was reset
- * or its transport port is closed. */
+ * or its transport port is closed. Ports that were out of reach while it was alive prove nothing. */
 static void suspect_if_dead(struct fd_sock *f, struct ring_peer *p)
 {
+  if (p->heard || p->live_failures) return;
   bool has_evidence = f->was_reset || neap_now(&f->layer) < p->refused_until;
   if (p->peer != f->neighbor || !p->failures || !has_evidence) return;
   suspect_neighbor(f, "it accepts no TCP connection");
@@ -347,6 +349,7 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
   clear_suspicion(f, p);
   neap_log_retraction(&f->layer, p->peer, "another member has verified that it is alive");
   f->unsuspected++;
+  p->heard = p->failures > 0;
   update_neighbor(f, neap_max(RECONNECT_DELAY, fd_sock_backoff(p->failures)));
 }
 

@@ -16,7 +16,9 @@
  *                                       crash of a process that had stopped reading.
  *   no port leads to the neighbor       It sends a datagram to the neighbor's transport port, and
  *                                       suspects the neighbor only if that is refused too.
- *                                       Otherwise it retries with backoff, and warns once.
+ *                                       Otherwise it retries with backoff, and warns once. If the
+ *                                       neighbor is heard meanwhile, its ports are blocked, and
+ *                                       raise no suspicion until a connection has succeeded.
  *   a keepalive gets no answer          It reconnects, because a firewall or a proxy may have
  *                                       forgotten the connection.
  *

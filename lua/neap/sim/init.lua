@@ -88,7 +88,8 @@ end
 ---  It then shares the link's queue, which only the windows limit, and repairs a random loss in one
 ---  round trip. Bytes that wait for such a repair do not count, up to a total of 4 MiB. With 0, the
 ---  default, it sends one segment of up to 64 KiB at a time, and every loss costs a timeout.
----@field firewall? string "none" (default), "drop_tcp", "reject_tcp" or "drop_icmp"
+---@field firewall? string "none" (default), "drop_tcp", "reject_tcp", "drop_icmp", or "reject"
+---  for both new TCP connections and unicast datagrams
 ---@field middlebox? string What happens to a forgotten TCP connection: a "firewall" (default) drops
 ---  its segments, and a "proxy" acknowledges and discards them, so that TCP notices nothing.
 ---@field middlebox_timeout? neap.DurationLike time after which an idle TCP connection is forgotten

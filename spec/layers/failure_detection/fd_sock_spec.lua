@@ -257,6 +257,33 @@ describe("fd_sock", function()
     end))
   end
 
+  for _, case in ipairs { { "lan", "from the start" }, { "lan", "later" },
+    { "tcp", "from the start" }, { "tcp", "later" } } do
+    local stack, when = unpack(case)
+    it(("takes ports that are rejected %s for no sign of a crash, on %s"):format(when, stack),
+      group.seeds(function()
+        local g = group.empty { stack = stack }
+        local function set(firewall) g.sim:set { from = "ann", to = "bob", firewall = firewall } end
+        if when == "later" then g:form(THREE):run "1s" end
+        set "reject_tcp"
+        if when == "later" then g.sim:reset { from = "ann", to = "bob" } else g:form(THREE) end
+        local view = g:run("1500ms"):view "ann"
+        for _ = 1, 3 do
+          set "reject"
+          reset_all(g, stack == "tcp" and { "ann", "bob" } or {})
+          for _ = 1, 10 do
+            assert(g.ann:send("hello", { to = "bob" }))
+            assert(g:run("100ms").bob:send("hello", { to = "ann" }))
+          end
+          set "reject_tcp"
+          assert.equal(view, g:run("5s"):view "ann")
+        end
+        set "none"
+        g:run("1min").sim:kill "bob"
+        g:wait({ "ann", "cho" }, FAST)
+      end))
+  end
+
   it("joins although its ports are taken, and uses one later", with_group({}, function(g)
     local other = raw_streams(g, "ann")
     for port = 17900, 17903 do assert(other:listen("10.0.0.1:" .. port)) end
