@@ -29,10 +29,9 @@ static const struct neap_attr encrypt_attrs[] = {
            "each join and by the `reload` operation. Only a simulation can run without one."},
   {NEAP_PARAM, "key_id", AT(key_id), "", .type = NEAP_TEXT, .text = "auto", .live = NEAP_NOW,
     .validate_text = validate_key_id,
-    .doc = "Id of the key that should seal outgoing packets; all keys of the file are accepted. "
-           "`auto` is the first key of the file. While another member is known to lack that key, "
-           "the first one that all have takes its place. A member that lacks a key refuses it. "
-           "With raft, a change assumes that all members have the key."},
+    .doc = "Id of the key that seals outgoing packets; all keys of the file are accepted. "
+           "`auto` is the first key of the file that all members have. With an id, a process that "
+           "lacks the key is cut off. A member refuses an id that it has not loaded."},
   {NEAP_GAUGE, "key_in_use", AT(key_in_use_text), "", .type = NEAP_TEXT,
     .doc = "Id of the key that seals outgoing packets."},
   {NEAP_GAUGE, "keys", AT(key_count), "keys", .doc = "Number of keys that are accepted."},

@@ -29,7 +29,7 @@
  * Restarts and evictions are thus safe without clocks or disks. Source addresses can be forged, so
  * only a packet with a higher counter than any before it is answered, and at a limited rate.
  *
- * A member accepts every key of its key file, and seals with one that the others have. Sessions do
+ * A member accepts every key of its key file, and seals with one that choice.c picks. Sessions do
  * not depend on the key, so a change of keys loses nothing. Any key holder can impersonate any
  * member, and there is no forward secrecy.
  *
@@ -100,6 +100,7 @@ struct encrypt {
   char key_in_use_buffer[ENCRYPT_ID_TEXT];
   struct neap_link holders;       /* Borrowed from the confirmed sessions. */
   struct neap_timer choice_timer; /* Chooses the keys again after a non-member has counted. */
+  struct neap_rate_limit key_warnings;
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
@@ -133,7 +134,7 @@ const struct encrypt_key *encrypt_select_key(
   const struct encrypt_keyring *keyring, const char *key_id);
 void encrypt_choose_keys(struct encrypt *e);
 void encrypt_on_choice_timer(struct neap_layer *layer, struct neap_timer *timer);
-void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct encrypt_key *key);
+void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct encrypt_packet *packet);
 void encrypt_on_key_id(struct encrypt *e);
 void encrypt_translate_holders(struct encrypt *e, const struct encrypt_keyring *keyring);
 

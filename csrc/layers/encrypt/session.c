@@ -311,7 +311,7 @@ enum neap_unseal_result encrypt_on_packet(
   if (s && s->windows) {
     struct window *window = &s->windows[is_multicast];
     if (window_add(window, counter, packet->key->id)) {
-      encrypt_on_heard(e, &s->holder, packet->key);
+      encrypt_on_heard(e, &s->holder, packet);
       return NEAP_UNSEAL_ACCEPTED;
     }
     if (encrypt_keyring_find(e->keyring, window->key_id)) {

@@ -452,6 +452,19 @@ static void journal_entries(struct settings *s, const struct table *table)
     if (!find_entry(table->text, old.name, &new)) journal_entry(s, table, &old, NULL);
 }
 
+/* Takes a change of the sealer's key out of `plan` if it would return to an earlier choice. */
+static void keep_key(struct settings *s, struct plan *plan)
+{
+  for (struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
+    uint64_t epoch = neap_assignment_get(c->layer, c->attr, NEAP_SCOPE_GROUP).epoch;
+    if (!(c->layer->class->traits & NEAP_SEALS) || c->assignment.epoch >= epoch) continue;
+    neap_warn(&s->layer, NULL,
+      "after a merge, only some members have the last change of %s.%s; set it again for all",
+      c->layer->name, c->attr->name);
+    *c = plan->changes[--plan->count];
+  }
+}
+
 /* Warns about each parameter that gets a different value from another part's settings. */
 static void warn_replaced(struct settings *s, const struct plan *plan)
 {
@@ -498,6 +511,7 @@ void settings_adopt(struct settings *s, const struct table *table)
   settings_clear_prepared(s);
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
+  if (s->merging) keep_key(s, &plan);
   if (s->merging) warn_replaced(s, &plan);
   if (plan.count) apply_plan(s, &plan, table, is_requested_here(s, table));
   if (is_requested_here(s, table)) journal_entries(s, table);

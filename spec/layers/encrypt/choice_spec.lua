@@ -13,7 +13,7 @@ local function new_group(network, with)
   local path = sealing.write(nil, OLD)
   with = with or {}
   with.encrypt = { key_file = path }
-  local g = group.empty { stack = sealing.checked_stack(network), with = with }
+  local g = group.empty { stack = sealing.checked_stack(network), with = with, log = 100 }
   function g.write(...) sealing.write(path, ...) end
   -- Fails unless the member joins the existing group, rather than founding one.
   function g.restart(name, how)
@@ -42,6 +42,10 @@ local function assert_delivery(g)
     end
     return true
   end, "10ms", 1500)
+end
+
+local function set_all(g, name, values)
+  assert(g:call(function() return g[name].stack:set(values, { all = true }) end))
 end
 
 local SEQUENCES = {
@@ -140,13 +144,12 @@ describe("key rotation by restarts", function()
   end))
 
   for _, network in ipairs { "udp", "tcp" } do
-    it("follows a rotation that has set key_id, over " .. network, group.seeds(function()
+    it("follows a rotation that has reset key_id, over " .. network, group.seeds(function()
       local g = new_group(network)
       g.write(OLD, NEW)
       for _, name in ipairs(NAMES) do assert(g[name].encrypt:reload()) end
-      assert(g:call(function()
-        return g.ann.stack:set({ encrypt = { key_id = NEW.id } }, { all = true })
-      end))
+      set_all(g, "ann", { encrypt = { key_id = NEW.id } })
+      set_all(g, "ann", { encrypt = { key_id = "auto" } })
       for _, keys in ipairs { { NEWER, NEW }, { NEWER } } do
         g.write(unpack(keys))
         for _, name in ipairs(NAMES) do
@@ -158,6 +161,70 @@ describe("key rotation by restarts", function()
       g.assert_sealed_with(NEWER)
     end))
   end
+end)
+
+describe("an explicit key_id", function()
+  local function with_both_keys(network)
+    local g = new_group(network)
+    g.write(OLD, NEW)
+    for _, name in ipairs(NAMES) do assert(g[name].encrypt:reload()) end
+    return g
+  end
+
+  local arrivals = {
+    joins = function(g, switch) switch():join "eve" end,
+    restarts = function(g, switch)
+      g:form({ "eve" }).sim:kill "eve"
+      g:wait(NAMES, 5e9)
+      switch():join "eve"
+    end,
+    ["returns from a partition"] = function(g, switch)
+      g:form({ "eve" }).sim:partition(NAMES, { "eve" })
+      g:run "20s"
+      switch().sim:heal()
+    end,
+  }
+  for _, network in ipairs { "udp", "tcp" } do
+    for how, arrive in pairs(arrivals) do
+      it(("stays if a holder of the old key %s, over %s #slow"):format(how, network),
+        group.seeds(function()
+          local g = with_both_keys(network)
+          local warnings, view = sealing.warnings(g.ann), nil
+          g.write(OLD)
+          arrive(g, function()
+            set_all(g, "ann", { encrypt = { key_id = NEW.id } })
+            view = g:view "ann"
+            return g
+          end)
+          g:run("1min").sim:drop { layer = "nakack", to = "bob", times = 2 }
+          assert(g.ann:send("unicast", { to = "bob" }))
+          assert_delivery(g)
+          for _, packet in ipairs(g.sim:log()) do
+            if packet.from ~= "eve" and packet.bytes:sub(1, 2) ~= sealing.HANDSHAKE then
+              assert.is_nil(sealing.open(packet.bytes, sealing.simulation_key(OLD.id)))
+            end
+          end
+          assert.equal(view, g:view "ann")
+          assert.matches("seems to lack key " .. NEW.id, table.concat(warnings))
+        end))
+    end
+  end
+
+  it("stays if the settings of another part win a merge", group.seeds(function()
+    local g = with_both_keys "udp"
+    local warnings = sealing.warnings(g.ann)
+    set_all(g, "ann", g.sim.seed % 2 == 0 and { encrypt = { key_id = OLD.id } }
+      or { stable = { interval = "2s" } })
+    g.sim:partition({ "ann", "bob" }, { "cho" })
+    set_all(g:run "20s", "ann", { encrypt = { key_id = NEW.id } })
+    for n = 3, 4 do set_all(g, "cho", { stable = { interval = n .. "s" } }) end
+    g.sim:heal()
+    g:wait(NAMES, 30e9)
+    assert.equal(NEW.id, g:run("1s").ann.encrypt.key_in_use)
+    assert.matches("encrypt.key_id; set it again for all", table.concat(warnings))
+    set_all(g, "ann", { encrypt = { key_id = NEW.id } })
+    g.assert_sealed_with(NEW)
+  end))
 end)
 
 describe("key rotation in the running members of raft", function()

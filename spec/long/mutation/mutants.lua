@@ -559,6 +559,11 @@ return {
       to = "!neap_checker_record_view(layer, view) && !view->count)" },
   },
   ["csrc/layers/encrypt/choice.c"] = {
+    { name = "encrypt-copies-despite-key-id",
+      specs = { "layers/encrypt/choice_spec" },
+      doc = "A holder of the old key gets copies although key_id names the new one.",
+      from = "is_auto && !(h->keys & used)",
+      to = "!(h->keys & used)" },
     { name = "encrypt-unshared-key",
       specs = { "layers/encrypt/choice_spec" },
       doc = "A member seals with a key that another member lacks.",
@@ -1911,6 +1916,11 @@ return {
       to = "" },
   },
   ["csrc/layers/settings/table.c"] = {
+    { name = "settings-merge-restores-old-key",
+      specs = { "layers/encrypt/choice_spec" },
+      doc = "A merge undoes a switch of keys.",
+      from = "c->assignment.epoch >= epoch",
+      to = "epoch" },
     { name = "settings-stale-entry-count",
       specs = { "layers/settings/settings_spec" }, asserts = true,
       doc = "The number of entries is not updated.",
