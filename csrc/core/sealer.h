@@ -50,6 +50,7 @@ enum neap_unseal_result {
   NEAP_UNSEAL_HANDSHAKE,
   /* Plaintext, forged, replayed or this member's own. The sealer has counted and reported it. */
   NEAP_UNSEAL_REJECTED,
+  NEAP_UNSEAL_CONFIRMED, /* A reply that has confirmed its session. */
 };
 
 struct neap_seal_copies {
@@ -71,12 +72,14 @@ struct neap_sealer {
   /* Verifies and decrypts `sealed`, which may be any bytes. `from` is used only in warnings and
    * events, and may be the null address. Always sets `plain` and `answer`, which the caller must
    * free. `plain` has bytes only if the result is NEAP_UNSEAL_ACCEPTED, and `answer` only if it is
-   * NEAP_UNSEAL_HANDSHAKE. */
+   * NEAP_UNSEAL_HANDSHAKE or NEAP_UNSEAL_CONFIRMED. */
   enum neap_unseal_result (*unseal)(struct neap_sealer *sealer, enum neap_expect expect,
     struct neap_slice sealed, const struct neap_addr *from, struct neap_buffer *plain,
     struct neap_buffer *answer);
   /* Returns true if a handshake may still be delaying another member's answer. */
   bool (*has_handshake)(struct neap_sealer *sealer);
+  /* A packet that came before its session's confirmation may be accepted at a second attempt. */
+  bool recovers_packets;
 };
 
 /* Returns the bytes that `sealer`, which may be NULL, adds to each packet. */

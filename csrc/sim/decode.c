@@ -58,6 +58,7 @@ static const char *describe_handshake(struct sim *sim, struct neap_slice packet)
 {
   struct neap_sealed_header header;
   struct neap_slice plain = unseal(sim, packet, NEAP_SEALED_HANDSHAKE, &header);
+  if (packet.len == NEAP_SEAL_OVERHEAD && neap_sealed_read(packet, &header)) return "encrypt hello";
   if (!plain.len) return NULL;
   if (!(plain.at[0] & NEAP_HANDSHAKE_REPLY)) return "encrypt challenge";
   return plain.at[0] & NEAP_HANDSHAKE_CHALLENGE ? "encrypt reply and challenge" : "encrypt reply";

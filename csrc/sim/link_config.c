@@ -44,7 +44,7 @@ const struct neap_attr neap_sim_attrs[] = {
   {NEAP_PARAM, "firewall", AT(firewall), "", FIREWALL_NONE, 0, FIREWALL_REJECT, .live = NEAP_NOW,
     .words = "none=0 drop_tcp=1 reject_tcp=2 drop_icmp=3 reject=4",
     .doc = "Drops all TCP segments, refuses new TCP connections, drops ICMP errors, or refuses "
-"both new TCP connections and unicast datagrams."},
+           "both new TCP connections and unicast datagrams."},
   {NEAP_PARAM, "multicast_black_hole", AT(multicast_black_hole), "bytes", 0, 0, DATAGRAM_MAX,
     .live = NEAP_NOW, .doc = "Like `black_hole`, but for multicasts only."},
   {NEAP_PARAM, "loss_burst", AT(loss_burst), "", 0, 0, 1000000, .live = NEAP_NOW,

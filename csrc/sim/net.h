@@ -31,7 +31,13 @@ enum {
   INJECT_PORT = 1, /* Source port of packets injected from a host with no open port. */
 };
 
-enum firewall { FIREWALL_NONE, FIREWALL_DROP_TCP, FIREWALL_REJECT_TCP, FIREWALL_DROP_ICMP, FIREWALL_REJECT };
+enum firewall {
+  FIREWALL_NONE,
+  FIREWALL_DROP_TCP,
+  FIREWALL_REJECT_TCP,
+  FIREWALL_DROP_ICMP,
+  FIREWALL_REJECT
+};
 
 enum middlebox { MIDDLEBOX_FIREWALL, MIDDLEBOX_PROXY };
 

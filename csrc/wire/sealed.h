@@ -20,7 +20,7 @@ enum neap_sealed_marker {
 };
 
 /* Flags in the first byte of a handshake's plaintext. */
-enum { NEAP_HANDSHAKE_CHALLENGE = 1, NEAP_HANDSHAKE_REPLY = 2 };
+enum { NEAP_HANDSHAKE_CHALLENGE = 1, NEAP_HANDSHAKE_REPLY = 2, NEAP_HANDSHAKE_AGE = 4 };
 
 enum { NEAP_KEY_BYTES = 32, NEAP_SESSION_BYTES = 16, NEAP_SEALED_HEADER_BYTES = 30 };
 

@@ -100,7 +100,8 @@ void encrypt_on_choice_timer(struct neap_layer *layer, struct neap_timer *timer)
 }
 
 /* Records that `packet` has been accepted from `h`. */
-void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct encrypt_packet *packet)
+void encrypt_on_heard(
+  struct encrypt *e, struct encrypt_holder *h, const struct encrypt_packet *packet)
 {
   unsigned bit = encrypt_key_bit(e->keyring, packet->key);
   h->heard_at = neap_now(&e->layer);

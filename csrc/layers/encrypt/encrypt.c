@@ -4,6 +4,7 @@
 
 #include "base/minmax.h"
 #include "config/reconfig.h"
+#include "core/guarantee.h"
 
 #include <stdio.h>
 
@@ -60,8 +61,8 @@ static const struct neap_attr encrypt_attrs[] = {
   {NEAP_COUNTER, "dropped_replay", AT(dropped_replay), "packets",
     .doc = "Number of packets dropped as duplicates, as too old, or as meant for another session."},
   {NEAP_COUNTER, "dropped_unconfirmed", AT(dropped_unconfirmed), "packets",
-    .doc = "Number of packets dropped because their session was not confirmed. A few are normal "
-           "when two members first meet."},
+    .doc = "Number of packets dropped or held because their session was not confirmed. A few are "
+           "normal when two members first meet."},
   {NEAP_COUNTER, "dropped_own", AT(dropped_own), "packets",
     .doc = "Number of packets dropped because they name this member's own session."},
   {NEAP_COUNTER, "malformed", AT(malformed), "packets",
@@ -107,6 +108,7 @@ struct neap_buffer encrypt_seal(struct encrypt *e, const struct encrypt_key *key
   struct neap_sealed_header header = {
     .marker = (uint16_t)marker, .counter = ++e->counters[is_multicast]};
   NEAP_ASSERT(header.counter < NEAP_SEALED_MULTICAST); /* Centuries away at any packet rate. */
+  e->sealed_at[is_multicast][header.counter % ENCRYPT_HISTORY] = neap_now(&e->layer);
   if (is_multicast) header.counter |= NEAP_SEALED_MULTICAST;
   memcpy(header.session, e->session, sizeof e->session);
   return write_sealed(e, header, key, plain);
@@ -364,7 +366,10 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
     .copies = copies,
     .seal_copy = seal_copy,
     .unseal = unseal,
-    .has_handshake = has_handshake};
+    .has_handshake = has_handshake,
+    .recovers_packets = !neap_stack_provides(layer->stack, "view") &&
+                        !neap_stack_provides(layer->stack, "consensus")};
+  e->remembers_since = neap_now(layer);
   layer->stack->sealer = &e->sealer;
   return 0;
 }

@@ -29,6 +29,11 @@
  * Restarts and evictions are thus safe without clocks or disks. Source addresses can be forged, so
  * only a packet with a higher counter than any before it is answered, and at a limited rate.
  *
+ * Without views or consensus, nothing repeats the dropped packet, so the transport holds it
+ * (transport/first_contact.c). The challenge then gives an "age": the time since the receiver
+ * started or last forgot a session. The reply gives the counters of that long ago. Delaying the
+ * challenge only makes them later, and the two clocks need to agree only in their rates.
+ *
  * A member accepts every key of its key file, and seals with one that choice.c picks. Sessions do
  * not depend on the key, so a change of keys loses nothing. Any key holder can impersonate any
  * member, and there is no forward secrecy.
@@ -58,6 +63,7 @@ enum {
   ENCRYPT_MAX_CONFIRMED = 2 * NEAP_MEMBERS_MAX,
   ENCRYPT_MAX_UNCONFIRMED = NEAP_MEMBERS_MAX,
   ENCRYPT_BUCKETS = 512,
+  ENCRYPT_HISTORY = 1024, /* A reply goes back by at most this many packets of each counter. */
 };
 
 /* The reasons for rejecting a packet that point to a wrong configuration or an attack. */
@@ -104,6 +110,8 @@ struct encrypt {
 
   uint8_t session[NEAP_SESSION_BYTES];
   uint64_t counters[2]; /* The last unicast and multicast counter, without the top bit. */
+  uint64_t sealed_at[2][ENCRYPT_HISTORY]; /* When each was used, at counter % ENCRYPT_HISTORY. */
+  uint64_t remembers_since;               /* The start of the age in a challenge. */
   /* Owned, or NULL. The free space of these receives sealed and unsealed packets. */
   struct neap_slab *send_slab, *receive_slab;
 
@@ -134,7 +142,8 @@ const struct encrypt_key *encrypt_select_key(
   const struct encrypt_keyring *keyring, const char *key_id);
 void encrypt_choose_keys(struct encrypt *e);
 void encrypt_on_choice_timer(struct neap_layer *layer, struct neap_timer *timer);
-void encrypt_on_heard(struct encrypt *e, struct encrypt_holder *h, const struct encrypt_packet *packet);
+void encrypt_on_heard(
+  struct encrypt *e, struct encrypt_holder *h, const struct encrypt_packet *packet);
 void encrypt_on_key_id(struct encrypt *e);
 void encrypt_translate_holders(struct encrypt *e, const struct encrypt_keyring *keyring);
 

@@ -5,6 +5,7 @@
  *     | flags 1 | receiver's session 16 | challenge 16 | echo 16 | unicast 8 | multicast 8 |
  *                                                      |<------------- reply ------------>|
  *
+ * With NEAP_HANDSHAKE_AGE, eight bytes follow with the age of a challenge in nanoseconds.
  * A reply may continue with the sender's address, and the ids of the keys that it has besides that
  * of the packet; see choice.c. It then exceeds the challenge that causes it by at most 45 bytes. */
 
@@ -24,6 +25,7 @@ enum {
   /* Challenges of one session that are sent at the short interval. They outlast a discovery round
    * under heavy loss. A session that answers none of them is probably a recording. */
   QUICK_CHALLENGES = 16,
+  CLOCK_TOLERANCE = 8, /* The rates of two clocks may differ by one part in this many. */
 };
 
 /* Minimum times between the answers to one session. Replies have the shortest, so that jitter does
@@ -104,6 +106,7 @@ static void remove_session(struct encrypt *e, struct encrypt_session *s)
   *find_link(e, s->id) = s->next;
   if (s->windows) {
     e->confirmed--;
+    e->remembers_since = neap_now(&e->layer);
     neap_link_remove(&s->holder.link);
   } else {
     e->unconfirmed--;
@@ -228,20 +231,33 @@ static struct encrypt_holder read_holder(
   return holder;
 }
 
+/* Returns a value of a counter after which all packets are younger than another member's `age`. */
+static uint64_t counter_before(const struct encrypt *e, bool is_multicast, uint64_t age)
+{
+  uint64_t counter = e->counters[is_multicast], now = neap_now(&e->layer);
+  uint64_t oldest = counter - neap_min(counter, ENCRYPT_HISTORY);
+  age -= age / CLOCK_TOLERANCE;
+  while (counter > oldest && now - e->sealed_at[is_multicast][counter % ENCRYPT_HISTORY] < age)
+    counter--;
+  return counter;
+}
+
 /* Returns a handshake packet for `s`: a challenge unless `s` is confirmed, and a reply to `echo`
- * unless that is NULL. It is sealed with the key of `cause`, which the other side has. */
+ * and `age` unless `echo` is NULL. It has the key of `cause`, which the other side has. */
 static struct neap_buffer new_handshake(struct encrypt *e, struct encrypt_session *s,
-  const struct encrypt_packet *cause, const uint8_t *echo)
+  const struct encrypt_packet *cause, const uint8_t *echo, uint64_t age)
 {
   static const uint8_t unused[CHALLENGE_BYTES];
-  uint8_t bytes[HANDSHAKE_BYTES + MAX_HOLDER_BYTES];
+  uint8_t bytes[HANDSHAKE_BYTES + sizeof age + MAX_HOLDER_BYTES];
   struct neap_writer w = {bytes, bytes + sizeof bytes, false};
-  neap_write_u8(
-    &w, (s->windows ? 0 : NEAP_HANDSHAKE_CHALLENGE) | (echo ? NEAP_HANDSHAKE_REPLY : 0));
+  uint8_t flags = (s->windows ? 0 : NEAP_HANDSHAKE_CHALLENGE) | (echo ? NEAP_HANDSHAKE_REPLY : 0);
+  if (!s->windows && e->sealer.recovers_packets) flags |= NEAP_HANDSHAKE_AGE;
+  neap_write_u8(&w, flags);
   neap_write_bytes(&w, s->id, sizeof s->id);
   neap_write_bytes(&w, s->windows ? unused : next_challenge(e, s), CHALLENGE_BYTES);
   neap_write_bytes(&w, echo ? echo : unused, CHALLENGE_BYTES);
-  for (int i = 0; i < 2; i++) neap_write_u64(&w, echo ? e->counters[i] : 0);
+  for (int i = 0; i < 2; i++) neap_write_u64(&w, echo ? counter_before(e, i, age) : 0);
+  if (flags & NEAP_HANDSHAKE_AGE) neap_write_u64(&w, neap_now(&e->layer) - e->remembers_since);
   if (echo) write_holder(e, &w, cause->key);
   NEAP_ASSERT(!w.full);
   return encrypt_seal(e, cause->key, NEAP_SEALED_HANDSHAKE, false,
@@ -272,6 +288,7 @@ static enum neap_unseal_result on_handshake(
   const uint8_t *challenge = neap_read_slice(&r, CHALLENGE_BYTES).at;
   const uint8_t *echo = neap_read_slice(&r, CHALLENGE_BYTES).at;
   for (int i = 0; i < 2; i++) counters[i] = neap_read_u64(&r);
+  uint64_t age = flags & NEAP_HANDSHAKE_AGE ? neap_read_u64(&r) : 0;
   struct encrypt_holder holder = read_holder(e, &r, packet->key);
   if (r.fault || neap_reader_remaining(&r) || (counters[0] | counters[1]) & NEAP_SEALED_MULTICAST) {
     e->malformed++;
@@ -284,19 +301,19 @@ static enum neap_unseal_result on_handshake(
 
   struct encrypt_session *s = get_session(e, packet->header.session);
   if (!s) return NEAP_UNSEAL_HANDSHAKE;
-  if (flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo))
-    confirm(e, s, counters, packet->key->id, &holder);
+  bool confirms = flags & NEAP_HANDSHAKE_REPLY && is_valid_echo(e, s, echo);
+  if (confirms) confirm(e, s, counters, packet->key->id, &holder);
   if (flags & NEAP_HANDSHAKE_CHALLENGE && packet->header.counter > s->last_answered) {
     s->last_answered = packet->header.counter;
     if (now >= s->reply_due) {
       s->reply_due = now + REPLY_INTERVAL;
       e->replies_sent++;
-      *answer = new_handshake(e, s, packet, challenge);
+      *answer = new_handshake(e, s, packet, challenge, age);
     }
   }
   /* The other side accepts what follows a reply, so a request can be repeated right behind it. */
   if (answer->slab || (s->windows && s->needs_event)) raise_repeat_request(e, s);
-  return NEAP_UNSEAL_HANDSHAKE;
+  return confirms ? NEAP_UNSEAL_CONFIRMED : NEAP_UNSEAL_HANDSHAKE;
 }
 
 /* Decides whether `packet` is fresh, or handles it if it is a challenge or a reply. Sets `answer`
@@ -327,6 +344,6 @@ enum neap_unseal_result encrypt_on_packet(
   if (!s || counter <= s->last_dropped[is_multicast]) return NEAP_UNSEAL_HANDSHAKE;
   s->last_dropped[is_multicast] = counter;
   s->needs_event = true;
-  if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL);
+  if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL, 0);
   return NEAP_UNSEAL_HANDSHAKE;
 }

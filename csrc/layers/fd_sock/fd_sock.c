@@ -321,7 +321,7 @@ static void suspect_neighbor(struct fd_sock *f, const char *reason)
 }
 
 /* Suspects the neighbor if none of its candidate ports can be reached, and its connection was reset
- * or its transport port is closed. Ports that were out of reach while it was alive prove nothing. */
+ * or its transport port is closed. Ports that were blocked while it was alive prove nothing. */
 static void suspect_if_dead(struct fd_sock *f, struct ring_peer *p)
 {
   if (p->heard || p->live_failures) return;

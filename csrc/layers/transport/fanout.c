@@ -247,7 +247,7 @@ static void send_to(
   struct neap_stack *stack = t->layer.stack;
   struct neap_sealer *sealer = stack->sealer;
   struct neap_slice plain = {packet.at, packet.len};
-  if (NEAP_BUFFERED(stack))
+  if (NEAP_BUFFERED(stack) && plain.len)
     neap_packet_buffer_add(
       stack, NEAP_BUFFER_SENT, to->addrs ? to->addrs : &group, to->count, plain);
   if (!sealer) {
@@ -287,6 +287,10 @@ static void send_search(struct neap_transport *t, struct neap_buffer packet, uns
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {
+  if (t->contact.is_waiting && len) {
+    neap_transport_hold_outgoing(t, to, (struct neap_slice){at, len}, marks);
+    return;
+  }
   struct neap_buffer packet = {slab, at, len};
   struct recipients recipients = {to, 1, !to, marks};
   if (!to && t->fan_out) {

@@ -438,7 +438,8 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
 {
   struct neap_stack *stack = t->layer.stack;
   struct neap_buffer plain, answer;
-  stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
+  enum neap_unseal_result result =
+    stack->sealer->unseal(stack->sealer, NEAP_EXPECT_PACKET, packet, t->source, &plain, &answer);
   if (answer.slab) stack->transport.heard_at = neap_now(&t->layer); /* The packet is authentic. */
   if (answer.slab && t->send_answer) {
     t->send_answer(t, &answer, background);
@@ -447,9 +448,11 @@ static bool receive_sealed(struct neap_transport *t, struct neap_slice packet, b
     t->flush(t);
   }
   neap_buffer_free(stack->world, &answer);
+  if (t->contact.is_enabled && !plain.slab && result != NEAP_UNSEAL_REJECTED)
+    neap_transport_on_handshake(t, packet, result == NEAP_UNSEAL_CONFIRMED);
   if (!plain.slab) return false;
   plain.slab->background = background;
-  bool is_valid = decode_packet(t, plain.slab, plain.at, plain.len);
+  bool is_valid = plain.len && decode_packet(t, plain.slab, plain.at, plain.len);
   neap_buffer_free(stack->world, &plain);
   return is_valid;
 }
@@ -520,6 +523,7 @@ void neap_transport_open(struct neap_transport *t)
   neap_transport_update_max_packet(t);
   neap_transport_cache_open(t);
   neap_transport_path_open(t);
+  neap_transport_contact_open(t);
 }
 
 /* Sends the partly filled packets and frees the transport's buffers. Call this function while the
@@ -528,6 +532,7 @@ void neap_transport_close(struct neap_transport *t)
 {
   neap_name_queue_close(&t->unresolved);
   neap_transport_bundler_close(t);
+  neap_transport_contact_close(t);
   neap_transport_fan_out_close(t);
   neap_transport_discard_segments(t);
   neap_peer_unref(t->sender);
@@ -547,5 +552,6 @@ void neap_transport_check(const struct neap_transport *t)
   }
   NEAP_ASSERT(cached == t->metrics.cached_addresses);
   NEAP_ASSERT(!t->path_limit || t->check_timer.armed);
+  NEAP_ASSERT(!t->contact.outgoing.bytes || t->contact.timer.armed);
   neap_transport_bundler_check(t);
 }

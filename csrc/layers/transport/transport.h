@@ -8,6 +8,7 @@
  *   path.c         detects paths that drop large packets or multicasts
  *   segment.c      splits and reassembles packets that are too large for such a path
  *   receive.c      validates and decodes incoming packets; opens and closes the shared state
+ *   first_contact.c  holds packets during the handshakes of encryption
  *
  * A transport layer has a struct neap_transport as its first member and supplies send_packet. */
 
@@ -200,6 +201,15 @@ struct neap_bundler {
   uint32_t mcast_hdr_len, ucast_hdr_len;
 };
 
+struct neap_first_contact {
+  bool is_enabled, is_waiting;
+  struct neap_held_packets {
+    struct neap_link list; /* Owned; oldest first. */
+    size_t bytes;
+  } incoming, outgoing;
+  struct neap_timer timer, hello_timer; /* End the wait, and send the empty packet. */
+};
+
 struct neap_transport {
   struct neap_layer layer;
   /* Sends `len` bytes at `at`, inside the borrowed buffer `slab`. Multicasts them if `to` is NULL,
@@ -259,6 +269,7 @@ struct neap_transport {
   struct neap_mismatch mismatches[NEAP_MISMATCHES];
   struct neap_slice cluster;
   struct neap_bundler bundler;
+  struct neap_first_contact contact;
   /* Sender of the last received packet, cached to save a lookup in the peer table. Owned
    * reference. */
   struct neap_peer *sender;
@@ -513,5 +524,13 @@ struct neap_addr_entry *neap_transport_resolve(struct neap_transport *t, struct 
 void neap_transport_refresh(struct neap_transport *t, struct neap_addr_entry *p);
 int neap_transport_list_addresses(
   struct neap_layer *layer, const char *argument, struct neap_result *result);
+
+/* ---- first_contact.c ---- */
+
+void neap_transport_hold_outgoing(
+  struct neap_transport *t, const struct neap_addr *to, struct neap_slice packet, unsigned marks);
+void neap_transport_on_handshake(struct neap_transport *t, struct neap_slice packet, bool confirms);
+void neap_transport_contact_open(struct neap_transport *t);
+void neap_transport_contact_close(struct neap_transport *t);
 
 #endif

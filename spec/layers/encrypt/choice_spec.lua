@@ -172,7 +172,7 @@ describe("an explicit key_id", function()
   end
 
   local arrivals = {
-    joins = function(g, switch) switch():join "eve" end,
+    joins = function(_, switch) switch():join "eve" end,
     restarts = function(g, switch)
       g:form({ "eve" }).sim:kill "eve"
       g:wait(NAMES, 5e9)

@@ -267,8 +267,6 @@ describe("encrypt", function()
     local ann = sim:join("chat", { name = "ann", stack = stack })
     local bob = sim:join("chat", { name = "bob", stack = stack })
     bob:on("message", function(m) received = m.len end)
-    ann:send "hello"
-    sim:run "1s"
     local size = 65507
     while not ann:send(("x"):rep(size), { block = false }) do size = size - 1 end
     sim:run "1s"

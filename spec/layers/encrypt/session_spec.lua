@@ -5,12 +5,12 @@ local neap = require "neap"
 local sealing = require "support.sealing"
 
 local ZERO = ("\0"):rep(16)
-local CHALLENGE, REPLY = 1, 2
+local CHALLENGE, REPLY, AGE = 1, 2, 4
 
 local Script = {}
 Script.__index = Script
 
--- Returns a simulation with one member that sends nothing of its own accord.
+-- Returns a simulation with one member that sends nothing more of its own accord.
 local function new_script(settings)
   local sim = neap.sim { latency = "1us", log = 8 }
   local ann = sim:join("chat", { name = "ann",
@@ -35,7 +35,7 @@ function Script:send(options)
   local plain = assert(sealing.open(bytes))
   self.ann_session = bytes:sub(7, 22)
   return { flags = plain:byte(), target = plain:sub(2, 17), challenge = plain:sub(18, 33),
-    echo = plain:sub(34, 49), to = log[#log].to, bytes = bytes }
+    echo = plain:sub(34, 49), to = log[#log].to, bytes = bytes, age = plain:sub(66, 73) }
 end
 
 function Script:handshake(options)
@@ -50,7 +50,7 @@ end
 
 function Script:confirm(session, unicast, multicast)
   local answer = self:send { session = session, counter = 1 }
-  self:handshake { session = session, echo = answer.challenge, unicast = unicast,
+  self:handshake { session = session, echo = answer.challenge, unicast = unicast or 1,
     multicast = multicast }
 end
 
@@ -89,7 +89,8 @@ describe("an encrypt session", function()
 
   it("is confirmed only by the echo of a current challenge, and only once", function()
     local first = s:send { counter = 1 }
-    assert.same({ CHALLENGE, sealing.session(1), "eve" }, { first.flags, first.target, first.to })
+    assert.same({ CHALLENGE + AGE, sealing.session(1), "eve" },
+      { first.flags, first.target, first.to })
     s:handshake { echo = ZERO }
     s:handshake { echo = first.challenge, target = ZERO }
     s:handshake { echo = first.challenge, session = 2 }
@@ -157,6 +158,14 @@ describe("an encrypt session", function()
     assert.same({ true, false }, { s:accepts(11, false, 1), s:accepts(11, false, 2) })
   end)
 
+  it("holds only the latest 4 MiB until it is confirmed", function()
+    local answer, plain = s:send { counter = 1 }, sealing.plain_packet(("x"):rep(60000))
+    for counter = 2, 100 do s:send { counter = counter, plain = plain } end
+    assert.equal(0, s.e.accepted)
+    s:handshake { echo = answer.challenge }
+    assert.same({ 69, false }, { s.e.accepted, s:accepts(100) })
+  end)
+
   it("drops malformed handshakes, and bare messages that arrive as packets", function()
     s:confirm(1)
     s:send { marker = sealing.HANDSHAKE, counter = 2, plain = "\1" }
@@ -195,6 +204,12 @@ describe("an encrypt session, after a key was removed,", function()
     assert.same({ true, true }, { s:accepts(10), s:accepts(FAR) })
     remove_old_key()
     recovers()
+  end)
+
+  it("asks for no packet that the forgotten session may have accepted (E2)", function()
+    s:confirm(1, FAR)
+    remove_old_key()
+    assert.equal(frames.big(0, 8), s:send { counter = 11 }.age)
   end)
 
   it("recovers from a forged reply", function()

@@ -19,7 +19,7 @@ enum step {
 };
 
 enum { MAX_PLAIN = 255, MAX_ACCEPTED = 4096, TARGET_AT = 1, CHALLENGE_AT = 17, ECHO_AT = 33 };
-enum { COUNTERS_AT = 49, HANDSHAKE_BYTES = 65, REPLY_BYTES = 82 };
+enum { COUNTERS_AT = 49, HANDSHAKE_BYTES = 65, REPLY_BYTES = 82, AGE_BYTES = 8 };
 
 extern const struct neap_class neap_encrypt;
 
@@ -33,7 +33,8 @@ static struct {
   uint8_t key[NEAP_KEY_BYTES];
   uint8_t last[MAX_PLAIN + NEAP_SEAL_OVERHEAD], last_plain[MAX_PLAIN];
   uint32_t last_len;
-  uint8_t member[NEAP_SESSION_BYTES], handshake[REPLY_BYTES]; /* From the last answer. */
+  uint8_t member[NEAP_SESSION_BYTES],
+    handshake[REPLY_BYTES + AGE_BYTES]; /* From the last answer. */
   struct neap_sealed_header accepted[MAX_ACCEPTED];
   uint32_t accepted_count;
 } run;
@@ -69,11 +70,13 @@ static void deliver(const uint8_t *bytes, uint32_t len, enum neap_expect expect)
   if (plain.slab) check_accepted(packet, plain);
   if (answer.slab) {
     struct neap_slice sealed = {answer.at, answer.len};
-    NEAP_ASSERT(result == NEAP_UNSEAL_HANDSHAKE);
-    NEAP_ASSERT(answer.len == HANDSHAKE_BYTES + NEAP_SEAL_OVERHEAD ||
-                answer.len == REPLY_BYTES + NEAP_SEAL_OVERHEAD);
+    NEAP_ASSERT(result == NEAP_UNSEAL_HANDSHAKE || result == NEAP_UNSEAL_CONFIRMED);
+    NEAP_ASSERT(answer.len <= sizeof run.handshake + NEAP_SEAL_OVERHEAD);
     NEAP_ASSERT(neap_sealed_read(sealed, &header));
     NEAP_ASSERT(neap_sealed_decrypt(sealed, run.key, CLUSTER, run.handshake));
+    uint32_t expected = run.handshake[0] & NEAP_HANDSHAKE_REPLY ? REPLY_BYTES : HANDSHAKE_BYTES;
+    if (run.handshake[0] & NEAP_HANDSHAKE_AGE) expected += AGE_BYTES;
+    NEAP_ASSERT(answer.len == expected + NEAP_SEAL_OVERHEAD);
     memcpy(run.member, header.session, sizeof run.member);
   }
   neap_buffer_free(&run.world, &plain);
