@@ -8,19 +8,9 @@ local FlushScenario = require "long.swarm.flush_scenario"
 local Rng = require "long.swarm.rng"
 local flush_faults = require "long.swarm.flush_faults"
 local keys = require "neap.base.keys"
-local stacks = require "neap.stack"
 local swarm = require "long.swarm.swarm"
 
 local flush = {}
-
--- Loading the stack files for every join would take a quarter of the time.
-local descriptions = {}
-
-local function description_of(stack)
-  descriptions[stack] = descriptions[stack]
-    or stacks.describe(("spec/support/fixtures/checked_%s.lua"):format(stack))
-  return descriptions[stack]
-end
 
 -- The features that flush_faults.lua injects, each with its probability.
 local FAULTS = {
@@ -62,7 +52,8 @@ end
 function flush.plan(seed)
   local plan, rng = swarm.plan(seed + 1e6), Rng.new(seed + 0.125)
   local has, stack = plan.has, rng:pick { "vsync", "total" }
-  plan.seed, plan.class, plan.stack = seed, FlushScenario, description_of(stack)
+  plan.seed, plan.class = seed, FlushScenario
+  plan.stack = ("spec/support/fixtures/checked_%s.lua"):format(stack)
   plan.map_stack, plan.idle_time = rng:chance(0.03) and stack or nil, "4min"
   for _, fault in ipairs(FAULTS) do
     local kind, probability = unpack(fault)

@@ -5,11 +5,8 @@
 local flush_faults = {}
 
 -- Calls a function that must return once the faults have ended. Returns true if it succeeded.
-local function call(scenario, name, what, f, ...)
-  scenario.calls = scenario.calls + 1
-  local ok, code, detail = f(...)
-  scenario.calls = scenario.calls - 1
-  scenario:log("%s: %s: %s", name, what, ok and "done" or code)
+local function call(scenario, name, what, timeout, f)
+  local ok, code, detail = scenario:invoke(name, what, timeout, f)
   if not ok and not scenario.EXPECTED_ERRORS[code] then
     scenario.oracle:fail("%s: unexpected error at %s: %s (%s)", what, name, tostring(code),
       tostring(detail))
@@ -25,7 +22,8 @@ function flush_faults.flushes(scenario, name)
   scenario.sim:spawn(function()
     if not channel:is_open() then return end
     local before = channel.stack.flush:status().installed
-    if not call(scenario, name, "flush", channel.flush_group, channel, options) then return end
+    local function flush() return channel:flush_group(options) end
+    if not call(scenario, name, "flush_group", options.timeout, flush) then return end
     scenario:count "explicit flushes"
     if channel:is_open() and channel.stack.flush:status().installed == before then
       scenario.oracle:fail("flush: the call at %s returned before a new view", name)
@@ -43,7 +41,8 @@ function flush_faults.sequencer_changes(scenario, name)
     local stack = channel.stack
     local method = scenario:has_layer(name, "sequencer") and "remove" or "insert"
     options.above = method == "insert" and "flush" or nil
-    if call(scenario, name, method, stack[method], stack, "sequencer", options) then
+    local function change() return stack[method](stack, "sequencer", options) end
+    if call(scenario, name, method, options.timeout, change) then
       scenario:count("layer changes, group-wide " .. method)
     end
   end)

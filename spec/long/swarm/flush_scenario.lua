@@ -30,7 +30,6 @@ local COUNTERS = {
 function FlushScenario.new(plan, sim)
   local self = setmetatable(Scenario.new(plan, sim), FlushScenario)
   self.synchrony = Synchrony.new(function(...) self.oracle:fail(...) end)
-  self.calls = 0 -- Flushes and layer changes that have not returned.
   return self
 end
 
@@ -205,9 +204,6 @@ function FlushScenario:check_end()
       self.oracle:fail "layers: only some members have a sequencer in the end"
     end
     layers = has_sequencer
-  end
-  if self.calls > 0 then
-    self.oracle:fail("liveness: %d flushes or layer changes have not returned", self.calls)
   end
   local is_connected = not self.disrupted and not self.plan.drops_packets
   if is_connected and self.crashed > 0 then self:count "runs with crashes but no partition" end

@@ -7,6 +7,7 @@
 local FlushScenario = require "long.swarm.flush_scenario"
 local Rng = require "long.swarm.rng"
 local Scenario = require "long.swarm.scenario"
+local calls = require "long.swarm.calls"
 local keys = require "neap.base.keys"
 local neap = require "neap"
 local operations = require "long.swarm.operations"
@@ -28,7 +29,7 @@ local STACKS = {
 
 local FEATURES = { { "loss", 0.3 }, { "jitter", 0.5 }, { "states", 0.7 }, { "oob", 0.3 },
   { "slow_callbacks", 0.5 }, { "from_callbacks", 0.2 }, { "fragments", 0.3 },
-  { "second_crash", 0.3 } }
+  { "second_crash", 0.3 }, { "operations", 0.8 }, { "lagging_joiner", 0.3 } }
 
 local MAX_WAIT_SECONDS = 150 -- Covers two failure detections and a merge with backoff.
 
@@ -68,6 +69,9 @@ local function on_view(scenario, name)
     start_soon(scenario, name, { 0, 0, 1, 10, 300 },
       rng:chance(0.8) and scenario.send or operations.flush_sent)
   end
+  if plan.has.operations and rng:chance(0.6) then
+    start_soon(scenario, name, { 0, 0, 10 }, rng:chance(0.9) and calls.call or operations.inspect)
+  end
   -- The members of a FlushScenario fetch the state by themselves.
   local is_first = #scenario.oracle.members[scenario.addresses[name]].views == 1
   if is_first and plan.has.states and plan.class == Scenario and rng:chance(0.8) then
@@ -106,8 +110,13 @@ local function run(plan)
   await(scenario, "the first common view", is_calm)
   local members = scenario:common_view().members
   sim:set(plan.net)
+  if plan.has.lagging_joiner then -- Its state then contains multicasts that it has not received.
+    sim:delay { from = members[#members], to = scenario.names[plan.count], layer = "nakack",
+      by = "700ms" }
+  end
   scenario.is_joining = true
   for _, name in ipairs(members) do start_soon(scenario, name, { 0, 2, 20 }, scenario.send) end
+  if plan.has.operations then operations.spawn(scenario, calls.call) end
   for index = plan.founders + 1, plan.count do
     scenario:spawn_fault(function()
       scenario:sleep(rng:pick { 0, 0, 2, 60, 1000 })

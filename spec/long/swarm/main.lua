@@ -29,15 +29,15 @@ local transports = require "long.swarm.transports"
 
 local MAX_CPU_SECONDS = 120 -- Per process; a typical seed takes less than a second.
 
--- The values of --stacks. The flush seeds are so short that starting a process for each would take
+-- The values of --stacks. Starting a process and loading the stacks for each seed would take
 -- a large part of the time.
 local SWARMS = {
-  lan = { plan = swarm.plan, seeds_per_process = 1 },
+  lan = { plan = swarm.plan, seeds_per_process = 5 },
   flush = { plan = require("long.swarm.flush").plan, seeds_per_process = 50 },
   joins = { plan = require("long.swarm.joins").plan, seeds_per_process = 50 },
-  tcp = { plan = transports.tcp_plan, seeds_per_process = 1 },
+  tcp = { plan = transports.tcp_plan, seeds_per_process = 5 },
   raft = { module = require "long.swarm.raft", seeds_per_process = 25 },
-  secure = { plan = transports.secure_plan, seeds_per_process = 1 },
+  secure = { plan = transports.secure_plan, seeds_per_process = 5 },
 }
 
 local options, words = { stacks = "lan" }, {}

@@ -452,6 +452,8 @@ local function is_required(oracle, entry, member, received)
     and not (predates_provider(received, entry) and oracle:delivered(entry, member.address))
 end
 
+Oracle.is_required, Oracle.predates_provider = is_required, predates_provider
+
 -- Returns the record of the next message after `entry` whose send did not fail.
 local function next_sent(stream, entry)
   local index = entry.index + 1

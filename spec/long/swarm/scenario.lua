@@ -4,14 +4,20 @@
 -- that no call is still blocked and that the layers have released their buffers.
 
 local PRIVATE = require "neap.runtime.private"
+local CallOracle = require "long.swarm.call_oracle"
 local Confirmations = require "long.swarm.confirmations"
 local Oracle = require "long.swarm.oracle"
+local Rng = require "long.swarm.rng"
+local calls = require "long.swarm.calls"
 local keys = require "neap.base.keys"
 local maps = require "long.swarm.maps"
 local neap = require "neap"
+local operations = require "long.swarm.operations"
 local partitions = require "long.swarm.partitions"
+local quantity = require "neap.base.quantity"
 
 local DELIBERATE_ERROR = "deliberate error in a message callback"
+local TIMER_SLACK_NS = 2e6 -- Timers are rounded up to milliseconds.
 
 local Scenario = {}
 Scenario.__index = Scenario
@@ -22,6 +28,8 @@ function Scenario.new(plan, sim)
     plan = plan, sim = sim, rng = plan.rng, oracle = Oracle.new(), names = {},
     -- Indexed by member name.
     channels = {}, addresses = {}, gone = {}, paused = {}, finished = {}, replicas = {},
+    resumed_at = {},
+    api_rng = Rng.new(plan.seed + 0.8125), -- For the choices of plan.has.operations.
     name_of = {}, -- By address.
     -- One entry per state provided so far: a snapshot of the multicasts that its provider had.
     states = {},
@@ -32,13 +40,22 @@ function Scenario.new(plan, sim)
     labels = 0, -- Number of the last message generated.
     echoes = 300, -- Remaining sends from callbacks; the limit prevents endless chains of replies.
     waiting = 0, -- Sends that have not returned.
-    fetching = 0, -- Calls of get_state that have not returned.
+    invoked = {}, -- The number of other operations that have not returned, by description.
     crashed = 0,
     large_bytes = 0, -- The part of plan.large_bytes that faults.large_messages has used.
     coverage = {}, -- How often each kind of event has happened.
   }, Scenario)
-  self.confirmations = Confirmations.new(self)
+  self.confirmations, self.call_oracle = Confirmations.new(self), CallOracle.new(self.oracle)
   return self
+end
+
+local descriptions = {}
+
+--- Returns the description of a stack. Loading its files for every join would take much time.
+function Scenario.describe_stack(stack)
+  if type(stack) ~= "string" then return stack end
+  descriptions[stack] = descriptions[stack] or neap.stack(stack)
+  return descriptions[stack]
 end
 
 --- Adds `amount`, by default 1, to a coverage counter.
@@ -144,6 +161,33 @@ Scenario.EXPECTED_ERRORS = {
   left = true, ["not joined"] = true, refused = true, split = true,
 }
 
+--- Returns a random value for the option `timeout`.
+function Scenario:timeout() return self.api_rng:pick { 0, 0, "3ms", "200ms", "2s", "30s" } end
+
+--- Checks that an operation that returns now has kept its deadline, which counts from the end of
+--- the member's last pause if that is later. `timeout` may be nil or 0.
+function Scenario:check_deadline(name, what, started, timeout)
+  if not timeout or timeout == 0 or self.paused[name] then return end
+  local deadline = math.max(started, self.resumed_at[name] or 0) + tonumber(quantity.ns(timeout))
+  if self.sim:now() > deadline + TIMER_SLACK_NS then
+    self.oracle:fail("deadline: %s at %s took %.3f s with a timeout of %s", what, name,
+      (self.sim:now() - started) / 1e9, timeout)
+  end
+end
+
+--- Calls f, which performs the operation `what` at a member, and returns its results. Counts it,
+--- and checks that it returns: within `timeout` if that is a limit, or else after the faults.
+function Scenario:invoke(name, what, timeout, f)
+  local key, started = what .. " at " .. name, self.sim:now()
+  self.invoked[key] = (self.invoked[key] or 0) + 1
+  local ok, code, detail, results = f()
+  self.invoked[key] = self.invoked[key] - 1
+  self:log("%s, begun at %.6f: %s", key, started / 1e9, ok and "done" or code)
+  self:count(("operations, %s%s"):format(what, ok and "" or ", failed"))
+  self:check_deadline(name, what, started, timeout)
+  return ok, code, detail, results
+end
+
 --- Passes the message `entry`, from Oracle:on_send, to channel:send and returns its results. A
 --- subclass may record more, and gets `true` as a fourth argument if the caller is a callback.
 function Scenario.transmit(_, channel, entry, options) return channel:send(entry.body, options) end
@@ -153,7 +197,10 @@ function Scenario:send(name)
   local channel = self.channels[name]
   local message, options = self:random_message(name)
   if not message then return end
-  local view = channel:view()
+  local view, started = channel:view(), self.sim:now()
+  if options.rsvp and self.plan.has.operations and self.api_rng:chance(0.3) then
+    options.timeout = self:timeout()
+  end
   local entry = self.oracle:on_send(channel.address, name, message)
   self.waiting = self.waiting + 1
   local ok, code, detail = self:transmit(channel, entry, options)
@@ -164,6 +211,7 @@ function Scenario:send(name)
   if ack_on == true then ack_on = self.plan.has.changes and "reception" or "delivery" end
   if not ok then
     entry.refused = true
+    self:check_deadline(name, "send", started, options.timeout)
     if not Scenario.EXPECTED_ERRORS[code] then
       self.oracle:fail("send: unexpected error at %s: %s (%s)", name, tostring(code),
         tostring(detail))
@@ -174,6 +222,7 @@ function Scenario:send(name)
     self.waiting = self.waiting + 1
     ok, code = ok:wait()
     self.waiting = self.waiting - 1
+    self:check_deadline(name, "send", started, options.timeout)
     if code == "split" or ok and code.split then self:count "synchronous sends ended by a merge" end
     if ok then
       self:count(("confirmed, %s of a %s"):format(ack_on, options.to and "unicast" or "multicast"))
@@ -207,6 +256,18 @@ function Scenario:on_message(name, message)
   end
   self.oracle:on_done(token)
   if has.callback_errors and rng:chance(0.02) then error(DELIBERATE_ERROR) end
+end
+
+--- The batch callback of member `name`. It raises an error only after the last message.
+function Scenario:on_batch(name, messages)
+  local channel, failure = self.channels[name], nil
+  self:count "batches delivered"
+  for _, message in ipairs(messages) do
+    if self.channels[name] ~= channel then break end
+    local ok, problem = pcall(self.on_message, self, name, message)
+    if not ok then failure = failure or problem end
+  end
+  if failure then error(failure, 0) end
 end
 
 --- Sends an asynchronous message from inside a callback. The send is allowed to fail.
@@ -262,7 +323,7 @@ function Scenario:pause(name, ms)
   self.sim:pause(name)
   self:sleep(ms)
   if self:is_alive(name) then self.sim:resume(name) end
-  self.paused[name] = nil
+  self.paused[name], self.resumed_at[name] = nil, self.sim:now()
 end
 
 --- Cuts `links`, by default those of a random partition, and returns them.
@@ -325,10 +386,17 @@ function Scenario:run(seconds)
 end
 
 --- Returns the record of what the member at `address` has delivered, which stands for its state.
-function Scenario:snapshot(address) return self.oracle:state_of(address) end
+function Scenario:snapshot(address)
+  local state = self.oracle:state_of(address)
+  state.updates = self.call_oracle:state_of(address)
+  return state
+end
 
 --- Replaces the record of what a member has delivered with a result of Scenario:snapshot.
-function Scenario:install(address, state) self.oracle:on_state(address, state) end
+function Scenario:install(address, state)
+  self.oracle:on_state(address, state)
+  self.call_oracle:on_state(address, state.updates)
+end
 
 --- Handles a state request. Saves a snapshot of the member's deliveries in self.states, and sends
 --- its index, followed by padding, as the state.
@@ -379,9 +447,10 @@ end
 --- Calls get_state and records a violation if it fails with an unexpected code. Yields.
 --- Returns true, or false with the error code and detail.
 function Scenario:fetch(name, options)
-  self.fetching = self.fetching + 1
-  local ok, code, detail = self.channels[name]:get_state(options)
-  self.fetching = self.fetching - 1
+  if self.plan.has.operations and not self.recovering then operations.spawn(self, calls.call) end
+  local ok, code, detail = self:invoke(name, "get_state", options.timeout, function()
+    return self.channels[name]:get_state(options)
+  end)
   if ok then
     self:count "state transfers completed"
     return true
@@ -442,9 +511,8 @@ end
 function Scenario:join(name)
   local channel
   channel = self.sim:join("swarm", {
-    stack = self.plan.stack, name = name, with = self.plan.with_of[name],
+    stack = self.describe_stack(self.plan.stack), name = name, with = self.plan.with_of[name],
     on = {
-      message = function(message) self:on_message(name, message) end,
       state_request = self.plan.has.states and function(out) return self:provide_state(name,
         out) end or nil,
       state = self.plan.has.states and self:state_handlers(name) or nil,
@@ -458,6 +526,12 @@ function Scenario:join(name)
       warning = function(warning) self:log("%s warns: %s", name, warning.text) end,
     },
   })
+  if self.plan.has.operations and self.api_rng:chance(0.25) then
+    channel:on("batch", function(messages) self:on_batch(name, messages) end)
+  else
+    channel:on("message", function(message) self:on_message(name, message) end)
+  end
+  calls.serve(self, channel)
   -- An inbox this small overflows, so that dropped messages must be retransmitted.
   if self.plan.has.small_inboxes then channel[PRIVATE].pointer.rx_limit = 20000 end
   self.channels[name], self.name_of[channel.address] = channel, name
@@ -559,8 +633,8 @@ function Scenario:check_end()
       self.oracle:fail("liveness: the channel of %s has closed", name)
     end
   end
-  if self.fetching > 0 then
-    self.oracle:fail("liveness: %d get_state calls have not returned", self.fetching)
+  for key, count in keys.each(self.invoked) do
+    if count > 0 then self.oracle:fail("liveness: %s has not returned", key) end
   end
   if self.waiting > 0 then
     self.oracle:fail("liveness: %d sends have not returned", self.waiting)
@@ -568,6 +642,7 @@ function Scenario:check_end()
   for _, text in ipairs(self.sim:violations()) do self.oracle:fail("checker: %s", text) end
   self:check_settings()
   self.confirmations:check_end()
+  self.call_oracle:check_end()
   self.oracle:verdict(alive)
 end
 

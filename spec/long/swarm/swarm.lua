@@ -15,6 +15,7 @@ local neap = require "neap"
 local Scenario = require "long.swarm.scenario"
 local Rng = require "long.swarm.rng"
 local faults = require "long.swarm.faults"
+local operations = require "long.swarm.operations"
 local partitions = require "long.swarm.partitions"
 
 local swarm = {}
@@ -69,7 +70,7 @@ local FEATURES = {
 -- Further features that a run can enable, with the probabilities in swarm.probabilities. They are
 -- chosen by separate random generators, so they do not affect a seed's other random choices.
 local EXTRA_FEATURES = { "states", "crash_points", "merge_points", "mixed_settings",
-  "slow_links", "large_messages", "lossy_member", "parity" }
+  "slow_links", "large_messages", "lossy_member", "parity", "operations" }
 
 -- Features that are enabled with a probability other than 0.5. table_losses discards unicast
 -- connection state. It is kept rare because such runs allow only weaker checks of delivery.
@@ -302,6 +303,7 @@ function swarm.plan(seed)
   local spread = plan.fault_seconds * 1800 / plan.sends
   plan.send_interval = plan.has.long_partitions and spread or rng:pick { 1, 10, spread }
   plan.rng = rng
+  plan.has.operations = Rng.new(seed + 0.875):chance(0.8)
   add_states(plan)
   add_crash_points(plan)
   add_members(plan)
@@ -470,6 +472,7 @@ function swarm.run(plan)
     end
   end
   start_faults(scenario)
+  if plan.has.operations then operations.start(scenario) end
   scenario:run(plan.fault_seconds)
   end_faults(scenario)
   if scenario.notice_rule then sim:clear(scenario.notice_rule) end

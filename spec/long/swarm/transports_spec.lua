@@ -18,10 +18,17 @@ for _, stacks in ipairs { "tcp", "secure" } do
   end)
 end
 
+-- Runs a seed that has a particular course of events only without the further operations.
+local function try_pinned(seed, planner)
+  local plan = planner(seed)
+  plan.has.operations = false
+  return (swarm.try(seed, false, function() return plan end))
+end
+
 it("the swarm accepts a joiner that two coordinators admit #once #slow", function()
-  assert.is_nil((swarm.try(6110925, false, transports.secure_plan)))
+  assert.is_nil(try_pinned(6110925, transports.secure_plan))
 end)
 
 it("check_rsvp accepts a multicast that was stored behind a gap before its view #once", function()
-  assert.is_nil((swarm.try(6401511, false, transports.tcp_plan)))
+  assert.is_nil(try_pinned(6401511, transports.tcp_plan))
 end)
