@@ -123,7 +123,7 @@ return {
   },
   ["csrc/channel/state.c"] = {
     { name = "service-counts-as-applied-at-start",
-      specs = { "lua/channel/rpc_state_spec" },
+      specs = { "lua/channel/rpc_state_spec", "long/swarm/joins_spec" },
       doc = "A state transfer does not wait for running services.",
       from = "neap_serve_await_running(channel);",
       to = "" },
@@ -1210,7 +1210,7 @@ return {
   },
   ["csrc/layers/gms/join.c"] = {
     { name = "gms-joiner-is-admitted-twice",
-      specs = { "layers/gms/lost_join_response_spec" },
+      specs = { "layers/gms/lost_join_response_spec", "long/swarm/joins_spec" },
       doc = "A joiner keeps its address when it turns to another coordinator.",
       from = "if (!g->join.asked) g->join.asked = neap_peer_ref(coordinator);",
       to = "neap_peer_ref(coordinator); neap_peer_unref(g->join.asked); "

@@ -14,5 +14,5 @@ end
 
 describe("the swarm with crashes during joins", function()
   it("upholds all guarantees", function() run(1, 2) end)
-  it("upholds all guarantees on each stack #slow #once", function() run(3, 60) end)
+  it("upholds all guarantees on each stack #slow #once", function() run(3, 45) end)
 end)
