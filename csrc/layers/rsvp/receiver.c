@@ -204,7 +204,7 @@ void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event)
   }
 }
 
-void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
+void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch *out)
 {
   struct request_info info;
   if (!parse_request(r, m, NEAP_RSVP_REQUEST, &info)) return;
@@ -229,7 +229,10 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m)
     else
       add_record(r, m->from, &info, OOB_DELIVERED);
   } else {
-    send_ack(r, m->from, &info);
+    struct neap_peer *from = m->from;
+    /* A local ack can complete the send, and its result must not overtake the message. */
+    if (from->self) neap_pass_up(&r->layer, out);
+    send_ack(r, from, &info);
   }
 }
 

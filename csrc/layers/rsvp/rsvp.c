@@ -178,8 +178,8 @@ static void rsvp_up(struct neap_layer *layer, struct neap_batch *batch)
       neap_msg_free(m);
       continue;
     }
-    if (!(m->marks & NEAP_REPLAYED)) neap_rsvp_on_message(r, m);
     neap_batch_push(&out, m);
+    if (!(m->marks & NEAP_REPLAYED)) neap_rsvp_on_message(r, m, &out);
   }
   neap_pass_up(layer, has_rsvp_headers ? &out : batch);
 }
@@ -253,7 +253,8 @@ static enum neap_verdict rsvp_event(struct neap_layer *layer, struct neap_event 
   if (event->msg_dropped.outgoing)
     neap_rsvp_on_dropped(r, m->request_id);
   else if (!(m->marks & NEAP_REPLAYED))
-    neap_rsvp_on_message(r, m); /* It counts as processed when the event is freed. */
+    /* It counts as processed when the event is freed. */
+    neap_rsvp_on_message(r, m, &(struct neap_batch){0});
   return up ? NEAP_PASS : NEAP_STOP;
 }
 

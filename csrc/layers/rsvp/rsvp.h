@@ -234,8 +234,8 @@ neap_timer_fn neap_rsvp_on_timer;
  * delivery. */
 void neap_rsvp_on_stored(struct rsvp *r, const struct neap_stored_event *event);
 /* If the received message `m` asks for an RSVP ack, sends the ack now or arranges to send it later.
- * Call this before passing `m` up. */
-void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m);
+ * May pass up `out`, which must end with `m` unless that has been dropped. */
+void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch *out);
 /* Called when the application has finished processing a message whose sender asked for an ack on
  * delivery. Sends that ack and frees the record that tracked it. */
 void neap_rsvp_on_consumed(struct rsvp *r, const struct neap_msg_consumed_event *event);
