@@ -1,8 +1,9 @@
 -- The conformance test: a scenario that uses every feature of a stack under faults, and a loop
 -- that runs it with a layer at each position of each stack.
 --
--- All members send during each phase, on a network that loses, duplicates and reorders packets. A
--- phase ends when the reliable messages have arrived. Features that a stack lacks are skipped.
+-- First, a link fails in the middle of synchronous sends. All members then send and call during
+-- each phase, on a network that loses, duplicates and reorders packets. A phase ends when the
+-- reliable messages have arrived. Features that a stack lacks are skipped.
 --
 --   1. Members switch between acks and NAKs, and one closes its barrier for a moment.
 --   2. A member joins.
@@ -10,18 +11,21 @@
 --   4. A member crashes.
 --   5. The network splits and heals, and the group merges.
 --   6. A member fetches the state of the merged group.
---   7. A member leaves directly after its last send.
+--   7. A member switches the key, applies the stack file, inspects another member and flushes.
+--   8. A member leaves directly after its last send.
 --
 -- In the end, the group must become idle. history.lua and the checker layers judge the run.
 
 local History = require "neap.scenario.history"
 local Options = require "neap.base.options"
 local Random = require "neap.sim.random"
+local checkers = require "neap.stack.checkers"
 local core = require "neap.core"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local loader = require "neap.stack.loader"
 local quantity = require "neap.base.quantity"
+local remote = require "neap.debug.remote"
 local schedule = require "neap.sim.schedule"
 local stacks = require "neap.stack"
 
@@ -31,6 +35,10 @@ local NETWORK = { loss = 0.02, duplicate = 0.02, reorder = 0.02, jitter = "1ms",
 local SENDS_PER_PHASE, LARGE_BYTES = 20, 4000
 local MS = 1e6
 local POLL_NS, PATIENCE_NS = 20 * MS, 120000 * MS -- Recovery normally takes a few seconds.
+local TIMEOUT = "60s"
+local LEVELS = { "reception", "completion", "delivery" }
+local MAX_PIECES = 8 -- A large message has three fragments, which a layer may split again.
+local OUTAGE_NS = 60 * MS -- Enough for an ack, also through a layer that delays messages.
 
 -- Parameters by layer class. Small windows make a sender block soon if the accounting leaks, and
 -- short timeouts save virtual time.
@@ -38,22 +46,23 @@ local SETTINGS = {
   nakack = { window_messages = 16 }, unicast = { window_messages = 16 },
   mfc = { max_credits = "20kB" }, ufc = { max_credits = "20kB" },
   raft = { voters = "ann,bob,cho" },
-  fd_all = { timeout = "5s" }, merge = { max_interval = "2s" }, rsvp = { timeout = "60s" },
+  fd_all = { timeout = "5s" }, merge = { max_interval = "2s" }, rsvp = { timeout = TIMEOUT },
 }
 
 -- ---- Steps of a run ----
 
 local function sleep(run, ns) run.sim.world:wait(run.sim.world:waiter(), ns) end
 
--- Waits until `find_problem` returns nil. Raises its result if deliveries stop before that.
+-- Waits until `find_problem(run)` returns nil. Raises its result if deliveries stop before that.
 local function await(run, find_problem)
   local deadline, delivered
-  while find_problem() do
+  while find_problem(run) do
     if delivered ~= run.counts.delivered then
       deadline, delivered = run.sim:now() + PATIENCE_NS, run.counts.delivered
     elseif run.sim:now() >= deadline then
       run.sim.world.is_stalled = true
-      error(("%s, after %s without progress"):format(find_problem(), quantity.time(PATIENCE_NS)), 0)
+      local problem = find_problem(run)
+      error(("%s, after %s without progress"):format(problem, quantity.time(PATIENCE_NS)), 0)
     end
     sleep(run, POLL_NS)
   end
@@ -89,22 +98,46 @@ end
 -- A send can fail in these ways in a phase in which a member goes.
 local SEPARATED = keys.set { "closed", "left", "split", "reset", "not a member" }
 
+-- Counts an operation that has succeeded, or raises an error unless its failure is expected.
+local function check(run, channel, operation, ok, code, detail)
+  if ok then
+    run.counts[operation] = (run.counts[operation] or 0) + 1
+  elseif not (run.has_departure and SEPARATED[code]) then
+    error(("%s's %s failed: %s (%s)"):format(channel.name, operation, code, detail), 0)
+  end
+end
+
+local function send_message(run, channel, message, options)
+  local ok, result, detail = channel:send(message.body, options)
+  message.is_accepted = ok
+  if ok and options.rsvp == "delivery" then run.history:on_confirmed(message, result) end
+  if message.may_drop and result == "refused" then return end
+  check(run, channel, "send", ok, result, detail)
+end
+
+local function call(run, channel, message, to)
+  local results, code, detail, partial = channel:call(to, nil, message.body, { timeout = 0 })
+  message.is_accepted = results ~= nil
+  if not (results or partial and partial[1]) then check(run, channel, "call", nil, code, detail) end
+  for _, result in ipairs(results or partial or {}) do
+    run.history:on_result(message, result)
+    local ok = not result.code or result.code == "skipped"
+    check(run, channel, "call", ok, result.code, result.detail)
+  end
+end
+
 local function send(run, channel)
   local random, options = run.random, {}
   local view = not run.provides.consensus and channel:view()
   local is_total = run.provides.total or run.provides.consensus
   if view and random:chance(0.3) then options.to = random:pick(view.members) end
   options.oob = (options.to or not is_total) and random:chance(0.1) or nil
-  options.rsvp = run.provides.rsvp and random:chance(0.1) and "delivery" or nil
+  options.rsvp = run.provides.rsvp and random:chance(0.15) and random:pick(LEVELS) or nil
   local message = run.history:new_message(channel, random:chance(0.1) and LARGE_BYTES or 0, options)
-  local ok, result = channel:send(message.body, options)
-  message.is_accepted = ok
-  if ok and options.rsvp then run.history:on_confirmed(message, result) end
-  local is_excused = run.has_departure and SEPARATED[result]
-    or message.may_drop and result == "refused"
-  if not ok and not is_excused then
-    error(("%s's send of message %d failed: %s"):format(channel.name, message.number, result), 0)
+  if view and run.has_calls and not (options.oob or message.may_drop) and random:chance(0.1) then
+    return call(run, channel, message, options.to and { options.to })
   end
+  send_message(run, channel, message, options)
 end
 
 local function start_sender(run, name, finish)
@@ -146,6 +179,45 @@ local function try_set(run, name, class, values)
   end
 end
 
+-- Makes a large synchronous send while the link to `receiver` passes only `count` more messages.
+-- Returns true if that was enough for a confirmation. The receiver must then need no others.
+local function send_into_outage(run, sender, receiver, options, count)
+  local sim, history, plain = run.sim, run.history, { to = options.to }
+  -- An earlier gap would keep the receiver from delivering a message that it has.
+  start(run, "flush_sent", 0, function()
+    send_message(run, sender, history:new_message(sender, 0, plain), plain)
+    check(run, sender, "flush_sent", sender:flush_sent())
+  end)
+  await(run, find_task)
+  -- Only the oldest matching rule applies to a message.
+  local passing = sim:duplicate { from = sender, to = receiver, times = count }
+  local dropping = sim:drop { from = sender, to = receiver }
+  local message = history:new_message(sender, LARGE_BYTES, options)
+  start(run, "a large send", 0, function() send_message(run, sender, message, options) end)
+  sleep(run, OUTAGE_NS)
+  local is_confirmed = message.is_accepted
+  await(run, function() return is_confirmed and history:find_unapplied(message, receiver.name) end)
+  sim:clear(passing)
+  sim:clear(dropping)
+  await(run, find_task)
+  await_view(run, run.names)
+  return is_confirmed
+end
+
+-- Tests the levels that a callback cannot observe. The coordinator may order the multicasts, so its
+-- links keep working.
+local function interrupt_sends(run)
+  local members = run.channels.ann:view().members
+  local sender, receiver = run.channels[members[2]], run.channels[members[3]]
+  for _, level in ipairs { "reception", "completion" } do
+    for _, options in ipairs { { rsvp = level }, { rsvp = level, to = receiver.address } } do
+      for count = 1, MAX_PIECES do
+        if send_into_outage(run, sender, receiver, options, count) then break end
+      end
+    end
+  end
+end
+
 local function switch_modes(run)
   for _, name in ipairs(run.names) do
     for _, class in ipairs { "nakack", "unicast" } do
@@ -165,13 +237,27 @@ end
 
 local function fetch_state(run, name, provider)
   if not run.provides.state then return end
-  local ok, code, detail = run.channels[name]:get_state { from = provider }
-  if not ok then error(("%s's get_state failed: %s"):format(name, detail or code), 0) end
-  run.counts.transfers = run.counts.transfers + 1
+  check(run, run.channels[name], "get_state", run.channels[name]:get_state { from = provider })
+end
+
+local function administer(run)
+  local channel, limit = run.channels[run.names[2]], { timeout = TIMEOUT }
+  local stack, encrypt = channel.stack, run.layers.encrypt
+  local scope = run.layers.settings and { all = true, timeout = TIMEOUT }
+  local next_key = encrypt and stack[encrypt]:status().keys[2]
+  if next_key then
+    check(run, channel, "key_switch", stack:set({ [encrypt] = { key_id = next_key } }, scope))
+  end
+  -- This takes back the changes of the earlier phases.
+  check(run, channel, "apply", stack:apply(checkers.add_to(run.description), scope))
+  local other = run.channels[run.names[1]].address
+  check(run, channel, "inspection", pcall(remote.ask, channel, other, "view", TIMEOUT))
+  if run.provides.sync then check(run, channel, "flush_group", channel:flush_group(limit)) end
 end
 
 local function join(run)
   run.join "dan"
+  run.history:serve "dan"
   table.insert(run.names, "dan")
 end
 
@@ -197,7 +283,7 @@ local function split_and_heal(run)
   run.sim:partition(majority, minority)
   await_view(run, majority)
   await_view(run, minority)
-  await(run, function() return find_task(run) end)
+  await(run, find_task)
   run.sim:heal()
   -- The merge comes at an unknown time, and should find messages under way.
   local deadline = run.sim:now() + PATIENCE_NS
@@ -207,7 +293,7 @@ local function split_and_heal(run)
       sleep(run, run.random:below(40) * MS)
     end
   end)
-  await(run, function() return find_task(run) end)
+  await(run, find_task)
   await_view(run, run.names)
   run.counts.merges = run.counts.merges + 1
 end
@@ -226,6 +312,8 @@ end
 local function run_phases(run)
   sleep(run, POLL_NS) -- The runner removes all faults when the last step has started.
   await_view(run, run.names)
+  for _, name in ipairs(run.names) do run.history:serve(name) end
+  if run.provides.rsvp and run.has_calls then interrupt_sends(run) end
   run.history:end_phase(true) -- The members may have founded separate groups at first.
   run.sim:set(NETWORK)
   phase(run, switch_modes)
@@ -239,6 +327,7 @@ local function run_phases(run)
   phase(run, crash)
   if run.provides.merge then phase(run, split_and_heal, true) end
   phase(run, function() fetch_state(run, run.names[1], run.names[2]) end)
+  if run.has_calls then phase(run, administer) end
   leave(run)
 end
 
@@ -273,13 +362,13 @@ function conformance.scenario(title, description, options)
   local prepared = stacks.prepare(description)
   local provides = keys.set(core.guarantees(prepared.spec, prepared.anchors))
   local with, layers = tune(description)
-  local counts = { delivered = 0, confirmed = 0, changes = 0, transfers = 0, merges = 0,
-    views_compared = 0 }
+  local counts = { delivered = 0, confirmed = 0, changes = 0, merges = 0, views_compared = 0 }
   local run
   local function run_of(channels)
     if run and run.channels == channels then return run end
     run = { channels = channels, provides = provides, layers = layers, counts = counts, tasks = {},
-      names = { "ann", "bob", "cho" },
+      names = { "ann", "bob", "cho" }, description = description,
+      has_calls = provides.view and provides.mcast_reliable and provides.ucast_reliable,
       history = History.new(channels, provides, options.may_drop, counts) }
     return run
   end

@@ -3,7 +3,8 @@
 --
 -- It uses only the public API, so it sees what the checker layers cannot: the effect of every
 -- layer, up to the callbacks. A body starts with a number that is unique in the run and increases
--- with each send. A member's state is the set of the numbers that it has applied.
+-- with each send. A member's state is the set of the numbers that it has applied. The request of
+-- a call counts as a message. Its service yields, applies the number and returns the body.
 
 local World = require "neap.runtime.world"
 local keys = require "neap.base.keys"
@@ -68,7 +69,7 @@ function History:new_message(channel, size, options)
   local body = ("%s%d "):format(number % COMMENT_INTERVAL == 0 and "#" or "", number)
     .. FILLER:rep(math.floor(size / #FILLER))
   local message = { number = number, body = body, from = channel.name, oob = options.oob,
-    to = options.to and name_of(self, options.to),
+    level = options.rsvp, to = options.to and name_of(self, options.to),
     members = name_set(self, self.provides.consensus and keys.sorted(self.channels)
       or view and view.members or {}),
     may_drop = self.may_drop and self.may_drop(body) }
@@ -76,7 +77,26 @@ function History:new_message(channel, size, options)
   return message
 end
 
---- Checks a synchronous send that has succeeded with `result`.
+--- Describes a confirmed message, unless the member `name` has applied it.
+---@return string|nil text
+function History:find_unapplied(message, name)
+  if self.members[name].applied[message.number] or message.may_drop then return nil end
+  return ("%s has confirmed the %s of %s, but lacks it"):format(name, message.level,
+    describe(message))
+end
+
+--- Checks one member's result of a call.
+function History:on_result(message, result)
+  local name = name_of(self, result.member)
+  local has_run = self.members[name].served[message.number]
+  if result.status == "ran" and not has_run or result.status == "not run" and has_run then
+    fail("the call with %s wrongly reports '%s' for %s", describe(message), result.status, name)
+  elseif not result.code and result.value ~= message.body then
+    fail("%s's reply to %s was not sent like that", name, describe(message))
+  end
+end
+
+--- Checks a send with rsvp = "delivery" that has succeeded with `result`.
 function History:on_confirmed(message, result)
   local left = name_set(self, result.left)
   self.counts.confirmed = self.counts.confirmed + 1
@@ -92,12 +112,12 @@ end
 
 -- ---- Receiving ----
 
-local function on_message(self, member, msg)
+local function on_message(self, member, msg, is_request)
   local body = msg.body or ""
   local message = self.messages[tonumber(body:match "^#?(%d+) ")]
   -- A replicated log has the names of the proposers, but not their addresses.
   local address = self.provides.consensus and self.channels[msg.from].address or msg.from_address
-  if not message or message.body ~= body or message.to ~= msg.to
+  if not message or message.body ~= body or not is_request and message.to ~= msg.to
     or self.channels[message.from].address ~= address then
     fail("%s delivered a message of %d B from %s that was not sent like that: %q", member.name,
       #body, msg.from, body:sub(1, 20))
@@ -112,7 +132,8 @@ local function on_message(self, member, msg)
   end
   if not message.oob then member.latest[stream] = number end
   if not message.to and not message.may_drop then table.insert(member.view_log, number) end
-  if member.is_slow then
+  member.served[number] = is_request
+  if member.is_slow or is_request then
     local world = World.current()
     world:wait(world:waiter(), SLOW_CALLBACK_NS)
   end
@@ -165,6 +186,7 @@ end
 ---@param name string
 function History:add_member(name)
   local member = { name = name, applied = {}, latest = {}, separated = {}, view_log = {},
+    served = {},
     had = {} } -- Like `applied`, but a state does not remove what it causes to be replayed.
   self.members[name] = member
   return {
@@ -173,6 +195,16 @@ function History:add_member(name)
     state_request = self.provides.state and function() return read_state(self, member) end,
     state = self.provides.state and function(text) install_state(self, member, text) end,
   }
+end
+
+--- Registers the service of a member whose channel is open.
+---@param name string
+function History:serve(name)
+  self.channels[name]:serve(nil, function(body, from, request)
+    on_message(self, self.members[name], { body = body, from = from, replayed = request.replayed,
+      from_address = request.from_address }, true)
+    return body
+  end)
 end
 
 -- ---- Completeness ----

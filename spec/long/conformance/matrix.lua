@@ -7,6 +7,7 @@
 -- Validation must reject a cell, or the conformance scenario must pass on it.
 
 local conformance = require "neap.scenario.conformance"
+local key_file = require "support.key_file"
 local keys = require "neap.base.keys"
 local layers = require "long.conformance.layers"
 local runner = require "neap.scenario.runner"
@@ -69,8 +70,13 @@ end
 
 --- Returns the scenario of a cell that is not rejected, and the counts that its runs update.
 function matrix.scenario(cell, seed)
-  return conformance.scenario(cell.title, cell.description,
+  local spec, counts = conformance.scenario(cell.title, cell.description,
     { seeds = { seed }, may_drop = cell.may_drop })
+  for _, layer in ipairs(cell.description.layers) do
+    -- With several keys, the scenario switches to another.
+    if layer.name == "encrypt" then spec.with.encrypt = { key_file = key_file.write(1, 2) } end
+  end
+  return spec, counts
 end
 
 --- Runs a cell that is not rejected.

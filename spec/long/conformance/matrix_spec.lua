@@ -23,6 +23,8 @@ describe("the conformance matrix #once #slow", function()
     { "state", "c_delaying", "c_delaying above frag in state" },
     { "state", "lua_selective", "lua_selective above frag in state" },
     { "total", "lua_selective", "lua_selective above sequencer in total" },
+    { "lan", "lua_splitting", "lua_splitting above rsvp in lan" },
+    { "lan", "lua_splitting", "lua_splitting above frag in lan" },
     { "state", "moves", "barrier above frag in state" },
   } do
     it("keeps the guarantees with " .. row[3], function()
@@ -49,9 +51,17 @@ describe("the conformance matrix #once #slow", function()
   it("uses every feature of a stack", function()
     local failure, counts = matrix.run(find_cell("vsync", "omissions", "vsync"), 1)
     assert.is_nil(failure)
-    assert.same({ 4, 1 }, { counts.transfers, counts.merges })
-    assert.is_true(counts.changes >= 6 and counts.confirmed > 20 and counts.views_compared > 10)
+    assert.same({ 4, 1, 1, 1, 1 },
+      { counts.get_state, counts.merges, counts.apply, counts.inspection, counts.flush_group })
+    assert.is_true(counts.call > 50 and counts.flush_sent >= 12)
+    assert.is_true(counts.changes >= 6 and counts.confirmed > 10 and counts.views_compared > 10)
     assert.is_true(counts.delivered > 1000)
+  end)
+
+  it("switches the key of an encrypted stack", function()
+    local failure, counts = matrix.run(find_cell("secure", "omissions", "secure"), 1)
+    assert.is_nil(failure)
+    assert.equal(1, counts.key_switch)
   end)
 
   for _, row in ipairs {
