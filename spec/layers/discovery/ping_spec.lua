@@ -163,9 +163,10 @@ describe("ping", function()
       end
       g:join "dee":run "5ms"
       assert.equal(1, g.sim:hits(rule))
+      local first_address = g.dee.address
       g:leave "ann"
       g:wait({ "bob", "cho", "dee" }, 4e9)
-      assert.equal(1, g:gms("dee").join_retries) -- The first JOIN_REQ went to ann.
+      assert.not_equal(first_address, g.dee.address) -- The first JOIN_REQ went to ann.
       assert.equal("bob|4 {bob cho dee}", g:view "dee") -- dee never founded its own group.
     end)
   end)

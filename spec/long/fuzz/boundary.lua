@@ -10,6 +10,7 @@ local dissect = require "neap.wire.dissect"
 local ffi = require "ffi"
 local field = require "neap.wire.field"
 local payload = require "neap.wire.payload"
+local serialize = require "neap.base.serialize"
 
 local Mutator = {}
 Mutator.__index = Mutator
@@ -60,7 +61,9 @@ local function collect_slots(container, slots)
   return slots
 end
 
-local function is_number(value) return type(value) == "number" or type(value) == "cdata" end
+local function is_number(value)
+  return type(value) == "number" or ffi.istype("int64_t", value) or ffi.istype("uint64_t", value)
+end
 
 function Mutator:mutate_table(value)
   local r = self.random
@@ -89,6 +92,8 @@ function Mutator:mutate_slot(container, key)
     container[key] = not value
   elseif type(value) == "table" then
     self:mutate_table(value)
+  elseif type(value) == "cdata" then -- A duration or a size.
+    container[key] = boundary_number(r, 0)
   elseif value and value:find "^%x+%-%x+%-" then
     container[key] = r:below(3) == 0 and pick(r, ODD_ADDRESSES) or self.pick_address()
   elseif value and r:below(2) == 0 then
@@ -102,6 +107,17 @@ end
 -- send many NAKs that each list thousands of seqnos.
 local function decode_headers(bytes) return (dissect.packet(bytes, nil, nil, true)) end
 
+-- Like decode_body, for the Lua values in a named call or its reply.
+local function decode_values(body)
+  local values, at = {}, 1
+  while at and at <= #body do values[#values + 1], at = serialize.read(body, at) end
+  if not at or #values == 0 then return nil end
+  return values, function(list)
+    for index, value in ipairs(list) do list[index] = serialize.write(value, "value") end
+    return table.concat(list)
+  end
+end
+
 -- Returns the decoded body of a message and a function that encodes it, or nil if it is opaque.
 local function decode_body(message)
   local kind = not payload.forward_header(message) and payload.kind(message)
@@ -109,7 +125,7 @@ local function decode_body(message)
   if decoded then return decoded, function(value) return codec.write_payload(kind, value) end end
   -- State transfer bodies start with a digest, and the dissector skips the rest.
   local digest, length = field.read("digest", message.body or "")
-  if not digest or #digest == 0 then return nil end
+  if not digest or #digest == 0 then return decode_values(message.body or "") end
   local rest = message.body:sub(length + 1)
   return digest, function(value) return field.write("digest", value) .. rest end
 end
@@ -117,7 +133,7 @@ end
 function Mutator:mutate_message(message)
   local r, slots = self.random, {}
   local decoded, encode = decode_body(message)
-  if not encode and message.body and r:below(2) == 0 then
+  if message.body and r:below(encode and 8 or 2) == 0 then
     message.body = mutate_bytes(r, message.body)
     return
   end
@@ -134,12 +150,23 @@ function Mutator:mutate_message(message)
   if ok then message.body = bytes end
 end
 
+local CALL_TYPES = { [0] = "request", "reply", "exception" }
+local CORRELATORS = { [200] = "bytes", [1024] = "named", [1025] = "inspection", [1026] = "reset" }
+local LEVELS = { [0] = "reception", "completion", "delivery" }
+
+local function type_of(header)
+  local fields = header.fields or {}
+  if header.name ~= "correlator" then return header.type_name or LEVELS[fields.ack_on] or "" end
+  return ("%s_%s%s"):format(CORRELATORS[fields.correlator], CALL_TYPES[fields.type],
+    fields.excluded and "_excluding" or "")
+end
+
 -- Returns the class of a decoded message, for example "unicast:data map:sum".
 local function class_of(message)
   local words = {}
   for _, header in ipairs(message.headers) do
     if header.name ~= "tp" then
-      table.insert(words, header.name .. ":" .. (header.type_name or ""))
+      table.insert(words, header.name .. ":" .. type_of(header))
     end
   end
   local map_kind = message.body and message.body:match "^(%l%l%l)%x%x%x%x%x%x "
@@ -169,17 +196,20 @@ end
 --- attack. Copies that cannot be encoded or are too large are omitted.
 ---@param bytes string a valid packet
 ---@return string[] packets
+---@return string[] classes of the original of each packet's mutated message
 function Mutator:mutate(bytes)
-  local packets = {}
+  local packets, classes = {}, {}
   for index, class in ipairs(Mutator.classes_of(bytes)) do
     for _ = 1, self:is_target(class) and 2 or 0 do
       local packet = decode_headers(bytes)
       self:mutate_message(packet.messages[index])
       local ok, encoded = pcall(dissect.encode, packet) -- Not every value fits its field.
-      if ok and #encoded < MAX_PACKET then packets[#packets + 1] = encoded end
+      if ok and #encoded < MAX_PACKET then
+        packets[#packets + 1], classes[#classes + 1] = encoded, class
+      end
     end
   end
-  return packets
+  return packets, classes
 end
 
 --- Creates a mutator for one fuzzing round (one simulation).

@@ -1,5 +1,5 @@
 -- Writes the seed corpus for `make long WHAT=fuzz-packet`, mostly from the captures and vectors in
--- spec/support/golden, and from a simulated flush.
+-- spec/support/golden, and from a simulated flush and the operations of operations.lua.
 --
 --     luajit spec/long/fuzz/corpus.lua DIRECTORY
 --
@@ -16,6 +16,7 @@ local dissect = require "neap.wire.dissect"
 local Field = require "neap.wire.field"
 local flush_traffic = require "support.flush_traffic"
 local golden = require "support.golden"
+local operations = require "long.fuzz.operations"
 
 local ALL, FEW, BARE, PAYLOAD = "\0", "\1", "\2", "\3"
 local directory, count = arg[1], 0
@@ -63,4 +64,5 @@ end
 add(ALL .. dissect.encode { version = 0x2946, list = true, multicast = true, cluster = "gold",
   src = "4a470000-0000-0001-8000-000000000001", messages = stamped })
 for _, bytes in ipairs(flush_traffic.packets()) do add(ALL .. bytes) end
+for _, bytes in ipairs(operations.packets()) do add(ALL .. bytes) end
 io.write(("wrote %d corpus files\n"):format(count))

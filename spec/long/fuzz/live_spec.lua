@@ -3,6 +3,7 @@
 local fuzz_live = require "long.fuzz.live"
 local group = require "support.group"
 local keys = require "neap.base.keys"
+local operations = require "long.fuzz.operations"
 
 local FAULT_MESSAGES = [[merge:info merge:ack merge:view_req merge:links gms:merge_req gms:merge_rsp
   gms:install_merge gms:lineage gms:excluded fd_all:probe fd_all:reply fd_all:report fd_sock:suspect
@@ -10,7 +11,7 @@ local FAULT_MESSAGES = [[merge:info merge:ack merge:view_req merge:links gms:mer
   path:padding path:segment map:sum map:ver map:add map:ack]]
 
 local FLUSH_MESSAGES = [[flush: flush:report flush:ready flush:request flush:fetch flush:forward
-  flush:stable sequencer:order]]
+  flush:stable sequencer:order correlator:named_request_excluding]]
 
 local TITLES = {
   non_members = "keeps all guarantees when non-members send arbitrary packets",
@@ -40,6 +41,18 @@ describe("a group under fuzzing #slow", function()
         assert(fuzz_live.round { seed = seed, kind = kind, steps = 100, total = true,
           faults = seed % 2 == 0 } > 0)
       end)
+    end)
+  end
+
+  for _, kind in ipairs { "non_members", "members", "boundaries" } do
+    it("#once attacks the messages of every operation in rounds of the kind " .. kind, function()
+      local totals = {}
+      for seed = 1, 20 do
+        local _, _, attacked = fuzz_live.round { seed = seed, kind = kind, steps = 100 }
+        for word, count in pairs(attacked) do totals[word] = (totals[word] or 0) + count end
+        if not operations.find_missing(totals) then return end
+      end
+      error("never attacked: " .. operations.find_missing(totals))
     end)
   end
 

@@ -3,9 +3,12 @@
 --
 -- Without encryption a stranger can forge packets, so it does not claim a member's address. With
 -- encryption it does, and replays the group's packets. In both cases the members must keep their
--- connections and their view, and deliver each other's messages.
+-- connections and their view, and deliver each other's messages. They also run the operations of
+-- operations.lua and rotate their key, and the stranger uses the packets of these too.
 
+local key_file = require "support.key_file"
 local neap = require "neap"
+local operations = require "long.fuzz.operations"
 local tcp_peer = require "support.tcp_peer"
 
 local fuzz_streams = {}
@@ -40,31 +43,52 @@ local function random_greeting(is_sealed)
   return math.random(6) == 1 and mutate(bytes) or bytes
 end
 
-local function random_frame(replays)
+local function random_frame(replays, counts)
   local kind = math.random(10)
   if kind == 1 then return tcp_peer.u32(pick(LENGTHS)) .. noise(math.random(0, 20)) end
   if kind == 2 then return tcp_peer.frame(noise(math.random(100))) end
   if kind == 3 then return tcp_peer.multicast(("x"):rep(math.random(55000, 70000))) end
-  local frame = #replays > 0 and tcp_peer.frame(pick(replays))
-    or tcp_peer.multicast(("x"):rep(math.random(0, 3000)))
-  return kind == 4 and mutate(frame) or frame
+  if kind == 4 then return tcp_peer.multicast(("x"):rep(math.random(0, 3000))) end
+  local frame = tcp_peer.frame(pick(replays))
+  counts.replayed = counts.replayed + 1
+  return kind <= 6 and mutate(frame) or frame
+end
+
+local function reload_keys(channels, first, last)
+  key_file.write(first, last)
+  for _, channel in ipairs(channels) do assert(channel.encrypt:reload()) end
+end
+
+-- Runs every operation, and then replaces the key, if any. Yields.
+local function operate(channels, stack)
+  local bob = channels[2]
+  operations.run_all(bob, channels[3].address, stack)
+  if stack ~= SEALED then return end
+  reload_keys(channels, 1, 2)
+  assert(bob.stack:set({ encrypt = { key_id = bob.encrypt:status().keys[2] } }, { all = true }))
+  for _, channel in ipairs(channels) do assert(channel:flush_sent()) end
+  reload_keys(channels, 2, 2)
 end
 
 --- Runs one round. Odd seeds use encryption. Raises an error if the group is disturbed.
 ---@param steps integer number of writes and closes
 ---@return integer count the number of frames that the members took from the stranger
+---@return integer replayed the number of frames that it made from recorded packets
 function fuzz_streams.round(seed, steps)
   local is_sealed = seed % 2 == 1
   local sim, channels, received = neap.sim { seed = seed, latency = "1ms", log = 200 }, {}, {}
+  local stack, counts = is_sealed and SEALED or "tcp", { replayed = 0 }
+  local with = is_sealed and { encrypt = { key_file = key_file.write(1, 1) } } or nil
   math.randomseed(seed)
   for index, name in ipairs(NAMES) do
     received[index] = 0
-    channels[index] = sim:join("chat", { stack = is_sealed and SEALED or "tcp", name = name,
+    channels[index] = sim:join("chat", { stack = stack, with = with, name = name,
       on = { message = function(message)
         if message.from ~= "ann" then return end
         received[index] = received[index] + 1
         assert(tonumber(message.body) == received[index], "a message is missing")
       end } })
+    operations.serve(channels[index])
     sim:run "3s"
   end
   local function total(counter)
@@ -72,11 +96,19 @@ function fuzz_streams.round(seed, steps)
     for _, channel in ipairs(channels) do sum = sum + channel.tcp[counter] end
     return sum
   end
-  local replays, view = {}, channels[1]:view().id
-  for n, packet in ipairs(is_sealed and sim:log() or {}) do replays[n] = packet.bytes end
+  local view, has_operated = channels[1]:view().id, false
+  -- Unsealed packets are from another run, whose members are strangers here.
+  local replays = is_sealed and {} or operations.packets()
+  sim:spawn(function()
+    operate(channels, stack)
+    has_operated = true
+  end)
 
   local stranger, open, opened = tcp_peer.new(sim, "eve"), {}, 0
   for step = 1, steps do
+    for _, packet in ipairs(is_sealed and step % 50 == 1 and sim:log() or {}) do
+      if packet.from ~= "eve" then table.insert(replays, packet.bytes) end
+    end
     if opened < MAX_CONNECTIONS and (#open == 0 or math.random(4) == 1) then
       opened = opened + 1
       open[#open + 1] = { connection = stranger:connect(("10.0.0.%d:7800"):format(math.random(3))),
@@ -85,7 +117,7 @@ function fuzz_streams.round(seed, steps)
     local index = math.random(math.max(#open, 1))
     local entry = open[index]
     if entry then
-      if #entry.unsent < 40 then entry.unsent = entry.unsent .. random_frame(replays) end
+      if #entry.unsent < 40 then entry.unsent = entry.unsent .. random_frame(replays, counts) end
       local count = math.random(pick { 5, #entry.unsent, #entry.unsent })
       entry.connection:write(entry.unsent:sub(1, count))
       entry.unsent = entry.unsent:sub(count + 1)
@@ -99,6 +131,7 @@ function fuzz_streams.round(seed, steps)
   for index, name in ipairs(NAMES) do assert(received[index] == steps, name .. " is behind") end
   local frames = total "packets_received" - total "packets_sent"
   sim:run "2min"
+  assert(has_operated, "an operation has not returned")
   for _, channel in ipairs(channels) do
     assert(channel:view().id == view, "the view has changed")
     assert(channel.tcp.unidentified_connections == 0, "an unidentified connection is still open")
@@ -106,7 +139,7 @@ function fuzz_streams.round(seed, steps)
   assert(not is_sealed or total "disconnects" == 0, "a working connection was lost")
   assert(#sim:violations() == 0, sim:violations()[1])
   sim:close()
-  return frames
+  return frames, counts.replayed
 end
 
 return fuzz_streams

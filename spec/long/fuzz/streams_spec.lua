@@ -5,6 +5,9 @@ local seeds = require "support.seeds"
 
 describe("a group over tcp #slow", function()
   it("is not disturbed by mutated greetings and frames", function()
-    seeds.each(6, function(seed) assert(fuzz_streams.round(seed, 400) > 0) end)
+    seeds.each(6, function(seed)
+      local frames, replayed = fuzz_streams.round(seed, 400)
+      assert(frames > 0 and replayed > 50)
+    end)
   end)
 end)
