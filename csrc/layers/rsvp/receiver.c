@@ -211,6 +211,9 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch 
   struct peer *p = neap_peer_state_find(&r->layer, m->from);
   struct ack_record *acked =
     p && p->early_acks ? find_record(p, info.id, info.number, ACKED_EARLY) : NULL;
+  bool may_overtake = info.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m);
+  struct ack_record *stored =
+    may_overtake ? find_record(p, info.id, info.number, OOB_STORED) : NULL;
   if (acked) {
     free_record(r, p, acked);
   } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
@@ -222,12 +225,10 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch 
     } else {
       add_record(r, m->from, &info, PROCESSING);
     }
-  } else if (info.ack_on == NEAP_ACK_ON_COMPLETION && neap_oob(m)) {
-    struct ack_record *stored = find_record(p, info.id, info.number, OOB_STORED);
-    if (stored)
-      stored->state = OOB_DELIVERED;
-    else
-      add_record(r, m->from, &info, OOB_DELIVERED);
+  } else if (stored) {
+    stored->state = OOB_DELIVERED;
+  } else if (may_overtake && !m->from->self) { /* The sender has all its earlier messages. */
+    add_record(r, m->from, &info, OOB_DELIVERED);
   } else {
     struct neap_peer *from = m->from;
     /* A local ack can complete the send, and its result must not overtake the message. */

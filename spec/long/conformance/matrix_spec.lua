@@ -1,6 +1,7 @@
 -- A sample of the conformance matrix. `make long WHAT=conformance` runs all of it.
 
 local expect = require "support.expect"
+local group = require "support.group"
 local matrix = require "long.conformance.matrix"
 local neap = require "neap"
 local scenario = require "neap.scenario"
@@ -56,6 +57,16 @@ describe("the conformance matrix #once #slow", function()
     assert.is_true(counts.call > 50 and counts.flush_sent >= 12)
     assert.is_true(counts.changes >= 6 and counts.confirmed > 10 and counts.views_compared > 10)
     assert.is_true(counts.delivered > 1000)
+  end)
+
+  it("confirms the completion of a member's own OOB message behind a wrapping layer", function()
+    local cell = find_cell("state", "c_replacing", "c_replacing above frag in state")
+    local g = group.new { stack = cell.description }
+    local ok
+    g.sim:spawn(function() ok = g.ann:send("x", { oob = true, rsvp = "completion" }) end)
+    g.sim:run "11s"
+    g.sim:close()
+    assert.is_true(ok)
   end)
 
   it("switches the key of an encrypted stack", function()
