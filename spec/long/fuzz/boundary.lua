@@ -17,6 +17,7 @@ Mutator.__index = Mutator
 
 local EXPONENTS = { 1, 7, 8, 14, 15, 16, 18, 20, 31, 32, 53, 61, 62, 62, 63, 63, 63, 63, 64, 64 }
 local MAX_PACKET = 60000
+local UPPER = { correlator = true, rsvp = true, settings = true }
 
 -- Valid on the wire, but not member addresses: an IP address, and an extended UUID of 220 bytes.
 local ODD_ADDRESSES = {
@@ -140,7 +141,8 @@ function Mutator:mutate_message(message)
   local body = { decoded }
   collect_slots(body, slots)
   for _, header in ipairs(message.headers) do
-    if header.name ~= "tp" then collect_slots(header.fields, slots) end
+    local is_target = header.name ~= "tp" and (not self.is_upper or UPPER[header.name])
+    if is_target then collect_slots(header.fields, slots) end
   end
   if #slots == 0 then return end
   for _ = 0, r:below(2) do self:mutate_slot(unpack(pick(r, slots))) end
@@ -183,7 +185,14 @@ function Mutator.classes_of(bytes)
   return classes
 end
 
+local function has_upper_header(class)
+  for name in class:gmatch "([%w_]+):" do
+    if UPPER[name] then return true end
+  end
+end
+
 function Mutator:is_target(class)
+  if self.is_upper and not has_upper_header(class) then return false end
   if self.counts[class] == nil then
     self.counts[class] = self.random:below(self.rarity) == 0 and 0
   end
@@ -216,9 +225,11 @@ end
 ---@param random table generator from support/random.lua
 ---@param pick_address function returns the address of a member or non-member
 ---@param rarity integer the mutator attacks one in this many classes
-function Mutator.new(random, pick_address, rarity)
+---@param is_upper? boolean Attack only calls, rsvp and settings. A forged seqno would stall the
+---  group before their exchanges get far.
+function Mutator.new(random, pick_address, rarity, is_upper)
   return setmetatable({ random = random, pick_address = pick_address, rarity = rarity,
-    counts = {} }, Mutator)
+    is_upper = is_upper, counts = {} }, Mutator)
 end
 
 return Mutator

@@ -27,7 +27,7 @@ repeat
   local kind = seed % 2 == 1 and "boundaries" or fuzz_live.kinds[1 + seed / 2 % 4]
   write_status(("make long WHAT=fuzz-live SEED=%d"):format(seed))
   local ok, result = xpcall(fuzz_live.round, debug.traceback,
-    { seed = seed, kind = kind, faults = seed % 3 > 0, total = seed % 5 < 2 })
+    { seed = seed, kind = kind, faults = seed % 3 > 0, total = seed % 5 < 2, upper = seed % 7 < 2 })
   if not ok then
     print(("%s: %s\nreproduce with: make long WHAT=fuzz-live SEED=%d"):format(kind, result, seed))
     os.exit(1)

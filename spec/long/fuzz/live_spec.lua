@@ -48,7 +48,7 @@ describe("a group under fuzzing #slow", function()
     it("#once attacks the messages of every operation in rounds of the kind " .. kind, function()
       local totals = {}
       for seed = 1, 20 do
-        local _, _, attacked = fuzz_live.round { seed = seed, kind = kind, steps = 100 }
+        local _, _, attacked = fuzz_live.round { seed = seed, kind = kind, upper = true }
         for word, count in pairs(attacked) do totals[word] = (totals[word] or 0) + count end
         if not operations.find_missing(totals) then return end
       end
