@@ -218,7 +218,8 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch 
     free_record(r, p, acked);
   } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
     neap_msg_watch(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
-    struct ack_record *earlier = info.has_ext ? find_record(p, info.id, 1, PROCESSING) : NULL;
+    struct ack_record *earlier =
+      info.ack_on == RSVP_LATER_PIECE ? find_record(p, info.id, 1, PROCESSING) : NULL;
     if (earlier) {
       earlier->later_pieces++;
       earlier->number = neap_max(earlier->number, info.number);

@@ -380,6 +380,9 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
   if (req && req->in_flight && is_piece && m->to == req->to && !neap_oob(m)) {
     req->number = ++r->next_number; /* Acks of the earlier pieces alone no longer count. */
     put_headers(r, m, req, NEAP_RSVP_REQUEST);
+    if (!req->id_only)
+      *neap_rsvp_ext_hdr_put(m, &r->layer) =
+        (struct neap_rsvp_ext_hdr){.ack_on = RSVP_LATER_PIECE, .number = req->number};
     return;
   }
   /* The channel announces each synchronous send with an rsvp_request event. A layer above may have

@@ -287,7 +287,8 @@ static void send_search(struct neap_transport *t, struct neap_buffer packet, uns
 void neap_transport_send(struct neap_transport *t, const struct neap_addr *to,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, unsigned marks)
 {
-  if (t->contact.is_waiting && len) {
+  /* Without IP multicast, the handshakes begin with a search, which discovery then repeats. */
+  if (t->contact.is_waiting && len && !(t->fan_out && marks & NEAP_TO_SEEDS)) {
     neap_transport_hold_outgoing(t, to, (struct neap_slice){at, len}, marks);
     return;
   }
