@@ -179,7 +179,7 @@ struct neap_reply_info {
   const char *detail; /**< Explains `code`, for example with a Java exception. Never NULL. */
   const void *body;   /**< The answer, or NULL if it has no payload or `code` is not 0. */
   size_t len;         /**< Size of the answer in bytes. */
-  enum neap_run_status status; /**< Says whether a retry could execute the request twice. */
+  enum neap_run_status status; /**< Retry only if not run, and not NEAP_E_SKIPPED. */
 };
 
 /** The outcome of neap_call(). */
@@ -268,7 +268,8 @@ struct neap_callbacks {
    * order with the caller's messages. Answer each `request_id` once with neap_reply() or
    * neap_reply_error(), now or after returning. While 256 requests are unanswered, further ones are
    * rejected. Without this callback, all are refused. `state_request` and `state_begin` wait for
-   * the replies to earlier requests, so apply a request before answering it. */
+   * the replies to earlier requests, so apply a request before answering it, and answer it even
+   * after a rejoin. */
   void (*request)(
     struct neap_member *member, int request_id, const struct neap_message *request, void *context);
 

@@ -4,6 +4,7 @@
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
+#include "core/guarantee.h"
 #include "schema/protocols.h"
 #include "wire/java.h"
 #include "wire/object.h"
@@ -38,27 +39,32 @@ static void store_error(
 }
 
 /* Sets the code and the detail of a call that has too few answers. The detail quotes the first
- * error that a service has raised. */
+ * error or refusal of a service. */
 static void describe_failure(struct neap_call *call, int code)
 {
   enum { MAX_QUOTE = 200 };
   bool has_quote = false;
+  uint32_t not_run = 0;
   size_t size = (size_t)(call->count + 1) * 2 * NEAP_ADDR_TEXT + MAX_QUOTE;
   call->detail = malloc(size);
   NEAP_ASSERT(call->detail);
   struct neap_text text = neap_text_of(call->detail, size);
   for (uint32_t i = 0; i < call->count; i++) {
     const struct neap_call_result *result = &call->results[i];
+    if (result->status == NEAP_CALL_NOT_RUN) not_run++;
     if (!result->code || result->code == NEAP_NO_ANSWER) continue;
     neap_text_add(&text, "%s%s (%s", text.len ? ", " : "no answer from ", result->name,
       neap_code_text(result->code));
-    if (result->code == NEAP_RAISED && result->len && !has_quote) {
+    if ((result->code == NEAP_RAISED || result->code == NEAP_REFUSED) && result->len &&
+        !has_quote) {
       neap_text_add(&text, ": %.*s", MAX_QUOTE, (const char *)result->data);
       has_quote = true;
     }
     neap_text_add(&text, ")");
     if (code == NEAP_NO_ANSWER) code = result->code;
   }
+  if (not_run && not_run < call->count)
+    neap_text_add(&text, "; %u of %u may have run it", call->count - not_run, call->count);
   if (!call->count) neap_text_add(&text, "there is no member to call");
   call->code = code;
 }
@@ -231,11 +237,16 @@ static void store_exception(
     return;
   }
   int code = -m->body[0];
-  if (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK || code == NEAP_SKIPPED)
+  /* A state transfer delivers a rejected multicast again if its provider lags behind. */
+  bool may_repeat =
+    call->is_multicast && !call->channel->is_total && neap_stack_provides(m->stack, "state");
+  if (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK)
+    result->status = may_repeat ? NEAP_CALL_UNKNOWN : NEAP_CALL_NOT_RUN;
+  else if (code == NEAP_SKIPPED)
     result->status = NEAP_CALL_NOT_RUN;
   else if (code == NEAP_RAISED || code == NEAP_TOO_BIG || code == NEAP_MEMORY)
     result->status = NEAP_CALL_RAN;
-  else if (code != NEAP_RESET)
+  else
     code = NEAP_RAISED;
   uint32_t len = m->len < sizeof detail ? m->len : sizeof detail;
   store_result(call, result, code, (struct neap_slice){m->body + 1, len - 1});

@@ -79,20 +79,40 @@ void neap_flush_sent_note_losses(struct neap_channel *channel, const struct neap
     if (peer->unicasts_sent != peer->unicasts_confirmed) peer->sent_loss = NEAP_RESET;
   } else if (event->kind == NEAP_EVENT_VIEW && channel->sent != channel->confirmed) {
     const struct neap_view *view = event->view.view;
-    for (uint32_t i = 0; i < view->reunited_count; i++) view->reunited[i]->sent_loss = NEAP_SPLIT;
+    for (uint32_t i = 0; i < view->reunited_count; i++) {
+      view->reunited[i]->sent_loss = NEAP_SPLIT;
+      view->reunited[i]->missed_mcasts = true;
+    }
   }
 }
 
-/* Adds the losses from before the confirmation, about which the acks say nothing. */
+/* Adds the loss at `peer` to the result of `c`, if it concerns that. A leave ignores a merge, which
+ * the views have reported. */
+static bool add_loss(struct confirmation *c, struct neap_peer *peer)
+{
+  const struct neap_peer *to = c->streams[0].to;
+  int loss = !peer->sent_loss && !to && peer->missed_mcasts ? NEAP_SPLIT : peer->sent_loss;
+  bool is_split = loss == NEAP_SPLIT;
+  if (!loss || (to && to != peer)) return false;
+  if (is_split && !c->request_id) return false;
+  if (c->code && c->code != loss) return false; /* A retry must still report it. */
+  if (!is_split) c->code = NEAP_RESET;
+  add_member(c, (struct neap_member_info){.peer = peer, .split = is_split});
+  return true;
+}
+
+/* Adds the losses from before the confirmation, about which the acks say nothing. Each is reported
+ * by the confirmations in progress, and then forgotten. */
 static void report_losses(struct confirmation *c)
 {
+  struct neap_link *all = &c->channel->confirmations;
   for (uint32_t i = 0; i < c->view->count; i++) {
     struct neap_peer *peer = c->view->members[i];
-    if (!peer->sent_loss || (c->streams[0].to && c->streams[0].to != peer)) continue;
-    if (c->code && c->code != peer->sent_loss) continue; /* A retry must still report it. */
-    if (peer->sent_loss == NEAP_RESET) c->code = NEAP_RESET;
-    add_member(c, (struct neap_member_info){.peer = peer, .split = peer->sent_loss == NEAP_SPLIT});
+    if (!add_loss(c, peer) || !c->request_id) continue; /* A leave may confirm again. */
+    for (struct neap_link *at = all->next; at != all; at = at->next)
+      add_loss(confirmation_of(at), peer);
     peer->sent_loss = 0;
+    if (!c->streams[0].to) peer->missed_mcasts = false;
   }
   if (!c->code) c->channel->confirmed = neap_max(c->channel->confirmed, c->sent);
 }
@@ -103,7 +123,7 @@ static void finish_stream(struct confirmation *c, int code)
   struct neap_channel *channel = c->channel;
   if (!c->code) c->code = code;
   if (++c->finished < c->count) return;
-  if (c->request_id) report_losses(c);
+  report_losses(c);
   struct neap_event done =
     NEAP_EVENT(rsvp_done, .request_id = c->request_id, .code = c->code, .members = c->members);
   if (c->request_id)

@@ -168,10 +168,6 @@ static void send_error(
     neap_write_u8(&w, NEAP_VALUE_JAVA);
     neap_java_write_exception(&w, code == NEAP_REFUSED, message);
   } else {
-    /* A rejection is not final if the state that is being fetched may need the request again. */
-    bool may_repeat =
-      request.seqno && !channel->is_total && channel->fetch.phase != NEAP_FETCH_IDLE;
-    if (may_repeat && (code == NEAP_REFUSED || code == NEAP_WOULD_BLOCK)) code = NEAP_RESET;
     neap_write_u8(&w, (uint8_t)-code);
     neap_write_bytes(
       &w, explanation.at, explanation.len < sizeof message ? explanation.len : sizeof message);
@@ -236,8 +232,9 @@ static void read_service_name(struct request *request, const struct neap_msg *m)
   char start[sizeof "s64:" + NEAP_CALL_NAME_MAX] = "", *colon;
   if (m->len) memcpy(start, m->body, m->len < sizeof start ? m->len : sizeof start - 1);
   unsigned long len = strtoul(start + 1, &colon, 10);
-  if (*colon == ':' && len <= NEAP_CALL_NAME_MAX)
-    snprintf(request->service, sizeof request->service, "%.*s", (int)len, colon + 1);
+  if (*colon != ':' || len > strlen(colon + 1)) return;
+  struct neap_text name = neap_text_of(request->service, sizeof request->service);
+  neap_calls_add_printable(&name, (struct neap_slice){(const uint8_t *)colon + 1, (uint32_t)len});
 }
 
 /* Fills in `request`. Returns false if `m` is malformed or not for this member. */

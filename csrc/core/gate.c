@@ -187,9 +187,8 @@ bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t le
 bool neap_gate_overdraw(struct neap_stack *stack, struct neap_peer *to, uint32_t len, uint64_t max)
 {
   struct neap_gate_class *class = class_of(stack, to);
-  uint64_t overdraft = class->overdraft + len + NEAP_GATE_MESSAGE_OVERHEAD;
-  if (overdraft > max) return false;
-  class->overdraft = overdraft;
+  if (class->overdraft >= max) return false;
+  class->overdraft += neap_min(len + NEAP_GATE_MESSAGE_OVERHEAD, max); /* Spares a larger limit. */
   class->admitted.bytes += len;
   class->admitted.messages++;
   return true;

@@ -142,7 +142,7 @@ static inline bool neap_gate_fits(const struct neap_gate_class *class, uint32_t 
 bool neap_gate_admit(struct neap_stack *stack, struct neap_peer *to, uint32_t len);
 
 /* Admits a message that neap_gate_admit() has refused, unless the messages admitted in this way
- * since the last regular one would exceed `max` bytes, including NEAP_GATE_MESSAGE_OVERHEAD. */
+ * since the last regular one have reached `max` bytes, including NEAP_GATE_MESSAGE_OVERHEAD. */
 bool neap_gate_overdraw(struct neap_stack *stack, struct neap_peer *to, uint32_t len, uint64_t max);
 
 /* Charges `m`, which `layer` has created, like a message of the application. Returns false if that

@@ -80,6 +80,7 @@ struct neap_peer {
   bool has_blocked_reply, reply_was_overtaken;
   bool name_reported;   /* A warning has said that a newer member has the same name. */
   int8_t sent_loss;     /* NEAP_RESET or NEAP_SPLIT until flush_sent has reported it; or 0. */
+  bool missed_mcasts;   /* Like NEAP_SPLIT there, until a flush_sent to all has reported it. */
   uint64_t shadowed_at; /* When that member appeared, or 0. */
   /* The application's unicasts to the peer, and how many of them flush_sent has confirmed. */
   uint64_t unicasts_sent, unicasts_confirmed;

@@ -494,13 +494,13 @@ enum { NEAP_RSVP_REQUEST = 1, NEAP_RSVP_BEACON = 2, NEAP_RSVP_RESPONSE = 3 };
  * A message with this extension but no RSVP header is a notice that its sender's acks may have been
  * lost. The destination should then request those acks again. */
 #define NEAP_RSVP_EXT_HDR(FIELD, WHEN)                                                             \
-  FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 in a response to a reunited member") \
+  FIELD(u8, ack_on, "0 reception, 1 completion, 2 delivery; 3 ack after a merge; 4 later piece")   \
   FIELD(clong, number, "request number, unique per sender and echoed in the response")             \
   WHEN(clong, view, ack_on, NEAP_IN(1) | NEAP_IN(3), "view number of a beacon's responder, or 0")  \
   WHEN(clong, reunited_in, ack_on, NEAP_IN(3), "number of the last view that reunited the two")
 NEAP_HEADER(neap_rsvp_ext_hdr, NEAP_RSVP_EXT_HDR)
 
-enum { NEAP_RSVP_REUNITED = 3 };
+enum { NEAP_RSVP_REUNITED = 3, NEAP_RSVP_LATER_PIECE = 4 };
 
 /* Two-phase commit of group-wide settings. The body holds the settings table, the requested change
  * or the reason for a refusal, as text. */

@@ -219,7 +219,7 @@ void neap_rsvp_on_message(struct rsvp *r, struct neap_msg *m, struct neap_batch 
   } else if (info.ack_on >= NEAP_ACK_ON_DELIVERY) {
     neap_msg_watch(&r->layer, m, info.has_ext ? info.id | TAG_HAS_EXT : info.id, info.number);
     struct ack_record *earlier =
-      info.ack_on == RSVP_LATER_PIECE ? find_record(p, info.id, 1, PROCESSING) : NULL;
+      info.ack_on == NEAP_RSVP_LATER_PIECE ? find_record(p, info.id, 1, PROCESSING) : NULL;
     if (earlier) {
       earlier->later_pieces++;
       earlier->number = neap_max(earlier->number, info.number);

@@ -25,8 +25,6 @@ enum {
   /* A receiver may ack a message that a lower layer still buffers. It remembers this many such acks
    * per peer, to avoid acking twice, then forgets the oldest. Equals the default max_pending. */
   RSVP_MAX_EARLY_ACKS = 4096,
-  /* A value of the header field ack_on: delivery, together with the earlier pieces of this id. */
-  RSVP_LATER_PIECE = NEAP_RSVP_REUNITED + 1,
 };
 
 /* ---- Sender state ---- */

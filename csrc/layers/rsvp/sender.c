@@ -382,7 +382,7 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
     put_headers(r, m, req, NEAP_RSVP_REQUEST);
     if (!req->id_only)
       *neap_rsvp_ext_hdr_put(m, &r->layer) =
-        (struct neap_rsvp_ext_hdr){.ack_on = RSVP_LATER_PIECE, .number = req->number};
+        (struct neap_rsvp_ext_hdr){.ack_on = NEAP_RSVP_LATER_PIECE, .number = req->number};
     return;
   }
   /* The channel announces each synchronous send with an rsvp_request event. A layer above may have

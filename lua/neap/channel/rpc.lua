@@ -85,7 +85,10 @@ end
 local function read_failure(code, data)
   local text, encoded = (data or ""):match "^(%Z*)%z(.*)"
   local failure = encoded and serialize.read(encoded, 1)
-  if type(failure) == "table" and type(failure[1]) == "string" then return unpack(failure, 1, 2) end
+  if type(failure) == "table" and type(failure[1]) == "string" then
+    local detail = failure[2]
+    return failure[1], type(detail) == "table" and errors.detail(detail, text) or detail
+  end
   return errors.code_name(code), text or data
 end
 
@@ -267,6 +270,9 @@ function Rpc:call(to, name, request, options)
   options = Options.check("call", options, OPTIONS)
   local mode = MODES[options.mode or "all"] or errors.raise(
     "call: option 'mode' must be all, first or majority, got '%s'", options.mode)
+  if to ~= nil and options.loopback == false then
+    errors.raise "call: option 'loopback' applies only to a call to all members"
+  end
   local body, correlator = encode_request(name, request)
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
     no_loopback = options.loopback == false, len = body and #body or 0,
@@ -321,7 +327,8 @@ local function encode_failure(code, detail)
   for own = C.NEAP_SKIPPED, -1 do
     if code == errors.code_name(own) then return text end
   end
-  local encoded = serialize.write(type(code) == "string" and { code, detail } or { "error", code })
+  local encoded = serialize.write(type(code) == "string" and { code, detail }
+    or { "error", type(code) == "table" and code or text })
   if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then return text end
   return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
 end

@@ -82,7 +82,7 @@ describe("a flush behind a transfer", function()
     form(THREE, "total")
     g.sim:set(SLOW)
     g.ann:on("state_request", function(out)
-      for _ = 1, 200 do out:write(("s"):rep(20000)) end
+      for _ = 1, 300 do out:write(("s"):rep(20000)) end
     end)
     g.bob:on("state", function() end)
     g.sim:spawn(function() assert(g.bob:get_state()) end)
@@ -91,6 +91,8 @@ describe("a flush behind a transfer", function()
     for _, name in ipairs { "ann", "bob" } do
       g.sim:spawn(function() flushed[name] = g[name]:flush_group() or false end)
     end
+    g:run "31s"
+    assert.same({}, flushed)
     g:run "40s"
     assert.same({ ann = true, bob = true }, flushed)
   end)
@@ -98,11 +100,11 @@ describe("a flush behind a transfer", function()
   it("waits for a member that is still receiving a third member's data", function()
     form(THREE, TOTAL_OVER_TCP, { flush = { timeout = "3s" } })
     g.sim:set { from = "bob", to = "cho", capacity = SLOW.capacity }
-    assert(g.bob:send(LARGE .. LARGE))
+    assert(g.bob:send(LARGE:rep(7)))
     g:run "200ms"
     local elapsed, ok = g:timed(function() return g.ann:flush_group() end)
     assert.is_true(ok)
-    assert.is_true(elapsed > 9000)
+    assert.is_true(elapsed > 30000) -- The default limit.
     g:wait_idle(THREE)
     assert_no_exclusion(THREE)
   end)

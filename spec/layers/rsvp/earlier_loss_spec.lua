@@ -14,14 +14,18 @@ local function separate_bob(g, meanwhile)
   g:wait(g.names, 120e9)
 end
 
+local function lose_unicast(g)
+  g.sim:cut { from = "ann", to = "bob" }
+  g:send("ann", 1, 1, { to = "bob" }):run "10ms"
+  g.ann.unicast:close "bob"
+  g:run "10ms".sim:heal()
+end
+
 describe("flush_sent", function()
   for _, form in ipairs { { name = "all" }, { name = "one", to = "bob" } } do
     it("to " .. form.name .. " fails once after a reset has lost a unicast", function()
       local g = group.new {}
-      g.sim:cut { from = "ann", to = "bob" }
-      g:send("ann", 1, 1, { to = "bob" }):run "10ms"
-      g.ann.unicast:close "bob"
-      g:run "10ms".sim:heal()
+      lose_unicast(g)
       assert.is_true((flush_sent(g, "cho")))
       local _, code, detail = flush_sent(g, form.to)
       assert.equal("", g:received "bob")
@@ -42,6 +46,32 @@ describe("flush_sent", function()
       g:close()
     end)
   end
+
+  it("fails for each of two concurrent calls", function()
+    local g, codes = group.new {}, {}
+    lose_unicast(g)
+    for n = 1, 2 do g.sim:spawn(function() codes[n] = select(2, g.ann:flush_sent()) end) end
+    g:run "5s"
+    assert.same({ "reset", "reset" }, codes)
+    g:close()
+  end)
+
+  it("makes a leave warn of an earlier reset", function()
+    local g, text = group.new {}, nil
+    lose_unicast(g)
+    g.ann:on("warning", function(warning) text = warning.text end)
+    g:call(function() return g.ann:leave() end)
+    assert.matches("not confirmed by bob", text)
+    g:close()
+  end)
+
+  it("reports missed multicasts even after a call for the unicasts", function()
+    local g = group.new {}
+    separate_bob(g, function() g:send("ann", 1, 1) end)
+    assert(flush_sent(g, "bob"))
+    assert.same({ "bob" }, select(2, assert(flush_sent(g))).split)
+    g:close()
+  end)
 
   it("lists nobody if all messages were confirmed before the partition", function()
     local g = group.new {}

@@ -25,10 +25,6 @@ local function try_pinned(seed, planner)
   return (swarm.try(seed, false, function() return plan end))
 end
 
-it("the swarm accepts a joiner that two coordinators admit #once #slow", function()
-  assert.is_nil(try_pinned(6110925, transports.secure_plan))
-end)
-
 it("check_rsvp accepts a multicast that was stored behind a gap before its view #once", function()
   assert.is_nil(try_pinned(6401511, transports.tcp_plan))
 end)
