@@ -87,6 +87,7 @@ void settings_submit(struct settings *s, struct neap_settings_request_event *eve
   s->requests[slot] = (struct local_request){.request_id = event->request_id,
     .coordinator = coordinator->addr,
     .is_edit = event->is_edit,
+    .stall_limit = event->timeout ? 0 : limit,
     .deadline = neap_now(&s->layer) + limit};
   s->pending++;
   if (coordinator->self) {

@@ -337,11 +337,30 @@ static void update_timer(struct settings *s)
     neap_timer_start(&s->layer, &s->timer, due > now ? due - now : 0);
 }
 
+/* Makes default timeouts count from the latest progress of a flush. A committed change of layers
+ * waits for the flush, and later requests wait for that change. */
+static void follow_flush(struct settings *s)
+{
+  struct neap_event query = NEAP_EVENT(get_awaited);
+  neap_ask_up(&s->layer, &query);
+  uint64_t at = query.get_awaited.progress_at;
+  neap_event_release(&query);
+  for (struct neap_link *link = s->queue.next; link != &s->queue; link = link->next) {
+    struct request *r = NEAP_CONTAINER_OF(link, struct request, link);
+    bool is_committed = link == s->queue.next && s->round.active && s->round.committed;
+    uint64_t *deadline = is_committed ? &s->round.deadline : &r->deadline;
+    if (!r->has_caller_limit) *deadline = neap_max(*deadline, at + r->timeout);
+  }
+  for (struct local_request *r = s->requests; r < s->requests + SETTINGS_MAX_PENDING; r++)
+    if (r->stall_limit) r->deadline = neap_max(r->deadline, at + r->stall_limit);
+}
+
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct settings *s = NEAP_CONTAINER_OF(timer, struct settings, timer);
   if (s->prepared.deadline && s->prepared.deadline <= neap_now(layer)) settings_clear_prepared(s);
   if (s->round.resend_at && s->round.resend_at <= neap_now(layer)) settings_resend_phase(s);
+  follow_flush(s);
   settings_expire_queue(s, neap_now(layer)); /* First, because it can name the missing members. */
   settings_expire_local_requests(s, neap_now(layer));
   settings_process_queue(s);

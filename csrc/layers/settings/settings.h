@@ -87,6 +87,7 @@ struct local_request {
   bool voted; /* This member has voted for the change. Without that vote it cannot be committed. */
   uint64_t epoch; /* The version that the change produced, once adopted here; otherwise 0. */
   uint64_t deadline;
+  uint64_t stall_limit; /* The default timeout, or 0 if the caller has set the deadline. */
 };
 
 /* The result of a request to change group settings, as reported in the settings_done event. */

@@ -215,7 +215,7 @@ end
 ---@field members? string[] Like `all`, but change only the members of these names. Their values are
 ---  group settings: they outlast a restart, until the parameter is next set for all.
 ---@field timeout? neap.DurationLike With `all`: time limit from the call; 0 for none. By default,
----  each of the two phases may take settings.timeout.
+---  each of the two phases may take settings.timeout, and longer while a flush makes progress.
 ---@field wait? boolean With `all`: if false, return a neap.Handle at once instead of yielding.
 ---  Outside a coroutine, `all` requires this.
 
