@@ -324,8 +324,8 @@ struct neap_send_options {
   const char *to;           /**< Name or address of the destination, or NULL to multicast. */
   unsigned flags;           /**< Bitwise OR of `enum neap_send_flags`. */
   enum neap_ack_policy ack; /**< Requires NEAP_SEND_RSVP. */
-  /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout without progress (on `raft`, raft.timeout in
-   * all). Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
+  /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout (on `raft`, raft.timeout) without
+   * progress. Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
   void *reserved[2]; /**< Must be zero. */
 };
@@ -343,7 +343,7 @@ struct neap_call_options {
   const char *const *to;
   enum neap_wait_mode mode; /**< When the call ends. */
   int no_loopback;          /**< Non-zero to omit the caller from a call to all members. */
-  int timeout_ms;           /**< Time limit, NEAP_NO_TIMEOUT, or 0 for 5 seconds. */
+  int timeout_ms;           /**< Deadline, NEAP_NO_TIMEOUT, or 0 for 5 s without progress. */
   void *reserved[4];        /**< Must be zero. */
 };
 
@@ -579,7 +579,7 @@ NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int tim
 /** On a `raft` stack, starts waiting until `message` has been called for all entries that are
  * committed now. A read of the local state in `done` is then linearizable.
  * @param member     The reader.
- * @param timeout_ms Deadline, NEAP_NO_TIMEOUT, or 0 for the parameter raft.timeout.
+ * @param timeout_ms Deadline, NEAP_NO_TIMEOUT, or 0 for raft.timeout without progress.
  * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` on other stacks,
  *   `NEAP_E_WOULD_BLOCK` if 4096 requests are in progress, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
 NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);

@@ -60,7 +60,7 @@ int neap_call(
 {
   struct neap_call_args args = {.correlator = NEAP_CORRELATOR_BYTES,
     .len = len < UINT32_MAX ? (uint32_t)len : UINT32_MAX,
-    .timeout = NEAP_S(NEAP_CALL_TIMEOUT_SECONDS)};
+    .timeout = NEAP_TIMEOUT_DEFAULT};
   struct neap_call *call;
   int code = neap_api_check_member(member, __func__);
   if (!code && options) code = convert_options(options, &args);

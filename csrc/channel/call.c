@@ -1,5 +1,6 @@
 /* The caller's side of a call: the table of pending calls and their results. See call.h. */
 
+#include "base/minmax.h"
 #include "base/quantity.h"
 #include "base/text.h"
 #include "channel/delivery.h"
@@ -14,6 +15,9 @@
 
 /* Limit on the calls in progress. A guess. */
 enum { MAX_PENDING = 1024 };
+
+/* How often a call looks for progress. Messages sent up to this much later can prolong it. */
+#define LOOK_INTERVAL NEAP_MS(250)
 
 /* ---- Results ---- */
 
@@ -71,7 +75,7 @@ static void describe_failure(struct neap_call *call, int code)
 
 static void unlink_call(struct neap_call *call)
 {
-  neap_timer_stop(&call->timer);
+  neap_timer_stop(&call->limit.timer);
   neap_link_remove(&call->link);
   call->channel->calls.pending_count--;
 }
@@ -127,9 +131,57 @@ void neap_call_free(struct neap_call *call)
 
 /* ---- Starting a call ---- */
 
+/* Returns the latest progress of the request towards one member, or 0. */
+static uint64_t request_progress_at(
+  const struct neap_call *call, struct neap_call_result *r, struct neap_peer *peer)
+{
+  struct neap_event query =
+    NEAP_EVENT(get_send_status, .peer = call->is_multicast ? NULL : neap_peer_ref(peer));
+  const struct neap_get_send_status_event *status = &query.get_send_status;
+  if (!neap_stack_ask_down(peer->stack, &query)) r->transit.was_reached = true;
+  if (!r->seqno && r->status == NEAP_CALL_UNKNOWN) r->seqno = status->highest_sent + status->queued;
+  uint64_t at = neap_transit_update(&r->transit, peer, r->seqno, status, false);
+  neap_event_release(&query);
+  bool may_be_held = call->is_multicast &&
+                     (!r->transit.was_reached || (peer->self && r->transit.position < r->seqno));
+  return may_be_held ? neap_max(at, neap_flush_progress_at(peer->stack)) : at;
+}
+
+/* Returns when data last arrived that the member's reply may follow, or 0. Sends the PROBE. */
+static uint64_t reply_progress_at(
+  const struct neap_call *call, struct neap_call_result *r, struct neap_peer *peer)
+{
+  uint64_t at = peer->ucast_progress.received_at;
+  if (at > call->progress_at && !r->was_probed && neap_peer_is_neap(peer) && !peer->self) {
+    struct neap_send probe = {.to = peer,
+      .flags = NEAP_SKIP_BARRIER,
+      .correlator = NEAP_CORRELATOR_NAMED,
+      .call_type = NEAP_CALL_PROBE,
+      .call_id = call->id};
+    r->was_probed = r->awaits_echo = neap_channel_send(call->channel, &probe) == 0;
+  }
+  return r->awaits_echo ? at : 0;
+}
+
+/* The timer runs for LOOK_INTERVAL at a time, so the rest of the timeout counts as progress. */
+static uint64_t update_progress(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_call *call = NEAP_CONTAINER_OF(timer, struct neap_call, limit.timer);
+  uint64_t now = neap_stack_now(call->limit.stack), reply_at = 0;
+  for (struct neap_call_result *r = call->results; r < call->results + call->count; r++) {
+    struct neap_peer *peer = neap_peer_find(call->limit.stack, &r->addr);
+    if (!peer || r->code != NEAP_CALL_PENDING) continue;
+    uint64_t at = request_progress_at(call, r, peer);
+    call->progress_at = neap_max(call->progress_at, neap_min(at, now));
+    if (now >= call->progress_at + call->timeout)
+      reply_at = neap_max(reply_at, reply_progress_at(call, r, peer));
+  }
+  return neap_min(now, neap_max(call->progress_at, reply_at) + call->timeout - LOOK_INTERVAL);
+}
+
 static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
-  finish(NEAP_CONTAINER_OF(timer, struct neap_call, timer), NEAP_TIMEOUT);
+  finish(NEAP_CONTAINER_OF(timer, struct neap_call, limit.timer), NEAP_TIMEOUT);
 }
 
 static struct neap_call_result *add_result(struct neap_call *call)
@@ -173,7 +225,7 @@ static void add_named_member(struct neap_call *call, const char *name, uint16_t 
 int neap_channel_call(
   struct neap_channel *channel, const struct neap_call_args *args, struct neap_call **started)
 {
-  struct neap_world *world = channel->world;
+  bool is_default = args->timeout == NEAP_TIMEOUT_DEFAULT;
   int code = neap_channel_check_joined(channel);
   if (code < 0) return code;
   if (args->len > channel->stack->max_body) return NEAP_TOO_BIG;
@@ -183,9 +235,9 @@ int neap_channel_call(
   struct neap_call *call = *started = malloc(sizeof *call);
   NEAP_ASSERT(call);
   *call = (struct neap_call){.channel = channel,
-    .timer = {.world = world, .fire = on_timeout},
     .id = ++channel->calls.last_call_id,
-    .timeout = args->timeout,
+    .timeout = is_default ? NEAP_S(NEAP_CALL_TIMEOUT_SECONDS) : args->timeout,
+    .progress_at = neap_stack_now(channel->stack),
     .mode = args->mode,
     /* A multicast would wait for a flush or a state transfer. */
     .is_multicast = !args->to && args->correlator != NEAP_CORRELATOR_INSPECTION,
@@ -202,8 +254,9 @@ int neap_channel_call(
   call->needed = call->count;
   if (args->mode == NEAP_CALL_FIRST) call->needed = 1;
   if (args->mode == NEAP_CALL_MAJORITY) call->needed = call->count / 2 + 1;
-  if (args->timeout && args->timeout < UINT64_MAX - world->now)
-    neap_timers_start(&world->timers, &call->timer, world->now + args->timeout);
+  neap_progress_timer_init(
+    &call->limit, channel->stack, NULL, is_default ? update_progress : NULL, on_timeout);
+  neap_progress_timer_start(&call->limit, is_default ? LOOK_INTERVAL : args->timeout);
   finish_if_decided(call);
   return 0;
 }
@@ -296,7 +349,12 @@ static void fail_peer(struct neap_call *call, const struct neap_peer *peer, cons
 void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
 {
   struct neap_correlator_many_hdr hdr = neap_calls_header(m);
-  if (hdr.type != NEAP_CALL_REPLY && hdr.type != NEAP_CALL_EXCEPTION) {
+  if (hdr.type == NEAP_CALL_PROBE) {
+    neap_serve_on_probe(channel, m->from, hdr.id);
+    return;
+  }
+  if (hdr.type != NEAP_CALL_REPLY && hdr.type != NEAP_CALL_EXCEPTION &&
+      hdr.type != NEAP_CALL_ECHO) {
     neap_calls_drop(channel, m->from, "a call message of an unknown type");
     return;
   }
@@ -308,7 +366,9 @@ void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
     } else if (call->id == hdr.id) {
       struct neap_call_result *result = find_result(call, m->from);
       if (!result || result->code != NEAP_CALL_PENDING) return;
-      if (hdr.type == NEAP_CALL_REPLY)
+      if (hdr.type == NEAP_CALL_ECHO)
+        result->awaits_echo = false;
+      else if (hdr.type == NEAP_CALL_REPLY)
         store_result(call, result, 0, neap_msg_payload(m));
       else
         store_exception(call, result, m);
@@ -345,6 +405,8 @@ void neap_calls_on_reset(struct neap_channel *channel, const struct neap_peer *p
 {
   for (struct neap_call *call = first_call(channel), *next; call; call = next) {
     next = call_after(channel, &call->link);
+    struct neap_call_result *result = find_result(call, peer);
+    if (result && result->awaits_echo) result->was_probed = false; /* The PROBE may be lost. */
     if (!call->is_multicast) fail_peer(call, peer, "the request may have been lost");
   }
 }

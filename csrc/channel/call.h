@@ -23,6 +23,10 @@
  * An error reply to a JGroups member is a serialized Java exception. To a Neap member, it is the
  * negated error code in one byte, followed by a text. The code implies whether the service has run.
  *
+ * The default timeout counts from the latest progress of the request. When it ends while unicasts
+ * from a called member are arriving, the reply may be among them or behind them. The caller then
+ * sends a PROBE, and those unicasts count as progress until the ECHO, which follows any reply.
+ *
  * Invariant: each result of a call is settled by a reply, the member's departure, a merge, a
  * connection reset, the timeout, the stack's closing, or the other results. */
 
@@ -37,6 +41,7 @@ struct neap_channel;
 
 /* Values of the header field `type`. */
 enum neap_call_type { NEAP_CALL_REQUEST, NEAP_CALL_REPLY, NEAP_CALL_EXCEPTION };
+enum { NEAP_CALL_PROBE = 64, NEAP_CALL_ECHO }; /* Only between Neap members. */
 
 /* Values of the header field `correlator`. Only the first goes to JGroups members. */
 enum neap_correlator {
@@ -70,13 +75,16 @@ struct neap_call_result {
   /* Owned, and followed by a NUL: the answer, or the explanation of `code`. May be NULL. */
   char *data;
   uint32_t len;
+  struct neap_transit transit;
+  uint64_t seqno; /* The end of the request's stream at the first look after the send; or 0. */
+  bool was_probed, awaits_echo;
 };
 
 struct neap_call {
   struct neap_link link; /* In neap_calls.pending, until the call ends. */
   struct neap_channel *channel;
-  struct neap_timer timer;
-  uint64_t id, timeout;
+  struct neap_progress_timer limit;
+  uint64_t id, timeout, progress_at;
   uint8_t mode;      /* enum neap_call_mode */
   bool is_multicast; /* One multicast carries the request. Otherwise each member gets a unicast. */
   bool is_for_c_api; /* For use by libneap, whose Lua state can make calls too. */
@@ -114,7 +122,7 @@ struct neap_call_args {
   uint8_t mode;        /* enum neap_call_mode */
   uint16_t correlator; /* enum neap_correlator */
   uint32_t len;        /* Size of the request. */
-  uint64_t timeout;    /* In ns; 0 for none. */
+  uint64_t timeout;    /* In ns, or NEAP_TIMEOUT_NONE or NEAP_TIMEOUT_DEFAULT. */
 };
 
 /* Starts a call, and stores it in *call. While its code is NEAP_CALL_PENDING, the caller sends the

@@ -203,15 +203,14 @@ static void start_stream(struct confirmation *c, struct stream_request *stream)
   stream->unicasts = stream->to ? stream->to->unicasts_sent : 0;
   neap_gate_admit_rsvp(channel->stack);
   /* Unlike flush_sent, this event does not wait for the messages that a layer above rsvp holds. */
-  bool is_announced = has_deadline && !channel->has_consensus;
-  if (is_announced)
+  if (has_deadline && !channel->has_consensus)
     neap_stack_event_down(channel->stack,
       &NEAP_EVENT(rsvp_request, .request_id = stream->request_id, .ack_on = NEAP_ACK_ON_COMPLETION,
         .timeout = timeout, .view = neap_view_ref(channel->delivered_view)));
   neap_stack_event_down(channel->stack,
     &NEAP_EVENT(flush_sent, .request_id = stream->request_id, .peer = neap_peer_ref(stream->to),
       .timeout = timeout, .view = neap_view_ref(channel->delivered_view),
-      .is_announced = is_announced));
+      .is_announced = has_deadline));
 }
 
 /* Starts the requests of as many streams as rsvp.max_pending allows. */

@@ -179,6 +179,20 @@ static void send_error(
   send_reply(channel, &request);
 }
 
+void neap_serve_on_probe(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id)
+{
+  struct neap_link *unsent = &channel->calls.unsent;
+  for (struct neap_link *at = unsent->next; at != unsent; at = at->next) {
+    const struct request *request = request_at(at);
+    if (request->reply.call_id == id && neap_addr_equal(&request->caller, &caller->addr)) return;
+  }
+  struct neap_send echo = {.flags = NEAP_SKIP_BARRIER,
+    .correlator = NEAP_CORRELATOR_NAMED,
+    .call_type = NEAP_CALL_ECHO,
+    .call_id = id};
+  send_reply(channel, &(struct request){.caller = caller->addr, .reply = echo});
+}
+
 /* Retries the unsent replies to `only`, or all if that is NULL. */
 static void retry_unsent(struct neap_channel *channel, const struct neap_peer *only)
 {

@@ -114,6 +114,20 @@ static inline uint64_t neap_progress_due(const struct neap_peer *peer, bool is_m
   return at ? at + round_trips * peer->reply_time : 0;
 }
 
+/* How far an outgoing message has come on its way to one member. */
+struct neap_transit {
+  uint64_t position; /* The seqno that the member had processed at the last look for progress. */
+  bool was_reached;  /* The message has arrived, so that further data is no progress for it. */
+};
+
+struct neap_get_send_status_event;
+
+/* Updates `t`, and returns the latest progress of the message `seqno` (0 if unknown) towards
+ * `peer`, or 0. Until it arrives, any data of its stream counts; with `until_acked`, until it is
+ * acked. After that, only the processing of earlier messages does. */
+uint64_t neap_transit_update(struct neap_transit *t, const struct neap_peer *peer, uint64_t seqno,
+  const struct neap_get_send_status_event *status, bool until_acked);
+
 /* Returns true if `a` is a newer incarnation than `b`, for two members that have the same name.
  *
  * Members have no common clock, and a membership policy or a merge can reorder a view, so the

@@ -100,13 +100,14 @@ end
 
 --- Creates a cluster without members.
 ---@param options? table `voters` (default ann, bob, cho), `raft` (parameters), `tcp`, `encrypted`,
----  `hosts` (initial_hosts, in place of IP multicast), `padding` (of snapshots), `log` (as for
----  neap.sim) and `seed`
+---  `hosts` (initial_hosts, in place of IP multicast), `padding` (of snapshots), `log`, `mtu` (as
+---  for neap.sim) and `seed`
 function raft.empty(options)
   options = options or {}
   local parameters, seed = keys.copy(options.raft or {}), options.seed or 1
   parameters.voters = table.concat(options.voters or { "ann", "bob", "cho" }, ",")
-  return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0, log = options.log },
+  return setmetatable({ sim = neap.sim { seed = seed, direct = seed % 2 == 0, log = options.log,
+      mtu = options.mtu },
     group = "g",
     stack = stack_for(options.tcp, options.encrypted, options.hosts), parameters = parameters,
     padding = options.padding or 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)

@@ -35,7 +35,7 @@ enum {
 struct request {
   struct neap_link link;
   uint32_t id;
-  uint64_t deadline;
+  struct neap_progress_timer limit;
   uint64_t awaited; /* The counter of a send's last entry, or a barrier's read id, or 0. */
   uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
   int code;         /* Its result at that time. */
@@ -140,21 +140,6 @@ bool raft_client_is_waiting(const struct raft *r)
   return r->client.committed < last_counter(&r->client) || first_of(&r->client.reads);
 }
 
-static struct request *add_request(
-  struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout)
-{
-  struct request *request = malloc(sizeof *request);
-  NEAP_ASSERT(request);
-  *request = (struct request){.id = id, .deadline = UINT64_MAX};
-  neap_link_insert_before(list, &request->link);
-  if (timeout == UINT64_MAX) timeout = r->timeout;
-  if (timeout && timeout < RAFT_NUMBER_LIMIT) {
-    request->deadline = raft_now(r) + timeout;
-    neap_timer_reduce(&r->layer, &r->client.deadline_timer, timeout);
-  }
-  return request;
-}
-
 /* Returns NULL if the send is not synchronous, has timed out, or has been proposed already. */
 static struct request *find_announced(struct raft_client *c, uint32_t id)
 {
@@ -167,29 +152,38 @@ static void finish_request(struct raft *r, struct request *request, int code)
 {
   neap_event_up(&r->layer, &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
                              .index = code ? 0 : request->index + r->machine.jump));
+  neap_timer_stop(&request->limit.timer);
   neap_link_remove(&request->link);
   free(request);
   r->client.finished_requests++;
   if (!code) r->client.progress_at = raft_now(r);
 }
 
-static void on_deadline(struct neap_layer *layer, struct neap_timer *timer)
+static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
-  struct raft *r = (struct raft *)layer;
-  struct raft_client *c = &r->client;
-  struct neap_link *lists[] = {&c->applying, &c->sends, &c->announced, &c->reads};
-  uint64_t next_deadline = UINT64_MAX;
-  for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
-    for (struct neap_link *at = lists[i]->next, *next; at != lists[i]; at = next) {
-      struct request *request = (struct request *)at;
-      next = at->next;
-      if (request->deadline <= raft_now(r))
-        finish_request(r, request, NEAP_TIMEOUT);
-      else
-        next_deadline = neap_min(next_deadline, request->deadline);
-    }
-  }
-  if (next_deadline < UINT64_MAX) neap_timer_start(layer, timer, next_deadline - raft_now(r));
+  struct request *request = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
+  finish_request((struct raft *)layer, request, NEAP_TIMEOUT);
+}
+
+/* Whatever is applied precedes the request, unless a layer above still has its message. */
+static uint64_t request_progress_at(struct neap_layer *layer, struct neap_timer *timer)
+{
+  const struct request *request = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
+  return request->awaited ? ((struct raft *)layer)->client.advanced_at : 0;
+}
+
+static struct request *add_request(
+  struct raft *r, struct neap_link *list, uint32_t id, uint64_t timeout)
+{
+  struct request *request = malloc(sizeof *request);
+  NEAP_ASSERT(request);
+  *request = (struct request){.id = id};
+  neap_link_insert_before(list, &request->link);
+  bool is_default = timeout == UINT64_MAX;
+  neap_progress_timer_init(&request->limit, r->layer.stack, &r->layer,
+    is_default ? request_progress_at : NULL, on_timeout);
+  neap_progress_timer_start(&request->limit, is_default ? r->timeout : timeout);
+  return request;
 }
 
 static void finish_applied(struct raft *r, struct neap_link *list)
@@ -204,9 +198,6 @@ void raft_client_finish(struct raft *r)
   struct raft_client *c = &r->client;
   finish_applied(r, &c->applying);
   if (!r->snapshot.needs_install) finish_applied(r, &c->reads); /* It may be half installed. */
-  if (!first_of(&c->announced) && !first_of(&c->sends) && !first_of(&c->applying) &&
-      !first_of(&c->reads))
-    neap_timer_stop(&c->deadline_timer);
   uint64_t bytes = raft_segment_bytes_after(&c->proposals, c->committed);
   uint64_t entries = last_counter(c) - c->committed;
   if (bytes <= c->proposals.size / 2) raft_segment_drop_through(&c->proposals, c->committed);
@@ -255,6 +246,7 @@ static void on_flush_sent(struct raft *r, const struct neap_flush_sent_event *ev
   struct raft_client *c = &r->client;
   struct request *request = add_request(r, &c->sends, event->request_id, event->timeout);
   request->awaited = last_counter(c);
+  if (!event->is_announced) request->limit.progress_at = request_progress_at;
   /* A leave relies on this wait, so the other proposals are committed even if some were lost. */
   request->code = c->has_lost_proposals ? NEAP_RESET : 0;
   if (!last_counter(c))
@@ -423,7 +415,6 @@ void raft_client_on_sessions(struct raft *r)
 void raft_client_open(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  neap_timer_init(&r->layer, &c->deadline_timer, on_deadline);
   neap_link_init(&c->announced);
   neap_link_init(&c->sends);
   neap_link_init(&c->applying);
@@ -439,8 +430,10 @@ void raft_client_close(struct raft *r)
   struct raft_client *c = &r->client;
   struct neap_link *lists[] = {&c->applying, &c->sends, &c->announced, &c->reads};
   for (size_t i = 0; i < sizeof lists / sizeof *lists; i++) {
-    for (struct request *request; (request = first_of(lists[i])); free(request))
+    for (struct request *request; (request = first_of(lists[i])); free(request)) {
+      neap_timer_stop(&request->limit.timer);
       neap_link_remove(&request->link);
+    }
   }
   raft_segment_free(&c->proposals);
 }

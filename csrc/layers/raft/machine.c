@@ -212,5 +212,5 @@ void raft_machine_advance(struct raft *r)
   uint64_t applied = r->receipts->applied - machine->jump;
   if (r->snapshot.needs_install || applied == r->applied) return;
   r->applied = applied;
-  r->client.progress_at = raft_now(r);
+  r->client.advanced_at = r->client.progress_at = raft_now(r);
 }

@@ -40,9 +40,9 @@ static const struct neap_attr raft_attrs[] = {
     .visibility = NEAP_COMMON,
     .doc = "This member's data directory. If empty, the default directory of stores is used."},
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
-    .doc =
-      "Default time limit of a synchronous send or a read barrier; 0 for none. A proposal that "
-      "has timed out may still be committed."},
+    .doc = "Default time for which a synchronous send or a read barrier waits while this member's "
+           "log makes no progress; 0 for no limit. A proposal that has timed out may still be "
+           "committed."},
   {NEAP_PARAM, "heartbeat_interval", AT(heartbeat_interval), "ns", NEAP_MS(50), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc =
@@ -320,6 +320,8 @@ static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event 
     raft_election_on_gone(r, r->leader);
   if (event->kind == NEAP_EVENT_APPLIED) return NEAP_STOP;
   if (up) return NEAP_PASS;
+  if (event->kind == NEAP_EVENT_GET_AWAITED && raft_client_is_waiting(r))
+    event->get_awaited.progress_at = r->client.advanced_at;
   if (event->kind == NEAP_EVENT_DISCONNECT) r->is_leaving = true;
   return raft_client_on_event(r, event) || raft_snapshot_on_event(r, event) ? NEAP_STOP : NEAP_PASS;
 }

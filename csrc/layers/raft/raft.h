@@ -159,7 +159,7 @@ struct raft_client {
   } timed;
   /* When the proposals and barriers began to wait, or last came closer to their end. */
   uint64_t progress_at;
-  struct neap_timer deadline_timer;
+  uint64_t advanced_at; /* When an entry was last applied or, with none left, data arrived. */
   /* Requests of the application, oldest first: sends whose message a layer above still has, those
    * that are uncommitted, those that are not applied yet, and read barriers. */
   struct neap_link announced, sends, applying, reads;

@@ -39,8 +39,7 @@ struct target {
   struct neap_peer *peer; /* Owned reference. */
   uint8_t state;          /* enum target_state */
   uint64_t acked_in; /* The member has acked in this view, which has yet to arrive here; or 0. */
-  uint64_t position; /* The seqno that the member had processed at the last look for progress. */
-  bool was_reached;  /* The request has arrived, so that further data is no progress for it. */
+  struct neap_transit transit;
 };
 
 /* An operation of this member that waits for acks: a synchronous send, a flush of earlier messages,

@@ -625,27 +625,6 @@ static struct neap_msg *new_empty_beacon(struct rsvp *r, const struct request *r
   return NULL;
 }
 
-/* Returns the latest progress of `req` towards one target, or 0. Until the request arrives, any
- * data of its stream counts. After that, only the processing of earlier messages does. */
-static uint64_t target_progress_at(const struct request *req, struct target *t,
-  const struct neap_get_send_status_event *status, uint64_t now)
-{
-  uint64_t at = t->was_reached ? 0 : neap_progress_due(t->peer, !req->to);
-  if (!req->last_seqno) return at;
-  struct neap_member_info acked = {.seqno = status->highest_sent, .stalled_for = now};
-  for (uint32_t i = 0; status->laggards && i < status->laggards->count; i++)
-    if (status->laggards->entries[i].peer == t->peer) acked = status->laggards->entries[i];
-  if (!neap_seqno_after(req->last_seqno, acked.seqno))
-    t->was_reached = true;
-  else if (acked.seqno != t->position)
-    at = neap_max(at, now - acked.stalled_for);
-  t->position = acked.seqno;
-  /* At the other levels, a request that has arrived is unacked only while gaps are repaired. */
-  if (req->ack_on == NEAP_ACK_ON_DELIVERY && acked.reached >= req->last_seqno)
-    t->was_reached = true;
-  return at;
-}
-
 /* Updates and returns the time of the latest progress of a request. */
 static uint64_t update_progress(struct neap_layer *layer, struct neap_timer *timer)
 {
@@ -655,8 +634,10 @@ static uint64_t update_progress(struct neap_layer *layer, struct neap_timer *tim
   bool may_be_held = false;
   for (struct target *t = req->targets; t < req->targets + req->count; t++) {
     if (t->state != WAITING) continue;
-    may_be_held |= !t->was_reached || t->peer->self;
-    uint64_t at = target_progress_at(req, t, &status.get_send_status, neap_now(layer));
+    may_be_held |= !t->transit.was_reached || t->peer->self;
+    /* At the other levels, a request that has arrived is unacked only while gaps are repaired. */
+    uint64_t at = neap_transit_update(&t->transit, t->peer, req->last_seqno,
+      &status.get_send_status, req->ack_on != NEAP_ACK_ON_DELIVERY);
     req->progress_at = neap_max(req->progress_at, at);
   }
   neap_event_release(&status);

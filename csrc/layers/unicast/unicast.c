@@ -874,6 +874,7 @@ static void get_send_status(const struct peer *p, struct neap_get_send_status_ev
     out->window.bytes + p->pacer.queue.bytes, admitted - neap_min(admitted, out->freed.bytes));
   if (!out->open) return;
   status->highest_sent = out->window.high;
+  status->queued = p->pacer.queue.count;
   if (out->window.low == out->window.high) return;
   neap_member_list_add(
     status->laggards, (struct neap_member_info){.peer = p->peer,

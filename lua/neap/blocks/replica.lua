@@ -53,7 +53,7 @@ Replica.__index = Replica
 
 --- Options of the functions that write to a neap.Replica.
 ---@class neap.WriteOptions: NeapStrict
----@field timeout? neap.DurationLike How long to wait (default: raft.timeout; 0 for no limit).
+---@field timeout? neap.DurationLike Time limit (default: raft.timeout without progress); 0: none.
 
 --- Options of the functions that read from a neap.Replica.
 ---@class neap.ReadOptions: NeapStrict

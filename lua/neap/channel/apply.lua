@@ -23,7 +23,6 @@ local sources = require "neap.channel.sources"
 
 local apply = {}
 
-local DEFAULT_TIMEOUT = "5s" -- For the members' configurations; that of a phase of the change.
 local MAX_ATTEMPTS = 5 -- Of an apply that other changes overtake. The value is a guess.
 local RESTART = "needs a restart"
 
@@ -35,7 +34,7 @@ local function survey(channel, variables, options)
   local names, code, detail = reconfig.targets(channel, options)
   if not names then return nil, code, detail end
   local world, replies = channel[PRIVATE].world, {}
-  local timeout = reconfig.time_left(channel, options) or DEFAULT_TIMEOUT
+  local timeout = reconfig.time_left(channel, options)
   if options.all then
     reconfig.wait(channel, (world:spawn_each(names, function(name)
       if name == channel.name then return end

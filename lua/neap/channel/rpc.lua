@@ -31,6 +31,7 @@ local Rpc = {}
 Rpc.__index = Rpc
 
 local NAME_MAX = C.NEAP_CALL_NAME_MAX
+local DEFAULT_TIMEOUT = bit.bnot(0ULL)
 local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
 local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unknown",
   [C.NEAP_CALL_RAN] = "ran" }
@@ -47,7 +48,8 @@ Rpc.INSPECT_SERVICE = INSPECT
 ---@field mode? "all"|"first"|"majority" When a call to several members returns: once each has
 ---  answered or failed (the default), at the first answer, or once more than half of them have
 ---  answered. Errors do not count as answers. The call also returns if it can no longer get enough.
----@field timeout? neap.DurationLike Time limit, including any wait to send (default "5s"); 0: none.
+---@field timeout? neap.DurationLike Time limit from the call; 0: none. By default, it fails after
+---  5 s without progress of the request, a Neap member's reply, or the messages ahead of them.
 ---@field loopback? boolean If false, a call to all members omits the caller.
 
 --- What became of a call at one member.
@@ -166,7 +168,8 @@ function Rpc:start(args)
   self.world:now() -- Updates the clock from which the timeout counts.
   local code = C.neap_channel_call(private.pointer, ffi.new("struct neap_call_args", {
     to = names, to_count = to and #to, no_loopback = args.no_loopback, mode = args.mode,
-    correlator = args.correlator, len = args.len, timeout = args.timeout }), call)
+    correlator = args.correlator, len = args.len,
+    timeout = args.timeout or DEFAULT_TIMEOUT }), call)
   if code == 0 then return call[0] end
   local detail = code == C.NEAP_WOULD_BLOCK and "too many calls are pending"
     or code == C.NEAP_REFUSED and private.has_consensus
@@ -276,7 +279,7 @@ function Rpc:call(to, name, request, options)
   local body, correlator = encode_request(name, request)
   local args = { to = list_targets(to), mode = mode, correlator = correlator,
     no_loopback = options.loopback == false, len = body and #body or 0,
-    timeout = tonumber(quantity.ns(options.timeout or C.NEAP_CALL_TIMEOUT_SECONDS .. "s")) }
+    timeout = options.timeout and tonumber(quantity.ns(options.timeout)) }
   self.world:check_can_wait "call"
   local results, code, detail = perform(self, args, body)
   if to ~= nil and not is_list(to) then

@@ -2,6 +2,7 @@
 
 local group = require "support.group"
 local neap = require "neap"
+local raft = require "support.raft"
 
 local LARGE = ("x"):rep(1e6) -- 8 s at 1 Mbit/s.
 
@@ -15,8 +16,8 @@ describe("on a slow link,", function()
     g.sim:set { capacity = "125kB", queue = "32kB" }
   end
 
-  local function send_large(count, to)
-    for _ = 1, count do g.sim:spawn(function() g.ann:send(LARGE, { to = to }) end) end
+  local function send_large(count, to, from)
+    for _ = 1, count do g.sim:spawn(function() g[from or "ann"]:send(LARGE, { to = to }) end) end
     g:run "10ms"
   end
 
@@ -68,8 +69,60 @@ describe("on a slow link,", function()
     end)
   end
 
+  for _, case in ipairs { { "ann" }, { "bob" }, { "ann", "bob" }, { "bob", "ann" } } do
+    local from, to = unpack(case)
+
+    it(("group changes wait for data from %s to %s #slow"):format(from, to or "all"), function()
+      form "total"
+      send_large(4, to, from)
+      assert(select(2, g:timed(function()
+        return g.bob.stack:insert({ "delay" }, { above = "nakack", all = true })
+      end)))
+      assert(select(2, g:timed(function() return g.bob.stack:apply("total", { all = true }) end)))
+    end)
+
+    it(("a call to all waits for data from %s to %s #slow"):format(from, to or "all"), function()
+      form "total"
+      for _, name in ipairs { "ann", "bob" } do g[name]:serve("f", function() end) end
+      send_large(3, to, from)
+      assert(select(2, g:timed(function() return g.bob:call(nil, "f") end)))
+    end)
+  end
+
   for _, case in ipairs { { "lan" }, { "lan", "bob" }, { "tcp" }, { "tcp", "bob" }, { "total" } } do
     local stack, to = unpack(case)
+
+    describe(("a call to %s on %s #slow"):format(to or "all", stack), function()
+      local function call(service, args)
+        g.ann:serve(nil, function() end)
+        g.bob:serve(nil, service)
+        return g:timed(function() return g.ann:call(to, nil, args) end)
+      end
+      before_each(function() form(stack) end)
+
+      it("waits for earlier messages, its own fragments and then the service", function()
+        send_large(8, to)
+        assert(select(2, call(function() neap.sleep "3s" return "" end, LARGE:rep(2))))
+      end)
+
+      it("waits for a large reply and the messages ahead of it", function()
+        send_large(4, "ann", "bob")
+        assert(select(2, call(function() return LARGE:rep(2) end)))
+      end)
+
+      for _, load in ipairs { { "500ms", 10000 }, { "1ms", 120000 } } do
+        it("fails if the service is stuck, despite messages every " .. load[1], function()
+          for _, flow in ipairs { { g.ann, to }, { g.bob, "ann" } } do
+            g.sim:spawn(function()
+              repeat neap.sleep(load[1]) until not flow[1]:send(("x"):rep(9000), { to = flow[2] })
+            end)
+          end
+          local elapsed, _, code = call(function() neap.sleep "1h" end)
+          assert.equal("timeout", code)
+          assert.is_true(elapsed >= 5000 and elapsed < load[2], elapsed)
+        end)
+      end
+    end)
 
     describe(("a synchronous send to %s on %s #slow"):format(to or "all", stack), function()
       before_each(function() form(stack) end)
@@ -100,4 +153,22 @@ describe("on a slow link,", function()
       end
     end)
   end
+end)
+
+describe("raft on a slow link #slow", function()
+  it("lets default timeouts follow the log", raft.test({ mtu = "1472B" },
+    function(c, leader, follower)
+      c.sim:set { capacity = "125kB", queue = "32kB" }
+      local waits = {}
+      for index, name in ipairs { leader, follower, follower } do
+        waits[index] = c:spawn(function() return c[name]:send(LARGE, { rsvp = true }) end)
+      end
+      c:run "1s"
+      for _, method in ipairs { "flush_sent", "read_barrier" } do
+        table.insert(waits, c:spawn(function() return c[follower][method](c[follower]) end))
+      end
+      assert.equal("timeout", (select(2, c:write(leader, "x", "1s"))))
+      c:run "90s"
+      for _, results in ipairs(waits) do assert(results[1], results[2]) end
+    end))
 end)
