@@ -47,6 +47,7 @@ struct neap_custody {
   bool up, is_pending, is_reliable;
   bool has_continued; /* A copy has been passed on in the direction of travel. */
   bool has_companion; /* The layer has sent a new message of the same stream while it held this. */
+  bool has_new_body;  /* The layer has replaced the body of a copy. */
   bool is_split;      /* The outgoing message continues in pieces. */
   bool is_forwarded;  /* The content has left the layer in some form, so it may not be lost. */
 };
@@ -537,6 +538,11 @@ void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
   neap_custody_on_clone(original, m);
 }
 
+void neap_custody_on_set_body(const struct neap_msg *m)
+{
+  m->custody->has_new_body = true;
+}
+
 void neap_custody_on_pack(const struct neap_msg *m)
 {
   m->custody->is_forwarded = true;
@@ -643,11 +649,12 @@ void neap_custody_on_charge(struct neap_layer *layer, struct neap_msg *m)
 
 /* ---- Passing messages on ---- */
 
-/* Returns true if `m`, the first copy to continue, may have only a part of the outgoing body: its
- * length has changed, and the layer has more to send or declares what a splitting layer must. */
+/* Returns true if `m`, the first copy to continue, may have only a part of the outgoing body: that
+ * has changed, and the layer has more to send or declares what a splitting layer must. */
 static bool is_first_piece(const struct neap_custody *r, const struct neap_msg *m)
 {
-  if (r->up || !r->is_reliable || m->len == r->len) return false;
+  if (r->up || !r->is_reliable || m->to != r->to) return false;
+  if (!r->has_new_body && m->len == r->len) return false;
   return r->copies > 1 || r->has_companion || neighbors_of(r->layer->custodian)->breaks_digest;
 }
 

@@ -91,6 +91,9 @@ bool neap_custody_defer(struct neap_layer *layer, struct neap_event *event, bool
 /* Adds `copy` to the record of `m`, which must have one. */
 void neap_custody_on_clone(const struct neap_msg *m, struct neap_msg *copy);
 
+/* Notes that `m`, which must have a record, gets another body. */
+void neap_custody_on_set_body(const struct neap_msg *m);
+
 /* Notes that the content of `m`, which must have a record, lives on in another message. */
 void neap_custody_on_pack(const struct neap_msg *m);
 

@@ -272,6 +272,7 @@ void neap_msg_compact(struct neap_msg *m)
 
 void neap_msg_set_body(struct neap_msg *m, const void *bytes, uint32_t len)
 {
+  if (m->custody) neap_custody_on_set_body(m);
   move_to_own_slab(m, bytes, len);
   if (m->type != NEAP_TYPE_NIO && m->type != NEAP_TYPE_FRAGMENT) m->type = NEAP_TYPE_BYTES;
   m->flags &= (uint16_t)~NEAP_SERIALIZED;

@@ -155,6 +155,8 @@ struct rsvp {
   uint64_t admitted;
   struct uncharged_beacons uncharged; /* For multicasts. */
   bool in_flush;                      /* Incoming multicasts are being held below this layer. */
+  uint32_t last_confirmed; /* The request_id of the request that an ack has last completed. */
+  bool has_warned_of_piece;
   bool has_view;
   bool joined_jgroups; /* The coordinator of the first view was a JGroups member. */
   uint64_t next_number;

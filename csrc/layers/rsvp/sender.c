@@ -172,6 +172,7 @@ static void resolve_target(struct rsvp *r, struct request *req, struct target *t
   }
   if (req->waiting) return;
   if (state == ACKED) uncharged_of(r, req)->count = 0;
+  if (state == ACKED) r->last_confirmed = req->request_id;
   if (req->finished) {
     request_free(r, req);
     neap_rsvp_update_gate(r);
@@ -384,6 +385,12 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
       *neap_rsvp_ext_hdr_put(m, &r->layer) =
         (struct neap_rsvp_ext_hdr){.ack_on = NEAP_RSVP_LATER_PIECE, .number = req->number};
     return;
+  }
+  if (is_piece && m->request_id == r->last_confirmed && !r->has_warned_of_piece) {
+    r->has_warned_of_piece = true;
+    neap_warn(&r->layer, NULL,
+      "a synchronous send was confirmed before its last piece was sent; "
+      "the layer that splits it must hold the first piece at the receiver");
   }
   /* The channel announces each synchronous send with an rsvp_request event. A layer above may have
    * duplicated the message, or held it until the request ended. It is then sent asynchronously. */

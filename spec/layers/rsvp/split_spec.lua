@@ -103,6 +103,26 @@ describe("a synchronous send of a split message", function()
     end)
   end
 
+  it("waits for the rest of a first piece that is as long as the body", function()
+    local function pad(self, m)
+      self:pass_down(self:set_body(piece(self, m, false), "12345"))
+      self:pass_down(piece(self, m, true))
+    end
+    local g = new_group(define("pads", 3412, pad, pass_up_first), "rsvp")
+    g.sim:drop { to = "bob", layer = "pads", last = true }
+    local handle = start_send(g, "reception", {})
+    g:run "3s"
+    assert.same({ "bob" }, handle.missing)
+  end)
+
+  it("warns if the receiver frees the first piece before the last is sent", function()
+    local g, text = new_group(define("frees", 3413, send_slowly, pass_up_last), "rsvp"), nil
+    g.ann:on("warning", function(warning) text = warning.text end)
+    start_send(g, "delivery", {})
+    g:run "3s"
+    assert.matches("must hold the first piece", text)
+  end)
+
   it("is refused for completion out of band", function()
     local g = new_group(define("out_of_band", 3410, send_both, pass_up_first), "rsvp")
     assert.equal("refused", (select(2, finish(g, start_send(g, "completion", { oob = true })))))
