@@ -1,8 +1,7 @@
 /* The called member's side of a call: accepting requests and sending replies. See call.h.
  *
- * A reply waits in the `unsent` list while the gate is closed. It also waits for one view if the
- * caller is not a member, because a member that joins or merges can install the new view, and call,
- * before this one has.
+ * A reply waits in the `unsent` list while the gate is closed. It also waits if the caller is not a
+ * member yet, because a member that joins or merges can be several views ahead of this one.
  *
  * Waiting replies and the application's unicasts to the caller take turns at the gate. A stream of
  * unicasts would otherwise use all the space before the replies are retried. */
@@ -11,6 +10,7 @@
 #include "base/text.h"
 #include "channel/delivery.h"
 #include "channel/private.h"
+#include "core/layer.h"
 #include "schema/protocols.h"
 #include "wire/java.h"
 #include "wire/object.h"
@@ -34,9 +34,10 @@ struct request {
   int id;
   struct neap_addr caller;
   bool is_from_jgroups;
-  bool is_awaited;                      /* A state transfer waits for the reply. */
-  bool is_orphan;                       /* The stack that delivered the request has closed. */
-  uint64_t seqno;                       /* Of a reliable multicast, or else 0. */
+  bool is_from_member; /* The caller was in the view when the request was accepted. */
+  bool is_awaited;     /* A state transfer waits for the reply. */
+  bool is_orphan;      /* The stack that delivered the request has closed. */
+  uint64_t seqno;      /* Of a reliable multicast, or else 0. */
   char service[NEAP_CALL_NAME_MAX + 1]; /* Empty for the service without a name. */
   /* The reply. Its body is owned while the request is in the `unsent` list; `to` is not kept. */
   struct neap_send reply;
@@ -269,6 +270,7 @@ static bool read_request(
   *request = (struct request){.caller = m->from->addr,
     .seqno = !m->to && neap_msg_is_reliable(m) ? m->seqno : 0,
     .is_from_jgroups = is_from_jgroups,
+    .is_from_member = neap_in_view(channel->stack->view, m->from),
     .reply = {.flags = m->flags & (NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_NO_FC | NEAP_INSPECTION),
       .correlator = (uint16_t)hdr.correlator,
       .call_type = NEAP_CALL_REPLY,
@@ -409,11 +411,13 @@ void neap_serve_on_writable(struct neap_channel *channel)
 
 void neap_serve_on_view(struct neap_channel *channel)
 {
+  /* The transport has the views that a state transfer still withholds from the channel. */
+  const struct neap_view *newest = channel->stack->layers[channel->stack->count - 1]->view;
   struct neap_link *unsent = &channel->calls.unsent;
   for (struct neap_link *at = unsent->next, *next; at != unsent; at = next) {
     const struct neap_peer *caller = neap_peer_find(channel->stack, &request_at(at)->caller);
     next = at->next;
-    if (!caller || !neap_in_view(channel->stack->view, caller))
+    if (!caller || (request_at(at)->is_from_member && !neap_in_view(newest, caller)))
       free_unsent(&channel->calls, request_at(at));
   }
   neap_serve_on_writable(channel);

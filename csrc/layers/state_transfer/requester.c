@@ -596,11 +596,12 @@ void state_fetch_start(struct requester *r, const struct neap_get_state_event *e
   r->fixed_provider = event->peer != NULL;
   r->connection_resets = 0;
   clear_refusals(r);
-  r->provider = neap_peer_ref(event->peer);
-  if (r->provider && !neap_in_view(r->layer->view, r->provider))
+  if (event->peer && !neap_in_view(r->layer->view, event->peer)) {
     fail(r, NEAP_NOT_A_MEMBER, "the state provider is not in the view");
-  else
-    send_request(r);
+    return;
+  }
+  r->provider = neap_peer_ref(event->peer);
+  send_request(r);
 }
 
 /* Aborts the state transfer in progress at the application's request, and tells the provider to

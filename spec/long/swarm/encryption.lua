@@ -129,9 +129,12 @@ end
 
 -- ---- Plans ----
 
+local key_file -- The same in each run of a process, because `apply` sends its path.
+
 --- Adds the faults to a plan, and creates the file plan.key_file, which swarm.try removes.
 function encryption.add(plan, rng)
-  plan.key_file, plan.log = os.tmpname(), LOG_PACKETS
+  key_file = key_file or os.tmpname()
+  plan.key_file, plan.log = key_file, LOG_PACKETS
   local rotation = plan.has.restarts and rng:chance(0.5) and rotate_by_restarts or rotate
   for _, fault in ipairs { { "rotations", rotation }, { "replays", replay } } do
     local kind, inject = unpack(fault)

@@ -135,3 +135,27 @@ describe("a state transfer in mode applied", function()
     g:close()
   end)
 end)
+
+it("a joiner gets the reply of a member that is two views behind", function()
+  local g, result = replicas("total", "flush"), nil
+  g.cho:on("state", function() neap.sleep "3s" end)
+  g.sim:spawn(function() assert(g.cho:get_state()) end)
+  g:run "100ms"
+  g.sim:spawn(function() g.bob:flush_group() end)
+  g:run "100ms":join("dan", { stack = "total" }):run_until(function() return g.dan:view() end)
+  assert.equal(3, #g.cho:view().members)
+  g.sim:spawn(function() result = g.dan:call("cho", "echo", 7, { timeout = 0 }) end)
+  g:run "10s"
+  assert.equal(7, result)
+  g:close()
+end)
+
+it("get_state fails if its provider leaves before the request reaches the layer", function()
+  local g = replicas("state", "applied")
+  local _, code = g:call(function()
+    g.sim:inject_view("cho", { "cho" })
+    return g.cho:get_state { from = "ann" }
+  end)
+  assert.equal("not a member", code)
+  g:close()
+end)
