@@ -269,7 +269,7 @@ struct neap_callbacks {
    * neap_reply_error(), now or after returning. While 256 requests are unanswered, further ones are
    * rejected. Without this callback, all are refused. `state_request` and `state_begin` wait for
    * the replies to earlier requests, so apply a request before answering it, and answer it even
-   * after a rejoin. */
+   * after a rejoin. Do not delay a reply until `writable`, which may follow the transfer. */
   void (*request)(
     struct neap_member *member, int request_id, const struct neap_message *request, void *context);
 

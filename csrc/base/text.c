@@ -28,6 +28,21 @@ void neap_text_add(struct neap_text *text, const char *format, ...)
   text->len += neap_min((size_t)needed, available - 1);
 }
 
+void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size)
+{
+  for (size_t at = 0; at < size;) {
+    char next[5] = "";
+    uint32_t code;
+    memcpy(next, bytes + at, size - at < 4 ? size - at : 4);
+    size_t len = next[0] ? neap_text_decode_utf8(next, &code) : 0;
+    if (text->len + neap_max(len, (size_t)1) >= text->size) return;
+    /* Java's modified UTF-8 has no sequences of four bytes. */
+    bool is_printable = len && len < 4 && code >= ' ' && (code < 0x7f || code >= 0xa0);
+    neap_text_add(text, "%.*s", is_printable ? (int)len : 1, is_printable ? next : "?");
+    at += len ? len : 1;
+  }
+}
+
 static char lower(char c)
 {
   return c >= 'A' && c <= 'Z' ? (char)(c - 'A' + 'a') : c;

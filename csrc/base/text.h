@@ -25,6 +25,10 @@ NEAP_EXPORT struct neap_text neap_text_of(char *at, size_t size);
 NEAP_EXPORT void neap_text_add(struct neap_text *text, const char *format, ...)
   __attribute__((format(printf, 2, 3)));
 
+/* Appends untrusted text, as far as whole characters fit. Replaces control characters, and whatever
+ * is not valid in both UTF-8 and Java's variant of it, with question marks. */
+void neap_text_add_printable(struct neap_text *text, const uint8_t *bytes, size_t size);
+
 /* Decodes the first character of a NUL-terminated string (RFC 3629) into *code. Returns its length
  * in bytes, or 0 if it is invalid. */
 size_t neap_text_decode_utf8(const char *text, uint32_t *code);

@@ -13,8 +13,8 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Limit on the calls in progress. A guess. */
-enum { MAX_PENDING = 1024 };
+/* Limit on the calls in progress, and the further ones allowed for inspection. Guesses. */
+enum { MAX_PENDING = 1024, INSPECTION_RESERVE = 256 };
 
 /* How often a call looks for progress. Messages sent up to this much later can prolong it. */
 #define LOOK_INTERVAL NEAP_MS(250)
@@ -230,7 +230,8 @@ int neap_channel_call(
   if (code < 0) return code;
   if (args->len > channel->stack->max_body) return NEAP_TOO_BIG;
   if (args->to_count > NEAP_MEMBERS_MAX || channel->has_consensus) return NEAP_REFUSED;
-  if (channel->calls.pending_count == MAX_PENDING) return NEAP_WOULD_BLOCK;
+  uint32_t reserve = args->correlator == NEAP_CORRELATOR_INSPECTION ? INSPECTION_RESERVE : 0;
+  if (channel->calls.pending_count >= MAX_PENDING + reserve) return NEAP_WOULD_BLOCK;
   const struct neap_view *view = channel->stack->view;
   struct neap_call *call = *started = malloc(sizeof *call);
   NEAP_ASSERT(call);
@@ -272,9 +273,9 @@ static void describe_exception(struct neap_text *text, struct neap_slice body)
   if (neap_read_u8(&r) == NEAP_VALUE_JAVA) neap_java_read(&r, chain);
   for (unsigned i = 0; i < NEAP_JAVA_CAUSES_MAX && chain[i].class.len; i++) {
     if (i) neap_text_add(text, "; caused by ");
-    neap_calls_add_printable(text, chain[i].class);
+    neap_text_add_printable(text, chain[i].class.at, chain[i].class.len);
     if (chain[i].message.len) neap_text_add(text, ": ");
-    neap_calls_add_printable(text, chain[i].message);
+    neap_text_add_printable(text, chain[i].message.at, chain[i].message.len);
   }
   if (!text->len) neap_text_add(text, "an exception that cannot be decoded");
 }

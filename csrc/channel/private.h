@@ -60,10 +60,6 @@ struct neap_correlator_many_hdr neap_calls_header(const struct neap_msg *m);
  * request. */
 void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, bool excludes_self);
 
-/* Appends untrusted text to a buffer of NEAP_CALL_ERROR_SIZE bytes. Replaces control characters,
- * and whatever is not valid in both UTF-8 and Java's variant of it, with question marks. */
-void neap_calls_add_printable(struct neap_text *text, struct neap_slice bytes);
-
 /* Counts a dropped request or reply, and warns at a limited rate. `peer` may be NULL. */
 void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const char *what);
 

@@ -81,20 +81,6 @@ void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, boo
   *(struct neap_correlator_many_hdr *)neap_slot_at(slot, m) = hdr;
 }
 
-void neap_calls_add_printable(struct neap_text *text, struct neap_slice bytes)
-{
-  for (uint32_t at = 0; at < bytes.len && text->len + 4 < NEAP_CALL_ERROR_SIZE;) {
-    char next[5] = "";
-    uint32_t code;
-    memcpy(next, bytes.at + at, bytes.len - at < 4 ? bytes.len - at : 4);
-    size_t len = next[0] ? neap_text_decode_utf8(next, &code) : 0;
-    /* Java's modified UTF-8 has no sequences of four bytes. */
-    bool is_printable = len && len < 4 && code >= ' ' && (code < 0x7f || code >= 0xa0);
-    neap_text_add(text, "%.*s", is_printable ? (int)len : 1, is_printable ? next : "?");
-    at += len ? (uint32_t)len : 1;
-  }
-}
-
 void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const char *what)
 {
   channel->calls.dropped++;
@@ -164,7 +150,7 @@ static void send_error(
   if (request.is_from_jgroups) {
     if (explanation.len)
       explanation.len = (uint32_t)strnlen((const char *)explanation.at, explanation.len);
-    neap_calls_add_printable(&text, explanation);
+    neap_text_add_printable(&text, explanation.at, explanation.len);
     request.reply.flags |= NEAP_SERIALIZED;
     neap_write_u8(&w, NEAP_VALUE_JAVA);
     neap_java_write_exception(&w, code == NEAP_REFUSED, message);
@@ -249,7 +235,7 @@ static void read_service_name(struct request *request, const struct neap_msg *m)
   unsigned long len = strtoul(start + 1, &colon, 10);
   if (*colon != ':' || len > strlen(colon + 1)) return;
   struct neap_text name = neap_text_of(request->service, sizeof request->service);
-  neap_calls_add_printable(&name, (struct neap_slice){(const uint8_t *)colon + 1, (uint32_t)len});
+  neap_text_add_printable(&name, (const uint8_t *)colon + 1, len);
 }
 
 /* Fills in `request`. Returns false if `m` is malformed or not for this member. */
@@ -296,6 +282,13 @@ static uint32_t count_running(struct neap_calls *calls, const char *service)
   return count;
 }
 
+/* Keeps a fetch informed of running services until it pauses the delivery that they may need. */
+static void await_before_pause(struct neap_channel *channel)
+{
+  if (channel->fetch.phase != NEAP_FETCH_RUNNING || channel->fetch.has_begun) return;
+  if (!channel->calls.awaited_count) neap_serve_await_running(channel);
+}
+
 int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, int *correlator)
 {
   struct neap_calls *calls = &channel->calls;
@@ -318,6 +311,7 @@ int neap_channel_accept(struct neap_channel *channel, const struct neap_msg *m, 
   *stored = request;
   neap_link_insert_before(&calls->unanswered, &stored->link);
   calls->unanswered_count++;
+  await_before_pause(channel);
   *correlator = request.reply.correlator;
   return request.id;
 }
@@ -379,6 +373,7 @@ int neap_channel_reply(
   struct neap_slice bytes = {body, len < UINT32_MAX ? (uint32_t)len : UINT32_MAX};
   free_unanswered(&channel->calls, stored);
   if (request.is_awaited) report_awaited(channel);
+  await_before_pause(channel);
   if (request.is_orphan) return NEAP_CLOSED;
   if (code < 0) send_error(channel, request, code, bytes);
   if (code < 0 || !request.reply.call_id) return 0;

@@ -147,6 +147,7 @@ int64_t neap_channel_get_state(
     neap_timers_start(&world->timers, &fetch->timer, world->now + timeout);
   neap_stack_event_down(stack,
     &NEAP_EVENT(get_state, .request_id = fetch->request_id, .peer = neap_peer_ref(provider)));
+  neap_serve_await_running(channel);
   return fetch->request_id;
 }
 

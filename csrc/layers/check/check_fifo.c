@@ -107,7 +107,8 @@ static bool is_gap_allowed(
 }
 
 /* Returns true for the messages that are numbered as OOB. The reply of a call overtakes what a
- * barrier holds. The messages of state_transfer, which also have NO_FC, keep their order. */
+ * barrier holds. The messages of state_transfer, which also have NO_FC, keep their order. The flags
+ * must decide, because only the first fragment of a reply has the call header. */
 static bool may_overtake(const struct neap_msg *m)
 {
   return neap_oob(m) || (m->to && m->flags & NEAP_SKIP_BARRIER && !(m->flags & NEAP_NO_FC));

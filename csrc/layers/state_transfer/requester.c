@@ -35,6 +35,7 @@
 #include "layers/state_transfer/requester.h"
 
 #include "base/seqno.h"
+#include "base/text.h"
 
 /* A state transfer restarts when its unicast connection is reset. After this many resets, get_state
  * fails instead. Otherwise a transfer that is slow enough for its connection to expire would
@@ -46,6 +47,7 @@ enum { CONNECTION_RESETS_MAX = 8 };
 
 static void send_request(struct requester *r);
 static void record_progress(struct requester *r);
+static void prepare_rewind(struct requester *r);
 static struct neap_peer *choose_provider(struct requester *r);
 
 static bool is_fetching(const struct requester *r)
@@ -247,9 +249,15 @@ static void set_waiting_for(struct requester *r, const void *reason, size_t len)
 {
   if (!len && !*r->waiting_for) return;
   struct neap_event event = NEAP_EVENT(state_waiting);
-  snprintf(r->waiting_for, sizeof r->waiting_for, "%.*s", (int)len, (const char *)reason);
+  struct neap_text text = neap_text_of(r->waiting_for, sizeof r->waiting_for);
+  neap_text_add_printable(&text, reason, len);
   memcpy(event.state_waiting.reason, r->waiting_for, sizeof r->waiting_for);
   state_notify(r->shared, event);
+}
+
+static bool awaits_own_service(const struct requester *r)
+{
+  return *r->waiting_for && (r->begin_sent || r->step == FETCH_DRAINING);
 }
 
 static void reset_fetch(struct requester *r)
@@ -425,7 +433,7 @@ static void fail_over(struct requester *r, int code, const char *reason)
   p->declined = true;
   if (code == NEAP_RESET || (!r->fixed_provider && first_candidate(r)))
     restart(r, reason, code);
-  else if (r->begin_sent && *r->waiting_for) /* The provider has lost patience with this member. */
+  else if (awaits_own_service(r)) /* The provider has lost patience with this member. */
     fail(r, NEAP_TIMEOUT, r->waiting_for);
   else
     fail(r, code, reason);
@@ -467,15 +475,18 @@ static uint64_t idle_time(const struct requester *r)
 bool state_fetch_awaits_application(const struct requester *r)
 {
   return r->step == FETCH_CLOSING || r->bytes_consumed < r->bytes_delivered ||
-         (r->begin_sent && !r->app_ready) || (r->end_received && r->caught_up);
+         (r->begin_sent && !r->app_ready) || (r->end_received && r->caught_up) ||
+         awaits_own_service(r);
 }
 
-/* Notes why the local application has not answered state_begin. */
+/* Notes for which local service the rewind or the answer to state_begin must wait. */
 void state_fetch_on_waiting(struct requester *r, const char *reason)
 {
-  if (!r->begin_sent || r->app_ready) return;
+  snprintf(r->own_service, sizeof r->own_service, "%s", reason);
+  if (r->step != FETCH_DRAINING && (!r->begin_sent || r->app_ready)) return;
   set_waiting_for(r, reason, strlen(reason));
-  record_progress(r);
+  if (r->begin_sent || !r->undrained) record_progress(r);
+  if (r->step == FETCH_DRAINING) prepare_rewind(r);
 }
 
 static void on_provider_stalled(struct requester *r)
@@ -510,7 +521,7 @@ static void on_progress_timer(struct neap_layer *layer, struct neap_timer *timer
   neap_timer_start(layer, timer, interval);
   /* A flush has its own timeout, after which it suspects the members that hold it up. */
   if (r->step < FETCH_REQUESTED) return;
-  if (r->begin_sent && *r->waiting_for && neap_now(layer) - r->progress_at >= timeout) {
+  if (awaits_own_service(r) && neap_now(layer) - r->progress_at >= timeout) {
     fail(r, NEAP_TIMEOUT, r->waiting_for);
     state_update(r->shared);
   } else if (state_fetch_awaits_application(r)) {
@@ -649,12 +660,14 @@ static void prepare_rewind(struct requester *r)
 {
   uint64_t local_view = r->layer->view->number;
   r->undrained = count_undrained(r);
+  neap_timer_stop(&r->drain_timer);
   if (local_view > r->provider_view) {
     restart(r, "the view changed during the state transfer", NEAP_RESET);
   } else if (local_view < r->provider_view) {
     r->step = FETCH_AWAIT_VIEW;
     neap_event_down(r->layer, &NEAP_EVENT(fetch_view, .peer = neap_peer_ref(r->provider)));
-  } else if (r->undrained) {
+  } else if (r->undrained || *r->own_service) { /* The service may need further multicasts. */
+    if (r->step != FETCH_DRAINING) set_waiting_for(r, r->own_service, strlen(r->own_service));
     r->step = FETCH_DRAINING;
     neap_timer_start(r->layer, &r->drain_timer, DRAIN_POLL_INTERVAL);
   } else if (r->mode == STATE_BARRIER) {
@@ -843,20 +856,26 @@ static void on_state_read(struct requester *r, const struct neap_state_ext_hdr *
 }
 
 /* Asks the provider to renew its hold. */
-static void on_replay_advanced(struct requester *r)
+static void renew_hold(struct requester *r)
 {
   uint64_t now = neap_now(r->layer);
-  record_progress(r);
   if (r->extended) return; /* The provider has released its hold. */
   if (now - r->renewed_at < state_keepalive_interval(r->shared->params.hold_timeout)) return;
   r->renewed_at = now;
   notify_provider(r, NEAP_STATE_RENEW);
 }
 
+static void on_replay_advanced(struct requester *r)
+{
+  record_progress(r);
+  renew_hold(r);
+}
+
 static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct requester *r = ((struct state_transfer *)layer)->requester;
   if (count_undrained(r) < r->undrained) on_replay_advanced(r);
+  if (*r->own_service) renew_hold(r);
   prepare_rewind(r);
 }
 
@@ -931,7 +950,8 @@ static void on_refusal(
 {
   char reason[NEAP_EVENT_TEXT];
   int code = -(int)hdr->code;
-  snprintf(reason, sizeof reason, "%.*s", (int)m->len, m->len ? (const char *)m->body : "");
+  struct neap_text text = neap_text_of(reason, sizeof reason);
+  neap_text_add_printable(&text, m->body, m->len);
   fail_over(r, code < 0 ? code : NEAP_REFUSED, reason);
 }
 

@@ -13,7 +13,7 @@ enum fetch_step {
   FETCH_FLUSHING,   /* Mode flush: waiting for the view that carries the request. */
   FETCH_REQUESTED,  /* The request was sent; waiting for the provider's digest. */
   FETCH_AWAIT_VIEW, /* Waiting for the view in which the provider took its digest. */
-  FETCH_DRAINING,   /* Processing the multicasts that the provider has missed. */
+  FETCH_DRAINING,   /* Finishing services, and the multicasts that the provider has missed. */
   FETCH_CLOSING,    /* Waiting for the barrier to close. */
   /* The requester has asked nakack to deliver again the multicasts that the provider's state lacks,
    * and is waiting for nakack to confirm. */
@@ -82,6 +82,7 @@ struct requester {
   bool provider_has_stalled, stalled_sent;
   uint64_t renewed_at;               /* When the digest arrived or RENEW was last sent. */
   char waiting_for[NEAP_EVENT_TEXT]; /* The reason of state_waiting at either member. */
+  char own_service[NEAP_EVENT_TEXT]; /* That of the last one at this member. */
 
   /* With a JGroups provider */
   /* This member's digest when it made the request. It holds the later multicasts until they have

@@ -315,12 +315,15 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
   struct neap_digest *digest = neap_read_digest(&r, s->layer.stack);
-  for (uint32_t i = 0; digest && i < digest->count; i++) {
+  size_t bytes_per_sender = sizeof(uint32_t) + sizeof(uint8_t) + sizeof(uint64_t);
+  bool is_valid =
+    digest && !r.fault && neap_reader_remaining(&r) == digest->count * bytes_per_sender;
+  for (uint32_t i = 0; is_valid && i < digest->count; i++) {
     digest->entries[i].epoch = neap_read_u32(&r);
     digest->entries[i].mode = neap_read_u8(&r) & 1;
     record_missed(s, digest->entries[i].peer, neap_read_u64(&r));
   }
-  if (digest && !r.fault && !neap_reader_remaining(&r)) return digest;
+  if (is_valid) return digest;
   neap_digest_unref(digest);
   s->metrics.malformed++;
   return NULL;

@@ -97,6 +97,7 @@ local function await_services(self, has_ended)
   local private = self.private
   if private.closed or has_ended() or private.pointer.calls.unanswered_count == 0 then return end
   self:send_event("state_waiting", 0)
+  private.sender:release_services()
   while not private.closed and not has_ended() and private.pointer.calls.awaited_count > 0 do
     local waiter = self.world:waiter()
     table.insert(self.service_waiters, waiter)
@@ -502,6 +503,7 @@ function State:get(options)
   local fetch = { request_id = id, chunks = {}, bytes = 0, attempt = 1,
     progress = options.progress, waiter = self.world:waiter() }
   self.fetch = fetch
+  self.private.sender:release_services()
   local ok, result, text = self.world:wait(fetch.waiter, limit > 0 and limit or nil)
   if ok then return ok, result end
   if result == "timeout" and not text then text = time_out(self, fetch) end

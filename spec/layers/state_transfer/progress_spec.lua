@@ -87,6 +87,22 @@ for _, mode in ipairs { "applied", "barrier" } do
       assert.is_false(g.cho.state_transfer.fetching or g.cho.barrier.closed)
     end)
 
+    it("adopts no missed_seqno from a malformed digest", function()
+      local g = new()
+      g.sim:drop { layer = "nakack", to = "cho" }
+      g.ann:send "only in the state"
+      g.sim:run "10ms"
+      g.sim:stop_when { member = "cho", layer = "state_transfer", direction = "up",
+        header = "state_transfer", type = "digest", times = 1 }
+      local result = state_group.get(g, "cho")
+      g.sim:run "1s"
+      local trailer = 3 * 13
+      local body = g.sim:held()[1].body:sub(1, -trailer - 1) .. ("\1"):rep(trailer + 1)
+      g.sim:held_edit(1, { body = body })
+      g.sim:run "1s"
+      assert.equal("bob", result.code.from)
+    end)
+
     for _, kind in ipairs { "digest", "end" } do
       it(("turns to the next provider after a malformed %s message"):format(kind), function()
         local g = new()

@@ -1,5 +1,6 @@
 -- Calls during state transfers: each update takes effect once, and each request gets a reply.
 
+local PRIVATE = require "neap.runtime.private"
 local group = require "support.group"
 local neap = require "neap"
 local why = require "neap.why"
@@ -91,6 +92,49 @@ for _, setting in ipairs { "state applied", "state barrier", "total flush", "tcp
   end)
 end
 
+describe("the plain sends of a service that a transfer awaits", function()
+  for _, name in ipairs { "ann", "cho" } do
+    it("do not wait for a second flush at " .. name, function()
+      local g = replicas("total", "flush")
+      g[name]:serve("send", function()
+        neap.sleep "300ms"
+        return g[name]:send "x"
+      end)
+      g.sim:spawn(function() g.bob:call(name, "send") end)
+      g.sim:spawn(function()
+        neap.sleep "60ms"
+        g.bob:flush_group()
+      end)
+      assert(fetch(g:run "10ms", "1s"))
+      assert.matches("x", g:run "1s":received "bob")
+      g:close()
+    end)
+
+    for stack, mode in ("total flush state applied"):gmatch "(%a+) (%a+)" do
+      it(("do not wait for a full window at %s (%s)"):format(name, stack), function()
+        local g, sent, received, last = replicas(stack, mode), 0, 0, math.huge
+        g.bob:on("message", function(msg)
+          if received == 0 then neap.sleep "3s" end
+          received = received + 1
+          assert.equal(received, tonumber(msg.body))
+        end)
+        g[name]:serve("send", function()
+          while sent < last do
+            neap.assert(g[name]:send(sent + 1 .. (" "):rep(50000), { to = "bob" }))
+            sent = sent + 1
+          end
+        end)
+        g.sim:spawn(function() g.bob:call(name, "send") end)
+        g:run "500ms"
+        last = sent + 5
+        assert(fetch(g, "1s"))
+        g:run_until(function() return received == last end)
+        g:close()
+      end)
+    end
+  end
+end)
+
 describe("a state transfer in mode applied", function()
   it("answers a request that the state includes", function()
     local g, results = replicas("state", "applied"), nil
@@ -105,17 +149,48 @@ describe("a state transfer in mode applied", function()
     g:close()
   end)
 
-  it("lets an awaited service at the provider use the whole group", function()
-    local g, results = replicas("state", "applied"), nil
-    g.ann:serve("nested", function()
-      neap.sleep "100ms"
-      neap.assert(g.ann:send("x", { rsvp = true }))
-      results = g.ann:call(nil, "echo", 7)
+  for _, name in ipairs { "ann", "cho" } do
+    it("lets successive services use the whole group at " .. name, function()
+      local g, answers = replicas("state", "applied"), 0
+      g[name]:serve("nested", function()
+        neap.sleep "100ms"
+        neap.assert(g[name]:send("x", { rsvp = true }))
+        return g[name]:call(nil, "echo", 1).bob.value
+      end)
+      g.sim:set { from = "ann", to = "cho", latency = "20ms" }
+      g.sim:spawn(function()
+        while true do answers = answers + neap.assert(g.bob:call(name, "nested")) end
+      end)
+      for pause = 10, 150, 20 do
+        g:run(pause .. "ms")
+        assert(fetch(g, "1s"))
+      end
+      assert(answers >= 7)
+      g.sim:close()
     end)
-    g.sim:spawn(function() g.bob:call("ann", "nested") end)
-    g:run "10ms"
-    assert(fetch(g, "1s"))
-    assert.equal(7, results.cho.value)
+  end
+
+  it("may run a request that the member has refused, which is therefore unknown", function()
+    local g, runs = replicas("state", "applied"), 0
+    g.ann:on("message", function() neap.sleep "3s" end)
+    g.bob:send "holds up the request at ann"
+    local results = select(4, g:call(function()
+      return g.bob:call(nil, "late", 1, { timeout = "200ms" })
+    end))
+    g.cho:serve("late", function() runs = runs + 1 end)
+    assert(fetch(g))
+    g:run "1s"
+    assert.same({ "refused", "unknown", 1 }, { results.cho.code, results.cho.status, runs })
+    g:close()
+  end)
+
+  it("replaces control characters in the provider's reasons", function()
+    local g = replicas("state", "applied")
+    local state = g.ann[PRIVATE].state
+    g.ann:on("state_request", function()
+      state:send_event("state_stop", state.session.request_id, "no\27[2J\n")
+    end)
+    assert.equal("no?[2J?", (select(3, fetch(g))))
     g:close()
   end)
 
