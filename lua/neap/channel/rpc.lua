@@ -33,6 +33,7 @@ Rpc.__index = Rpc
 local NAME_MAX = C.NEAP_CALL_NAME_MAX
 local DEFAULT_TIMEOUT = bit.bnot(0ULL)
 local SUMMARY_MAX = 200 -- Length of the text that precedes an encoded failure.
+local SHORTENED_DETAIL = 500 -- Fits into a reply with that text and a code as long.
 local STATUS = { [C.NEAP_CALL_NOT_RUN] = "not run", [C.NEAP_CALL_UNKNOWN] = "unknown",
   [C.NEAP_CALL_RAN] = "ran" }
 local MODES = { all = C.NEAP_CALL_ALL, first = C.NEAP_CALL_FIRST, majority = C.NEAP_CALL_MAJORITY }
@@ -83,13 +84,24 @@ end
 
 -- ---- Results ------------------------------------------------------------------------------------
 
+-- Returns a text for the detail of a service's failure. A table shows its top-level fields.
+local function describe(detail)
+  if type(detail) ~= "table" or getmetatable(detail) then return errors.text(detail) end
+  local fields = {}
+  for key, value in keys.each(detail) do -- any order; sorted below
+    fields[#fields + 1] = ("%s = %s"):format(key, type(value) == "table" and "{...}" or value)
+  end
+  table.sort(fields)
+  return "{ " .. table.concat(fields, ", ") .. " }"
+end
+
 -- Returns the code and the detail of an error reply.
 local function read_failure(code, data)
   local text, encoded = (data or ""):match "^(%Z*)%z(.*)"
   local failure = encoded and serialize.read(encoded, 1)
   if type(failure) == "table" and type(failure[1]) == "string" then
     local detail = failure[2]
-    return failure[1], type(detail) == "table" and errors.detail(detail, text) or detail
+    return failure[1], type(detail) == "table" and errors.detail(detail, describe(detail)) or detail
   end
   return errors.code_name(code), text or data
 end
@@ -323,16 +335,21 @@ local function first_line(problem)
 end
 
 -- Returns the explanation of the reply for a service that has returned nil, code, detail. Neap's
--- own codes describe the call, so they appear only in the text. So does a large failure.
+-- own codes describe the call, so they appear only in the text. A detail that is too large, or
+-- cannot be encoded, becomes a shortened text.
 local function encode_failure(code, detail)
-  local text = tostring(code) .. (type(detail) == "string" and ": " .. detail or "")
+  local text = describe(code) .. (detail ~= nil and ": " .. describe(detail) or "")
   text = text:match "^%Z*"
   for own = C.NEAP_SKIPPED, -1 do
     if code == errors.code_name(own) then return text end
   end
-  local encoded = serialize.write(type(code) == "string" and { code, detail }
-    or { "error", type(code) == "table" and code or text })
-  if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then return text end
+  if type(code) ~= "string" then code, detail = "error", type(code) == "table" and code or text end
+  if #code > SUMMARY_MAX then return text end
+  if detail == nil then detail = "the service has given no further reason" end
+  local encoded = serialize.write { code, detail }
+  if not encoded or SUMMARY_MAX + #encoded + 1 >= C.NEAP_CALL_ERROR_SIZE then
+    encoded = serialize.write { code, describe(detail):sub(1, SHORTENED_DETAIL) .. "..." }
+  end
   return text:sub(1, SUMMARY_MAX) .. "\0" .. encoded
 end
 

@@ -276,7 +276,8 @@ describe("channel:call", function()
     assert.same({ "ann=ann bob=no answer cho=cho" }, majority(nil))
     assert.same({ "ann=ann cho=cho zed=not a member" }, majority { "zed", m.cho, "ann", "cho" })
     m.cho:serve("slow", nil)
-    assert.same({ "bob=no answer cho=refused", "refused", "no answer from cho (refused)" },
+    assert.same({ "bob=no answer cho=refused", "refused",
+      "no answer from cho (refused: cho does not serve 'slow'); 1 of 2 may have run it" },
       majority { "bob", "cho" })
     assert.same({ "", "no answer", "there is no member to call" }, majority {})
     m.cho:serve("slow", function() error("not found", 0) end)
@@ -312,10 +313,26 @@ describe("channel:call", function()
     assert.same({ nil, "overdrawn", { by = 3 } }, failure("bob", "pay", "overdrawn", { by = 3 }))
     assert.same({ nil, "overdrawn", "by 3" }, failure("bob", nil, "overdrawn", "by 3"))
     assert.same({ nil, "error", "skipped: why" }, failure("bob", "pay", "skipped", "why"))
-    assert.same({ nil, "error", 404 }, failure("bob", "pay", 404))
+    assert.same({ nil, "error", "404" }, failure("bob", "pay", 404))
     assert.same({ nil, "overdrawn", "no answer from bob (error: overdrawn)" },
       failure({ "bob" }, "pay", "overdrawn"))
-    assert.matches("^long: xxx", failure("bob", "pay", "long", ("x"):rep(5000))[3])
+    for _, code in ipairs { "long", ("c"):rep(200) } do
+      assert.same({ nil, code, ("x"):rep(500) .. "..." },
+        failure("bob", "pay", code, ("x"):rep(5000)))
+    end
+    assert.equal("odd", failure("bob", "pay", "odd", { print })[2])
+    assert.matches("no further reason", failure("bob", "pay", "overdrawn")[3])
+    fails("overdrawn: { by = 3, of = {...} }", neap.assert,
+      unpack(failure("bob", "pay", "overdrawn", { by = 3, of = {} }), 1, 3))
+  end)
+
+  it("admits inspection when too many calls are pending", function()
+    sim:pause "bob"
+    for _ = 1, 1024 do sim:spawn(function() m.ann:call("bob", "name") end) end
+    in_sim(sim, function()
+      neap.assert(m.ann:call("cho", "neap.look", "name"))
+      assert.equal("would block", (select(2, m.ann:call("cho", "name"))))
+    end)
   end)
 
   it("runs the service only at the chosen members", function()
