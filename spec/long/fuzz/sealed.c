@@ -92,7 +92,8 @@ static void deliver(const uint8_t *bytes, uint32_t len, enum neap_expect expect)
     NEAP_ASSERT(answer.len <= REPLY_BYTES + AGE_BYTES + ids_len + NEAP_SEAL_OVERHEAD);
     NEAP_ASSERT(neap_sealed_read(sealed, &header));
     NEAP_ASSERT(neap_sealed_decrypt(sealed, run.key, CLUSTER, run.handshake));
-    uint32_t expected = run.handshake[0] & NEAP_HANDSHAKE_REPLY ? REPLY_BYTES : HANDSHAKE_BYTES;
+    uint32_t expected =
+      run.handshake[0] & NEAP_HANDSHAKE_REPLY ? REPLY_BYTES + ids_len : HANDSHAKE_BYTES;
     if (run.handshake[0] & NEAP_HANDSHAKE_AGE) expected += AGE_BYTES;
     NEAP_ASSERT(answer.len == expected + NEAP_SEAL_OVERHEAD);
     memcpy(run.member, header.session, sizeof run.member);
