@@ -445,8 +445,12 @@ void neap_channel_leave_after_wait(struct neap_channel *channel, uint64_t waited
     disconnect(channel); /* The group may have admitted this member, and be waiting for it. */
   } else if (channel->state != NEAP_CHANNEL_JOINED ||
              !(channel->has_membership || channel->has_consensus)) {
+    bool has_unsent = channel->state == NEAP_CHANNEL_JOINED && channel->stack->pending;
     channel->state = NEAP_CHANNEL_LEAVING;
-    neap_channel_close(channel);
+    if (has_unsent && !channel->stack->paused)
+      channel->stack->closes_when_idle = true;
+    else
+      neap_channel_close(channel);
   } else if (channel->has_rsvp) {
     channel->sent_before_leave = has_sent(channel->stack); /* A confirmation is a send too. */
     confirm_before_leave(channel, waited);
