@@ -163,6 +163,12 @@ static struct neap_seal_copies copies(struct neap_sealer *wrapper)
   return c->sealer->copies(c->sealer);
 }
 
+static int key_position(struct neap_sealer *wrapper, const char *key_id)
+{
+  struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
+  return c->sealer->key_position(c->sealer, key_id);
+}
+
 static bool has_handshake(struct neap_sealer *wrapper)
 {
   struct check_sealed *c = NEAP_CONTAINER_OF(wrapper, struct check_sealed, wrapper);
@@ -213,6 +219,7 @@ static int check_sealed_open(struct neap_layer *layer, struct neap_error *err)
     .copies = copies,
     .seal_copy = seal_copy,
     .unseal = unseal,
+    .key_position = key_position,
     .has_handshake = has_handshake};
   c->sealer = layer->stack->sealer;
   layer->stack->sealer = &c->wrapper;

@@ -6,6 +6,7 @@
 #include "config/reconfig.h"
 #include "core/guarantee.h"
 
+#include <limits.h>
 #include <stdio.h>
 
 /* The time between warnings with the same reason doubles from the first value to the second. */
@@ -233,6 +234,14 @@ static enum neap_unseal_result unseal(struct neap_sealer *sealer, enum neap_expe
   return NEAP_UNSEAL_ACCEPTED;
 }
 
+static int key_position(struct neap_sealer *sealer, const char *key_id)
+{
+  const struct encrypt *e = NEAP_CONTAINER_OF(sealer, struct encrypt, sealer);
+  if (!strcmp(key_id, "auto")) return 0;
+  const struct encrypt_key *key = encrypt_select_key(e->keyring, key_id);
+  return key ? (int)(key - e->keyring->keys) + 1 : INT_MAX;
+}
+
 /* ---- Operations ---- */
 
 static int load_keyring(struct encrypt *e, struct encrypt_keyring **keyring, struct neap_error *err)
@@ -367,6 +376,7 @@ static int encrypt_open(struct neap_layer *layer, struct neap_error *err)
     .seal_copy = seal_copy,
     .unseal = unseal,
     .has_handshake = has_handshake,
+    .key_position = key_position,
     .recovers_packets = !neap_stack_provides(layer->stack, "view") &&
                         !neap_stack_provides(layer->stack, "consensus")};
   e->remembers_since = neap_now(layer);

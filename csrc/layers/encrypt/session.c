@@ -61,7 +61,7 @@ struct encrypt_session {
   /* Used until the session is confirmed. */
   struct neap_link link; /* In unconfirmed_list. */
   uint64_t created_at;
-  uint64_t last_dropped[2]; /* Highest unicast and multicast counter of a dropped packet. */
+  struct window dropped[2]; /* The unicasts and multicasts that were dropped. */
   bool needs_event;         /* A packet was dropped since the last repeat_request. */
   uint8_t challenge[CHALLENGE_BYTES];
   uint64_t challenges, challenge_due, challenge_expires_at;
@@ -339,10 +339,11 @@ enum neap_unseal_result encrypt_on_packet(
     s = get_session(e, packet->header.session);
   }
   e->dropped_unconfirmed++;
+  /* The transport may hold what is not rejected, so each packet gets past here only once. */
+  if (!s || !window_add(&s->dropped[is_multicast], counter, 0)) return NEAP_UNSEAL_REJECTED;
   /* An older packet may be a replay from a forged address. A challenge sent there would be wasted,
    * and would delay the one that the real sender needs. */
-  if (!s || counter <= s->last_dropped[is_multicast]) return NEAP_UNSEAL_HANDSHAKE;
-  s->last_dropped[is_multicast] = counter;
+  if (counter < s->dropped[is_multicast].highest) return NEAP_UNSEAL_HANDSHAKE;
   s->needs_event = true;
   if (neap_now(&e->layer) >= s->challenge_due) *answer = new_handshake(e, s, packet, NULL, 0);
   return NEAP_UNSEAL_HANDSHAKE;

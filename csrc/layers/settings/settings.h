@@ -235,6 +235,8 @@ void settings_on_layout_applied(struct settings *s, const struct neap_layout_app
 
 /* ---- member.c ---- */
 
+void settings_send_request(
+  struct settings *s, struct neap_settings_ext_hdr hdr, struct neap_slice text);
 void settings_submit(struct settings *s, struct neap_settings_request_event *event);
 void settings_complete(struct settings *s, const struct outcome *outcome);
 void settings_resolve_orphans(struct settings *s);

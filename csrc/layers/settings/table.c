@@ -19,6 +19,8 @@
 
 #include "layers/settings/settings.h"
 
+#include "core/sealer.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -452,15 +454,23 @@ static void journal_entries(struct settings *s, const struct table *table)
     if (!find_entry(table->text, old.name, &new)) journal_entry(s, table, &old, NULL);
 }
 
-/* Takes a change of the sealer's key out of `plan` if it would return to an earlier choice. */
-static void keep_key(struct settings *s, struct plan *plan)
+/* Takes the replacement of an explicit key out of `plan`, unless the other key is newer. If it is
+ * older, writes a request for this member's key. Epochs of different parts prove no order, so they
+ * count only if the order of the key file agrees. "auto" is older than any key. */
+static void keep_key(struct settings *s, struct plan *plan, char request[VALUE_SIZE])
 {
+  struct neap_sealer *sealer = s->layer.stack->sealer;
   for (struct neap_change *c = plan->changes; c < plan->changes + plan->count; c++) {
-    uint64_t epoch = neap_assignment_get(c->layer, c->attr, NEAP_SCOPE_GROUP).epoch;
-    if (!(c->layer->class->traits & NEAP_SEALS) || c->assignment.epoch >= epoch) continue;
+    struct neap_assignment own = neap_assignment_get(c->layer, c->attr, NEAP_SCOPE_GROUP);
+    if (!(c->layer->class->traits & NEAP_SEALS) || !own.origin) continue;
+    int ours = sealer->key_position(sealer, own.value.text);
+    int theirs = sealer->key_position(sealer, c->value.text);
+    if (!ours || theirs == ours || (theirs > ours && c->assignment.epoch > own.epoch)) continue;
+    if (!c->member && (!theirs || (theirs < ours && c->assignment.epoch < own.epoch)))
+      snprintf(request, VALUE_SIZE, "%s.%s=%s\n", c->layer->name, c->attr->name, own.value.text);
     neap_warn(&s->layer, NULL,
-      "after a merge, only some members have the last change of %s.%s; set it again for all",
-      c->layer->name, c->attr->name);
+      "a merge brought %s.%s = %s, but this member keeps %s; if members differ, set it for all",
+      c->layer->name, c->attr->name, c->value.text, own.value.text);
     *c = plan->changes[--plan->count];
   }
 }
@@ -511,7 +521,8 @@ void settings_adopt(struct settings *s, const struct table *table)
   settings_clear_prepared(s);
   struct local_request *request = settings_find_request(s, table);
   if (request && !request->is_edit) request->epoch = table->epoch;
-  if (s->merging) keep_key(s, &plan);
+  char key_request[VALUE_SIZE] = "";
+  if (s->merging) keep_key(s, &plan, key_request);
   if (s->merging) warn_replaced(s, &plan);
   if (plan.count) apply_plan(s, &plan, table, is_requested_here(s, table));
   if (is_requested_here(s, table)) journal_entries(s, table);
@@ -523,4 +534,6 @@ void settings_adopt(struct settings *s, const struct table *table)
   neap_event_up(
     &s->layer, &NEAP_EVENT(settings_changed, .epoch = table->epoch, .creator = table->creator,
                  .msg = neap_msg_new_bytes(s->layer.stack, table->text, table->len)));
+  if (*key_request)
+    settings_send_request(s, (struct neap_settings_ext_hdr){0}, neap_text_slice(key_request));
 }

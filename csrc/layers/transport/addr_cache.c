@@ -153,6 +153,7 @@ enum neap_verdict neap_transport_event(struct neap_layer *layer, struct neap_eve
   if (event->kind == NEAP_EVENT_DISCONNECT) neap_transport_announce_leave(t);
   if (event->kind == NEAP_EVENT_ADD_SEED) {
     neap_transport_add_seed(t, &event->add_seed);
+    if (t->contact.is_waiting && t->fan_out) neap_timer_start(layer, &t->contact.hello_timer, 0);
     return NEAP_STOP;
   }
   if (event->kind == NEAP_EVENT_ADD_PHYSICAL_ADDR) {

@@ -12,10 +12,13 @@
 
 #include "wire/sealed.h"
 
-/* A member that meets nobody waits this long, once. It exceeds the latency of a satellite link. */
+/* The wait ends at the first handshake, but within these times after the start. No member can know
+ * whether a more distant one has started too, so they limit the latency that loses nothing: about
+ * that between continents, and more than that of a satellite link. */
+#define MIN_WAIT NEAP_MS(80)
 #define MAX_WAIT NEAP_MS(500)
-/* After the first handshake, more distant members get this long. A guess. */
-#define LAST_WAIT NEAP_MS(20)
+/* Incoming packets are freed this long after the last, which exceeds any round-trip time. */
+#define HOLD_TIME NEAP_S(10)
 
 /* For each direction; about the size of a socket buffer. */
 enum { MAX_HELD_BYTES = 4 << 20 };
@@ -73,7 +76,6 @@ void neap_transport_hold_outgoing(
   struct neap_transport *t, const struct neap_addr *to, struct neap_slice packet, unsigned marks)
 {
   hold(t, &t->contact.outgoing, packet, to, marks);
-  neap_timer_reduce(&t->layer, &t->contact.timer, MAX_WAIT);
   if (t->contact.outgoing.bytes > MAX_HELD_BYTES) end_wait(&t->layer, NULL);
 }
 
@@ -83,11 +85,15 @@ void neap_transport_on_handshake(struct neap_transport *t, struct neap_slice pac
   struct neap_held_packets *held = &t->contact.incoming;
   struct neap_sealed_header header, other;
   neap_sealed_read(packet, &header);
-  if (header.marker == NEAP_SEALED_PACKET) hold(t, held, packet, NULL, 0);
+  if (header.marker == NEAP_SEALED_PACKET) {
+    hold(t, held, packet, NULL, 0);
+    neap_timer_start(&t->layer, &t->contact.expiry_timer, HOLD_TIME);
+  }
   while (held->bytes > MAX_HELD_BYTES) discard(t, held, packet_at(held->list.next));
   if (!confirms) return;
-  t->contact.is_waiting = t->contact.outgoing.bytes > 0;
-  if (t->contact.is_waiting) neap_timer_reduce(&t->layer, &t->contact.timer, LAST_WAIT);
+  uint64_t now = neap_now(&t->layer), end = t->contact.min_wait_end;
+  if (t->contact.is_waiting)
+    neap_timer_reduce(&t->layer, &t->contact.timer, end > now ? end - now : 0);
   /* The session is confirmed, so none of its packets returns to this function. */
   for (struct neap_link *at = held->list.next, *next; at != &held->list; at = next) {
     struct held_packet *p = packet_at(at);
@@ -97,6 +103,13 @@ void neap_transport_on_handshake(struct neap_transport *t, struct neap_slice pac
     neap_transport_receive(t, p->slab, p->at, p->len, t->source);
     discard(t, held, p);
   }
+}
+
+static void discard_incoming(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct neap_transport *t = (struct neap_transport *)layer;
+  struct neap_held_packets *held = &t->contact.incoming;
+  while (held->bytes) discard(t, held, packet_at(held->list.next));
 }
 
 static void send_hello(struct neap_layer *layer, struct neap_timer *timer)
@@ -117,12 +130,14 @@ void neap_transport_contact_open(struct neap_transport *t)
   neap_timer_init(&t->layer, &t->contact.timer, end_wait);
   neap_timer_init(&t->layer, &t->contact.hello_timer, send_hello);
   neap_timer_start(&t->layer, &t->contact.hello_timer, 0);
+  neap_timer_init_background(&t->layer, &t->contact.expiry_timer, discard_incoming);
+  neap_timer_start(&t->layer, &t->contact.timer, MAX_WAIT);
+  t->contact.min_wait_end = neap_now(&t->layer) + MIN_WAIT;
 }
 
 /* Sends the outgoing packets that are held, and frees the incoming ones. */
 void neap_transport_contact_close(struct neap_transport *t)
 {
-  struct neap_held_packets *held = &t->contact.incoming;
   if (t->contact.is_waiting) end_wait(&t->layer, NULL);
-  while (held->bytes) discard(t, held, packet_at(held->list.next));
+  discard_incoming(&t->layer, NULL);
 }

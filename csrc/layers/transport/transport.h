@@ -207,7 +207,8 @@ struct neap_first_contact {
     struct neap_link list; /* Owned; oldest first. */
     size_t bytes;
   } incoming, outgoing;
-  struct neap_timer timer, hello_timer; /* End the wait, and send the empty packet. */
+  uint64_t min_wait_end;
+  struct neap_timer timer, hello_timer, expiry_timer; /* `timer` ends the wait. */
 };
 
 struct neap_transport {

@@ -210,21 +210,33 @@ describe("an explicit key_id", function()
     end
   end
 
-  it("stays if the settings of another part win a merge", group.seeds(function()
-    local g = with_both_keys "udp"
-    local warnings = sealing.warnings(g.ann)
-    set_all(g, "ann", g.sim.seed % 2 == 0 and { encrypt = { key_id = OLD.id } }
-      or { stable = { interval = "2s" } })
-    g.sim:partition({ "ann", "bob" }, { "cho" })
-    set_all(g:run "20s", "ann", { encrypt = { key_id = NEW.id } })
-    for n = 3, 4 do set_all(g, "cho", { stable = { interval = n .. "s" } }) end
-    g.sim:heal()
-    g:wait(NAMES, 30e9)
-    assert.equal(NEW.id, g:run("1s").ann.encrypt.key_in_use)
-    assert.matches("encrypt.key_id; set it again for all", table.concat(warnings))
-    set_all(g, "ann", { encrypt = { key_id = NEW.id } })
-    g.assert_sealed_with(NEW)
-  end))
+  -- `before` is the key_id before the partition, and `other` the one that cho sets during it.
+  for name, case in pairs {
+    ["no key"] = {},
+    ["the previous key"] = { before = OLD.id },
+    ["the previous key and older settings"] = { before = OLD.id, changes = 0 },
+    ["a later auto"] = { before = OLD.id, other = "auto" },
+    ["a conflicting key"] = { other = OLD.id, is_conflict = true },
+  } do
+    it("survives a merge with a part that has " .. name, group.seeds(function()
+      local g = with_both_keys "udp"
+      local warnings = sealing.warnings(g.ann)
+      if case.before then set_all(g, "ann", { encrypt = { key_id = case.before } }) end
+      g.sim:partition({ "ann", "bob" }, { "cho" })
+      set_all(g:run "20s", "ann", { encrypt = { key_id = NEW.id } })
+      for n = 1, case.changes or 2 do set_all(g, "cho", { stable = { interval = n .. "s" } }) end
+      if case.other then set_all(g, "cho", { encrypt = { key_id = case.other } }) end
+      g.sim:heal()
+      g:wait(NAMES, 30e9)
+      assert.equal(NEW.id, g:run("1s").ann.encrypt.key_in_use)
+      if case.is_conflict then
+        assert.matches("this member keeps " .. NEW.id, table.concat(warnings))
+        set_all(g, "ann", { encrypt = { key_id = NEW.id } })
+      end
+      g.assert_sealed_with(NEW)
+      assert.equal(NEW.id, g:join("dan"):run("5s").dan.encrypt.key_in_use)
+    end))
+  end
 end)
 
 describe("key rotation in the running members of raft", function()

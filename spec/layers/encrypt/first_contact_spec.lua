@@ -66,6 +66,57 @@ describe("encrypt without views", function()
     end
   end
 
+  for _, wait in ipairs { 0, 10 } do
+    it(("delivers a burst after %d ms to a near and a distant member"):format(wait), function()
+      local w = new_world("bare", { latency = "1ms" })
+      for _, name in ipairs { "ann", "bob", "cho" } do w.start(name) end
+      w.sim:set { from = "ann", to = "cho", latency = "70ms" }
+      w.sim:set { from = "cho", to = "ann", latency = "70ms" }
+      if wait > 0 then w.sim:run(wait .. "ms") end
+      w.send "ann"
+      w.sim:run "100ms"
+      assert.equal(ALL, w.received("bob", "ann"))
+      w.sim:run "1s"
+      assert.equal(ALL, w.received("cho", "ann"))
+      w.close()
+    end)
+  end
+
+  -- Returns a world in which ann has just sent a burst to bob, and neither has met anybody.
+  local function burst_to_stranger(return_latency)
+    local w = new_world("bare", { latency = "1ms" })
+    w.start "ann"
+    w.start "bob"
+    w.sim:partition({ "ann" }, { "bob" })
+    w.sim:run "10s"
+    w.sim:heal()
+    w.sim:set { from = "bob", to = "ann", latency = return_latency }
+    w.send "ann"
+    w.sim:run "10ms"
+    return w
+  end
+
+  it("does not delay a burst long after the start", function()
+    local w = burst_to_stranger "1ms"
+    assert.equal(ALL, w.received("bob", "ann"))
+    w.close()
+  end)
+
+  it("does not let copies of one packet displace the held ones", function()
+    local w = burst_to_stranger "2s"
+    local recorded = ""
+    for _, packet in ipairs(w.sim:log()) do
+      if #packet.bytes > #recorded then recorded = packet.bytes end
+    end
+    for n = 1, 5e6 / #recorded do
+      w.sim:inject { from = "eve", to = "bob", bytes = recorded }
+      if n % 100 == 0 then w.sim:run "2ms" end
+    end
+    w.sim:run "3s"
+    assert.equal(ALL, w.received("bob", "ann"))
+    w.close()
+  end)
+
   it("delivers the first unicasts", function()
     local w = new_world("bare", { latency = "1ms" }, to_bob)
     w.start "ann"
@@ -110,5 +161,43 @@ describe("encrypt without views", function()
       assert.same({ ALL, ALL }, { w.received("bob", "ann"), w.received("ann", "bob") })
       w.close()
     end)
+  end
+end)
+
+describe("a leave without views", function()
+  it("needs no handshake with a seed, without IP multicast", function()
+    local sim, received = neap.sim(), nil
+    local function stack(s)
+      return s.stack "seeds" { "Unicasts only.", s.tcpping { initial_hosts = "10.0.0.1:7800" },
+        s.encrypt {}, s.udp { multicast = false, bind_port = 7800 } }
+    end
+    sim:join("g", { name = "bob", stack = stack }):on("message", function(m) received = m.body end)
+    local ann = sim:join("g", { name = "ann", stack = stack })
+    sim:run "1s"
+    sim:spawn(function() assert(ann:send "x" and ann:leave()) end)
+    sim:run "1s"
+    assert.equal("x", received)
+    sim:close()
+  end)
+
+  for _, base in ipairs { "bare", "teaching" } do
+    for _, encrypts in ipairs { false, true } do
+      it(("first sends what %s has accepted, encrypted: %s"):format(base, encrypts), function()
+        local sim, count = neap.sim(), 0
+        local function stack(s) return s.extend(base, { encrypts and s.encrypted {} or nil }) end
+        local ann = sim:join("g", { name = "ann", stack = stack })
+        sim:join("g", { name = "bob", stack = stack }):on("message", function()
+          count = count + 1
+        end)
+        sim:run "10ms"
+        sim:spawn(function()
+          for _ = 1, 1000 do assert(ann:send "x") end
+          assert(ann:leave())
+        end)
+        sim:run "1s"
+        assert.same({ 1000, false }, { count, ann:is_open() })
+        sim:close()
+      end)
+    end
   end
 end)
