@@ -535,6 +535,12 @@ void neap_msg_inherit(struct neap_msg *m, const struct neap_msg *original)
   m->marks |= original->marks & inherited;
   m->request_id = original->custody->request_id;
   if (m->request_id) m->flags |= NEAP_RSVP;
+  if (!original->custody->up && !original->to && original->present >> NEAP_SLOT_CALL & 1) {
+    const struct neap_slot *slot = &m->stack->registry.slots[NEAP_SLOT_CALL];
+    m->present |= 1u << NEAP_SLOT_CALL; /* For the same reason as in neap_nested_wrap(). */
+    *neap_slot_variant(slot, m) = 0;
+    memcpy(neap_slot_at(slot, m), neap_slot_at(slot, original), slot->size);
+  }
   neap_custody_on_clone(original, m);
 }
 

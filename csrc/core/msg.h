@@ -76,7 +76,7 @@ enum neap_mark {
    * messages in a pacer. */
   NEAP_EXPEDITED = 8192,
   NEAP_LATER_FRAGMENT = 16384, /* A fragment that must not overtake the previous one. */
-  NEAP_PIECE = 32768, /* A Lua layer or plug-in has split this synchronous send; see custody.h. */
+  NEAP_PIECE = 32768,          /* Only a part of a synchronous send, which a layer has split. */
 };
 
 /* Payload types, numbered as on the JGroups wire. */

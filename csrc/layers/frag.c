@@ -509,6 +509,7 @@ static void split(struct frag *f, struct neap_msg *m, struct neap_slab *slab, co
       fragment->flags = m->flags;
       fragment->marks = m->marks | NEAP_LATER_FRAGMENT;
     }
+    if (fragment->request_id) fragment->marks |= NEAP_PIECE; /* For an rsvp layer below. */
     uint32_t frag_len = last ? len - hdr.index * size : size;
     neap_msg_set_slice(fragment, slab, at + (size_t)hdr.index * size, frag_len);
     fragment->charge = last || charge < frag_len ? charge : frag_len;

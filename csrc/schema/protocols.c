@@ -209,8 +209,8 @@ static const struct neap_value_name state_modes[] = {
 static const struct neap_value_name nak_modes[] = {{0, "nak"}, {1, "ack"}, {0}};
 static const struct neap_value_name nak_votes[] = {{0, "unspecified"}, {1, "yes"}, {2, "no"}, {0}};
 static const struct neap_value_name uni_modes[] = {{0, "ack"}, {1, "nak"}, {0}};
-static const struct neap_value_name ack_points[] = {
-  {0, "reception"}, {1, "completion"}, {2, "delivery"}, {NEAP_RSVP_REUNITED, "reunited"}, {0}};
+static const struct neap_value_name ack_points[] = {{0, "reception"}, {1, "completion"},
+  {2, "delivery"}, {NEAP_RSVP_REUNITED, "reunited"}, {NEAP_RSVP_LATER_PIECE, "later_piece"}, {0}};
 static const struct neap_value_name settings_bits[] = {{NEAP_SETTINGS_UNDO, "undo"},
   {NEAP_SETTINGS_HAS_ORPHANS, "has_orphans"}, {NEAP_SETTINGS_ALL_STATUSES, "all_statuses"},
   {NEAP_SETTINGS_STATUS_WANTED, "status_wanted"}, {NEAP_SETTINGS_LAYERS, "layers"}, {0}};

@@ -72,7 +72,8 @@ struct neap_msg *neap_nested_unpack(const struct neap_layer *layer, struct neap_
 void neap_nested_wrap(const struct neap_layer *layer, struct neap_msg *m)
 {
   struct neap_slab *slab = neap_nested_pack(layer, m);
-  m->present &= ~upper_headers(layer);
+  uint64_t kept = m->to ? 0 : 1u << NEAP_SLOT_CALL;
+  m->present &= ~upper_headers(layer) | kept;
   m->type = NEAP_TYPE_BYTES;
   m->marks &= (uint16_t)~NEAP_DIRECT_BODY;
   neap_msg_set_body(m, slab->at, slab->used);

@@ -25,7 +25,8 @@ NEAP_EXPORT struct neap_msg *neap_nested_unpack(
   const struct neap_layer *layer, struct neap_slice bytes);
 
 /* Moves the headers into the body, which becomes the encoding of `m`. The addresses, the flags and
- * the accounting do not change. `m` must come from neap_msg_unshare(). */
+ * the accounting do not change. `m` must come from neap_msg_unshare(). The header of a call to all
+ * also stays outside, so that a member that skips the request for a state can answer it. */
 NEAP_EXPORT void neap_nested_wrap(const struct neap_layer *layer, struct neap_msg *m);
 
 /* Undoes neap_nested_wrap(), which includes restoring the flags. Returns false, and does nothing,

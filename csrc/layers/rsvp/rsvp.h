@@ -58,9 +58,10 @@ struct request {
   /* Identifies this synchronous send to Neap receivers. Unlike the 16-bit id in the JGroups header,
    * it is never reused. */
   uint64_t number;
-  uint64_t seqno;       /* Assigned to the message by the reliability layer; 0 if unknown. */
-  uint64_t fragments;   /* Of the message; 0 if it is whole, or has no seqno yet. */
-  uint64_t view_number; /* The view from which the targets were taken. */
+  uint64_t piece_number; /* If not 0, replaces `number` in the message, but not in beacons. */
+  uint64_t seqno;        /* Assigned to the message by the reliability layer; 0 if unknown. */
+  uint64_t fragments;    /* Of the message; 0 if it is whole, or has no seqno yet. */
+  uint64_t view_number;  /* The view from which the targets were taken. */
   uint64_t started_at;
   struct neap_progress_timer limit;
   uint64_t last_seqno; /* Of the message's last fragment, or else the first beacon; 0 if unknown. */

@@ -212,8 +212,11 @@ void neap_rsvp_record_ack(
 {
   struct request *req = find_by_id(r, id);
   struct target *t = req && req->in_flight ? find_waiting_target(req, peer) : NULL;
-  bool matches = t && (ext ? ext->number == req->number : req->id_only);
-  if (!matches || t->acked_in)
+  bool is_for_piece = t && ext && req->piece_number && ext->number == req->piece_number;
+  bool matches = is_for_piece || (t && (ext ? ext->number == req->number : req->id_only));
+  if (is_for_piece && !peer->self && !req->finished)
+    send_first_beacon(r, req);
+  else if (!matches || t->acked_in)
     r->stale++; /* A duplicate ack, or an ack for a finished request. */
   else if (ext && ext->reunited_in > req->view_number)
     resolve_target(r, req, t, SPLIT);
@@ -264,9 +267,11 @@ static void put_headers(
 {
   *neap_rsvp_hdr_put(m, &r->layer) =
     (struct neap_rsvp_hdr){.type = (int8_t)type, .id = (int16_t)req->id};
+  uint64_t number =
+    type == NEAP_RSVP_REQUEST && req->piece_number ? req->piece_number : req->number;
   if (!req->id_only)
     *neap_rsvp_ext_hdr_put(m, &r->layer) =
-      (struct neap_rsvp_ext_hdr){.ack_on = req->ack_on, .number = req->number};
+      (struct neap_rsvp_ext_hdr){.ack_on = req->ack_on, .number = number};
 }
 
 /* Assigns the next free id to `req`, adds `req` to the hash table and returns true. Returns false
@@ -400,10 +405,11 @@ void neap_rsvp_send(struct rsvp *r, struct neap_msg *m)
   }
   set_targets(r, req, r->layer.view, m->to, m->marks & NEAP_NO_LOOPBACK);
   /* Only its delivery shows that a split message is whole. Out of band, that does not imply
-   * completion. */
-  bool is_unsupported = is_piece && neap_oob(m) && req->ack_on == NEAP_ACK_ON_COMPLETION;
+   * completion, so the ack of the piece only causes a beacon, whose ack counts. */
+  if (is_piece && neap_oob(m) && req->ack_on == NEAP_ACK_ON_COMPLETION)
+    req->piece_number = ++r->next_number;
   if (is_piece) req->ack_on = NEAP_ACK_ON_DELIVERY;
-  if (is_unsupported || !allocate_id(r, req)) {
+  if (!allocate_id(r, req)) {
     m->flags &= (uint16_t)~NEAP_RSVP; /* The message is still sent, but asynchronously. */
     refuse_request(r, req);
     return;

@@ -43,7 +43,7 @@ local function define(name, id, send, receive, breaks)
     headers = { id = id, { "last", "flag" } },
     peer = function() return {} end,
     each_down = function(self, m)
-      if m.internal then self:pass_down(m) else send(self, m) end
+      if m.internal or m.len < 5 then self:pass_down(m) else send(self, m) end
     end,
     each_up = function(self, m, peer)
       local header = self:get(m)
@@ -123,9 +123,27 @@ describe("a synchronous send of a split message", function()
     assert.matches("must hold the first piece", text)
   end)
 
-  it("is refused for completion out of band", function()
+  it("waits for the last fragment if frag is above rsvp", function()
+    local g = group.new { names = { "ann", "bob" }, stack = neap.stack(function(s)
+      return s.extend("lan", { s.remove "rsvp", s.after("frag", s.rsvp {}) })
+    end) }
+    local rule = g.sim:drop { to = "bob", layer = "frag", index = 1 }
+    local handle = g.ann:send(("x"):rep(100000), { rsvp = "reception", wait = false })
+    g:run "3s"
+    assert.same({ "bob" }, handle.missing)
+    g.sim:clear(rule)
+    assert.is_true((finish(g, handle)))
+  end)
+
+  it("waits for earlier messages too, for completion out of band", function()
     local g = new_group(define("out_of_band", 3410, send_both, pass_up_first), "rsvp")
-    assert.equal("refused", (select(2, finish(g, start_send(g, "completion", { oob = true })))))
+    local rule = g.sim:drop { to = "bob", body = "lost" }
+    g.ann:send "lost"
+    local handle = start_send(g, "completion", { oob = true })
+    g:run "3s"
+    assert.same({ "whole", { "bob" } }, { g:received "bob", handle.missing })
+    g.sim:clear(rule)
+    assert.is_true((finish(g, handle)))
   end)
 
   it("is not assumed of a layer that only shortens bodies", function()

@@ -234,3 +234,29 @@ it("get_state fails if its provider leaves before the request reaches the layer"
   assert.equal("not a member", code)
   g:close()
 end)
+
+for index, hide in ipairs {
+  function(self, m) return self:wrap(m) end,
+  function(self, m) return self:new { body = self:pack(m), loopback = true } end,
+} do
+  it("a skipped request gets a reply if a layer has packed it, in way " .. index, function()
+    local packer = neap.layer("packer" .. index) {
+      doc = "Sends each multicast inside another.",
+      headers = { id = 3420 + index },
+      each_down = function(self, m) self:pass_down(m.to and m or self:put(hide(self, m), {})) end,
+      each_up = function(self, m)
+        if self:get(m) then self:unwrap(m) end
+        self:pass_up(m)
+      end,
+    }
+    local g, code = replicas(neap.stack(function(s)
+      return s.extend("state", { s.before("state_transfer", packer {}) })
+    end), "applied"), nil
+    g.sim:set { from = "bob", to = "cho", latency = "30ms" }
+    g.sim:spawn(function() code = select(2, g.bob:call(nil, "echo", 1)) end)
+    assert(fetch(g:run "2ms"))
+    g:run "1s"
+    assert.equal("skipped", code)
+    g:close()
+  end)
+end
