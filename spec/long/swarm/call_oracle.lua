@@ -9,6 +9,8 @@
 --   status     "ran" means that the service has ended. "not run" means that it never starts.
 --   replicas   A survivor has every update that is owed to it like a multicast (see oracle.lua),
 --              and every update that was owed to the provider of its state, or had started there.
+--              One that was still running there must come from its caller. Without virtual
+--              synchrony, it is lost like a multicast if the caller crashes or is separated.
 
 local keys = require "neap.base.keys"
 
@@ -17,7 +19,8 @@ CallOracle.__index = CallOracle
 
 --- Creates a checker that uses the views of `oracle`, and reports violations to it.
 function CallOracle.new(oracle)
-  return setmetatable({ oracle = oracle, requests = {}, replicas = {} }, CallOracle)
+  return setmetatable({ oracle = oracle, has_synchrony = false, requests = {},
+    replicas = {} }, CallOracle)
 end
 
 local function replica_of(self, address)
@@ -93,7 +96,7 @@ end
 
 local function copy(set)
   local result = {}
-  for key in pairs(set) do result[key] = true end
+  for key, value in pairs(set) do result[key] = value end
   return result
 end
 
@@ -109,11 +112,20 @@ function CallOracle:on_state(address, state)
   for index in pairs(replica.applied) do replica.replaced[index] = true end
   replica.applied, replica.started = copy(state.applied), copy(state.applied)
   replica.owed, replica.last_update, replica.sent = copy(state.owed), {}, #self.requests
+  for index, owed in pairs(replica.owed) do -- Note the first member that needs a replay.
+    if owed == true and not state.applied[index] then replica.owed[index] = address end
+  end
+end
+
+local function may_miss_replay(self, request, address)
+  if self.has_synchrony or request.denied[address] then return false end
+  return self.oracle.members[request.stream.from].gone or self.oracle:was_split(request, address)
 end
 
 local function is_owed(self, request, member)
   local oracle, replica, from = self.oracle, replica_of(self, member.address), request.stream.from
-  if replica.owed[request.index] then return true end
+  local owed = replica.owed[request.index]
+  if owed then return owed == true or not may_miss_replay(self, request, owed) end
   if not request.is_update or not request.view or not next(request.started) then return false end
   if request.loopback == false and member.address == from then return false end
   local providers = member.providers

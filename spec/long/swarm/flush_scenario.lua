@@ -30,6 +30,7 @@ local COUNTERS = {
 function FlushScenario.new(plan, sim)
   local self = setmetatable(Scenario.new(plan, sim), FlushScenario)
   self.synchrony = Synchrony.new(function(...) self.oracle:fail(...) end)
+  self.call_oracle.has_synchrony = true
   return self
 end
 
