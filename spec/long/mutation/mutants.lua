@@ -63,7 +63,7 @@ return {
       specs = { "long/conformance/matrix_spec" },
       doc = "The charge of a message that a plug-in drops is not refunded.",
       from = "neap_gate_refund(r->layer->stack,",
-      to = "if (c->is_lazy) neap_gate_refund(r->layer->stack," },
+      to = "if (r->layer->custodian->is_lazy) neap_gate_refund(r->layer->stack," },
     { name = "custody-processed-before-clone",
       specs = { "long/conformance/matrix_spec" },
       doc = "A message counts as processed when the layer frees it, although a clone goes on.",
