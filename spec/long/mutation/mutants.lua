@@ -2573,7 +2573,8 @@ return {
       specs = { "layers/unicast/mode_spec" }, asserts = true,
       doc = "A mode change is never reported as complete.",
       from = "if (!u->metrics.mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);",
-      to = "if (!u->metrics.mode_pending && u->reconfig_pending && u->mode_timer.timer.armed) return;" },
+      to = "if (!u->metrics.mode_pending && u->reconfig_pending "
+        .. "&& u->mode_timer.timer.armed) return;" },
     { name = "unicast-tracked-twice",
       specs = { "layers/reliable/two_streams_spec" },
       doc = "A message that already has a receipt is tracked again.",
