@@ -4,6 +4,8 @@ local build = require "support.build"
 local fs = require "neap.base.fs"
 
 local SERVICE = [[
+jit.off() -- Which traces are compiled varies from run to run, by 30 kB.
+jit.flush()
 local neap = require "neap"
 neap.run(function()
   local channel = assert(neap.join("footprint", { stack = "lan",
