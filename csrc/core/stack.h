@@ -279,8 +279,7 @@ struct neap_stack {
   struct neap_compat compat;
   uint64_t malformed_due; /* The time of the next neap_log_malformed(). */
   uint64_t turns;
-  uint64_t clock_offset; /* From neap_now() to the common clock of reliable/pacer.h. */
-  uint64_t rx_space;     /* Free bytes in the application's receive queues, set by the channel. */
+  uint64_t rx_space; /* Free bytes in the application's receive queues, set by the channel. */
   /* Largest body that the application may send. The transport sets it in `open`, and layers above
    * it, such as frag, may then adjust it. */
   uint64_t max_body;

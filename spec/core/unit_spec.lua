@@ -4,7 +4,7 @@ local unit = require "support.unit"
 
 local TESTS = {
   { "addr", "round-trips through text and the wire format, and is totally ordered" },
-  { "congestion", "tells overflows, random loss, outages and delay apart" },
+  { "congestion", "follows CUBIC, and tolerates only the configured loss" },
   { "digest", "round-trips through the codec and rejects truncated input" },
   { "events", "have a name and release their references; an error accumulates context" },
   { "guarantee", "reports unmet, broken and unknown guarantees" },

@@ -149,12 +149,9 @@ static const struct neap_attr nakack_attrs[] = {
            "value `auto` (0) means 60 % of the smallest socket receive buffer in the group, up to "
            "2MB, and proportionally more if a round trip exceeds 10 ms. Over TCP, it means 30 % of "
            "the smallest `send_queue`, up to 4MB, and likewise more while the kernel accepts it."},
-  {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
-    NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
-    .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
-           "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
-           "`max_in_flight_bytes` applies. Multicasts follow the slowest receiver. There is no "
-           "congestion control over TCP, or while the view has a JGroups member."},
+  NEAP_CONGESTION_ATTRS(AT(params.congestion),
+    "With `off`, only `max_in_flight_bytes` applies. Multicasts follow the slowest receiver. "
+    "There is no congestion control over TCP, or while the view has a JGroups member."),
   {NEAP_PARAM, "window_messages", AT(params.window.messages), "messages", 0, 8,
     NAKACK_MAX_WINDOW_MESSAGES, .live = NEAP_NOW, .words = "auto=0",
     .doc = "Maximum number of sent multicasts retained for retransmission; further sends block. "
@@ -703,7 +700,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   }
   declare_protocol(n);
   n->sender.released = neap_gate_admitted(layer, NULL);
-  neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops);
+  neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops, &n->params.congestion);
   neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
   neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
@@ -822,7 +819,7 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   if (attr->at == AT(params.retransmission)) {
     change_mode(n);
   } else if (attr->at == AT(params.window.bytes) || attr->at == AT(params.max_in_flight_bytes) ||
-             attr->at == AT(params.window.messages) || attr->at == AT(params.congestion)) {
+             attr->at == AT(params.window.messages) || attr->at == AT(params.congestion.mode)) {
     nakack_update_limits(n);
   } else if (attr->at == AT(repair.xmit_interval) || attr->at == AT(params.resend_last_seqno) ||
              (attr->at == AT(params.resend_last_seqno_max_times) &&

@@ -207,7 +207,8 @@ struct stream {
 struct nakack_params {
   uint64_t protocol, retransmission, mode_timeout, announce_delay, ack_delay, hold_timeout;
   struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
-  uint64_t max_in_flight_bytes, congestion;
+  uint64_t max_in_flight_bytes;
+  struct neap_congestion_params congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
   uint64_t use_mcast_xmit_req, become_server_queue_size, first_seqno;
   bool use_mcast_xmit, resend_last_seqno, force;

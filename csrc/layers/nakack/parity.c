@@ -278,13 +278,13 @@ static bool is_worthwhile(const struct nakack *n)
     return false;
   double sum = 0, max = 0;
   for (const struct neap_path *path = n->pacer.paths; path; path = path->next) {
-    double loss = neap_estimate_random_loss(&path->congestion.estimate);
+    double loss = path->congestion.estimate.loss;
     sum += loss;
     max = fmax(max, loss);
   }
   /* A slow receiver with little loss would have to carry the parity for the others. Its random
    * loss is not sampled behind a queue, and its recent loss not in the first half second. */
-  double limiting_loss = fmax(neap_estimate_random_loss(&limiting->congestion.estimate),
+  double limiting_loss = fmax(limiting->congestion.estimate.loss,
     nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer)));
   if (limiting_loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.

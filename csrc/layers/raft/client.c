@@ -58,8 +58,7 @@ static uint64_t last_counter(const struct raft_client *c)
 static uint64_t commit_time_of(const struct raft_member *member)
 {
   const struct neap_estimate *e = &member->sender.congestion.estimate;
-  double arriving = 1 - neap_estimate_random_loss(e);
-  return (uint64_t)(COMMIT_TRIPS * e->min_rtt / (arriving * arriving));
+  return (uint64_t)(COMMIT_TRIPS * e->min_rtt / neap_estimate_answer_rate(e));
 }
 
 static uint64_t inverted_commit_time_of(const struct raft_member *member)

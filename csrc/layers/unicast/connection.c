@@ -99,7 +99,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   neap_timer_init_background(layer, &p->expiry_timer, on_expiry_timer);
   /* The window's totals start where those of the gate (core/gate.h) did when the peer joined. */
   if (!p->is_member) p->out.charged = p->out.freed = neap_gate_admitted(layer, peer);
-  neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops);
+  neap_pacer_init(&p->pacer, layer, &neap_unicast_pacer_ops, &u->params.congestion);
   neap_unicast_update_limits(u, p);
   return p;
 }

@@ -58,8 +58,7 @@ void neap_unicast_update_limits(struct unicast *u, struct peer *p)
     max_window = 2 * neap_pacer_size(u->params.window.bytes, base_messages(u));
   if (!is_paced) max_window = send_window(u, p).bytes;
   neap_pacer_set_path(&p->pacer, &p->path, is_paced ? p->peer : NULL);
-  neap_pacer_configure(&p->pacer, (enum neap_congestion_mode)u->params.congestion, max_window,
-    is_paced && !u->params.window.bytes);
+  neap_pacer_configure(&p->pacer, max_window, is_paced && !u->params.window.bytes);
 }
 
 void neap_unicast_limit_new_peer(struct neap_layer *layer, struct neap_peer *peer)

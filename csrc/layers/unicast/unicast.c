@@ -103,11 +103,9 @@ static const struct neap_attr unicast_attrs[] = {
       "`nakack.max_in_flight_bytes`), from 12MB to 64MB. On a long, fast path over UDP, it grows "
       "to twelve congestion windows, up to 400MB. It is 12MB with virtual synchrony. For a "
       "JGroups member it means 60 % of the socket receive buffer, up to 4MB."},
-  {NEAP_PARAM, "congestion", AT(params.congestion), "", NEAP_CONGESTION_AUTO, NEAP_CONGESTION_AUTO,
-    NEAP_CONGESTION_OFF, .type = NEAP_CHOICE, .live = NEAP_NOW, .choices = NEAP_CONGESTION_CHOICES,
-    .doc = "Congestion control. `auto` adapts the send rate to the path and tolerates random loss. "
-           "`aimd` halves the rate on any loss, as TCP Reno does. With `off`, only "
-           "the send window applies. There is no congestion control towards JGroups members."},
+  NEAP_CONGESTION_ATTRS(AT(params.congestion),
+    "With `off`, only the send window applies. There is no congestion control over TCP, or "
+    "towards JGroups members."),
   {NEAP_PARAM, "xmit_interval", AT(repair.xmit_interval), "ns", NEAP_MS(500), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc = "Maximum interval between NAKs for the same gap, and between announcements of the "
@@ -931,7 +929,7 @@ static void unicast_changed(struct neap_layer *layer, const struct neap_attr *at
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
     if (attr->at == AT(params.window.messages) || attr->at == AT(params.window.bytes) ||
-        attr->at == AT(params.congestion))
+        attr->at == AT(params.congestion.mode))
       neap_unicast_update_limits(u, p);
     neap_gaps_update(&p->in.gaps);
     if (attr->live == NEAP_TIMER) neap_unicast_schedule_expiry(u, p);

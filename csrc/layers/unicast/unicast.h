@@ -231,7 +231,8 @@ struct peer {
 
 /* Parameters, described in the attribute table in unicast.c. */
 struct unicast_params {
-  uint64_t protocol, retransmission, mode_timeout, sync, congestion;
+  uint64_t protocol, retransmission, mode_timeout, sync;
+  struct neap_congestion_params congestion;
   struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
   uint64_t tail_delay, ack_delay;
   uint64_t stable_interval, ack_threshold, sync_min_interval;

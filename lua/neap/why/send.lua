@@ -33,6 +33,7 @@ local function explain_congestion(answer, snapshot, channel, class, to)
         quantity.size(path.window), window.member, to and "" or ", the slowest receiver",
         quantity.size(path.in_flight), path.rtt and text.elapsed(path.rtt) or "unknown")
     end
+    if path.excess_loss then answer:add("%s: %s", class, path.excess_loss) end
   end
   return has_backlog
 end

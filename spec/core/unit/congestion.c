@@ -6,6 +6,8 @@
 #include "reliable/congestion.h"
 #include "reliable/rtt.h"
 
+#include <math.h>
+
 void test_rtt(void)
 {
   struct neap_rtt rtt = {0};
@@ -25,185 +27,102 @@ void test_rtt(void)
   NEAP_ASSERT(rtt.smoothed > NEAP_MS(49) && rtt.smoothed <= NEAP_MS(50));
 }
 
-enum { PACKET = 1000, MAX_WINDOW = 1000 * PACKET, BASE_MS = 48 };
+enum { PACKET = 1000, MAX_PACKETS = 2000 };
 
-/* A sender that always has data, on a path that holds `pipe` bytes and queues `queue` more. */
+/* A sender on a path with a given RTT and loss. */
 struct flow {
   struct neap_congestion c;
-  enum neap_congestion_mode mode;
-  uint64_t pipe, queue, rtt_ms, loss_percent;
-  uint64_t now, flight; /* The data of the next reports was sent under the window `flight`. */
-  uint64_t delivered, overflowed;
-  bool is_idle, is_stalled; /* The reports of a stalled receiver arrive at once. */
+  double tolerance, loss;
+  uint64_t now, rtt_ms;
+  bool is_idle;
 };
 
-static struct flow new_flow(uint64_t pipe_packets, uint64_t queue_packets)
+/* Runs some round trips. Returns the new window in packets. */
+static double run(struct flow *f, unsigned rounds)
 {
-  struct flow f = {.pipe = pipe_packets * PACKET,
-    .queue = queue_packets * PACKET,
-    .rtt_ms = BASE_MS,
-    .now = NEAP_S(100)};
+  enum { REPORTS = 8 }; /* Per round trip. */
+  while (rounds--) {
+    uint64_t sent = f->c.window / REPORTS, rtt = NEAP_MS(f->rtt_ms);
+    for (int i = 0; i < REPORTS; i++) {
+      f->now += rtt / REPORTS;
+      struct neap_path_sample sample = {.now = f->now,
+        .sent_at = f->now - rtt,
+        .bytes = sent,
+        .loss = {(double)sent, (double)sent * f->loss},
+        .rtt = rtt,
+        .packet_size = PACKET,
+        .max_window = MAX_PACKETS * PACKET,
+        .follows_silence = f->loss >= 1,
+        .may_grow = !f->is_idle};
+      neap_congestion_update(&f->c, &sample, f->tolerance);
+    }
+  }
+  return (double)f->c.window / PACKET;
+}
+
+static bool is_near(double value, double expected)
+{
+  return fabs(value - expected) < 0.02 * expected;
+}
+
+/* Returns a flow whose window has doubled six times. */
+static struct flow new_flow(double tolerance)
+{
+  struct flow f = {.tolerance = tolerance, .rtt_ms = 200, .now = NEAP_S(100)};
   neap_congestion_init(&f.c, PACKET);
-  f.flight = f.c.window;
+  NEAP_ASSERT(is_near(run(&f, 6), 640));
   return f;
 }
 
-/* Runs some round trips, whose totals replace `delivered` and `overflowed`. Returns the new
- * window. */
-static uint64_t run(struct flow *f, unsigned rounds)
+/* Runs one round trip with `loss`. Returns the factor by which the window has changed. */
+static double lose(struct flow *f, double loss)
 {
-  enum { REPORTS = 4 }; /* Per round trip. */
-  struct neap_congestion_limits limits = {f->mode, PACKET, MAX_WINDOW};
-  f->delivered = f->overflowed = 0;
-  while (rounds--) {
-    uint64_t sent = f->flight, passed = neap_min(sent, f->pipe + f->queue);
-    uint64_t rtt = NEAP_MS(f->rtt_ms) * neap_max(passed, f->pipe) / f->pipe;
-    uint64_t lost = sent - passed * (100 - f->loss_percent) / 100;
-    f->delivered += sent - lost;
-    f->overflowed += sent - passed;
-    for (int i = 0; i < REPORTS; i++) {
-      f->now += f->is_stalled ? (i ? 0 : rtt) : rtt / REPORTS;
-      neap_congestion_update(&f->c, &limits,
-        &(struct neap_path_sample){.now = f->now,
-          .sent_at = f->now - rtt,
-          .bytes = sent / REPORTS,
-          .loss = {(double)sent / REPORTS, (double)lost / REPORTS},
-          .rtt = rtt,
-          .follows_silence = f->loss_percent == 100,
-          .was_limited = !f->is_idle,
-          .may_grow = !f->is_idle});
-    }
-    if (f->mode == NEAP_CONGESTION_AUTO && neap_congestion_needs_drain(&f->c, f->now))
-      neap_congestion_update(&f->c, &limits,
-        &(struct neap_path_sample){.now = f->now, .rtt = NEAP_MS(f->rtt_ms), .is_drained = true});
-    f->flight = f->c.window;
-  }
-  return f->c.window;
+  double before = run(f, 0);
+  f->loss = loss;
+  double after = run(f, 1);
+  f->loss = 0;
+  return after / before;
 }
 
-/* Returns the estimate of a steady path after `count` reports that took twice as long. */
-static struct neap_estimate raise_rtt(uint32_t max_outliers, int count)
+static void test_cubic(void)
 {
-  struct neap_estimate e = {0};
-  for (int i = -100; i < count; i++) {
-    struct neap_path_sample sample = {.now = NEAP_S(1000 + i),
-      .bytes = PACKET,
-      .rtt = NEAP_MS(i < 0 ? BASE_MS : 2 * BASE_MS),
-      .lateness = i < 0 ? 0 : NEAP_MS(BASE_MS),
-      .max_outliers = max_outliers};
-    neap_estimate_add_timing(&e, &sample, PACKET, PACKET);
+  struct flow f = new_flow(0);
+  NEAP_ASSERT(is_near(lose(&f, 0.02), 0.5));
+  double w_max = run(&f, 80), k = cbrt(w_max * 0.3 / 0.4);
+  NEAP_ASSERT(is_near(lose(&f, 0.02), 0.7));
+  for (int t = 1; t < 20; t++) { /* RFC 9438, figure 1. */
+    double window = run(&f, 5);
+    NEAP_ASSERT(is_near(window, w_max + 0.4 * pow(t - k, 3)));
+    f.is_idle = true;
+    NEAP_ASSERT(is_near(run(&f, 50), window));
+    f.is_idle = false;
   }
-  return e;
-}
+  NEAP_ASSERT(is_near(run(&f, 100), MAX_PACKETS));
 
-static void test_outliers(void)
-{
-  for (int ignored = 0; ignored <= 4; ignored++) {
-    struct neap_estimate e = raise_rtt((uint32_t)ignored, ignored);
-    NEAP_ASSERT(!neap_estimate_is_queued(&e) && neap_estimate_round_trip(&e) == NEAP_MS(BASE_MS));
-    e = raise_rtt((uint32_t)ignored, ignored + 1);
-    NEAP_ASSERT(neap_estimate_is_queued(&e) && e.lateness == 0);
-    e = raise_rtt((uint32_t)ignored, ignored + 2);
-    NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
-  }
-
-  struct neap_estimate e = raise_rtt(0, 0); /* Retries do not hide that data has become late. */
-  for (int i = 0; i < 4; i++)
-    neap_estimate_add_timing(&e,
-      &(struct neap_path_sample){.now = NEAP_S(1000 + i),
-        .bytes = PACKET,
-        .rtt = NEAP_MS(BASE_MS),
-        .lateness = i % 2 ? 0 : NEAP_MS(BASE_MS),
-        .is_retry = i % 2},
-      PACKET, PACKET);
-  NEAP_ASSERT(e.lateness == NEAP_MS(BASE_MS));
-}
-
-/* A policer loses little, and capacity that becomes free is still used within 80 round trips. */
-static void test_cruising(void)
-{
-  for (unsigned rounds = 200; rounds < 250; rounds += 10) {
-    struct flow f = new_flow(100, 0);
-    run(&f, rounds);
-    run(&f, 400);
-    NEAP_ASSERT(f.delivered > 360 * f.pipe && f.overflowed < f.delivered / 30);
-    f.pipe *= 20;
-    NEAP_ASSERT(run(&f, 80) == MAX_WINDOW);
-  }
-}
-
-static void test_heavy_random_loss(void)
-{
-  struct flow f = new_flow(2000, 0); /* It hardly slows the start of a large window. */
-  f.loss_percent = 45;
-  for (int i = 0; i < 20 && f.c.window < 100 * PACKET; i++) run(&f, 1);
-  NEAP_ASSERT(run(&f, 4) == MAX_WINDOW);
-  NEAP_ASSERT(neap_congestion_needs_drain(&f.c, f.now));
-
-  f = new_flow(100, 200); /* It needs no drain if the queue has been longer than at the losses. */
-  f.loss_percent = 20;
-  run(&f, 60);
-  for (int i = 0; i < 40 && neap_estimate_is_queued(&f.c.estimate); i++) run(&f, 1);
-  NEAP_ASSERT(!neap_congestion_needs_drain(&f.c, f.now));
+  lose(&f, 1); /* Slow start follows an outage. */
+  NEAP_ASSERT(is_near(run(&f, 0), 10) && run(&f, 4) > 100);
 }
 
 void test_congestion(void)
 {
-  test_outliers();
-  test_cruising();
-  test_heavy_random_loss();
-  struct flow f = new_flow(2000, 0);
-  f.is_idle = true;
-  NEAP_ASSERT(run(&f, 1) == 10 * PACKET);
-  f.is_idle = false;
-  NEAP_ASSERT(run(&f, 2) >= 40 * PACKET && f.c.window < 50 * PACKET);
-  NEAP_ASSERT(run(&f, 5) == MAX_WINDOW);
+  test_cubic();
 
-  run(&f, 2);
-  f.loss_percent = 100; /* An outage causes no reduction. */
-  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
-  f.loss_percent = 0;
-  NEAP_ASSERT(run(&f, 3) == MAX_WINDOW);
+  struct flow f = new_flow(0.08);
+  f.loss = 0.07;
+  NEAP_ASSERT(is_near(run(&f, 100), MAX_PACKETS) && !f.c.reduced_at);
+  f.loss = 0.3; /* Loss above the tolerance is never accepted, however long it lasts. */
+  NEAP_ASSERT(run(&f, 10000) < 4 && is_near(f.c.excess.fraction, 0.3));
+  f.tolerance = 0.4;
+  NEAP_ASSERT(is_near(run(&f, 200), MAX_PACKETS) && !f.c.excess.since);
 
-  f.loss_percent = 99; /* Without a queue, a burst of loss does not close the window. */
-  NEAP_ASSERT(run(&f, 1) < MAX_WINDOW && f.c.window > MAX_WINDOW * 45 / 100);
+  f = new_flow(0.08); /* A queue slows the start, and makes any loss count. */
+  f.rtt_ms = 300;
+  run(&f, 1);
+  NEAP_ASSERT(is_near(lose(&f, 0), 1.25));
+  NEAP_ASSERT(is_near(lose(&f, 0.01), 0.5));
 
-  for (uint64_t loss = 0; loss <= 50; loss += 10) {
-    f = new_flow(2000, 0); /* Random loss and a longer route do not hold the window down. */
-    run(&f, 1);
-    f.loss_percent = loss;
-    f.rtt_ms = 5 * BASE_MS;
-    NEAP_ASSERT(run(&f, loss > 10 ? 80 : 50) == MAX_WINDOW); /* Heavy loss must last 10 s. */
-
-    /* A bottleneck does. Without a queue, only the loss shows it, which takes more overflows. */
-    for (uint64_t queue = loss <= 20 ? 0 : 50; queue <= 100; queue += 50) {
-      f = new_flow(100, queue);
-      f.loss_percent = loss;
-      run(&f, 40);
-      run(&f, 100);
-      NEAP_ASSERT(f.delivered > 80 * f.pipe * (100 - loss) / 100);
-      /* The bounds of property R2 of the sweep. */
-      uint64_t passed = f.delivered * 100 / (100 - loss);
-      NEAP_ASSERT(f.overflowed < passed * (loss ? 30 : 10) / 100);
-    }
-  }
-
-  f = new_flow(100, 0); /* In mode aimd, an overflow halves the window once. */
-  f.mode = NEAP_CONGESTION_AIMD;
-  f.c.window = f.flight = 110 * PACKET;
-  NEAP_ASSERT(run(&f, 1) == 55 * PACKET);
-  NEAP_ASSERT(run(&f, 2) / PACKET == 56);
-
-  f = new_flow(10, 10000); /* A deep queue is drained before it overflows. */
-  run(&f, 20);
-  for (int i = 0; i < 200; i++) NEAP_ASSERT(run(&f, 1) < 150 * PACKET);
-
-  f = new_flow(2000, 0); /* One stall is not taken for a deep queue. */
-  run(&f, 10);
-  f.rtt_ms = 5000;
-  f.is_stalled = true;
-  NEAP_ASSERT(run(&f, 1) == MAX_WINDOW);
-  f.is_stalled = false;
-  f.rtt_ms = 600; /* A longer route is, but not for ever. */
-  NEAP_ASSERT(run(&f, 30) == MAX_WINDOW);
+  f = new_flow(0.08); /* A long delay counts without loss, until it is taken for the route. */
+  f.rtt_ms = 800;
+  NEAP_ASSERT(run(&f, 5) < 320);
+  NEAP_ASSERT(is_near(run(&f, 50), MAX_PACKETS));
 }

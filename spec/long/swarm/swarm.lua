@@ -247,8 +247,10 @@ local function settings(has, rng)
   }
   with.rsvp = { timeout = rng:pick { "10s", "30s" } }
   if has.congestion_modes then
-    with.nakack.congestion = rng:pick { "auto", "aimd", "off" }
-    with.unicast.congestion = rng:pick { "auto", "aimd", "off" }
+    for _, layer in ipairs { with.nakack, with.unicast } do
+      local choice = rng:pick { { "auto", 0.6 }, { "auto", 0 }, { "off" } }
+      layer.congestion, layer.loss_tolerance = unpack(choice)
+    end
   end
   if has.small_windows then small_windows(with, rng) end
   if has.extreme_settings then extreme_settings(with, rng) end
