@@ -14,6 +14,21 @@ local text = require "neap.why.text"
 
 local send = {}
 
+-- Explains that loss above its tolerance limits the layer `class`. Returns nil if it does not. `to`
+-- restricts this to one member's name or address.
+local function explain_excess_loss(snapshot, channel, class, to)
+  for _, window in ipairs(snapshot:inspect(channel, class, "windows")) do
+    local is_selected = not to or to == window.member or to == window.member_address
+    local warning = is_selected and window.congestion and window.congestion.excess_loss
+    if warning then
+      local answer = Answer.problem("%s sends slowly: %s", channel.name, warning)
+      answer.cause = "loss"
+      return answer:blame(window.member)
+    end
+  end
+  return nil
+end
+
 -- Names the receiver for whose congestion window messages wait in the layer `class`, if any. `to`
 -- restricts this to one member's name or address. Returns true if messages wait.
 local function explain_congestion(answer, snapshot, channel, class, to)
@@ -33,7 +48,6 @@ local function explain_congestion(answer, snapshot, channel, class, to)
         quantity.size(path.window), window.member, to and "" or ", the slowest receiver",
         quantity.size(path.in_flight), path.rtt and text.elapsed(path.rtt) or "unknown")
     end
-    if path.excess_loss then answer:add("%s: %s", class, path.excess_loss) end
   end
   return has_backlog
 end
@@ -160,7 +174,9 @@ function send.explain(snapshot, channel, request, is_brief)
   end
   if laggard then answer.cause = answer.cause or laggard.cause end
   if not request.to then answer:include(flush.held_multicasts(snapshot, channel)) end
-  explain_congestion(answer, snapshot, channel, request.to and "unicast" or "nakack", request.to)
+  local class = request.to and "unicast" or "nakack"
+  explain_congestion(answer, snapshot, channel, class, request.to)
+  answer:include(explain_excess_loss(snapshot, channel, class, request.to))
   if request.ack_on then
     answer:add("the send requires acks on %s and %s", request.ack_on, request.expires_in
       and "times out in " .. text.elapsed(request.expires_in) or "has no timeout")
@@ -343,6 +359,8 @@ function send.blockages(snapshot, channel)
   for index, name in ipairs(member.view_members(channel)) do
     answers[#answers + 1] = explain_gate(snapshot, channel, channel:view().addresses[index], name)
   end
+  answers[#answers + 1] = explain_excess_loss(snapshot, channel, "nakack")
+  answers[#answers + 1] = explain_excess_loss(snapshot, channel, "unicast")
   local pending = snapshot:number(channel, "rsvp", "pending")
   local max_pending = snapshot:number(channel, "rsvp", "max_pending")
   if max_pending > 0 and pending >= max_pending then
