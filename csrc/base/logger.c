@@ -165,7 +165,10 @@ static size_t pack_record(struct neap_record *record, char *to)
     strings[count++] = &record->fields[i].name;
     strings[count++] = &record->fields[i].value;
   }
-  for (size_t i = 0; i < count; i++) size += pack_string(strings[i], to ? to + size : NULL);
+  for (size_t i = 0; i < count; i++) {
+    size_t packed = pack_string(strings[i], to ? to + size : NULL);
+    size += packed;
+  }
   return size;
 }
 
@@ -180,7 +183,10 @@ static void enqueue(struct neap_logger *logger, struct neap_record *record)
   entry->next = NULL;
   entry->record = *record;
   pack_record(&entry->record, entry->strings);
-  *(logger->first ? &logger->last->next : &logger->first) = entry;
+  if (logger->first)
+    logger->last->next = entry;
+  else
+    logger->first = entry;
   logger->last = entry;
   logger->queued++;
 }

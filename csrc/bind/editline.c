@@ -346,7 +346,8 @@ static void advance(const char *text, size_t len, unsigned width, unsigned *row,
   bool escaped = false;
   for (size_t at = 0; at < len;) {
     wchar_t c;
-    at += decode_char(text + at, len - at, &c);
+    size_t char_len = decode_char(text + at, len - at, &c);
+    at += char_len;
     if (c == (wchar_t)ESCAPE) {
       escaped = !escaped;
     } else if (c == L'\n') {

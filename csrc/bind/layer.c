@@ -465,7 +465,10 @@ NEAP_EXPORT void neap_bind_event_send(struct neap_bind_layer *l, struct neap_eve
 {
   neap_bind_move_runs(l);
   flush(l);
-  (up ? neap_event_up : neap_event_down)(&l->layer, event);
+  if (up)
+    neap_event_up(&l->layer, event);
+  else
+    neap_event_down(&l->layer, event);
 }
 
 /* Forwards a copy of the event that a Lua layer is handling, without waiting for the handler to

@@ -106,13 +106,19 @@ static int plugin_open(struct neap_layer *layer, struct neap_error *err)
 static void plugin_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   neap_custody_take_batch(layer, batch, true);
-  (original_of(layer)->up ? original_of(layer)->up : neap_pass_up)(layer, batch);
+  if (original_of(layer)->up)
+    original_of(layer)->up(layer, batch);
+  else
+    neap_pass_up(layer, batch);
 }
 
 static void plugin_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   neap_custody_take_batch(layer, batch, false);
-  (original_of(layer)->down ? original_of(layer)->down : neap_pass_down)(layer, batch);
+  if (original_of(layer)->down)
+    original_of(layer)->down(layer, batch);
+  else
+    neap_pass_down(layer, batch);
 }
 
 static const struct neap_class *wrap_class(const struct neap_class *original)

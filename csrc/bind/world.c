@@ -194,7 +194,8 @@ static int layer_ask(lua_State *L)
   bind->env = lua_gettop(L);
   bind->L = L;
   l->running = true;
-  lua_pushboolean(L, (up ? neap_ask_up : neap_ask_down)(&l->layer, query));
+  bool is_answered = up ? neap_ask_up(&l->layer, query) : neap_ask_down(&l->layer, query);
+  lua_pushboolean(L, is_answered);
   l->running = was_running;
   bind->L = outer;
   bind->env = outer_env;

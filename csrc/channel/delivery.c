@@ -176,7 +176,10 @@ static void defer_entry(
     recycle_entry(channel, entry);
   } else {
     entry->number = ++channel->deferred_total;
-    *(last ? &last->next : &channel->deferred) = entry;
+    if (last)
+      last->next = entry;
+    else
+      channel->deferred = entry;
     channel->deferred_last = entry;
   }
 }

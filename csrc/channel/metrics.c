@@ -102,8 +102,10 @@ static void format_name(const char *class, const struct neap_attr *attr, char bu
   size_t prefix_len = name.len;
   add_words(&name, attr->name, is_duration ? "ns" : "");
   name.size = NAME_SIZE; /* The suffixes fit even if the words were truncated. */
-  if (is_counter && name.len > prefix_len && !strcmp(strrchr(buffer, '_'), "_total"))
-    buffer[name.len -= strlen("_total")] = 0;
+  if (is_counter && name.len > prefix_len && !strcmp(strrchr(buffer, '_'), "_total")) {
+    name.len -= strlen("_total");
+    buffer[name.len] = 0;
+  }
 
   const char *unit = is_duration ? "seconds" : has_unit(attr, "bytes") ? "bytes" : NULL;
   if (unit && !has_word(buffer + prefix_len, '_', unit)) neap_text_add(&name, "_%s", unit);

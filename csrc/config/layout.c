@@ -570,8 +570,10 @@ static int migrate(struct neap_stack *stack, const struct neap_layout *layout,
       removals = plan_reset(stack, m, &reset);
       if (removals) set.changes = &reset;
     }
-    code =
-      (apply ? neap_stack_edit_apply : neap_stack_edit_prepare)(stack, &set, text, sizeof text);
+    if (apply)
+      code = neap_stack_edit_apply(stack, &set, text, sizeof text);
+    else
+      code = neap_stack_edit_prepare(stack, &set, text, sizeof text);
     free(removals);
     if (!apply) stack->prepared = prepared;
     if (code < 0) neap_text_add(reason, "%s", text);

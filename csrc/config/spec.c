@@ -181,10 +181,11 @@ static void check_requirements(const struct neap_stack_spec *spec,
   char(*locations)[LOCATION_SIZE] = calloc(spec->count, sizeof *locations);
   NEAP_ASSERT(values && locations);
   build_configs(spec, values, locations, layers);
-  report->count +=
+  unsigned guarantee_problems =
     neap_guarantees_check(layers, spec->count, known_classes, report->problem, report->context);
-  report->count +=
+  unsigned constraint_problems =
     neap_constraints_check(layers, spec->count, spec, report->problem, report->context);
+  report->count += guarantee_problems + constraint_problems;
   free(values);
   free(locations);
 }

@@ -152,7 +152,8 @@ static int find_target(struct plan *plan, const char *name)
 static void check_spec(struct plan *plan, const struct neap_layer_spec *layers, uint32_t count)
 {
   struct neap_stack_spec spec = {.file = "", .layers = layers, .count = count, .partial = true};
-  plan->problems += neap_stack_check(&spec, NULL, neap_problem_append, &plan->reason);
+  unsigned problems = neap_stack_check(&spec, NULL, neap_problem_append, &plan->reason);
+  plan->problems += problems;
 }
 
 static void add_layer(struct plan *plan, uint32_t at, const struct neap_layer_spec *spec)
@@ -274,10 +275,10 @@ static void check_result(struct plan *plan)
   check_spec(plan, specs, count);
   const struct neap_set *changes = plan->set->changes;
   if (changes && neap_stack_validate_changes(plan->stack, changes, &plan->reason)) plan->problems++;
-  if (!plan->problems) plan->problems += neap_layers_check(layers, count, changes, &plan->reason);
+  if (!plan->problems) plan->problems = neap_layers_check(layers, count, changes, &plan->reason);
   /* The group's layers can reach a member before the parameters that it votes on. */
   if (!plan->problems && changes && !changes->epoch && plan->set->is_group_wide)
-    plan->problems += neap_layers_check(layers, count, NULL, &plan->reason);
+    plan->problems = neap_layers_check(layers, count, NULL, &plan->reason);
 }
 
 static void plan_headers(struct plan *plan, struct neap_layer *layer)

@@ -582,8 +582,11 @@ static void send_dropped(struct neap_custody *r, struct neap_msg *m, bool up, bo
   copy->charge = r->charge;
   copy->request_id = r->request_id;
   if (!has_headers) copy->present = 0;
-  (up ? neap_event_up : neap_event_down)(
-    r->layer, &NEAP_EVENT(msg_dropped, .msg = copy, .outgoing = !r->up));
+  struct neap_event dropped = NEAP_EVENT(msg_dropped, .msg = copy, .outgoing = !r->up);
+  if (up)
+    neap_event_up(r->layer, &dropped);
+  else
+    neap_event_down(r->layer, &dropped);
 }
 
 /* Checks and announces the loss of a reliable message, if that is what the removal of its last copy

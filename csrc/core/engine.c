@@ -39,10 +39,12 @@ static void dispatch_batch(struct neap_layer *layer, struct neap_batch *batch, b
 {
   void (*handler)(struct neap_layer *, struct neap_batch *) =
     up ? layer->class->up : layer->class->down;
-  if (!handler)
-    (up ? neap_pass_up : neap_pass_down)(layer, batch);
-  else
+  if (handler)
     handler(layer, batch);
+  else if (up)
+    neap_pass_up(layer, batch);
+  else
+    neap_pass_down(layer, batch);
   NEAP_ASSERT(!batch->first); /* The handler must pass, store or free every message. */
 }
 
@@ -273,8 +275,12 @@ static bool finish_turn(struct neap_stack *stack, bool work_left)
   }
   /* Check invariants only if all queued work is done. If the stack is yielding early, the layers
    * have not flushed their output, and their invariants may not hold yet. */
-  if (world->checking && !work_left && !stack->closing && is_check_due(stack))
-    (stack->check ? stack->check : neap_stack_check_invariants)(stack);
+  if (world->checking && !work_left && !stack->closing && is_check_due(stack)) {
+    if (stack->check)
+      stack->check(stack);
+    else
+      neap_stack_check_invariants(stack);
+  }
   stack->in_turn = false;
   if (work_left && !world->background) stack->foreground = true;
   world->background = false;

@@ -256,7 +256,10 @@ static inline void pass_down(struct neap_layer *layer, struct neap_batch *batch)
 
 void neap_pass_released(struct neap_layer *layer, struct neap_batch *batch, bool up)
 {
-  (up ? pass_up : pass_down)(layer, batch);
+  if (up)
+    pass_up(layer, batch);
+  else
+    pass_down(layer, batch);
 }
 
 void neap_pass_up(struct neap_layer *layer, struct neap_batch *batch)

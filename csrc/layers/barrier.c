@@ -163,7 +163,10 @@ static void buffer_message(struct barrier *b, struct neap_msg *m)
   }
   if (p && !p->has_buffered) *p = (struct peer){true, m->seqno};
   b->delayed++;
-  (is_replay ? neap_queue_push_ahead : neap_queue_push)(&b->queue, m);
+  if (is_replay)
+    neap_queue_push_ahead(&b->queue, m);
+  else
+    neap_queue_push(&b->queue, m);
 }
 
 /* Returns true if an event from below must stay behind the buffered multicasts. */

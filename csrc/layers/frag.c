@@ -700,7 +700,10 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
     return NULL;
   }
   if (!t || !insert_fragment(f, t, m, hdr.index)) {
-    ++*(t ? &f->duplicates : &f->malformed);
+    if (t)
+      f->duplicates++;
+    else
+      f->malformed++;
     neap_msg_free(m);
     return NULL;
   }

@@ -161,8 +161,10 @@ static uint32_t deliver(struct sequencer *q, struct sender *s, uint32_t max)
 {
   struct neap_batch out = {0};
   uint32_t count = 0;
-  while ((count += move_plain(q, &s->queue, max - count, &out)) < max && s->queue.first &&
-         !is_order(q, s->queue.first)) {
+  for (;;) {
+    uint32_t moved = move_plain(q, &s->queue, max - count, &out);
+    count += moved;
+    if (count >= max || !s->queue.first || is_order(q, s->queue.first)) break;
     struct neap_msg *m = neap_batch_pop(&s->queue);
     count++;
     if (m->from->self)
@@ -202,8 +204,10 @@ static bool next_run(struct sequencer *q)
 /* Delivers multicasts in order, up to the first that is missing. */
 static void follow_order(struct sequencer *q)
 {
-  do q->run.count -= (uint16_t)deliver(q, &q->senders[q->run.rank], q->run.count);
-  while (!q->run.count && next_run(q));
+  do {
+    uint32_t delivered = deliver(q, &q->senders[q->run.rank], q->run.count);
+    q->run.count -= (uint16_t)delivered;
+  } while (!q->run.count && next_run(q));
 }
 
 static void close_view(struct sequencer *q)

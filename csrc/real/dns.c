@@ -116,8 +116,9 @@ static void read_srv(struct lookup *l, const ns_msg *message, const ns_rr *recor
   struct target *target = &l->targets[l->count];
   if (record->rdlength <= NAME_OFFSET) return;
   target->port = (uint16_t)ns_get16(record->rdata + PORT_OFFSET);
-  l->count += dn_expand(ns_msg_base(*message), ns_msg_end(*message), record->rdata + NAME_OFFSET,
-                target->name, sizeof target->name) > 0;
+  int name_len = dn_expand(ns_msg_base(*message), ns_msg_end(*message), record->rdata + NAME_OFFSET,
+    target->name, sizeof target->name);
+  if (name_len > 0) l->count++;
 }
 
 static const char *call_res_search(struct lookup *l, uint8_t addr_size)

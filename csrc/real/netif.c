@@ -1,5 +1,6 @@
 /* Socket address conversion, system error messages and network interface selection. */
 
+#include "base/text.h"
 #include "real/private.h"
 
 #include <arpa/inet.h>
@@ -191,9 +192,9 @@ static int unknown_interface(const char *name, bool is_outage, struct neap_error
   /* Without a free file descriptor, the lookup of the name has failed for the same reason. */
   if (!list) return neap_real_error(err, errno, "cannot list network interfaces");
   char names[(MAX_LISTED + 1) * (IF_NAMESIZE + 2)] = "";
-  for (size_t i = 0, len = 0; i <= MAX_LISTED && list[i].if_name; i++)
-    len += (size_t)snprintf(names + len, sizeof names - len, "%s%s", i ? ", " : "",
-      i < MAX_LISTED ? list[i].if_name : "...");
+  struct neap_text text = neap_text_of(names, sizeof names);
+  for (size_t i = 0; i <= MAX_LISTED && list[i].if_name; i++)
+    neap_text_add(&text, "%s%s", i ? ", " : "", i < MAX_LISTED ? list[i].if_name : "...");
   if_freenameindex(list);
   /* During an outage the text must not vary, because each new one causes a warning. */
   if (is_outage) return neap_real_error(err, ENODEV, "interface %s", name);

@@ -70,7 +70,10 @@ static uint64_t commit(
       neap_database_put(db, w->key, w->value);
     else if (w->kind != END_OF_BATCH)
       neap_database_remove(db, w->key, w->value);
-    *(w->kind == END_OF_BATCH ? &batches : &writes) += 1;
+    if (w->kind == END_OF_BATCH)
+      batches++;
+    else
+      writes++;
   }
   return writes && neap_database_commit(db, err) ? 0 : batches;
 }
@@ -244,7 +247,10 @@ static void append(
   w->key = copy_to(bytes, key);
   w->value = copy_to(bytes + key.len, value);
   w->levels = levels;
-  *(s->oldest ? &s->newest->next : &s->oldest) = w;
+  if (s->oldest)
+    s->newest->next = w;
+  else
+    s->oldest = w;
   s->newest = w;
   if (!s->batch) s->batch = w;
   if (!s->unindexed) s->unindexed = w;
@@ -291,7 +297,9 @@ static void on_committed(uv_poll_t *poll, int status, int events)
   uint64_t durable = s->durable;
   if (s->failure.text[0]) neap_store_fail(&s->store, NEAP_SYSTEM, s->failure.text);
   pthread_mutex_unlock(&s->mutex);
-  while (s->synced < durable) s->synced += drop_oldest(s) == END_OF_BATCH;
+  while (s->synced < durable) {
+    if (drop_oldest(s) == END_OF_BATCH) s->synced++;
+  }
   if (s->store.done.layer) neap_timer_start(s->store.done.layer, &s->store.done, 0);
 }
 

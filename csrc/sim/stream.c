@@ -270,7 +270,10 @@ static void fill_pipeline(struct end *e)
     segment->len = (uint32_t)neap_min(e->written.bytes - e->sent.bytes, PIPELINE_SEGMENT_BYTES);
     segment->sent_at = sim->world.now;
     segment->times = neap_sim_transmit_segment(sim, e->host, e->other->host, segment->len);
-    *(e->pipeline ? &e->pipeline_last->next : &e->pipeline) = segment;
+    if (e->pipeline)
+      e->pipeline_last->next = segment;
+    else
+      e->pipeline = segment;
     e->pipeline_last = segment;
     if (!e->in_transit) e->in_transit = segment;
     e->sent.bytes += segment->len;
@@ -451,10 +454,12 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
     return;
   }
   bool is_syn = e == &c->client && !e->arrived.syn;
-  if (e->pipeline)
-    e->arrived.bytes += pop_segment(e);
-  else
+  if (e->pipeline) {
+    uint32_t len = pop_segment(e);
+    e->arrived.bytes += len;
+  } else {
     e->arrived = e->sent;
+  }
   e->last_sent_at = e->sent_at;
   c->active_at = c->sim->world.now;
   e->retries = 0;

@@ -235,8 +235,8 @@ static bool check_targets(struct check_rsvp *c, const struct request *req)
   for (uint32_t i = 0; req->view && i < req->view->count; i++) {
     struct neap_peer *member = req->view->members[i];
     bool is_due = neap_in_view(c->layer.view, member) || (!req->ended && req->must_list_left);
-    if (is_target(req, member) && is_due && !is_exempt(req->exempt, member))
-      all &= check_target(c, req, member);
+    if (!is_target(req, member) || !is_due || is_exempt(req->exempt, member)) continue;
+    if (!check_target(c, req, member)) all = false;
   }
   return all;
 }

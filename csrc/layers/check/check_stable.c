@@ -284,7 +284,8 @@ static void check_stable_peer_gone(struct neap_layer *layer, struct neap_peer *p
 {
   struct check_stable *c = (struct check_stable *)layer;
   struct peer *p = state;
-  c->unapplied -= pending_clear(&p->pending);
+  uint64_t cleared = pending_clear(&p->pending);
+  c->unapplied -= cleared;
 }
 
 const struct neap_class neap_check_stable = {

@@ -273,7 +273,8 @@ static void check_state_peer_gone(struct neap_layer *layer, struct neap_peer *pe
 {
   struct check_state *c = (struct check_state *)layer;
   struct peer *p = state;
-  c->unapplied -= pending_clear(&p->pending);
+  uint64_t cleared = pending_clear(&p->pending);
+  c->unapplied -= cleared;
 }
 
 const struct neap_class neap_check_state = {

@@ -342,7 +342,10 @@ static void begin_stay(struct check_sync *c, struct neap_view *view)
     .serial = ++c->stays,
     .positions = allocate(view->count, sizeof *stay->positions)};
   stay->log->users++;
-  *(c->current ? &c->current->next : &c->oldest) = stay;
+  if (c->current)
+    c->current->next = stay;
+  else
+    c->oldest = stay;
   c->current = stay;
 
   struct member_log *own = &stay->log->members[own_rank(stay)];

@@ -226,8 +226,10 @@ static struct encrypt_holder read_holder(
   if (!neap_reader_remaining(r)) return holder;
   neap_read_addr(r, &holder.member);
   if (holder.member.kind != NEAP_ADDR_UUID) neap_fault(r, NEAP_FAULT_ADDRESS);
-  for (int i = 1; i < ENCRYPT_MAX_KEYS && neap_reader_remaining(r); i++)
-    holder.keys |= encrypt_key_bit(e->keyring, encrypt_keyring_find(e->keyring, neap_read_u32(r)));
+  for (int i = 1; i < ENCRYPT_MAX_KEYS && neap_reader_remaining(r); i++) {
+    uint32_t id = neap_read_u32(r);
+    holder.keys |= encrypt_key_bit(e->keyring, encrypt_keyring_find(e->keyring, id));
+  }
   return holder;
 }
 

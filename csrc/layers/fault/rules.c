@@ -228,10 +228,12 @@ static uint64_t filter_batch(struct fault *f, struct neap_batch *batch, bool up)
   struct neap_msg *m;
   uint64_t count = 0;
   while ((m = neap_batch_pop(batch))) {
-    if (is_selected(f, m, up))
-      count += apply_fault(f, m, &out);
-    else
+    if (is_selected(f, m, up)) {
+      uint64_t affected = apply_fault(f, m, &out);
+      count += affected;
+    } else {
       neap_batch_push(&out, m);
+    }
   }
   *batch = out;
   f->affected += count;
@@ -241,7 +243,10 @@ static uint64_t filter_batch(struct fault *f, struct neap_batch *batch, bool up)
 static void fault_down(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fault *f = (struct fault *)layer;
-  if (f->down > 0) f->affected_down += filter_batch(f, batch, false);
+  if (f->down > 0) {
+    uint64_t affected = filter_batch(f, batch, false);
+    f->affected_down += affected;
+  }
   f->passed_down += batch->count;
   neap_pass_down(layer, batch);
 }
@@ -249,7 +254,10 @@ static void fault_down(struct neap_layer *layer, struct neap_batch *batch)
 static void fault_up(struct neap_layer *layer, struct neap_batch *batch)
 {
   struct fault *f = (struct fault *)layer;
-  if (f->up > 0) f->affected_up += filter_batch(f, batch, true);
+  if (f->up > 0) {
+    uint64_t affected = filter_batch(f, batch, true);
+    f->affected_up += affected;
+  }
   f->passed_up += batch->count;
   neap_pass_up(layer, batch);
 }

@@ -252,7 +252,8 @@ static void on_purged(struct flush *f, const struct neap_purged_event *event)
     const struct flush_copy *copy = flush_stream_at(s, position + 1);
     if (neap_seqno_after(copy->seqno + copy->extra_seqnos, event->seqno)) break;
   }
-  f->unannounced_bytes += flush_stream_purge(f, s, position);
+  uint64_t purged_bytes = flush_stream_purge(f, s, position);
+  f->unannounced_bytes += purged_bytes;
   if (!f->unannounced_bytes || f->installed->count == 1) return;
   if (f->unannounced_bytes >= STABLE_NOTICE_BYTES)
     announce_stable(f);

@@ -426,7 +426,7 @@ static struct neap_view *read_view(
       return NULL;
     }
     if (delta.number <= gms_view(g)->number) {
-      g->metrics.stale += neap_view_compare(gms_view(g), delta.number, &delta.creator) != 0;
+      if (neap_view_compare(gms_view(g), delta.number, &delta.creator) != 0) g->metrics.stale++;
       return NULL;
     }
     view = apply_delta(g, &delta);

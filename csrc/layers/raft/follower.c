@@ -92,7 +92,9 @@ bool raft_follower_receive(
   raft_election_on_leader(r, from);
   r->following.round = neap_max(r->following.round, hdr->round);
   r->following.commit = neap_max(r->following.commit, hdr->commit);
-  if (!(hdr->type == NEAP_RAFT_APPEND ? on_append : on_snapshot)(r, hdr, body)) return false;
+  bool is_valid =
+    hdr->type == NEAP_RAFT_APPEND ? on_append(r, hdr, body) : on_snapshot(r, hdr, body);
+  if (!is_valid) return false;
   if (raft_is_stopped(r)) return true;
   r->commit = neap_max(r->commit, neap_min(r->following.commit, r->following.match));
   return true;

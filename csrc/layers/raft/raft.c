@@ -277,7 +277,9 @@ static void receive(struct raft *r, const struct neap_msg *m, const struct neap_
   if (hdr->term == r->state.term) {
     struct neap_slice body = {m->body, m->len};
     bool is_stream = hdr->seqno || hdr->type == NEAP_RAFT_PROBE || hdr->type == NEAP_RAFT_REPORT;
-    r->metrics.malformed += !(is_stream ? raft_stream_receive : raft_dispatch)(r, from, hdr, body);
+    bool is_valid =
+      is_stream ? raft_stream_receive(r, from, hdr, body) : raft_dispatch(r, from, hdr, body);
+    if (!is_valid) r->metrics.malformed++;
   } else if (hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT ||
              hdr->type == NEAP_RAFT_PREVOTE || hdr->type == NEAP_RAFT_VOTE) {
     /* This only tells the term. No leader acts on round 0. */
@@ -390,7 +392,7 @@ static void search_for_voters(struct raft *r)
   uint32_t heard = 0;
   for (uint32_t i = 0; i < voters->count; i++) {
     struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voters->list[i].name);
-    knows_all &= peer && keep_address(r, peer);
+    if (!peer || !keep_address(r, peer)) knows_all = false;
     heard += peer && peer->heard_at && raft_now(r) - peer->heard_at < SEARCH_INTERVAL;
   }
   if (r->leader && r->leader != r->self && knows_all) r->searched_at = raft_now(r);

@@ -143,7 +143,8 @@ static void set_voters(struct raft *r, uint64_t index, const struct raft_voters 
   raft_each_member (r, member) member->is_voter = false;
   for (const struct raft_voter *v = voters->list; v < voters->list + voters->count; v++) {
     struct raft_member *member = find_member(r, v->name, v->storage);
-    (member ? member : add_member(r, v->name, v->storage))->is_voter = true;
+    if (!member) member = add_member(r, v->name, v->storage);
+    member->is_voter = true;
   }
 }
 
@@ -466,6 +467,9 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
     neap_result_duration(result, "leaderless_for", raft_now(r) - r->led_at);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
   neap_result_list(result, "members");
-  (r->state.cluster ? add_members : add_founders)(r, result);
+  if (r->state.cluster)
+    add_members(r, result);
+  else
+    add_founders(r, result);
   return 0;
 }

@@ -248,7 +248,8 @@ static enum neap_verdict on_event_down(struct rsvp *r, struct neap_event *event)
 static enum neap_verdict rsvp_event(struct neap_layer *layer, struct neap_event *event, bool up)
 {
   struct rsvp *r = (struct rsvp *)layer;
-  if (event->kind != NEAP_EVENT_MSG_DROPPED) return (up ? on_event_up : on_event_down)(r, event);
+  if (event->kind != NEAP_EVENT_MSG_DROPPED)
+    return up ? on_event_up(r, event) : on_event_down(r, event);
   struct neap_msg *m = event->msg_dropped.msg;
   if (event->msg_dropped.outgoing)
     neap_rsvp_on_dropped(r, m->request_id);
@@ -288,7 +289,10 @@ static void rsvp_check(const struct neap_layer *layer)
     NEAP_ASSERT(
       req->finished || !(req->poll_at || req->beacon_at) || !req->in_flight || r->timer.armed);
     NEAP_ASSERT(req->limit.timer.armed == (req->limit.timeout && !req->finished));
-    *(req->finished ? &lingering : &pending) += 1;
+    if (req->finished)
+      lingering++;
+    else
+      pending++;
   }
   const struct peer *p;
   neap_each_peer (layer, p) {

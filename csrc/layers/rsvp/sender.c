@@ -106,7 +106,10 @@ static void request_free(struct rsvp *r, struct request *req)
   }
   neap_link_remove(&req->link);
   neap_timer_stop(&req->limit.timer);
-  *(req->finished ? &r->lingering : &r->pending) -= 1;
+  if (req->finished)
+    r->lingering--;
+  else
+    r->pending--;
   for (uint32_t i = 0; i < req->count; i++) neap_peer_unref(req->targets[i].peer);
   neap_peer_unref(req->to);
   neap_view_unref(req->call_view);
@@ -140,7 +143,10 @@ static void finish_request(struct rsvp *r, struct request *req, int code)
   struct neap_event done =
     NEAP_EVENT(rsvp_done, .request_id = req->from_below ? req->lower_id : req->request_id,
       .code = code, .members = list_exceptions(req));
-  (req->from_below ? neap_event_down : neap_event_up)(&r->layer, &done);
+  if (req->from_below)
+    neap_event_down(&r->layer, &done);
+  else
+    neap_event_up(&r->layer, &done);
   neap_histogram_add(&r->latency, neap_now(&r->layer) - req->started_at);
   r->completed++;
   r->pending--;

@@ -161,7 +161,10 @@ void state_deliver(struct neap_layer *layer, struct neap_batch *batch)
       neap_batch_push(&out, m);
       continue;
     }
-    (m->marks & NEAP_REPLAYED ? neap_queue_push_ahead : neap_queue_push)(&r->buffer, m);
+    if (m->marks & NEAP_REPLAYED)
+      neap_queue_push_ahead(&r->buffer, m);
+    else
+      neap_queue_push(&r->buffer, m);
     state_on_buffered(r->shared, m);
   }
   neap_pass_up(r->layer, &out);

@@ -49,13 +49,15 @@ const char *neap_transport_validate_version(const char *text)
 /* Sets t->version, spec->interface and spec->bind from the parameters. */
 static void configure(struct neap_transport *t, struct neap_port_spec *spec)
 {
-  bool valid = parse_version(t->version_text, &t->version);
+  bool is_version_valid = parse_version(t->version_text, &t->version);
+  bool is_host_valid = true;
   spec->bind = (struct neap_addr){.kind = NEAP_ADDR_NONE};
   if (strcmp(t->bind_addr, "auto"))
-    valid &= neap_addr_parse_host(t->bind_addr, &spec->bind);
+    is_host_valid = neap_addr_parse_host(t->bind_addr, &spec->bind);
   else if (!*t->interface)
-    valid &= neap_addr_parse_host("127.0.0.1", &spec->bind);
-  NEAP_ASSERT(valid); /* The parameters were validated when the stack was loaded. */
+    is_host_valid = neap_addr_parse_host("127.0.0.1", &spec->bind);
+  /* The parameters were validated when the stack was loaded. */
+  NEAP_ASSERT(is_version_valid && is_host_valid);
   snprintf(spec->interface, sizeof spec->interface, "%s", t->interface);
 }
 
