@@ -1,6 +1,7 @@
 /* The provider role of state_transfer. See state_transfer.c for the protocol.
  *
  *   IDLE -> [AWAIT_VIEW] -> [DRAINING] -> [CLOSING] -> AWAIT_APP -> READING -> ENDED -> IDLE
+ *           |----- catching up ------|    |- consistent point -|    |-- sending ---|
  *
  * Requests are queued and served one at a time. AWAIT_VIEW is used if the requester has a newer
  * view. CLOSING is used in barrier mode; it also suspends delivery until the application starts to
@@ -194,47 +195,68 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   state_update(p->shared);
 }
 
-/* Aborts a state transfer whose requester has stopped acking while other requesters are waiting.
- * The refusal is marked as permanent (NEAP_REFUSED). If they retried, two slow requesters could
- * keep causing each other's transfers to be aborted. */
-static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct provider *p = ((struct state_transfer *)layer)->provider;
-  refuse_current(
-    p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
-  state_update(p->shared);
-}
+/* ---- Reaching a consistent point ---- */
 
-/* ---- Request queue ---- */
-
-static void notify_application(struct provider *p)
+/* Asks the application for its state. It answers with state_read_begin. */
+static void ask_application(struct provider *p, bool at_view)
 {
-  bool is_flush = p->current.mode == STATE_FLUSH;
   p->step = PROVIDE_AWAIT_APP;
-  if (!is_flush) {
-    p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
-    set_hold(p, NULL);
-    neap_progress_timer_start(&p->hold_timer, p->shared->params.hold_timeout);
-  }
   p->window_bytes = p->shared->params.window_bytes;
   p->send_limit = state_initial_window(p->shared);
   state_notify(p->shared,
     NEAP_EVENT(state_request, .request_id = p->provide_id, .peer = neap_peer_ref(p->current.peer),
-      .max_bytes = p->send_limit, .at_view = is_flush));
+      .max_bytes = p->send_limit, .at_view = at_view));
 }
 
-/* Continues a request for which the application has processed enough. */
-static void continue_request(struct provider *p)
+/* Mode applied: the point is wherever the application starts to read, and a digest describes it. */
+static void reach_point_applied(struct provider *p)
 {
-  if (p->current.mode != STATE_BARRIER) {
-    notify_application(p);
-    return;
-  }
+  p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
+  renew_hold(p);
+  ask_application(p, false);
+}
+
+/* Mode barrier: stops delivery first. state_provide_on_barrier() continues as in mode applied. */
+static void reach_point_barrier(struct provider *p)
+{
   p->step = PROVIDE_CLOSING;
   p->barrier_id = ++p->shared->last_barrier_id;
   neap_query_down(p->layer,
     &NEAP_EVENT(close_barrier, .barrier_id = p->barrier_id, .peer = neap_peer_ref(p->current.peer),
       .timeout = p->shared->params.drain_timeout, .suspend_delivery = true));
+}
+
+/* Mode flush: the point is the view at which delivery has paused, so it needs no digest or hold. */
+static void reach_point_flush(struct provider *p)
+{
+  ask_application(p, true);
+}
+
+/* Continues a request for which this member has caught up. */
+static void reach_point(struct provider *p)
+{
+  if (p->current.mode == STATE_APPLIED)
+    reach_point_applied(p);
+  else if (p->current.mode == STATE_BARRIER)
+    reach_point_barrier(p);
+  else
+    reach_point_flush(p);
+}
+
+/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
+ * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
+ * request. */
+void state_provide_on_barrier(struct provider *p, int code)
+{
+  if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
+  if (code >= 0)
+    reach_point_applied(p);
+  else if (*p->waiting_for)
+    refuse_current(p, code, p->waiting_for);
+  else
+    refuse_current(p, code,
+      code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
+                           : "the state provider's callbacks did not return in time");
 }
 
 /* Returns true if `digest` has no entry for one of `peers`. */
@@ -253,19 +275,68 @@ static bool is_of_other_view(const struct provider *p, const struct neap_digest 
   return digest->count != view->count || omits_any(digest, view->members, view->count);
 }
 
-/* Returns the number of unprocessed multicasts that a digest would count as processed. While a view
- * is on its way through the stack, that is unknown and counts as at least 1. */
+/* Records the point at which the application has started to read, and returns true. `digest` lists
+ * the multicasts that the state includes. Refuses the request if it is NULL or inaccurate. */
+static bool record_point(struct provider *p, struct neap_digest *digest)
+{
+  if (p->current.mode == STATE_FLUSH) return true;
+  if (!digest) {
+    refuse_current(
+      p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
+    return false;
+  }
+  if (neap_peer_is_neap(p->current.peer) && is_of_other_view(p, digest)) {
+    refuse_current(p, NEAP_RESET, VIEW_REASON);
+    return false;
+  }
+  state_advance_digest(p->shared, digest, true);
+  set_hold(p, digest);
+  p->provided_digest = neap_digest_ref(digest);
+  return true;
+}
+
+/* Builds the end digest, an upper bound on the multicasts that the state may include. `seen` is the
+ * digest taken after the application finished reading its state. A sender that left during the read
+ * is missing from `seen`, so its bound is unknown and is set to INT64_MAX. */
+static void record_end_digest(struct provider *p, const struct neap_digest *seen)
+{
+  struct neap_digest *start_digest = p->provided_digest;
+  struct neap_digest *end_digest = neap_digest_new(start_digest->count + seen->count);
+  for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(end_digest, seen->entries[i]);
+  for (uint32_t i = 0; i < start_digest->count; i++) {
+    struct neap_digest_entry entry = start_digest->entries[i];
+    if (neap_digest_find(seen, entry.peer)) continue;
+    entry.delivered = entry.received = INT64_MAX;
+    neap_digest_add(end_digest, entry);
+  }
+  state_advance_digest(p->shared, end_digest, false);
+  neap_digest_unref(start_digest);
+  p->provided_digest = end_digest;
+}
+
+/* ---- Catching up ---- */
+
+static bool is_view_in_transit(const struct provider *p)
+{
+  struct neap_event query = NEAP_EVENT(get_digest);
+  bool has_digest = neap_ask_down(p->layer, &query) && query.get_digest.digest;
+  bool is_in_transit = has_digest && is_of_other_view(p, query.get_digest.digest);
+  neap_event_release(&query);
+  return is_in_transit;
+}
+
+/* Counts the deliveries for which PROVIDE_DRAINING waits: the unprocessed multicasts that a digest
+ * would count as processed, and a view that has reached only some of the layers. */
 static uint64_t count_undrained(const struct provider *p)
 {
   if (p->current.mode == STATE_FLUSH) return 0;
-  struct neap_event query = NEAP_EVENT(get_digest);
-  bool is_unknown = neap_ask_down(p->layer, &query) && query.get_digest.digest &&
-                    is_of_other_view(p, query.get_digest.digest);
-  neap_event_release(&query);
-  return is_unknown + p->shared->unprocessed + p->layer->stack->abandoned_receipts;
+  uint64_t deliveries = p->shared->unprocessed + p->layer->stack->abandoned_receipts;
+  if (is_view_in_transit(p)) deliveries++;
+  return deliveries;
 }
 
-static void start_request(struct provider *p)
+/* Waits for the requester's view, and for the application to process what no digest describes. */
+static void catch_up(struct provider *p)
 {
   uint64_t undrained = count_undrained(p);
   if (state_is_fetching(p->shared)) {
@@ -286,7 +357,7 @@ static void start_request(struct provider *p)
     p->step = PROVIDE_DRAINING;
     neap_timer_start(p->layer, &p->drain_timer, DRAIN_POLL_INTERVAL);
   } else {
-    continue_request(p);
+    reach_point(p);
   }
 }
 
@@ -298,7 +369,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
     refuse_current(p, NEAP_REFUSED,
       "the state provider has no message handler, or its callbacks did not return in time");
   else
-    start_request(p);
+    catch_up(p);
   state_update(p->shared);
 }
 
@@ -310,22 +381,10 @@ void state_provide_on_drained(struct provider *p, int code)
     return;
   }
   p->must_drain = p->shared->pause.deferred_views > 0;
-  continue_request(p);
+  reach_point(p);
 }
 
-/* Tells the requester why the application has not begun to read its state. */
-void state_provide_on_waiting(struct provider *p, const char *reason)
-{
-  if (p->step != PROVIDE_AWAIT_APP) return;
-  snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
-  record_progress(p);
-  if (p->current.mode != STATE_FLUSH) renew_hold(p);
-  if (neap_peer_is_jgroups(p->current.peer)) return;
-  struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
-    (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});
-  neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
-  neap_pass_down_msg(p->layer, m);
-}
+/* ---- Request queue ---- */
 
 static bool can_serve(const struct provider *p, const struct request *r)
 {
@@ -342,22 +401,6 @@ static uint64_t next_request(const struct provider *p)
   uint64_t index = 0;
   while (index < p->queued && !can_serve(p, &p->queue[index])) index++;
   return index;
-}
-
-static bool has_unacked_chunks(const struct provider *p)
-{
-  return p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
-         p->send_offset > p->acked_bytes;
-}
-
-/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
- * runs only while chunks are unacknowledged and another requester is waiting. */
-void state_update_stall_timer(struct provider *p)
-{
-  if (!has_unacked_chunks(p) || (next_request(p) == p->queued && !p->shared->pause.paused))
-    neap_timer_stop(&p->stall_timer.timer);
-  else if (!p->stall_timer.timer.armed)
-    neap_progress_timer_start(&p->stall_timer, p->shared->params.stall_timeout);
 }
 
 /* Records the number of the peer's latest state request. Returns false if it is not new, which
@@ -385,7 +428,7 @@ void state_serve_next(struct provider *p)
   for (uint64_t i = index; i < p->queued; i++) p->queue[i] = p->queue[i + 1];
   if (!++p->provide_id) p->provide_id = 1;
   record_progress(p);
-  start_request(p);
+  catch_up(p);
 }
 
 /* Returns true if `peer` may request the state. Members of the local view may. A non-member
@@ -426,67 +469,6 @@ static void schedule_notices(struct provider *p)
   if (p->queued || p->step)
     neap_timer_reduce(
       p->layer, &p->notice_timer, state_keepalive_interval(p->shared->params.stall_timeout));
-}
-
-/* Returns true if the next view may be on its way: a flush is running, or the coordinator's
- * multicasts, which precede its views, are arriving. */
-static bool is_receiving_view(const struct provider *p)
-{
-  uint64_t at = p->layer->view->members[0]->mcast_progress.received_at;
-  return p->shared->pause.in_flush ||
-         (at && neap_now(p->layer) - at < p->shared->params.stall_timeout / 4);
-}
-
-/* Returns a number that changes whenever the application has processed a multicast. */
-static uint64_t read_catch_up_mark(struct provider *p)
-{
-  struct neap_event query = NEAP_EVENT(get_digest);
-  const struct neap_digest *digest =
-    neap_ask_down(p->layer, &query) ? query.get_digest.digest : NULL;
-  uint64_t mark = -p->shared->unprocessed;
-  for (uint32_t i = 0; digest && i < digest->count; i++) mark += digest->entries[i].delivered;
-  neap_event_release(&query);
-  return mark;
-}
-
-/* Returns true if this member is advancing towards the point at which it can read its state. */
-static bool is_catching_up(struct provider *p)
-{
-  if (p->step == PROVIDE_AWAIT_VIEW) return is_receiving_view(p);
-  if (p->step != PROVIDE_AWAIT_DRAINED) return p->step == PROVIDE_DRAINING; /* Has its own limit. */
-  uint64_t before = p->catch_up_mark;
-  p->catch_up_mark = read_catch_up_mark(p);
-  return p->catch_up_mark != before;
-}
-
-/* Tells the current requester if this member is catching up, flushing or causing a stall. */
-static void notify_requester(struct provider *p)
-{
-  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = p->current.number};
-  if (is_catching_up(p)) {
-    record_progress(p);
-  } else if (!p->stalled_sent && !has_unacked_chunks(p) &&
-             neap_now(p->layer) - p->progress_at >= p->shared->params.stall_timeout) {
-    p->stalled_sent = true;
-    hdr.type = NEAP_STATE_STALLED;
-  } else if (p->stalled_sent || !p->shared->pause.in_flush) {
-    return;
-  }
-  state_send(p->shared, p->current.peer, hdr);
-}
-
-/* Tells the waiting requesters that their requests are still queued. The wait is finite, because
- * one side aborts the current transfer if it stalls. */
-static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct provider *p = ((struct state_transfer *)layer)->provider;
-  if (p->step && p->step < PROVIDE_ENDED) notify_requester(p);
-  for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
-    struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
-    if (neap_in_view(layer->view, r->peer) || is_receiving_view(p))
-      state_send(p->shared, r->peer, hdr);
-  }
-  schedule_notices(p);
 }
 
 /* Queues or refuses a request. Borrows request.peer. */
@@ -550,6 +532,112 @@ static void add_annotated_requests(struct provider *p)
   }
 }
 
+/* ---- Stalls and notices ---- */
+
+static bool has_unacked_chunks(const struct provider *p)
+{
+  return p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
+         p->send_offset > p->acked_bytes;
+}
+
+/* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
+ * runs only while chunks are unacknowledged and another requester is waiting. */
+void state_update_stall_timer(struct provider *p)
+{
+  if (!has_unacked_chunks(p) || (next_request(p) == p->queued && !p->shared->pause.paused))
+    neap_timer_stop(&p->stall_timer.timer);
+  else if (!p->stall_timer.timer.armed)
+    neap_progress_timer_start(&p->stall_timer, p->shared->params.stall_timeout);
+}
+
+/* Aborts a state transfer whose requester has stopped acking while other requesters are waiting.
+ * The refusal is marked as permanent (NEAP_REFUSED). If they retried, two slow requesters could
+ * keep causing each other's transfers to be aborted. */
+static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  refuse_current(
+    p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
+  state_update(p->shared);
+}
+
+/* Tells the requester why the application has not begun to read its state. */
+void state_provide_on_waiting(struct provider *p, const char *reason)
+{
+  if (p->step != PROVIDE_AWAIT_APP) return;
+  snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
+  record_progress(p);
+  if (p->current.mode != STATE_FLUSH) renew_hold(p);
+  if (neap_peer_is_jgroups(p->current.peer)) return;
+  struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});
+  neap_msg_init_body(m, reason, (uint32_t)strlen(reason));
+  neap_pass_down_msg(p->layer, m);
+}
+
+/* Returns true if the next view may be on its way: a flush is running, or the coordinator's
+ * multicasts, which precede its views, are arriving. */
+static bool is_receiving_view(const struct provider *p)
+{
+  uint64_t at = p->layer->view->members[0]->mcast_progress.received_at;
+  return p->shared->pause.in_flush ||
+         (at && neap_now(p->layer) - at < p->shared->params.stall_timeout / 4);
+}
+
+/* Returns a number that changes whenever the application has processed a multicast. */
+static uint64_t read_catch_up_mark(struct provider *p)
+{
+  struct neap_event query = NEAP_EVENT(get_digest);
+  const struct neap_digest *digest =
+    neap_ask_down(p->layer, &query) ? query.get_digest.digest : NULL;
+  uint64_t mark = -p->shared->unprocessed;
+  for (uint32_t i = 0; digest && i < digest->count; i++) mark += digest->entries[i].delivered;
+  neap_event_release(&query);
+  return mark;
+}
+
+/* Returns true if this member is advancing towards the point at which it can read its state. */
+static bool is_catching_up(struct provider *p)
+{
+  if (p->step == PROVIDE_AWAIT_VIEW) return is_receiving_view(p);
+  if (p->step != PROVIDE_AWAIT_DRAINED) return p->step == PROVIDE_DRAINING; /* Has its own limit. */
+  uint64_t before = p->catch_up_mark;
+  p->catch_up_mark = read_catch_up_mark(p);
+  return p->catch_up_mark != before;
+}
+
+/* Tells the current requester if this member is catching up, flushing or causing a stall. */
+static void notify_requester(struct provider *p)
+{
+  struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = p->current.number};
+  if (is_catching_up(p)) {
+    record_progress(p);
+  } else if (!p->stalled_sent && !has_unacked_chunks(p) &&
+             neap_now(p->layer) - p->progress_at >= p->shared->params.stall_timeout) {
+    p->stalled_sent = true;
+    hdr.type = NEAP_STATE_STALLED;
+  } else if (p->stalled_sent || !p->shared->pause.in_flush) {
+    return;
+  }
+  state_send(p->shared, p->current.peer, hdr);
+}
+
+/* Tells the waiting requesters that their requests are still queued. The wait is finite, because
+ * one side aborts the current transfer if it stalls. */
+static void on_notice_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  if (p->step && p->step < PROVIDE_ENDED) notify_requester(p);
+  for (const struct request *r = p->queue; r < p->queue + p->queued; r++) {
+    struct neap_state_ext_hdr hdr = {.type = NEAP_STATE_QUEUED, .number = r->number};
+    if (neap_in_view(layer->view, r->peer) || is_receiving_view(p))
+      state_send(p->shared, r->peer, hdr);
+  }
+  schedule_notices(p);
+}
+
+/* ---- Flushes, views and connection resets ---- */
+
 static bool needs_pause(const struct provider *p, const struct request *r)
 {
   return r->mode == STATE_FLUSH && r->view == p->shared->pause.delivered_view;
@@ -608,7 +696,7 @@ void state_provide_on_view(struct provider *p)
       (!neap_in_view(p->layer->view, p->current.peer) || !is_valid_request(p, &p->current)))
     abort_transfer(p);
   else if (p->step == PROVIDE_AWAIT_VIEW)
-    start_request(p);
+    catch_up(p);
   else if (p->layer->view->merged && p->step && p->step < PROVIDE_ENDED &&
            neap_peer_is_jgroups(p->current.peer))
     refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
@@ -631,22 +719,6 @@ void state_provide_on_reset(struct provider *p, struct neap_peer *peer)
   if (p->current.peer == peer) abort_transfer(p);
 }
 
-/* Called at the state provider with the result of closing the barrier, which pauses delivery. If
- * `code` is 0, asks the application for its state. If `code` is negative, refuses the state
- * request. */
-void state_provide_on_barrier(struct provider *p, int code)
-{
-  if (p->step != PROVIDE_CLOSING && !(p->step == PROVIDE_AWAIT_APP && code < 0)) return;
-  if (code >= 0)
-    notify_application(p);
-  else if (*p->waiting_for)
-    refuse_current(p, code, p->waiting_for);
-  else
-    refuse_current(p, code,
-      code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
-                           : "the state provider's callbacks did not return in time");
-}
-
 /* ---- Sending the state ---- */
 
 static void send_digest(struct provider *p)
@@ -666,55 +738,20 @@ static uint64_t max_response(const struct provider *p)
   return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
 }
 
-/* Called when the provider's application starts to read its state. `digest` lists the multicasts
- * that the state includes. Sends the digest to the requester and lets the application write the
- * first window of state. Refuses the request if no accurate digest exists (`digest` is
- * NULL). Mode flush ignores the digest. */
-static void on_read_begin(struct provider *p, struct neap_digest *digest)
+/* Called at the consistent point. Describes it to the requester, and lets the application write the
+ * first window of state. */
+static void start_sending(struct provider *p)
 {
-  bool is_flush = p->current.mode == STATE_FLUSH;
-  if (!digest && !is_flush) {
-    refuse_current(
-      p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
-    return;
-  }
-  bool is_jgroups = neap_peer_is_jgroups(p->current.peer);
-  if (!is_flush && !is_jgroups && is_of_other_view(p, digest)) {
-    refuse_current(p, NEAP_RESET, VIEW_REASON);
-    return;
-  }
-  if (!is_flush) {
-    state_advance_digest(p->shared, digest, true);
-    set_hold(p, digest);
-    p->provided_digest = neap_digest_ref(digest);
-  }
-  if (!is_jgroups) send_digest(p);
-  p->step = PROVIDE_READING;
-  reopen_barrier(p);
   /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
    * at which point the request is refused. */
-  if (is_jgroups) p->send_limit = 2 * max_response(p);
+  if (neap_peer_is_neap(p->current.peer))
+    send_digest(p);
+  else
+    p->send_limit = 2 * max_response(p);
+  p->step = PROVIDE_READING;
+  reopen_barrier(p);
   state_notify(
     p->shared, NEAP_EVENT(state_credit, .request_id = p->provide_id, .max_bytes = p->send_limit));
-}
-
-/* Builds the end digest, an upper bound on the multicasts that the state may include. `seen` is the
- * digest taken after the application finished reading its state. A sender that left during the read
- * is missing from `seen`, so its bound is unknown and is set to INT64_MAX. */
-static void on_read_end(struct provider *p, const struct neap_digest *seen)
-{
-  struct neap_digest *start_digest = p->provided_digest;
-  struct neap_digest *end_digest = neap_digest_new(start_digest->count + seen->count);
-  for (uint32_t i = 0; i < seen->count; i++) neap_digest_add(end_digest, seen->entries[i]);
-  for (uint32_t i = 0; i < start_digest->count; i++) {
-    struct neap_digest_entry entry = start_digest->entries[i];
-    if (neap_digest_find(seen, entry.peer)) continue;
-    entry.delivered = entry.received = INT64_MAX;
-    neap_digest_add(end_digest, entry);
-  }
-  state_advance_digest(p->shared, end_digest, false);
-  neap_digest_unref(start_digest);
-  p->provided_digest = end_digest;
 }
 
 /* Returns the bytes that may be unacked. `auto` follows the mean rate of the transfer, so that it
@@ -789,7 +826,7 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
   if (!p->step || neap_event_key(event) != p->provide_id) return;
   record_progress(p);
   if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && p->step == PROVIDE_AWAIT_APP) {
-    on_read_begin(p, event->state_read_begin.digest);
+    if (record_point(p, event->state_read_begin.digest)) start_sending(p);
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
     refuse_current(p, NEAP_REFUSED, event->state_stop.reason);
   } else if (p->step != PROVIDE_READING) {
@@ -797,7 +834,7 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     p->state_was_read = true;
     if (p->provided_digest && event->state_read_end.digest && neap_peer_is_neap(p->current.peer))
-      on_read_end(p, event->state_read_end.digest);
+      record_end_digest(p, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
     if (!event->state_write.msg)
       send_end(p);

@@ -77,7 +77,7 @@ struct provider {
   bool state_was_read; /* The application has finished reading the state being sent. */
   /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
-  uint64_t undrained;            /* The number of multicasts for which PROVIDE_DRAINING waits. */
+  uint64_t undrained;            /* The number of deliveries for which PROVIDE_DRAINING waits. */
   uint64_t drain_deadline;       /* When that step fails, unless the number falls. */
   struct neap_timer drain_timer; /* Runs in PROVIDE_DRAINING. */
 
