@@ -1,4 +1,4 @@
-/* The messages of JGroups' STATE_TRANSFER, which are used if the other member runs JGroups.
+/* The protocol of JGroups' STATE_TRANSFER, which is used if the other member runs JGroups.
  *
  *   requester                       provider
  *     |------- REQ -------------------->|
@@ -20,7 +20,8 @@
  * A Neap provider collects the chunks into one response. It cannot learn when the requester has
  * refetched the multicasts after D, so it keeps its hold for a time after the response is acked. */
 
-#include "layers/state_transfer/state_transfer.h"
+#include "layers/state_transfer/provider.h"
+#include "layers/state_transfer/requester.h"
 
 #include "wire/object.h"
 
@@ -30,20 +31,15 @@
 /* JGroups instantiates this class at the requester, with the message as the only argument. */
 #define EXCEPTION_CLASS "java.lang.IllegalStateException"
 
+/* Time for a JGroups provider to catch up before it is asked again. A guess. */
+#define JGROUPS_RETRY_DELAY NEAP_MS(200)
+
 static struct neap_msg *new_message(
   struct state_transfer *s, struct neap_peer *to, unsigned flags, struct neap_state_hdr hdr)
 {
   struct neap_msg *m = neap_msg_new_internal(&s->layer, to, flags);
   *neap_state_hdr_put(m, &s->layer) = hdr;
   return m;
-}
-
-/* Asks `to` for its state. */
-void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to)
-{
-  unsigned flags = NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_SKIP_BARRIER;
-  struct neap_state_hdr hdr = {.type = NEAP_STATE_JGROUPS_REQ};
-  neap_pass_down_msg(&s->layer, new_message(s, to, flags, hdr));
 }
 
 /* ---- Exceptions ---- */
@@ -75,7 +71,7 @@ void state_jgroups_send_exception(
 /* Writes a description of the exception in `m`, which may be malformed, to `reason`.
  *
  * JGroups wraps the application's exception in one of its own, so this reports the last cause. */
-void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t size)
+static void read_exception(const struct neap_msg *m, char *reason, size_t size)
 {
   struct neap_reader r = neap_reader_of(m->body, m->len);
   unsigned count;
@@ -92,69 +88,168 @@ void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t
   }
 }
 
-/* ---- Building the response ---- */
+/* ---- Serving a JGroups requester ---- */
 
-/* Appends bytes to the state in *collected, which may be NULL and is replaced if it is full. */
-void state_jgroups_append(
-  struct state_transfer *s, struct neap_slab **collected, const void *bytes, uint32_t len)
+/* The request names no view. That of a non-member waits for the next one, which may add it. */
+static void on_request(struct provider *p, struct neap_peer *peer)
 {
-  struct neap_world *world = neap_world_of(&s->layer);
-  struct neap_slab *old = *collected;
+  const struct state_peer *member = neap_peer_state_find(p->layer, peer);
+  uint64_t view = p->layer->view->number + !neap_in_view(p->layer->view, peer);
+  state_provide_add_request(
+    p, (struct request){peer, view, member ? member->last_request_received + 1 : 1, STATE_APPLIED});
+}
+
+/* Called on a view change during a transfer. The requester would not ask again, so only a merge
+ * ends the transfer. */
+void state_jgroups_on_view(struct provider *p)
+{
+  if (p->layer->view->merged && p->step < PROVIDE_ENDED)
+    state_provide_refuse(p, NEAP_RESET, "groups merged during the state transfer");
+}
+
+/* Returns the size of the largest state that can be sent to a JGroups member. */
+uint64_t state_jgroups_max_state(const struct provider *p)
+{
+  return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
+}
+
+/* Appends bytes to p->collected, which is replaced if it is full. */
+static void collect(struct provider *p, const void *bytes, uint32_t len)
+{
+  struct neap_world *world = neap_world_of(p->layer);
+  struct neap_slab *old = p->collected;
   uint32_t used = old ? old->used : 0;
   if (!old || old->size - used < len) {
-    *collected = neap_slab_new(world, 2 * used + len);
+    p->collected = neap_slab_new(world, 2 * used + len);
     if (old) {
-      memcpy((*collected)->at, old->at, used);
+      memcpy(p->collected->at, old->at, used);
       neap_slab_free(world, old);
     }
   }
-  if (len) memcpy((*collected)->at + used, bytes, len);
-  (*collected)->used = used + len;
+  if (len) memcpy(p->collected->at + used, bytes, len);
+  p->collected->used = used + len;
 }
 
-/* Frees *collected, if any, and sets it to NULL. */
-void state_jgroups_free_collected(struct state_transfer *s, struct neap_slab **collected)
+/* Frees p->collected, if any. */
+void state_jgroups_free_collected(struct provider *p)
 {
-  if (*collected) neap_slab_free(neap_world_of(&s->layer), *collected);
-  *collected = NULL;
+  if (p->collected) neap_slab_free(neap_world_of(p->layer), p->collected);
+  p->collected = NULL;
 }
 
-/* Sends the collected state and its digest to `to`, and frees *collected. The layer gets a
- * msg_consumed event with `tag` when the message has been acked or discarded. */
-void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
-  struct neap_slab **collected, const struct neap_digest *start_digest, uint64_t tag)
+/* Sends the collected state and its digest. The layer gets a msg_consumed event with the provide_id
+ * when the message has been acked or discarded. */
+static void send_response(struct provider *p, uint32_t state_len)
 {
-  uint32_t state_len = *collected ? (*collected)->used : 0;
   uint8_t digest[STATE_DIGEST_BYTES_MAX];
   struct neap_writer w = {digest, digest + sizeof digest, false};
-  neap_write_digest(&w, start_digest);
+  neap_write_digest(&w, p->provided_digest);
   NEAP_ASSERT(!w.full);
-  state_jgroups_append(s, collected, digest, (uint32_t)(w.at - digest));
-  struct neap_msg *m = neap_msg_new_internal(&s->layer, to, NEAP_NO_FC);
-  neap_msg_set_slice(m, *collected, (*collected)->at, (*collected)->used);
-  *neap_state_hdr_put(m, &s->layer) = (struct neap_state_hdr){
+  collect(p, digest, (uint32_t)(w.at - digest));
+  struct neap_msg *m = neap_msg_new_internal(p->layer, p->current.peer, NEAP_NO_FC);
+  neap_msg_set_slice(m, p->collected, p->collected->at, p->collected->used);
+  *neap_state_hdr_put(m, p->layer) = (struct neap_state_hdr){
     .type = NEAP_STATE_JGROUPS_RSP, .digest = neap_msg_split_body(m, state_len)};
-  state_jgroups_free_collected(s, collected);
-  neap_msg_watch(&s->layer, m, tag, 0);
-  neap_pass_down_msg(&s->layer, m);
+  state_jgroups_free_collected(p);
+  neap_msg_watch(p->layer, m, p->provide_id, 0);
+  neap_pass_down_msg(p->layer, m);
+  p->shared->metrics.states_sent++;
+  p->step = PROVIDE_ENDED;
 }
 
-/* ---- Digests of a JGroups provider ---- */
-
-/* Returns the digest of the response `m`, owned by the caller. Returns NULL and counts the message
- * as malformed if the digest is missing or invalid. */
-struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const struct neap_msg *m)
+/* Adds `chunk` to the response, or sends the response if `chunk` is NULL. */
+void state_jgroups_write(struct provider *p, const struct neap_msg *chunk)
 {
-  struct neap_slice bytes = neap_state_hdr_get(m, &s->layer)->digest;
-  struct neap_reader r = neap_reader_of(bytes.at, bytes.len);
-  struct neap_digest *digest = neap_read_digest(&r, s->layer.stack);
-  s->metrics.malformed += !digest;
-  return digest;
+  uint32_t state_len = p->collected ? p->collected->used : 0;
+  if (!chunk) {
+    send_response(p, state_len);
+  } else if ((uint64_t)state_len + chunk->len > state_jgroups_max_state(p)) {
+    state_provide_refuse(p, NEAP_TOO_BIG,
+      "the state does not fit in one message; raise frag.max_message at the provider");
+  } else {
+    collect(p, chunk->body, chunk->len);
+    p->shared->metrics.bytes_sent += chunk->len;
+    state_provide_renew_hold(p);
+  }
+}
+
+/* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
+static void prolong_hold(struct provider *p)
+{
+  uint64_t *slot = &p->lingering_holds[p->lingering_holds[0] ? 1 : 0];
+  /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
+   * Its jgroups_hold_time starts only when the first slot's has ended. */
+  if (*slot) return;
+  *slot = p->hold_id;
+  p->hold_id = 0;
+  neap_timer_stop(&p->hold_timer.timer);
+  if (!p->linger_timer.armed)
+    neap_timer_start(p->layer, &p->linger_timer, p->shared->params.jgroups_hold_time);
+}
+
+/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
+void state_jgroups_on_response_acked(struct provider *p, uint64_t provide_id)
+{
+  if (p->step != PROVIDE_ENDED || provide_id != p->provide_id) return;
+  prolong_hold(p);
+  state_provide_finish(p);
+}
+
+/* Releases the older of p->lingering_holds. */
+void state_jgroups_on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct provider *p = ((struct state_transfer *)layer)->provider;
+  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->lingering_holds[0]));
+  p->lingering_holds[0] = p->lingering_holds[1];
+  p->lingering_holds[1] = 0;
+  if (p->lingering_holds[0]) neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
+}
+
+/* ---- Fetching from a JGroups provider ---- */
+
+/* Asks `to` for its state. */
+static void send_request(struct state_transfer *s, struct neap_peer *to)
+{
+  unsigned flags = NEAP_OOB | NEAP_DONT_BUNDLE | NEAP_SKIP_BARRIER;
+  struct neap_state_hdr hdr = {.type = NEAP_STATE_JGROUPS_REQ};
+  neap_pass_down_msg(&s->layer, new_message(s, to, flags, hdr));
+}
+
+/* Takes the hold and asks for the digest H. state_jgroups_on_own_digest() continues. */
+void state_jgroups_start_fetch(struct requester *r)
+{
+  r->provider_view = r->layer->view->number;
+  neap_event_down(
+    r->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD, .until_release = true));
+  neap_query_down(r->layer, &NEAP_EVENT(get_digest, .query_id = r->number));
+}
+
+/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
+void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer)
+{
+  if (r->step != FETCH_REQUESTED || answer->query_id != r->number) return;
+  r->held_digest = neap_digest_ref(answer->digest);
+  send_request(r->shared, r->provider);
+}
+
+/* Repeats the request to a JGroups provider that was behind. */
+void state_jgroups_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct requester *r = ((struct state_transfer *)layer)->requester;
+  r->shared->metrics.requests_sent++;
+  r->shared->metrics.restarts++;
+  send_request(r->shared, r->provider);
+}
+
+/* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
+void state_jgroups_release_own_hold(struct requester *r)
+{
+  if (neap_peer_is_jgroups(r->provider))
+    neap_event_down(r->layer, &NEAP_EVENT(release, .hold_id = STATE_REQUESTER_HOLD));
 }
 
 /* Returns true if `digest` lacks a multicast that `held_digest` covers. */
-bool state_jgroups_is_behind(
-  const struct neap_digest *held_digest, const struct neap_digest *digest)
+static bool is_behind(const struct neap_digest *held_digest, const struct neap_digest *digest)
 {
   for (uint32_t i = 0; i < held_digest->count; i++) {
     const struct neap_digest_entry *held = &held_digest->entries[i];
@@ -162,6 +257,43 @@ bool state_jgroups_is_behind(
     if ((entry ? entry->delivered : 0) < held->delivered) return true;
   }
   return false;
+}
+
+static void on_response(struct requester *r, const struct neap_msg *m)
+{
+  struct neap_slice bytes = neap_state_hdr_get(m, r->layer)->digest;
+  struct neap_reader reader = neap_reader_of(bytes.at, bytes.len);
+  struct neap_digest *digest = neap_read_digest(&reader, r->layer->stack);
+  if (!digest) {
+    r->shared->metrics.malformed++;
+    state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+    return;
+  }
+  /* After a view change, prepare_rewind() restarts the transfer instead. */
+  if (r->layer->view->number == r->provider_view && is_behind(r->held_digest, digest)) {
+    neap_digest_unref(digest);
+    r->provider_is_behind = true;
+    neap_timer_start(r->layer, &r->retry_timer, JGROUPS_RETRY_DELAY);
+    return;
+  }
+  neap_timer_stop(&r->retry_timer);
+  r->provider_is_behind = false;
+  r->response = neap_msg_clone(m); /* Freeing the original acks it. */
+  state_fetch_continue(r, digest);
+}
+
+/* Processes the response or the exception of a JGroups provider. */
+static void on_answer(struct requester *r, const struct neap_msg *m, int type)
+{
+  char reason[NEAP_EVENT_TEXT];
+  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->held_digest) {
+    r->shared->metrics.stale++;
+  } else if (type == NEAP_STATE_JGROUPS_RSP) {
+    on_response(r, m);
+  } else {
+    read_exception(m, reason, sizeof reason);
+    state_fetch_fail_over(r, NEAP_REFUSED, reason);
+  }
 }
 
 static void raise_to_buffered(struct neap_digest *digest, const struct neap_batch *buffered)
@@ -188,4 +320,20 @@ struct neap_digest *state_jgroups_end_digest(
   for (const struct neap_queue_item *item = buffer->first; item; item = item->next)
     raise_to_buffered(digest, &item->batch);
   return digest;
+}
+
+/* ---- Dispatch ---- */
+
+/* Dispatches a message with the JGroups header. Takes ownership of m. */
+void state_jgroups_on_msg(struct state_transfer *s, struct neap_msg *m)
+{
+  int type = neap_state_hdr_get(m, &s->layer)->type;
+  bool is_valid = s->layer.view && m->to && neap_peer_is_jgroups(m->from);
+  if (is_valid && type == NEAP_STATE_JGROUPS_REQ)
+    on_request(s->provider, m->from);
+  else if (is_valid && (type == NEAP_STATE_JGROUPS_RSP || type == NEAP_STATE_JGROUPS_EX))
+    on_answer(s->requester, m, type);
+  else
+    s->metrics.malformed++;
+  neap_msg_free(m);
 }

@@ -25,8 +25,8 @@
  * consumes no chunk for stall_timeout is aborted if others are waiting, or if it prolongs a pause.
  *
  * Invariant: the hold lasts from AWAIT_APP until STORED arrives or the transfer is aborted, and the
- * hold timer runs exactly as long. Mode flush has no hold. A JGroups requester sends no STORED, so
- * its hold moves to lingering_holds when it has acked the state. */
+ * hold timer runs exactly as long. Mode flush has no hold. jgroups.c has the exceptions for a
+ * JGroups requester. */
 
 #include "layers/state_transfer/provider.h"
 
@@ -75,10 +75,11 @@ static void set_hold(struct provider *p, struct neap_digest *digest)
     p->layer, &NEAP_EVENT(hold, .hold_id = p->hold_id, .digest = neap_digest_ref(digest)));
 }
 
-static void renew_hold(struct provider *p)
+/* Starts or restarts the hold_timeout of the current transfer's hold. */
+void state_provide_renew_hold(struct provider *p)
 {
   neap_progress_timer_start(&p->hold_timer, p->shared->params.hold_timeout);
-  neap_event_down(p->layer, &NEAP_EVENT(hold, .hold_id = p->hold_id));
+  set_hold(p, NULL);
 }
 
 static void release_hold(struct provider *p)
@@ -88,30 +89,6 @@ static void release_hold(struct provider *p)
   p->hold_id = 0;
   neap_timer_stop(&p->hold_timer.timer);
   neap_event_down(p->layer, &event);
-}
-
-/* Keeps the hold of the current transfer for at least jgroups_hold_time after that transfer. */
-static void prolong_hold(struct provider *p)
-{
-  uint64_t *slot = &p->lingering_holds[p->lingering_holds[0] ? 1 : 0];
-  /* The hold in the second slot has an older digest, so it covers this transfer's multicasts too.
-   * Its jgroups_hold_time starts only when the first slot's has ended. */
-  if (*slot) return;
-  *slot = p->hold_id;
-  p->hold_id = 0;
-  neap_timer_stop(&p->hold_timer.timer);
-  if (!p->linger_timer.armed)
-    neap_timer_start(p->layer, &p->linger_timer, p->shared->params.jgroups_hold_time);
-}
-
-/* Releases the older of p->lingering_holds. */
-static void on_linger_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct provider *p = ((struct state_transfer *)layer)->provider;
-  neap_event_down(layer, &NEAP_EVENT(release, .hold_id = p->lingering_holds[0]));
-  p->lingering_holds[0] = p->lingering_holds[1];
-  p->lingering_holds[1] = 0;
-  if (p->lingering_holds[0]) neap_timer_start(layer, timer, p->shared->params.jgroups_hold_time);
 }
 
 /* ---- Completion and abort ---- */
@@ -140,7 +117,7 @@ static void send_refusal(
 }
 
 /* Frees the resources of the state request being served, and starts to serve the next one. */
-static void finish_request(struct provider *p)
+void state_provide_finish(struct provider *p)
 {
   release_hold(p);
   neap_timer_stop(&p->stall_timer.timer);
@@ -150,7 +127,7 @@ static void finish_request(struct provider *p)
   p->current = (struct request){0};
   neap_digest_unref(p->provided_digest);
   p->provided_digest = NULL;
-  state_jgroups_free_collected(p->shared, &p->collected);
+  state_jgroups_free_collected(p);
   p->barrier_id = p->send_offset = p->acked_bytes = p->send_limit = 0;
   p->state_was_read = false;
   p->waiting_for[0] = 0;
@@ -164,10 +141,11 @@ static void abort_transfer(struct provider *p)
   if (p->step == PROVIDE_CLOSING || p->step == PROVIDE_AWAIT_APP) reopen_barrier(p);
   if (p->step == PROVIDE_AWAIT_APP || p->step == PROVIDE_READING)
     state_notify(p->shared, NEAP_EVENT(state_stop, .request_id = p->provide_id));
-  finish_request(p);
+  state_provide_finish(p);
 }
 
-static void refuse_current(struct provider *p, int code, const char *reason)
+/* Aborts the current transfer and tells its requester; see send_refusal(). */
+void state_provide_refuse(struct provider *p, int code, const char *reason)
 {
   send_refusal(p, p->current.peer, p->current.number, code, reason);
   abort_transfer(p);
@@ -189,9 +167,9 @@ static void on_hold_timeout(struct neap_layer *layer, struct neap_timer *timer)
   struct provider *p = ((struct state_transfer *)layer)->provider;
   p->shared->metrics.hold_timeouts++;
   if (*p->waiting_for) /* Another attempt would wait for the same service. */
-    refuse_current(p, NEAP_TIMEOUT, p->waiting_for);
+    state_provide_refuse(p, NEAP_TIMEOUT, p->waiting_for);
   else
-    refuse_current(p, NEAP_RESET, "the state provider's hold_timeout expired");
+    state_provide_refuse(p, NEAP_RESET, "the state provider's hold_timeout expired");
   state_update(p->shared);
 }
 
@@ -212,7 +190,7 @@ static void ask_application(struct provider *p, bool at_view)
 static void reach_point_applied(struct provider *p)
 {
   p->hold_id = STATE_FIRST_PROVIDER_HOLD + p->holds_taken++;
-  renew_hold(p);
+  state_provide_renew_hold(p);
   ask_application(p, false);
 }
 
@@ -252,9 +230,9 @@ void state_provide_on_barrier(struct provider *p, int code)
   if (code >= 0)
     reach_point_applied(p);
   else if (*p->waiting_for)
-    refuse_current(p, code, p->waiting_for);
+    state_provide_refuse(p, code, p->waiting_for);
   else
-    refuse_current(p, code,
+    state_provide_refuse(p, code,
       code == NEAP_REFUSED ? "the state provider's barrier layer is missing or already closed"
                            : "the state provider's callbacks did not return in time");
 }
@@ -281,12 +259,12 @@ static bool record_point(struct provider *p, struct neap_digest *digest)
 {
   if (p->current.mode == STATE_FLUSH) return true;
   if (!digest) {
-    refuse_current(
+    state_provide_refuse(
       p, NEAP_REFUSED, "the state provider has acked multicasts that it has not applied yet");
     return false;
   }
   if (neap_peer_is_neap(p->current.peer) && is_of_other_view(p, digest)) {
-    refuse_current(p, NEAP_RESET, VIEW_REASON);
+    state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
     return false;
   }
   state_advance_digest(p->shared, digest, true);
@@ -343,7 +321,7 @@ static void catch_up(struct provider *p)
     /* This member began to fetch a state itself while the request was waiting. */
     send_refusal(p, p->current.peer, p->current.number, NEAP_REFUSED,
       "the state provider is fetching the state itself");
-    finish_request(p);
+    state_provide_finish(p);
   } else if (p->layer->view->number < p->current.view) {
     p->step = PROVIDE_AWAIT_VIEW;
   } else if (p->must_drain) {
@@ -366,7 +344,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
   if (count_undrained(p) >= p->undrained && neap_now(layer) >= p->drain_deadline)
-    refuse_current(p, NEAP_REFUSED,
+    state_provide_refuse(p, NEAP_REFUSED,
       "the state provider has no message handler, or its callbacks did not return in time");
   else
     catch_up(p);
@@ -377,7 +355,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 void state_provide_on_drained(struct provider *p, int code)
 {
   if (code < 0) {
-    refuse_current(p, NEAP_REFUSED, "the state provider cannot process its earlier messages");
+    state_provide_refuse(p, NEAP_REFUSED, "the state provider cannot process its earlier messages");
     return;
   }
   p->must_drain = p->shared->pause.deferred_views > 0;
@@ -471,8 +449,9 @@ static void schedule_notices(struct provider *p)
       p->layer, &p->notice_timer, state_keepalive_interval(p->shared->params.stall_timeout));
 }
 
-/* Queues or refuses a request. Borrows request.peer. */
-static void add_request(struct provider *p, struct request request)
+/* Queues a request, and serves it if no other is being served. Refuses it if the queue is full or
+ * this member is fetching a state itself. Ignores duplicates. Borrows request.peer. */
+void state_provide_add_request(struct provider *p, struct request request)
 {
   struct neap_peer *peer = request.peer;
   /* Half of the queue is reserved for members, so that non-members cannot fill it. */
@@ -497,27 +476,6 @@ static void add_request(struct provider *p, struct request request)
   }
 }
 
-/* Queues another member's request for the state, and starts serving it if no other request is being
- * served. Refuses the request if the queue is full or this member is fetching a state itself.
- * Ignores duplicate requests. */
-void state_provide_on_request(
-  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr)
-{
-  uint8_t mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
-  add_request(p, (struct request){m->from, hdr->view, hdr->number, mode});
-}
-
-/* Like state_provide_on_request(), for a requester that runs JGroups.
- *
- * The request names no view. That of a non-member waits for the next one, which may add it. */
-void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer)
-{
-  const struct state_peer *member = neap_peer_state_find(p->layer, peer);
-  uint64_t view = p->layer->view->number + !neap_in_view(p->layer->view, peer);
-  add_request(
-    p, (struct request){peer, view, member ? member->last_request_received + 1 : 1, STATE_APPLIED});
-}
-
 /* Queues the requests in mode flush that the new view carries. */
 static void add_annotated_requests(struct provider *p)
 {
@@ -528,7 +486,7 @@ static void add_annotated_requests(struct provider *p)
     /* A requester that was separated may have missed the view that first carried its request. */
     if (!state_is_transitional(p->shared, a->member))
       ((struct state_peer *)neap_peer_state(p->layer, a->member))->last_request_received = 0;
-    add_request(p, (struct request){a->member, view->number, number, STATE_FLUSH});
+    state_provide_add_request(p, (struct request){a->member, view->number, number, STATE_FLUSH});
   }
 }
 
@@ -536,8 +494,7 @@ static void add_annotated_requests(struct provider *p)
 
 static bool has_unacked_chunks(const struct provider *p)
 {
-  return p->step == PROVIDE_READING && neap_peer_is_neap(p->current.peer) &&
-         p->send_offset > p->acked_bytes;
+  return p->step == PROVIDE_READING && p->send_offset > p->acked_bytes;
 }
 
 /* Starts or stops the timer that aborts an outgoing state transfer after stall_timeout. The timer
@@ -556,7 +513,7 @@ void state_update_stall_timer(struct provider *p)
 static void on_stall_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct provider *p = ((struct state_transfer *)layer)->provider;
-  refuse_current(
+  state_provide_refuse(
     p, NEAP_REFUSED, "the state requester stalled while others were waiting (stall_timeout)");
   state_update(p->shared);
 }
@@ -567,7 +524,7 @@ void state_provide_on_waiting(struct provider *p, const char *reason)
   if (p->step != PROVIDE_AWAIT_APP) return;
   snprintf(p->waiting_for, sizeof p->waiting_for, "%s", reason);
   record_progress(p);
-  if (p->current.mode != STATE_FLUSH) renew_hold(p);
+  if (p->current.mode != STATE_FLUSH) state_provide_renew_hold(p);
   if (neap_peer_is_jgroups(p->current.peer)) return;
   struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
     (struct neap_state_ext_hdr){.type = NEAP_STATE_QUEUED, .number = p->current.number});
@@ -654,7 +611,7 @@ bool state_provide_needs_pause(const struct provider *p)
 /* Tells the requesters that need the current pause to start again. */
 void state_provide_end_pause(struct provider *p, const char *reason)
 {
-  while (p->step && state_provide_needs_pause(p)) refuse_current(p, NEAP_RESET, reason);
+  while (p->step && state_provide_needs_pause(p)) state_provide_refuse(p, NEAP_RESET, reason);
 }
 
 /* Ends the current and the queued transfers, because the layer is being removed at all members. */
@@ -662,7 +619,7 @@ void state_provide_on_removal(struct provider *p)
 {
   while (p->queued) neap_peer_unref(p->queue[--p->queued].peer);
   abort_transfer(p);
-  while (p->lingering_holds[0]) on_linger_timer(p->layer, &p->linger_timer);
+  while (p->lingering_holds[0]) state_jgroups_on_linger_timer(p->layer, &p->linger_timer);
   neap_timer_stop(&p->linger_timer);
 }
 
@@ -670,7 +627,7 @@ void state_provide_on_removal(struct provider *p)
 void state_provide_on_block(struct provider *p)
 {
   if (p->step && p->current.mode != STATE_FLUSH)
-    refuse_current(p, NEAP_RESET, "a flush interrupted the state transfer");
+    state_provide_refuse(p, NEAP_RESET, "a flush interrupted the state transfer");
 }
 
 /* Returns true if a member has just left that neither digest would name. The state could lack its
@@ -680,7 +637,6 @@ static bool misses_sender(const struct provider *p)
   const struct neap_view *view = p->layer->view;
   if (p->step < PROVIDE_CLOSING || p->state_was_read || p->current.mode == STATE_FLUSH)
     return false;
-  if (neap_peer_is_jgroups(p->current.peer)) return false; /* It would not ask again. */
   return p->provided_digest ? omits_any(p->provided_digest, view->left, view->left_count)
                             : view->left_count > 0;
 }
@@ -697,11 +653,10 @@ void state_provide_on_view(struct provider *p)
     abort_transfer(p);
   else if (p->step == PROVIDE_AWAIT_VIEW)
     catch_up(p);
-  else if (p->layer->view->merged && p->step && p->step < PROVIDE_ENDED &&
-           neap_peer_is_jgroups(p->current.peer))
-    refuse_current(p, NEAP_RESET, "groups merged during the state transfer");
+  else if (p->step && neap_peer_is_jgroups(p->current.peer))
+    state_jgroups_on_view(p);
   else if (misses_sender(p))
-    refuse_current(p, NEAP_RESET, VIEW_REASON);
+    state_provide_refuse(p, NEAP_RESET, VIEW_REASON);
   add_annotated_requests(p);
   state_serve_next(p);
 }
@@ -732,22 +687,14 @@ static void send_digest(struct provider *p)
   neap_pass_down_msg(p->layer, m);
 }
 
-/* Returns the size of the largest state that can be sent to a JGroups member. */
-static uint64_t max_response(const struct provider *p)
-{
-  return neap_min(p->layer->stack->max_body, (uint64_t)UINT32_MAX / 4);
-}
-
 /* Called at the consistent point. Describes it to the requester, and lets the application write the
  * first window of state. */
 static void start_sending(struct provider *p)
 {
-  /* A JGroups requester acks no chunks. Its window lets the application exceed the largest message,
-   * at which point the request is refused. */
   if (neap_peer_is_neap(p->current.peer))
     send_digest(p);
-  else
-    p->send_limit = 2 * max_response(p);
+  else /* JGroups acks no chunks. A state that is too large must reach its refusal, not block. */
+    p->send_limit = 2 * state_jgroups_max_state(p);
   p->step = PROVIDE_READING;
   reopen_barrier(p);
   state_notify(
@@ -779,48 +726,19 @@ static void send_chunk(struct provider *p, struct neap_state_write_event *event)
   neap_pass_down_msg(p->layer, m);
 }
 
-/* Adds a chunk to the response for a JGroups requester. */
-static void collect_chunk(struct provider *p, const struct neap_msg *m)
-{
-  if (p->send_offset + m->len > max_response(p)) {
-    refuse_current(p, NEAP_TOO_BIG,
-      "the state does not fit in one message; raise frag.max_message at the provider");
-    return;
-  }
-  state_jgroups_append(p->shared, &p->collected, m->body, m->len);
-  p->send_offset += m->len;
-  p->shared->metrics.bytes_sent += m->len;
-  renew_hold(p);
-}
-
 static void send_end(struct provider *p)
 {
-  if (neap_peer_is_neap(p->current.peer)) {
-    struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
-      (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = p->current.number});
-    if (p->provided_digest) state_write_digest(p->shared, m, p->provided_digest);
-    neap_pass_down_msg(p->layer, m);
-  } else {
-    state_jgroups_send_response(
-      p->shared, p->current.peer, &p->collected, p->provided_digest, p->provide_id);
-  }
+  struct neap_msg *m = state_msg_new(p->shared, p->current.peer,
+    (struct neap_state_ext_hdr){.type = NEAP_STATE_END, .number = p->current.number});
+  if (p->provided_digest) state_write_digest(p->shared, m, p->provided_digest);
+  neap_pass_down_msg(p->layer, m);
   p->shared->metrics.states_sent++;
   p->step = PROVIDE_ENDED;
-  if (!p->hold_id) finish_request(p);
+  if (!p->hold_id) state_provide_finish(p);
 }
 
-/* Ends the transfer `provide_id`, whose response to a JGroups member has been acked. */
-void state_provide_on_response_acked(struct provider *p, uint64_t provide_id)
-{
-  if (p->step != PROVIDE_ENDED || provide_id != p->provide_id) return;
-  prolong_hold(p);
-  finish_request(p);
-}
-
-/* Turns an event from the provider's application into a message to the state requester.
- * state_read_begin sends the digest, state_write a chunk or the END message, and
- * state_stop a refusal. state_read_end only records the digest that END will carry. If a chunk is
- * sent, takes ownership of the event's message. */
+/* Handles an event from the provider's application. If that sends a chunk, takes ownership of the
+ * event's message. */
 void state_provide_on_event(struct provider *p, struct neap_event *event)
 {
   if (!p->step || neap_event_key(event) != p->provide_id) return;
@@ -828,20 +746,20 @@ void state_provide_on_event(struct provider *p, struct neap_event *event)
   if (event->kind == NEAP_EVENT_STATE_READ_BEGIN && p->step == PROVIDE_AWAIT_APP) {
     if (record_point(p, event->state_read_begin.digest)) start_sending(p);
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
-    refuse_current(p, NEAP_REFUSED, event->state_stop.reason);
+    state_provide_refuse(p, NEAP_REFUSED, event->state_stop.reason);
   } else if (p->step != PROVIDE_READING) {
     return;
+  } else if (neap_peer_is_jgroups(p->current.peer)) {
+    if (event->kind == NEAP_EVENT_STATE_WRITE) state_jgroups_write(p, event->state_write.msg);
   } else if (event->kind == NEAP_EVENT_STATE_READ_END) {
     p->state_was_read = true;
-    if (p->provided_digest && event->state_read_end.digest && neap_peer_is_neap(p->current.peer))
+    if (p->provided_digest && event->state_read_end.digest)
       record_end_digest(p, event->state_read_end.digest);
   } else if (event->kind == NEAP_EVENT_STATE_WRITE) {
-    if (!event->state_write.msg)
-      send_end(p);
-    else if (neap_peer_is_neap(p->current.peer))
+    if (event->state_write.msg)
       send_chunk(p, &event->state_write);
     else
-      collect_chunk(p, event->state_write.msg);
+      send_end(p);
   }
 }
 
@@ -864,11 +782,11 @@ void state_provide_on_msg(
   } else if (hdr->type == NEAP_STATE_STALLED) {
     p->requester_has_stalled = true;
   } else if (hdr->type == NEAP_STATE_RENEW) {
-    if (p->hold_id) renew_hold(p);
+    if (p->hold_id) state_provide_renew_hold(p);
     if (p->current.mode == STATE_FLUSH) neap_timer_stop(&p->stall_timer.timer);
   } else if (hdr->type == NEAP_STATE_STORED && p->step >= PROVIDE_READING) {
     release_hold(p);
-    if (p->step == PROVIDE_ENDED) finish_request(p);
+    if (p->step == PROVIDE_ENDED) state_provide_finish(p);
   } else if (hdr->type == NEAP_STATE_CHUNK_ACK && p->step == PROVIDE_READING) {
     if (hdr->bytes > p->send_offset || hdr->bytes <= p->acked_bytes) return;
     p->acked_bytes = hdr->bytes;
@@ -893,13 +811,13 @@ void state_provide_open(struct provider *p, struct state_transfer *shared)
     &p->stall_timer, p->layer->stack, p->layer, backlog_progress_at, on_stall_timeout);
   neap_timer_init_background(p->layer, &p->notice_timer, on_notice_timer);
   neap_timer_init(p->layer, &p->drain_timer, on_drain_timer);
-  neap_timer_init(p->layer, &p->linger_timer, on_linger_timer);
+  neap_timer_init(p->layer, &p->linger_timer, state_jgroups_on_linger_timer);
 }
 
 /* Frees what the provider owns. */
 void state_provide_close(struct provider *p)
 {
-  state_jgroups_free_collected(p->shared, &p->collected);
+  state_jgroups_free_collected(p);
   neap_digest_unref(p->provided_digest);
   neap_peer_unref(p->current.peer);
   for (uint64_t i = 0; i < p->queued; i++) neap_peer_unref(p->queue[i].peer);

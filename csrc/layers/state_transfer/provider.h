@@ -52,7 +52,7 @@ struct provider {
    * effect. */
   uint64_t hold_id;
   uint64_t holds_taken;    /* Number of holds so far; makes their ids unique. */
-  uint64_t send_offset;    /* Bytes of the current state sent so far. */
+  uint64_t send_offset;    /* Bytes of the current state sent in chunks so far. */
   uint64_t acked_bytes;    /* Those that the requester's application has consumed. */
   uint64_t first_chunk_at; /* When the first chunk was sent. */
   uint64_t window_bytes;   /* Value of the parameter when the transfer started. */
@@ -74,7 +74,7 @@ struct provider {
   uint64_t catch_up_mark; /* The result of read_catch_up_mark() when notice_timer last fired. */
 
   char waiting_for[NEAP_EVENT_TEXT]; /* In PROVIDE_AWAIT_APP: the reason of state_waiting. */
-  bool state_was_read; /* The application has finished reading the state being sent. */
+  bool state_was_read; /* The application has finished reading the state for a Neap member. */
   /* With virtual synchrony: multicasts from before the last view may be unprocessed. */
   bool must_drain;
   uint64_t undrained;            /* The number of deliveries for which PROVIDE_DRAINING waits. */
@@ -99,10 +99,10 @@ void state_provide_on_block(struct provider *p);
 void state_provide_on_drained(struct provider *p, int code);
 void state_provide_on_waiting(struct provider *p, const char *reason);
 void state_serve_next(struct provider *p);
-void state_provide_on_request(
-  struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
-void state_provide_on_jgroups_request(struct provider *p, struct neap_peer *peer);
-void state_provide_on_response_acked(struct provider *p, uint64_t provide_id);
+void state_provide_add_request(struct provider *p, struct request request);
+void state_provide_renew_hold(struct provider *p);
+void state_provide_refuse(struct provider *p, int code, const char *reason);
+void state_provide_finish(struct provider *p);
 void state_provide_on_msg(
   struct provider *p, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
 void state_provide_on_view(struct provider *p);

@@ -42,9 +42,6 @@
  * restart forever. The value is a guess. */
 enum { CONNECTION_RESETS_MAX = 8 };
 
-/* Time for a JGroups provider to catch up before it is asked again. A guess. */
-#define JGROUPS_RETRY_DELAY NEAP_MS(200)
-
 static void send_request(struct requester *r);
 static void record_progress(struct requester *r);
 static void prepare_rewind(struct requester *r);
@@ -241,13 +238,6 @@ static void reopen_barrier(struct requester *r)
   neap_event_down(r->layer, &NEAP_EVENT(open_barrier, .barrier_id = r->barrier_id));
 }
 
-/* Ends the hold with which this member protects the replay for the state of a JGroups provider. */
-static void release_own_hold(struct requester *r)
-{
-  if (neap_peer_is_jgroups(r->provider))
-    neap_event_down(r->layer, &NEAP_EVENT(release, .hold_id = STATE_REQUESTER_HOLD));
-}
-
 static void set_waiting_for(struct requester *r, const void *reason, size_t len)
 {
   if (!len && !*r->waiting_for) return;
@@ -266,7 +256,7 @@ static bool awaits_own_service(const struct requester *r)
 static void reset_fetch(struct requester *r)
 {
   set_waiting_for(r, "", 0);
-  if (!r->caught_up) release_own_hold(r);
+  if (!r->caught_up) state_jgroups_release_own_hold(r);
   neap_timer_stop(&r->drain_timer);
   neap_timer_stop(&r->retry_timer);
   neap_digest_unref(r->held_digest);
@@ -397,11 +387,8 @@ static void send_request(struct requester *r)
     return;
   }
   r->step = FETCH_REQUESTED;
-  if (neap_peer_is_jgroups(r->provider)) { /* state_fetch_on_own_digest() continues. */
-    r->provider_view = r->layer->view->number;
-    neap_event_down(
-      r->layer, &NEAP_EVENT(hold, .hold_id = STATE_REQUESTER_HOLD, .until_release = true));
-    neap_query_down(r->layer, &NEAP_EVENT(get_digest, .query_id = r->number));
+  if (neap_peer_is_jgroups(r->provider)) {
+    state_jgroups_start_fetch(r);
     return;
   }
   state_send(r->shared, r->provider,
@@ -411,26 +398,9 @@ static void send_request(struct requester *r)
       .view = r->layer->view->number});
 }
 
-/* Sends the request to a JGroups provider, if `answer` has the digest that it was waiting for. */
-void state_fetch_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer)
-{
-  if (r->step != FETCH_REQUESTED || answer->query_id != r->number) return;
-  r->held_digest = neap_digest_ref(answer->digest);
-  state_jgroups_send_request(r->shared, r->provider);
-}
-
-/* Repeats the request to a JGroups provider that was behind. */
-static void on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct requester *r = ((struct state_transfer *)layer)->requester;
-  r->shared->metrics.requests_sent++;
-  r->shared->metrics.restarts++;
-  state_jgroups_send_request(r->shared, r->provider);
-}
-
 /* Restarts the transfer with another provider. If there is none, get_state fails with `code`,
  * unless that is NEAP_RESET, which marks the cause as temporary. */
-static void fail_over(struct requester *r, int code, const char *reason)
+void state_fetch_fail_over(struct requester *r, int code, const char *reason)
 {
   struct state_peer *p = neap_peer_state(r->layer, r->provider);
   p->declined = true;
@@ -512,7 +482,7 @@ static void on_provider_stalled(struct requester *r)
     snprintf(reason, sizeof reason,
       "%.36s sent no state within stall_timeout; it is slow or lacks STATE_TRANSFER", provider);
   neap_warn(r->layer, r->provider, "%s", reason);
-  fail_over(r, NEAP_TIMEOUT, reason);
+  state_fetch_fail_over(r, NEAP_TIMEOUT, reason);
 }
 
 /* Gives up on a provider that has kept this member waiting for stall_timeout. If the local
@@ -577,7 +547,7 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
     if (!is_candidate(r, view->members[i]) || lists_link(r, report, view->members[i])) continue;
     for (uint32_t k = 0; k < i; k++) /* Skip the older candidates, whose links are silent too. */
       ((struct state_peer *)neap_peer_state(r->layer, view->members[k]))->declined = true;
-    fail_over(r, NEAP_TIMEOUT, "the link with the state provider is silent");
+    state_fetch_fail_over(r, NEAP_TIMEOUT, "the link with the state provider is silent");
     return;
   }
 }
@@ -688,7 +658,7 @@ static void on_start_digest(
   r->renewed_at = neap_now(r->layer);
   r->start_digest = state_read_digest(r->shared, m);
   if (!r->start_digest) {
-    fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+    state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
     return;
   }
   r->mode = hdr->mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
@@ -886,7 +856,7 @@ static void on_drain_timer(struct neap_layer *layer, struct neap_timer *timer)
 static void on_replay_caught_up(struct requester *r)
 {
   r->caught_up = true;
-  release_own_hold(r);
+  state_jgroups_release_own_hold(r);
   if (!r->extended) notify_provider(r, NEAP_STATE_STORED);
   install_if_complete(r);
 }
@@ -955,7 +925,7 @@ static void on_refusal(
   int code = -(int)hdr->code;
   struct neap_text text = neap_text_of(reason, sizeof reason);
   neap_text_add_printable(&text, m->body, m->len);
-  fail_over(r, code < 0 ? code : NEAP_REFUSED, reason);
+  state_fetch_fail_over(r, code < 0 ? code : NEAP_REFUSED, reason);
 }
 
 /* Processes a message from the state provider, and takes ownership of `m`. DIGEST starts the
@@ -992,7 +962,7 @@ void state_fetch_on_msg(
     if (r->end_received)
       install_if_complete(r);
     else
-      fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
+      state_fetch_fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
   } else if (is_current && r->step < FETCH_INSTALLING && hdr->type == NEAP_STATE_REFUSE) {
     on_refusal(r, m, hdr);
   } else if (!is_current || hdr->type != NEAP_STATE_QUEUED) {
@@ -1003,41 +973,12 @@ void state_fetch_on_msg(
   neap_msg_free(m);
 }
 
-static void on_jgroups_response(struct requester *r, const struct neap_msg *m)
+/* Continues the transfer with the start digest of a JGroups provider. Takes ownership of it. */
+void state_fetch_continue(struct requester *r, struct neap_digest *start_digest)
 {
-  struct neap_digest *digest = state_jgroups_read_digest(r->shared, m);
-  if (!digest) {
-    fail_over(r, NEAP_NO_ANSWER, "the state provider sent a malformed digest");
-    return;
-  }
-  /* After a view change, prepare_rewind() restarts the transfer instead. */
-  if (r->layer->view->number == r->provider_view &&
-      state_jgroups_is_behind(r->held_digest, digest)) {
-    neap_digest_unref(digest);
-    r->provider_is_behind = true;
-    neap_timer_start(r->layer, &r->retry_timer, JGROUPS_RETRY_DELAY);
-    return;
-  }
-  neap_timer_stop(&r->retry_timer);
   record_progress(r);
-  r->provider_is_behind = false;
-  r->start_digest = digest;
-  r->response = neap_msg_clone(m); /* Freeing the original acks it. */
+  r->start_digest = start_digest;
   prepare_rewind(r);
-}
-
-/* Processes the response or the exception of a JGroups provider. */
-void state_fetch_on_jgroups_msg(struct requester *r, const struct neap_msg *m, int type)
-{
-  char reason[NEAP_EVENT_TEXT];
-  if (r->step != FETCH_REQUESTED || m->from != r->provider || !r->held_digest) {
-    r->shared->metrics.stale++;
-  } else if (type == NEAP_STATE_JGROUPS_RSP) {
-    on_jgroups_response(r, m);
-  } else {
-    state_jgroups_read_exception(m, reason, sizeof reason);
-    fail_over(r, NEAP_REFUSED, reason);
-  }
 }
 
 /* Continues or restarts a transfer that has not reached INSTALLING. */
@@ -1108,7 +1049,7 @@ void state_fetch_open(struct requester *r, struct state_transfer *shared)
   r->shared = shared;
   r->layer = &shared->layer;
   neap_timer_init_background(r->layer, &r->progress_timer, on_progress_timer);
-  neap_timer_init(r->layer, &r->retry_timer, on_retry_timer);
+  neap_timer_init(r->layer, &r->retry_timer, state_jgroups_on_retry_timer);
   neap_timer_init(r->layer, &r->drain_timer, on_drain_timer);
 }
 

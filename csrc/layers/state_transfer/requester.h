@@ -122,8 +122,8 @@ void state_fetch_on_waiting(struct requester *r, const char *reason);
 void state_fetch_on_installed(struct requester *r, uint32_t request_id);
 void state_fetch_on_msg(
   struct requester *r, struct neap_msg *m, const struct neap_state_ext_hdr *hdr);
-void state_fetch_on_jgroups_msg(struct requester *r, const struct neap_msg *m, int type);
-void state_fetch_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
+void state_fetch_continue(struct requester *r, struct neap_digest *start_digest);
+void state_fetch_fail_over(struct requester *r, int code, const char *reason);
 
 /* Called at the state requester on a view change. Continues the transfer if it was waiting for this
  * view. Restarts the transfer if it cannot complete, for example after a merge or because the

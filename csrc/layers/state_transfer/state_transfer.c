@@ -344,20 +344,6 @@ static int state_transfer_open(struct neap_layer *layer, struct neap_error *err)
   return 0;
 }
 
-/* Like on_protocol_msg(), for a message with the JGroups header. */
-static void on_jgroups_msg(struct state_transfer *s, struct neap_msg *m)
-{
-  int type = neap_state_hdr_get(m, &s->layer)->type;
-  bool is_valid = s->layer.view && m->to && neap_peer_is_jgroups(m->from);
-  if (is_valid && type == NEAP_STATE_JGROUPS_REQ)
-    state_provide_on_jgroups_request(s->provider, m->from);
-  else if (is_valid && (type == NEAP_STATE_JGROUPS_RSP || type == NEAP_STATE_JGROUPS_EX))
-    state_fetch_on_jgroups_msg(s->requester, m, type);
-  else
-    s->metrics.malformed++;
-  neap_msg_free(m);
-}
-
 /* Dispatches a protocol message to the requester or the provider role. Takes ownership of m. */
 static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
 {
@@ -382,9 +368,11 @@ static void on_protocol_msg(struct state_transfer *s, struct neap_msg *m)
     }
     state_provide_on_msg(s->provider, m, &hdr);
     break;
-  case NEAP_STATE_REQUEST:
-    state_provide_on_request(s->provider, m, &hdr);
+  case NEAP_STATE_REQUEST: {
+    uint8_t mode = hdr.mode == STATE_BARRIER ? STATE_BARRIER : STATE_APPLIED;
+    state_provide_add_request(s->provider, (struct request){m->from, hdr.view, hdr.number, mode});
     break;
+  }
   case NEAP_STATE_RENEW:
   case NEAP_STATE_STORED:
   case NEAP_STATE_CHUNK_ACK:
@@ -422,7 +410,7 @@ static void state_transfer_up(struct neap_layer *layer, struct neap_batch *batch
     }
     if (out.first) on_app_msgs(s, &out);
     if (is_jgroups)
-      on_jgroups_msg(s, m);
+      state_jgroups_on_msg(s, m);
     else
       on_protocol_msg(s, m);
   }
@@ -495,14 +483,14 @@ static enum neap_verdict state_transfer_event(
     break;
   case NEAP_EVENT_GET_DIGEST:
     if (!event->answered || event->origin != layer) return NEAP_PASS;
-    state_fetch_on_own_digest(s->requester, &event->get_digest);
+    state_jgroups_on_own_digest(s->requester, &event->get_digest);
     break;
   case NEAP_EVENT_MSG_CONSUMED:
     if (event->msg_consumed.tag == STATE_BUFFERED_TAG) {
       s->unprocessed--;
       return NEAP_STOP;
     }
-    state_provide_on_response_acked(s->provider, event->msg_consumed.tag);
+    state_jgroups_on_response_acked(s->provider, event->msg_consumed.tag);
     break;
   case NEAP_EVENT_VIEW:
     verdict = up ? on_view(s, event) : NEAP_PASS;

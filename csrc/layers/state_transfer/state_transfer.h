@@ -5,7 +5,7 @@
  *   provider.c         queues requests and serves them one at a time
  *   buffer.c           limits the multicasts that wait for a transfer
  *   pause.c            defers multicasts and views, on a stack with virtual synchrony
- *   jgroups.c          the messages for a requester or provider that runs JGroups
+ *   jgroups.c          the protocol with a requester or provider that runs JGroups
  *
  * Each role's state is declared in its own header, which the other role does not include.
  * Functions borrow their pointer arguments unless stated otherwise. */
@@ -146,18 +146,21 @@ struct neap_digest *state_read_digest(struct state_transfer *s, const struct nea
 
 /* ---- jgroups.c ---- */
 
-void state_jgroups_send_request(struct state_transfer *s, struct neap_peer *to);
+void state_jgroups_on_msg(struct state_transfer *s, struct neap_msg *m);
+
 void state_jgroups_send_exception(
   struct state_transfer *s, struct neap_peer *to, const char *reason);
-void state_jgroups_read_exception(const struct neap_msg *m, char *reason, size_t size);
-void state_jgroups_append(
-  struct state_transfer *s, struct neap_slab **collected, const void *bytes, uint32_t len);
-void state_jgroups_free_collected(struct state_transfer *s, struct neap_slab **collected);
-void state_jgroups_send_response(struct state_transfer *s, struct neap_peer *to,
-  struct neap_slab **collected, const struct neap_digest *start_digest, uint64_t tag);
-struct neap_digest *state_jgroups_read_digest(struct state_transfer *s, const struct neap_msg *m);
-bool state_jgroups_is_behind(
-  const struct neap_digest *held_digest, const struct neap_digest *digest);
+void state_jgroups_on_view(struct provider *p);
+uint64_t state_jgroups_max_state(const struct provider *p);
+void state_jgroups_write(struct provider *p, const struct neap_msg *chunk);
+void state_jgroups_free_collected(struct provider *p);
+void state_jgroups_on_response_acked(struct provider *p, uint64_t provide_id);
+neap_timer_fn state_jgroups_on_linger_timer;
+
+void state_jgroups_start_fetch(struct requester *r);
+void state_jgroups_on_own_digest(struct requester *r, const struct neap_get_digest_event *answer);
+neap_timer_fn state_jgroups_on_retry_timer;
+void state_jgroups_release_own_hold(struct requester *r);
 struct neap_digest *state_jgroups_end_digest(
   const struct neap_digest *start_digest, const struct neap_queue *buffer);
 
