@@ -503,15 +503,15 @@ static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
   uint64_t now = neap_now(&f->layer);
   struct neap_link_hdr probe = {
     .type = NEAP_LINK_PROBE, .wants_heartbeat = now >= multicast_deadline(f, p)};
-  if (f->layer.stack->transport.over_streams)
-    probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
   bool was_bad = is_bad(f, p);
-  /* Two lost vouches leave a gap in the signs of life, which must not restart the count. TCP loses
-   * none, so there a gap suggests queues, in which the replies may be waiting too. */
-  if (is_silent(p) && seems_alive(f, p))
-    p->silent_for += interval;
-  else if (f->layer.stack->transport.over_streams)
-    p->silent_for = 0;
+  bool is_link_failing = is_silent(p) && seems_alive(f, p);
+  if (is_link_failing) p->silent_for += interval;
+  if (f->layer.stack->transport.over_streams) {
+    probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
+    /* Over UDP, two lost vouches leave a gap in the signs of life, which must not restart the
+     * count. TCP loses none, so a gap suggests queues, in which the replies may be waiting too. */
+    if (!is_link_failing) p->silent_for = 0;
+  }
   p->unanswered_probes++;
   p->probe_allowed_at = now + interval;
   f->probes_sent++;

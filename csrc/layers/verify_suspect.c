@@ -230,10 +230,10 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
  * requests, and still let the suspect's heartbeats through. */
 static uint64_t max_silence(struct verify_suspect *v, const struct verification *entry)
 {
-  bool over_streams = v->layer.stack->transport.over_streams;
-  if (!entry->is_only_doubted) return (over_streams ? RECONNECT_TIMEOUTS : 1) * v->timeout;
-  if (entry->is_replaced) return v->timeout;
-  if (over_streams) return DOUBT_RECONNECT_TIMEOUTS * v->timeout;
+  if (entry->is_only_doubted && entry->is_replaced) return v->timeout;
+  if (v->layer.stack->transport.over_streams)
+    return (entry->is_only_doubted ? DOUBT_RECONNECT_TIMEOUTS : RECONNECT_TIMEOUTS) * v->timeout;
+  if (!entry->is_only_doubted) return v->timeout;
   struct neap_event query = NEAP_EVENT(get_detection_time);
   neap_ask_down(&v->layer, &query);
   return query.get_detection_time.time / MIN_HEARTBEATS_PER_DETECTION + v->timeout;
