@@ -220,7 +220,7 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
 /* Fails the requests of a stack that has closed, but not those that `done` makes meanwhile. */
 static void fail_requests(struct neap_member *member, int code)
 {
-  bool is_fetching = member->fetch.id && !member->channel->has_consensus;
+  bool is_fetching = member->fetch.id && !member->fetch.is_snapshot;
   uint32_t count = member->request_count - is_fetching; /* A fetch ends first. */
   neap_api_end_state_transfers(member, code);
   for (; count; count--) neap_api_finish_request(member, member->requests[0], code, "");

@@ -51,6 +51,7 @@ struct neap_api_fetch {
   bool has_begun; /* `state_begin` has been called, but neither a commit nor an abort. */
   uint64_t bytes; /* Received since then. */
   char provider[NEAP_ADDR_TEXT];
+  bool is_snapshot;     /* It comes from a consensus layer, and no request has asked for it. */
   bool awaits_services; /* `state_begin` is due when the running services have replied. */
 };
 

@@ -61,8 +61,7 @@ static void finish_fetch(struct neap_member *member, int code, const char *detai
   uint32_t id = member->fetch.id;
   abort_fetch(member, detail);
   member->fetch.id = 0;
-  /* No request has asked for a snapshot. */
-  if (!member->channel->has_consensus) neap_api_finish_request(member, id, code, detail);
+  if (!member->fetch.is_snapshot) neap_api_finish_request(member, id, code, detail);
 }
 
 static int reply_as_requester(struct neap_member *member, unsigned kind)
@@ -240,7 +239,8 @@ bool neap_api_handle_state_event(struct neap_member *member, const struct neap_e
 {
   if (event->kind == NEAP_EVENT_STATE_BEGIN && member->channel->has_consensus &&
       member->on.state_chunk)
-    member->fetch = (struct neap_api_fetch){.id = event->state_begin.request_id};
+    member->fetch =
+      (struct neap_api_fetch){.id = event->state_begin.request_id, .is_snapshot = true};
   switch (event->kind) {
   case NEAP_EVENT_STATE_BEGIN:
   case NEAP_EVENT_STATE_CHUNK:

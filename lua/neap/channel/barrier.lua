@@ -36,12 +36,11 @@ function barrier.run(private, options)
   return private.world:wait(private.pending_barriers[id])
 end
 
---- Wakes the caller of channel:read_barrier, if the event is for one.
+--- Wakes the caller of channel:read_barrier. The event must be for a pending barrier.
 ---@param private table the channel's private state
 ---@param payload ffi.cdata* of an rsvp_done event; borrowed
 function barrier.on_done(private, payload)
   local waiter = private.pending_barriers[payload.request_id]
-  if not waiter then return end
   private.pending_barriers[payload.request_id] = nil
   if payload.code == 0 then
     waiter.wake(true, quantity.exact(payload.index))

@@ -288,11 +288,11 @@ end
 
 --- Lets a snapshot be installed that waits for the "state" handler.
 function State:on_handler_set()
-  if self.fetch and self.private.has_consensus then self.fetch.waiter.wake(true) end
+  if self.fetch and self.fetch.is_snapshot then self.fetch.waiter.wake(true) end
 end
 
 function steps.state_begin(self, fetch, item)
-  if self.private.has_consensus then wait_for_handler(self, fetch) end
+  if fetch.is_snapshot then wait_for_handler(self, fetch) end
   fetch.from, fetch.bytes, fetch.chunks = item.from, 0, {}
   local drained = self.private.dispatcher:drain()
   -- The transfer may have been cancelled or restarted in the meantime.
@@ -382,7 +382,8 @@ end
 
 local function on_requester_event(self, payload, kind)
   if kind == "state_begin" and self.private.has_consensus then
-    self.fetch = { request_id = payload.request_id, attempt = 1, waiter = self.world:waiter() }
+    self.fetch = { request_id = payload.request_id, attempt = 1, waiter = self.world:waiter(),
+      is_snapshot = true }
   end
   local fetch = self.fetch
   if not fetch or fetch.request_id ~= payload.request_id then return end
