@@ -66,6 +66,9 @@ const struct neap_attr neap_sim_attrs[] = {
            "keepalive counts as traffic for a firewall, but not for a proxy."},
   {NEAP_PARAM, "sync_time", AT(sync_time), "ns", NEAP_MS(2), 0, NEAP_S(3600), .live = NEAP_NOW,
     .doc = "Mean time that a sync of a store takes. A host uses the value of its link to itself."},
+  {NEAP_PARAM, "policer", AT(policer), "bytes", 0, 0, 1000000000, .live = NEAP_NOW,
+    .doc = "Burst size of a token bucket that replaces the `queue` and refills at `capacity`. A "
+           "datagram passes at once or is dropped; TCP slows down instead. 0 disables it."},
   {NEAP_END},
 };
 
@@ -113,6 +116,12 @@ static void set_override(struct sim *sim, const struct neap_sim_setting *setting
   store_value(link->config, &neap_sim_attrs[index], value);
 }
 
+static bool has_capacity(struct neap_world *world, const struct neap_sim_setting *setting)
+{
+  struct neap_value capacity;
+  return neap_sim_get(world, setting->from, setting->to, "capacity", &capacity) && capacity.number;
+}
+
 int neap_sim_set(
   struct neap_world *world, const struct neap_sim_setting *setting, char *reason, size_t size)
 {
@@ -135,6 +144,13 @@ int neap_sim_set(
   if (code < 0) {
     snprintf(reason, size, "%s: %s", setting->name, detail);
     return code;
+  }
+  if (attr->at == AT(policer) && value.number && !has_capacity(world, setting)) {
+    snprintf(reason, size,
+      "policer: %s is only the burst size; also set the rate of the same links, as in "
+      "capacity = \"2.5MB\"",
+      setting->text ? setting->text : "this");
+    return NEAP_CONFIG;
   }
   if (setting->from)
     set_override(sim, setting, index, &value);

@@ -28,6 +28,8 @@ const char *neap_lost_text(unsigned lost)
     return "too large for the path";
   case NEAP_LOST_INTERFACE:
     return "dropped at the interface";
+  case NEAP_LOST_POLICER:
+    return "dropped by a policer";
   case NEAP_LOST_COUNT:
     break;
   }

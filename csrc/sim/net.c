@@ -306,14 +306,15 @@ static struct queue *queue_of(struct sim *sim, struct link *link, const struct n
 }
 
 /* Models the link's bandwidth limit. Sets *out to the time at which the packet leaves the queue,
- * after those before it. Returns false if the queue had no room for one of its fragments; the
- * caller then drops the packet. */
+ * after those before it. Returns false if the queue or the policer had no room for one of its
+ * fragments; the caller then drops the packet. */
 static bool enqueue(struct sim *sim, struct link *link, const struct net_config *spec,
   const struct packet *packet, uint64_t *out)
 {
   uint64_t now = *out = sim->world.now;
   if (!spec->capacity) return true;
   struct queue *queue = queue_of(sim, link, spec);
+  uint64_t max_backlog = spec->policer ? spec->policer : spec->queue;
   if (queue->packet_id != packet->id) {
     queue->packet_id = packet->id;
     queue->overflowed = false;
@@ -321,13 +322,13 @@ static bool enqueue(struct sim *sim, struct link *link, const struct net_config 
     for (uint64_t offset = 0; offset < packet->len; offset += spec->mtu) {
       uint64_t len = neap_min(packet->len - offset, spec->mtu);
       uint64_t backlog = (uint64_t)((double)(queue->free_at - now) * (double)spec->capacity / 1e9);
-      if (backlog && backlog + len > spec->queue)
+      if (backlog && backlog + len > max_backlog)
         queue->overflowed = true;
       else
         queue->free_at += len * NEAP_S(1) / spec->capacity;
     }
   }
-  *out = queue->free_at;
+  if (!spec->policer) *out = queue->free_at;
   return !queue->overflowed;
 }
 
@@ -378,9 +379,10 @@ static void transmit(struct sim *sim, struct packet packet, struct endpoint *to)
     uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);
     uint64_t spread = 2 * (spec->latency + spec->jitter) + MIN_REORDER_SPREAD;
     uint64_t out;
+    enum neap_lost overflow = spec->policer ? NEAP_LOST_POLICER : NEAP_LOST_QUEUE;
     enum neap_lost reason = link->cut                                  ? NEAP_LOST_CUT
                             : too_large                                ? NEAP_LOST_BLACK_HOLE
-                            : !enqueue(sim, link, spec, &packet, &out) ? NEAP_LOST_QUEUE
+                            : !enqueue(sim, link, spec, &packet, &out) ? overflow
                             : lost                                     ? NEAP_LOST_RANDOM
                                                                        : NEAP_ARRIVES;
     sim->counts.fragmented += packet.len > spec->mtu;
@@ -561,7 +563,8 @@ uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *t
   struct link *link = neap_sim_link(sim, from, to);
   const struct net_config *spec = link->config ? link->config : &sim->defaults;
   if (!spec->capacity) return 0;
-  return neap_max(queue_of(sim, link, spec)->free_at, sim->world.now) - sim->world.now;
+  uint64_t burst_end = sim->world.now + spec->policer * NEAP_S(1) / spec->capacity;
+  return neap_max(queue_of(sim, link, spec)->free_at, burst_end) - burst_end;
 }
 
 struct segment_times neap_sim_transmit_segment(
@@ -582,7 +585,8 @@ struct segment_times neap_sim_transmit_segment(
   if (spec->capacity) {
     struct queue *queue = queue_of(sim, link, spec);
     uint64_t bytes = len + len * retransmitted / packets;
-    out = queue->free_at = neap_max(queue->free_at, now) + bytes * NEAP_S(1) / spec->capacity;
+    queue->free_at = neap_max(queue->free_at, now) + bytes * NEAP_S(1) / spec->capacity;
+    out += neap_sim_queue_delay(sim, from, to);
   }
   uint64_t delay = spec->latency + neap_random_below(&link->random, spec->jitter + 1);
   uint64_t at = out + neap_max(delay, LOOPBACK_DELAY);

@@ -43,7 +43,7 @@ enum middlebox { MIDDLEBOX_FIREWALL, MIDDLEBOX_PROXY };
 
 /* Values of the network settings, which neap_sim_attrs describes. */
 struct net_config {
-  uint64_t latency, jitter, capacity, queue, mtu, buffer, bottleneck;
+  uint64_t latency, jitter, capacity, queue, policer, mtu, buffer, bottleneck;
   uint64_t black_hole, multicast_black_hole;
   uint64_t loss_burst, tcp_window, sync_time;
   uint64_t firewall;  /* enum firewall */
@@ -52,7 +52,8 @@ struct net_config {
   double loss, duplicate, reorder;
 };
 
-/* A drop-tail queue in front of one link, or of all the links that share a bottleneck. */
+/* A drop-tail queue in front of one link, or of all the links that share a bottleneck. A policer
+ * has the same state: its bucket lacks as many tokens as the queue would hold bytes. */
 struct queue {
   uint64_t free_at; /* Time at which the queue becomes empty. */
   /* The latest packet and its outcome, which all copies of a multicast share. */
@@ -291,7 +292,8 @@ struct host *neap_sim_host_find(const struct sim *sim, const char *name);
 struct host *neap_sim_host_at(const struct sim *sim, const struct neap_addr *addr);
 /* True if nothing but random loss keeps a packet from getting from one host to another. */
 bool neap_sim_reachable(struct sim *sim, struct host *from, struct host *to);
-/* Returns the time for which a packet would now wait in the queue of the link between two hosts. */
+/* Returns the time for which a TCP segment would now wait in the queue of the link between two
+ * hosts. At a policer, an ideal TCP waits for the tokens. */
 uint64_t neap_sim_queue_delay(struct sim *sim, struct host *from, struct host *to);
 
 struct segment_times {

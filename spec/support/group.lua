@@ -37,7 +37,7 @@ Group.__index = Group
 
 local SIM_OPTIONS = { "log", "mtu", "latency", "checking" }
 local FAULTS = { "jitter", "loss", "duplicate", "reorder", "capacity", "queue", "bottleneck",
-  "black_hole", "multicast_black_hole" }
+  "policer", "black_hole", "multicast_black_hole" }
 local NEW_OPTIONS = { names = "list", seed = "any", direct = "any", stack = "any", with = "any",
   message = "any" }
 for _, name in ipairs(SIM_OPTIONS) do NEW_OPTIONS[name] = "any" end

@@ -104,6 +104,7 @@ local function remove_settings(self)
   for _, name in ipairs(keys.sorted(self.case.net)) do
     local net = keys.copy(self.case.net)
     net[name] = nil
+    if not net.capacity then net.policer = nil end -- sim:set would refuse it.
     self:try { net = net }
   end
 end

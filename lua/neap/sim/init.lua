@@ -75,6 +75,10 @@ end
 ---@field capacity? neap.SizeLike bandwidth of each link in bytes per second (default 0:
 ---  unlimited)
 ---@field queue? neap.SizeLike queue size of a link with limited capacity (default 256 KiB)
+---@field policer? neap.SizeLike Burst size of a token bucket that replaces the queue and refills
+---  at `capacity`, which must be set (default 0: off). A datagram passes at once or is dropped; a
+---  full bucket passes one of any size up to `mtu`. TCP slows down instead, and uses the burst only
+---  with a `tcp_window`.
 ---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
 ---@field mtu? neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
@@ -621,8 +625,8 @@ function Sim:violation_records() return core.sim_violations(self.handle) end
 ---@api sim:counts
 ---@return table counts `sent`, `arrived`, `duplicated`, `reordered`, `delayed`, `fragmented`, and
 ---  `lost`, which maps each cause of loss to a count: "random loss", "link cut",
----  "dropped by a rule", "link queue full", "socket buffer full", "port unreachable",
----  "larger than a datagram" and "too large for the path"
+---  "dropped by a rule", "link queue full", "dropped by a policer", "socket buffer full",
+---  "port unreachable", "larger than a datagram" and "too large for the path"
 function Sim:counts()
   return core.sim_counts(self.handle)
 end

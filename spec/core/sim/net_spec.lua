@@ -179,6 +179,40 @@ describe("the simulated network", function()
     assert.equal(2, sim:counts().lost["link queue full"])
   end)
 
+  it("passes a policer's burst without delay, and then only its rate", function()
+    local sim, chans, received = new_group({ capacity = "1MB", policer = "105kB" }, "ann", "bob")
+    for _ = 1, 2 do -- The bucket refills, but not beyond its size.
+      local start, before = sim:now(), #received.bob
+      for _ = 1, 100 do
+        send(sim, chans.ann, ("x"):rep(10000))
+        sim:run "1ms"
+      end
+      sim:run "1s"
+      assert.equal(start + 10 * MS, received.bob[before + 10].at)
+      assert.equal(10 + 10, #received.bob - before)
+    end
+    assert.equal(160, sim:counts().lost["dropped by a policer"])
+  end)
+
+  it("shares the policer of a bottleneck, and charges a multicast once", function()
+    local sim, chans, received =
+      new_group({ capacity = "1MB", policer = "15kB", bottleneck = 1 }, "ann", "bob", "cho")
+    send(sim, chans.ann, ("a"):rep(10000))
+    send(sim, chans.bob, ("b"):rep(10000))
+    sim:run "1s"
+    assert.same({ 1, 2, 1 }, { #received.ann, #received.bob, #received.cho })
+  end)
+
+  it("refuses a policer on links without a capacity", function()
+    local sim = new_group({ policer = 0 }, "ann", "bob")
+    sim:set { from = "ann", to = "bob", capacity = "1MB" }
+    sim:set { from = "ann", to = "bob", policer = "64kB" }
+    for _, settings in ipairs { {}, { from = "bob", to = "ann" } } do
+      settings.policer = "64kB"
+      assert.error_matches(function() sim:set(settings) end, "64kB is only the burst.*capacity")
+    end
+  end)
+
   it("applies loss to each IP fragment of a packet that exceeds the link's MTU", function()
     local sim, chans, received = new_group({ loss = 0.1 }, "ann", "bob", "cho")
     sim:set { from = "ann", to = "cho", mtu = "1000B" }
@@ -365,6 +399,11 @@ describe("a TCP connection with a window", function()
     local path = { latency = "10ms", capacity = "2MB", bottleneck = 1, tcp_window = "100kB" }
     assert.near(1, transfer(path, { "ann" }), 0.1)
     assert.near(2, transfer(path, { "ann", "bob" }), 0.2)
+  end)
+
+  it("keeps to the rate of a policer after its burst", function()
+    local path = { capacity = "1MB", policer = "1MB", tcp_window = "100kB" }
+    assert.near(1, transfer(path, { "ann" }), 0.1)
   end)
 
   it("spends capacity on a random loss, but no timeout", function()

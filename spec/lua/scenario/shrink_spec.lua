@@ -53,6 +53,13 @@ describe("shrinking", function()
     assert.equal("6", small.steps[1][3])
   end)
 
+  it("never tries a policer without its capacity", function()
+    local policed = case(1)
+    policed.net = { capacity = "1MB", policer = "64kB", loss = 0.1 }
+    local small = shrink.case(policed, function(c) return c.net.policer ~= nil end, 1000)
+    assert.same({ capacity = "1MB", policer = "64kB" }, small.net)
+  end)
+
   it("retains the members and gaps that the failure needs", function()
     local wanted = has { 3, 9 }
     local small = shrink.case(case(20), function(c)
