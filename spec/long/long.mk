@@ -23,7 +23,7 @@ long-conformance: built-for-tests
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/conformance/main.lua $(JOBS) $(or $(SEED),1) \
 	  "$(STACKS)" "$(CHANGES)"
 
-## sweep: measure loss recovery on a grid of networks (and RANDOM=500 SEED=1, ONLY, POINT, REAL=1)
+## sweep: measure goodput and repair on common networks (RANDOM=60 SEED=1, ONLY, POINT, REAL=1)
 long-sweep: built-for-tests
 	@$(if $(REAL),$(DEPS) network wirefilter)
 	@NEAP_LOG=error,off $(BUILD)/neap run spec/long/sweep/main.lua --jobs=$(JOBS) --random=$(RANDOM) \

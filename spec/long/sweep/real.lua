@@ -2,7 +2,7 @@
 -- methods of a testbed, and real_member.lua for how the members are controlled.
 --
 -- Only the target's link is bad: wirefilter delays it, nftables drops its frames, and a token
--- bucket limits it towards the target. Needs root.
+-- bucket shapes or polices it towards the target. Needs root.
 
 local Member = require "long.sweep.member"
 local build = require "support.build"
@@ -54,18 +54,19 @@ end
 
 --- Like Simulated.open. Raises an error for a point that it cannot reproduce.
 function Real.open(point, options)
-  assert(point.bad == "one" or point.members == 2, "real sockets: only one member can be bad")
+  assert(point.links == "one", "real sockets: only one member can be bad; add the term 'one'")
   assert(point.burst + point.reorder + point.late == 0,
     "real sockets: burst, reorder and late must be 0")
   local names = {}
   for index = 1, point.members do names[index] = "m" .. index end
-  local bed = setmetatable({ point = point, senders = options.senders, names = names, posted = {},
-    target = select(3, Member.roles(point)), net = netns.new(names) }, Real)
+  local bed = setmetatable({ point = point, senders = Member.senders(point), names = names,
+    posted = {}, target = Member.target(point), net = netns.new(names) }, Real)
   bed.net:delay(bed.target, point.rtt / 2, point.jitter)
   form_group(bed, names, options.with)
-  if point.mbit > 0 then
-    local packet = math.min(math.max(point.size, 1000), 1400)
-    bed.net:limit(bed.target, point.mbit * (1 + FRAME_HEADERS / packet), points.queue(point))
+  local packet = math.min(math.max(point.size, 1000), 1400)
+  bed.mbit = point.mbit * (1 + FRAME_HEADERS / packet)
+  if point.mbit > 0 and point.policer == 0 then
+    bed.net:limit(bed.target, bed.mbit, points.queue(point))
   end
   bed:run(3 * points.round_trip(point))
   return bed
@@ -75,7 +76,7 @@ function Real.now() return netns.now() end
 
 function Real.run(_, seconds) netns.sleep(seconds) end
 
-function Real:send(name, stream) post(self, name, "send", stream) end
+function Real:send(name, load) call(self, name, "send", load) end
 
 function Real:status(name)
   return serialize.read(fs.read_file(path_of(self, name, "status")) or "") or {}
@@ -83,6 +84,11 @@ end
 
 function Real:heal()
   self.net:heal()
+  if self.point.policer > 0 then -- nftables adds a second's worth to the burst.
+    local limit = ("limit rate over %.0f bytes/second burst %.0f bytes")
+      :format(self.mbit * 125000, self.point.policer * 1000)
+    self.net:cut { to = self.target, matching = limit }
+  end
   if self.loss == 0 then return end
   self.net:lose(self.loss, { from = self.target })
   self.net:lose(self.loss, { to = self.target })

@@ -22,7 +22,7 @@ function commands.join(point, with, seed)
   member.channel = assert(neap.join("sweep", member.options))
 end
 
-function commands.send(stream) neap.spawn(function() member:send(stream) end) end
+function commands.send(load) neap.spawn(function() member:send(load) end) end
 
 function commands.capture(file) assert(neap.capture(file)) end
 

@@ -1,8 +1,8 @@
 -- A testbed in the simulator: the group of one point, on its network. See trials.lua for the
 -- methods of a testbed.
 --
--- The network is switched: each member has a downlink with the point's capacity, which all senders
--- share. If only one member is bad, the links between the others are those of a fast LAN.
+-- Each member has a downlink with the point's capacity, which all senders share. On a shared
+-- medium, all have the same one. If only one member is bad, the others are on a fast LAN.
 
 local Member = require "long.sweep.member"
 local neap = require "neap"
@@ -15,13 +15,6 @@ local LAN_LATENCY, ETHERNET_MTU = "100us", "1472B"
 local FOUNDING_SECONDS, JOIN_SECONDS = 3, 60
 local LOG_SIZE = 500000
 local DATA_TYPES = { nakack = { "msg", "xmit_rsp", "parity" }, unicast = { "data" } }
-local CONNECTION_MESSAGE, WARM_UP_WINDOWS, MEASURED_WINDOWS = 30000, 4, 100
-local MAX_CONNECTION_SECONDS = 3600 -- At 600 ms and 50 % loss, those windows take about 700.
--- With a port range, the queues for ports that nobody has opened would count in `queued_bytes`.
-local BARE_TCP = neap.stack(function(s)
-  return s.stack "bare_tcp" { "The TCP transport alone.",
-    s.tcpping { initial_hosts = "m1,m2", port_range = 0 }, s.tcp { send_queue = "32MB" } }
-end)
 
 local function duration(seconds) return ("%.0fns"):format(seconds * 1e9) end
 
@@ -34,17 +27,12 @@ local function seed_of(point)
   return seed
 end
 
-local function new_sim(point, log_size)
-  return neap.sim { seed = seed_of(point), checking = false, direct = true, mtu = ETHERNET_MTU,
-    latency = LAN_LATENCY, log = log_size }
-end
-
 -- Calls f(from, to, index of to) for each link that has the point's properties.
 local function each_bad_link(bed, f)
   for from = 1, bed.point.members do
     for to = 1, bed.point.members do
       local a, b = "m" .. from, "m" .. to
-      if a ~= b and (bed.point.bad == "all" or a == bed.target or b == bed.target) then
+      if a ~= b and (bed.point.links ~= "one" or a == bed.target or b == bed.target) then
         f(a, b, to)
       end
     end
@@ -52,7 +40,7 @@ local function each_bad_link(bed, f)
 end
 
 local function set_bad_links(bed, settings)
-  if bed.point.bad == "all" then return bed.sim:set(settings) end
+  if bed.point.links ~= "one" then return bed.sim:set(settings) end
   each_bad_link(bed, function(from, to)
     bed.sim:set(points.with(settings, { from = from, to = to }))
   end)
@@ -72,79 +60,63 @@ local function form_group(bed, with)
   bed:run(3 * points.round_trip(bed.point))
 end
 
+-- The leader is the first sender, because the proposals of the others cross one more link.
+local function form_raft_cluster(bed, with)
+  for index = 1, bed.point.members do
+    local member = Member.new(bed.point, "m" .. index, with)
+    bed.members[member.name] = member
+    bed.sim:start(member.name, function()
+      member.channel = assert(neap.join("sweep", member.options))
+    end)
+  end
+  bed:run(JOIN_SECONDS)
+  local leader = tonumber(bed.members.m1.channel.raft.leader:match "%d+")
+  for index = 1, bed.point.senders do
+    bed.senders[index] = "m" .. (leader + index - 2) % bed.point.members + 1
+  end
+  bed.target = "m" .. (leader - 2) % bed.point.members + 1
+end
+
 local function add_path(bed)
   local point = bed.point
   set_bad_links(bed, { jitter = duration(point.jitter / 1000), loss_burst = point.burst })
   bed.sim:set { tcp_window = size(points.tcp_window(points.with(point, { mbit = 0 }))) }
   if point.mbit > 0 then
     set_bad_links(bed, { capacity = size(points.capacity(point)), queue = size(points.queue(point)),
-      tcp_window = size(points.tcp_window(point)) })
+      policer = size(point.policer * 1000), tcp_window = size(points.tcp_window(point)) })
     each_bad_link(bed, function(from, to, index)
-      bed.sim:set { from = from, to = to, bottleneck = index }
+      bed.sim:set { from = from, to = to, bottleneck = point.links == "shared" and 1 or index }
     end)
   end
   if points.late(point) == 0 then return end
   local layer = Member.layer(point)
   for _, from in ipairs(bed.senders) do
     for _, type in ipairs(DATA_TYPES[layer]) do
-      bed.sim:delay { from = from, to = point.bad == "one" and bed.target or nil, layer = layer,
+      bed.sim:delay { from = from, to = point.links == "one" and bed.target or nil, layer = layer,
         type = type, by = duration(points.late(point)) }
     end
   end
 end
 
 --- Forms the group of a point. The path then has its delays and its capacity, but no faults yet.
----@param options table the list of `senders`, stack parameters in `with`, and `observes` if
----  Simulated:packets will be called
+---@param options table stack parameters in `with`, and `observes` to use Simulated:packets
 function Simulated.open(point, options)
-  local bed = setmetatable({ point = point, members = {}, senders = options.senders,
-    target = select(3, Member.roles(point)) }, Simulated)
-  bed.sim = new_sim(point, options.observes and LOG_SIZE or 0)
+  local bed = setmetatable({ point = point, members = {}, senders = Member.senders(point),
+    target = Member.target(point) }, Simulated)
+  bed.sim = neap.sim { seed = seed_of(point), checking = false, direct = true, mtu = ETHERNET_MTU,
+    latency = LAN_LATENCY, log = options.observes and LOG_SIZE or 0 }
   set_bad_links(bed, { latency = duration(point.rtt / 2000) })
-  form_group(bed, options.with)
+  local form = point.cast == "raft" and form_raft_cluster or form_group
+  form(bed, options.with or {})
   add_path(bed)
   return bed
-end
-
---- Returns the bytes per second that one TCP connection carries on a bad link of the point. The
---- stack has no windows or flow control, and its send queue is never empty.
-function Simulated.connection_rate(point)
-  local sim = new_sim(point, 0)
-  local bed = setmetatable({ point = points.with(point, { members = 2, bad = "all" }), sim = sim },
-    Simulated)
-  local received, body = 0, ("x"):rep(CONNECTION_MESSAGE)
-  local sender = assert(sim:join("sweep", { stack = BARE_TCP, name = "m1" }))
-  assert(sim:join("sweep", { stack = BARE_TCP, name = "m2",
-    on = { message = function(msg) received = received + msg.len end } }))
-  bed:run(FOUNDING_SECONDS)
-  assert(sender:send(body))
-  assert(sim:run_until(function() return received > 0 end, "1min"))
-  set_bad_links(bed, { latency = duration(point.rtt / 2000) })
-  add_path(bed)
-  bed:set_faults(point.loss, 0)
-  local window = points.tcp_window(point)
-  local function transfer(windows)
-    local start, first = bed:now(), received
-    while received - first < windows * window do
-      assert(bed:now() < MAX_CONNECTION_SECONDS, "the bare connection has stalled")
-      for _ = sender.tcp.queued_bytes.bytes, 2 * points.MAX_TCP_WINDOW, #body do
-        assert(sender:send(body))
-      end
-      bed:run(points.round_trip(point) / 4)
-    end
-    return (received - first) / (bed:now() - start)
-  end
-  transfer(WARM_UP_WINDOWS)
-  local rate = transfer(MEASURED_WINDOWS)
-  sim:close()
-  return rate
 end
 
 function Simulated:now() return self.sim:now() / 1e9 end
 
 function Simulated:run(seconds) self.sim:run(duration(seconds)) end
 
-function Simulated:send(name, stream) self.sim:spawn(Member.send, self.members[name], stream) end
+function Simulated:send(name, load) self.sim:spawn(Member.send, self.members[name], load) end
 
 function Simulated:status(name) return self.members[name]:status() end
 

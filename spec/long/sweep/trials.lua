@@ -3,94 +3,73 @@
 -- A testbed (simulated.lua or real.lua) is the group of one point. Times are in seconds.
 --
 --     now(), run(seconds)         the clock, and waiting
---     send(name, stream)          starts Member:send
+--     send(name, load)            starts Member:send
 --     status(name)                Member:status
 --     set_faults(loss, reorder)   in percent, on the bad links
 --     cut(both_ways), heal()      an outage of the bad links from, or also to, the sender
 --     observe(), packets()        the packets sent between the two, with `from` and `summaries`
 --     describe(name)              the metrics of the member's reliable layer, as text
---
--- The work of a trial is bounded by scaling its traffic to the link and to the number of receivers.
 
-local Member = require "long.sweep.member"
 local keys = require "neap.base.keys"
 local points = require "long.sweep.points"
 
-local Trials = {}
-Trials.__index = Trials
+local trials = {}
 
-local PACKET = 1400 -- Payload bytes in a full packet.
-Trials.PACKET = PACKET
+local STALL_SECONDS = 30 -- Without any delivery for this long, the rest counts as missing.
 local HEADERS = 100 -- Upper bound for the headers of a message that is sent alone.
 
---- Prepares the trials of one point.
----@param options table `testbed`, stack parameters in `with`, `verbose`, and `brief`, with which
----  all saturation trials end soon after slow start
-function Trials.new(options)
-  return setmetatable({ options = options, saturated = {} }, Trials)
-end
-
-local function say(trials, format, ...)
-  if trials.options.verbose then print(format:format(...)) end
-end
-
--- Returns the bytes of a sender that have arrived in order at the slowest receiver.
-local function delivered(bed, sender)
-  local least, senders = math.huge, keys.set(bed.senders)
-  for index = 1, bed.point.members do
-    local name = "m" .. index
-    if name == bed.target or bed.point.cast == "mcast" and not senders[name] then
-      local status = bed:status(name)
-      local partial = bed.senders[2] and 0 or status.partial -- It could be either sender's.
-      least = math.min(least, (status.bytes[sender] or 0) + partial)
-    end
-  end
-  return least
-end
-
+-- Returns the `time`, and the senders' total bytes: `offered`, `sent`, and delivered at the
+-- `slowest` and the `fastest` receiver. The list has each sender's part of `slowest`.
 local function sample(bed)
-  local now = { time = bed:now(), retransmitted = bed:status(bed.senders[1]).retransmitted,
-    received = bed:status(bed.target).received, bytes = 0 }
+  local now, statuses = { time = bed:now(), offered = 0, sent = 0, slowest = 0, fastest = 0 }, {}
+  for index = 1, bed.point.members do statuses["m" .. index] = bed:status("m" .. index) end
   for index, sender in ipairs(bed.senders) do
-    now[index] = delivered(bed, sender)
-    now.bytes = now.bytes + now[index]
+    local delivered = {}
+    for name, status in pairs(statuses) do
+      if bed.point.cast ~= "ucast" or name == bed.target then
+        table.insert(delivered, status.bytes[sender] or 0)
+      end
+    end
+    now[index] = math.min(unpack(delivered))
+    now.slowest = now.slowest + now[index]
+    now.fastest = now.fastest + math.max(unpack(delivered))
+    now.offered = now.offered + statuses[sender].offered
+    now.sent = now.sent + statuses[sender].sent
+    now.is_sending = now.is_sending or statuses[sender].is_sending
   end
   return now
 end
 
-local function show_progress(trials, samples)
-  local step = math.ceil(#samples / 20)
-  for index = 1 + step, #samples, step do
-    local from, to = samples[index - step], samples[index]
-    say(trials, "  %9.4f s %11.0f B %10.3f Mbit/s %8d received %8d retransmitted",
-      to.time - samples[1].time, to.bytes - samples[1].bytes,
-      (to.bytes - from.bytes) / (to.time - from.time) / 125000, to.received - from.received,
-      to.retransmitted - from.retransmitted)
+-- Waits until everything has been sent and delivered, or delivery stalls. Returns the last sample,
+-- which is late by at most `step` seconds or 2 %.
+local function await_delivery(bed, step)
+  local now = sample(bed)
+  local start, progress = now.time, now
+  while (now.is_sending or now.slowest < now.offered)
+    and now.time < progress.time + STALL_SECONDS do
+    bed:run(math.max(step, (now.time - start) / 50))
+    now = sample(bed)
+    if now.slowest > progress.slowest then progress = now end
   end
+  return now
 end
 
--- Returns the result of f(testbed), with the first `exclusion` from a view. `trials.exclusion` is
--- the first of all trials. No outage is long enough to justify one.
-local function run(trials, title, point, options, f)
-  local with = keys.copy(trials.options.with or {})
-  if options.congestion then
-    local layer = Member.layer(point)
-    with[layer] = points.with(with[layer] or {}, { congestion = options.congestion })
-  end
-  say(trials, "%s: %s", title, points.name(point))
-  local first, second = Member.roles(point)
-  local bed = trials.options.testbed.open(point, { with = with, observes = options.observes,
-    senders = { first, options.two_senders and second or nil } })
+-- Returns the result of f(testbed). Adds the bytes that are `missing` or `surplus` in the end, and
+-- the first `exclusion` from a view. No outage is long enough to justify one.
+local function run(point, options, f)
+  local bed = options.testbed.open(point, options)
   local ok, result = xpcall(function()
+    bed:set_faults(point.loss, point.reorder)
     local result = f(bed)
+    local last = await_delivery(bed, 0.1)
+    assert(last.offered > 0, "nothing was sent")
+    result.missing, result.surplus = last.offered - last.slowest, last.fastest - last.offered
     for index = 1, point.members do
       local name = bed:status("m" .. index).excluded
-      result.exclusion = result.exclusion
-        or name and ("m%d's view lost %s in the trial '%s'"):format(index, name, title)
+      result.exclusion = result.exclusion or name and ("m%d's view lost %s"):format(index, name)
     end
-    trials.exclusion = trials.exclusion or result.exclusion
-    for _, name in ipairs(trials.options.verbose and { first, bed.target } or {}) do
-      say(trials, "  %s: %s", name, bed:describe(name))
+    for _, name in ipairs(options.verbose and { bed.senders[1], bed.target } or {}) do
+      print(("  %s: %s"):format(name, bed:describe(name)))
     end
     return result
   end, debug.traceback)
@@ -98,210 +77,118 @@ local function run(trials, title, point, options, f)
   return ok and result or error(result, 0)
 end
 
--- Returns the bytes that cause about `deliveries` deliveries of packets or messages in the group.
-local function affordable_bytes(point, deliveries)
-  return deliveries / points.receivers(point) * math.min(point.size, PACKET)
+local function send_from_all(bed, load)
+  for _, sender in ipairs(bed.senders) do bed:send(sender, load) end
 end
 
--- Sends small messages until the first second and ten round trips have passed.
-local function warm_up(bed, size, rate)
-  local count = math.ceil((1 + 10 * points.round_trip(bed.point)) * rate)
-  for _, sender in ipairs(bed.senders) do
-    bed:send(sender, { size = size, count = count, interval = 1 / rate })
-  end
-  bed:run(count / rate)
+-- ---- Full speed ---------------------------------------------------------------------------------
+
+-- After a loss, delivery stalls for some round trips and then catches up. A measurement must span
+-- many such steps, and several rounds of credits and of stability.
+local FLOOD_ROUND_TRIPS, FLOOD_BYTES = 150, 30e6
+local INCAST_ROUNDS, INCAST_PAUSE = 20, 0.2
+
+local function efficiency(point, first, last, seconds)
+  local delivered, least = math.max(1, last.slowest - first.slowest), math.huge
+  for index = 1, point.senders do least = math.min(least, last[index] - first[index]) end
+  return { goodput = delivered / seconds / points.capacity(point),
+    cost = (last.sent - first.sent) / points.copies(point) / delivered,
+    share = least * point.senders / delivered }
 end
 
--- Returns the retransmissions per message between two samples. The receiver's count is used, since
--- the sender's includes the messages that still wait in its pacer.
-local function retransmissions(from, to)
-  local count = to.retransmitted - from.retransmitted
-  return count == 0 and 0 or count / (to.received - from.received)
-end
-
--- ---- Saturation ---------------------------------------------------------------------------------
-
-local WARM_UP_RATE = 20
--- While a rate drifts by this factor, the trial continues to the next of these multiples of its
--- limits. It would otherwise measure the recovery from slow start, or the wait for one repair.
-local MAX_DRIFT, LENGTHS = 1.5, { 1, 2, 4 }
-local MAX_DELIVERIES = 500000 -- A trial that has cost this much does not continue.
-local MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES = 32e6, 16384 -- Larger flights cost too much.
--- In-order delivery stalls for several round trips at a time, and then catches up at once. Over a
--- few flights, its rate can therefore be half or 1.5 times what the link carries.
-local PRECISE_FLIGHTS, PRECISE_MESSAGES = 40, 6
-local TCP_SEGMENT = 8192 -- The simulator moves this much at a time, which affords longer trials.
-
--- Returns the limits of a saturation trial, in bytes and in seconds. It ends at the first that it
--- reaches. Two more results are the limits for a comparison with the link's capacity.
-local function saturation_limits(point)
-  local round_trip, capacity = points.round_trip(point), points.capacity(point)
-  local flight = math.min(capacity * round_trip, MAX_FLIGHT_BYTES, MAX_FLIGHT_MESSAGES * point.size)
-  -- Slow start takes two flights. 30 MB include several rounds of credits and of stability.
-  local bytes = math.max(8 * flight, math.min(affordable_bytes(point, 150000), 30e6))
-  local seconds, length = math.max(10, 80 * round_trip, 3000 * PACKET / capacity), 1
-  if point.transport == "tcp" then
-    flight = math.min(flight, points.MAX_TCP_WINDOW)
-    length = math.max(1, math.min(point.size, TCP_SEGMENT) / PACKET)
-  end
-  local precise = math.max(PRECISE_FLIGHTS * flight, PRECISE_MESSAGES * point.size)
-  return bytes, seconds, math.min(precise, length * affordable_bytes(point, MAX_DELIVERIES)),
-    length * seconds
-end
-
--- Returns the least-squares slope of a sender's bytes. After a loss, delivery advances in steps,
--- so the first and the last sample alone would be noisy.
-local function slope(samples, first, last, sender)
-  local count, mean_time, mean_bytes = last - first + 1, 0, 0
-  for index = first, last do
-    mean_time = mean_time + samples[index].time / count
-    mean_bytes = mean_bytes + samples[index][sender] / count
-  end
-  local covariance, variance = 0, 0
-  for index = first, last do
-    local time = samples[index].time - mean_time
-    covariance = covariance + time * (samples[index][sender] - mean_bytes)
-    variance = variance + time * time
-  end
-  return math.max(0, covariance / variance)
-end
-
--- Returns the index at which the steady part begins: when half of the time has passed, or later
--- when a third of the bytes has arrived. It has at least the last quarter of the time.
-local function steady_start(samples)
-  local first, last = samples[1], samples[#samples]
-  for index = 1, #samples - 2 do
-    local time = (samples[index + 1].time - first.time) / (last.time - first.time)
-    local has_bytes = samples[index].bytes - first.bytes >= (last.bytes - first.bytes) / 3
-    if time > 0.75 or time > 0.5 and has_bytes then return index end
-  end
-  return math.max(1, #samples - 2)
-end
-
--- Returns true if each sender has about the same rate in both halves of the steady part.
-local function is_steady(samples)
-  local first = steady_start(samples)
-  local middle = math.floor((first + #samples) / 2)
-  for sender in ipairs(samples[1]) do
-    local early = slope(samples, first, middle, sender)
-    local late = slope(samples, middle, #samples, sender)
-    if math.max(early, late) >= MAX_DRIFT * math.min(early, late) then return false end
-  end
-  return true
-end
-
-local function saturate(trials, bed, is_brief)
+local function flood(bed)
   local point = bed.point
-  local max_bytes, max_seconds, precise_bytes, precise_seconds = saturation_limits(point)
-  bed:set_faults(point.loss, point.reorder)
-  warm_up(bed, math.min(point.size, 1000), WARM_UP_RATE)
-  for _, sender in ipairs(bed.senders) do bed:send(sender, { size = point.size }) end
-  local samples = { sample(bed) }
-  local function run_until(bytes, seconds)
-    while bed:now() - samples[1].time < seconds
-      and samples[#samples].bytes - samples[1].bytes < bytes do
-      bed:run(math.max(points.round_trip(point) / 3, (bed:now() - samples[1].time) / 40))
-      table.insert(samples, sample(bed))
-    end
-  end
-  for _, length in ipairs(LENGTHS) do
-    run_until(length * max_bytes, length * max_seconds)
-    -- In a large group, the first length can be little more than slow start.
-    local is_costly = length * max_bytes > affordable_bytes(point, MAX_DELIVERIES)
-    if is_steady(samples) or is_costly and (length > 1 or is_brief) then break end
-  end
-  -- A longer trial must not dilute the retransmissions of slow start.
-  local early = retransmissions(samples[1], samples[#samples])
-  if point.mbit > 0 and not is_brief then run_until(precise_bytes, precise_seconds) end
-  show_progress(trials, samples)
-  local first, total = steady_start(samples), retransmissions(samples[1], samples[#samples])
-  local result = { retransmissions = math.max(early, total) }
-  for index in ipairs(bed.senders) do result[index] = slope(samples, first, #samples, index) end
-  return result
-end
-
---- Sends as fast as possible, with the point's loss but without its outages.
----@param options? table `two_senders`, `brief` for a rough rate, or a value for `congestion`
----@return table result each sender's steady goodput in bytes per second, and the `retransmissions`
----  per message of the first
-function Trials:saturation(point, options)
-  options, point = options or {}, points.with(point, { outage = 0, rate = 50 })
-  local title = options.two_senders and "two senders"
-    or options.congestion and "congestion " .. options.congestion
-    or options.brief and point.mbit > 0 and "brief saturation" or "saturation"
-  local is_brief = options.brief or self.options.brief
-  local key = title .. points.name(point)
-  self.saturated[key] = self.saturated[key]
-    or run(self, title, point, options, function(bed) return saturate(self, bed, is_brief) end)
-  return self.saturated[key]
-end
-
--- ---- Recovery -----------------------------------------------------------------------------------
-
-local MAX_BACKLOG_MESSAGES, MAX_BACKLOG_BYTES, MAX_BACKLOG_SECONDS = 4000, 2e6, 5
-
--- Returns a time after which the transfer of one message is under way, but has not ended.
-local function mid_transfer(point)
-  return math.min(points.round_trip(point) + point.size / points.capacity(point) / 2, 3)
-end
-
--- Sends `count` messages during three outages. The short break before the last one lets repairs
--- begin and fail.
-local function run_outages(bed, count)
-  local long = bed.point.outage
-  local outages = { { up = 1, down = long, both_ways = true }, { up = 2, down = long / 5 },
-    { up = 0.2, down = long } }
-  -- The last message is sent in the middle of the last outage. A single one is interrupted by it.
-  local seconds = count > 1 and -long / 2 or -long - mid_transfer(bed.point)
-  for _, outage in ipairs(outages) do seconds = seconds + outage.up + outage.down end
-  bed:send(bed.senders[1], { size = bed.point.size, count = count, interval = seconds / count })
-  for _, outage in ipairs(outages) do
-    bed:run(outage.up)
-    bed:cut(outage.both_ways)
-    bed:run(outage.down)
-    bed:heal()
-  end
-end
-
--- Sends half of `count` messages evenly, and the rest at once when the faults are about to end, so
--- that even a fast link has a backlog.
-local function run_without_outages(bed, count)
-  local round_trip, half = points.round_trip(bed.point), math.floor(count / 2)
-  local seconds = 1 + 5 * round_trip
-  bed:send(bed.senders[1], { size = bed.point.size, count = half, interval = seconds / half })
+  local seconds = math.max(FLOOD_ROUND_TRIPS * points.round_trip(point),
+    math.min(FLOOD_BYTES / points.capacity(point), 30))
+  send_from_all(bed, { size = point.size, seconds = 1.5 * seconds })
+  bed:run(seconds / 2)
+  local first = sample(bed)
   bed:run(seconds)
-  bed:send(bed.senders[1], { size = bed.point.size, count = count - half })
-  bed:run(count > 1 and round_trip or mid_transfer(bed.point))
+  local last = sample(bed)
+  return efficiency(point, first, last, last.time - first.time)
 end
 
---- Offers messages during the point's faults, ends the faults, and waits for the backlog.
----@param bound_of function returns the allowed seconds for a backlog in bytes
----@param patience number how many times that bound to wait
----@return table result the `backlog` and the bytes that are still `missing`, the `seconds` taken,
----  and the `bound`
-function Trials:recovery(point, bound_of, patience)
-  local bytes = math.min(MAX_BACKLOG_BYTES, MAX_BACKLOG_SECONDS * points.capacity(point))
-  local count = math.min(MAX_BACKLOG_MESSAGES, math.ceil(bytes / point.size))
-  return run(self, "recovery", point, {}, function(bed)
-    bed:set_faults(point.loss, point.reorder)
-    if point.outage > 0 then run_outages(bed, count) else run_without_outages(bed, count) end
-    bed:set_faults(0, 0)
-    local samples, total = { sample(bed) }, count * point.size
-    local result = { backlog = total - samples[1].bytes, seconds = 0 }
-    result.bound, result.missing = bound_of(result.backlog), result.backlog
-    while result.missing > 0 and result.seconds < patience * result.bound do
-      bed:run(result.bound / 100)
-      table.insert(samples, sample(bed))
-      result.seconds, result.missing = bed:now() - samples[1].time, total - samples[#samples].bytes
+local function incast(bed)
+  local point, first, seconds = bed.point, sample(bed), 0
+  for _ = 1, INCAST_ROUNDS do
+    local start, step = bed:now(), points.round_trip(point)
+    send_from_all(bed, { size = point.size, count = math.ceil(point.incast * 1000 / point.size) })
+    bed:run(step)
+    seconds = seconds + await_delivery(bed, step).time - start
+    bed:run(INCAST_PAUSE)
+  end
+  return efficiency(point, first, sample(bed), seconds)
+end
+
+--- All senders send as fast as possible: steadily, or in rounds of `incast` kB.
+---@param options table for all trials: `testbed`, stack parameters in `with`, and `verbose`
+---@return table result `goodput` as a fraction of the capacity, `cost`, and the smallest `share`
+function trials.saturation(point, options)
+  return run(point, options, point.incast > 0 and incast or flood)
+end
+
+-- ---- Light traffic ------------------------------------------------------------------------------
+
+local LIGHT_MESSAGES, MAX_LIGHT_SIZE = 1000, 1000
+local MIN_STEADY_MESSAGES, MIN_STEADY_SECONDS = 200, 2
+
+-- Returns the group's messages per second, which stay below half of the capacity, and their size.
+local function light_rate(point)
+  local size = math.min(point.size, MAX_LIGHT_SIZE)
+  return math.min(point.rate, 0.49 * points.capacity(point) / (size + HEADERS)), size
+end
+
+-- Starts `seconds` of light traffic, and returns the time that it takes in whole messages.
+local function send_light(bed, seconds)
+  local rate, size = light_rate(bed.point)
+  local interval = #bed.senders / rate
+  local count = math.ceil(seconds / interval)
+  send_from_all(bed, { size = size, count = count, interval = interval })
+  return count * interval
+end
+
+--- Sends light traffic with the point's loss.
+---@return table result the 99th percentile of the `delay` at the worst receiver, in seconds
+function trials.lossy(point, options)
+  return run(point, options, function(bed)
+    bed:run(send_light(bed, LIGHT_MESSAGES / light_rate(point)))
+    await_delivery(bed, 0.1)
+    local worst = 0
+    for index = 1, point.members do
+      local delays = keys.copy(bed:status("m" .. index).delays)
+      table.sort(delays)
+      worst = math.max(worst, delays[math.ceil(0.99 * #delays)] or 0)
     end
-    show_progress(self, samples)
-    return result
+    return { delay = worst }
   end)
 end
 
--- ---- A steady stream ----------------------------------------------------------------------------
-
-local MIN_STREAM_MESSAGES, MIN_STREAM_SECONDS = 200, 2
+--- One member sends light traffic during three outages, after which the loss ends too. The short
+--- break before the last outage lets repairs begin and fail, and the last message is sent in it.
+---@return table result the `backlog` in bytes when the faults end, and the `seconds` that it takes
+function trials.outages(point, options)
+  local long = point.outage
+  local outages = { { up = 1, down = long, both_ways = true }, { up = 2, down = long / 5 },
+    { up = 0.2, down = long } }
+  return run(points.with(point, { senders = 1 }), options, function(bed)
+    local seconds = -long / 2
+    for _, outage in ipairs(outages) do seconds = seconds + outage.up + outage.down end
+    send_light(bed, seconds)
+    local delivered
+    for _, outage in ipairs(outages) do
+      bed:run(outage.up)
+      bed:cut(outage.both_ways)
+      bed:run(outage.down)
+      delivered = sample(bed).slowest
+      bed:heal()
+    end
+    bed:set_faults(0, 0)
+    local start = bed:now()
+    local last = await_delivery(bed, 0.005)
+    assert(last.offered > delivered, "the last outage has met no message; raise rate or outage")
+    return { backlog = last.offered - delivered, seconds = last.time - start }
+  end)
+end
 
 -- Stability votes, failure detection, discovery and credits, by the start of a message's summary.
 local PERIODIC = { "stable vote", "stable stability", "fd_all", "fd_sock", "verify_suspect", "ping",
@@ -330,35 +217,24 @@ local function count_feedback(bed)
   return most, example
 end
 
---- Sends messages at the point's rate, or below half of the capacity, without loss and outages.
----@return table result the `rate`, and per message the `retransmissions` and, in nak mode, the
----  `feedback` packets of the busiest receiver, with an `example`
-function Trials:stream(point)
-  local rate = math.min(point.rate, 0.49 * points.capacity(point) / (point.size + HEADERS))
-  local count = math.max(MIN_STREAM_MESSAGES, math.ceil(MIN_STREAM_SECONDS * rate))
-  local observes = point.mode == "nak"
-  point = points.with(point, { loss = 0, burst = 0, outage = 0 })
-  self.streamed = self.streamed or run(self, "stream", point, { observes = observes }, function(bed)
-    bed:set_faults(0, point.reorder)
+--- One member sends light traffic without loss. The first second and ten round trips do not count.
+---@return table result per message, the `retransmissions` and the `feedback` packets of the busiest
+---  receiver, with an `example`
+function trials.lossless(point, options)
+  local rate = light_rate(point)
+  point = points.with(point, { senders = 1, loss = 0, burst = 0, outage = 0 })
+  return run(point, points.with(options, { observes = true }), function(bed)
     bed:run(point.members ^ 2 / 1000) -- The coordinator announces its last view for this long.
-    warm_up(bed, point.size, rate)
-    if observes then bed:observe() end
-    local samples = { sample(bed) }
-    bed:send(bed.senders[1], { size = point.size, count = count, interval = 1 / rate })
-    for index = 2, 11 do
-      bed:run(count / rate / 10)
-      samples[index] = sample(bed)
-    end
-    show_progress(self, samples)
-    assert(samples[11].bytes - samples[1].bytes >= count * point.size / 2, "the stream has stalled")
-    local result = { rate = rate, retransmissions = retransmissions(samples[1], samples[11]) }
-    if observes then
-      local packets, example = count_feedback(bed)
-      result.feedback, result.example = packets / count, example
-    end
-    return result
+    bed:run(send_light(bed, 1 + 10 * points.round_trip(point)))
+    bed:observe()
+    local before = bed:status(bed.senders[1]).retransmitted
+    local seconds = send_light(bed, math.max(MIN_STEADY_MESSAGES / rate, MIN_STEADY_SECONDS))
+    bed:run(seconds)
+    local retransmitted = bed:status(bed.senders[1]).retransmitted - before
+    local packets, example = count_feedback(bed)
+    return { retransmissions = retransmitted / (seconds * rate),
+      feedback = packets / (seconds * rate), example = example }
   end)
-  return self.streamed
 end
 
-return Trials
+return trials
