@@ -1,7 +1,7 @@
 -- Benchmarks of congestion control, failure detection and merging, through the public Lua API.
 --
 -- Members use the `lan` stack with its defaults, apart from the setting that a row compares.
--- Goodput is the payload delivered at the slowest receiver, as a percentage of the link's capacity.
+-- spec/long/sweep measures goodput on constrained links.
 --
 -- The module returns a list of rows { name, measure, unavailable }. measure() returns a list of
 -- figures { name, value, max, min = min }. unavailable(), if present, gives a reason to skip it.
@@ -14,7 +14,6 @@ local netns = require "support.netns"
 local NAMES = { "ann", "bob", "cho", "dee", "eve", "fay", "gil", "hal" }
 local THREE = { unpack(NAMES, 1, 3) }
 local BYTES_PER_MBIT = 125000
-local MIN_GOODPUT, MAX_SENT_PER_DELIVERED = 70, 2
 
 -- ann sends, to all members or only to cho.
 local MULTICAST = { name = "multicast", layer = "nakack", receivers = { "bob", "cho" } }
@@ -26,17 +25,6 @@ local function add_row(name, measure, unavailable)
   rows[#rows + 1] = { name = name, tags = "network", measure = measure, unavailable = unavailable }
 end
 
--- Adds a row that calls measure(flow, with) for multicast and unicast in both modes.
-local function add_rows_per_mode(prefix, measure, unavailable)
-  for _, flow in ipairs { MULTICAST, UNICAST } do
-    for _, mode in ipairs { "nak", "ack" } do
-      add_row(("%s %s %s"):format(prefix, flow.name, mode), function()
-        return measure(flow, { [flow.layer] = { retransmission = mode } })
-      end, unavailable)
-    end
-  end
-end
-
 -- Returns the median and the maximum of an odd number of values.
 local function median_and_max(values)
   table.sort(values)
@@ -46,22 +34,7 @@ end
 -- Returns a rate in bytes per second as a percentage of `mbits` Mbit/s.
 local function percent_of(mbits, rate) return 100 * rate / (mbits * BYTES_PER_MBIT) end
 
-local function efficiency(mbits, delivered, sent)
-  return {
-    { "goodput_percent", percent_of(mbits, delivered), min = MIN_GOODPUT },
-    { "sent_per_delivered", sent / math.max(delivered, 1), MAX_SENT_PER_DELIVERED },
-  }
-end
-
--- ---- Simulated links ----------------------------------------------------------------------------
-
-local SIM_SECONDS = 10
-local LINKS = {
-  { mbits = 10, rtt_ms = 50, queue = "64kB" },
-  { mbits = 10, rtt_ms = 50, queue = "16kB" },
-  { mbits = 100, rtt_ms = 10, queue = "128kB" },
-  { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01 },
-}
+-- ---- Merging ------------------------------------------------------------------------------------
 
 local function await_views(sim, channels, size_at)
   assert(sim:run_until(function()
@@ -71,56 +44,6 @@ local function await_views(sim, channels, size_at)
     end
     return true
   end, "10min"), "the members did not reach the expected views")
-end
-
--- Lets the first `senders` members send 1 kB messages through one bottleneck. Returns the bytes per
--- second that each of them delivered, those that all of them sent, and the number of suspicions.
-local function simulate(link, flow, with, senders)
-  local sim = neap.sim { latency = link.rtt_ms / 2 .. "ms", mtu = "1472B", checking = false }
-  local channels, received, suspicions = {}, {}, 0
-  for index, name in ipairs(THREE) do
-    local from = { ann = 0, bob = 0 }
-    received[name] = from
-    channels[index] = sim:join("bench", { stack = "lan", name = name, with = with, on = {
-      message = function(msg) from[msg.from] = from[msg.from] + #msg.body end,
-    } })
-    await_views(sim, channels, function() return index end)
-  end
-  sim:set { capacity = link.mbits * BYTES_PER_MBIT .. "B", queue = link.queue, loss = link.loss }
-  for index = 1, senders do
-    for _, to in ipairs(THREE) do sim:set { from = NAMES[index], to = to, bottleneck = 1 } end
-    sim:spawn(function()
-      local body, options = ("x"):rep(1000), { to = flow.to }
-      repeat until not channels[index]:send(body, options)
-    end)
-  end
-  sim:run(SIM_SECONDS .. "s")
-  for _, channel in ipairs(channels) do suspicions = suspicions + channel.fd_all.suspected end
-  local delivered, sent = {}, 0
-  for index = 1, senders do
-    delivered[index] = math.huge
-    for _, name in ipairs(flow.receivers) do
-      delivered[index] = math.min(delivered[index], received[name][NAMES[index]] / SIM_SECONDS)
-    end
-    sent = sent + channels[index].stack.udp.bytes_sent / SIM_SECONDS
-  end
-  sim:close()
-  return delivered, sent, suspicions
-end
-
-for senders, kind in ipairs { "link", "shared" } do
-  for _, link in ipairs(LINKS) do
-    local prefix = ("%s %dMbit %dms %s%s"):format(kind, link.mbits, link.rtt_ms, link.queue,
-      link.loss and " lossy" or "")
-    add_rows_per_mode(prefix, function(flow, with)
-      local delivered, sent, suspicions = simulate(link, flow, with, senders)
-      local figures = efficiency(link.mbits, delivered[1] + (delivered[2] or 0), sent)
-      local smaller = percent_of(link.mbits, math.min(unpack(delivered)))
-      table.insert(figures, senders == 1 and { "suspicions", suspicions, 0 }
-        or { "smaller_share_percent", smaller, min = 25 })
-      return figures
-    end)
-  end
 end
 
 -- Returns the virtual seconds that 8 members in `count` equal parts take to merge after healing.
@@ -180,53 +103,41 @@ local function start_group(net, with, load, host)
   return processes
 end
 
--- Returns the bytes per second that a process delivered and sent between two times.
+-- Returns the bytes per second that a process delivered between two times.
 local function rates(net, process, start, finish)
   local function sample_after(limit)
     return net:await(10, function()
-      for time, delivered, sent in process:output():gmatch "sample (%S+) (%d+) (%d+)\n" do
+      for time, delivered in process:output():gmatch "sample (%S+) (%d+)\n" do
         if tonumber(time) >= limit then
-          return { time = tonumber(time), delivered = tonumber(delivered), sent = tonumber(sent) }
+          return { time = tonumber(time), delivered = tonumber(delivered) }
         end
       end
     end, "no sample")
   end
   local first, last = sample_after(start), sample_after(finish)
   local seconds = last.time - first.time
-  return (last.delivered - first.delivered) / seconds, (last.sent - first.sent) / seconds
+  return (last.delivered - first.delivered) / seconds
 end
 
 -- Observes a flow for `seconds`, and then kills its processes. Returns the bytes per second
--- delivered at the slowest receiver, and those sent.
+-- delivered at the slowest receiver.
 local function observe(net, processes, flow, seconds)
   local start, delivered = netns.now(), math.huge
   netns.sleep(seconds)
   for _, name in ipairs(flow.receivers) do
     delivered = math.min(delivered, (rates(net, processes[name], start, start + seconds)))
   end
-  local _, sent = rates(net, processes.ann, start, start + seconds)
   for _, name in ipairs(THREE) do processes[name]:kill() end
-  return delivered, sent
+  return delivered
 end
 
-local QUEUE_BYTES = { [10] = 64000, [100] = 128000 } -- By Mbit/s, as on the simulated links.
+local QUEUE_BYTES = { [10] = 64000, [100] = 128000 } -- By Mbit/s.
 
 local function with_limited_receivers(mbits, f)
   return netns.with(THREE, function(net)
     for _, name in ipairs(MULTICAST.receivers) do net:limit(name, mbits, QUEUE_BYTES[mbits]) end
     return f(net)
   end)
-end
-
-for _, mbits in ipairs { 10, 100 } do
-  for _, kilobytes in ipairs { 1, 100 } do
-    add_rows_per_mode(("tbf %dMbit %dkB"):format(mbits, kilobytes), function(flow, with)
-      return with_limited_receivers(mbits, function(net)
-        local processes = start_group(net, with, { size = kilobytes * 1000, to = flow.to })
-        return efficiency(mbits, observe(net, processes, flow, 2.5))
-      end)
-    end, netns.unavailable)
-  end
 end
 
 local TCP_SECONDS = 4
@@ -237,10 +148,10 @@ local function iperf_unavailable()
 end
 
 -- Starts a CUBIC flow from ann to cho while ann's multicasts fill the link.
-local function compete_with_tcp(net, mbits, congestion)
+local function compete_with_tcp(net, mbits, tolerance)
   local server = net:spawn("cho", "iperf3 --server --one-off --forceflush")
   net:await(5, function() return server:output():find "listening" end, "no iperf3 server")
-  local processes = start_group(net, { nakack = { congestion = congestion } }, { size = 1000 })
+  local processes = start_group(net, { nakack = { loss_tolerance = tolerance } }, { size = 1000 })
   local client = net:spawn("ann", ("iperf3 --json --congestion cubic --client %s --time %d")
     :format(net:address "cho", TCP_SECONDS))
   local start = netns.now()
@@ -255,10 +166,10 @@ local function compete_with_tcp(net, mbits, congestion)
 end
 
 for _, mbits in ipairs { 10, 100 } do
-  for _, congestion in ipairs { "auto", "aimd" } do
-    add_row(("tcp %dMbit %s"):format(mbits, congestion), function()
+  for _, tolerance in ipairs { 0.08, 0 } do
+    add_row(("tcp %dMbit tolerance %g"):format(mbits, tolerance), function()
       return with_limited_receivers(mbits, function(net)
-        return compete_with_tcp(net, mbits, congestion)
+        return compete_with_tcp(net, mbits, tolerance)
       end)
     end, iperf_unavailable)
   end

@@ -7,7 +7,7 @@
 -- it can. It prints these lines, with times in seconds:
 --
 --     view TIME MEMBER_COUNT
---     sample TIME BYTES_DELIVERED BYTES_SENT
+--     sample TIME BYTES_DELIVERED
 
 package.path = "spec/?.lua;" .. package.path
 
@@ -26,8 +26,7 @@ neap.run(function()
     } }))
   neap.spawn(function()
     while true do
-      local sent = channel.stack.udp.bytes_sent
-      print(("sample %.6f %.0f %.0f"):format(now(), delivered, sent))
+      print(("sample %.6f %.0f"):format(now(), delivered))
       neap.sleep "50ms"
     end
   end)
