@@ -224,7 +224,7 @@ bool nakack_can_provide_state(const struct nakack *n)
 
 static void adopt_mode(struct nakack *n, struct stream *s, uint32_t epoch, uint8_t mode)
 {
-  if ((int32_t)(epoch - s->epoch) <= 0) return;
+  if (!neap_mode_is_newer(epoch, s->epoch)) return;
   s->epoch = epoch;
   s->mode = mode;
   nakack_on_progress(n, s);

@@ -77,7 +77,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
            "members of the group use; Neap members accept all three. `auto` means NAKACK2 in nak "
            "mode and NAKACK4 in ack mode."},
-  {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+  {NEAP_PARAM, "mode_timeout", AT(mode_switch.timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all members to ack a change of the `retransmission` "
            "parameter (nak or ack mode), not counting the time in which earlier multicasts move. "
@@ -198,7 +198,7 @@ static const struct neap_attr nakack_attrs[] = {
     .doc = "Time for which multicasts have waited for a member named in `held_back_by`."},
   {NEAP_GAUGE, "highest_purged", AT(metrics.highest_purged), "seqno",
     .doc = "Highest seqno purged from the send window."},
-  {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "members",
+  {NEAP_GAUGE, "mode_pending", AT(mode_switch.pending), "members",
     .doc = "Number of members that have not yet acked the latest change of the `retransmission` "
            "parameter."},
   {NEAP_GAUGE, "effective_window_bytes", AT(sender.window.bytes), "bytes",
@@ -247,7 +247,7 @@ static const struct neap_attr nakack_attrs[] = {
            "parameter)."},
   {NEAP_COUNTER, "peer_mode_changes", AT(metrics.peer_mode_changes), "changes",
     .doc = "Number of times another member announced a switch between nak and ack mode."},
-  {NEAP_COUNTER, "mode_changes_completed", AT(metrics.mode_changes_completed), "changes",
+  {NEAP_COUNTER, "mode_changes_completed", AT(mode_switch.completed), "changes",
     .doc = "Number of changes of the `retransmission` parameter that were acked by all members "
            "or timed out."},
   {NEAP_COUNTER, "xmit_reqs_sent", AT(repair.xmit_reqs_sent), "messages",
@@ -361,82 +361,23 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
 
 /* ---- Mode changes ----
  *
- * The sender switches between nak and ack mode by sending a MODE message in its own stream:
- *
- *     seqno   41   42   43: MODE(epoch 1, ack)   44   45
- *
- * MODE is retransmitted and ordered like any message, so traffic does not have to stop. A receiver
- * switches when MODE is next in order, and confirms that in its acks, however far its application
- * lags. The sender solicits acks until all members have done so. If changes overlap, only the
- * latest is awaited.
- *
- * The epoch numbers the changes of a stream. Acks and digests carry it too. A receiver ignores a
- * MODE message whose epoch it already knows.
- *
- * Invariant: mode_change.seqno is nonzero only while a member of the view has not confirmed the
- * change. */
+ * See reliable/mode_switch.h. Acks carry the epoch, so a receiver confirms a switch however far its
+ * application lags. */
 
-static bool awaits_mode_ack(const struct nakack *n, const struct stream *s)
+static const struct neap_progress *mode_pending_at(
+  const struct neap_layer *layer, const struct neap_peer *member)
 {
-  return n->mode_change.seqno && s != n->own && s->remote.epoch != n->sender.epoch &&
-         neap_seqno_after(n->mode_change.seqno, s->remote.highest_acked);
+  const struct nakack *n = (const struct nakack *)layer;
+  if (!n->sender.mode_seqno || member->self) return NULL;
+  const struct stream *s = neap_peer_state_find(layer, member);
+  if (!s || s->remote.epoch == n->sender.epoch) return NULL;
+  return n->sender.mode_seqno > s->remote.highest_acked ? &member->mcast_progress : NULL;
 }
 
-/* Returns a new list of the members that have not acked the latest ack/nak mode change. */
-static struct neap_member_list *pending_members(const struct nakack *n)
-{
-  const struct neap_view *view = n->layer.view;
-  struct neap_member_list *members = neap_member_list_new(view ? view->count : 0);
-  for (uint32_t i = 0; view && n->mode_change.seqno && i < view->count; i++) {
-    struct neap_peer *peer = view->members[i];
-    if (awaits_mode_ack(n, neap_peer_state_find(&n->layer, peer)))
-      neap_member_list_add(members, (struct neap_member_info){.peer = peer});
-  }
-  return members;
-}
-
-/* Ends a switch between ack and nak mode. A reconfig_done event reports `code`, NEAP_OK or
- * NEAP_TIMEOUT, to the application. */
-static void finish_mode_change(struct nakack *n, int code)
-{
-  struct neap_event event = NEAP_EVENT(reconfig_done, .code = code, .missing = pending_members(n));
-  snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", n->layer.name);
-  n->metrics.mode_changes_completed += n->mode_change.awaited;
-  n->mode_change.awaited = false;
-  neap_timer_stop(&n->mode_change.limit.timer);
-  neap_event_up(&n->layer, &event);
-}
-
-/* Returns when the multicasts ahead of the notice last moved, for the member that is most idle. */
-static uint64_t mode_progress_at(struct neap_layer *layer, struct neap_timer *timer)
-{
-  struct nakack *n = (struct nakack *)layer;
-  uint64_t at = n->metrics.mode_pending ? neap_now(layer) : 0;
-  for (uint32_t i = 0; layer->view && i < layer->view->count; i++) {
-    const struct stream *s = neap_peer_state_find(layer, layer->view->members[i]);
-    if (awaits_mode_ack(n, s)) at = neap_min(at, s->peer->mcast_progress.sent_at);
-  }
-  return at;
-}
-
-static void fail_mode_change(struct neap_layer *layer, struct neap_timer *timer)
-{
-  finish_mode_change((struct nakack *)layer, NEAP_TIMEOUT);
-}
-
-/* Sets the mode_pending gauge to the number of members that have not acked this member's switch
- * between ack and nak mode. If all have acked, reports that the switch is complete. */
 void nakack_update_mode_change(struct nakack *n)
 {
-  const struct neap_view *view = n->layer.view;
-  uint64_t pending = 0;
-  for (uint32_t i = 0; view && n->mode_change.seqno && i < view->count; i++)
-    pending += awaits_mode_ack(n, neap_peer_state_find(&n->layer, view->members[i]));
-  /* A caller may have begun to wait after the timeout, so late acks are reported too. */
-  bool is_awaited = n->mode_change.awaited || n->metrics.mode_pending;
-  n->metrics.mode_pending = pending;
-  if (!pending) n->mode_change.seqno = 0;
-  if (!pending && is_awaited) finish_mode_change(n, NEAP_OK);
+  neap_mode_switch_update(&n->mode_switch);
+  if (!n->mode_switch.pending) n->sender.mode_seqno = 0;
 }
 
 /* Tells the group that this member has switched between ack and nak mode, if it has not done so
@@ -444,12 +385,12 @@ void nakack_update_mode_change(struct nakack *n)
  * it. */
 static void send_pending_mode(struct nakack *n)
 {
-  if (!n->mode_change.unsent || !n->layer.view || !n->all_neap) return;
+  if (!n->sender.is_mode_unsent || !n->layer.view || !n->all_neap) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, NULL, 0);
   *neap_nak_ext_hdr_put(m, &n->layer) = (struct neap_nak_ext_hdr){
     .type = NEAP_NAK_MODE, .epoch = n->sender.epoch, .mode = n->sender.mode};
-  n->mode_change.unsent = false;
-  n->mode_change.seqno = n->own->win.high + 1;
+  n->sender.is_mode_unsent = false;
+  n->sender.mode_seqno = n->own->win.high + 1;
   nakack_send_internal(n, m);
   nakack_update_mode_change(n);
 }
@@ -464,19 +405,17 @@ static void declare_protocol(struct nakack *n)
  * mode_timeout expires. The event is sent even if the value did not change. */
 static void change_mode(struct nakack *n)
 {
-  n->mode_change.awaited = true;
-  neap_progress_timer_start(&n->mode_change.limit, n->params.mode_timeout);
   if (n->params.retransmission != n->sender.mode) {
     n->sender.mode = (uint8_t)n->params.retransmission;
     n->sender.epoch++;
     declare_protocol(n);
     n->metrics.mode_changes++;
-    n->mode_change.unsent = true;
+    n->sender.is_mode_unsent = true;
     send_pending_mode(n);
     neap_event_up(
       &n->layer, &NEAP_EVENT(xmit_mode_changed, .uses_acks = n->sender.mode == NAKACK_ACK));
   }
-  nakack_update_mode_change(n);
+  neap_mode_switch_await(&n->mode_switch);
 }
 
 /* Records that the sender of `s` has switched between ack and nak mode, and arranges an ack to
@@ -487,7 +426,7 @@ void nakack_on_mode(struct nakack *n, struct stream *s, struct neap_msg *m, uint
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
   if (ext->type != NEAP_NAK_MODE || ext->mode > NAKACK_ACK) {
     n->metrics.malformed++;
-  } else if ((int32_t)(ext->epoch - s->epoch) > 0) {
+  } else if (neap_mode_is_newer(ext->epoch, s->epoch)) {
     s->epoch = ext->epoch;
     s->mode = ext->mode;
     n->metrics.peer_mode_changes++;
@@ -532,7 +471,8 @@ static void on_view(struct nakack *n, const struct neap_view *view)
   bool joined = false;
   n->all_neap = neap_view_all_neap(view);
   close_departed_streams(n, view);
-  for (uint32_t i = 0; i < view->count; i++) joined |= add_member(n, view->members[i]);
+  for (uint32_t i = 0; i < view->count; i++)
+    if (add_member(n, view->members[i])) joined = true;
   nakack_update_naks(n);
   nakack_sender_on_view(n);
   nakack_update_mode_change(n);
@@ -592,9 +532,10 @@ static void describe_stream(
     uint64_t waited = neap_now(&n->layer) - n->announce.first_request_time;
     neap_result_duration(result, "acks_requested_for", waited - waited % NEAP_MS(1));
   }
-  if (own && n->mode_change.seqno)
-    neap_result_uint(result, "mode_change_seqno", n->mode_change.seqno);
-  if (s->remote.in_view && awaits_mode_ack(n, s)) neap_result_bool(result, "mode_pending", true);
+  if (own && n->sender.mode_seqno)
+    neap_result_uint(result, "mode_change_seqno", n->sender.mode_seqno);
+  if (s->remote.in_view && mode_pending_at(&n->layer, s->peer))
+    neap_result_bool(result, "mode_pending", true);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
     uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
     /* While another member lags, unacked_since is old even for one that has kept up. */
@@ -696,7 +637,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   n->sender.mode = (uint8_t)n->params.retransmission;
   if (n->sender.mode != NAKACK_NAK) { /* Receivers assume nak mode until they get a MODE message. */
     n->sender.epoch = 1;
-    n->mode_change.unsent = true;
+    n->sender.is_mode_unsent = true;
   }
   declare_protocol(n);
   n->sender.released = neap_gate_admitted(layer, NULL);
@@ -705,8 +646,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
   neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
-  neap_progress_timer_init(
-    &n->mode_change.limit, layer->stack, layer, mode_progress_at, fail_mode_change);
+  neap_mode_switch_init(&n->mode_switch, layer, mode_pending_at);
   neap_timer_init_background(layer, &n->hold_timer, nakack_on_hold_timer);
   nakack_update_limits(n);
   return 0;
@@ -883,9 +823,8 @@ static void check_own(const struct nakack *n)
   NEAP_ASSERT(
     !neap_seqno_after(w->low, n->own->receipts->applied) || n->own->receipts->completion.closed);
   NEAP_ASSERT(n->metrics.current_seqno == w->high && n->metrics.highest_purged == w->low);
-  NEAP_ASSERT(!n->mode_change.seqno || neap_seqno_after(n->mode_change.seqno, n->sender.min_acked));
-  NEAP_ASSERT(
-    !n->mode_change.awaited || n->mode_change.limit.timer.armed || !n->mode_change.limit.timeout);
+  NEAP_ASSERT(!n->sender.mode_seqno || neap_seqno_after(n->sender.mode_seqno, n->sender.min_acked));
+  neap_mode_switch_check(&n->mode_switch);
   /* The sender asks for acks by announcing its highest seqno. The announcement timer must therefore
    * run for as long as a requested ack is missing. */
   NEAP_ASSERT(

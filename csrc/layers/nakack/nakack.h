@@ -22,6 +22,7 @@
 #include "core/layer.h"
 #include "core/rate_limit.h"
 #include "reliable/archive.h"
+#include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"
 #include "schema/protocols.h"
@@ -151,10 +152,8 @@ struct stream {
   /* The sender has purged a message that this member still lacks. NAKs would be useless, so none
    * are sent until the next view or digest. */
   bool unrecoverable;
-  uint8_t mode; /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
-  /* The sender numbers its switches between ack and nak mode. This is the highest number seen so
-   * far; a switch with the same or a lower number is ignored. */
-  uint32_t epoch;
+  uint8_t mode;   /* A remote sender's mode: NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch; /* Of `mode`; see reliable/mode_switch.h. */
   struct neap_window win;
   uint64_t highest_skipped; /* Highest seqno that has arrived although the window was past it. */
   /* Owned. Tracks which of the delivered messages the application has finished processing. */
@@ -205,7 +204,7 @@ struct stream {
 
 /* Parameters, described in the attribute table in nakack.c. */
 struct nakack_params {
-  uint64_t protocol, retransmission, mode_timeout, announce_delay, ack_delay, hold_timeout;
+  uint64_t protocol, retransmission, announce_delay, ack_delay, hold_timeout;
   struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
   uint64_t max_in_flight_bytes;
   struct neap_congestion_params congestion;
@@ -225,7 +224,7 @@ struct nakack_merge {
 struct nakack_metrics {
   uint64_t current_seqno, highest_purged, buffered, buffered_early, holds;
   uint64_t received, purged, duplicates;
-  uint64_t mode_pending, mode_changes, peer_mode_changes, mode_changes_completed;
+  uint64_t mode_changes, peer_mode_changes;
   uint64_t announcements_sent, announcements_received, stability_requests, hold_timeouts;
   uint64_t acks_sent, acks_received, acks_non_member;
   uint64_t xmit_reqs_received;
@@ -238,11 +237,11 @@ struct nakack_metrics {
 /* The sender's retransmission mode and the fill level of its send window. A message counts with the
  * number of bytes that were reserved for it when it was sent (neap_msg.charge). */
 struct nakack_sender {
-  uint8_t mode; /* NAKACK_NAK or NAKACK_ACK. */
-  /* Number of the latest switch between ack and nak mode. Receivers use it to ignore stale
-   * switches. */
-  uint32_t epoch;
-  uint64_t sent;                     /* Number of seqnos assigned so far. */
+  uint8_t mode;        /* NAKACK_NAK or NAKACK_ACK. */
+  uint32_t epoch;      /* Numbers the switches; see reliable/mode_switch.h. */
+  uint64_t mode_seqno; /* Of the latest MODE message; 0 once all members have confirmed it. */
+  bool is_mode_unsent; /* MODE waits for a view without JGroups members. */
+  uint64_t sent;       /* Number of seqnos assigned so far. */
   uint64_t retained, retained_bytes; /* Messages and bytes in the send window. */
   struct neap_gate_position window;  /* The limits of the send window, with `auto` resolved. */
   uint64_t in_flight_limit; /* The smaller of window.bytes and the largest congestion window. */
@@ -303,20 +302,6 @@ struct nakack_announce {
    * sending another quarter of the bytes allowed in transit. */
   uint64_t poll_bytes;
   struct neap_timer timer;
-};
-
-/* A change of this sender's `retransmission` mode (ack or nak) that is in progress. */
-struct nakack_mode_change {
-  /* The group has not been told of the new mode yet. The MODE message that does so is postponed
-   * until there is a view without JGroups members, which would not understand it. */
-  bool unsent;
-  /* The reconfig_done event, which reports the result of the change, has not been sent yet. */
-  bool awaited;
-  /* Seqno of the multicast that told the group of the new mode; 0 once all members have confirmed
-   * the new epoch or acked this seqno. */
-  uint64_t seqno;
-  /* Reports a timeout if some member has not acked the new mode within mode_timeout. */
-  struct neap_progress_timer limit;
 };
 
 /* Receive state that is not specific to one sender. */
@@ -380,7 +365,7 @@ struct nakack {
   struct neap_repair repair;
   struct nakack_announce announce;
   struct nakack_laggard laggard;
-  struct nakack_mode_change mode_change;
+  struct neap_mode_switch mode_switch;
   struct nakack_receiver receiver;
   struct hold *holds;           /* Owned list, oldest first; see holds.c. */
   struct neap_timer hold_timer; /* Ends the holds that expire. */

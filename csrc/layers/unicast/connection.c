@@ -171,7 +171,7 @@ void neap_unicast_close_send(struct unicast *u, struct peer *p, bool notify_peer
     neap_event_up(&u->layer, &NEAP_EVENT(connection_reset, .peer = neap_peer_ref(p->peer)));
   }
   neap_pacer_run(&p->pacer); /* Updates the gate and resumes probing. */
-  neap_unicast_update_mode_pending(u);
+  neap_mode_switch_update(&u->mode_switch);
 }
 
 /* ---- Incoming connections ---- */
@@ -383,7 +383,7 @@ void neap_unicast_on_view(struct unicast *u)
   neap_unicast_limit_new_peers(u);
   /* A pending switch between ack and nak mode no longer needs acks from members that have left, so
    * it may now be complete. */
-  neap_unicast_update_mode_pending(u);
+  neap_mode_switch_update(&u->mode_switch);
   evict_departed(u);
 }
 

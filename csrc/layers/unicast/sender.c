@@ -306,7 +306,7 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   neap_unicast_update_gate(u, p);
   if (!out->mode_seqno || neap_seqno_after(out->mode_seqno, seqno)) return;
   out->mode_seqno = out->unacked_modes = 0;
-  neap_unicast_update_mode_pending(u);
+  neap_mode_switch_update(&u->mode_switch);
 }
 
 bool neap_unicast_on_ack(

@@ -27,15 +27,8 @@
  * acks within ack_delay. In nak mode it acks only once per stable_interval or quarter of a window,
  * and when the sender asks. In both, a tail loss is repaired within a few round trips.
  *
- * The sender changes the mode without pausing, by inserting an empty MODE message:
- *
- *     seqno   41    42    43                  44    45
- *             DATA  DATA  MODE(epoch 1, nak)  DATA  DATA
- *
- * MODE is ordered and retransmitted like data. The receiver switches on reaching it and acks as
- * soon as it is applied; until then the sender uses the timeouts of ack mode. The epoch counts a
- * connection's mode changes. Announcements of the window start carry it too, and the highest epoch
- * wins. A change of `retransmission` completes when every member has acked its newest MODE.
+ * The sender changes the mode without pausing, by a MODE message (reliable/mode_switch.h). The
+ * receiver acks that as soon as it is applied; until then the sender uses the timeouts of ack mode.
  *
  * Invariants:
  * - The next message in order is never left in a receive window.
@@ -77,7 +70,7 @@ static const struct neap_attr unicast_attrs[] = {
     .choices = "UNICAST3 UNICAST4",
     .doc = "JGroups protocol whose header this member sends. It must be the one that the JGroups "
            "members of the group use; Neap members accept both."},
-  {NEAP_PARAM, "mode_timeout", AT(params.mode_timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
+  {NEAP_PARAM, "mode_timeout", AT(mode_switch.timeout), "ns", NEAP_S(10), 0, NEAP_S(3600),
     .live = NEAP_NOW,
     .doc = "Maximum time to wait for all receivers to ack a change of the `retransmission` "
            "parameter (ack or nak mode), not counting the time in which earlier unicasts move. "
@@ -183,7 +176,7 @@ static const struct neap_attr unicast_attrs[] = {
     .doc = "Number of open outgoing connections."},
   {NEAP_GAUGE, "receive_connections", AT(metrics.receive_connections), "connections",
     .doc = "Number of open incoming connections."},
-  {NEAP_GAUGE, "mode_pending", AT(metrics.mode_pending), "connections",
+  {NEAP_GAUGE, "mode_pending", AT(mode_switch.pending), "connections",
     .doc = "Number of connections whose receiver has not yet acked the latest change of the "
            "`retransmission` parameter."},
   {NEAP_COUNTER, "sent", AT(metrics.sent), "messages",
@@ -222,7 +215,7 @@ static const struct neap_attr unicast_attrs[] = {
            "parameter), counted once per peer."},
   {NEAP_COUNTER, "peer_mode_changes", AT(metrics.peer_mode_changes), "changes",
     .doc = "Number of times a peer announced a switch between ack and nak mode."},
-  {NEAP_COUNTER, "mode_changes_completed", AT(metrics.mode_changes_completed), "changes",
+  {NEAP_COUNTER, "mode_changes_completed", AT(mode_switch.completed), "changes",
     .doc = "Number of changes of the `retransmission` parameter that were acked by all receivers "
            "or timed out."},
   {NEAP_COUNTER, "duplicates", AT(metrics.duplicates), "messages",
@@ -270,61 +263,11 @@ static bool can_change_mode(const struct peer *p)
   return !p->out.open || p->out.unacked_modes < NEAP_UNI_MAX_UNACKED_MODES;
 }
 
-static bool awaits_mode_ack(const struct peer *p)
+static const struct neap_progress *mode_pending_at(
+  const struct neap_layer *layer, const struct neap_peer *member)
 {
-  return p->peer && p->is_member && p->out.open && p->out.mode_seqno;
-}
-
-/* Returns a new list of the members that have not acked the latest ack/nak mode change. */
-static struct neap_member_list *list_mode_pending(const struct unicast *u)
-{
-  const struct neap_view *view = u->layer.view;
-  struct neap_member_list *found = neap_member_list_new(view ? view->count : 0);
-  const struct peer *p;
-  neap_each_peer (&u->layer, p) {
-    if (!awaits_mode_ack(p)) continue;
-    neap_member_list_add(found, (struct neap_member_info){.peer = p->peer});
-  }
-  return found;
-}
-
-/* Ends a switch between nak and ack mode and reports the result to the channel. `code` is 0, or
- * NEAP_TIMEOUT if some receivers did not ack the switch in time. */
-static void finish_mode_change(struct unicast *u, int code)
-{
-  struct neap_event event =
-    NEAP_EVENT(reconfig_done, .code = code, .missing = list_mode_pending(u));
-  snprintf(event.reconfig_done.layer, sizeof event.reconfig_done.layer, "%s", u->layer.name);
-  u->metrics.mode_changes_completed += u->reconfig_pending;
-  u->reconfig_pending = false;
-  neap_timer_stop(&u->mode_timer.timer);
-  neap_event_up(&u->layer, &event);
-}
-
-/* Returns when the unicasts ahead of the notice last moved, for the receiver that is most idle. */
-static uint64_t mode_progress_at(struct neap_layer *layer, struct neap_timer *timer)
-{
-  const struct peer *p;
-  uint64_t at = ((struct unicast *)layer)->metrics.mode_pending ? neap_now(layer) : 0;
-  neap_each_peer (layer, p)
-    if (awaits_mode_ack(p)) at = neap_min(at, p->peer->ucast_progress.sent_at);
-  return at;
-}
-
-static void fail_mode_change(struct neap_layer *layer, struct neap_timer *timer)
-{
-  finish_mode_change((struct unicast *)layer, NEAP_TIMEOUT);
-}
-
-void neap_unicast_update_mode_pending(struct unicast *u)
-{
-  const struct peer *p;
-  /* Acks can be missing after a result, following a timeout or a merge. A caller may wait for them
-   * too, so their arrival is reported again. */
-  bool is_awaited = u->reconfig_pending || u->metrics.mode_pending;
-  u->metrics.mode_pending = 0;
-  neap_each_peer (&u->layer, p) u->metrics.mode_pending += awaits_mode_ack(p);
-  if (!u->metrics.mode_pending && is_awaited) finish_mode_change(u, NEAP_OK);
+  const struct peer *p = neap_peer_state_find(layer, member);
+  return p && p->out.mode_seqno ? &member->ucast_progress : NULL;
 }
 
 /* Tells the peer the connection's new mode (ack or nak) in a reliable, ordered MODE message. */
@@ -372,9 +315,7 @@ static void change_all_modes(struct unicast *u)
   struct peer *p;
   neap_each_peer (&u->layer, p)
     if (p->peer) change_mode(u, p, (enum neap_uni_mode)u->params.retransmission);
-  u->reconfig_pending = true;
-  neap_progress_timer_start(&u->mode_timer, u->params.mode_timeout);
-  neap_unicast_update_mode_pending(u);
+  neap_mode_switch_await(&u->mode_switch);
 }
 
 void neap_unicast_put_epoch(struct unicast *u, struct peer *p, struct neap_msg *m)
@@ -397,7 +338,7 @@ void neap_unicast_adopt_mode(struct unicast *u, struct peer *p, uint32_t epoch, 
   struct recv_conn *in = &p->in;
   if (mode > NEAP_UNI_NAK_MODE) {
     u->metrics.malformed++;
-  } else if ((int32_t)(epoch - in->epoch) > 0) {
+  } else if (neap_mode_is_newer(epoch, in->epoch)) {
     in->epoch = epoch;
     in->mode = mode;
     u->metrics.peer_mode_changes++;
@@ -602,7 +543,7 @@ static int set_mode(struct neap_layer *layer, const char *argument, struct neap_
     return NEAP_REFUSED;
   }
   change_mode(u, p, mode);
-  neap_unicast_update_mode_pending(u);
+  neap_mode_switch_update(&u->mode_switch);
   return 0;
 }
 
@@ -673,7 +614,7 @@ static int unicast_open(struct neap_layer *layer, struct neap_error *err)
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
   neap_repair_init(&u->repair, layer, &neap_unicast_repair_ops);
   u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
-  neap_progress_timer_init(&u->mode_timer, layer->stack, layer, mode_progress_at, fail_mode_change);
+  neap_mode_switch_init(&u->mode_switch, layer, mode_pending_at);
   u->placeholder = neap_msg_new_internal(layer, NULL, NEAP_OOB);
   return 0;
 }
@@ -985,7 +926,7 @@ static void check_recv_conn(const struct peer *p)
 static void unicast_check(const struct neap_layer *layer)
 {
   const struct unicast *u = (const struct unicast *)layer;
-  uint64_t unacked = 0, buffered = 0, early = 0, pending = 0;
+  uint64_t unacked = 0, buffered = 0, early = 0;
   const struct peer *p;
   neap_each_peer (layer, p) {
     if (!p->peer) continue;
@@ -995,11 +936,10 @@ static void unicast_check(const struct neap_layer *layer)
     unacked += p->out.open ? p->out.window.stored : 0;
     buffered += p->in.open ? p->in.window.waiting : 0;
     early += p->in.early.count;
-    pending += p->is_member && p->out.open && p->out.mode_seqno;
   }
   NEAP_ASSERT(unacked == u->metrics.unacked && buffered == u->metrics.buffered &&
               early == u->metrics.buffered_early);
-  NEAP_ASSERT(pending == u->metrics.mode_pending && (pending || !u->reconfig_pending));
+  neap_mode_switch_check(&u->mode_switch);
 }
 
 const struct neap_class neap_unicast = {

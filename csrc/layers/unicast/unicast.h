@@ -9,6 +9,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "reliable/archive.h"
+#include "reliable/mode_switch.h"
 #include "reliable/repair.h"
 #include "reliable/seqno_list.h"
 #include "schema/protocols.h"
@@ -86,16 +87,10 @@ struct send_conn {
   /* The id with which the connection was opened. A resynchronization handshake increments `conn`
    * but not `base`, so the receiver can tell that it is still the same connection. */
   uint16_t base;
-  uint8_t mode; /* enum neap_uni_mode */
-  /* Number of times this connection has switched between ack and nak mode. It is sent along with
-   * the mode, so that the receiver can ignore an outdated announcement. */
-  uint32_t epoch;
-  /* Seqno of the latest message that announced a switch between ack and nak mode. It is reset to 0
-   * when the peer acks that message. */
-  uint64_t mode_seqno;
-  /* Number of messages sent to announce a switch between ack and nak mode. The count is reset when
-   * the peer acks the newest one. At NEAP_UNI_MAX_UNACKED_MODES, further switches are refused. */
-  uint32_t unacked_modes;
+  uint8_t mode;           /* enum neap_uni_mode */
+  uint32_t epoch;         /* Numbers the switches; see reliable/mode_switch.h. */
+  uint64_t mode_seqno;    /* Of the latest MODE message; 0 once it is acked. */
+  uint32_t unacked_modes; /* MODE messages sent since mode_seqno was 0. */
   bool open;
   bool was_opened; /* A connection has existed, so `conn` is valid. */
   /* True if the next message must carry the `first` flag, which makes the peer start its receive
@@ -159,10 +154,8 @@ struct recv_conn {
   /* `conn` is the sender's current connection id, which a resynchronization can change. `base` is
    * the id with which the connection was opened. */
   uint16_t conn, base;
-  uint8_t mode; /* enum neap_uni_mode */
-  /* The sender numbers its switches between ack and nak mode. This is the number of the latest
-   * switch adopted here. An announcement without a higher number is ignored. */
-  uint32_t epoch;
+  uint8_t mode;   /* enum neap_uni_mode */
+  uint32_t epoch; /* Of `mode`; see reliable/mode_switch.h. */
   bool open;
   /* True if a close was postponed because messages were still buffered or being processed. The
    * close is retried whenever the application has processed more messages. */
@@ -231,7 +224,7 @@ struct peer {
 
 /* Parameters, described in the attribute table in unicast.c. */
 struct unicast_params {
-  uint64_t protocol, retransmission, mode_timeout, sync;
+  uint64_t protocol, retransmission, sync;
   struct neap_congestion_params congestion;
   struct neap_gate_position window; /* window_bytes and window_messages; 0 means `auto`. */
   uint64_t tail_delay, ack_delay;
@@ -244,13 +237,12 @@ struct unicast_params {
 struct unicast_metrics {
   /* Gauges. */
   uint64_t congestion_window, rtt;
-  uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections,
-    mode_pending;
+  uint64_t unacked, unacked_bytes, buffered, buffered_early, send_connections, receive_connections;
   /* Counters. */
   uint64_t sent, received, looped_back, acks_sent, acks_received, xmit_rsps_sent, tail_xmits;
   uint64_t announcements_sent, xmit_reqs_received, first_seqno_reqs_sent, first_seqno_reqs_received,
     first_seqno_rsps_sent;
-  uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes, mode_changes_completed;
+  uint64_t syncs_sent, syncs_received, mode_changes, peer_mode_changes;
   uint64_t duplicates, stale, dropped_out_of_window, dropped_early, resets, send_connections_closed,
     receive_connections_closed, window_skips, malformed;
 };
@@ -260,10 +252,7 @@ struct unicast {
   struct unicast_params params;
   struct unicast_metrics metrics;
 
-  /* True while a change of the `retransmission` parameter waits for the peers' acks. A
-   * reconfig_done event reports the result when all have acked or mode_timeout expires. */
-  bool reconfig_pending;
-  struct neap_progress_timer mode_timer;
+  struct neap_mode_switch mode_switch;
   struct neap_archive tombstones; /* Of the peers whose state was freed. */
   /* Added to first_conn_id, so that a first id is newer than those used for any freed peer. */
   uint16_t conn_offset;
@@ -538,10 +527,6 @@ neap_timer_fn neap_unicast_on_ack_timer;
 /* Returns the mode (ack or nak) for sending to `p`. This is the configured mode, except that ack
  * mode is always used for the local member and for JGroups members. */
 enum neap_uni_mode neap_unicast_send_mode(const struct peer *p);
-/* Counts the members that have not yet acked a switch between ack and nak mode, and stores the
- * count in u->metrics.mode_pending. If all have acked, reports to the channel that the pending
- * change of the `retransmission` parameter is complete. */
-void neap_unicast_update_mode_pending(struct unicast *u);
 /* Adds the header that a Neap receiver needs in order to open the connection at message `m`. The
  * header carries the connection's original id, its mode (ack or nak) and its number of mode changes
  * (the epoch). It is omitted if the connection has always had the same id and been in ack mode. */
