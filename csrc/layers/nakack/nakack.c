@@ -25,7 +25,7 @@
  *     ack    acks from each receiver             until all members have applied it
  *
  * In nak mode, receivers are silent while nothing is lost. The sender asks for one ack when it has
- * been idle for xmit_interval, or earlier if something waits for it.
+ * been idle for xmit_interval, or earlier if something waits for it (reliable/announcer.c).
  *
  * Invariants: a member acks only messages that it has applied, or that are queued for it during a
  * state transfer. A sender purges only messages that every member of its view has confirmed. A
@@ -458,6 +458,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   if (s->remote.in_view && !neap_is_reunited(n->layer.view, peer)) return false;
   neap_pacer_set_path(&n->pacer, &s->path, NULL); /* The member restarts its byte count. */
   s->remote.has_acked = false;
+  s->remote.acked_at = neap_now(&n->layer);
   s->remote.in_view = true;
   /* Earlier multicasts do not count as in transit to the joiner. */
   s->remote.highest_received = n->own->win.high;
@@ -478,7 +479,7 @@ static void on_view(struct nakack *n, const struct neap_view *view)
   nakack_update_mode_change(n);
   send_pending_mode(n);
   if (joined) nakack_announce_to_joiners(n);
-  if (view->merged) nakack_restart_announcements(n); /* They backed off during the partition. */
+  if (view->merged) neap_announcer_restart(&n->announcer); /* It backed off in the partition. */
   nakack_update_announce_timer(n);
   nakack_notify_if_caught_up(n);
   if (n->receiver.early.first) nakack_receive_early(n);
@@ -537,11 +538,7 @@ static void describe_stream(
   if (s->remote.in_view && mode_pending_at(&n->layer, s->peer))
     neap_result_bool(result, "mode_pending", true);
   if (!own && s->remote.in_view && neap_seqno_after(n->own->win.high, s->remote.highest_acked)) {
-    uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
-    /* While another member lags, unacked_since is old even for one that has kept up. */
-    if (!neap_seqno_after(n->announce.before_burst, s->remote.highest_acked))
-      since = neap_max(since, n->announce.burst_start);
-    uint64_t stalled = neap_now(&n->layer) - since;
+    uint64_t stalled = neap_now(&n->layer) - s->remote.acked_at;
     neap_result_uint(result, "unacked", n->own->win.high - s->remote.highest_acked);
     neap_result_duration(result, "stalled_for", stalled - stalled % NEAP_MS(1));
   }
@@ -599,14 +596,13 @@ static void add_if_lagging(
   bool own = s == n->own;
   uint64_t acked = own ? nakack_highest_applied(s) : s->remote.highest_acked;
   if (!neap_seqno_after(event->highest_sent, acked)) return;
-  uint64_t since = neap_max(s->remote.acked_at, n->announce.unacked_since);
+  bool is_asked = nakack_announce_reason(n) >= NEAP_ANNOUNCE_FIRST_ACK && nakack_wants_acks(n);
   struct neap_member_info info = {
     .peer = s->peer,
-    .is_exact =
-      own || (nakack_solicits_acks(n) && nakack_may_request_acks(n)) || n->pacer.probe_timer.armed,
+    .is_exact = own || is_asked || n->pacer.probe_timer.armed,
     .seqno = acked,
     .reached = own ? event->highest_sent : s->remote.highest_received,
-    .stalled_for = neap_now(&n->layer) - since,
+    .stalled_for = neap_now(&n->layer) - s->remote.acked_at,
   };
   neap_member_list_add(event->laggards, info);
 }
@@ -642,7 +638,7 @@ static int nakack_open(struct neap_layer *layer, struct neap_error *err)
   declare_protocol(n);
   n->sender.released = neap_gate_admitted(layer, NULL);
   neap_pacer_init(&n->pacer, layer, &nakack_pacer_ops, &n->params.congestion);
-  neap_timer_init(layer, &n->announce.timer, nakack_on_announce_timer);
+  neap_timer_init(layer, &n->announcer.timer, nakack_on_announce_timer);
   neap_timer_init(layer, &n->receiver.stability_timer, nakack_on_stability_timer);
   neap_timer_init(layer, &n->sender.delayed_purge.timer, nakack_on_purge_timer);
   neap_timer_init(layer, &n->receiver.early_timer, nakack_on_early_timer);
@@ -761,10 +757,8 @@ static void nakack_changed(struct neap_layer *layer, const struct neap_attr *att
   } else if (attr->at == AT(params.window.bytes) || attr->at == AT(params.max_in_flight_bytes) ||
              attr->at == AT(params.window.messages) || attr->at == AT(params.congestion.mode)) {
     nakack_update_limits(n);
-  } else if (attr->at == AT(repair.xmit_interval) || attr->at == AT(params.resend_last_seqno) ||
-             (attr->at == AT(params.resend_last_seqno_max_times) &&
-               !n->params.resend_last_seqno_max_times)) {
-    nakack_restart_announcements(n);
+  } else if (attr->at == AT(repair.xmit_interval) || attr->at == AT(params.resend_last_seqno)) {
+    neap_announcer_restart(&n->announcer);
   }
   nakack_update_naks(n);
   nakack_update_announce_timer(n);
@@ -827,8 +821,8 @@ static void check_own(const struct nakack *n)
   neap_mode_switch_check(&n->mode_switch);
   /* The sender asks for acks by announcing its highest seqno. The announcement timer must therefore
    * run for as long as a requested ack is missing. */
-  NEAP_ASSERT(
-    !nakack_solicits_acks(n) || !nakack_announcement_needed(n) || n->announce.timer.armed);
+  if (n->repair.xmit_interval && nakack_announce_reason(n) >= NEAP_ANNOUNCE_FIRST_ACK)
+    NEAP_ASSERT(n->announcer.timer.armed);
 }
 
 /* Checks s->replay, the stream that delivers messages a second time for a state transfer. It must

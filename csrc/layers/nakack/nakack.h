@@ -21,6 +21,7 @@
 #include "base/seqno.h"
 #include "core/layer.h"
 #include "core/rate_limit.h"
+#include "reliable/announcer.h"
 #include "reliable/archive.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
@@ -96,7 +97,7 @@ struct remote_receiver {
   bool warned_late_start;    /* It has been reported to lack purged multicasts. */
   uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
-  uint64_t acked_at;         /* When highest_acked last advanced. */
+  uint64_t acked_at;         /* When highest_acked last advanced, or began to lag. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
   uint64_t highest_reported; /* From its latest report; nothing is assumed at its join. */
   uint64_t start_seqno;      /* The member is told to skip up to here; see digest.c. */
@@ -277,31 +278,13 @@ struct nakack_sender {
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
 };
 
-/* Timing of the announcements of the highest sent seqno. */
+/* What only multicasts need for their announcements; see sender.c. */
 struct nakack_announce {
-  /* Number of times the timer has announced the highest seqno since the last multicast was sent. */
-  uint64_t count;
-  uint64_t last_send_time;
-  uint64_t last_request_time;  /* When an announcement last requested acks. */
-  uint64_t first_request_time; /* When one first did so since the last multicast, or 0. */
-  uint64_t requested_seqno;    /* A layer above waits for the acks up to this seqno. */
+  uint64_t first_request_time; /* When acks were first requested since the last multicast, or 0. */
   uint64_t drained_at;         /* When the announcements of other members stop counting. */
   uint64_t mean_send_gap;      /* Smoothed time between sends; 0 at the start of a burst. */
-  /* Start of the current period in which some sent multicast has been awaiting an ack; 0 if all are
-   * acked. Used to report for how long a slow receiver has stalled. */
-  uint64_t unacked_since;
-  /* When the latest burst of multicasts began, and the highest seqnos before and after. */
-  uint64_t burst_start, before_burst, last_seqno;
-  /* Counts sent bytes. When the count reaches the resend_last_seqno_bytes parameter, the sender
-   * announces its highest seqno and the count restarts. */
-  uint64_t bytes_sent;
-  /* When sends are about to block, the sender asks the receivers for acks. This is its highest sent
-   * seqno at the last such request. It is reset to 0 by a send that is not close to blocking. */
-  uint64_t poll_seqno;
-  /* Total bytes sent when the sender last asked for acks to avoid blocking. It asks again after
-   * sending another quarter of the bytes allowed in transit. */
-  uint64_t poll_bytes;
-  struct neap_timer timer;
+  uint64_t bytes_sent;         /* Counts up to resend_last_seqno_bytes. */
+  struct neap_gate_position announced; /* The charge and seqno when bytes_sent was 0. */
 };
 
 /* Receive state that is not specific to one sender. */
@@ -363,6 +346,7 @@ struct nakack {
   struct neap_pacer pacer;
   struct neap_repair_log repair_log;
   struct neap_repair repair;
+  struct neap_announcer announcer;
   struct nakack_announce announce;
   struct nakack_laggard laggard;
   struct neap_mode_switch mode_switch;
@@ -436,14 +420,12 @@ void nakack_update_gate(struct neap_pacer *pacer);
 void nakack_update_limits(struct nakack *n);
 void nakack_poll_receivers(struct nakack *n);
 void nakack_sender_on_view(struct nakack *n);
-bool nakack_solicits_acks(const struct nakack *n);
-bool nakack_may_request_acks(const struct nakack *n);
-bool nakack_announcement_needed(const struct nakack *n);
+enum neap_announce_reason nakack_announce_reason(const struct nakack *n);
+bool nakack_wants_acks(const struct nakack *n);
 void nakack_count_announcement(struct nakack *n);
 void nakack_request_acks(struct nakack *n);
 void nakack_request_stability(struct nakack *n);
 void nakack_announce_to_joiners(struct nakack *n);
-void nakack_restart_announcements(struct nakack *n);
 void nakack_update_announce_timer(struct nakack *n);
 neap_timer_fn nakack_on_announce_timer;
 void nakack_on_ack(struct nakack *n, struct stream *s, const struct neap_msg *m, uint64_t seqno);

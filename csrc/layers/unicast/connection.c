@@ -92,7 +92,7 @@ struct peer *neap_unicast_peer(struct unicast *u, struct neap_peer *peer)
   p->is_member = neap_in_view(layer->view, peer);
   p->left_at = neap_now(layer);
   p->in.has_tombstone = neap_archive_take(&u->tombstones, peer, &p->in.tombstone);
-  neap_timer_init(layer, &p->out.tail_timer, neap_unicast_on_tail_timer);
+  neap_timer_init(layer, &p->out.announcer.timer, neap_unicast_on_tail_timer);
   neap_gaps_init(&p->in.gaps, &u->repair, &p->in.window, peer);
   neap_timer_init(layer, &p->in.ack_timer, neap_unicast_on_ack_timer);
   neap_timer_init(layer, &p->in.sync_timer, on_sync_timer);
@@ -131,7 +131,7 @@ void neap_unicast_open_send(struct unicast *u, struct peer *p)
   /* The epoch counts the connection's switches between ack and nak mode. Receivers assume ack mode
    * at epoch 0, so starting in nak mode counts as one switch. */
   out->epoch = out->mode == NEAP_UNI_NAK_MODE;
-  out->backoff = out->rtt_seqno = out->mode_seqno = out->requested_seqno = out->announced_seqno = 0;
+  out->rtt_seqno = out->mode_seqno = out->announcer.requested_seqno = 0;
   out->nonce = out->unacked_modes = 0;
   out->last_used = neap_now(&u->layer);
   neap_window_init(&out->window, u->params.first_seqno - 1, NEAP_UNI_SEQNOS);
@@ -148,7 +148,7 @@ static bool free_send_window(struct unicast *u, struct peer *p)
   if (!out->open) return false;
   neap_unicast_purge(u, p, out->window.high);
   neap_window_deinit(&out->window);
-  neap_timer_stop(&out->tail_timer);
+  neap_timer_stop(&out->announcer.timer);
   out->open = out->syncing = false;
   out->mode_seqno = out->unacked_modes = 0;
   u->metrics.send_connections--;
@@ -348,11 +348,11 @@ static void set_member(struct unicast *u, struct peer *p, bool is_member)
   neap_unicast_absorb_waiting(u, p);
   neap_unicast_update_limits(u, p);
   if (is_member) {
-    neap_unicast_arm_tail_timer(u, p);
+    neap_unicast_update_tail_timer(u, p);
   } else { /* Stop all retransmission, but keep the windows in case the peer returns. */
     p->left_at = neap_now(&u->layer);
     p->out.xmit_deadline = p->in.nak_deadline = p->left_at;
-    neap_timer_stop(&p->out.tail_timer);
+    neap_timer_stop(&p->out.announcer.timer);
     cancel_sync(u, p);
   }
   neap_gaps_update(&p->in.gaps);
@@ -695,7 +695,7 @@ static void advance_conn_id(struct send_conn *out)
   if ((unsigned)(out->conn - out->base) % NEAP_UNI_CONNS >= MAX_ID_CHANGES) return;
   out->conn = (uint16_t)((out->conn + 1u) % NEAP_UNI_CONNS);
   out->confirmed = false;
-  out->backoff = out->rtt_seqno = 0;
+  out->rtt_seqno = 0;
 }
 
 void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
@@ -714,13 +714,16 @@ void neap_unicast_on_sync(struct unicast *u, struct peer *p, const struct neap_u
   bool same_conn = ext->conn >= 0 && conn_in_range(out->base, out->conn, (uint16_t)ext->conn);
   if (same_conn && !neap_seqno_after(ext->low, out->window.high))
     neap_unicast_apply_ack(u, p, ext->low);
-  if (ext->nonce != out->nonce) advance_conn_id(out);
+  /* A repeated SYNC must not extend the deadline, or SYNC_OK would displace announcements. */
+  if (ext->nonce != out->nonce) {
+    advance_conn_id(out);
+    out->sync_deadline = neap_now(&u->layer) + u->params.sync_min_interval;
+    neap_announcer_reset(&out->announcer);
+  }
   out->nonce = ext->nonce;
   out->syncing = true;
-  out->sync_deadline = neap_now(&u->layer) + u->params.sync_min_interval;
-  out->last_progress = neap_now(&u->layer);
   neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, ext->stamp, out->nonce);
-  neap_unicast_arm_tail_timer(u, p);
+  neap_unicast_update_tail_timer(u, p);
 }
 
 void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct neap_uni_ext_hdr *ext)
@@ -732,7 +735,7 @@ void neap_unicast_on_sync_ack(struct unicast *u, struct peer *p, const struct ne
   }
   out->syncing = false;
   out->confirmed = true;
-  out->backoff = 0;
+  neap_announcer_reset(&out->announcer);
 }
 
 void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stamp)
@@ -741,7 +744,7 @@ void neap_unicast_on_send_first(struct unicast *u, struct peer *p, uint32_t stam
   if (!neap_unicast_accept_stamp(u, &p->out, stamp)) return;
   neap_unicast_send_window_start(u, p, stamp);
   /* The peer could not use earlier announcements, and may lack the later messages too. */
-  if (takes_announcements(p) && p->out.window.stored > 1) neap_unicast_probe_tail(u, p);
+  if (takes_announcements(p) && p->out.window.stored > 1) neap_unicast_announce(u, p);
 }
 
 static void send_sync_ack(struct unicast *u, struct peer *p, uint32_t nonce)

@@ -134,7 +134,8 @@ void neap_unicast_store(
     entry = has_rsvp_flag(m) ? neap_msg_clone(m) : u->placeholder;
     if (entry == u->placeholder) entry->refs++;
   }
-  NEAP_ASSERT(neap_window_add(&in->window, seqno, entry) == NEAP_ADDED);
+  enum neap_add_result added = neap_window_add(&in->window, seqno, entry);
+  NEAP_ASSERT(added == NEAP_ADDED);
   u->metrics.received++;
   if (m->len) p->peer->ucast_progress.received_at = neap_now(&u->layer);
   u->metrics.buffered++;

@@ -11,11 +11,8 @@
  * gap.
  *
  * The receiver requests the messages in a gap, but cannot notice the loss of the last messages
- * (the tail). When neither end of the window has moved for a timeout, the sender therefore
- * announces its highest seqno (JGRP-1904), with exponential backoff. In ack mode, it does so when
- * the ack is overdue, and asks for one; on a long path it also announces once after tail_delay. In
- * nak mode, it does so after tail_delay, and asks for an ack only after xmit_interval, unless
- * something waits for it. A JGroups member and a non-member get the last message again instead.
+ * (the tail). When neither end of the window moves, the sender therefore announces its highest
+ * seqno (reliable/announcer.h). A JGroups member and a non-member get the last message again.
  * During a sync handshake, the same timer retransmits SYNC_OK.
  *
  * Invariant: `charged` and `freed` are the totals of bytes and messages that have entered and left
@@ -123,13 +120,14 @@ static uint64_t add_to_window(struct unicast *u, struct peer *p, struct neap_msg
   if (!out->window.stored) out->unacked_since = neap_now(&u->layer);
   /* The window cannot overflow. The application's sends block before it is full. Sends from other
    * layers do not block, but reserve_window() resets the connection if they fill the window. */
-  NEAP_ASSERT(neap_window_add(&out->window, seqno, m) == NEAP_ADDED);
+  enum neap_add_result added = neap_window_add(&out->window, seqno, m);
+  NEAP_ASSERT(added == NEAP_ADDED);
   if (!(m->marks & NEAP_BACKGROUND)) out->last_foreground = seqno;
   out->charged.bytes += m->charge;
   out->charged.messages += m->charge_count;
   u->metrics.unacked++;
   u->metrics.unacked_bytes += m->len;
-  out->last_used = out->last_progress = neap_now(&u->layer);
+  out->last_used = neap_now(&u->layer);
   if (has_rsvp_flag(m)) emit_sent(u, p, m, seqno);
   return seqno;
 }
@@ -153,10 +151,14 @@ static void sequence_message(struct unicast *u, struct peer *p, struct neap_msg 
   }
   u->metrics.sent++;
   m->refs++; /* One reference for the window and one for the layer below. */
-  bool was_idle = out->backoff || out->announced_seqno == seqno - 1;
-  if (out->tail_timer.armed && !out->tail_timer.background_now && !was_idle) return;
-  if (takes_announcements(p)) out->backoff = 0;
-  neap_unicast_arm_tail_timer(u, p);
+}
+
+static void announce_after_send(struct unicast *u, struct peer *p)
+{
+  /* Copies are expensive, so only an ack ends their backoff. */
+  if (takes_announcements(p) || !p->out.announcer.backoff)
+    neap_announcer_on_send(&p->out.announcer);
+  neap_unicast_update_tail_timer(u, p);
 }
 
 static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
@@ -164,6 +166,7 @@ static void transmit(struct neap_pacer *pacer, struct neap_batch *batch)
   struct peer *p = NEAP_CONTAINER_OF(pacer, struct peer, pacer);
   for (struct neap_msg *m = batch->first; m; m = m->next)
     sequence_message((struct unicast *)pacer->layer, p, m);
+  announce_after_send((struct unicast *)pacer->layer, p);
   neap_pass_down(pacer->layer, batch);
 }
 
@@ -197,6 +200,7 @@ void neap_unicast_send_now(struct peer *p, struct neap_msg *m)
 void neap_unicast_absorb_waiting(struct unicast *u, struct peer *p)
 {
   for (struct neap_msg *m = p->pacer.queue.first; m; m = m->next) sequence_message(u, p, m);
+  if (p->pacer.queue.first) announce_after_send(u, p);
   neap_pacer_clear(&p->pacer);
 }
 
@@ -296,12 +300,9 @@ void neap_unicast_apply_ack(struct unicast *u, struct peer *p, uint64_t seqno)
   neap_unicast_purge(u, p, seqno);
   const struct neap_msg *next = neap_window_get(&out->window, seqno + 1);
   if (next && next->len) p->peer->ucast_progress.sent_at = now;
-  out->last_progress = out->unacked_since = now;
-  out->backoff = 0;
-  if (neap_unicast_has_unacked(out))
-    neap_unicast_arm_tail_timer(u, p); /* The timeout may have become shorter. */
-  else
-    neap_timer_stop(&out->tail_timer);
+  out->unacked_since = now;
+  neap_announcer_reset(&out->announcer);
+  neap_unicast_update_tail_timer(u, p);
   if (p->pacer.queue.first && !p->pacer.paths) neap_pacer_run(&p->pacer);
   neap_unicast_update_gate(u, p);
   if (!out->mode_seqno || neap_seqno_after(out->mode_seqno, seqno)) return;
@@ -370,27 +371,23 @@ void neap_unicast_send_status(
   neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }
 
-/* True if the peer acks promptly without being asked. In nak mode, it does so only for the first
- * message of a connection and for a mode change. */
-static bool is_acked_unasked(const struct send_conn *out)
-{
-  return out->mode == NEAP_UNI_ACK_MODE || !out->confirmed || out->mode_seqno;
-}
+/* ---- Announcements ---- */
 
-/* True if the sender needs an ack now. In nak mode, it does so only if something waits. */
-static bool awaits_ack(const struct unicast *u, const struct peer *p)
+/* Returns the reason to announce, which selects a row in reliable/announcer.c. */
+static enum neap_announce_reason announce_reason(const struct unicast *u, const struct peer *p)
 {
   const struct send_conn *out = &p->out;
-  if (is_acked_unasked(out) || out->requested_seqno > out->window.low) return true;
+  if (!neap_unicast_has_unacked(out) && !out->syncing) return NEAP_ANNOUNCE_NONE;
+  bool is_gone = !p->is_member && neap_now(&u->layer) >= out->xmit_deadline;
+  if (is_gone || p->peer->self) return NEAP_ANNOUNCE_NONE;
+  if (out->syncing || !takes_announcements(p)) return NEAP_ANNOUNCE_COPY;
+  if (out->mode == NEAP_UNI_ACK_MODE) return NEAP_ANNOUNCE_ACK_MODE;
   struct neap_gate_position window = send_window(u, p);
-  return out->window.bytes > window.bytes / 2 || out->window.stored > window.messages / 2;
-}
-
-/* True if the next announcement comes before the ack is due. On a long path, waiting for the ack
- * would delay the repair of a lost last message by a whole round trip. */
-static bool announces_early(const struct unicast *u, const struct peer *p)
-{
-  return p->rtt.smoothed > u->params.tail_delay && p->out.announced_seqno != p->out.window.high;
+  if (out->window.bytes > window.bytes / 2 || out->window.stored > window.messages / 2)
+    return NEAP_ANNOUNCE_WINDOW;
+  if (out->mode_seqno || out->announcer.requested_seqno > out->window.low)
+    return NEAP_ANNOUNCE_CALLER;
+  return out->confirmed ? NEAP_ANNOUNCE_NAK_MODE : NEAP_ANNOUNCE_FIRST_ACK;
 }
 
 /* Returns the time after which a reply is overdue. A needless announcement costs less than a
@@ -410,46 +407,50 @@ static uint64_t tail_size(const struct send_conn *out)
   return first && last ? neap_max(first->len, last->len) : 0;
 }
 
-/* Returns the tail timeout. If the peer acks unasked, the timeout before backoff also covers the
- * round trip and the peer's ack delay, which is assumed to equal ours (RFC 9002, section 6.2.1). It
- * is capped at xmit_interval, because a slow application inflates the RTT. For a non-member, which
- * gets copies instead of announcements, the cap grows with their size.
- *
- * A JGroups member acks sparse messages only once per xmit_interval, which is assumed to equal
- * ours. The margin of a quarter is a guess. */
-static uint64_t tail_timeout(const struct unicast *u, const struct peer *p)
+/* The peer's ack_delay and xmit_interval are assumed to equal ours. */
+static struct neap_announce_plan announce_plan(const struct unicast *u, const struct peer *p)
 {
-  uint64_t max = u->repair.xmit_interval, timeout = neap_max(u->params.tail_delay, p->out.backoff);
-  if (neap_peer_is_jgroups(p->peer)) return max + max / 4;
-  if (!p->is_member) max *= 1 + tail_size(&p->out) / NON_MEMBER_TAIL_BYTES;
-  if (!takes_announcements(p) || p->out.syncing ||
-      (is_acked_unasked(&p->out) && !announces_early(u, p)))
-    timeout = neap_max(timeout, u->params.ack_delay + reply_timeout(p));
-  return neap_min(timeout, max);
+  const struct send_conn *out = &p->out;
+  uint64_t xmit_interval = u->repair.xmit_interval;
+  struct neap_announce_plan plan = {
+    .reason = announce_reason(u, p),
+    .delay = u->params.tail_delay,
+    .max_interval = xmit_interval,
+    /* As in RFC 9002, section 6.2.1, but capped, because a slow application inflates the RTT. */
+    .ack_timeout = neap_min(u->params.ack_delay + reply_timeout(p), xmit_interval),
+    .xmit_interval = xmit_interval,
+  };
+  /* Wait for an ack that comes unasked. On a long path the first announcement does not, because
+   * that would delay the repair by a whole round trip. */
+  bool is_copy = plan.reason == NEAP_ANNOUNCE_COPY;
+  if (is_copy || out->mode == NEAP_UNI_ACK_MODE || !out->confirmed || out->mode_seqno)
+    plan.min_interval = plan.ack_timeout;
+  if (is_copy || p->rtt.smoothed <= plan.delay)
+    plan.delay = neap_max(plan.delay, plan.min_interval);
+  if (is_copy && !p->is_member) plan.max_interval *= 1 + tail_size(out) / NON_MEMBER_TAIL_BYTES;
+  /* JGroups acks sparse messages only once per xmit_interval. The margin is a guess. */
+  if (neap_peer_is_jgroups(p->peer)) plan.delay = plan.max_interval = xmit_interval * 5 / 4;
+  plan.first_delay = plan.delay;
+  return plan;
 }
 
-static bool needs_tail_timer(const struct unicast *u, const struct peer *p)
+/* True if only background messages need the tail timer, whichever traffic restarts it. */
+static bool is_tail_background(struct unicast *u, const struct send_conn *out)
 {
-  if (!neap_unicast_has_unacked(&p->out) && !p->out.syncing) return false;
-  return p->is_member || neap_now(&u->layer) < p->out.xmit_deadline;
+  if (out->syncing) return neap_world_of(&u->layer)->background;
+  return !neap_seqno_after(out->last_foreground, out->window.low);
 }
 
-/* Starts or shortens the tail timer. It is background work if only background messages need it. */
-static void arm_tail_timer(struct unicast *u, struct send_conn *out, uint64_t delay)
-{
-  struct neap_world *world = neap_world_of(&u->layer);
-  bool was_background = world->background;
-  /* Background traffic, such as a merge, can also restart the timer for other messages. */
-  if (!out->syncing) world->background = !neap_seqno_after(out->last_foreground, out->window.low);
-  arm_timer(&u->layer, &out->tail_timer, delay);
-  world->background = was_background;
-}
-
-void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p)
+void neap_unicast_update_tail_timer(struct unicast *u, struct peer *p)
 {
   struct send_conn *out = &p->out;
-  if (!needs_tail_timer(u, p) || p->peer->self) return;
-  arm_tail_timer(u, out, tail_timeout(u, p));
+  struct neap_announce_plan plan = announce_plan(u, p);
+  struct neap_world *world = neap_world_of(&u->layer);
+  bool was_background = world->background;
+  world->background = is_tail_background(u, out);
+  neap_announcer_update(&out->announcer, &plan);
+  if (!world->background) neap_timer_promote(&out->announcer.timer);
+  world->background = was_background;
 }
 
 static void announce(struct unicast *u, struct peer *p)
@@ -457,10 +458,8 @@ static void announce(struct unicast *u, struct peer *p)
   struct send_conn *out = &p->out;
   struct neap_uni_ext_hdr ext = status_of(out, NEAP_UNI_HIGHEST);
   ext.first = !out->confirmed;
-  ext.wants_ack =
-    awaits_ack(u, p) || neap_now(&u->layer) - out->last_used >= u->repair.xmit_interval;
-  if (out->mode == NEAP_UNI_ACK_MODE && announces_early(u, p)) ext.wants_ack = false;
-  out->announced_seqno = out->window.high;
+  struct neap_announce_plan plan = announce_plan(u, p);
+  ext.wants_ack = neap_announcer_wants_ack(&out->announcer, &plan);
   u->metrics.announcements_sent++;
   neap_pass_down_msg(&u->layer, neap_unicast_new_ext(p, ext));
 }
@@ -479,7 +478,7 @@ static void resend_tail(struct unicast *u, struct peer *p)
   neap_pass_down(&u->layer, &batch);
 }
 
-void neap_unicast_probe_tail(struct unicast *u, struct peer *p)
+void neap_unicast_announce(struct unicast *u, struct peer *p)
 {
   if (takes_announcements(p))
     announce(u, p);
@@ -490,41 +489,33 @@ void neap_unicast_probe_tail(struct unicast *u, struct peer *p)
 void neap_unicast_request_ack(struct unicast *u, struct peer *p)
 {
   if (!neap_unicast_has_unacked(&p->out) || p->out.mode == NEAP_UNI_ACK_MODE) return;
-  p->out.requested_seqno = p->out.window.high + p->pacer.queue.count;
+  p->out.announcer.requested_seqno = p->out.window.high + p->pacer.queue.count;
   if (takes_announcements(p)) announce(u, p);
 }
 
 void neap_unicast_on_tail_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct unicast *u = (struct unicast *)layer;
-  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, out.tail_timer);
+  struct peer *p = NEAP_CONTAINER_OF(timer, struct peer, out.announcer.timer);
   struct send_conn *out = &p->out;
-  uint64_t now = neap_now(layer);
   /* Stop retransmitting the handshake reply (SYNC_OK) at its deadline. A receiver that still needs
    * the reply repeats its request. */
-  if (out->syncing && now >= out->sync_deadline) out->syncing = false;
-  if (!needs_tail_timer(u, p)) return;
-
-  uint64_t timeout = tail_timeout(u, p), idle = now - out->last_progress;
-  /* If a message was sent or acked since the timer started, the timeout counts from then. Wait for
-   * the remainder. */
-  if (idle < timeout) {
-    arm_tail_timer(u, out, timeout - idle);
-    return;
-  }
+  if (out->syncing && neap_now(layer) >= out->sync_deadline) out->syncing = false;
+  struct neap_announce_plan plan = announce_plan(u, p);
+  struct neap_world *world = neap_world_of(layer);
+  bool was_background = world->background;
+  world->background = is_tail_background(u, out);
+  bool is_due = neap_announcer_on_timer(&out->announcer, &plan);
+  world->background = was_background;
+  if (!is_due) return;
   /* While messages wait in the pacer, they or its probes will reveal a loss. A long stall may be
    * due to the state of the connection, which only an announcement repeats. */
   bool is_redundant = p->pacer.queue.first && takes_announcements(p) && out->confirmed &&
-                      timeout < u->repair.xmit_interval;
+                      out->announcer.backoff < u->repair.xmit_interval;
   if (out->syncing)
     neap_unicast_send_status(u, p, NEAP_UNI_SYNC_OK, 0, out->nonce);
   else if (!is_redundant)
-    neap_unicast_probe_tail(u, p);
-  /* Doubling would stall for long when loss is heavy, and an announcement costs little. */
-  bool is_urgent = !out->syncing && takes_announcements(p) && awaits_ack(u, p);
-  out->backoff = timeout + (is_urgent ? timeout / 3 : timeout);
-  out->last_progress = now;
-  arm_tail_timer(u, out, tail_timeout(u, p));
+    neap_unicast_announce(u, p);
 }
 
 /* ---- Requests from the receiver ---- */

@@ -301,8 +301,7 @@ static void change_mode(struct unicast *u, struct peer *p, enum neap_uni_mode mo
      * new mode, which would distort the result. */
     out->rtt_seqno = 0;
     send_mode_msg(u, p);
-    out->backoff = 0;
-    neap_unicast_arm_tail_timer(u, p);
+    neap_unicast_update_tail_timer(u, p);
   }
   neap_event_up(&u->layer, &NEAP_EVENT(xmit_mode_changed, .peer = neap_peer_ref(p->peer),
                              .uses_acks = mode == NEAP_UNI_ACK_MODE));
@@ -565,7 +564,7 @@ static int op_trigger_xmit(
   neap_each_peer (layer, p) {
     if (!p->peer || p->peer->self) continue;
     neap_gaps_request(&p->in.gaps);
-    if (neap_unicast_has_unacked(&p->out)) neap_unicast_probe_tail(u, p);
+    if (neap_unicast_has_unacked(&p->out)) neap_unicast_announce(u, p);
   }
   return 0;
 }
@@ -904,7 +903,7 @@ static void check_send_conn(const struct unicast *u, const struct peer *p)
   /* The tail timer must be running while anything is unacked. For a peer outside the
    * view, this is required only until xmit_deadline. */
   if (needs_timer && !p->peer->self && (p->is_member || neap_now(&u->layer) < out->xmit_deadline))
-    NEAP_ASSERT(out->tail_timer.armed);
+    NEAP_ASSERT(out->announcer.timer.armed);
 }
 
 static void check_recv_conn(const struct peer *p)

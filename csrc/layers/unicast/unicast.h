@@ -8,6 +8,7 @@
 
 #include "base/seqno.h"
 #include "core/layer.h"
+#include "reliable/announcer.h"
 #include "reliable/archive.h"
 #include "reliable/mode_switch.h"
 #include "reliable/repair.h"
@@ -106,13 +107,7 @@ struct send_conn {
   uint32_t stamp;
   uint64_t last_used;     /* Time of the last send, excluding retransmissions. */
   uint64_t xmit_deadline; /* If the peer is outside the view, retransmit only until this time. */
-  /* Time from which the tail timeout is measured. It is updated when a message is sent, when an ack
-   * frees messages, and when the timeout expires. */
-  uint64_t last_progress;
-  uint64_t unacked_since;   /* When the window last became non-empty, or an ack freed messages. */
-  uint64_t backoff;         /* Lower bound that backoff puts on the tail timeout, or 0. */
-  uint64_t announced_seqno; /* The highest seqno in the last announcement. */
-  uint64_t requested_seqno; /* A layer above waits for the ack of this seqno; 0 if none. */
+  uint64_t unacked_since; /* When the window last became non-empty, or an ack freed messages. */
   /* The round-trip time is measured on one message at a time, from its send to its ack. These are
    * the seqno of that message (0 if none) and the time at which it was sent. */
   uint64_t rtt_seqno, rtt_start;
@@ -129,9 +124,7 @@ struct send_conn {
   uint64_t sync_deadline;
   /* Total bytes and messages that have entered (`charged`) and left (`freed`) the send window. */
   struct neap_gate_position charged, freed;
-  /* Fires when the last message may have been lost; see sender.c. During a resynchronization
-   * handshake, it retransmits the handshake reply (SYNC_OK) instead. */
-  struct neap_timer tail_timer;
+  struct neap_announcer announcer; /* Its timer is called the tail timer. */
 };
 
 /* What a receiver retains of a closed connection in order to recognize duplicates. */
@@ -475,13 +468,13 @@ void neap_unicast_send_status(
   struct unicast *u, struct peer *p, enum neap_uni_ext_type type, uint32_t stamp, uint32_t nonce);
 /* Announces the highest seqno, or resends the last message unless takes_announcements(). That
  * message must be unacked. */
-void neap_unicast_probe_tail(struct unicast *u, struct peer *p);
+void neap_unicast_announce(struct unicast *u, struct peer *p);
 /* Asks the peer for acks until it has acked all that was sent so far. */
 void neap_unicast_request_ack(struct unicast *u, struct peer *p);
-/* Starts the tail timer if a message or a handshake reply (SYNC_OK) awaits the peer's
- * ack. Does nothing if the peer is outside the view and its retransmission deadline has passed. */
-void neap_unicast_arm_tail_timer(struct unicast *u, struct peer *p);
-/* Timer callback that calls neap_unicast_probe_tail(), and backs off. During a
+/* Runs the tail timer while a message or SYNC_OK is unacked, and stops it otherwise. For a peer
+ * outside the view, it runs only until xmit_deadline. */
+void neap_unicast_update_tail_timer(struct unicast *u, struct peer *p);
+/* Timer callback that calls neap_unicast_announce(), and backs off. During a
  * resynchronization handshake, it retransmits the reply (SYNC_OK) instead. */
 neap_timer_fn neap_unicast_on_tail_timer;
 

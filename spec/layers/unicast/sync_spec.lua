@@ -409,6 +409,16 @@ describe("the unicast sync handshake", function()
     assert_drained(g)
   end)
 
+  it("recovers by an announcement if every SYNC_OK is lost, at any request interval", function()
+    for _, interval in ipairs { "300ms", "1700ms" } do
+      local g = new_group("handshake", { with = { unicast = { sync_min_interval = interval } } })
+      g.sim:drop { from = "ann", to = "bob", layer = "unicast", type = "sync_ok" }
+      unicast(g, "bob"):drop_receiver "ann"
+      send(g, "ann", "bob", 1, 10)
+      assert.equal(ONE_TO_TEN, g:run("5s"):received "bob")
+    end
+  end)
+
   it("works repeatedly and across connection id wraparound", group.modes(function()
     for _, times in ipairs { 5, 200 } do
       local g = new_group("handshake", { with = { unicast = { first_conn_id = 32766 } } })
