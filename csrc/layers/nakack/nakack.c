@@ -164,8 +164,13 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "use_mcast_xmit", AT(params.use_mcast_xmit), "", 1, .type = NEAP_BOOL,
     .live = NEAP_NOW,
     .doc = "Retransmit a message by multicast when three or more members request it or the path "
-           "is congested, instead of by unicast to each. If several members lose much of a "
-           "backlog, multicast parity instead. Ignored without IP multicast."},
+           "is congested, instead of by unicast to each. Ignored without IP multicast."},
+  {NEAP_PARAM, "parity", AT(params.parity), "", NAKACK_PARITY_AUTO, NAKACK_PARITY_OFF,
+    NAKACK_PARITY_AUTO, .type = NEAP_CHOICE, .choices = "off on auto", .live = NEAP_NOW,
+    .doc = "Repair this member's multicasts with parity, which replaces a different message at "
+           "each receiver but doubles the CPU time. `auto` does so below 20 MB/s, if several "
+           "members lose much of a backlog. `on` warns if the transport or the view prevents it. "
+           "Small messages and the end of a burst are retransmitted in any case."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(params.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
     .live = NEAP_NOW,
@@ -476,6 +481,7 @@ static void on_view(struct nakack *n, const struct neap_view *view)
     if (add_member(n, view->members[i])) joined = true;
   nakack_update_naks(n);
   nakack_sender_on_view(n);
+  nakack_parity_warn(n);
   nakack_update_mode_change(n);
   send_pending_mode(n);
   if (joined) nakack_announce_to_joiners(n);
@@ -671,6 +677,9 @@ static enum neap_verdict nakack_event(struct neap_layer *layer, struct neap_even
   case NEAP_EVENT_VIEW:
     if (!up) on_view(n, event->view.view);
     return NEAP_PASS;
+  case NEAP_EVENT_PACKET_SIZE_CHANGED:
+    nakack_parity_warn(n);
+    return NEAP_PASS;
   case NEAP_EVENT_DISCONNECT:
     n->is_leaving = true;
     return NEAP_PASS;
@@ -752,6 +761,8 @@ static int nakack_validate(const struct neap_layer *layer, const struct neap_att
 static void nakack_changed(struct neap_layer *layer, const struct neap_attr *attr)
 {
   struct nakack *n = (struct nakack *)layer;
+  if (attr->at == AT(params.parity)) nakack_parity_free(n->own);
+  nakack_parity_warn(n);
   if (attr->at == AT(params.retransmission)) {
     change_mode(n);
   } else if (attr->at == AT(params.window.bytes) || attr->at == AT(params.max_in_flight_bytes) ||

@@ -43,6 +43,9 @@ enum { NAKACK_PROTOCOL_AUTO };
 /* Values of the `use_mcast_xmit_req` parameter. */
 enum { NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_ON, NAKACK_MCAST_NAK_AUTO };
 
+/* Values of the `parity` parameter. */
+enum { NAKACK_PARITY_OFF, NAKACK_PARITY_ON, NAKACK_PARITY_AUTO };
+
 /* Values of the `votes` field, which a receiver adds to its acks. The field tells the sender
  * whether the receiver's stack has a layer that takes part in stability rounds. */
 enum { NAKACK_VOTES_UNKNOWN, NAKACK_VOTES_YES, NAKACK_VOTES_NO };
@@ -210,7 +213,7 @@ struct nakack_params {
   uint64_t max_in_flight_bytes;
   struct neap_congestion_params congestion;
   uint64_t resend_last_seqno_max_times, resend_last_seqno_bytes;
-  uint64_t use_mcast_xmit_req, become_server_queue_size, first_seqno;
+  uint64_t use_mcast_xmit_req, parity, become_server_queue_size, first_seqno;
   bool use_mcast_xmit, resend_last_seqno, force;
 };
 
@@ -262,17 +265,8 @@ struct nakack_sender {
     uint64_t requested_bytes, max_len; /* Of the messages that were requested for the first time. */
     double requested;                  /* Their mean fraction in the earlier samples. */
     double rate;                       /* The mean bytes per second of those samples. */
-    uint64_t nak_at;                   /* When the latest NAK arrived. */
-    bool has_paused;                   /* There was a long time without NAKs. */
   } parity_sample;
-  uint64_t fast_until; /* The stream may be limited by CPU time until then. */
-  /* The period for which such a stream keeps one method of repair. */
-  struct nakack_parity_phase {
-    enum { NAKACK_BASELINE, NAKACK_TRIAL, NAKACK_SETTLED, NAKACK_PHASES } kind; /* In turn. */
-    uint64_t count, time; /* The seqnos sent, and the time without pauses. */
-    double previous_rate; /* Seqnos per nanosecond in the phase before. */
-    bool uses_parity;
-  } parity_phase;
+  const char *parity_obstacle; /* Static; the reason in nakack_parity_warn(), or NULL. */
   uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
   bool overflowed;          /* The window overflowed, and the stack is about to close. */
   uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
@@ -461,6 +455,9 @@ struct parity_request {
   struct neap_slice held;
   const struct block *answered;
 };
+
+/* Warns if `parity` is `on` and there is a new reason why it cannot work. */
+void nakack_parity_warn(struct nakack *n);
 
 /* Returns `held` for the NAK `m`, which has an echo; it is empty unless parity is in use. Offers
  * parity to a requester that does not expect it yet. */

@@ -39,15 +39,13 @@
 /* Parity must save this many repairs per message. With less, some are unicasts that cost the other
  * receivers nothing, and simulations show a longer delay but hardly any gain. */
 #define MIN_SAVING 0.18
-#define MIN_FAST_SAVING 0.3      /* The same above FAST_RATE. */
 #define MIN_MULTICAST_SAVING 0.1 /* The same if NAKs, and with them repairs, are multicast. */
 /* The sender keeps using parity for at least this long after it was worthwhile, and a receiver
  * expects more for as long. Loss fluctuates, and a restart costs the retransmissions of a block. */
 #define ACTIVE_TIME NEAP_S(5)
 /* In bytes per second. Coding doubles the CPU time per packet, so it halves the rate of a stream
- * that the CPUs limit. A slower stream is assumed to leave them enough time. */
-#define FAST_RATE 20e6
-#define MIN_TRIAL_TIME (SMOOTHED_SAMPLES * SAMPLE_TIME) /* One sample is too noisy. */
+ * that the CPUs limit. `auto` assumes that a slower stream leaves them enough time. */
+#define MAX_AUTO_RATE 20e6
 #define SAMPLE_TIME NEAP_MS(100) /* Long enough to even out bursts and scheduling. */
 /* After this time, a sample needs fewer messages. A stream that consists mostly of repairs would
  * otherwise take ten seconds and more to start parity. */
@@ -74,9 +72,6 @@ enum {
    * cover the five round trips that a block can take at 1 Gbit/s and 400 ms. */
   MAX_BLOCKS = 1024,
   MAX_BYTES = 64000000, /* In addition to the copies of the messages in the window. */
-  TRIAL_ROUNDS = 16,   /* The round trips in a trial, several of which still show the old method. */
-  TRIAL_INTERVAL = 30, /* In lengths of a trial. The worse method then costs about 2 %. */
-  FIRST_TRIAL_DELAY = 5, /* In the same unit; slow start and the recovery from it. */
   /* Added to each answer, because a random symbol can be redundant. Each one about halves the
    * chance that the requester needs another round, which is up to 23 % with this many. */
   SPARE_PARITY = 2,
@@ -199,13 +194,16 @@ static struct block *find_block(struct nakack *n, struct stream *s, uint64_t seq
   p->count++;
   p->lowest = neap_min(p->lowest, first);
   for (unsigned i = 0; i < NEAP_BLOCK_SIZE && s != n->own; i++) add_source(n, s, b, first + i);
-  return *link = b;
+  *link = b;
+  return b;
 }
 
 static void free_blocks(struct parity *p, struct block **link)
 {
-  for (struct block *b; (b = *link); p->count--) {
+  while (*link) {
+    struct block *b = *link;
     *link = b->next;
+    p->count--;
     p->bytes -= b->symbols.bytes;
     neap_block_clear(&b->symbols);
     free(b);
@@ -236,8 +234,9 @@ void nakack_parity_purge(struct nakack *n, struct stream *s)
 void nakack_parity_check(const struct stream *s)
 {
   uint64_t count = 0, bytes = 0;
-  for (const struct block *b = s->parity->blocks; b; b = b->next, count++) {
+  for (const struct block *b = s->parity->blocks; b; b = b->next) {
     NEAP_ASSERT(b->next ? b->next->first < b->first : s->parity->lowest <= b->first);
+    count++;
     bytes += b->symbols.bytes;
   }
   NEAP_ASSERT(count == s->parity->count && bytes == s->parity->bytes);
@@ -272,7 +271,7 @@ static bool is_worthwhile(const struct nakack *n)
 {
   const struct nakack_parity_sample *sample = &n->sender.parity_sample;
   const struct neap_path *limiting = neap_pacer_limiting_path(&n->pacer);
-  if (!limiting || !sample->max_len) return false;
+  if (!limiting || !sample->max_len || sample->rate > MAX_AUTO_RATE) return false;
   if (neap_min(n->sender.window.messages, n->sender.window.bytes / sample->max_len) <
       MIN_WINDOW_MESSAGES)
     return false;
@@ -282,49 +281,13 @@ static bool is_worthwhile(const struct nakack *n)
     sum += loss;
     max = fmax(max, loss);
   }
-  /* A slow receiver with little loss would have to carry the parity for the others. Its random
-   * loss is not sampled behind a queue, and its recent loss not in the first half second. */
-  double limiting_loss = fmax(limiting->congestion.estimate.loss,
-    nakack_recent_loss(n, neap_peer_state_find(&n->layer, limiting->peer)));
-  if (limiting_loss < max / 4) return false;
+  /* A slow receiver with little loss would have to carry the parity for the others. */
+  if (limiting->congestion.estimate.loss < max / 4) return false;
   /* Retransmission repeats whatever any receiver lacks, and parity as much as the worst one lacks.
    * Requests beyond `sum` are due to an overflow, which receivers usually have in common. A repair
    * that is saved would have had to be repeated until it arrived. */
-  double saving = (fmin(sample->requested, sum) - fmax(max, limiting_loss)) / (1 - max);
-  if (n->repair.multicasts_naks) return saving > MIN_MULTICAST_SAVING;
-  return saving > (neap_now(&n->layer) < n->sender.fast_until ? MIN_FAST_SAVING : MIN_SAVING);
-}
-
-static uint64_t trial_time(const struct nakack *n)
-{
-  return neap_max(TRIAL_ROUNDS * n->pacer.base_rtt, MIN_TRIAL_TIME);
-}
-
-/* Returns true if a fast stream should use parity, given that its last `count` messages took
- * `elapsed`. Only a trial shows whether the links or the CPUs limit it, so it regularly tries the
- * other method, and keeps the faster one. */
-static bool choose_method(struct nakack *n, uint64_t count, uint64_t elapsed)
-{
-  struct nakack_parity_phase *phase = &n->sender.parity_phase;
-  /* Slow start can last through the first baseline, and any trial would then win. The method with
-   * fewer packets is therefore used until the rate has settled. */
-  if (!phase->time && !(phase->previous_rate > 0))
-    *phase = (struct nakack_parity_phase){.kind = NAKACK_SETTLED,
-      .time = (TRIAL_INTERVAL - FIRST_TRIAL_DELAY) * trial_time(n),
-      .uses_parity = true};
-  if (phase->kind == NAKACK_BASELINE) phase->uses_parity = is_active(n, n->own);
-  if (n->sender.parity_sample.has_paused) return phase->uses_parity;
-  phase->count += count;
-  phase->time += elapsed;
-  if (phase->time < trial_time(n) * (phase->kind == NAKACK_SETTLED ? TRIAL_INTERVAL : 1))
-    return phase->uses_parity;
-  double rate = (double)phase->count / (double)phase->time;
-  bool switches =
-    phase->kind == NAKACK_BASELINE || (phase->kind == NAKACK_TRIAL && rate < phase->previous_rate);
-  *phase = (struct nakack_parity_phase){.kind = (phase->kind + 1) % NAKACK_PHASES,
-    .uses_parity = phase->uses_parity != switches,
-    .previous_rate = rate};
-  return phase->uses_parity;
+  double saving = (fmin(sample->requested, sum) - max) / (1 - max);
+  return saving > (n->repair.multicasts_naks ? MIN_MULTICAST_SAVING : MIN_SAVING);
 }
 
 /* If the sample is complete, decides whether to use parity, and starts the next one. */
@@ -334,9 +297,6 @@ static void evaluate_sample(struct nakack *n)
   uint64_t now = neap_now(&n->layer), elapsed = now - sample->started_at;
   uint64_t seqno = nakack_highest_transmitted(n), count = seqno - sample->seqno;
   uint64_t sent = n->pacer.sent - n->pacer.direct;
-  /* Only the NAKs tell a pause from a time in which the sender has sent nothing but repairs. */
-  sample->has_paused |= now - sample->nak_at > 2 * (SAMPLE_TIME + n->pacer.rtt);
-  sample->nak_at = now;
   uint64_t min_count = elapsed < SLOW_SAMPLE_TIME ? SAMPLE_MESSAGES : SAMPLE_MESSAGES / 4;
   if (elapsed < SAMPLE_TIME || count < min_count) return;
   /* Requests come in bursts, and often belong to the messages of the previous sample. */
@@ -345,35 +305,44 @@ static void evaluate_sample(struct nakack *n)
   /* The end of slow start can be several times faster than the stream. */
   double rate = (double)(sent - sample->sent) * NEAP_S(1) / (double)elapsed;
   sample->rate += (rate - sample->rate) / SMOOTHED_SAMPLES;
-  /* Parity itself can make a stream slow, which must not prevent the next trial. */
-  if (sample->rate > FAST_RATE)
-    n->sender.fast_until = now + ACTIVE_TIME + TRIAL_INTERVAL * trial_time(n);
-  bool saves_repairs = is_worthwhile(n);
-  if ((saves_repairs || is_active(n, n->own)) && now < n->sender.fast_until &&
-      !choose_method(n, count, elapsed)) {
-    nakack_parity_free(n->own);
-  } else if (saves_repairs) {
-    /* On a slow link, a sample takes several seconds. */
-    activate(n, n->own, ACTIVE_TIME + 2 * neap_min(elapsed, ACTIVE_TIME));
-  }
+  /* On a slow link, a sample takes several seconds. */
+  if (is_worthwhile(n)) activate(n, n->own, ACTIVE_TIME + 2 * neap_min(elapsed, ACTIVE_TIME));
   /* A rare large message enlarges all parity of its block, but is not lost in every sample. */
   *sample = (struct nakack_parity_sample){.max_len = sample->max_len - sample->max_len / 8,
     .started_at = now,
-    .nak_at = now,
     .sent = sent,
     .rate = sample->rate,
     .requested = sample->requested,
     .seqno = seqno};
 }
 
+/* Returns the reason why this member cannot send parity, or NULL if it can. */
+static const char *find_obstacle(const struct nakack *n)
+{
+  const struct neap_stack *stack = n->layer.stack;
+  if (stack->transport.fan_out) return "it needs the udp transport with IP multicast";
+  if (!n->params.use_mcast_xmit) return "it needs use_mcast_xmit = true";
+  if (!n->all_neap) return "the view has a JGroups member, which cannot decode parity";
+  if (stack->transport.packet_body > MAX_BODY)
+    return "the packets are too large; set udp.max_packet to 9000 bytes or less";
+  return NULL;
+}
+
+void nakack_parity_warn(struct nakack *n)
+{
+  bool is_wanted = n->params.parity == NAKACK_PARITY_ON && n->layer.view;
+  const char *obstacle = is_wanted ? find_obstacle(n) : NULL;
+  if (obstacle && obstacle != n->sender.parity_obstacle)
+    neap_warn(&n->layer, NULL, "parity = \"on\" has no effect: %s", obstacle);
+  n->sender.parity_obstacle = obstacle;
+}
+
 struct neap_slice nakack_parity_on_nak(struct nakack *n, const struct neap_msg *m)
 {
   const struct neap_nak_ext_hdr *ext = neap_nak_ext_hdr_get(m, &n->layer);
-  const struct neap_stack *stack = n->layer.stack;
-  if (!n->params.use_mcast_xmit || stack->transport.fan_out ||
-      stack->transport.packet_body > MAX_BODY || !n->pacer.paths)
-    return (struct neap_slice){0};
-  evaluate_sample(n);
+  if (find_obstacle(n) || !n->pacer.paths) return (struct neap_slice){0};
+  if (n->params.parity == NAKACK_PARITY_AUTO) evaluate_sample(n);
+  if (n->params.parity == NAKACK_PARITY_ON) activate(n, n->own, ACTIVE_TIME);
   bool expects_parity = ext->type == NEAP_NAK_PARITY_ECHO;
   if (expects_parity == is_active(n, n->own))
     return expects_parity ? ext->held : (struct neap_slice){0};
@@ -400,16 +369,18 @@ static void extend_block(struct nakack *n, struct block *b)
   bool is_overdue = b->awaited_since && neap_now(&n->layer) - b->awaited_since >= MAX_WAIT;
   if (b->end > last) return;
   if (last < last_of(b->first) && !is_overdue) return;
-  while (b->end <= last) add_source(n, n->own, b, b->end++);
-  b->awaited_since = b->count = 0;
+  for (; b->end <= last; b->end++) add_source(n, n->own, b, b->end);
+  b->awaited_since = 0;
+  b->count = 0;
 }
 
 /* Returns how many of the messages that `b` covers are among `seqno` and the `rest` of a NAK. */
 static uint32_t count_requested(const struct block *b, uint64_t seqno, struct neap_seqnos rest)
 {
   uint32_t count = 0;
-  do count += neap_block_source(&b->symbols, seqno % NEAP_BLOCK_SIZE) != NULL;
-  while (neap_seqnos_next(&rest, &seqno) && first_of(seqno) == b->first);
+  do {
+    if (neap_block_source(&b->symbols, seqno % NEAP_BLOCK_SIZE)) count++;
+  } while (neap_seqnos_next(&rest, &seqno) && first_of(seqno) == b->first);
   return count;
 }
 
@@ -444,7 +415,7 @@ bool nakack_parity_repair(struct nakack *n, struct neap_nak *nak, struct parity_
   if (held >= missing || b->count == MAX_PARITY ||
       (!held && b->count - under_way > MAX_LOST_PARITY))
     return false;
-  nak->checkpoint.deferred |= under_way != 0;
+  if (under_way) nak->checkpoint.deferred = true;
   uint32_t count = held + under_way < missing ? missing - held - under_way + SPARE_PARITY : 0;
   for (; count && b->count < MAX_PARITY && neap_pacer_accepts_repair(&n->pacer); count--)
     queue_parity(n, b);
@@ -552,8 +523,8 @@ static uint8_t count_held(const struct stream *s, const struct block *b, uint64_
       if (is_covered && !neap_block_source(&b->symbols, (unsigned)i)) return NO_PARITY;
       continue;
     }
-    held += b->symbols.rows[i] != NULL;
-    unlisted += (seqno < from || seqno > to) && is_covered;
+    if (b->symbols.rows[i]) held++;
+    if (is_covered && (seqno < from || seqno > to)) unlisted++;
   }
   return (uint8_t)neap_min(held - neap_min(unlisted, held), NO_PARITY);
 }

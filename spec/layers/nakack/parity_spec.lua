@@ -13,7 +13,9 @@ local function form(count, options)
     queue = "32kB", loss = 0.2, checking = count <= 6 }
   for index = 1, count do settings.names[index] = "m" .. index end
   for key, value in pairs(options) do settings[key] = value end
-  return group.new(settings)
+  local g = group.new(settings)
+  if settings.loss > 0.08 then g.m1.nakack.loss_tolerance = 0.6 end
+  return g
 end
 
 -- Multicasts `count` different bodies from m1, with the `sizes` in turn, and returns them.
@@ -122,34 +124,70 @@ describe("repair by parity", function()
     end)
   end
 
-  describe("on a fast link #once #slow", function()
-    -- Returns the group after its first trial, and the share of parity among later repairs.
-    local function run(parity_delay)
-      local g = form(6, { capacity = "40MB", queue = "400kB", latency = "2ms", checking = false })
-      if parity_delay then g.sim:delay { layer = "nakack", type = "parity", by = parity_delay } end
-      local body, layer = ("x"):rep(1200), g.m1.nakack
-      g.sim:spawn(function() repeat until not g.m1:send(body) end)
-      g.sim:run "5s"
-      local parity, repairs = layer.parity_sent, layer.xmit_rsps_sent
-      assert.is_true(parity > 0)
-      g.sim:run "500ms"
-      return g, (layer.parity_sent - parity) / (layer.xmit_rsps_sent - repairs)
+  it("is used on a fast link only if it is `on` #once #slow", function()
+    local g = form(6, { capacity = "60MB", queue = "400kB", latency = "1ms", checking = false })
+    expect_delivery(g, flood(g, 20000))
+    assert.equal(0, g.m1.nakack.parity_sent)
+    local repairs = g.m1.nakack.xmit_rsps_sent
+    g.m1.nakack.parity = "on"
+    flood(g, 20000)
+    g:run_until(function() return #g.bodies.m2 == 40000 end)
+    assert.is_true(g.m1.nakack.parity_sent > 0.8 * (g.m1.nakack.xmit_rsps_sent - repairs))
+    g:close()
+  end)
+
+  it("ends at the sender and the receivers when it is turned off #slow", function()
+    group.each_seed(2, function(seed)
+      local g = form(5, { seed = seed })
+      local bodies = flood(g, 3000)
+      assert(g.sim:run_until(function() return g.m1.nakack.parity_sent > 0 end, "10s"))
+      g.m1.nakack.parity = "off"
+      local sent = g.m1.nakack.parity_sent
+      local rule = g:run("500ms").sim:drop { layer = "nakack", type = "parity_echo" }
+      expect_delivery(g, bodies)
+      assert.same({ sent, 0 }, { g.m1.nakack.parity_sent, g.sim:hits(rule) })
+    end)
+  end)
+
+  describe("that is `on`", function()
+    local function expect_warning(g, reason)
+      assert.equal(1, #g:run("1s").warnings)
+      assert.matches('parity = "on" has no effect: .*' .. reason, g.warnings[1])
+      g:close()
     end
 
-    it("is kept if it is faster", function()
-      group.each_seed(1, function() assert.is_true(select(2, run()) > 0.9) end)
+    it("does not stall a send window that is smaller than a block", function()
+      local g = form(3, { with = { nakack = { parity = "on", window_messages = 16 } } })
+      expect_delivery(g, flood(g, 600))
+      assert.is_true(g.m1.nakack.parity_sent > 0)
+      g:close()
     end)
 
-    it("ends at the sender and the receivers if it is slower", function()
-      group.each_seed(1, function()
-        local g, share = run "30ms"
-        assert.equal(0, share)
-        -- Only a receiver that has stopped coding can still request repairs.
-        g.sim:drop { layer = "nakack", type = "parity_echo" }
-        local count = #g.bodies.m2
-        g.sim:run "500ms"
-        assert.is_true(#g.bodies.m2 - count > 3000)
+    it("warns about TCP", function()
+      expect_warning(form(1, { stack = "tcp", with = { nakack = { parity = "on" } } }), "udp")
+    end)
+
+    for reason, with in pairs { ["IP multicast"] = { udp = { multicast = false } },
+      use_mcast_xmit = { nakack = { use_mcast_xmit = false } } } do
+      it("warns without " .. reason, function()
+        local g = form(1, { with = with })
+        g.warnings = {}
+        g.m1.nakack.parity = "on"
+        expect_warning(g, reason)
       end)
+    end
+
+    it("warns when the packets become too large", function()
+      local g = form(1, { with = { nakack = { parity = true }, udp = { max_packet = "9000B" } } })
+      assert.same({}, g.warnings)
+      g.m1.udp.max_packet = "20kB"
+      expect_warning(g, "udp.max_packet")
+    end)
+
+    it("warns when a JGroups member joins", function()
+      local g = form(1, { loss = 0, with = { nakack = { parity = "on" } } })
+      foreign.new(g.sim, "fay", "chat"):join(g.m1.address)
+      expect_warning(g, "JGroups member")
     end)
   end)
 
@@ -321,13 +359,12 @@ describe("repair by parity", function()
     { "a few large messages among small ones", sizes = { 350, 350, 350, 350, 350, 350, 1300 },
       members = 4, count = 6000 },
     { "a small send window", with = { nakack = { window_messages = 128 } } },
-    { "a fast network", capacity = "125MB", latency = "100us", queue = "1MB", count = 20000 },
+    { "parity = off", with = { nakack = { parity = "off" } } },
     { "use_mcast_xmit = false", with = { nakack = { use_mcast_xmit = false } } },
   } do
     it("is not used with " .. case[1] .. " #once #slow", function()
       group.each_seed(1, function()
-        local g = form(case.members or 6, { with = case.with, capacity = case.capacity,
-          latency = case.latency, queue = case.queue })
+        local g = form(case.members or 6, { with = case.with })
         expect_delivery(g, flood(g, case.count or 2000, case.sizes))
         assert.equal(0, g.m1.nakack.parity_sent)
       end)

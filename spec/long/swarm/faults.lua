@@ -250,6 +250,7 @@ local GROUP_CHANGES = {
   { "unicast", "sync", { "timestamp", "handshake" } },
   { "stable", "interval", { "1s", "20s" } },
   { "rsvp", "resend", { "auto", "beacon", "payload", "off" } },
+  { "nakack", "parity", { "auto", "on", "off" } },
   { "nakack", "xmit_interval", { "100ms", "500ms" } },
 }
 

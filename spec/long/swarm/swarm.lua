@@ -130,6 +130,7 @@ local EXTREME_SETTINGS = {
   { "nakack", "resend_last_seqno_bytes", { "5KB" } },
   { "nakack", "use_mcast_xmit", { false } },
   { "nakack", "use_mcast_xmit_req", { true } },
+  { "nakack", "parity", { "on", "off" } },
   { "nakack", "max_xmit_req_size", { 64 } },
   { "unicast", "gap_delay", { "0ms", "50ms" } },
   { "unicast", "tail_delay", { "100us", "500ms" } },
