@@ -194,6 +194,7 @@ local CHANGES = {
   nakack = {
     window_bytes = { "20KB", "200KB", "4MB" }, window_messages = { 16, 256, 16384 },
     xmit_interval = { "20ms", "500ms" }, max_xmit_req_size = { 64, 1024 },
+    parity = { "auto", "on", "off" },
   },
   unicast = { window_bytes = { "10KB", "4MB" }, window_messages = { 8, 1024 } },
   mfc = { max_credits = { "10KB", "200KB", "auto" } },

@@ -222,6 +222,7 @@ local function add_bad_links(plan)
   plan.large_bytes = rng:pick { 4e6, 4e6, 12e6, 32e6 }
   if not has.parity then return end
   has.slow_links, has.large_messages = true, true
+  plan.with.nakack.parity, plan.with.nakack.loss_tolerance = rng:pick { "auto", "on" }, 0.6
   plan.net.loss, plan.slow_links, plan.large_bytes = 0.2, { rate = 1250e3 }, 32e6
 end
 
