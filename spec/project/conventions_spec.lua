@@ -25,7 +25,6 @@ local MAY_ALLOCATE = {
   ["nakack/digest.c"] = "each stream that is replayed after a state transfer",
   ["nakack/holds.c"] = "each hold",
   ["nakack/jgroups.c"] = "each stream that waits for a JGroups member after a join or merge",
-  ["nakack/laggard.c"] = "each receiver, once the sender has to wait",
   ["nakack/parity.c"] = "each stream and block that is repaired by parity",
   ["nakack/receiver.c"] = "each stream whose sender sends congestion probes",
   ["raft/client.c"] = "each synchronous send and read barrier",

@@ -193,12 +193,6 @@ static const struct neap_attr nakack_attrs[] = {
   {NEAP_GAUGE, "held_back_by", AT(laggard.name), "member", .type = NEAP_TEXT,
     .doc = "The receiver for which this member's multicasts have been waiting for several seconds; "
            "empty if they do not wait, or wait for all receivers alike."},
-  {NEAP_GAUGE, "held_back_cause", AT(laggard.cause), "", .type = NEAP_CHOICE,
-    .choices = "none loss slow_link slow_application no_response nothing_arrives",
-    .doc =
-      "Why the member in `held_back_by` lags. With `nothing_arrives`, TCP keeps stalling on the "
-      "way to it. `slow_link` is assumed if no other cause shows; over TCP, that includes "
-      "moderate loss."},
   {NEAP_COUNTER, "held_back_time", AT(laggard.time), "ns",
     .doc = "Time for which multicasts have waited for a member named in `held_back_by`."},
   {NEAP_GAUGE, "highest_purged", AT(metrics.highest_purged), "seqno",
@@ -354,7 +348,7 @@ void nakack_stream_close(struct nakack *n, struct stream *s)
   if (s->late_start) neap_timer_stop(&s->late_start->timer);
   free(s->merge_repair);
   free(s->late_start);
-  free(s->lag);
+  if (s == n->laggard.candidate) nakack_laggard_reset(n, NULL);
   free(s->ack.report);
   neap_window_deinit(&s->win);
   /* `receipts` is NULL in a temporary stream that redelivered messages for a completed state
@@ -465,6 +459,7 @@ static bool add_member(struct nakack *n, struct neap_peer *peer)
   s->remote.has_acked = false;
   s->remote.acked_at = neap_now(&n->layer);
   s->remote.in_view = true;
+  s->remote.answered_at = neap_now(&n->layer);
   /* Earlier multicasts do not count as in transit to the joiner. */
   s->remote.highest_received = n->own->win.high;
   s->remote.highest_reported = s->remote.highest_acked;
@@ -534,6 +529,9 @@ static void describe_stream(
   uint64_t idle = neap_now(&n->layer) -
                   neap_gaps_stalled_since(&s->gaps, s->receipts->applied, s->receipts->advanced_at);
   neap_result_duration(result, "idle_for", idle - idle % NEAP_MS(1));
+  neap_event_text text;
+  if (s == n->laggard.candidate && *n->laggard.name)
+    neap_result_string(result, "lag", nakack_laggard_describe(n, text));
   neap_pacer_describe(&n->pacer, &s->path, result);
   if (own && n->announce.first_request_time) {
     uint64_t waited = neap_now(&n->layer) - n->announce.first_request_time;
@@ -583,7 +581,8 @@ static const struct neap_op nakack_ops[] = {
     "member's multicasts. mode_change_seqno marks a local mode change that is still pending, and "
     "mode_pending the members that it waits for. acks_requested_for is the time since this "
     "member first asked for acks of its last multicast. congestion has the window, in_flight and "
-    "rtt towards that member, and the number of messages waiting if it is the slowest.",
+    "rtt towards that member, and the number of messages waiting if it is the slowest. "
+    "lag describes the member in `held_back_by`.",
     list_windows, .takes_argument = true},
   {"departed",
     "Lists the latest 32 former members, newest first: member, contiguous (all its multicasts up "

@@ -101,30 +101,11 @@ struct remote_receiver {
   uint32_t epoch;            /* The latest of this member's mode changes that it has seen. */
   uint64_t highest_acked;    /* Highest seqno confirmed by an ack or a stability round. */
   uint64_t acked_at;         /* When highest_acked last advanced, or began to lag. */
+  uint64_t answered_at;      /* When it last sent an ack, or joined. */
   uint64_t highest_received; /* Highest seqno that reached the member, possibly beyond a gap. */
   uint64_t highest_reported; /* From its latest report; nothing is assumed at its join. */
   uint64_t start_seqno;      /* The member is told to skip up to here; see digest.c. */
   uint64_t capacity;         /* Advertised receive window in bytes; 0 if unknown. */
-};
-
-/* How many of the bytes that this member has sent have reached a member; see laggard.c. */
-struct receiver_loss {
-  uint64_t total_sent, total_received; /* The totals of its path at the latest sample. */
-  double sent, received;               /* Sums in which earlier samples count less. */
-};
-
-/* The evidence that a member holds back this member's multicasts; see laggard.c. */
-struct receiver_lag {
-  uint32_t points;
-  bool is_named, warned;
-  /* The number of samples in which the member has stood out since it last had no points, and the
-   * number of those in which its path was the reason. */
-  uint64_t samples, path_samples;
-  /* What it had received at the latest sample, and since which of those samples. */
-  uint64_t highest_received, received_at;
-  struct neap_rate_limit warning_limit;
-  struct receiver_loss loss;
-  double excess_delay; /* The recent mean of the RTT above that of the empty path, in ns. */
 };
 
 /* A stream whose sender may have purged multicasts before it learned that this member had joined;
@@ -192,8 +173,8 @@ struct stream {
 
   struct ack_state ack;
   struct remote_receiver remote;
-  struct receiver_lag *lag; /* Owned; NULL until the receivers are first compared. */
-  struct neap_path path;    /* Congestion state of this member's multicasts to the peer. */
+  struct neap_rate_limit laggard_warning;
+  struct neap_path path; /* Congestion state of this member's multicasts to the peer. */
   struct neap_gaps gaps;
   struct parity *parity; /* Owned; NULL unless the stream is being repaired by parity. */
   /* Highest seqno that any member has received from this sender, as reported by the `stable` layer.
@@ -267,9 +248,9 @@ struct nakack_sender {
     double rate;                       /* The mean bytes per second of those samples. */
   } parity_sample;
   const char *parity_obstacle; /* Static; the reason in nakack_parity_warn(), or NULL. */
-  uint64_t lone_drained_at; /* When the bucket of limit_lone_rate() will be empty. */
-  bool overflowed;          /* The window overflowed, and the stack is about to close. */
-  uint32_t unacked_joiners; /* Neap members that have not acked since they joined. */
+  uint64_t lone_drained_at;    /* When the bucket of limit_lone_rate() will be empty. */
+  bool overflowed;             /* The window overflowed, and the stack is about to close. */
+  uint32_t unacked_joiners;    /* Neap members that have not acked since they joined. */
 };
 
 /* What only multicasts need for their announcements; see sender.c. */
@@ -296,23 +277,15 @@ struct nakack_receiver {
   struct neap_timer stability_timer;
 };
 
-/* The values of the gauge held_back_cause, in the order of its choices. */
-enum lag_cause {
-  LAG_NONE,
-  LAG_LOSS,
-  LAG_SLOW_LINK,
-  LAG_SLOW_APPLICATION,
-  LAG_NO_RESPONSE,
-  LAG_NOTHING_ARRIVES,
-};
-
 /* The receiver that holds back this member's multicasts; see laggard.c. */
 struct nakack_laggard {
   const char *name; /* The gauge held_back_by. */
-  uint64_t cause;   /* enum lag_cause */
   uint64_t time;    /* The counter held_back_time. */
   char name_buffer[NEAP_NAME_MAX];
-  uint64_t idle_samples; /* Consecutive samples in which multicasts waited and no probe was due. */
+  struct stream *candidate; /* Borrowed; NULL without points. */
+  uint64_t points;
+  uint64_t started_at;    /* When the sampling last began. */
+  uint64_t unprobed_time; /* How long multicasts have waited while no probe was due. */
   struct neap_timer timer;
 };
 
@@ -543,9 +516,11 @@ void nakack_await_jgroups_repair(struct nakack *n, struct stream *s, bool is_reu
 void nakack_laggard_init(struct nakack *n);
 void nakack_laggard_on_wait(struct nakack *n);
 
-/* Returns the fraction of this member's recent multicasts that the member of `s` has lost, for any
- * reason. It is measured only while the sender has to wait, and is 0 before. */
-double nakack_recent_loss(const struct nakack *n, const struct stream *s);
+/* Replaces the candidate; with none if `candidate` is NULL. */
+void nakack_laggard_reset(struct nakack *n, struct stream *candidate);
+
+/* Writes the measurements of the candidate, which must exist, to `text`, and returns that. */
+const char *nakack_laggard_describe(const struct nakack *n, neap_event_text text);
 
 /* ---- holds.c ---- */
 

@@ -16,7 +16,7 @@ local printable_lines = require("neap.base.format").printable_lines
 ---@field stuck boolean false if no problem was found
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
----  "slow link", "held by layer", "layer error", "state transfer", "incompatible member",
+---  "held by layer", "layer error", "state transfer", "incompatible member",
 ---  "purged" or "no response".
 ---@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible

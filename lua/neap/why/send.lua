@@ -52,24 +52,19 @@ local function explain_congestion(answer, snapshot, channel, class, to)
   return has_backlog
 end
 
--- The `cause` of an answer, by the choices of nakack.held_back_cause.
-local LAG_CAUSES = { loss = "loss", slow_link = "slow link", slow_application = "slow callback",
-  nothing_arrives = "network" }
-
 -- Names the receiver that has been holding back the channel's multicasts, even if they do not block
 -- at this moment. Returns nil if there is none.
 local function explain_laggard(snapshot, channel)
-  local name = snapshot:read(channel, "nakack", "held_back_by")
-  if not name or name == "" then return nil end
-  local cause = snapshot:read(channel, "nakack", "held_back_cause")
-  local findings = member.findings(snapshot, channel, name)
-  -- nakack assumes a slow link if it sees no other cause.
-  local answer = Answer.problem("%s holds back the multicasts of %s%s", name, channel.name,
-    cause == "slow_link" and member.has_fault(findings) and "" or ": " .. cause:gsub("_", " "))
-  answer:blame(name):add_findings(findings)
-  answer:add_findings { { text = answer.summary, is_likely = true } }
-  answer.cause = answer.cause or LAG_CAUSES[cause]
-  return answer
+  for _, window in ipairs(snapshot:inspect(channel, "nakack", "windows")) do
+    if window.lag then
+      local answer = Answer.problem("%s holds back the multicasts of %s: %s", window.member,
+        channel.name, window.lag)
+      answer:blame(window.member):add_findings(member.findings(snapshot, channel, window.member))
+      answer:add_findings { { text = answer.summary, is_likely = true } }
+      return answer
+    end
+  end
+  return nil
 end
 
 -- Returns true if the channel's multicasts or unicasts are moving towards a member. The sender does

@@ -39,22 +39,32 @@ local function info_labels(channel)
   return neap.metrics.text(channel):match "\nneap_nakack_held_back_by_info(%b{} 1)"
 end
 
--- Returns the warnings about a member that holds back multicasts.
+-- Returns the members that warnings have named.
 local function warnings(g)
   local found = {}
   for _, text in ipairs(g.warnings) do
-    found[#found + 1] = text:match "^nakack: (%a+ holds back .*)"
+    found[#found + 1] = text:match "^nakack: (%a+) holds back this member's multicasts: "
   end
   return found
 end
 
+-- Returns a number from the first such warning, and checks that `why` gives that fact too.
+local function fact(g, pattern)
+  pattern = "holds back [^\n]-" .. pattern:gsub("N", "([%%d.]+)")
+  assert.matches(pattern, tostring(why(g.bob)))
+  return tonumber(table.concat(g.warnings, "\n"):match(pattern))
+end
+
+-- `udp` and `tcp` are the fact that shows the fault, with its minimum.
 local FAULTS = {
-  { cause = "loss", apply = function(g, name)
+  { cause = "loss", udp = { "loss N", 8 }, tcp = { "N in transit", 100 }, apply = function(g, name)
     set_links(g, name, "loss", 0.45)
     set_links(g, name, "capacity", "1MB") -- This bounds the cost of the simulation.
   end },
-  { cause = "slow link", apply = function(g, name) set_links(g, name, "capacity", "125kB") end },
-  { cause = "slow application", apply = function(g, name) set_delay(g, name, "20ms") end },
+  { cause = "slow link", udp = { "round trip N", 100 }, tcp = { "N in transit", 100 },
+    apply = function(g, name) set_links(g, name, "capacity", "125kB") end },
+  { cause = "slow application", udp = { "N not applied", 100 }, tcp = { "N not applied", 100 },
+    apply = function(g, name) set_delay(g, name, "20ms") end },
 }
 
 describe("a receiver that holds back a sender", function()
@@ -63,9 +73,33 @@ describe("a receiver that holds back a sender", function()
     g.sim:set { capacity = "500kB", queue = "50kB" }
     flood(g, "bob"):run("1s").sim:cut { from = "bob", to = "cho" }
     g:run "6s"
-    assert.same({ "cho holds back this member's multicasts: no response" }, warnings(g))
+    assert.same({ "cho" }, warnings(g))
+    assert.is_true(fact(g, "no answer for N") >= 3)
     g:close()
   end)
+
+  for _, stack in ipairs { "lan", "tcp" } do
+    for _, names in ipairs { { "bob", "cho" }, { "ann", "bob", "cho" } } do
+      it(("is named on %s among %d members if it hangs"):format(stack, #names), function()
+        local g = new_group(stack, "nak", names)
+        g.sim:set { capacity = "2MB" }
+        flood(g, "bob"):run("1s").sim:pause "cho"
+        assert.same({ "cho" }, warnings(g:run "5s"))
+        assert.is_true(fact(g, "no answer for N") >= 2)
+        g:close()
+      end)
+    end
+
+    -- Over TCP, loss at the only receiver looks like a full link.
+    for _, fault in ipairs { FAULTS[3], stack == "lan" and FAULTS[1] or nil } do
+      it(("is named on %s in a group of two: %s"):format(stack, fault.cause), function()
+        local g = new_group(stack, "nak", { "bob", "cho" })
+        fault.apply(g, "cho")
+        assert.same({ "cho" }, warnings(flood(g, "bob"):run "15s"))
+        g:close()
+      end)
+    end
+  end
 
   describe("behind a slow and lossy link", function()
     local g
@@ -76,10 +110,10 @@ describe("a receiver that holds back a sender", function()
     end)
     after_each(function() g:close() end)
 
-    it("keeps its cause while the measured loss varies", function()
+    it("stays named while the measured loss varies", function()
       local count = 0
       for _ = 1, 200 do
-        count = count + (g:run("500ms").bob.nakack.held_back_cause == "loss" and 1 or 0)
+        count = count + (g:run("500ms").bob.nakack.held_back_by == "cho" and 1 or 0)
       end
       assert(count >= 190, count)
     end)
@@ -95,16 +129,15 @@ describe("a receiver that holds back a sender", function()
   end)
 
   for _, setting in ipairs { { loss = 1 }, { black_hole = "400B" } } do
-    it("is not said to have a slow link if TCP gets nothing through: " .. next(setting), function()
+    it("is named if TCP gets nothing through: " .. next(setting), function()
       local g = group.new { stack = "tcp", mtu = "1472B", checking = false,
         message = function() end }
       g.sim:set { capacity = "2MB" }
       flood(g, "bob"):run("1s").sim:set { from = "bob", to = "cho", loss = setting.loss,
         black_hole = setting.black_hole }
       g:run_until(function() return warnings(g)[1] end, "100ms", 100)
-      assert.same({ "cho holds back this member's multicasts: nothing arrives" }, warnings(g))
-      assert.equal("nothing_arrives", g.bob.nakack.held_back_cause)
-      expect.has(tostring(why(g.bob)), "cho holds back the multicasts of bob: nothing arrives")
+      assert.same({ "cho" }, warnings(g))
+      expect.has(tostring(why(g.bob)), "cho holds back the multicasts of bob: ")
       g:close()
     end)
   end
@@ -115,30 +148,18 @@ describe("a receiver that holds back a sender", function()
     g.sim:set { capacity = "2MB" }
     flood(g, "bob"):run("1s").sim:set { from = "bob", to = "cho", black_hole = "400B" }
     g:run_until(function() return warnings(g)[1] end, "100ms", 100)
-    assert.same({ "cho holds back this member's multicasts: nothing arrives" }, warnings(g))
+    assert.same({ "cho" }, warnings(g))
     g:close()
   end)
 
-  it("has a slow link, not a black hole, if one TCP frame takes many seconds", function()
+  it("is named if one TCP frame takes many seconds", function()
     local g = group.new { stack = "tcp", mtu = "1472B", checking = false, message = function() end }
     g.sim:set { capacity = "2MB" }
     g.sim:spawn(function() while g.bob:send(("x"):rep(60000)) do end end)
     g:run("1s").sim:set { from = "bob", to = "cho", capacity = "10kB" }
     g:run "6s"
-    for _ = 1, 8 do assert.equal("slow_link", g:run("500ms").bob.nakack.held_back_cause) end
+    for _ = 1, 8 do assert.equal("cho", g:run("500ms").bob.nakack.held_back_by) end
     g:close()
-  end)
-
-  it("is not blamed for loss or its link after a pause #slow", function()
-    for pause = 4500, 6000, 500 do
-      local g = new_group("lan", "nak")
-      g.sim:set { capacity = "2MB" }
-      flood(g, "bob"):run("1s").sim:pause "cho"
-      g:run(pause .. "ms").sim:resume "cho"
-      g:run "5s"
-      assert.same({ "cho holds back this member's multicasts: no response" }, warnings(g))
-      g:close()
-    end
   end)
 
   for _, row in ipairs { { "lan", "nak", "cho" }, { "lan", "ack", "cho" }, { "tcp", "nak", "cho" },
@@ -152,12 +173,9 @@ describe("a receiver that holds back a sender", function()
           flood(g, "bob"):run "3s"
           assert.same({}, warnings(g))
           g:run "12s"
-          assert.equal(1, #warnings(g))
-          local cause = fault.cause
-          if stack == "tcp" and cause == "loss" then -- TCP then stalls or trickles by chance.
-            cause = warnings(g)[1]:match "nothing arrives" or "slow link"
-          end
-          expect.has(warnings(g)[1], slow .. " holds back this member's multicasts: " .. cause)
+          assert.same({ slow }, warnings(g))
+          local pattern, min = unpack(fault[stack] or fault.udp)
+          assert(fact(g, pattern) >= min, table.concat(g.warnings, "\n"))
           expect.has(info_labels(g.bob), ('value="%s"'):format(slow))
           assert.is_true(g.bob.nakack.held_back_time > 3e9)
           for _ = 1, 5 do -- Whether or not a send is blocked at this moment.
@@ -195,7 +213,7 @@ describe("a receiver that holds back a sender", function()
     g:run_until(function() return handle end, "1ms", 20000)
     local answer = why(handle)
     assert.same({ "cho" }, answer.responsible)
-    assert.equal("cho holds back the multicasts of bob: slow link", answer.evidence[1])
+    assert.matches("^cho holds back the multicasts of bob: ", answer.evidence[1])
     g:close()
   end)
 
@@ -225,7 +243,7 @@ describe("a receiver that holds back a sender", function()
       set_links(g, "cho", "capacity", kilobytes .. "kB")
       set_links(g, "cho", "queue", kilobytes * 0.08 .. "kB")
       flood(g, "bob"):run "10s"
-      assert.same({ "cho holds back this member's multicasts: slow link" }, warnings(g))
+      assert.same({ "cho" }, warnings(g))
       g:close()
     end)
   end
@@ -270,7 +288,7 @@ describe("a receiver that holds back a sender", function()
     expect.has(info_labels(g.bob), 'value=""')
     g.stopped = false
     assert.equal("cho", flood(g, "bob"):run("8s").bob.nakack.held_back_by)
-    assert.equal("no_response", g:kill("cho"):run("5s").bob.nakack.held_back_cause)
+    assert.equal("cho", g:kill("cho"):run("5s").bob.nakack.held_back_by)
     g.stopped = true
     g:wait({ "ann", "bob" }, 12e9)
     assert.equal("", g:run("1s").bob.nakack.held_back_by)
@@ -316,7 +334,7 @@ describe("equally slow receivers #slow", function()
         message = function() end }
       set_links(g, "cho", "capacity", "125kB")
       flood(flood(g, "bob"), "cho"):run "40s"
-      assert.same({ "cho holds back this member's multicasts: slow link" }, warnings(g))
+      assert.same({ "cho" }, warnings(g))
       g.sim:close()
     end
   end)

@@ -563,7 +563,7 @@ describe("tcp on a link of 1 Mbit/s", function()
       flood(g, "cho", 1, 6e6)
       assert_sent_once(g, 6e6, 70)
       assert.equal(1, #g.warnings)
-      assert.matches("bob holds back this member's multicasts: slow link", g.warnings[1])
+      assert.matches("bob holds back this member's multicasts: %d+ in transit", g.warnings[1])
     end))
 end)
 

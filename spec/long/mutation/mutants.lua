@@ -1499,11 +1499,11 @@ return {
       to = "" },
   },
   ["csrc/layers/nakack/laggard.c"] = {
-    { name = "nakack-joiner-as-laggard",
+    { name = "nakack-equal-link-as-laggard",
       specs = { "layers/nakack/laggard_spec" },
-      doc = "A joiner is taken for a slow application.",
-      from = "s->remote.highest_reported",
-      to = "s->remote.highest_received" },
+      doc = "One of several full links is named.",
+      from = "if (!is_limiting && ",
+      to = "if (false && !is_limiting && " },
   },
   ["csrc/layers/nakack/parity.c"] = {
     { name = "nakack-old-block-seems-ahead",

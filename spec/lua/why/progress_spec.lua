@@ -94,7 +94,7 @@ describe("why, on a slow link,", function()
       local answer = why(run.members.ann)
       assert.equal("network", answer.cause, tostring(answer))
       assert.matches("MTU", tostring(answer))
-      assert.not_matches("slow link", tostring(answer))
+      assert.matches("Try: check the MTU", tostring(answer))
       run.sim:set { from = "ann", to = "cho", black_hole = 0 }
       run.sim:run "20s"
       assert.not_matches("MTU", tostring(why(run.members.ann)))
