@@ -66,9 +66,8 @@ struct neap_peer {
   /* Measured by a pacer, in ns, or 0: the round trip without queues, the same with the retries
    * that random loss requires, and the recent maximum with both queues and retries. */
   uint64_t base_rtt, base_reply_time, reply_time;
-  /* When `tcp` last found that its retransmissions to the peer get no answer, or 0. */
-  uint64_t stalled_at;
-  uint64_t resumed_at; /* When such a stall last ended, or 0. Not authenticated. */
+  /* When a stall of `tcp` on the way to the peer last ended, or 0. Not authenticated. */
+  uint64_t resumed_at;
   /* For a JGroups member, see wire/compat.h: the sets of protocols that it was seen to use and that
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;

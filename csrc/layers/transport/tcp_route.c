@@ -493,7 +493,6 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
   if (output == NEAP_OUTPUT_STALLED && may_rescue(tcp, r, member)) {
     if (!r->is_stalled && !r->error) r->failing_since = neap_now(layer);
     r->is_stalled = true;
-    if (member) member->stalled_at = neap_now(layer);
     bool may_overlap = member && tcp->open_connections < MAX_OVERLAP_CONNECTIONS;
     close_rescues(tcp, r, may_overlap ? TCP_MAX_RESCUES - 1 : 0);
     if (may_overlap)
