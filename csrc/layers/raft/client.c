@@ -301,7 +301,7 @@ static void send_to_leader(struct raft *r, struct neap_raft_hdr hdr, struct neap
 static bool may_propose(const struct raft *r)
 {
   if (r->role == RAFT_LEADER) return raft_leader_has_space(r);
-  return r->leader && raft_stream_has_space(r->leader);
+  return r->leader && raft_stream_has_space(r, r->leader);
 }
 
 static void send_open(struct raft *r)
@@ -315,13 +315,19 @@ static void send_open(struct raft *r)
   r->client.is_open_sent = true;
 }
 
+/* Returns true if proposals are ready to go to the leader. */
+bool raft_client_has_unsent(const struct raft *r)
+{
+  return r->client.session && r->client.sent < last_counter(&r->client);
+}
+
 static void send_proposals(struct raft *r)
 {
   struct raft_client *c = &r->client;
   struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session};
   if (!c->session && !c->is_open_sent && may_propose(r)) send_open(r);
   uint32_t count;
-  for (; c->session && c->sent < last_counter(c) && may_propose(r); c->sent += count)
+  for (; raft_client_has_unsent(r) && may_propose(r); c->sent += count)
     send_to_leader(
       r, hdr, raft_segment_read(&c->proposals, c->sent + 1, raft_body_limit(r), &count));
 }

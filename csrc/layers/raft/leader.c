@@ -179,7 +179,7 @@ static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
 static bool may_send_more(const struct raft *r, const struct raft_member *to)
 {
   const struct raft_progress *p = &to->progress;
-  if (raft_is_stopped(r) || !raft_stream_has_space(to)) return false;
+  if (raft_is_stopped(r) || !raft_stream_has_space(r, to)) return false;
   if (!needs_snapshot(r, p)) return p->next <= r->log.last;
   return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size;
 }

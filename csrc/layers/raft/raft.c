@@ -57,6 +57,9 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "snapshot_bytes", AT(snapshot_bytes), "bytes", 16u << 20, 1, 0, .live = NEAP_NOW,
     .doc = "A snapshot is taken when the log has grown by this much, and by the size of the last "
            "snapshot. The log keeps the entries since the last but one."},
+  NEAP_CONGESTION_ATTRS(AT(congestion),
+    "It covers entries, snapshots and proposals. Over TCP, it only keeps the queue ahead of "
+    "heartbeats short. With `off`, 2 MB may be in flight to each member."),
   {NEAP_PARAM, "max_sessions", AT(max_sessions), "sessions", RAFT_MAX_SESSIONS, 1,
     RAFT_MAX_SESSIONS, .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
     .doc = "Number of sessions that may exist after this member has opened its own."},
@@ -106,7 +109,8 @@ static const struct neap_op raft_ops[] = {
     "Returns the role, term, leader and positions, and the known members. `stalled_for` is set if "
     "this member's requests, or its messages to that member, make no progress, and "
     "`leaderless_for` if no leader has committed an entry for longer than an election takes. A "
-    "voter is `reachable` if any packet has lately come from a process with its name.",
+    "voter is `reachable` if any packet has lately come from a process with its name. "
+    "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
     "At the leader, starts to make the learner with this name a voter. The field `changing` of "
@@ -496,7 +500,7 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   neap_stack_ready(layer->stack);
 }
 
-static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_stream_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   neap_stack_ready(layer->stack);
 }
@@ -541,7 +545,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
   neap_require_names(layer);
   raft_election_open(r);
   neap_timer_init_background(layer, &r->tick_timer, on_tick);
-  neap_timer_init_background(layer, &r->probe_timer, on_probe_timer);
+  neap_timer_init_background(layer, &r->stream_timer, on_stream_timer);
   start_tick(r);
   raft_client_finish(r); /* Sets the limits of the gate. */
   update_metrics(r);

@@ -175,6 +175,7 @@ struct raft {
   /* Parameters and metrics, described in raft_attrs. */
   char *voters_text, *directory;
   uint64_t timeout, heartbeat_interval, election_timeout, snapshot_bytes, max_sessions;
+  struct neap_congestion_params congestion;
   struct {
     uint64_t role, commit_index, applied_index, lag, follower_lag;
     char *leader; /* Points to `announced.name`. */
@@ -233,7 +234,7 @@ struct raft {
   } announced;            /* The last leader event. */
   struct neap_batch held; /* Owned; messages that wait for the hard state to become durable. */
   uint64_t waiting_bytes; /* Of the messages that wait in the members' receivers. */
-  struct neap_timer tick_timer, election_timer, probe_timer;
+  struct neap_timer tick_timer, election_timer, stream_timer;
   uint64_t tick_due;    /* A tick that is much later reveals a pause. */
   uint64_t led_at;      /* When this member last had a working leader; see has_working_leader(). */
   uint64_t searched_at; /* Or when this member last had no reason to search for voters. */
@@ -344,7 +345,8 @@ bool raft_follower_has_space(const struct raft *r, const struct neap_raft_hdr *h
 void raft_follower_ack(struct raft *r);
 
 /* stream.c */
-bool raft_stream_has_space(const struct raft_member *to);
+bool raft_stream_has_space(const struct raft *r, const struct raft_member *to);
+bool raft_stream_has_backlog(const struct raft *r, const struct raft_member *to);
 void raft_stream_send(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body);
 void raft_stream_cancel(struct raft_member *to);
@@ -383,6 +385,7 @@ void raft_client_on_committed(struct raft *r, uint64_t counter);
 void raft_client_on_sessions(struct raft *r);
 void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr);
 bool raft_client_is_waiting(const struct raft *r);
+bool raft_client_has_unsent(const struct raft *r);
 void raft_client_send(struct raft *r);
 void raft_client_finish(struct raft *r);
 

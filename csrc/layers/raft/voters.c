@@ -424,6 +424,9 @@ static void add_members(struct raft *r, struct neap_result *result)
     if (member->is_voter && is_reachable(r, member)) neap_result_bool(result, "reachable", true);
     if (member->peer) neap_result_duration(result, "silent_for", raft_now(r) - member->heard_at);
     if (!raft_stream_is_idle(member)) add_stall(r, result, member->sender.progress_at);
+    if (member->peer && raft_stream_has_backlog(r, member))
+      neap_congestion_describe(
+        &member->sender.congestion, &r->congestion, &r->layer, member->peer, result);
     if (r->role == RAFT_LEADER)
       neap_result_uint(result, "match", member->progress.match + r->machine.jump);
     neap_result_end(result);

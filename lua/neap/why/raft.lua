@@ -189,14 +189,20 @@ local function describe_waits(snapshot, channel, status)
   return ("%s at %s: waiting for %s"):format(table.concat(waits, " and "), channel.name, goal)
 end
 
--- Returns the problem with the members that respond but do not accept entries, if there are any.
-local function explain_streams(snapshot, channel, status)
-  local stalled, limit = {}, snapshot:number(channel, "raft", "election_timeout")
+-- Returns the records of the members that have been heard lately, and have this field.
+local function heard_with(snapshot, channel, status, field)
+  local found, limit = {}, snapshot:number(channel, "raft", "election_timeout")
   for _, other in ipairs(status.members) do
-    if other.stalled_for and other.silent_for and other.silent_for.ns < limit then
-      table.insert(stalled, other)
+    if other[field] and other.silent_for and other.silent_for.ns < limit then
+      table.insert(found, other)
     end
   end
+  return found
+end
+
+-- Returns the problem with the members that respond but do not accept entries, if there are any.
+local function explain_streams(snapshot, channel, status)
+  local stalled = heard_with(snapshot, channel, status, "stalled_for")
   if not stalled[1] then return nil end
   local answer = Answer.problem("%s hears %s, but its entries do not get through", channel.name,
     names_of(stalled))
@@ -225,12 +231,17 @@ function raft.explain(snapshot, channel)
   if not status.role then return nil end
   local answer, missing = explain_quorum(snapshot, channel, status)
   local waits = describe_waits(snapshot, channel, status)
+  local lossy = heard_with(snapshot, channel, status, "excess_loss")
   answer = answer or explain_streams(snapshot, channel, status)
   if answer then
     if waits then answer:add("%s", waits) end
     add_voters(answer, snapshot, channel, status, missing or {})
   elseif waits and status.stalled_for then
     answer = Answer.problem("%s, with no progress for %s", waits, text.elapsed(status.stalled_for))
+  elseif lossy[1] then
+    answer = Answer.problem("%s sends slowly to %s because of loss", channel.name, names_of(lossy))
+    answer.cause = "loss"
+    if waits then answer:add("%s", waits) end
   elseif waits then
     answer = Answer.ok("%s", waits)
   elseif status.applied_index < status.commit_index then
@@ -238,6 +249,7 @@ function raft.explain(snapshot, channel)
   else
     return nil
   end
+  for _, other in ipairs(lossy) do answer:add("raft: %s", other.excess_loss) end
   if status.cluster and (waits or not answer.stuck) then
     add_progress(answer, snapshot, channel, status)
   end

@@ -80,12 +80,13 @@ describe("a raft proposal", function()
     local leader, follower = c:start "ann":start "bob":start "cho":leader()
     c:spawn(function() for n = 1, 100000 do c[follower]:send(n .. ("."):rep(10000)) end end)
     c:run "1s".sim:set { latency = "300ms", queue = "1500kB" }
-    local before = c.states[leader].count
+    -- For up to 10 s, congestion control takes the delay for a queue.
+    local before = c:run "10s".states[leader].count
     assert.is_true(c:run "30s".states[leader].count - before > 1500) -- A fifth of the capacity.
   end))
 
   it("fills a long, lossy path although one voter is nearby #slow",
-    test({ voters = FIVE, empty = true }, function(c)
+    test({ voters = FIVE, empty = true, raft = { loss_tolerance = 0.3 } }, function(c)
       c.sim:set { mtu = "1472B", latency = "300ms", loss = 0.15 }
       for _, name in ipairs(FIVE) do c:start(name) end
       local leader, nearby = c:run "20s":leader()

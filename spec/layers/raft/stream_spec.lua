@@ -1,10 +1,11 @@
 -- Entries, proposals and snapshots on lossy, long and slow links.
 
+local expect = require "support.expect"
 local raft = require "support.raft"
+local why = require "neap.why"
 
 local test = raft.test
 local BYTES, PACKET = 300000, 1300
-local PATIENT = { election_timeout = "3s" }
 
 local function send_bulk(c, name, bytes)
   local target = c.states[name].count + bytes / 10000
@@ -47,7 +48,8 @@ describe("a raft stream", function()
     it(name:format(unpack(link)) .. " #once #slow", function()
       for seed, kind in ipairs { "entries", "proposals", "snapshot" } do
         -- On the worst link, about one seed in 40 exceeds the limit.
-        local c = raft.empty { seed = 3 + seed, raft = PATIENT,
+        local c = raft.empty { seed = 3 + seed,
+          raft = { election_timeout = "3s", loss_tolerance = loss > 0.08 and 2 * loss or nil },
           padding = kind == "snapshot" and BYTES / 3 or 0 }
         c.sim:set { mtu = "1472B", latency = rtt * 500 .. "us" }
         local leader, follower = c:start "ann":start "bob":start "cho":leader()
@@ -119,4 +121,70 @@ describe("a raft stream", function()
     assert.is_true(c[follower].raft:status().last_index < 450)
     assert.equal(800, c:converge())
   end))
+end)
+
+describe("congestion control of a raft stream", function()
+  local function start_distant(c)
+    c.sim:set { latency = "20ms" }
+    return c:start "ann":start "bob":start "cho":run "3s":leader()
+  end
+
+  for _, kind in ipairs { "entries", "proposals", "snapshot" } do
+    it("sends " .. kind .. " at a low rate if the window is below a packet #slow",
+      test({ mtu = "1472B", padding = BYTES / 3, raft = { loss_tolerance = 0 } },
+      function(c, leader, follower)
+        c.sim:set { latency = "10us" }
+        assert(c:write(follower, "x=1"))
+        local is_done = TRANSFERS[kind](c, leader, follower)
+        -- The queue is too short to show in the round trip, and to hold the smallest flight.
+        c.sim:set { capacity = "2500kB", queue = "3kB" }
+        c:run_until("the " .. kind, is_done)
+        local repeats = c[kind == "proposals" and follower or leader].raft.retransmissions
+        assert.is_true(repeats < (kind == "entries" and 2 or 1) * BYTES / PACKET / 2)
+      end))
+  end
+
+  for _, case in ipairs {
+    { "leader", "loss_tolerance", 0.6 }, { "follower", "congestion", "off" },
+  } do
+    local role, parameter, value = unpack(case)
+    it(("explains excess loss at a %s, until `%s` is changed #slow"):format(role, parameter),
+      test({ mtu = "1472B", empty = true }, function(c)
+        local leader, follower = start_distant(c)
+        local from, to = leader, follower
+        if role == "follower" then from, to = follower, leader end
+        c.sim:set { from = from, to = to, loss = 0.3 }
+        local count = send_bulk(c, from, 3e6)
+        c:run "5s"
+        for _, text in ipairs { table.concat(c.warnings), tostring(why(c[from])) } do
+          expect.has(text, "% of the data to " .. to .. " is lost")
+          expect.has(text, "raise raft.loss_tolerance (now 0.08)")
+        end
+        assert.is_true(c.states[to].count < count / 3)
+        c[from].raft[parameter] = value
+        assert.is_nil(tostring(why(c[from])):find "loss_tolerance")
+        assert.equal(count, c:run "8s".states[to].count)
+      end))
+  end
+
+  it("starts slowly after an outage #slow", test({ mtu = "1472B", empty = true }, function(c)
+    local leader, follower = start_distant(c)
+    send_bulk(c, leader, 2e6)
+    c:run "200ms".sim:cut { from = leader, to = follower }
+    c:run "700ms".sim:heal()
+    c:run_until("a repair", function() return c[leader].raft.retransmissions > 0 end)
+    assert.is_true(c:run "30ms"[leader].raft.retransmissions < 15)
+  end))
+
+  it("does not delay an occasional write after heavy loss #slow",
+    test({ mtu = "1472B", empty = true }, function(c)
+      local leader = start_distant(c)
+      local term = c[leader].raft.term
+      c.sim:set { loss = 0.3 }
+      local count = send_bulk(c, leader, BYTES)
+      c:run_until("the entries", function() return c.states[leader].count == count end, "10ms")
+      c.sim:set { loss = 0 }
+      assert(c:run "1s":write(leader, ("."):rep(1000), "45ms"))
+      assert.equal(term, c[leader].raft.term)
+    end))
 end)

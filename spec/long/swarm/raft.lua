@@ -47,6 +47,11 @@ local function draw_hosts(plan)
   return NAMES[rng:between(1, plan.count)]
 end
 
+local function draw_congestion(rng, parameters)
+  parameters.congestion = rng:pick { "auto", "auto", "auto", "off" }
+  parameters.loss_tolerance = rng:pick { 0, 0.08, 0.08, 0.6, 1 }
+end
+
 --- Draws the settings of a seed.
 function swarm.plan(seed)
   local rng = Rng.new(seed)
@@ -70,6 +75,8 @@ function swarm.plan(seed)
   if plan.tcp then plan.net.loss = math.min(plan.net.loss, 0.02) end
   plan.with = { heartbeat_interval = ms(TIMEOUT_MS / 5), election_timeout = ms(TIMEOUT_MS),
     snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
+  plan.congestion_rng = Rng.new(seed * 103)
+  draw_congestion(plan.congestion_rng, plan.with)
   return plan
 end
 
@@ -337,6 +344,10 @@ function Run:inject_faults()
     end
     local name = self:await_trigger(self.rng:pick(self.plan.triggers))
     local kind = self.rng:pick(self.plan.kinds)
+    if self.c:is_up(name) and self.plan.congestion_rng:chance(0.2) then
+      self:note("congestion", name)
+      draw_congestion(self.plan.congestion_rng, self.c[name].raft)
+    end
     self:note(kind, name)
     faults[kind](self, name)
     self.sim:run(ms(self.rng:pick { 0.1, 10, TIMEOUT_MS } * self.rng:real() + 0.001))
