@@ -145,7 +145,7 @@ FINAL_LUALIBDIR = $(LUALIBDIR)
 LUA_FILES = $(shell cd lua && find neap -name '*.lua' -o -name '*.js' -o -name '*.css' \
   -o -name '*.html')
 PLUGIN_HEADERS = $(shell cd csrc && ls base/*.h schema/*.h core/*.h core/*.def config/*.h \
-  reliable/*.h wire/*.h debug/*.h plugin/*.h)
+  schema/*.def reliable/*.h wire/*.h debug/*.h plugin/*.h)
 PC_FILES = neap.pc neap-plugin.pc
 
 # The files that are installed unchanged. Each list calls the function $(1) with a source directory,

@@ -204,7 +204,7 @@ static const struct neap_header tables[] = {
   {0},
 };
 
-/* Fills in `hdr` with the definition of the `n`th header in schema/protocols.h. Returns 1, or 0 if
+/* Fills in `hdr` with the definition of the `n`th header in schema/headers.def. Returns 1, or 0 if
  * `n` is past the end. */
 NEAP_EXPORT int neap_wire_known_header(int n, struct neap_wire_hdr *hdr)
 {

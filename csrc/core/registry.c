@@ -222,10 +222,9 @@ int neap_registry_add(struct neap_registry *registry, const struct neap_header *
 
 void neap_registry_init_stack(struct neap_registry *registry)
 {
-  static const struct neap_header call_headers[] = {NEAP_CORRELATOR_HEADERS, {0}};
   char reason[1];
   neap_registry_init(registry);
-  NEAP_ASSERT(!neap_registry_add(registry, call_headers, 0, NULL, reason, sizeof reason));
+  NEAP_ASSERT(!neap_registry_add(registry, neap_call_headers, 0, NULL, reason, sizeof reason));
 }
 
 /* ---- Changes at run time ---- */

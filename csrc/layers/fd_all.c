@@ -67,8 +67,7 @@
 #include <stdio.h>
 
 enum {
-  HEARTBEAT_HEADER_CLASS = 62, /* The JGroups class id (magic number) of the header. */
-  HISTORY_SIZE = 20,           /* Entries retained for the `history` operation. */
+  HISTORY_SIZE = 20, /* Entries retained for the `history` operation. */
   /* The heartbeat interval is capped at `timeout` divided by this number, which leaves most of the
    * timeout for probing a member whose heartbeat is overdue. */
   MIN_TICKS_PER_TIMEOUT = 4,
@@ -92,12 +91,6 @@ enum {
   REPORTS_PER_TIMEOUT = 8,
 };
 
-static const struct neap_header fd_all_headers[] = {
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, HEARTBEAT_HEADER_CLASS, neap_heartbeat_hdr, "heartbeat"),
-  NEAP_HEADER_DEF(
-    "fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "link probes and reports"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_heartbeat_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_link_hdr, 1);
 
@@ -1001,7 +994,7 @@ const struct neap_class neap_fd_all = {
   .peer_size = sizeof(struct fd_peer),
   .peer_gone = fd_all_peer_gone,
   .traits = NEAP_DETECTS_FAILURES,
-  .headers = fd_all_headers,
+  .headers = neap_fd_all_headers,
   .attrs = fd_all_attrs,
   .constraints = fd_all_constraints,
   .ops = fd_all_ops,

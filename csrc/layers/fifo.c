@@ -20,14 +20,8 @@
 /* Buffer slots per sender, which take 2 kB. This is also the upper limit of `window`. */
 enum { MAX_WINDOW = 256 };
 
-/* The header's name, protocol id and class id. Its fields are declared in schema/protocols.h, and
- * schema/protocols.c lists it again for the decoding tools. */
-static const struct neap_header fifo_headers[] = {
-  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno of a multicast"),
-  {0},
-};
-
-/* Defines neap_fifo_hdr_put() and neap_fifo_hdr_get() for the first header of the table. */
+/* Defines neap_fifo_hdr_put() and neap_fifo_hdr_get() for the first header of neap_fifo_headers.
+ * That table is in schema/headers.def, and the fields are in schema/protocols.h. */
 NEAP_HEADER_ACCESSORS(neap_fifo_hdr, 0);
 
 /* Receive state for one sender. The engine allocates it, zeroed, on first use. */
@@ -209,7 +203,7 @@ const struct neap_class neap_fifo = {
   .size = sizeof(struct fifo),
   .peer_size = sizeof(struct peer),
   .peer_gone = fifo_peer_gone,
-  .headers = fifo_headers,
+  .headers = neap_fifo_headers,
   .attrs = fifo_attrs,
   .open = fifo_open,
   .down = fifo_down,

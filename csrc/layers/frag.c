@@ -143,15 +143,9 @@ struct frag {
 NEAP_HEADER_ACCESSORS(neap_frag_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_frag3_hdr, 1);
 
-/* Variants of neap_frag_hdr, in the order of frag_headers. */
+/* Variants of neap_frag_hdr, in the order of neap_frag_headers. */
 enum { VARIANT_FRAG2, VARIANT_FRAG4 };
 
-static const struct neap_header frag_headers[] = {
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "identifies a fragment and its message"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "the same, with the id of FRAG4"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "the same with an offset (FRAG3)"),
-  {0},
-};
 #define AT(member) offsetof(struct frag, member)
 static const struct neap_attr frag_attrs[] = {
   {NEAP_PARAM, "protocol", AT(protocol), "", FRAG2, FRAG2, FRAG4, .type = NEAP_CHOICE,
@@ -903,7 +897,7 @@ const struct neap_class neap_frag = {
   .provides = "frag",
   .size = sizeof(struct frag),
   .peer_size = sizeof(struct peer),
-  .headers = frag_headers,
+  .headers = neap_frag_headers,
   .attrs = frag_attrs,
   .constraints = frag_constraints,
   .ops = frag_ops,

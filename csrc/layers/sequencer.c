@@ -39,11 +39,6 @@ enum {
   MAX_RUNS = 256,
 };
 
-static const struct neap_header sequencer_headers[] = {
-  NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
-    "the order of multicasts"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_sequencer_ext_hdr, 0);
 
 struct run {
@@ -387,7 +382,7 @@ const struct neap_class neap_sequencer = {
   .provides = "total",
   .breaks = "jgroups5",
   .size = sizeof(struct sequencer),
-  .headers = sequencer_headers,
+  .headers = neap_sequencer_headers,
   .attrs = sequencer_attrs,
   .ops = sequencer_ops,
   .readonly = "status",

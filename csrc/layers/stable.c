@@ -68,12 +68,6 @@ enum { CLASS_DIGEST = 9, CLASS_DIGEST_MUTABLE = 10 };
 /* Maximum encoded size of a view id and of a digest entry (an address and two seqnos). */
 enum { VIEW_ID_MAX = 48, ENTRY_MAX = 40 };
 
-static const struct neap_header stable_headers[] = {
-  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "stability votes and results"),
-  NEAP_HEADER_DEF("stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr,
-    "requests for an immediate stability round"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_stable_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_stable_ext_hdr, 1);
 
@@ -1036,7 +1030,7 @@ const struct neap_class neap_stable = {
   .requires_above = "view",
   .provides = "stable(interval!=0) stable(max_bytes!=0) idle_stable(interval!=0)",
   .size = sizeof(struct stable),
-  .headers = stable_headers,
+  .headers = neap_stable_headers,
   .attrs = stable_attrs,
   .ops = stable_ops,
   .readonly = "held_back_by",

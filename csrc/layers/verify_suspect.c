@@ -42,9 +42,6 @@
 
 #include <stdio.h>
 
-/* The JGroups class id (magic number) of the header. */
-enum { VERIFY_HEADER_CLASS = 94 };
-
 /* Values of the header's type field. */
 enum { ARE_YOU_DEAD = 1, I_AM_NOT_DEAD = 2 };
 
@@ -69,11 +66,6 @@ enum { DOUBT_RECONNECT_TIMEOUTS = 3 };
 /* A failure detector's detection time is at least this many heartbeat intervals; see fd_all.c. */
 enum { MIN_HEARTBEATS_PER_DETECTION = 12 };
 
-static const struct neap_header verify_suspect_headers[] = {
-  NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY, VERIFY_HEADER_CLASS, neap_verify_hdr,
-    "liveness request to a suspected member, or its response"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_verify_hdr, 0);
 
 /* The causes of a verification; see the file comment. */
@@ -428,7 +420,7 @@ const struct neap_class neap_verify_suspect = {
   .size = sizeof(struct verify_suspect),
   .peer_size = sizeof(struct verification),
   .traits = NEAP_DETECTS_FAILURES,
-  .headers = verify_suspect_headers,
+  .headers = neap_verify_suspect_headers,
   .attrs = verify_suspect_attrs,
   .open = verify_suspect_open,
   .up = verify_suspect_up,

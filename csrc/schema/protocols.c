@@ -1,7 +1,4 @@
-/* Tables of all known headers and of the names of their message types and other values.
- *
- * Consecutive entries with the same fields are variants of one header. A header is named after the
- * Neap layer that uses it, or after the JGroups protocol if Neap has no such layer. */
+/* Tables of all known headers and of the names of their message types and other values. */
 
 #include "schema/protocols.h"
 
@@ -10,85 +7,18 @@
 #include <string.h>
 #include <strings.h>
 
+#define TABLE(name, rows) const struct neap_header name[] = {rows{0}};
+#define HEADER(...) NEAP_HEADER_DEF(__VA_ARGS__),
+#define DECODE_ONLY(...)
+#define SHARED HEADER
+#include "schema/headers.def"
+
 const struct neap_header neap_known_headers[] = {
-  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "transport header with the cluster name"),
-  NEAP_HEADER_DEF("ping", NEAP_P_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("mping", NEAP_P_MPING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("tcpping", NEAP_P_TCPPING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("file_ping", NEAP_P_FILE_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("jdbc_ping", NEAP_P_JDBC_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("dns_ping", NEAP_P_DNS_PING, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("tcpgossip", NEAP_P_TCPGOSSIP, NEAP_PING_CLASS, neap_ping_hdr, "discovery"),
-  NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "joins, leaves, views, merges"),
-  NEAP_HEADER_DEF("stable", NEAP_P_STABLE, 56, neap_stable_hdr, "stability rounds"),
-  NEAP_HEADER_DEF(
-    "state_transfer", NEAP_P_STATE_TRANSFER, 57, neap_state_hdr, "state transfer in one message"),
-  NEAP_HEADER_DEF("state", NEAP_P_STATE, 65, neap_stream_state_hdr, "streaming state transfer"),
-  NEAP_HEADER_DEF(
-    "state_sock", NEAP_P_STATE_SOCK, 65, neap_stream_state_hdr, "state transfer over TCP"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "reliable multicast (NAKACK2)"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr, "reliable multicast (NAKACK3)"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr, "reliable multicast (NAKACK4)"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
-  NEAP_HEADER_DEF("fd_all", NEAP_P_FD_ALL, 62, neap_heartbeat_hdr, "heartbeat"),
-  NEAP_HEADER_DEF(
-    "fd_all", NEAP_P_FD_ALL_1, 62, neap_heartbeat_hdr, "heartbeat (legacy protocol id)"),
-  NEAP_HEADER_DEF(
-    "fd_all", NEAP_P_FD_ALL_2, 62, neap_heartbeat_hdr, "heartbeat (legacy protocol id)"),
-  NEAP_HEADER_DEF(
-    "verify_suspect", NEAP_P_VERIFY, 94, neap_verify_hdr, "probe of a suspected member"),
-  NEAP_HEADER_DEF("verify_suspect", NEAP_P_VERIFY_OLD, 54, neap_verify_hdr,
-    "probe of a suspected member (legacy ids)"),
-  NEAP_HEADER_DEF("fd_sock", NEAP_P_FD_SOCK, 93, neap_fd_sock_hdr, "failure detection over TCP"),
-  NEAP_HEADER_DEF(
-    "merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr, "discovery of subgroups to merge"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG, 52, neap_frag_hdr, "fragment (FRAG2)"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_4, 52, neap_frag_hdr, "fragment (FRAG4)"),
-  NEAP_HEADER_DEF("frag", NEAP_P_FRAG_3, 91, neap_frag3_hdr, "fragment with a byte offset (FRAG3)"),
-  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits for multicasts"),
-  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
-  NEAP_HEADER_DEF("sequencer", NEAP_P_SEQUENCER, 61, neap_sequencer_hdr, "total order"),
-  NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
-  NEAP_CORRELATOR_HEADERS,
-  NEAP_HEADER_DEF("fork", NEAP_P_FORK, 83, neap_fork_hdr, "message of a fork channel"),
-  NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices, receive windows, checkpoints and parity"),
-  NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "mode changes, announcements, checkpoints, NAK-mode acks and sync handshakes"),
-  NEAP_HEADER_DEF(
-    "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
-  NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
-    "stream epochs, view acks, exclusion notices and merge data"),
-  NEAP_HEADER_DEF("ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "responder's view size"),
-  NEAP_HEADER_DEF(
-    "state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr, "chunked state transfer"),
-  NEAP_HEADER_DEF("settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr,
-    "group-wide configuration changes"),
-  NEAP_HEADER_DEF(
-    "stable", NEAP_EXT_STABLE, NEAP_EXT_STABLE, neap_stable_ext_hdr, "on-demand stability rounds"),
-  NEAP_HEADER_DEF(
-    "merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr, "link evidence for merges"),
-  NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
-  NEAP_HEADER_DEF("fd_all", NEAP_EXT_FD_ALL, NEAP_EXT_FD_ALL, neap_link_hdr, "monitoring of links"),
-  NEAP_HEADER_DEF(
-    "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
-  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
-    "reports, forwarded multicasts and stability notices"),
-  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_VERSION, NEAP_EXT_FLUSH_VERSION, neap_flush_version_hdr,
-    "version of the sender's layers"),
-  NEAP_HEADER_DEF("sequencer", NEAP_EXT_SEQUENCER, NEAP_EXT_SEQUENCER, neap_sequencer_ext_hdr,
-    "the order of multicasts"),
-  NEAP_HEADER_DEF("raft", NEAP_EXT_RAFT, NEAP_EXT_RAFT, neap_raft_hdr, "the replicated log"),
-  NEAP_HEADER_DEF("fifo", NEAP_EXT_FIFO, NEAP_EXT_FIFO, neap_fifo_hdr, "seqno for FIFO order"),
-  NEAP_HEADER_DEF(
-    "fifo_lua", NEAP_EXT_FIFO_LUA, NEAP_EXT_FIFO_LUA, neap_fifo_hdr, "seqno for FIFO order"),
-  NEAP_HEADER_DEF("check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr,
-    "stream position, for checking FIFO order"),
-  NEAP_HEADER_DEF("check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr,
-    "length and checksum, for checking reassembly"),
-  NEAP_HEADER_DEF("check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr,
-    "request id, for checking synchronous sends"),
+#define TABLE(name, rows) rows
+#define HEADER(...) NEAP_HEADER_DEF(__VA_ARGS__),
+#define DECODE_ONLY HEADER
+#define SHARED(...)
+#include "schema/headers.def"
   {0},
 };
 

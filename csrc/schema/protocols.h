@@ -564,13 +564,6 @@ NEAP_HEADER(neap_correlator_hdr, NEAP_CORRELATOR_HDR)
   FIELD(addrs, excluded, "members that should not respond")
 NEAP_HEADER(neap_correlator_many_hdr, NEAP_CORRELATOR_MANY_HDR)
 
-/* The entries of a header table for these two. */
-#define NEAP_CORRELATOR_HEADERS                                                                    \
-  NEAP_HEADER_DEF(                                                                                 \
-    "correlator", NEAP_P_CORRELATOR, 67, neap_correlator_hdr, "RPC request or response"),          \
-    NEAP_HEADER_DEF("correlator", NEAP_P_CORRELATOR, 68, neap_correlator_many_hdr,                 \
-      "RPC request with a list of excluded members")
-
 /* JGroups FORK: a message of a fork channel, which shares the stack of the main channel. */
 #define NEAP_FORK_HDR(FIELD, WHEN)                                                                 \
   FIELD(str, stack, "name of the fork stack")                                                      \
@@ -694,6 +687,11 @@ NEAP_HEADER(neap_check_frag_hdr, NEAP_CHECK_FRAG_HDR)
 NEAP_HEADER(neap_check_rsvp_hdr, NEAP_CHECK_RSVP_HDR)
 
 /* ---- lookup ---- */
+
+/* The headers of each built-in layer, for neap_class.headers. */
+#define TABLE(name, rows) extern const struct neap_header name[];
+#define DECODE_ONLY(...)
+#include "schema/headers.def"
 
 /* All known headers, terminated by an entry whose name is NULL. */
 extern const struct neap_header neap_known_headers[];

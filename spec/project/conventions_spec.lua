@@ -77,6 +77,8 @@ describe("layer code #once #slow", function()
     return line:find "_hdr_put%(.-%)%s*%->"
   end))
 
+  it("leaves the ids of its headers to schema/headers.def", forbid_calls(LAYERS, "NEAP_HEADER_DEF"))
+
   it("has no conditional compilation", source.line_rule(LAYERS, function(line)
     return line:find "^#if" and not line:find "_H$"
   end))

@@ -19,11 +19,6 @@
 #include "reliable/archive.h"
 #include "schema/protocols.h"
 
-static const struct neap_header check_fifo_headers[] = {
-  NEAP_HEADER_DEF("check_fifo", NEAP_EXT_CHECK_FIFO, NEAP_EXT_CHECK_FIFO, neap_check_fifo_hdr,
-    "position of the message in its sender's stream"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_check_fifo_hdr, 0);
 
 /* The checker remembers this many recent OOB message numbers per sender to detect duplicates. Older
@@ -285,7 +280,7 @@ const struct neap_class neap_check_fifo = {
   .breaks = "jgroups5",
   .size = sizeof(struct check_fifo),
   .peer_size = sizeof(struct peer),
-  .headers = check_fifo_headers,
+  .headers = neap_check_fifo_headers,
   .attrs = check_fifo_attrs,
   .ops = check_fifo_ops,
   .open = check_fifo_open,

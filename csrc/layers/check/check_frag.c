@@ -6,11 +6,6 @@
 #include "schema/protocols.h"
 #include "debug/oracle.h"
 
-static const struct neap_header check_frag_headers[] = {
-  NEAP_HEADER_DEF("check_frag", NEAP_EXT_CHECK_FRAG, NEAP_EXT_CHECK_FRAG, neap_check_frag_hdr,
-    "length and checksum of the payload"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_check_frag_hdr, 0);
 
 struct check_frag {
@@ -95,7 +90,7 @@ const struct neap_class neap_check_frag = {
   .requires = "frag view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_frag),
-  .headers = check_frag_headers,
+  .headers = neap_check_frag_headers,
   .attrs = check_frag_attrs,
   .open = check_frag_open,
   .down = check_frag_down,

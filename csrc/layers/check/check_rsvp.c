@@ -21,11 +21,6 @@
 
 #include <stdlib.h>
 
-static const struct neap_header check_rsvp_headers[] = {
-  NEAP_HEADER_DEF("check_rsvp", NEAP_EXT_CHECK_RSVP, NEAP_EXT_CHECK_RSVP, neap_check_rsvp_hdr,
-    "request id of a synchronous send"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_check_rsvp_hdr, 0);
 
 /* Records how far the message of a synchronous (RSVP) send has got at one receiver. The sender's
@@ -401,7 +396,7 @@ const struct neap_class neap_check_rsvp = {
   .requires = "rsvp view",
   .breaks = "jgroups5",
   .size = sizeof(struct check_rsvp),
-  .headers = check_rsvp_headers,
+  .headers = neap_check_rsvp_headers,
   .attrs = check_rsvp_attrs,
   .open = check_rsvp_open,
   .down = check_rsvp_down,

@@ -56,12 +56,6 @@ enum {
  * group's coordinator. */
 enum { PING_JOINED = 1, PING_COORDINATOR = 2 };
 
-/* The headers of the layer `name`, which JGroups knows by the id `protocol`. */
-#define DISCOVERY_HEADERS(name, protocol)                                                          \
-  NEAP_HEADER_DEF(                                                                                 \
-    name, protocol, NEAP_PING_CLASS, neap_ping_hdr, "discovery request or response"),              \
-    NEAP_HEADER_DEF(                                                                               \
-      "ping", NEAP_EXT_PING, NEAP_EXT_PING, neap_ping_ext_hdr, "size of the responder's view")
 NEAP_HEADER_ACCESSORS(neap_ping_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_ping_ext_hdr, 1);
 

@@ -12,9 +12,6 @@
 enum { RECORD_A, RECORD_AAAA, RECORD_SRV };
 enum { DNS_PORT = 53 };
 
-static const struct neap_header dns_ping_headers[] = {
-  DISCOVERY_HEADERS("dns_ping", NEAP_P_DNS_PING), {0}};
-
 struct dns_ping {
   struct discovery_hosts h;
   uint64_t record_type;
@@ -74,7 +71,7 @@ const struct neap_class neap_dns_ping = {
   .doc = "Discovers members by asking the hosts that DNS lists under a name.",
   .requires = "multicast unicast",
   .size = sizeof(struct dns_ping),
-  .headers = dns_ping_headers,
+  .headers = neap_dns_ping_headers,
   .attrs = dns_ping_attrs,
   .open = dns_ping_open,
   DISCOVERY_CLASS,

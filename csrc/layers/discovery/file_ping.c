@@ -34,9 +34,6 @@ enum { FILE_LIFETIME_SECONDS = 86400 };
 /* Upper bound on a line of a file that this layer writes. */
 enum { MAX_LINE = NEAP_NAME_MAX + 2 * NEAP_ADDR_TEXT + 8 };
 
-static const struct neap_header file_ping_headers[] = {
-  DISCOVERY_HEADERS("file_ping", NEAP_P_FILE_PING), {0}};
-
 struct file_ping {
   struct discovery d;
   char *location, *observed_group;
@@ -308,7 +305,7 @@ const struct neap_class neap_file_ping = {
   .doc = "Discovers members through files in a shared directory.",
   .requires = "multicast unicast",
   .size = sizeof(struct file_ping),
-  .headers = file_ping_headers,
+  .headers = neap_file_ping_headers,
   .attrs = file_ping_attrs,
   .open = file_ping_open,
   DISCOVERY_CLASS,

@@ -21,8 +21,6 @@
 /* The groups that JGroups uses by default. */
 static const char IPV4_GROUP[] = "232.5.6.7:7555", IPV6_GROUP[] = "[ff0e::5:6:7]:7555";
 
-static const struct neap_header mping_headers[] = {DISCOVERY_HEADERS("mping", NEAP_P_MPING), {0}};
-
 struct mping {
   struct discovery d;
   char *group;
@@ -211,7 +209,7 @@ const struct neap_class neap_mping = {
   .doc = "Discovers members by IP multicast, while all other traffic uses the transport.",
   .requires = "multicast unicast",
   .size = sizeof(struct mping),
-  .headers = mping_headers,
+  .headers = neap_mping_headers,
   .attrs = mping_attrs,
   .open = mping_open,
   DISCOVERY_CLASS,

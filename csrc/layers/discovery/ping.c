@@ -4,8 +4,6 @@
 
 #include "layers/discovery/discovery.h"
 
-static const struct neap_header ping_headers[] = {DISCOVERY_HEADERS("ping", NEAP_P_PING), {0}};
-
 static const struct neap_attr ping_attrs[] = {DISCOVERY_ATTRS, {NEAP_END}};
 
 static int ping_open(struct neap_layer *layer, struct neap_error *err)
@@ -20,7 +18,7 @@ const struct neap_class neap_ping = {
   .doc = "Discovers members, their names and their physical addresses by multicast.",
   .requires = "multicast unicast open_multicast",
   .size = sizeof(struct discovery),
-  .headers = ping_headers,
+  .headers = neap_ping_headers,
   .attrs = ping_attrs,
   .open = ping_open,
   DISCOVERY_CLASS,

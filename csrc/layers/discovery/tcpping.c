@@ -8,9 +8,6 @@
 
 #include "layers/discovery/hosts.h"
 
-static const struct neap_header tcpping_headers[] = {
-  DISCOVERY_HEADERS("tcpping", NEAP_P_TCPPING), {0}};
-
 #define AT(member) offsetof(struct discovery_hosts, member)
 static const struct neap_attr tcpping_attrs[] = {
   {NEAP_PARAM, "initial_hosts", AT(list), "", .type = NEAP_TEXT, .text = "",
@@ -38,7 +35,7 @@ const struct neap_class neap_tcpping = {
   .doc = "Discovers members by asking a list of hosts.",
   .requires = "multicast unicast",
   .size = sizeof(struct discovery_hosts),
-  .headers = tcpping_headers,
+  .headers = neap_tcpping_headers,
   .attrs = tcpping_attrs,
   .open = tcpping_open,
   DISCOVERY_CLASS,

@@ -22,14 +22,7 @@
 #define JGROUPS_HEAD_START NEAP_MS(250)
 
 enum {
-  FD_SOCK_HEADER_CLASS = 93, /* The JGroups class id (magic number) of the header. */
-  WARN_AFTER_FAILURES = 3,   /* Fewer failed rounds can be the result of packet loss. */
-};
-
-static const struct neap_header fd_sock_headers[] = {
-  NEAP_HEADER_DEF("fd_sock", NEAP_P_FD_SOCK, FD_SOCK_HEADER_CLASS, neap_fd_sock_hdr,
-    "failure detection over TCP"),
-  {0},
+  WARN_AFTER_FAILURES = 3, /* Fewer failed rounds can be the result of packet loss. */
 };
 
 struct ring_peer {
@@ -550,7 +543,7 @@ const struct neap_class neap_fd_sock = {
   .size = sizeof(struct fd_sock),
   .peer_size = sizeof(struct ring_peer),
   .traits = NEAP_DETECTS_FAILURES,
-  .headers = fd_sock_headers,
+  .headers = neap_fd_sock_headers,
   .attrs = fd_sock_attrs,
   .ops = fd_sock_ops,
   .readonly = "ring",

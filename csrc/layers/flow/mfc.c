@@ -10,11 +10,6 @@
 
 #include "layers/flow/flow.h"
 
-static const struct neap_header mfc_headers[] = {
-  NEAP_HEADER_DEF("mfc", NEAP_P_MFC, 59, neap_fc_hdr, "credits for multicasts"),
-  {0},
-};
-
 static int mfc_open(struct neap_layer *layer, struct neap_error *err)
 {
   ((struct neap_flow *)layer)->multicast = true;
@@ -29,7 +24,7 @@ const struct neap_class neap_mfc = {
   .size = sizeof(struct neap_flow),
   .peer_size = sizeof(struct flow_peer),
   .peer_gone = neap_flow_peer_gone,
-  .headers = mfc_headers,
+  .headers = neap_mfc_headers,
   .attrs = neap_flow_attrs,
   .constraints = neap_flow_constraints,
   .ops = neap_flow_ops,

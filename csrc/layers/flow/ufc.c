@@ -5,11 +5,6 @@
 
 #include "layers/flow/flow.h"
 
-static const struct neap_header ufc_headers[] = {
-  NEAP_HEADER_DEF("ufc", NEAP_P_UFC, 59, neap_fc_hdr, "credits for unicasts"),
-  {0},
-};
-
 const struct neap_class neap_ufc = {
   .name = "ufc",
   .doc = "Unicast flow control: blocks a sender until it has credits from the destination.",
@@ -18,7 +13,7 @@ const struct neap_class neap_ufc = {
   .size = sizeof(struct neap_flow),
   .peer_size = sizeof(struct flow_peer) + sizeof(struct flow_stream),
   .peer_gone = neap_flow_peer_gone,
-  .headers = ufc_headers,
+  .headers = neap_ufc_headers,
   .attrs = neap_flow_attrs,
   .constraints = neap_flow_constraints,
   .ops = neap_flow_ops,

@@ -64,16 +64,6 @@ enum { STABLE_NOTICE_BYTES = 256 << 10 };
 /* Unreliable messages are dropped while this many messages wait for the pending view. */
 enum { MAX_DEFERRED = 1024 };
 
-static const struct neap_header flush_headers[] = {
-  NEAP_HEADER_DEF(
-    "flush", NEAP_EXT_FLUSH, NEAP_EXT_FLUSH, neap_flush_hdr, "view and position of a multicast"),
-  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_CONTROL, NEAP_EXT_FLUSH_CONTROL, neap_flush_control_hdr,
-    "reports, forwarded multicasts and stability notices"),
-  NEAP_HEADER_DEF("flush", NEAP_EXT_FLUSH_VERSION, NEAP_EXT_FLUSH_VERSION, neap_flush_version_hdr,
-    "view and version of the layers of any other message"),
-  {0},
-};
-
 #define AT(member) offsetof(struct flush, member)
 static const struct neap_attr flush_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), NEAP_MS(10), NEAP_S(3600),
@@ -672,7 +662,7 @@ const struct neap_class neap_flush = {
   .size = sizeof(struct flush),
   .peer_size = sizeof(struct flush_peer),
   .peer_gone = flush_peer_gone,
-  .headers = flush_headers,
+  .headers = neap_flush_headers,
   .attrs = flush_attrs,
   .ops = flush_ops,
   .readonly = "status",

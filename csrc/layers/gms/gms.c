@@ -40,13 +40,6 @@
 #include "layers/gms/gms.h"
 #include "wire/compat.h"
 
-static const struct neap_header gms_headers[] = {
-  NEAP_HEADER_DEF("gms", NEAP_P_GMS, NEAP_GMS_CLASS, neap_gms_hdr, "join, leave and view messages"),
-  NEAP_HEADER_DEF("gms", NEAP_EXT_GMS, NEAP_EXT_GMS, neap_gms_ext_hdr,
-    "Neap additions: data for joins and merges, numbered view acks, exclusion notices"),
-  {0},
-};
-
 #define AT(member) offsetof(struct gms, member)
 static const struct neap_attr gms_attrs[] = {
   {NEAP_PARAM, "join_timeout", AT(params.join_timeout), "ns", NEAP_S(2), NEAP_MS(1), NEAP_S(600),
@@ -826,7 +819,7 @@ const struct neap_class neap_gms = {
   .size = sizeof(struct gms),
   .peer_size = sizeof(struct gms_peer),
   .peer_gone = gms_peer_gone,
-  .headers = gms_headers,
+  .headers = neap_gms_headers,
   .attrs = gms_attrs,
   .constraints = gms_constraints,
   .ops = gms_ops,

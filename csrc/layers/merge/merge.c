@@ -51,13 +51,6 @@ enum {
   VIEW_ID_BYTES = 32, /* Enough for an encoded view id. */
 };
 
-static const struct neap_header merge_headers[] = {
-  NEAP_HEADER_DEF("merge", NEAP_P_MERGE, NEAP_MERGE_CLASS, neap_merge_hdr,
-    "view id announcement, view request or view response"),
-  NEAP_HEADER_DEF("merge", NEAP_EXT_MERGE, NEAP_EXT_MERGE, neap_merge_ext_hdr,
-    "evidence that the links between subgroups work"),
-  {0},
-};
 NEAP_HEADER_ACCESSORS(neap_merge_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_merge_ext_hdr, 1);
 
@@ -625,7 +618,7 @@ const struct neap_class neap_merge = {
   .size = sizeof(struct merge),
   .peer_size = sizeof(struct merge_peer),
   .peer_gone = merge_peer_gone,
-  .headers = merge_headers,
+  .headers = neap_merge_headers,
   .attrs = merge_attrs,
   .constraints = merge_constraints,
   .ops = merge_ops,

@@ -51,18 +51,6 @@
 #include "core/guarantee.h"
 #include "wire/compat.h"
 
-static const struct neap_header nakack_headers[] = {
-  NEAP_HEADER_DEF(
-    "nakack", NEAP_P_NAKACK2, 78, neap_nak_hdr, "NAKACK2 (nak mode): data, NAKs and announcements"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK3, 99, neap_nak_hdr,
-    "NAKACK3: like NAKACK2, with the header of NAKACK4"),
-  NEAP_HEADER_DEF("nakack", NEAP_P_NAKACK4, 99, neap_nak_hdr,
-    "NAKACK4 (ack mode): data, NAKs, announcements and acks"),
-  NEAP_HEADER_DEF("nakack", NEAP_EXT_NAKACK, NEAP_EXT_NAKACK, neap_nak_ext_hdr,
-    "mode changes, purge notices, receive windows, checkpoints and parity"),
-  {0},
-};
-
 #define AT(member) offsetof(struct nakack, member)
 static const struct neap_attr nakack_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NAKACK_NAK, NAKACK_NAK, NAKACK_ACK,
@@ -396,7 +384,8 @@ static void send_pending_mode(struct nakack *n)
 
 static void declare_protocol(struct nakack *n)
 {
-  neap_compat_set_protocol(&n->layer, nakack_headers[nakack_variant(n, n->sender.mode)].protocol);
+  neap_compat_set_protocol(
+    &n->layer, neap_nakack_headers[nakack_variant(n, n->sender.mode)].protocol);
 }
 
 /* Switches this sender to the mode (ack or nak) just assigned to the `retransmission` parameter,
@@ -882,7 +871,7 @@ const struct neap_class neap_nakack = {
   .size = sizeof(struct nakack),
   .peer_size = sizeof(struct stream),
   .peer_gone = nakack_peer_gone,
-  .headers = nakack_headers,
+  .headers = neap_nakack_headers,
   .attrs = nakack_attrs,
   .ops = nakack_ops,
   .readonly = "windows departed",

@@ -23,11 +23,6 @@ enum {
 /* One message advances the term by at most this, so that a bad one cannot use up all terms. */
 #define MAX_TERM_STEP ((uint64_t)1 << 24)
 
-static const struct neap_header raft_headers[] = {
-  NEAP_HEADER_DEF("raft", NEAP_EXT_RAFT, NEAP_EXT_RAFT, neap_raft_hdr, "the replicated log"),
-  {0},
-};
-
 #define AT(member) offsetof(struct raft, member)
 static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "voters", AT(voters_text), "", .type = NEAP_TEXT, .text = "",
@@ -581,7 +576,7 @@ const struct neap_class neap_raft = {
   .provides = "consensus",
   .breaks = "jgroups5",
   .size = sizeof(struct raft),
-  .headers = raft_headers,
+  .headers = neap_raft_headers,
   .attrs = raft_attrs,
   .constraints = raft_constraints,
   .ops = raft_ops,

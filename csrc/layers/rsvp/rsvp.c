@@ -35,13 +35,6 @@
 
 #include "layers/rsvp/rsvp.h"
 
-static const struct neap_header rsvp_headers[] = {
-  NEAP_HEADER_DEF("rsvp", NEAP_P_RSVP, 76, neap_rsvp_hdr, "synchronous sends"),
-  NEAP_HEADER_DEF(
-    "rsvp", NEAP_EXT_RSVP, NEAP_EXT_RSVP, neap_rsvp_ext_hdr, "ack condition and request number"),
-  {0},
-};
-
 #define AT(member) offsetof(struct rsvp, member)
 static const struct neap_attr rsvp_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
@@ -325,7 +318,7 @@ const struct neap_class neap_rsvp = {
   .size = sizeof(struct rsvp),
   .peer_size = sizeof(struct peer),
   .peer_gone = rsvp_peer_gone,
-  .headers = rsvp_headers,
+  .headers = neap_rsvp_headers,
   .attrs = rsvp_attrs,
   .ops = rsvp_ops,
   .readonly = "list_pending",

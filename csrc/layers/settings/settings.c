@@ -43,12 +43,6 @@
 #include "base/minmax.h"
 #include "core/guarantee.h"
 
-static const struct neap_header settings_headers[] = {
-  NEAP_HEADER_DEF("settings", NEAP_EXT_SETTINGS, NEAP_EXT_SETTINGS, neap_settings_ext_hdr,
-    "agreement on group-wide parameter values"),
-  {0},
-};
-
 #define AT(member) offsetof(struct settings, member)
 static const struct neap_attr settings_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(5), NEAP_MS(1), NEAP_S(3600), .live = NEAP_NOW,
@@ -485,7 +479,7 @@ const struct neap_class neap_settings = {
   .provides = "settings",
   .size = sizeof(struct settings),
   .peer_size = sizeof(struct peer),
-  .headers = settings_headers,
+  .headers = neap_settings_headers,
   .attrs = settings_attrs,
   .ops = settings_ops,
   .readonly = "group",

@@ -70,14 +70,6 @@ struct instance {
   struct provider provider;
 };
 
-static const struct neap_header state_transfer_headers[] = {
-  NEAP_HEADER_DEF("state_transfer", NEAP_EXT_STATE, NEAP_EXT_STATE, neap_state_ext_hdr,
-    "state request, digest, chunk or acknowledgement"),
-  NEAP_HEADER_DEF("state_transfer", NEAP_P_STATE_TRANSFER, 57, neap_state_hdr,
-    "state request, state or exception, to or from a JGroups member"),
-  {0},
-};
-
 #define AT(member) offsetof(struct instance, member)
 static const struct neap_attr state_transfer_attrs[] = {
   {NEAP_PARAM, "mode", AT(shared.params.mode), "", STATE_APPLIED, STATE_APPLIED, STATE_FLUSH,
@@ -650,7 +642,7 @@ const struct neap_class neap_state_transfer = {
   .size = sizeof(struct instance),
   .peer_size = sizeof(struct state_peer),
   .peer_gone = state_transfer_peer_gone,
-  .headers = state_transfer_headers,
+  .headers = neap_state_transfer_headers,
   .attrs = state_transfer_attrs,
   .constraints = state_transfer_constraints,
   .ops = state_transfer_ops,

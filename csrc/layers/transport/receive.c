@@ -31,12 +31,6 @@ enum { HEADER_RESERVE = 160 };
 /* Minimum time between warnings that the peer table is full. A guess. */
 #define PEER_LIMIT_INTERVAL NEAP_S(60)
 
-const struct neap_header neap_transport_headers[] = {
-  NEAP_HEADER_DEF("tp", NEAP_P_TP, 60, neap_tp_hdr, "cluster name; present on every message"),
-  NEAP_HEADER_DEF("path", NEAP_EXT_TP, NEAP_EXT_TP, neap_tp_ext_hdr, "path checks and segments"),
-  {0},
-};
-
 /* Returns the peer for `src` (borrowed) and notes that it was heard. Returns NULL if the address is
  * null or the peer table is full. */
 static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_addr *src)

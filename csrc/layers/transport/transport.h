@@ -300,8 +300,6 @@ static inline uint32_t neap_transport_overhead(const struct neap_transport *t)
 NEAP_HEADER_ACCESSORS(neap_tp_hdr, 0);
 NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
 
-extern const struct neap_header neap_transport_headers[];
-
 /* Attributes common to all transports. */
 #define NEAP_TRANSPORT_AT(member) offsetof(struct neap_transport, member)
 #define NEAP_TRANSPORT_BAD(name, fault, reason)                                                    \

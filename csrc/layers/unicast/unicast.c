@@ -48,14 +48,6 @@
 #include "layers/unicast/unicast.h"
 #include "wire/compat.h"
 
-static const struct neap_header unicast_headers[] = {
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST3, 82, neap_uni_hdr, "reliable unicast (UNICAST3)"),
-  NEAP_HEADER_DEF("unicast", NEAP_P_UNICAST4, 100, neap_uni_hdr, "reliable unicast (UNICAST4)"),
-  NEAP_HEADER_DEF("unicast", NEAP_EXT_UNICAST, NEAP_EXT_UNICAST, neap_uni_ext_hdr,
-    "mode changes, announcements, checkpoints, NAK-mode acks and sync handshakes"),
-  {0},
-};
-
 #define AT(member) offsetof(struct unicast, member)
 static const struct neap_attr unicast_attrs[] = {
   {NEAP_PARAM, "retransmission", AT(params.retransmission), "", NEAP_UNI_ACK_MODE,
@@ -609,7 +601,7 @@ static const struct neap_op unicast_ops[] = {
 static int unicast_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct unicast *u = (struct unicast *)layer;
-  neap_compat_set_protocol(layer, unicast_headers[u->params.protocol].protocol);
+  neap_compat_set_protocol(layer, neap_unicast_headers[u->params.protocol].protocol);
   u->stamp = (uint32_t)u->params.first_timestamp - 1;
   neap_repair_init(&u->repair, layer, &neap_unicast_repair_ops);
   u->repair.max_xmit_req_size = NEAP_SEQNOS_MAX;
@@ -951,7 +943,7 @@ const struct neap_class neap_unicast = {
   .peer_size = sizeof(struct peer),
   .gate_opened = neap_unicast_limit_new_peer,
   .peer_gone = neap_unicast_peer_gone,
-  .headers = unicast_headers,
+  .headers = neap_unicast_headers,
   .attrs = unicast_attrs,
   .ops = unicast_ops,
   .readonly = "windows",

@@ -1,7 +1,7 @@
 -- Conversion between packets and Lua tables, for tools and tests.
 --
 -- The C codec does the decoding and encoding, driven by the header declarations in
--- csrc/schema/protocols.c and user_headers.lua, so a new header needs no code here. Decoding
+-- csrc/schema/headers.def and user_headers.lua, so a new header needs no code here. Decoding
 -- accepts arbitrary bytes: the result contains everything up to the first error, and the name of
 -- that error.
 
