@@ -6,6 +6,7 @@
 
 #include "bind/bind.h"
 
+#include "base/fnv.h"
 #include "config/reconfig.h"
 #include "core/custody.h"
 #include "debug/oracle.h"
@@ -36,6 +37,12 @@ NEAP_EXPORT struct neap_msg *neap_bind_msg_unpack(
   struct neap_layer *layer, const char *bytes, int len)
 {
   return neap_nested_unpack(layer, (struct neap_slice){(const uint8_t *)bytes, (uint32_t)len});
+}
+
+/* Returns the 64-bit FNV-1a hash of a string. */
+NEAP_EXPORT uint64_t neap_bind_fnv64(const char *text, size_t len)
+{
+  return neap_fnv64(NEAP_FNV64_BASIS, text, len);
 }
 
 /* Returns the built-in header with this protocol id and class id, or NULL. Stores its field

@@ -10,6 +10,8 @@
 
 #include "channel/private.h"
 
+#include "base/fnv.h"
+
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -20,12 +22,10 @@
 
 enum { UUID_TEXT_LEN = 36 };
 
-/* Returns the bucket at which the search for `name` starts. The hash function is FNV-1a. */
+/* Returns the bucket at which the search for `name` starts. */
 static uint32_t first_bucket(const struct neap_names *names, const char *name)
 {
-  uint32_t hash = 2166136261u;
-  for (; *name; name++) hash = (hash ^ (uint8_t)*name) * 16777619u;
-  return hash & names->mask;
+  return neap_fnv32(NEAP_FNV32_BASIS, name, strlen(name)) & names->mask;
 }
 
 static uint32_t next_bucket(const struct neap_names *names, uint32_t bucket)

@@ -3,6 +3,7 @@
 #include "core/names.h"
 
 #include "base/array.h"
+#include "base/fnv.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
@@ -45,8 +46,7 @@ bool neap_require_names(struct neap_layer *layer)
 struct neap_addr neap_name_address(const struct neap_stack *stack, const char *name)
 {
   struct neap_addr addr = {.kind = NEAP_ADDR_UUID};
-  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a */
-  for (; *name; name++) hash = (hash ^ (uint8_t)*name) * 0x100000001b3u;
+  uint64_t hash = neap_fnv64(NEAP_FNV64_BASIS, name, strlen(name));
   for (int i = 0; i < 8; i++) {
     addr.bytes[i] = (uint8_t)(stack->names.scope >> 8 * i);
     addr.bytes[8 + i] = (uint8_t)(hash >> 8 * i);

@@ -4,6 +4,7 @@
 #include "debug/oracle.h"
 
 #include "base/array.h"
+#include "base/fnv.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -153,14 +154,12 @@ uint64_t neap_oracle_violations(const struct neap_world *world)
 
 static uint64_t members_hash(const struct neap_view *view)
 {
-  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a, applied to 64-bit words instead of bytes. */
+  uint64_t hash = NEAP_FNV64_BASIS;
   for (uint32_t i = 0; i < view->count; i++)
-    for (unsigned w = 0; w < 2; w++)
-      hash = (hash ^ view->members[i]->addr.words[w]) * 0x100000001b3u;
+    for (unsigned w = 0; w < 2; w++) hash = neap_fnv64_step(hash, view->members[i]->addr.words[w]);
   for (uint32_t i = 0; i < view->part_count; i++)
     for (uint32_t k = 0; k < view->parts[i].count; k++)
-      hash =
-        (hash ^ (i << 16 | (uint32_t)neap_rank(view, view->parts[i].members[k]))) * 0x100000001b3u;
+      hash = neap_fnv64_step(hash, i << 16 | (uint32_t)neap_rank(view, view->parts[i].members[k]));
   return hash;
 }
 

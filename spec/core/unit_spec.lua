@@ -7,6 +7,7 @@ local TESTS = {
   { "congestion", "follows CUBIC, and tolerates only the configured loss" },
   { "digest", "round-trips through the codec and rejects truncated input" },
   { "events", "have a name and release their references; an error accumulates context" },
+  { "fnv", "has the published values, which are sent and stored" },
   { "guarantee", "reports unmet, broken and unknown guarantees" },
   { "progress_timer", "expires one timeout after its start or the latest progress" },
   { "quantity", "round-trips exactly through text and explains parse errors" },

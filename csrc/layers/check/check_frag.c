@@ -3,6 +3,7 @@
  * The sender adds the length and a checksum of the payload, and the receiver verifies both. The
  * layer belongs above frag. It reports violations to the oracle (debug/oracle.h). */
 
+#include "base/fnv.h"
 #include "schema/protocols.h"
 #include "debug/oracle.h"
 
@@ -25,9 +26,7 @@ static const struct neap_attr check_frag_attrs[] = {
 
 static uint32_t checksum(const struct neap_msg *m)
 {
-  uint32_t sum = 2166136261u; /* FNV-1a */
-  for (uint32_t i = 0; i < m->len; i++) sum = (sum ^ m->body[i]) * 16777619u;
-  return sum;
+  return neap_fnv32(NEAP_FNV32_BASIS, m->body, m->len);
 }
 
 /* True if m has a null payload, as opposed to an empty one. Only byte messages can have one. */

@@ -14,6 +14,7 @@
  * (debug/oracle.h). */
 
 #include "base/array.h"
+#include "base/fnv.h"
 #include "base/minmax.h"
 #include "debug/oracle.h"
 
@@ -74,11 +75,8 @@ static const struct neap_attr check_raft_attrs[] = {
 
 static uint64_t hash_of(const struct neap_msg *m)
 {
-  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a */
-  for (const char *at = m->from->name; *at; at++) hash = (hash ^ (uint8_t)*at) * 0x100000001b3u;
-  hash *= 0x100000001b3u;
-  for (uint32_t i = 0; i < m->len; i++) hash = (hash ^ m->body[i]) * 0x100000001b3u;
-  return hash | 1;
+  uint64_t hash = neap_fnv64(NEAP_FNV64_BASIS, m->from->name, strlen(m->from->name) + 1);
+  return neap_fnv64(hash, m->body, m->len) | 1;
 }
 
 /* Returns the number of the group's entries below `index`. */

@@ -11,6 +11,7 @@
  * grow with every packet, so the layer does nothing on a real network. */
 
 #include "base/array.h"
+#include "base/fnv.h"
 #include "debug/oracle.h"
 #include "wire/sealed.h"
 
@@ -74,9 +75,7 @@ static uint32_t *element(struct by_counter *array, uint64_t counter)
 /* FNV-1a, made nonzero. */
 static uint32_t checksum(const uint8_t *at, uint32_t len)
 {
-  uint32_t sum = 2166136261u;
-  for (uint32_t i = 0; i < len; i++) sum = (sum ^ at[i]) * 16777619u;
-  return sum | 1;
+  return neap_fnv32(NEAP_FNV32_BASIS, at, len) | 1;
 }
 
 static int64_t find_session(const struct sessions *sessions, const uint8_t *id)

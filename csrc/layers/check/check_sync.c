@@ -24,6 +24,8 @@
  * Source: Chockler, Keidar and Vitenberg, "Group communication specifications", 2001. */
 
 #include "base/array.h"
+#include "base/fnv.h"
+#include "base/minmax.h"
 #include "debug/oracle.h"
 
 #include <stdlib.h>
@@ -168,10 +170,7 @@ static bool is_reliable_mcast(const struct neap_msg *m)
 
 static uint32_t fingerprint_of(const struct neap_msg *m)
 {
-  uint32_t hash = 2166136261u ^ m->len; /* FNV-1a */
-  for (uint32_t i = 0; i < m->len && i < FINGERPRINT_BYTES; i++)
-    hash = (hash ^ m->body[i]) * 16777619u;
-  return hash << 1;
+  return neap_fnv32(NEAP_FNV32_BASIS ^ m->len, m->body, neap_min(m->len, FINGERPRINT_BYTES)) << 1;
 }
 
 static uint64_t first_logged(const struct member_log *sender)

@@ -4,6 +4,7 @@
 
 #include "base/array.h"
 #include "base/assert.h"
+#include "base/fnv.h"
 
 #include <stdlib.h>
 
@@ -132,8 +133,7 @@ uint64_t raft_voters_hash(const struct raft_voters *voters)
   uint8_t bytes[RAFT_MAX_VOTERS_BYTES];
   struct neap_writer out = {bytes, bytes + sizeof bytes, false};
   raft_write_voters(&out, voters);
-  uint64_t hash = 0xcbf29ce484222325u; /* FNV-1a */
-  for (const uint8_t *at = bytes; at < out.at; at++) hash = (hash ^ *at) * 0x100000001b3u;
+  uint64_t hash = neap_fnv64(NEAP_FNV64_BASIS, bytes, (size_t)(out.at - bytes));
   return hash % (RAFT_NUMBER_LIMIT - 1) + 1;
 }
 

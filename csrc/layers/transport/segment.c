@@ -12,19 +12,12 @@
 
 #include "layers/transport/transport.h"
 
+#include "base/fnv.h"
 #include "base/minmax.h"
 
 static uint32_t divide_up(uint32_t a, uint32_t b)
 {
   return (a + b - 1) / b;
-}
-
-/* 32-bit FNV-1a. */
-static uint32_t packet_id(const uint8_t *at, uint32_t len)
-{
-  uint32_t hash = 0x811c9dc5;
-  for (uint32_t i = 0; i < len; i++) hash = (hash ^ at[i]) * 0x01000193;
-  return hash;
 }
 
 /* Sends a copy of `packet` in segments that fit the packet size. `to` is NULL for a multicast. */
@@ -36,7 +29,7 @@ void neap_transport_send_segments(
   uint32_t count = divide_up(packet.len, max_len), step = divide_up(packet.len, count);
   NEAP_ASSERT(count <= UINT8_MAX);
   struct neap_tp_ext_hdr hdr = {.type = NEAP_TP_SEGMENT,
-    .id = packet_id(packet.at, packet.len),
+    .id = neap_fnv32(NEAP_FNV32_BASIS, packet.at, packet.len),
     .count = (uint8_t)count,
     .size = (uint16_t)packet.len};
   t->metrics.segmented++;
@@ -94,7 +87,7 @@ struct neap_slab *neap_transport_add_segment(
   memcpy(s->slab->at + offset, body.at, body.len);
   if (++s->received < s->count) return NULL;
   struct neap_slab *packet = s->slab;
-  if (packet_id(packet->at, packet->used) != s->id) {
+  if (neap_fnv32(NEAP_FNV32_BASIS, packet->at, packet->used) != s->id) {
     neap_transport_count_bad(t, NEAP_FAULT_VALUE);
     clear_slot(t, s);
     return NULL;

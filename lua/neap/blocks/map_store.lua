@@ -16,6 +16,7 @@
 -- hashes of the versions below it. Node 1 is the root, and the children of node n start at
 -- n * FANOUT. The tree is updated only when it is read, so a write computes no hash.
 
+local C = require "neap.base.cdef"
 local bit = require "bit"
 local keys = require "neap.base.keys"
 
@@ -63,8 +64,7 @@ end
 
 -- FNV-1a with a final mixing step, without which the sums of similar strings would collide.
 local function hash(text)
-  local h = 0xcbf29ce484222325ULL
-  for at = 1, #text do h = bit.bxor(h, text:byte(at)) * 0x100000001b3ULL end
+  local h = C.neap_bind_fnv64(text, #text)
   for _ = 1, 2 do h = bit.bxor(h, bit.rshift(h, 32)) * 0x9e3779b97f4a7c15ULL end
   return tonumber(bit.rshift(h, 12)) -- 52 bits; see HASH_RANGE
 end

@@ -81,11 +81,7 @@ function classes.find(name)
 end
 
 -- Returns the 64-bit FNV-1a hash of a string as 16 hexadecimal digits.
-local function hash(text)
-  local value = 0xcbf29ce484222325ULL
-  for index = 1, #text do value = bit.bxor(value, text:byte(index)) * 0x100000001b3ULL end
-  return bit.tohex(value)
-end
+local function hash(text) return bit.tohex(C.neap_bind_fnv64(text, #text)) end
 
 -- A group-wide change names a class, and each member looks it up. No file is searched for: a
 -- message from the network must not make a member run code that the application has not loaded.
