@@ -3,65 +3,32 @@
 
 #include "core/timer.h"
 
-#include "base/array.h"
 #include "base/minmax.h"
 #include "core/layer.h"
 
 #include <stdlib.h>
 
-static bool expires_before(const struct neap_timer *a, const struct neap_timer *b)
+static void set_heap_index(void *item, uint32_t index)
 {
-  return a->at < b->at || (a->at == b->at && a->id < b->id);
-}
-
-static void heap_store(struct neap_timers *timers, uint32_t index, struct neap_timer *timer)
-{
-  timers->heap[index] = timer;
+  struct neap_timer *timer = item;
   timer->heap_index = index;
-}
-
-static void sift_up(struct neap_timers *timers, struct neap_timer *timer)
-{
-  uint32_t index = timer->heap_index;
-  while (index > 1 && expires_before(timer, timers->heap[index / 2])) {
-    heap_store(timers, index, timers->heap[index / 2]);
-    index /= 2;
-  }
-  heap_store(timers, index, timer);
-}
-
-static void sift_down(struct neap_timers *timers, struct neap_timer *timer)
-{
-  uint32_t index = timer->heap_index;
-  for (;;) {
-    uint32_t child = 2 * index;
-    if (child > timers->count) break;
-    if (child < timers->count && expires_before(timers->heap[child + 1], timers->heap[child]))
-      child++;
-    if (!expires_before(timers->heap[child], timer)) break;
-    heap_store(timers, index, timers->heap[child]);
-    index = child;
-  }
-  heap_store(timers, index, timer);
 }
 
 void neap_timers_start(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
 {
   if (timer->armed) neap_timers_stop(timers, timer);
-  NEAP_ARRAY_RESERVE(timers->heap, timers->capacity, timers->count + 2);
   timer->at = at;
   timer->id = ++timers->next_id;
   timer->armed = true;
   if (!timer->background_now) timers->foreground++;
-  heap_store(timers, ++timers->count, timer);
-  sift_up(timers, timer);
+  neap_heap_push(&timers->heap, (struct neap_heap_entry){at, timer->id, timer}, set_heap_index);
 }
 
 void neap_timers_move(struct neap_timers *timers, struct neap_timer *timer, uint64_t at)
 {
   timer->at = at;
-  sift_up(timers, timer);
-  sift_down(timers, timer);
+  neap_heap_remove(&timers->heap, timer->heap_index, set_heap_index);
+  neap_heap_push(&timers->heap, (struct neap_heap_entry){at, timer->id, timer}, set_heap_index);
 }
 
 /* Removes a timer from the list of timers that expired while its stack was paused. */
@@ -77,22 +44,16 @@ void neap_timers_stop(struct neap_timers *timers, struct neap_timer *timer)
   if (!timer->armed) return;
   timer->armed = false;
   if (!timer->background_now) timers->foreground--;
-  uint32_t index = timer->heap_index;
-  timer->heap_index = 0;
-  if (!index) {
+  if (timer->heap_index)
+    neap_heap_remove(&timers->heap, timer->heap_index, set_heap_index);
+  else
     unpark(timer);
-    return;
-  }
-  struct neap_timer *last = timers->heap[timers->count--];
-  if (last == timer) return;
-  heap_store(timers, index, last);
-  sift_up(timers, last);
-  sift_down(timers, last);
+  timer->heap_index = 0;
 }
 
 struct neap_timer *neap_timers_first(const struct neap_timers *timers)
 {
-  return timers->count ? timers->heap[1] : NULL;
+  return timers->heap.count ? timers->heap.entries[1].item : NULL;
 }
 
 /* Returns base + span, or UINT64_MAX (never) if that is out of range. */
@@ -204,9 +165,9 @@ void neap_timers_stop_all(struct neap_stack *stack, const struct neap_layer *lay
 {
   struct neap_timers *timers = &stack->world->timers;
   /* Backwards, because stopping a timer then moves no unvisited one past index i. */
-  for (uint32_t i = timers->count; i; i--)
-    while (i <= timers->count && belongs_to(timers->heap[i], stack, layer))
-      neap_timers_stop(timers, timers->heap[i]);
+  for (uint32_t i = timers->heap.count; i; i--)
+    while (i <= timers->heap.count && belongs_to(timers->heap.entries[i].item, stack, layer))
+      neap_timers_stop(timers, timers->heap.entries[i].item);
   for (struct neap_timer *timer = stack->parked, *next; timer; timer = next) {
     next = timer->parked;
     if (belongs_to(timer, stack, layer)) neap_timers_stop(timers, timer);

@@ -9,6 +9,7 @@
 #define NEAP_CORE_TIMER_H
 
 #include "base/export.h"
+#include "base/heap.h"
 
 #include <stdbool.h>
 #include <stdint.h>
@@ -109,8 +110,7 @@ NEAP_EXPORT uint64_t neap_clock_when(const struct neap_clock *clock, uint64_t re
 
 /* The timer queue of a world. Layers do not use it directly. */
 struct neap_timers {
-  struct neap_timer **heap; /* Binary min-heap; index 0 is unused. */
-  uint32_t count, capacity;
+  struct neap_heap heap; /* Of borrowed timers, by expiry time. */
   /* Number of armed timers, excluding those for background work such as heartbeats. */
   uint32_t foreground;
   uint64_t next_id;

@@ -47,7 +47,7 @@ void neap_world_deinit(struct neap_world *world)
     free(slab);
   }
   neap_msg_pool_free_all(world->msg_pools);
-  free(world->timers.heap);
+  free(world->timers.heap.entries);
   neap_set_crash_hook(NULL, NULL);
 }
 

@@ -190,7 +190,7 @@ uint64_t neap_real_next(struct neap_world *world)
 
 static bool nothing_open(struct real *real)
 {
-  if (!neap_list_empty(&real->world.stacks) || real->world.timers.count) return false;
+  if (!neap_list_empty(&real->world.stacks) || real->world.timers.heap.count) return false;
   for (struct neap_link *l = real->watches.next; l != &real->watches; l = l->next)
     if (!NEAP_CONTAINER_OF(l, struct neap_watch, link)->background) return false;
   return !neap_real_is_syncing(real);

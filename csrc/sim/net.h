@@ -136,11 +136,6 @@ struct port {
   uint64_t buffer;         /* Capacity of the socket buffer in bytes. */
 };
 
-struct chain {
-  uint64_t at, id;
-  struct datagram *datagram; /* Owned list of the datagrams that arrive at time `at`. */
-};
-
 /* A packet in the simulator's packet log. The fields are those of struct neap_sim_packet. The entry
  * owns a reference to the buffer `slab`, which keeps `bytes` valid. */
 struct log_entry {
@@ -189,8 +184,7 @@ struct sim {
   uint64_t max_datagram_id, max_timer_id;
 
   /* Packets in flight (see packet_queue.c). */
-  struct chain *heap; /* Binary min-heap with its root at index 1. */
-  uint32_t heap_count, heap_capacity;
+  struct neap_heap heap; /* Owns its items. */
   /* `heap` stores lists of datagrams that have the same arrival time. These point to the head and
    * tail of the newest list, so that another datagram with that time can be appended without a heap
    * operation. Both are NULL once that list has been removed from the heap. */

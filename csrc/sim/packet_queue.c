@@ -11,8 +11,6 @@
 
 #include "sim/net.h"
 
-#include "base/array.h"
-
 #include <stdlib.h>
 
 /* ---- Datagram pool ---- */
@@ -41,34 +39,11 @@ void neap_sim_datagram_free(struct sim *sim, struct datagram *datagram)
   sim->pool = datagram;
 }
 
-/* ---- Heap ---- */
+/* ---- Chains ---- */
 
-static bool before(const struct chain *a, const struct chain *b)
+static struct datagram *pop_chain(struct sim *sim)
 {
-  return a->at < b->at || (a->at == b->at && a->id < b->id);
-}
-
-static void heap_push(struct sim *sim, struct chain due)
-{
-  NEAP_ARRAY_RESERVE(sim->heap, sim->heap_capacity, sim->heap_count + 2);
-  uint32_t index = ++sim->heap_count;
-  for (; index > 1 && before(&due, &sim->heap[index / 2]); index /= 2)
-    sim->heap[index] = sim->heap[index / 2];
-  sim->heap[index] = due;
-}
-
-static struct datagram *heap_pop(struct sim *sim)
-{
-  struct datagram *first = sim->heap[1].datagram;
-  struct chain last = sim->heap[sim->heap_count--];
-  uint32_t index = 1;
-  for (uint32_t child = 2; child <= sim->heap_count; child = 2 * index) {
-    if (child < sim->heap_count && before(&sim->heap[child + 1], &sim->heap[child])) child++;
-    if (!before(&sim->heap[child], &last)) break;
-    sim->heap[index] = sim->heap[child];
-    index = child;
-  }
-  sim->heap[index] = last;
+  struct datagram *first = neap_heap_remove(&sim->heap, 1, NULL);
   if (first == sim->last_chain) sim->last_chain = sim->last = NULL;
   return first;
 }
@@ -82,7 +57,7 @@ static void enqueue(struct sim *sim, struct datagram *datagram, uint64_t at)
   if (sim->last && sim->last->at == at) {
     sim->last->next = datagram;
   } else {
-    heap_push(sim, (struct chain){at, datagram->id, datagram});
+    neap_heap_push(&sim->heap, (struct neap_heap_entry){at, datagram->id, datagram}, NULL);
     sim->last_chain = datagram;
   }
   sim->last = datagram;
@@ -90,7 +65,7 @@ static void enqueue(struct sim *sim, struct datagram *datagram, uint64_t at)
 
 uint64_t neap_sim_next_arrival(const struct sim *sim)
 {
-  return sim->heap_count ? sim->heap[1].at : UINT64_MAX;
+  return sim->heap.count ? sim->heap.entries[1].key : UINT64_MAX;
 }
 
 /* ---- Scheduling and delivery ---- */
@@ -216,9 +191,10 @@ static void deliver(struct sim *sim, struct datagram *datagram)
 bool neap_sim_deliver_next(struct sim *sim, uint64_t last)
 {
   if (!sim->arriving) {
-    bool due = sim->heap_count && sim->heap[1].at <= sim->world.now && sim->heap[1].id <= last;
+    bool due = sim->heap.count && sim->heap.entries[1].key <= sim->world.now &&
+               sim->heap.entries[1].id <= last;
     if (!due) return false;
-    sim->arriving = heap_pop(sim);
+    sim->arriving = pop_chain(sim);
   }
   struct datagram *datagram = sim->arriving;
   sim->arriving = datagram->next;
@@ -267,8 +243,8 @@ void neap_sim_drain(struct sim *sim, struct host *host)
 
 void neap_sim_queue_clear(struct sim *sim)
 {
-  while (sim->heap_count || sim->arriving) {
-    struct datagram *datagram = sim->arriving ? sim->arriving : heap_pop(sim), *next;
+  while (sim->heap.count || sim->arriving) {
+    struct datagram *datagram = sim->arriving ? sim->arriving : pop_chain(sim), *next;
     for (sim->arriving = NULL; datagram; datagram = next) {
       next = datagram->next;
       neap_sim_datagram_free(sim, datagram);
@@ -281,5 +257,5 @@ void neap_sim_queue_free(struct sim *sim)
 {
   for (uint32_t i = 0; i < sim->block_count; i++) free(sim->blocks[i]);
   free(sim->blocks);
-  free(sim->heap);
+  free(sim->heap.entries);
 }

@@ -89,8 +89,8 @@ static bool has_foreground_timers(const struct sim *sim)
   bool paused = false;
   for (uint32_t h = 0; h < sim->host_count; h++) paused |= sim->hosts[h]->paused;
   if (!paused) return true;
-  for (uint32_t t = 1; t <= timers->count; t++) {
-    const struct neap_timer *timer = timers->heap[t];
+  for (uint32_t t = 1; t <= timers->heap.count; t++) {
+    const struct neap_timer *timer = timers->heap.entries[t].item;
     if (!timer->background_now && !(timer->layer && timer->layer->stack->paused)) return true;
   }
   return false;

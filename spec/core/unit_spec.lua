@@ -9,6 +9,7 @@ local TESTS = {
   { "events", "have a name and release their references; an error accumulates context" },
   { "fnv", "has the published values, which are sent and stored" },
   { "guarantee", "reports unmet, broken and unknown guarantees" },
+  { "heap", "orders by key and then by id, through insertions and removals" },
   { "progress_timer", "expires one timeout after its start or the latest progress" },
   { "quantity", "round-trips exactly through text and explains parse errors" },
   { "receipt", "advances the applied seqno up to the first gap, for any release order" },

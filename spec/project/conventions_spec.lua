@@ -17,7 +17,6 @@ local MAY_ALLOCATE = {
   ["discovery/file_ping.c"] = "the content of a file",
   ["discovery/hosts.c"] = "the list of hosts, when the layer is opened",
   ["encrypt/session.c"] = "each session of another member",
-  ["fault/delay_queue.c"] = "the queue, when it is opened or resized",
   ["flush/flush.c"] = "the streams of each view, and their buffers for forwarded multicasts",
   ["flush/report.c"] = "each report and cut",
   ["flush/stream.c"] = "the ring of copies, and the bodies that cannot share a slab",

@@ -57,8 +57,8 @@ static const struct neap_attr delay_attrs[] = {
 
 static void update_gauges(struct delay *d)
 {
-  d->buffered_up = d->up_queue.count;
-  d->buffered_down = d->down_queue.count;
+  d->buffered_up = d->up_queue.heap.count;
+  d->buffered_down = d->down_queue.heap.count;
 }
 
 /* Passes on the messages that are due and schedules the timer for the next one. */
@@ -75,7 +75,7 @@ static void release_due(struct neap_delay_queue *queue)
 
 static void resize(struct delay *d, struct neap_delay_queue *queue)
 {
-  if (queue->count > d->max_queued) d->released_early += queue->count - d->max_queued;
+  if (queue->heap.count > d->max_queued) d->released_early += queue->heap.count - d->max_queued;
   neap_delay_queue_resize(queue, (uint32_t)d->max_queued);
 }
 
@@ -94,8 +94,8 @@ static void enqueue(
 {
   uint64_t now = neap_now(&d->layer), due_time = now + delay;
   struct neap_batch out = {0};
-  if (d->ordered && queue->count && due_time < queue->max_key) due_time = queue->max_key;
-  if (queue->count == queue->capacity) {
+  if (d->ordered && queue->heap.count && due_time < queue->max_key) due_time = queue->max_key;
+  if (queue->heap.count == queue->capacity) {
     neap_delay_queue_pop(queue, UINT64_MAX, 1, &out);
     d->released_early++;
     neap_delay_queue_pass(queue, &out);
@@ -108,7 +108,7 @@ static void delay_batch(
 {
   struct neap_batch out = {0};
   struct neap_msg *m;
-  if (!max_delay && !queue->count) { /* The layer is disabled in this direction. */
+  if (!max_delay && !queue->heap.count) { /* The layer is disabled in this direction. */
     neap_delay_queue_pass(queue, batch);
     return;
   }
@@ -117,7 +117,7 @@ static void delay_batch(
       max_delay && neap_selector_match(&d->layer, &d->selector, m, queue->up) ? max_delay : 0;
     d->delayed += delay != 0;
     if (delay && d->randomize) delay = neap_layer_random(&d->layer, max_delay + 1);
-    if (!delay && (!d->ordered || !queue->count)) {
+    if (!delay && (!d->ordered || !queue->heap.count)) {
       neap_batch_push(&out, m);
       continue;
     }
@@ -180,7 +180,8 @@ static void delay_check(const struct neap_layer *layer)
   const struct delay *d = (const struct delay *)layer;
   neap_delay_queue_check(&d->up_queue);
   neap_delay_queue_check(&d->down_queue);
-  NEAP_ASSERT(d->buffered_up == d->up_queue.count && d->buffered_down == d->down_queue.count);
+  NEAP_ASSERT(
+    d->buffered_up == d->up_queue.heap.count && d->buffered_down == d->down_queue.heap.count);
 }
 
 const struct neap_class neap_delay = {

@@ -5,42 +5,6 @@
 
 #include <stdlib.h>
 
-struct neap_delay_queue_entry {
-  uint64_t key, id;   /* The id keeps messages with equal keys in arrival order. */
-  struct neap_msg *m; /* Owned. */
-};
-
-static bool before(const struct neap_delay_queue_entry *a, const struct neap_delay_queue_entry *b)
-{
-  return a->key != b->key ? a->key < b->key : a->id < b->id;
-}
-
-static void swap(struct neap_delay_queue_entry *a, struct neap_delay_queue_entry *b)
-{
-  struct neap_delay_queue_entry entry = *a;
-  *a = *b;
-  *b = entry;
-}
-
-static void sift_down(struct neap_delay_queue *queue)
-{
-  struct neap_delay_queue_entry *heap = queue->heap;
-  for (uint32_t i = 1, smallest = 1;; i = smallest) {
-    for (uint32_t child = 2 * i; child <= 2 * i + 1 && child <= queue->count; child++)
-      if (before(&heap[child], &heap[smallest])) smallest = child;
-    if (smallest == i) return;
-    swap(&heap[i], &heap[smallest]);
-  }
-}
-
-static struct neap_msg *pop_min(struct neap_delay_queue *queue)
-{
-  struct neap_msg *m = queue->heap[1].m;
-  queue->heap[1] = queue->heap[queue->count--];
-  sift_down(queue);
-  return m;
-}
-
 static void on_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_delay_queue *queue = NEAP_CONTAINER_OF(timer, struct neap_delay_queue, timer);
@@ -71,11 +35,9 @@ void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity)
 {
   struct neap_batch out = {0};
   NEAP_ASSERT(capacity && capacity <= NEAP_DELAY_QUEUE_MAX);
-  if (queue->count > capacity)
-    neap_delay_queue_pop(queue, UINT64_MAX, queue->count - capacity, &out);
+  if (queue->heap.count > capacity)
+    neap_delay_queue_pop(queue, UINT64_MAX, queue->heap.count - capacity, &out);
   neap_delay_queue_pass(queue, &out);
-  queue->heap = realloc(queue->heap, (capacity + 1u) * sizeof *queue->heap);
-  NEAP_ASSERT(queue->heap);
   queue->capacity = capacity;
 }
 
@@ -84,11 +46,8 @@ void neap_delay_queue_resize(struct neap_delay_queue *queue, uint32_t capacity)
 void neap_delay_queue_push(
   struct neap_delay_queue *queue, struct neap_msg *m, uint64_t key, uint64_t delay)
 {
-  NEAP_ASSERT(queue->count < queue->capacity);
-  uint32_t i = ++queue->count;
-  queue->heap[i] = (struct neap_delay_queue_entry){key, queue->next_id++, m};
-  for (; i > 1 && before(&queue->heap[i], &queue->heap[i / 2]); i /= 2)
-    swap(&queue->heap[i], &queue->heap[i / 2]);
+  NEAP_ASSERT(queue->heap.count < queue->capacity);
+  neap_heap_push(&queue->heap, (struct neap_heap_entry){key, queue->next_id++, m}, NULL);
   if (key > queue->max_key) queue->max_key = key;
   neap_delay_queue_schedule(queue, delay);
 }
@@ -97,7 +56,7 @@ void neap_delay_queue_push(
  * the delay layer, the key is the time at which the message is due. */
 uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue)
 {
-  return queue->count ? queue->heap[1].key : UINT64_MAX;
+  return queue->heap.count ? queue->heap.entries[1].key : UINT64_MAX;
 }
 
 /* Moves up to max_count messages whose sort key is at most `until` to `out`, lowest key first. The
@@ -105,8 +64,8 @@ uint64_t neap_delay_queue_min_key(const struct neap_delay_queue *queue)
 void neap_delay_queue_pop(
   struct neap_delay_queue *queue, uint64_t until, uint32_t max_count, struct neap_batch *out)
 {
-  for (; max_count && queue->count && queue->heap[1].key <= until; max_count--)
-    neap_batch_push(out, pop_min(queue));
+  for (; max_count && queue->heap.count && queue->heap.entries[1].key <= until; max_count--)
+    neap_batch_push(out, neap_heap_remove(&queue->heap, 1, NULL));
 }
 
 /* Passes the messages of `out` up the stack if the queue is for incoming messages, or else down. */
@@ -133,7 +92,7 @@ void neap_delay_queue_flush(struct neap_delay_queue *queue)
  * the queue is empty. */
 void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 {
-  if (!queue->count) return;
+  if (!queue->heap.count) return;
   bool is_background = neap_world_of(queue->layer)->background;
   neap_timer_reduce(queue->layer, is_background ? &queue->background_timer : &queue->timer, delay);
 }
@@ -141,16 +100,16 @@ void neap_delay_queue_schedule(struct neap_delay_queue *queue, uint64_t delay)
 /* Frees the queued messages and the heap. */
 void neap_delay_queue_close(struct neap_delay_queue *queue)
 {
-  while (queue->count) neap_msg_free(pop_min(queue));
-  free(queue->heap);
-  queue->heap = NULL;
+  while (queue->heap.count) neap_msg_free(neap_heap_remove(&queue->heap, 1, NULL));
+  free(queue->heap.entries);
+  queue->heap = (struct neap_heap){0};
 }
 
 /* Asserts the heap order, the capacity and that a timer runs if messages are queued. */
 void neap_delay_queue_check(const struct neap_delay_queue *queue)
 {
-  NEAP_ASSERT(queue->count <= queue->capacity);
-  NEAP_ASSERT(!queue->count || queue->timer.armed || queue->background_timer.armed);
-  for (uint32_t i = 2; i <= queue->count; i++)
-    NEAP_ASSERT(!before(&queue->heap[i], &queue->heap[i / 2]));
+  NEAP_ASSERT(queue->heap.count <= queue->capacity);
+  NEAP_ASSERT(!queue->heap.count || queue->timer.armed || queue->background_timer.armed);
+  for (uint32_t i = 2; i <= queue->heap.count; i++)
+    NEAP_ASSERT(!neap_heap_before(&queue->heap.entries[i], &queue->heap.entries[i / 2]));
 }

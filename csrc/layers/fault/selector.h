@@ -52,8 +52,8 @@ int neap_selector_validate(const struct neap_layer *layer, const struct neap_att
 struct neap_delay_queue {
   /* The layer that this queue belongs to. Borrowed. */
   struct neap_layer *layer;
-  struct neap_delay_queue_entry *heap; /* Owned binary min-heap with its root at index 1. */
-  uint32_t count, capacity;
+  struct neap_heap heap; /* Of owned messages. */
+  uint32_t capacity;
   uint64_t next_id;
   uint64_t max_key; /* Highest sort key, such as a due time, of any message queued so far. */
   bool up;          /* The queue holds incoming messages. */

@@ -45,8 +45,8 @@ static const struct neap_attr shuffle_attrs[] = {
 
 static void update_gauges(struct shuffle *s)
 {
-  s->buffered_up = s->up_queue.count;
-  s->buffered_down = s->down_queue.count;
+  s->buffered_up = s->up_queue.heap.count;
+  s->buffered_down = s->down_queue.heap.count;
 }
 
 /* Passes all queued messages to the next layer. They leave in random order, because each was queued
@@ -54,8 +54,8 @@ static void update_gauges(struct shuffle *s)
 static void release_shuffled(struct neap_delay_queue *queue)
 {
   struct shuffle *s = (struct shuffle *)queue->layer;
-  s->shuffled += queue->count;
-  s->batches += queue->count != 0;
+  s->shuffled += queue->heap.count;
+  s->batches += queue->heap.count != 0;
   neap_delay_queue_flush(queue);
   update_gauges(s);
 }
@@ -63,7 +63,7 @@ static void release_shuffled(struct neap_delay_queue *queue)
 /* Sets how many messages are shuffled together. If that many are queued, passes them on first. */
 static void resize(struct shuffle *s, struct neap_delay_queue *queue, uint64_t size)
 {
-  if (queue->count >= size) release_shuffled(queue);
+  if (queue->heap.count >= size) release_shuffled(queue);
   neap_delay_queue_resize(queue, size ? (uint32_t)size : 1);
 }
 
@@ -92,7 +92,7 @@ static void collect(
       continue;
     }
     neap_delay_queue_push(queue, m, neap_random_next(&s->layer.stack->random), s->max_time);
-    if (queue->count < size) continue;
+    if (queue->heap.count < size) continue;
     neap_delay_queue_pass(queue, &out);
     release_shuffled(queue);
   }
@@ -147,7 +147,8 @@ static void shuffle_check(const struct neap_layer *layer)
   const struct shuffle *s = (const struct shuffle *)layer;
   neap_delay_queue_check(&s->up_queue);
   neap_delay_queue_check(&s->down_queue);
-  NEAP_ASSERT(s->buffered_up == s->up_queue.count && s->buffered_down == s->down_queue.count);
+  NEAP_ASSERT(
+    s->buffered_up == s->up_queue.heap.count && s->buffered_down == s->down_queue.heap.count);
   NEAP_ASSERT(s->up ? s->buffered_up < s->up : !s->buffered_up);
 }
 
