@@ -26,8 +26,6 @@ enum { MAX_UNANSWERED = 256, MAX_UNSENT = 4096, MAX_UNSENT_BYTES = 64 << 20 };
 /* Space for the class descriptors around the message of a Java exception. */
 enum { EXCEPTION_OVERHEAD = 256 };
 
-#define WARNING_INTERVAL NEAP_S(10)
-
 /* A request, and later its reply. */
 struct request {
   struct neap_link link; /* In neap_calls.unanswered or neap_calls.unsent. */
@@ -84,8 +82,7 @@ void neap_calls_put_header(struct neap_msg *m, const struct neap_send *send, boo
 void neap_calls_drop(struct neap_channel *channel, struct neap_peer *peer, const char *what)
 {
   channel->calls.dropped++;
-  if (!neap_rate_limit_allow(&channel->calls.warning_limit, channel->world->now, WARNING_INTERVAL))
-    return;
+  if (!neap_may_warn(&channel->calls.warning_limit, channel->world->now)) return;
   struct neap_event event = NEAP_EVENT(warning, .peer = peer);
   snprintf(event.warning.text, sizeof event.warning.text, "dropped %s", what);
   neap_delivery_add_event(channel, &event);

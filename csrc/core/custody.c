@@ -23,8 +23,6 @@
 #define STALL_TIME NEAP_S(5)
 /* It also stops if this much waits. That exceeds what the default rsvp.max_pending can cause. */
 enum { DEFERRED_MAX = 16384 };
-/* Minimum time between warnings about one layer. */
-#define WARNING_INTERVAL NEAP_S(10)
 
 /* Indexes of the arrays that have an element for each kind of message. */
 enum { MCAST, UCAST, KINDS };
@@ -165,8 +163,7 @@ static __attribute__((format(printf, 2, 3))) void report_broken_rule(
     stack->broken_rule.text = strdup(text);
     snprintf(stack->broken_rule.layer, sizeof stack->broken_rule.layer, "%s", c->layer->name);
   }
-  if (neap_rate_limit_allow(&c->warning_limit, neap_now(c->layer), WARNING_INTERVAL))
-    neap_warn(c->layer, NULL, "%s", text);
+  if (neap_may_warn(&c->warning_limit, neap_now(c->layer))) neap_warn(c->layer, NULL, "%s", text);
 }
 
 static bool has_header_of(const struct neap_msg *m, const struct neap_layer *layer)

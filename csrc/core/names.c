@@ -12,7 +12,6 @@
 /* Long enough for several lookups and an encryption handshake. An older message is hardly useful to
  * a protocol that repairs its own losses. */
 #define MAX_WAIT NEAP_S(2)
-#define WARNING_INTERVAL NEAP_S(60)
 
 /* Returns the position of the discovery layer, or -1. */
 static int find_discovery(const struct neap_stack *stack)
@@ -86,8 +85,7 @@ static void drop(struct neap_name_queue *queue, struct neap_msg *m)
   struct neap_layer *layer = queue->timer.layer;
   char text[NEAP_ADDR_TEXT];
   queue->dropped++;
-  if (neap_now(layer) >= queue->next_warning) {
-    queue->next_warning = neap_now(layer) + WARNING_INTERVAL;
+  if (neap_may_warn(&queue->warning_limit, neap_now(layer))) {
     if (is_outgoing(m))
       neap_warn(layer, NULL, "dropping messages to '%s': no member with that name has been found",
         m->to->name);

@@ -16,6 +16,7 @@
 #define NEAP_CORE_NAMES_H
 
 #include "core/msg.h"
+#include "core/rate_limit.h"
 #include "core/timer.h"
 
 /* The minimum interval between requests for names, and the silence after which a name is looked up
@@ -55,7 +56,7 @@ struct neap_name_queue {
   } *waits; /* Owned; oldest first. */
   uint32_t count, capacity;
   uint64_t bytes, dropped;
-  uint64_t next_warning;
+  struct neap_rate_limit warning_limit;
   struct neap_timer timer; /* Set up by the layer, to call neap_name_queue_take(). */
 };
 

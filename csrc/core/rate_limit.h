@@ -1,12 +1,14 @@
 /* Limits the rate of a warning, a log record or another repeated action.
  *
- *     if (neap_rate_limit_allow(&t->warning_limit, neap_now(layer), NEAP_S(10))) neap_warn(...); */
+ *     if (neap_may_warn(&t->warning_limit, neap_now(layer))) neap_warn(...); */
 
 #ifndef NEAP_CORE_RATE_LIMIT_H
 #define NEAP_CORE_RATE_LIMIT_H
 
-#include <stdbool.h>
-#include <stdint.h>
+#include "core/timer.h"
+
+/* Minimum time between warnings or log records of one kind. The value is a guess. */
+enum { NEAP_WARNING_INTERVAL_SECONDS = 10 };
 
 /* A zeroed limit allows the first action. Times are in nanoseconds. */
 struct neap_rate_limit {
@@ -27,6 +29,12 @@ static inline bool neap_rate_limit_allow(
   if (!neap_rate_limit_is_due(limit, now)) return false;
   limit->allowed_at = now + interval;
   return true;
+}
+
+/* Like neap_rate_limit_allow(), with the interval for warnings. */
+static inline bool neap_may_warn(struct neap_rate_limit *limit, uint64_t now)
+{
+  return neap_rate_limit_allow(limit, now, NEAP_S(NEAP_WARNING_INTERVAL_SECONDS));
 }
 
 #endif

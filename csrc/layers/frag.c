@@ -130,9 +130,7 @@ struct frag {
   uint64_t effective_frag_size, partials, partial_bytes;                      /* gauges */
   uint64_t fragmented, frags_sent, frags_received, reassembled, serialized;   /* counters */
   uint64_t duplicates, abandoned, malformed;
-  /* Earliest time for the next warning about a discarded incomplete message. Such warnings are
-   * limited to one per second. */
-  uint64_t next_warning_time;
+  struct neap_rate_limit loss_warnings;
   uint64_t next_id;
   struct neap_link in_use; /* Owned list of all partial messages, oldest first. */
   uint64_t entries;        /* Length of in_use. */
@@ -279,19 +277,12 @@ static void abandon(struct frag *f, struct partial *t)
   partial_free(f, t);
 }
 
-static bool may_warn(struct frag *f)
-{
-  uint64_t now = neap_now(&f->layer);
-  if (now < f->next_warning_time) return false;
-  f->next_warning_time = now + NEAP_S(1);
-  return true;
-}
-
 /* Discards an incomplete message to stay within a limit. `bound` is the name of the parameter that
  * sets the limit. Warns if the message was reliable, because the message is then lost. */
 static void evict(struct frag *f, struct partial *t, const char *bound)
 {
-  if (!t->delivered && !(t->kind & KIND_UNRELIABLE) && may_warn(f))
+  if (!t->delivered && !(t->kind & KIND_UNRELIABLE) &&
+      neap_may_warn(&f->loss_warnings, neap_now(&f->layer)))
     neap_warn(&f->layer, t->peer->sender,
       "discarded a partially reassembled reliable message; increase %s", bound);
   abandon(f, t);
@@ -686,7 +677,7 @@ static struct neap_msg *on_fragment(struct frag *f, struct neap_msg *m)
   struct partial *t = get_partial(f, m, &hdr);
   f->frags_received++;
   if (t && missed_first_fragment(m, &hdr)) {
-    if (m->to && may_warn(f))
+    if (m->to && neap_may_warn(&f->loss_warnings, neap_now(&f->layer)))
       neap_warn(&f->layer, m->from,
         "lost a unicast whose first fragments were discarded; see unicast.conn_close_timeout");
     abandon(f, t);

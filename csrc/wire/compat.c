@@ -8,10 +8,6 @@
 #include "schema/protocols.h"
 #include "wire/packet.h"
 
-/* Minimum time between warnings about senders outside the view, whose addresses anybody can
- * invent. The value is a guess. */
-#define WARNING_INTERVAL NEAP_S(10)
-
 struct protocol {
   uint16_t id;
   const char *name;
@@ -131,8 +127,7 @@ static void warn_mismatch(
   if (peer->protocols_reported & bit) return;
   if (!neap_in_view(stack->view, peer)) {
     if (!p->is_essential) return;
-    if (!neap_rate_limit_allow(&stack->compat.warning_limit, neap_now(transport), WARNING_INTERVAL))
-      return;
+    if (!neap_may_warn(&stack->compat.warning_limit, neap_now(transport))) return;
   }
   peer->protocols_reported |= bit;
   describe_mismatch(peer, p, text);
@@ -181,7 +176,7 @@ void neap_compat_observe_addr(
   char from[NEAP_ADDR_TEXT];
   neap_compat_describe_addr(neap_addr_text(source, from), addr, compat->founding_error);
   compat->founding_error_at = neap_now(transport);
-  if (neap_rate_limit_allow(&compat->warning_limit, neap_now(transport), WARNING_INTERVAL))
+  if (neap_may_warn(&compat->warning_limit, neap_now(transport)))
     neap_warn(transport, NULL, "%s", compat->founding_error);
 }
 

@@ -14,8 +14,9 @@
  * round refreshes the source repeatedly. This guess limits the load on the servers. */
 #define MIN_REFRESH_INTERVAL NEAP_MS(200)
 
-/* Minimum time between warnings about the same problem. */
-#define WARNING_INTERVAL NEAP_S(60)
+/* How long a problem keeps its entry and causes no further warning. It spans several refreshes,
+ * because each of them finds the problem again. */
+#define PROBLEM_LIFETIME NEAP_S(60)
 
 /* A seed outlives SEED_REFRESHES - 1 failed refreshes. One refresh gives at most MAX_SEEDS. */
 enum { SEED_REFRESHES = 3, MAX_SEEDS = 2048 };
@@ -39,7 +40,7 @@ void discovery_report(struct discovery *d, const char *format, ...)
   if (!problem) return;
   strcpy(problem->text, text);
   problem->refresh = d->refresh.count;
-  if (neap_rate_limit_allow(&problem->warnings, now, WARNING_INTERVAL))
+  if (neap_rate_limit_allow(&problem->warnings, now, PROBLEM_LIFETIME))
     neap_warn(&d->layer, NULL, "%s", text);
 }
 

@@ -20,8 +20,6 @@
 /* A non-member counts for this long after its last packet. That covers the answers of discovery and
  * of a merge, and each further packet starts it again. */
 #define NON_MEMBER_TIME NEAP_S(5)
-/* Minimum time between warnings about processes that lack the explicit key. A guess. */
-#define KEY_WARNING_INTERVAL NEAP_S(60)
 
 /* Returns the holder after `h`, the first for NULL, or NULL after the last. */
 static struct encrypt_holder *next_holder(struct encrypt *e, struct encrypt_holder *h)
@@ -110,7 +108,7 @@ void encrypt_on_heard(
   encrypt_choose_keys(e);
   /* A member of the view may have loaded the key since its reply, and be about to switch too. */
   if (h->keys & e->sealing_keys || is_member(e, h)) return;
-  if (!neap_rate_limit_allow(&e->key_warnings, h->heard_at, KEY_WARNING_INTERVAL)) return;
+  if (!neap_may_warn(&e->key_warnings, h->heard_at)) return;
   char from[NEAP_ADDR_TEXT];
   neap_warn(&e->layer, NULL,
     "%s uses key %08x and seems to lack key %s, which key_id selects; give it that key, or set "

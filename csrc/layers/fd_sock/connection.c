@@ -33,8 +33,6 @@ enum { FIRST_UNPRIVILEGED_PORT = 1024 };
 /* Enables TCP's keepalive. It is long, because fd_all deals with outages. */
 #define STREAM_TIMEOUT NEAP_S(60)
 
-#define REJECT_LOG_INTERVAL NEAP_S(10) /* As in the tcp transport. */
-
 static const struct neap_world_class *world_of(const struct fd_sock *f)
 {
   return neap_world_of(&f->layer)->class;
@@ -301,7 +299,7 @@ static void record_malformed(struct fd_sock *f, const struct fd_sock_connection 
   char from[NEAP_ADDR_TEXT], total[24];
   f->malformed++;
   f->layer.malformed_logged++; /* The engine need not log it too. */
-  if (!neap_rate_limit_allow(&f->reject_logs, neap_now(&f->layer), REJECT_LOG_INTERVAL)) return;
+  if (!neap_may_warn(&f->reject_logs, neap_now(&f->layer))) return;
   snprintf(total, sizeof total, "%llu", (unsigned long long)f->malformed);
   neap_layer_log(
     &f->layer, &(struct neap_record){NEAP_LEVEL_WARNING, "bad_connection", "closed a connection",

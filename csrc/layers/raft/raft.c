@@ -14,7 +14,6 @@ enum {
    * longer than election_timeout, with the heartbeats behind them. */
   STREAM_PACKET_BODY = 1400,
 };
-#define WARNING_INTERVAL NEAP_S(30)
 /* Between searches; see search_for_voters(). All members answer a search, so a learner that knows
  * all voters and hears a minority, and probably only waits for an election, seldom makes one. Both
  * are guesses. */
@@ -145,11 +144,6 @@ void raft_stop(struct raft *r, int code, const char *format, ...)
   neap_event_up(&r->layer, &event);
 }
 
-bool raft_may_warn(struct raft *r, struct neap_rate_limit *limit)
-{
-  return neap_rate_limit_allow(limit, raft_now(r), WARNING_INTERVAL);
-}
-
 /* Returns the size of a body with which a message fits in one packet. */
 uint32_t raft_body_limit(const struct raft *r)
 {
@@ -220,12 +214,12 @@ static bool is_accepted(struct raft *r, struct neap_peer *from, const struct nea
 {
   if (hdr->target && hdr->target != r->state.storage) return false;
   if (!strcmp(from->name, r->state.name)) {
-    if (raft_may_warn(r, &r->member_warnings))
+    if (neap_may_warn(&r->member_warnings, raft_now(r)))
       neap_warn(&r->layer, from, "another process also has the name '%s'", from->name);
     return false;
   }
   if (!hdr->cluster || !r->state.cluster || hdr->cluster == r->state.cluster) return true;
-  if (raft_may_warn(r, &r->member_warnings))
+  if (neap_may_warn(&r->member_warnings, raft_now(r)))
     neap_warn(&r->layer, from,
       "ignoring %s, which belongs to cluster %016" PRIx64 " instead of %016" PRIx64
       "; compare NEAP_VOTERS, and delete the storage that is not wanted",

@@ -282,7 +282,6 @@ bool raft_dispatch(struct raft *r, struct raft_member *from, const struct neap_r
 uint32_t raft_body_limit(const struct raft *r);
 void raft_stop(struct raft *r, int code, const char *format, ...)
   __attribute__((format(printf, 3, 4)));
-bool raft_may_warn(struct raft *r, struct neap_rate_limit *limit);
 
 /* log.c */
 int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *err);

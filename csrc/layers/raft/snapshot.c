@@ -227,7 +227,7 @@ static void on_taking_event(struct raft *r, const struct neap_event *event)
     r->snapshot.phase = RAFT_SNAPSHOT_WRITING;
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
     r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
-    if (raft_may_warn(r, &r->snapshot_warnings))
+    if (neap_may_warn(&r->snapshot_warnings, raft_now(r)))
       neap_warn(&r->layer, NULL, "cannot take a snapshot, so the log keeps growing: %s",
         event->state_stop.reason);
   }

@@ -205,7 +205,7 @@ static void warn_of_missing_founders(struct raft *r)
   char names[NAMES_TEXT];
   for (uint32_t i = 0; i < r->listed.count; i++)
     if (!r->founders[i].storage) raft_voters_add(&missing, r->listed.list[i].name, 0);
-  if (missing.count && !r->state.founders.count && raft_may_warn(r, &r->voter_warnings))
+  if (missing.count && !r->state.founders.count && neap_may_warn(&r->voter_warnings, raft_now(r)))
     neap_warn(&r->layer, NULL,
       "founding the cluster needs all listed voters with empty storage; waiting for %s",
       format_names(&missing, names));
@@ -255,7 +255,7 @@ static void on_founder_hello(
   if (!listed) return;
   if (hdr->listed != raft_voters_hash(&r->listed)) {
     r->metrics.foreign++;
-    if (raft_may_warn(r, &r->member_warnings))
+    if (neap_may_warn(&r->member_warnings, raft_now(r)))
       neap_warn(&r->layer, from,
         "cannot found the cluster: NEAP_VOTERS (raft.voters) is %s here, but differs at %s",
         format_names(&r->listed, names), from->name);
@@ -266,7 +266,7 @@ static void on_founder_hello(
   r->founders[i].storage = hdr->storage;
   r->founders[i].accepted = hdr->accepted;
   if (hdr->accepted && accepted_set(r) && hdr->accepted != accepted_set(r) &&
-      raft_may_warn(r, &r->member_warnings))
+      neap_may_warn(&r->member_warnings, raft_now(r)))
     neap_warn(&r->layer, from,
       "cannot found the cluster: a voter has lost its storage meanwhile, or two processes have one "
       "name; no entry exists yet, so delete the storage of %s and start them again",
@@ -281,7 +281,8 @@ void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct 
     on_founder_hello(r, from, hdr);
   } else if (hdr->cluster == accepted_set(r) || is_from_leader) {
     join_cluster(r, hdr->cluster);
-  } else if (raft_voters_find(&r->listed, r->state.name) && raft_may_warn(r, &r->voter_warnings)) {
+  } else if (raft_voters_find(&r->listed, r->state.name) &&
+             neap_may_warn(&r->voter_warnings, raft_now(r))) {
     warn_of_new_storage(r);
   }
 }

@@ -23,8 +23,6 @@
 /* A packet buffer (slab) is used for another packet only if this many bytes are free. Small packets
  * such as acks can then share most of a slab, while bulk traffic is not split into tiny packets. */
 enum { SPARE_MIN = 8192 };
-/* A reliable layer keeps retransmitting a message that is too large. */
-#define SIZE_WARNING_INTERVAL NEAP_S(30)
 
 enum {
   /* Bytes before the addresses in a single-message packet: the version (2), the packet flags (1)
@@ -304,7 +302,7 @@ static void send_oversize(struct neap_transport *t, struct neap_bundle *b, struc
     t->metrics.dropped_too_big++;
     int64_t size = neap_packet_size(&t->layer.stack->registry, m);
     neap_custody_on_too_big(t->layer.stack, m, size - (b->w.end - b->w.at));
-    if (neap_rate_limit_allow(&t->size_warnings, neap_now(&t->layer), SIZE_WARNING_INTERVAL))
+    if (neap_may_warn(&t->size_warnings, neap_now(&t->layer)))
       neap_warn(&t->layer, NULL,
         "dropping a message with a body of %u bytes, which with its headers exceeds the largest "
         "packet (%u bytes); if a layer enlarges messages, lower frag.frag_size",

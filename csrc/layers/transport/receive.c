@@ -26,11 +26,6 @@ enum { HEADER_RESERVE = 160 };
  * is a guess; it allows NEAP_MISMATCHES warnings per period. */
 #define MISMATCH_TIMEOUT NEAP_S(600)
 
-/* Minimum time between log records about bad packets with the same fault. A guess. */
-#define BAD_LOG_INTERVAL NEAP_S(10)
-/* Minimum time between warnings that the peer table is full. A guess. */
-#define PEER_LIMIT_INTERVAL NEAP_S(60)
-
 /* Returns the peer for `src` (borrowed) and notes that it was heard. Returns NULL if the address is
  * null or the peer table is full. */
 static struct neap_peer *sender_of(struct neap_transport *t, const struct neap_addr *src)
@@ -149,7 +144,7 @@ void neap_transport_count_bad(struct neap_transport *t, enum neap_fault fault)
     fault == NEAP_FAULT_CLUSTER || fault == NEAP_FAULT_TARGET || fault == NEAP_FAULT_SEALED;
   char from[NEAP_ADDR_TEXT], total[24];
   t->metrics.bad[fault]++;
-  if (!neap_rate_limit_allow(&t->bad_logs[fault], neap_now(&t->layer), BAD_LOG_INTERVAL)) return;
+  if (!neap_may_warn(&t->bad_logs[fault], neap_now(&t->layer))) return;
   snprintf(total, sizeof total, "%llu", (unsigned long long)t->metrics.bad[fault]);
   struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING, "bad_packet",
     "dropped a packet",
@@ -208,8 +203,7 @@ static void observe_unknown_header(struct neap_transport *t, const struct neap_d
 static void warn_peer_limit(struct neap_transport *t)
 {
   char from[NEAP_ADDR_TEXT];
-  if (!neap_rate_limit_allow(&t->peer_limit_warnings, neap_now(&t->layer), PEER_LIMIT_INTERVAL))
-    return;
+  if (!neap_may_warn(&t->peer_limit_warnings, neap_now(&t->layer))) return;
   neap_warn(&t->layer, NULL,
     "dropping packets from %s: too many senders outside the view; joins are blocked until some "
     "expire",

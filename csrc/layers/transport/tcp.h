@@ -183,9 +183,6 @@ struct tcp {
   struct neap_timer port_timer, idle_timer, queue_timer;
 };
 
-/* Minimum time between log records or warnings of one kind. A guess. */
-#define TCP_WARNING_INTERVAL NEAP_S(10)
-
 static inline const struct neap_world_class *tcp_world(const struct tcp *tcp)
 {
   return neap_world_of(&tcp->t.layer)->class;

@@ -69,7 +69,7 @@ void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
   struct neap_layer *layer = &tcp->t.layer;
   char from[NEAP_ADDR_TEXT], total[24];
   tcp->rejected[fault]++;
-  if (neap_rate_limit_allow(&tcp->reject_logs[fault], neap_now(layer), TCP_WARNING_INTERVAL)) {
+  if (neap_may_warn(&tcp->reject_logs[fault], neap_now(layer))) {
     snprintf(total, sizeof total, "%llu", (unsigned long long)tcp->rejected[fault]);
     /* Members of other groups, and of this one before a restart, greet properly. */
     bool is_normal = fault == TCP_NOT_IDENTIFIED && !neap_addr_none(&c->addr);
@@ -454,7 +454,7 @@ static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener
   char text[NEAP_ADDR_TEXT];
   tcp->accept_failures++;
   for (uint64_t n = (tcp->unidentified_connections + 1) / 2; n; n--) evict_unidentified(tcp);
-  if (neap_rate_limit_allow(&tcp->accept_warnings, neap_now(layer), TCP_WARNING_INTERVAL))
+  if (neap_may_warn(&tcp->accept_warnings, neap_now(layer)))
     neap_warn(layer, NULL, "cannot accept connections at %s: %s",
       neap_addr_text(&listener->addr, text), strerror(listener->error));
 }

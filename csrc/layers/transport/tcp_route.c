@@ -522,7 +522,7 @@ static void count_stall(struct tcp *tcp, struct tcp_route *r)
   if (!is_young(tcp, r->active)) r->short_lived_stalls = 0;
   if (++r->short_lived_stalls < BLACK_HOLE_STALLS) return;
   r->max_segment = SAFE_SEGMENT;
-  if (!member || !neap_rate_limit_allow(&tcp->stall_warnings, now, TCP_WARNING_INTERVAL)) return;
+  if (!member || !neap_may_warn(&tcp->stall_warnings, now)) return;
   r->short_lived_stalls = 0;
   neap_warn(&tcp->t.layer, member,
     "connections to %.36s keep opening and then stalling; the path has outages or heavy loss, or "
@@ -762,8 +762,7 @@ static void warn_unreachable(struct tcp *tcp, struct tcp_route *r)
   char name[NEAP_ADDR_TEXT], addr[NEAP_ADDR_TEXT];
   if (r->warned || now - r->failing_since < WARNING_DELAY) return;
   struct neap_peer *peer = expected_peer(tcp, r);
-  if (!peer || !neap_rate_limit_allow(&tcp->unreachable_warnings, now, TCP_WARNING_INTERVAL))
-    return;
+  if (!peer || !neap_may_warn(&tcp->unreachable_warnings, now)) return;
   r->warned = true;
   neap_warn(&tcp->t.layer, peer, "cannot connect to %.36s at %s: %s", neap_peer_text(peer, name),
     neap_addr_text(&r->addr, addr), strerror(r->error ? r->error : ETIMEDOUT));

@@ -32,8 +32,8 @@ local MAX_DIGITS = 15 -- A decimal integer of this length is exact in a Lua numb
 -- A timestamp may be this many microseconds (142 years) ahead. Under a fixed limit, one entry at
 -- the limit would make all later writes invalid.
 local MAX_AHEAD = 2 ^ 52
--- A timestamp that is this many microseconds ahead causes a warning, at most once per interval.
-local MAX_SKEW, WARNING_INTERVAL = 5e6, 60e9
+-- A timestamp that is this many microseconds ahead causes a warning.
+local MAX_SKEW = 5e6
 local MS = 1e6
 
 --- Creates an empty store.
@@ -136,7 +136,7 @@ local function check_skew(self, key, entry, before)
   -- A writer that has only outbid the previous entry is not to blame.
   if entry.timestamp <= math.max(now, before and before.timestamp or 0) + MAX_SKEW then return end
   if self.world:now() < self.next_warning then return end
-  self.next_warning = self.world:now() + WARNING_INTERVAL
+  self.next_warning = self.world:now() + C.NEAP_WARNING_INTERVAL_SECONDS * 1e9
   self.on_skew(key, entry.writer, (entry.timestamp - now) / 1e6)
 end
 
