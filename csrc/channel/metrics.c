@@ -18,74 +18,13 @@ enum { NAME_SIZE = 256, CHOICE_SIZE = 128 };
 
 /* ---- Names ---- */
 
-/* Prometheus reserves the following words for metric types, and for units other than its base
- * units. The built-in layers avoid them, but plug-ins and Lua layers may not. */
-static const char RESERVED_WORDS[] =
-  "counter gauge histogram summary s ms us ns sec m h d b kb mb gb tb pb";
-static const char BASE_UNITS[] =
-  "amperes bytes celsius grams joules kelvin meters metres seconds volts";
-static const char OTHER_UNITS[] = "minutes hours days weeks bits kelvins fahrenheit rankine inches "
-                                  "yards miles calories pounds ounces";
-static const char UNIT_PREFIXES[] = "pico nano micro milli centi deci deca hecto kilo kibi mega "
-                                    "mebi mibi giga gibi tera tebi peta pebi";
-/* These are reserved only at the end of a name, for counters, histograms and summaries. */
-static const char RESERVED_SUFFIXES[] = "total count sum bucket";
-
-/* Returns true if `word` is an item of `list`, whose items are separated by `separator`. */
-static bool has_word(const char *list, char separator, const char *word)
+/* Returns true if `word` is one of the parts of `name` between underscores. */
+static bool has_word(const char *name, const char *word)
 {
   size_t len = strlen(word);
-  for (const char *at = list; (at = strstr(at, word)); at++)
-    if ((at == list || at[-1] == separator) && (!at[len] || at[len] == separator)) return true;
+  for (const char *at = name; (at = strstr(at, word)); at++)
+    if ((at == name || at[-1] == '_') && (!at[len] || at[len] == '_')) return true;
   return false;
-}
-
-static bool is_reserved(const char *word)
-{
-  for (const char *prefix = UNIT_PREFIXES; *prefix; prefix += strspn(prefix, " ")) {
-    size_t len = strcspn(prefix, " ");
-    if (!strncmp(word, prefix, len) && word[len])
-      return has_word(BASE_UNITS, ' ', word + len) || has_word(OTHER_UNITS, ' ', word + len);
-    prefix += len;
-  }
-  return has_word(RESERVED_WORDS, ' ', word) || has_word(OTHER_UNITS, ' ', word);
-}
-
-static bool is_upper(char c)
-{
-  return c >= 'A' && c <= 'Z';
-}
-
-static bool is_lower_or_digit(char c)
-{
-  return (c >= 'a' && c <= 'z') || (c >= '0' && c <= '9');
-}
-
-/* Copies the next word of a snake_case or camelCase identifier to `word`, in lower case, and
- * advances *at. Returns false if no word is left. */
-static bool next_word(const char **at, char word[NAME_SIZE])
-{
-  const char *p = *at;
-  size_t len = 0;
-  while (*p && !is_upper(*p) && !is_lower_or_digit(*p)) p++;
-  for (; is_upper(*p) && len < NAME_SIZE - 1; p++) word[len++] = (char)(*p - 'A' + 'a');
-  for (; is_lower_or_digit(*p) && len < NAME_SIZE - 1; p++) word[len++] = *p;
-  word[len] = 0;
-  *at = p;
-  return len > 0;
-}
-
-/* Appends the words of `identifier`, except for `omitted`. A reserved word is joined to the one
- * before it, or to "layer" if that would be the prefix: "neap_layercounter_delayms". */
-static void add_words(struct neap_text *name, const char *identifier, const char *omitted)
-{
-  char word[NAME_SIZE];
-  while (next_word(&identifier, word)) {
-    if (!strcmp(word, omitted)) continue;
-    const char *separator = "_";
-    if (is_reserved(word)) separator = strchr(name->at, '_') ? "" : "_layer";
-    neap_text_add(name, "%s%s", separator, word);
-  }
 }
 
 static bool has_unit(const struct neap_attr *attr, const char *unit)
@@ -96,26 +35,17 @@ static bool has_unit(const struct neap_attr *attr, const char *unit)
 static void format_name(const char *class, const struct neap_attr *attr, char buffer[NAME_SIZE])
 {
   struct neap_text name = neap_text_of(buffer, NAME_SIZE - sizeof "_seconds_total");
-  bool is_counter = attr->kind == NEAP_COUNTER, is_duration = has_unit(attr, "ns");
-  neap_text_add(&name, "neap");
-  add_words(&name, class, "");
-  size_t prefix_len = name.len;
-  add_words(&name, attr->name, is_duration ? "ns" : "");
-  name.size = NAME_SIZE; /* The suffixes fit even if the words were truncated. */
-  if (is_counter && name.len > prefix_len && !strcmp(strrchr(buffer, '_'), "_total")) {
-    name.len -= strlen("_total");
-    buffer[name.len] = 0;
-  }
+  neap_text_add(&name, "neap_%s_%s", class, attr->name);
+  name.size = NAME_SIZE; /* The suffixes fit even if the name was truncated. */
+  /* Prometheus would reject the whole text for any other character. */
+  for (char *at = buffer; *at; at++)
+    if (!isascii(*at) || !isalnum((uint8_t)*at)) *at = '_';
 
-  const char *unit = is_duration ? "seconds" : has_unit(attr, "bytes") ? "bytes" : NULL;
-  if (unit && !has_word(buffer + prefix_len, '_', unit)) neap_text_add(&name, "_%s", unit);
-  const char *last = strrchr(buffer, '_');
-  if (is_counter)
-    neap_text_add(&name, "_total");
-  else if (attr->type == NEAP_TEXT)
-    neap_text_add(&name, "_info");
-  else if (!last || has_word(RESERVED_SUFFIXES, ' ', last + 1))
-    neap_text_add(&name, "_value");
+  if (has_unit(attr, "ns") && !has_word(attr->name, "seconds")) neap_text_add(&name, "_seconds");
+  if (has_unit(attr, "bytes") && !has_word(attr->name, "bytes")) neap_text_add(&name, "_bytes");
+  bool ends_in_total = !strcmp(strrchr(buffer, '_'), "_total");
+  if (attr->kind == NEAP_COUNTER && !ends_in_total) neap_text_add(&name, "_total");
+  if (attr->type == NEAP_TEXT) neap_text_add(&name, "_info");
 }
 
 /* ---- Samples ---- */

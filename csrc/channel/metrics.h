@@ -3,7 +3,7 @@
  * The samples are derived from the attribute tables of the layers, and from a similar table for the
  * channel itself. A name has the form neap_CLASS_ATTRIBUTE, followed by suffixes:
  *
- *     counter                ..._total
+ *     counter                ..._total, unless the name ends with that already
  *     duration, size         ..._seconds, ..._bytes, unless the name contains that word already
  *     histogram              ..._seconds_bucket with the label `le`, ..._sum and ..._count
  *     boolean                0 or 1

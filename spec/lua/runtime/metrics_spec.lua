@@ -150,7 +150,7 @@ describe("neap.metrics.text", function()
     prometheus.lint(text, pending)
   end)
 
-  it("derives valid names from any name in a Lua layer", function()
+  it("keeps the names of a Lua layer, except for invalid characters", function()
     local function gauge(name, unit) return neap.gauge { name, unit = unit, doc = "Test." } end
     local layer = neap.layer "counter" { doc = "Test.",
       attrs = {
@@ -163,12 +163,12 @@ describe("neap.metrics.text", function()
       open = function(self) self.seen, self.seen_total, self.wait_ns = 7, 8, 1500 end,
     }
     local ann = join("ann", stack_with(layer, {}))
-    for name, value in pairs { seen_total = 7, busy_seconds_total = 0, queue_length = 0,
-      retry_count_value = 0, total_value = 0, lagms = 0, a_x_y = 0, wait_seconds = 1.5e-6,
-      bytes = 0, inkibibytes = 0, agehours = 0 } do
-      assert.equal(value, sample(ann, "layercounter_" .. name), name)
+    for name, value in pairs { seen_total = 7, busy_total_seconds_total = 0, queueLength = 0,
+      retry_count = 0, total = 0, lag_ms = 0, a_x_y = 0, wait_ns_seconds = 1.5e-6,
+      bytes = 0, in_kibibytes = 0, age_hours = 0 } do
+      assert.equal(value, sample(ann, "counter_" .. name), name)
     end
-    prometheus.lint(neap.metrics.text(ann), pending)
+    prometheus.lint(neap.metrics.text(ann), pending, true)
   end)
 
   it("has a distinct, valid metric for every attribute of every built-in layer #slow", function()
@@ -200,7 +200,8 @@ describe("neap.metrics.text", function()
       end), name)
     end
     local text = all_text()
-    for name in pairs(select(2, prometheus.parse(text))) do
+    for name, type in pairs(select(2, prometheus.parse(text))) do
+      assert.is_nil(prometheus.unconventional_word(name, type), name)
       if not name:find "^neap_channel_" and name ~= "neap_build_info" then
         expected = expected - 1
       end
