@@ -29,7 +29,7 @@ enum neap_addr_kind {
 
 /* Version of the protocol extensions that this build supports; byte 4 of its member addresses.
  * Neap members of different generations cannot share a group. Generation 1 is Neap 0.1, which
- * answers neither link probes nor congestion probes. */
+ * answers neither link pings nor congestion probes. */
 enum { NEAP_GENERATION = 2 };
 
 struct neap_addr {

@@ -32,7 +32,7 @@ static volatile sig_atomic_t catching; /* True from core.signal_catch to core.si
 static volatile sig_atomic_t caught;   /* The first signal, or 0. */
 static volatile sig_atomic_t hangup;   /* A SIGHUP has not been taken yet. */
 static struct sigaction saved_hangup;
-static int terminal_fd; /* A standard stream that was a terminal at the start, or -1. */
+static int terminal_fd; /* A standard descriptor that was a terminal at the start, or -1. */
 static uint64_t caught_at;
 static int wake_fd = -1; /* Never closed, because a handler may be running on another thread. */
 
@@ -155,7 +155,7 @@ NEAP_EXPORT bool neap_bind_signal_take_hangup(void)
   return true;
 }
 
-/* core.signal_die(number): flushes the C streams and lets a signal end the process. */
+/* core.signal_die(number): flushes stdio buffers and lets a signal end the process. */
 static int signal_die(lua_State *L)
 {
   int number = (int)luaL_checkinteger(L, 1);

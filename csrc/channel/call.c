@@ -147,18 +147,18 @@ static uint64_t request_progress_at(
   return may_be_held ? neap_max(at, neap_flush_progress_at(peer->stack)) : at;
 }
 
-/* Returns when data last arrived that the member's reply may follow, or 0. Sends the PROBE. */
+/* Returns when data last arrived that the member's reply may follow, or 0. Sends the PING. */
 static uint64_t reply_progress_at(
   const struct neap_call *call, struct neap_call_result *r, struct neap_peer *peer)
 {
   uint64_t at = peer->ucast_progress.received_at;
-  if (at > call->progress_at && !r->was_probed && neap_peer_is_neap(peer) && !peer->self) {
-    struct neap_send probe = {.to = peer,
+  if (at > call->progress_at && !r->was_pinged && neap_peer_is_neap(peer) && !peer->self) {
+    struct neap_send ping = {.to = peer,
       .flags = NEAP_SKIP_BARRIER,
       .correlator = NEAP_CORRELATOR_NAMED,
-      .call_type = NEAP_CALL_PROBE,
+      .call_type = NEAP_CALL_PING,
       .call_id = call->id};
-    r->was_probed = r->awaits_echo = neap_channel_send(call->channel, &probe) == 0;
+    r->was_pinged = r->awaits_echo = neap_channel_send(call->channel, &ping) == 0;
   }
   return r->awaits_echo ? at : 0;
 }
@@ -350,8 +350,8 @@ static void fail_peer(struct neap_call *call, const struct neap_peer *peer, cons
 void neap_calls_on_reply(struct neap_channel *channel, const struct neap_msg *m)
 {
   struct neap_correlator_many_hdr hdr = neap_calls_header(m);
-  if (hdr.type == NEAP_CALL_PROBE) {
-    neap_serve_on_probe(channel, m->from, hdr.id);
+  if (hdr.type == NEAP_CALL_PING) {
+    neap_serve_on_ping(channel, m->from, hdr.id);
     return;
   }
   if (hdr.type != NEAP_CALL_REPLY && hdr.type != NEAP_CALL_EXCEPTION &&
@@ -407,7 +407,7 @@ void neap_calls_on_reset(struct neap_channel *channel, const struct neap_peer *p
   for (struct neap_call *call = first_call(channel), *next; call; call = next) {
     next = call_after(channel, &call->link);
     struct neap_call_result *result = find_result(call, peer);
-    if (result && result->awaits_echo) result->was_probed = false; /* The PROBE may be lost. */
+    if (result && result->awaits_echo) result->was_pinged = false; /* The PING may be lost. */
     if (!call->is_multicast) fail_peer(call, peer, "the request may have been lost");
   }
 }

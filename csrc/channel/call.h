@@ -25,7 +25,7 @@
  *
  * The default timeout counts from the latest progress of the request. When it ends while unicasts
  * from a called member are arriving, the reply may be among them or behind them. The caller then
- * sends a PROBE, and those unicasts count as progress until the ECHO, which follows any reply.
+ * sends a PING, and those unicasts count as progress until the ECHO, which follows any reply.
  *
  * Invariant: each result of a call is settled by a reply, the member's departure, a merge, a
  * connection reset, the timeout, the stack's closing, or the other results. */
@@ -41,7 +41,7 @@ struct neap_channel;
 
 /* Values of the header field `type`. */
 enum neap_call_type { NEAP_CALL_REQUEST, NEAP_CALL_REPLY, NEAP_CALL_EXCEPTION };
-enum { NEAP_CALL_PROBE = 64, NEAP_CALL_ECHO }; /* Only between Neap members. */
+enum { NEAP_CALL_PING = 64, NEAP_CALL_ECHO }; /* Only between Neap members. */
 
 /* Values of the header field `correlator`. Only the first goes to JGroups members. */
 enum neap_correlator {
@@ -77,7 +77,7 @@ struct neap_call_result {
   uint32_t len;
   struct neap_transit transit;
   uint64_t seqno; /* The end of the request's stream at the first look after the send; or 0. */
-  bool was_probed, awaits_echo;
+  bool was_pinged, awaits_echo;
 };
 
 struct neap_call {

@@ -34,7 +34,7 @@ uint64_t neap_requests_param(
 bool neap_calls_has_ended(struct neap_channel *channel, uint64_t id);
 
 /* Sends an ECHO for the call `id`, unless it could overtake the reply. */
-void neap_serve_on_probe(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id);
+void neap_serve_on_ping(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id);
 
 /* Notes that the destinations of a request may now run it. */
 void neap_calls_on_sent(struct neap_channel *channel, const struct neap_send *send);

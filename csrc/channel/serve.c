@@ -3,7 +3,7 @@
  * A reply waits in the `unsent` list while the gate is closed. It also waits if the caller is not a
  * member yet, because a member that joins or merges can be several views ahead of this one.
  *
- * Waiting replies and the application's unicasts to the caller take turns at the gate. A stream of
+ * Waiting replies and the application's unicasts to the caller take turns at the gate. A series of
  * unicasts would otherwise use all the space before the replies are retried. */
 
 #include "base/seqno.h"
@@ -163,7 +163,7 @@ static void send_error(
   send_reply(channel, &request);
 }
 
-void neap_serve_on_probe(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id)
+void neap_serve_on_ping(struct neap_channel *channel, const struct neap_peer *caller, uint64_t id)
 {
   struct neap_link *unsent = &channel->calls.unsent;
   for (struct neap_link *at = unsent->next; at != unsent; at = at->next) {

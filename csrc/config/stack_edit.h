@@ -1,7 +1,7 @@
 /* Inserting, removing and replacing the layers of a running stack.
  *
  * A layer without a wire header can be changed at one member. A layer with a header must change at
- * all members at the same point of the message stream, which a flush provides. This module makes
+ * all members at the same point of every stream, which a flush provides. This module makes
  * the change at one member in both cases; the agreement is the caller's task.
  *
  * An edit never loses a queued message or event. A removed layer first passes on what it holds

@@ -209,7 +209,7 @@ struct neap_transport_info {
   uint32_t packet_size, packet_body;
   uint64_t heard_at;            /* When another member's packet last arrived. */
   uint64_t answer_due_at;       /* When the hosts that a joiner has reached should have answered. */
-  bool over_streams;            /* The transport uses TCP, which has its own congestion control. */
+  bool over_tcp;                /* The transport uses TCP, which has its own congestion control. */
   const uint64_t *queued_bytes; /* With TCP, the total size of its send queues; borrowed. */
   bool fan_out;      /* The transport has no IP multicast, and sends to each member in turn. */
   bool is_tentative; /* The local address cannot be used yet; see struct neap_port. */

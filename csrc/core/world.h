@@ -2,8 +2,8 @@
  *
  * There are two implementations: real/ uses libuv and sim/ simulates a network in virtual time.
  * Most layers use the world only through core/layer.h and core/timer.h; some also open datagram
- * ports or streams. The application drives the world by calling its `step` method, from a single
- * thread.
+ * ports or TCP sockets. The application drives the world by calling its `step` method, from a
+ * single thread.
  *
  * Periodic activity that never ends, such as heartbeats, is called background work. Everything else
  * is foreground work. Timers and messages inherit the classification of the work that created them,
@@ -29,9 +29,9 @@ struct neap_header;
 struct neap_layer;
 struct neap_oracle;
 struct neap_port;
-struct neap_probe;
+struct neap_cover_point;
 struct neap_stack;
-struct neap_stream;
+struct neap_tcp_socket;
 struct neap_breakpoints;
 struct neap_taps;
 struct neap_trace;
@@ -56,9 +56,9 @@ struct neap_port_spec {
   bool offload;                         /* Use UDP segmentation offload if available. */
   uint16_t segment;                     /* Maximum segment size for offload, in bytes. */
   /* The port opens no sockets. It only selects and follows the local address for a transport that
-   * uses streams. On a real network, a port number of 0 stays 0 until that transport stores its
+   * uses TCP sockets. On a real network, a port number of 0 stays 0 until that transport stores its
    * listener's in `local` and `spec.bind`. */
-  bool for_streams;
+  bool for_tcp;
 };
 
 /* Called once for each received datagram, which is `len` bytes at `at` in `slab`. The slab is
@@ -110,53 +110,53 @@ static inline void neap_port_send_failed(
   port->send_failed_to = to ? *to : port->spec.group;
 }
 
-/* ---- Streams ---- */
+/* ---- TCP sockets ---- */
 
-enum neap_stream_event {
-  /* A listener has accepted a connection. The stream is new, has the listener's callback and
+enum neap_tcp_event {
+  /* A listener has accepted a connection. The socket is new, has the listener's callback and
    * belongs to the listener's layer. */
-  NEAP_STREAM_ACCEPTED,
-  NEAP_STREAM_CONNECTED, /* An outgoing connection is established. */
-  NEAP_STREAM_DATA,      /* Bytes have arrived, in order but split at arbitrary offsets. */
-  NEAP_STREAM_WRITABLE,  /* There is buffer space again after a short write. */
-  NEAP_STREAM_ENDED,     /* The last event; see end_code. The layer must still close the stream. */
+  NEAP_TCP_ACCEPTED,
+  NEAP_TCP_CONNECTED, /* An outgoing connection is established. */
+  NEAP_TCP_DATA,      /* Bytes have arrived, in order but split at arbitrary offsets. */
+  NEAP_TCP_WRITABLE,  /* There is buffer space again after a short write. */
+  NEAP_TCP_ENDED,     /* The last event; see end_code. The layer must still close the socket. */
   /* A listener cannot accept a connection, for the reason in `error`. It tries again later. */
-  NEAP_STREAM_ACCEPT_FAILED,
+  NEAP_TCP_ACCEPT_FAILED,
 };
 
-/* What has become of the bytes that were written to a stream. */
-enum neap_stream_output {
+/* What has become of the bytes that were written to a socket. */
+enum neap_tcp_output {
   NEAP_OUTPUT_DELIVERED, /* None is on its way. Some may wait for a reader that has stopped. */
   NEAP_OUTPUT_IN_FLIGHT,
   NEAP_OUTPUT_STALLED, /* Two retransmissions in a row have had no answer, and TCP backs off. */
 };
 
-/* Silence on a stream with a timeout before its first keepalive probe. It is below the time after
+/* Silence on a socket with a timeout before its first keepalive. It is below the time after
  * which firewalls and NAT routers forget an idle connection. */
 #define NEAP_KEEPALIVE_IDLE NEAP_S(30)
 
-enum { NEAP_STREAM_PIECES = 256 }; /* Maximum number of pieces per stream_write. */
+enum { NEAP_TCP_PIECES = 256 }; /* Maximum number of pieces per tcp_write. */
 
-/* Called from the event loop, never from a stream method. `data` is borrowed, and is empty unless
- * the event is NEAP_STREAM_DATA. The callback may write to or close any stream. */
-typedef void neap_stream_fn(
-  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
+/* Called from the event loop, never from a TCP method. `data` is borrowed, and is empty unless
+ * the event is NEAP_TCP_DATA. The callback may write to or close any socket. */
+typedef void neap_tcp_fn(
+  struct neap_tcp_socket *socket, enum neap_tcp_event event, struct neap_slice data);
 
-/* A TCP listener or connection, real or simulated. A layer must close all its streams when it is
- * closed. Streams do not raise SIGPIPE, and are closed on exec. */
-struct neap_stream {
+/* A TCP listener or connection, real or simulated. A layer must close all its sockets when it is
+ * closed. Sockets do not raise SIGPIPE, and are closed on exec. */
+struct neap_tcp_socket {
   struct neap_layer *layer;
-  neap_stream_fn *callback;
+  neap_tcp_fn *callback;
   void *context; /* For the layer's use; initially NULL. */
-  /* Valid from NEAP_STREAM_ENDED on: NEAP_CLOSED (by the other side), NEAP_RESET, NEAP_TIMEOUT, or
+  /* Valid from NEAP_TCP_ENDED on: NEAP_CLOSED (by the other side), NEAP_RESET, NEAP_TIMEOUT, or
    * NEAP_REFUSED if the connection could not be established. */
   int end_code;
   int error; /* The errno value behind end_code, or 0. */
   /* A listener's own address, or the other side's. A simulated client has port number 0. */
   struct neap_addr addr;
   /* Optional, set by the layer. Returns the buffer for the next read and stores its size, which is
-   * not 0, in *size. NEAP_STREAM_DATA follows only if there was input. */
-  uint8_t *(*get_buffer)(struct neap_stream *stream, uint32_t *size);
+   * not 0, in *size. NEAP_TCP_DATA follows only if there was input. */
+  uint8_t *(*get_buffer)(struct neap_tcp_socket *socket, uint32_t *size);
 };
 
 /* ---- Name resolution ---- */
@@ -256,37 +256,37 @@ struct neap_world_class {
   /* Transmits the datagrams that port_send has queued. Called each time the stack finishes a round
    * of processing (a turn). */
   void (*port_flush)(struct neap_port *port);
-  /* Passes a packet that a transport has read from `stream` to the callback of its `port`. The
+  /* Passes a packet that a transport has read from `socket` to the callback of its `port`. The
    * world traces and logs it like a datagram, and applies its fault rules. */
-  void (*port_deliver)(struct neap_port *port, struct neap_stream *stream, struct neap_slab *slab,
-    const uint8_t *at, uint32_t len, const struct neap_addr *from);
+  void (*port_deliver)(struct neap_port *port, struct neap_tcp_socket *socket,
+    struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from);
   /* Closes the port, which must not be used afterwards. */
   void (*port_close)(struct neap_port *port);
   /* Listens at `local`: the IP address of an open port, and a port number, which may be 0 if the
-   * port's is. Stores the listener in *stream and returns 0, or returns a negative error code and
+   * port's is. Stores the listener in *socket and returns 0, or returns a negative error code and
    * sets `err`. */
-  int (*stream_listen)(struct neap_layer *layer, const struct neap_addr *local,
-    neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
-  /* Starts connecting from the IP address of `local` to `to`. Returns like stream_listen, and
-   * sets errno on failure. NEAP_STREAM_CONNECTED or NEAP_STREAM_ENDED reports the outcome.
+  int (*tcp_listen)(struct neap_layer *layer, const struct neap_addr *local, neap_tcp_fn *callback,
+    struct neap_tcp_socket **socket, struct neap_error *err);
+  /* Starts connecting from the IP address of `local` to `to`. Returns like tcp_listen, and
+   * sets errno on failure. NEAP_TCP_CONNECTED or NEAP_TCP_ENDED reports the outcome.
    * `max_segment` limits the segments in both directions, in bytes, unless it is 0. */
-  int (*stream_connect)(struct neap_layer *layer, const struct neap_addr *local,
-    const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-    struct neap_stream **stream, struct neap_error *err);
-  /* Copies as many bytes of `pieces` as fit into the stream's bounded send buffer, and returns
-   * their number. NEAP_STREAM_WRITABLE or NEAP_STREAM_ENDED follows a short write. Returns 0 if the
+  int (*tcp_connect)(struct neap_layer *layer, const struct neap_addr *local,
+    const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+    struct neap_tcp_socket **socket, struct neap_error *err);
+  /* Copies as many bytes of `pieces` as fit into the socket's bounded send buffer, and returns
+   * their number. NEAP_TCP_WRITABLE or NEAP_TCP_ENDED follows a short write. Returns 0 if the
    * connection is not established. A real socket holds little beyond the data in flight. */
-  uint32_t (*stream_write)(
-    struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
-  /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive probe has
+  uint32_t (*tcp_write)(
+    struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count);
+  /* Makes an established connection end with NEAP_TIMEOUT once its output or a keepalive has
    * stayed unacknowledged for `timeout` ns. To use that time well, a connection with little data
    * in flight, such as heartbeats, backs off only after several retransmissions. */
-  void (*stream_set_timeout)(struct neap_stream *stream, uint64_t timeout);
+  void (*tcp_set_timeout)(struct neap_tcp_socket *socket, uint64_t timeout);
   /* Returns the state of an established connection's output, and sets *rtt to TCP's estimate. */
-  enum neap_stream_output (*stream_output)(struct neap_stream *stream, uint64_t *rtt);
-  /* Closes and frees a stream. No callback follows. Written bytes are still sent, unless unread
-   * input causes a reset or they are older than the stream's timeout. */
-  void (*stream_close)(struct neap_stream *stream);
+  enum neap_tcp_output (*tcp_output)(struct neap_tcp_socket *socket, uint64_t *rtt);
+  /* Closes and frees a socket. No callback follows. Written bytes are still sent, unless unread
+   * input causes a reset or they are older than the socket's timeout. */
+  void (*tcp_close)(struct neap_tcp_socket *socket);
   /* Starts a query that is not running, and clears its results. */
   void (*dns_start)(struct neap_dns_query *query);
   /* Ends a query, if it is running, and stops its timer. The results so far remain. */
@@ -363,8 +363,8 @@ struct neap_world {
   uint64_t items; /* Number of batches and events that the layers of all stacks have processed. */
   struct neap_oracle *oracle;
   struct neap_capture *capture;
-  struct neap_probe *probes; /* Borrowed. They are updated while tracing is on. */
-  uint32_t probe_count;
+  struct neap_cover_point *cover_points; /* Borrowed. They are updated while tracing is on. */
+  uint32_t cover_point_count;
   const struct neap_observer *observer; /* Optional; see core/observer.h. */
 
   /* Optional NULL-terminated list of the available layer classes. If a parameter change is refused

@@ -7,7 +7,7 @@
 
 /* Something that a layer may do: send `header`, have a value of `gauge`, or, if both are NULL,
  * receive another member's message. All pointers are borrowed. */
-struct neap_probe {
+struct neap_cover_point {
   const struct neap_class *class; /* NULL stands for the application. */
   const struct neap_header *header;
   const struct neap_attr *gauge;
@@ -15,9 +15,9 @@ struct neap_probe {
   bool is_hit;
 };
 
-/* Updates the world's probes for `layer`, which is NULL for the application. `received` and `sent`
- * may be NULL. */
-void neap_probes_update(const struct neap_stack *stack, const struct neap_layer *layer,
+/* Updates the world's cover points for `layer`, which is NULL for the application. `received` and
+ * `sent` may be NULL. */
+void neap_coverage_update(const struct neap_stack *stack, const struct neap_layer *layer,
   const struct neap_batch *received, const struct neap_batch *sent);
 
 #endif

@@ -24,13 +24,13 @@ static bool is_hidden(const struct neap_stack *stack, const struct neap_layer *l
 static void on_item(
   struct neap_stack *stack, const struct neap_layer *layer, const struct neap_item *item, bool up)
 {
-  neap_probes_update(stack, layer, up && !item->is_event ? &item->batch : NULL, NULL);
+  neap_coverage_update(stack, layer, up && !item->is_event ? &item->batch : NULL, NULL);
   if (!is_hidden(stack, layer)) neap_trace_item(stack, layer, item, up);
 }
 
 static void on_output(const struct neap_layer *layer, const struct neap_batch *batch, bool up)
 {
-  if (!up) neap_probes_update(layer->stack, layer, NULL, batch);
+  if (!up) neap_coverage_update(layer->stack, layer, NULL, batch);
   neap_trace_output(layer, batch, up);
 }
 
@@ -50,14 +50,14 @@ static void on_dropped(const struct neap_layer *layer, struct neap_msg *m)
 
 static void on_timer(struct neap_world *world, const struct neap_layer *layer)
 {
-  if (layer) neap_probes_update(layer->stack, layer, NULL, NULL);
+  if (layer) neap_coverage_update(layer->stack, layer, NULL, NULL);
   neap_trace_write(world, layer, NEAP_TRACE_TIMER, "", 0, 0);
 }
 
 static void on_stack_closing(struct neap_stack *stack)
 {
   for (uint32_t i = 0; i < stack->count; i++)
-    neap_probes_update(stack, stack->layers[i], NULL, NULL);
+    neap_coverage_update(stack, stack->layers[i], NULL, NULL);
   if (stack->world->breakpoints) neap_breakpoints_on_stack_close(stack);
   neap_held_free_delayed(stack);
 }

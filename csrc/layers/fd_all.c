@@ -24,28 +24,28 @@
  * The other members rely on the coordinator: while they hear it, they do not suspect such a member.
  * A member that misses the coordinator's heartbeat multicasts all of its own and expects the same
  * of the others, so a new coordinator finds all failed members as early as in a small group. If the
- * coordinator leaves instead, or reports a silent member, the cohort probes for itself and
+ * coordinator leaves instead, or reports a silent member, the cohort pings for itself and
  * continues the timeouts; see inherit_timeout(). The others remember the report in case they enter
  * the cohort.
  *
  * Links. Silence may also mean that a link has failed, perhaps in one direction, or for multicasts
  * or unicasts only. The Neap members of a view tell this from a crash with unreliable unicasts:
  *
- *   PROBE, REPLY  A member probes a peer whose heartbeat is overdue, or from which it has had no
+ *   PING, REPLY   A member pings a peer whose heartbeat is overdue, or from which it has had no
  *                 unicast for half a timeout. If it has sent that peer none either, it waits
  *                 longer in a larger group; see MAX_TESTED_LINKS. It continues until it has a
- *                 multicast and a unicast, and speeds up after SLOW_PROBES. Over TCP, any message
+ *                 multicast and a unicast, and speeds up after SLOW_PINGS. Over TCP, any message
  *                 counts as both, and so does a part of one that arrives slowly.
- *   TCP_PROBE     Replaces PROBE over TCP. It has the sender's view number, and a member also
+ *   TCP_PING      Replaces PING over TCP. It has the sender's view number, and a member also
  *                 answers a non-member with a newer view, which it may be about to receive.
- *   REPORT        Lists the sender's silent links: those whose slow probes all failed. It goes to
+ *   REPORT        Lists the sender's silent links: those whose slow pings all failed. It goes to
  *                 the cohort of the oldest members, or from the coordinator of a large group to
  *                 all, and raises a silent_links event at each.
  *   VOUCH         Answers a report with those of its members whose heartbeats the sender receives.
  *                 They are alive, so the reporter does not suspect them (as in SWIM, Das et al.
  *                 2002). This happens before the timeout and does not delay detecting a crash.
  *
- * Over TCP, a few unanswered probes, or half a timeout of silence from a JGroups member, make the
+ * Over TCP, a few unanswered pings, or half a timeout of silence from a JGroups member, make the
  * transport check its connection.
  *
  * A link is bad once it has been silent for `timeout` while the peer was known to be alive, which
@@ -53,10 +53,10 @@
  * none, takes up to (members + 8) / 6 timeouts. One that fails only for multicasts takes up to a
  * stride longer. Lost vouches add to these times. The membership layer then removes one end.
  *
- * False exclusions. About 100 probes in a row must fail before a member is suspected and verified,
- * and 136 before a link is bad. At 30% loss in each direction a probe fails with probability 0.51,
+ * False exclusions. About 100 pings in a row must fail before a member is suspected and verified,
+ * and 136 before a link is bad. At 30% loss in each direction a ping fails with probability 0.51,
  * so 100 fail with 6e-30; at 50%, with 3e-13. A group of 64 starts at most 2e8 such series a day.
- * An outage of 5 s on a round trip of 600 ms leaves at least 35 probes of a series (6e-11, 4e-5).
+ * An outage of 5 s on a round trip of 600 ms leaves at least 35 pings of a series (6e-11, 4e-5).
  *
  * Invariant: the timers are running if and only if the view has more than one member. */
 
@@ -69,7 +69,7 @@
 enum {
   HISTORY_SIZE = 20, /* Entries retained for the `history` operation. */
   /* The heartbeat interval is capped at `timeout` divided by this number, which leaves most of the
-   * timeout for probing a member whose heartbeat is overdue. */
+   * timeout for pinging a member whose heartbeat is overdue. */
   MIN_TICKS_PER_TIMEOUT = 4,
   /* Heartbeat intervals per `timeout` if `interval` is auto, as in the defaults of JGroups. */
   AUTO_TICKS_PER_TIMEOUT = 5,
@@ -77,13 +77,13 @@ enum {
    * 2.5 times `timeout` to suspect it (see effective_timeout()). This is the answer to
    * get_detection_time, and the time after which a remaining suspect causes a warning. */
   MAX_DETECTION_TIMEOUTS = 3,
-  /* The first probes of a series, which take a quarter of the timeout. They are far enough apart
+  /* The first pings of a series, which take a quarter of the timeout. They are far enough apart
    * that a long round trip or a full queue causes few needless ones. */
-  SLOW_PROBES = 8,
-  SLOW_PROBES_PER_TIMEOUT = 32,
+  SLOW_PINGS = 8,
+  SLOW_PINGS_PER_TIMEOUT = 32,
   /* The rate on a silent link. It makes a false exclusion improbable; see the file comment. */
-  FAST_PROBES_PER_TIMEOUT = 128,
-  /* More silent links than this share their probes, so that a partition causes no flood. */
+  FAST_PINGS_PER_TIMEOUT = 128,
+  /* More silent links than this share their pings, so that a partition causes no flood. */
   MAX_FAST_LINKS = 8,
   /* Unused links whose unicasts a member tests per half timeout. In a larger group, each is tested
    * less often, so that a member's idle traffic does not grow with the group. */
@@ -115,11 +115,11 @@ struct fd_peer {
   uint64_t last_unicast;   /* Time of its last unicast since it joined, or 0. */
   uint64_t alive_at;       /* Link messages show that the peer was alive at this time or later. */
   uint64_t excused_at;     /* When the end of a TCP stall last restarted the timeout, or 0. */
-  /* Probes sent since the link last worked. They decide whether it is silent. */
-  uint64_t unanswered_probes;
-  uint64_t probe_allowed_at; /* Earliest time for the next of those probes. */
+  /* Pings sent since the link last worked. They decide whether it is silent. */
+  uint64_t unanswered_pings;
+  uint64_t ping_allowed_at; /* Earliest time for the next of those pings. */
   /* How long the link has been silent while the peer seemed alive. It decides whether the link is
-   * bad. It is a sum of probe intervals, so a pause of this process does not count. */
+   * bad. It is a sum of ping intervals, so a pause of this process does not count. */
   uint64_t silent_for;
 };
 
@@ -136,7 +136,7 @@ struct fd_all {
   uint64_t timeout, interval;
   uint64_t heartbeats_sent, heartbeats_received, heartbeats_suppressed;
   uint64_t suspects, suspected, unsuspected, local_pauses, non_members_seen;
-  uint64_t probes_sent, bad_links, malformed;
+  uint64_t pings_sent, bad_links, malformed;
 
   /* When the heartbeat timer should fire. If it fires a whole interval later, this process was
    * paused, and the other members' timeouts are extended. */
@@ -152,7 +152,7 @@ struct fd_all {
   struct history_entry history[HISTORY_SIZE];
   struct neap_timer tick;
 
-  uint64_t heartbeat_allowed_at; /* Earliest time for a heartbeat that a probe requests. */
+  uint64_t heartbeat_allowed_at; /* Earliest time for a heartbeat that a ping requests. */
   uint64_t report_allowed_at;    /* Earliest time for the next report. */
   bool has_silent_links;         /* The latest report was not empty. */
   /* When another member last reported that most of the view is silent, or 0. */
@@ -192,7 +192,7 @@ static const struct neap_attr fd_all_attrs[] = {
   {NEAP_COUNTER, "non_members_seen", AT(non_members_seen), "times",
     .doc = "Number of times a non-member was seen multicasting, counted once per sender and "
            "heartbeat interval."},
-  {NEAP_COUNTER, "probes_sent", AT(probes_sent), "messages",
+  {NEAP_COUNTER, "pings_sent", AT(pings_sent), "messages",
     .doc = "Number of unicasts sent to test the links with other members."},
   {NEAP_COUNTER, "bad_links", AT(bad_links), "times",
     .doc = "Number of times the link with a live member was found to have failed for `timeout`."},
@@ -375,7 +375,7 @@ static uint64_t effective_timeout(const struct fd_all *f)
  * suspicion. A proxy can acknowledge the data of a connection that leads nowhere. */
 static void check_connection(struct fd_all *f, struct fd_peer *p)
 {
-  if (f->layer.stack->transport.over_streams)
+  if (f->layer.stack->transport.over_tcp)
     neap_event_down(&f->layer, &NEAP_EVENT(verify_member, .peer = neap_peer_ref(p->peer)));
 }
 
@@ -387,7 +387,7 @@ static void tick(struct neap_layer *layer, struct neap_timer *timer)
   uint64_t delay = now - f->tick_due, interval = effective_interval(f);
   bool paused = delay >= interval;
   f->local_pauses += paused;
-  /* An older multicast would leave a gap in which the other members start to probe. */
+  /* An older multicast would leave a gap in which the other members start to ping. */
   if (f->multicast_at && now - f->multicast_at <= interval / 4) {
     f->heartbeats_suppressed++;
   } else {
@@ -434,7 +434,7 @@ static bool seems_alive(const struct fd_all *f, const struct fd_peer *p)
 
 static bool is_silent(const struct fd_peer *p)
 {
-  return p->unanswered_probes > SLOW_PROBES;
+  return p->unanswered_pings > SLOW_PINGS;
 }
 
 static bool is_bad(const struct fd_all *f, const struct fd_peer *p)
@@ -461,12 +461,12 @@ static void record_alive(struct fd_all *f, struct fd_peer *p, uint64_t time)
 
 static void record_unicast(struct fd_all *f, struct fd_peer *p)
 {
-  /* The peer may have been paused, so the probes before a long gap say nothing about the link. */
+  /* The peer may have been paused, so the pings before a long gap say nothing about the link. */
   if (neap_now(&f->layer) - p->last_unicast > f->timeout / 4) p->silent_for = 0;
   p->last_unicast = neap_now(&f->layer);
   p->is_used = false;
   /* Over TCP, multicasts and unicasts share a connection, in which a reply can wait behind data. */
-  if (f->layer.stack->transport.over_streams) p->last_multicast = p->last_unicast;
+  if (f->layer.stack->transport.over_tcp) p->last_multicast = p->last_unicast;
 }
 
 /* Sends a link message. `members` fills the header's list, and is NULL for types that have none. */
@@ -490,26 +490,26 @@ static void send_link_message(struct fd_all *f, struct neap_peer *to, struct nea
   neap_pass_down_msg(&f->layer, m);
 }
 
-/* Sends a probe, and allows the next one after `interval`. */
-static void send_probe(struct fd_all *f, struct fd_peer *p, uint64_t interval)
+/* Sends a ping, and allows the next one after `interval`. */
+static void send_ping(struct fd_all *f, struct fd_peer *p, uint64_t interval)
 {
   uint64_t now = neap_now(&f->layer);
-  struct neap_link_hdr probe = {
-    .type = NEAP_LINK_PROBE, .wants_heartbeat = now >= multicast_deadline(f, p)};
+  struct neap_link_hdr ping = {
+    .type = NEAP_LINK_PING, .wants_heartbeat = now >= multicast_deadline(f, p)};
   bool was_bad = is_bad(f, p);
   bool is_link_failing = is_silent(p) && seems_alive(f, p);
   if (is_link_failing) p->silent_for += interval;
-  if (f->layer.stack->transport.over_streams) {
-    probe = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PROBE, .view = f->layer.view->number};
+  if (f->layer.stack->transport.over_tcp) {
+    ping = (struct neap_link_hdr){.type = NEAP_LINK_TCP_PING, .view = f->layer.view->number};
     /* Over UDP, two lost vouches leave a gap in the signs of life, which must not restart the
      * count. TCP loses none, so a gap suggests queues, in which the replies may be waiting too. */
     if (!is_link_failing) p->silent_for = 0;
   }
-  p->unanswered_probes++;
-  p->probe_allowed_at = now + interval;
-  f->probes_sent++;
-  send_link_message(f, p->peer, probe, NULL);
-  if (p->unanswered_probes >= SLOW_PROBES / 2) check_connection(f, p);
+  p->unanswered_pings++;
+  p->ping_allowed_at = now + interval;
+  f->pings_sent++;
+  send_link_message(f, p->peer, ping, NULL);
+  if (p->unanswered_pings >= SLOW_PINGS / 2) check_connection(f, p);
   if (was_bad || !is_bad(f, p)) return;
   f->bad_links++;
   f->report_allowed_at = 0;
@@ -529,23 +529,22 @@ static uint64_t find_sign_of_life(struct fd_peer *p)
   return peer->alive_at;
 }
 
-/* Probes the peer if that is due. Returns the time at which to examine its link again. */
+/* Pings the peer if that is due. Returns the time at which to examine its link again. */
 static uint64_t examine_link(struct fd_all *f, struct fd_peer *p, uint64_t fast_interval)
 {
   uint64_t now = neap_now(&f->layer), alive_at = find_sign_of_life(p);
-  if (f->layer.stack->transport.over_streams &&
-      alive_at > neap_max(p->last_unicast, p->joined_at)) {
+  if (f->layer.stack->transport.over_tcp && alive_at > neap_max(p->last_unicast, p->joined_at)) {
     record_unicast(f, p);
     record_alive(f, p, alive_at);
   }
   uint64_t deadline = neap_min(multicast_deadline(f, p), unicast_deadline(f, p));
   if (now < deadline) {
-    p->unanswered_probes = p->silent_for = p->probe_allowed_at = 0;
+    p->unanswered_pings = p->silent_for = p->ping_allowed_at = 0;
     return deadline;
   }
-  if (now >= p->probe_allowed_at)
-    send_probe(f, p, is_silent(p) ? fast_interval : f->timeout / SLOW_PROBES_PER_TIMEOUT);
-  return p->probe_allowed_at;
+  if (now >= p->ping_allowed_at)
+    send_ping(f, p, is_silent(p) ? fast_interval : f->timeout / SLOW_PINGS_PER_TIMEOUT);
+  return p->ping_allowed_at;
 }
 
 /* Appends to `list` the silent links that are bad, or those that are not. */
@@ -598,7 +597,7 @@ static void on_link_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct fd_all *f = (struct fd_all *)layer;
   uint64_t now = neap_now(layer), next = now + f->timeout / 4;
-  uint64_t min_interval = f->timeout / FAST_PROBES_PER_TIMEOUT;
+  uint64_t min_interval = f->timeout / FAST_PINGS_PER_TIMEOUT;
   uint64_t fast_interval =
     min_interval * neap_max(count_silent_links(f), MAX_FAST_LINKS) / MAX_FAST_LINKS;
   bool must_report = f->has_silent_links;
@@ -612,12 +611,12 @@ static void on_link_timer(struct neap_layer *layer, struct neap_timer *timer)
   neap_timer_start(layer, timer, neap_max(next - now, min_interval));
 }
 
-static void on_probe(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
+static void on_ping(struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
   uint64_t now = neap_now(&f->layer);
   send_link_message(f, from, (struct neap_link_hdr){.type = NEAP_LINK_REPLY}, NULL);
   if (!hdr->wants_heartbeat || now < f->heartbeat_allowed_at) return;
-  f->heartbeat_allowed_at = now + f->timeout / FAST_PROBES_PER_TIMEOUT / 2;
+  f->heartbeat_allowed_at = now + f->timeout / FAST_PINGS_PER_TIMEOUT / 2;
   send_heartbeat(f, NULL);
 }
 
@@ -630,7 +629,7 @@ static bool predates_member(
 }
 
 /* Records that the coordinator has not heard from the peer for half of its `timeout`. The cohort
- * probes the peer. If all members did, a mass failure would cause ten times as many packets. */
+ * pings the peer. If all members did, a mass failure would cause ten times as many packets. */
 static void note_reported_silence(struct fd_all *f, struct fd_peer *p, uint64_t timeout)
 {
   uint64_t now = neap_now(&f->layer), since = now - neap_min(now, timeout / 2);
@@ -687,13 +686,13 @@ static void on_link_message(
   struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
   struct fd_peer *p = link_with(f, from);
-  if (!p || hdr->type < NEAP_LINK_PROBE || hdr->type > NEAP_LINK_TCP_PROBE) {
+  if (!p || hdr->type < NEAP_LINK_PING || hdr->type > NEAP_LINK_TCP_PING) {
     f->malformed++;
     return;
   }
   record_unicast(f, p);
   record_alive(f, p, neap_now(&f->layer));
-  if (hdr->type == NEAP_LINK_PROBE || hdr->type == NEAP_LINK_TCP_PROBE) on_probe(f, from, hdr);
+  if (hdr->type == NEAP_LINK_PING || hdr->type == NEAP_LINK_TCP_PING) on_ping(f, from, hdr);
   if (hdr->type == NEAP_LINK_REPORT) on_report(f, from, hdr);
   if (hdr->type == NEAP_LINK_VOUCH) on_vouch(f, hdr);
 }
@@ -739,7 +738,7 @@ static int op_history(struct neap_layer *layer, const char *argument, struct nea
 static const struct neap_op fd_all_ops[] = {
   {"last_heard",
     "Lists the monitored members: member, age (time since its last packet), suspected and, "
-    "if probes of its link fail, missing (the traffic that does not arrive). In a large group, "
+    "if pings of its link fail, missing (the traffic that does not arrive). In a large group, "
     "interval is the time between the heartbeats of a member that the coordinator monitors.",
     op_last_heard},
   {"history",
@@ -763,7 +762,7 @@ static void fd_all_down(struct neap_layer *layer, struct neap_batch *batch)
   neap_pass_down(layer, batch);
 }
 
-/* Raises an unsuspect event for a non-member that multicasts, probes or sends a heartbeat, so that
+/* Raises an unsuspect event for a non-member that multicasts, pings or sends a heartbeat, so that
  * gms can tell it that it has been excluded. */
 static void on_non_member(struct fd_all *f, struct neap_peer *peer)
 {
@@ -777,14 +776,14 @@ static void on_non_member(struct fd_all *f, struct neap_peer *peer)
   raise_unsuspect_event(f, peer, "traffic received");
 }
 
-/* Answers a non-member's probe if that member seems to have joined in a view that is still on its
+/* Answers a non-member's ping if that member seems to have joined in a view that is still on its
  * way here. Over TCP, the view can wait behind the coordinator's data for longer than a timeout. */
 static void on_non_member_link_message(
   struct fd_all *f, struct neap_peer *from, const struct neap_link_hdr *hdr)
 {
-  if (hdr->type == NEAP_LINK_TCP_PROBE && f->coordinator && seems_alive(f, f->coordinator) &&
+  if (hdr->type == NEAP_LINK_TCP_PING && f->coordinator && seems_alive(f, f->coordinator) &&
       hdr->view > f->layer.view->number)
-    on_probe(f, from, hdr);
+    on_ping(f, from, hdr);
   on_non_member(f, from);
 }
 
@@ -803,7 +802,7 @@ static void on_traffic(struct fd_all *f, const struct neap_msg *m)
   p->last_heard = neap_now(&f->layer);
   if (!m->to) p->last_multicast = p->last_heard;
   if (is_direct_heartbeat) p->last_heartbeat = p->last_heard;
-  if (m->to || f->layer.stack->transport.over_streams) record_unicast(f, p);
+  if (m->to || f->layer.stack->transport.over_tcp) record_unicast(f, p);
   if (!p->suspected) return;
   withdraw_suspicion(f, p);
   raise_unsuspect_event(f, peer, "traffic received");
@@ -848,7 +847,7 @@ static void start_timers(struct fd_all *f)
   schedule_tick(f, effective_interval(f) - effective_interval(f) / cohorts * cohort);
   f->heartbeat_allowed_at = f->report_allowed_at = 0;
   struct fd_peer *p;
-  neap_each_peer (&f->layer, p) p->probe_allowed_at = 0;
+  neap_each_peer (&f->layer, p) p->ping_allowed_at = 0;
   neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / 4);
 }
 
@@ -871,7 +870,7 @@ static void monitor(struct fd_all *f, const struct neap_view *view, struct neap_
 
 /* Continues the timeout of a peer that only the coordinator has monitored. A coordinator reports a
  * silence only after half a timeout, so a member that `takes_over` from it assumes that one has
- * begun. The rest of the timeout still covers a pause of 5 s in 8. The peer is probed until it
+ * begun. The rest of the timeout still covers a pause of 5 s in 8. The peer is pinged until it
  * answers, so a further change of coordinator does not restart the timeout. */
 static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool takes_over)
 {
@@ -882,7 +881,7 @@ static void inherit_timeout(struct fd_all *f, struct fd_peer *p, bool takes_over
     p->missed_since = neap_min(p->missed_since, p->reported_since);
   if (!takes_over) return;
   p->missed_since = neap_min(p->missed_since, now - neap_min(now, f->timeout / 8 * 3));
-  neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / FAST_PROBES_PER_TIMEOUT);
+  neap_timer_reduce(&f->layer, &f->link_timer, f->timeout / FAST_PINGS_PER_TIMEOUT);
 }
 
 /* Derives from the view how often each member multicasts a heartbeat. */
@@ -900,7 +899,7 @@ static void update_strides(struct fd_all *f, const struct neap_view *view)
     /* The peer needs time to follow a shorter stride or another coordinator. */
     if (p->stride > 1 && (stride < p->stride || is_handover)) {
       if (stride == 1 || takes_over) inherit_timeout(f, p, takes_over);
-      if (!p->unanswered_probes) p->joined_at = neap_now(&f->layer);
+      if (!p->unanswered_pings) p->joined_at = neap_now(&f->layer);
     }
     p->stride = stride;
   }

@@ -223,7 +223,7 @@ static void on_request_timer(struct neap_layer *layer, struct neap_timer *timer)
 static uint64_t max_silence(struct verify_suspect *v, const struct verification *entry)
 {
   if (entry->is_only_doubted && entry->is_replaced) return v->timeout;
-  if (v->layer.stack->transport.over_streams)
+  if (v->layer.stack->transport.over_tcp)
     return (entry->is_only_doubted ? DOUBT_RECONNECT_TIMEOUTS : RECONNECT_TIMEOUTS) * v->timeout;
   if (!entry->is_only_doubted) return v->timeout;
   struct neap_event query = NEAP_EVENT(get_detection_time);
@@ -413,7 +413,7 @@ static void verify_suspect_check(const struct neap_layer *layer)
 
 const struct neap_class neap_verify_suspect = {
   .name = "verify_suspect",
-  .doc = "Probes a suspected member and passes the suspicion on only if it does not respond.",
+  .doc = "Pings a suspected member and passes the suspicion on only if it does not respond.",
   .requires = "suspicion unicast",
   .requires_above = "view",
   .provides = "suspicion verification",

@@ -238,20 +238,20 @@ void neap_real_close_stores(struct real *real);
 /* Closes the world's metrics servers. */
 void neap_real_close_metrics_servers(struct real *real);
 
-/* ---- stream.c ---- */
+/* ---- tcp.c ---- */
 
-/* The stream methods of struct neap_world_class, and port_deliver. */
-void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
+/* The TCP methods of struct neap_world_class, and port_deliver. */
+void neap_real_port_deliver(struct neap_port *port, struct neap_tcp_socket *socket,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from);
-int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
-  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
-int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err);
-uint32_t neap_real_stream_write(
-  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
-void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);
-enum neap_stream_output neap_real_stream_output(struct neap_stream *stream, uint64_t *rtt);
-void neap_real_stream_close(struct neap_stream *stream);
+int neap_real_tcp_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_tcp_fn *callback, struct neap_tcp_socket **socket, struct neap_error *err);
+int neap_real_tcp_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **socket, struct neap_error *err);
+uint32_t neap_real_tcp_write(
+  struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count);
+void neap_real_tcp_set_timeout(struct neap_tcp_socket *socket, uint64_t timeout);
+enum neap_tcp_output neap_real_tcp_output(struct neap_tcp_socket *socket, uint64_t *rtt);
+void neap_real_tcp_close(struct neap_tcp_socket *socket);
 
 #endif

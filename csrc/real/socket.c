@@ -229,7 +229,7 @@ static int attach(struct real_port *p, const struct interface *interface, struct
   port->mtu = interface->mtu - (interface->addr.size == 16 ? NEAP_UDP6_HEADERS : NEAP_UDP4_HEADERS);
   if (port->mtu > MAX_DATAGRAM) port->mtu = MAX_DATAGRAM;
   port->is_tentative = interface->is_tentative;
-  if (port->spec.for_streams) {
+  if (port->spec.for_tcp) {
     port->local = interface->addr;
     p->interface_index = interface->index;
     return 0;

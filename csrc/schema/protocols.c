@@ -51,7 +51,7 @@ static const char *const gms_ext[] = {
   "epochs", "installed", "excluded", "merge", "lineage", "lineage_req", "names", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
-static const char *const fd_all_ext[] = {"probe", "reply", "report", "vouch", "tcp_probe", NULL};
+static const char *const fd_all_ext[] = {"link_ping", "reply", "report", "vouch", "tcp_ping", NULL};
 static const char *const fd_sock[] = {"suspect", "unsuspect", "connect", "connect_rsp", NULL};
 static const char *const state[] = {"state_req", "state_rsp", "state_ex", NULL};
 static const char *const state_ext[] = {"request", "digest", "chunk", "end", "refuse", "stored",

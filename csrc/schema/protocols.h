@@ -113,8 +113,8 @@ enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
 /* Transport header, present on every message. */
 #define NEAP_TP_HDR(FIELD, WHEN)                                                                   \
   FIELD(ascii, cluster, "cluster name")                                                            \
-  FIELD(i8, flag, "0 normal message, 1 RTT probe request, 2 RTT probe response")                   \
-  WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT probe")
+  FIELD(i8, flag, "0 normal message, 1 RTT ping request, 2 RTT ping response")                     \
+  WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT ping")
 NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 
 /* A message from one Neap transport to another, always alone in its packet. */
@@ -284,7 +284,7 @@ enum neap_state_type {
   NEAP_STATE_STALLED = 11,
 };
 
-/* JGroups STATE and STATE_SOCK, which stream the state. */
+/* JGroups STATE and STATE_SOCK, which send the state in chunks. */
 #define NEAP_STREAM_STATE_HDR(FIELD, WHEN)                                                         \
   FIELD(i8, type, "1 request, 2 response, 3 part, 4 end, 5 exception")                             \
   FIELD(digest_opt, digest, "digest of the state provider")                                        \
@@ -404,7 +404,7 @@ NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
 
 /* Neap's extension of the heartbeat, for the unicasts that monitor the links within a view. */
 #define NEAP_LINK_HDR(FIELD, WHEN)                                                                 \
-  FIELD(u8, type, "1 probe, 2 reply, 3 report, 4 vouch, 5 probe over TCP")                         \
+  FIELD(u8, type, "1 link ping, 2 reply, 3 report, 4 vouch, 5 ping over TCP")                      \
   WHEN(flag, wants_heartbeat, type, NEAP_IN(1), "true to request a multicast heartbeat too")       \
   WHEN(addrs, members, type, NEAP_IN(3) | NEAP_IN(4), "silent members, or those vouched for")      \
   WHEN(cint, bad, type, NEAP_IN(3), "number of leading members whose link is bad")                 \
@@ -412,18 +412,12 @@ NEAP_HEADER_EMPTY(neap_heartbeat_hdr)
   WHEN(clong, view, type, NEAP_IN(3) | NEAP_IN(5), "number of the sender's view")
 NEAP_HEADER(neap_link_hdr, NEAP_LINK_HDR)
 
-enum {
-  NEAP_LINK_PROBE = 1,
-  NEAP_LINK_REPLY,
-  NEAP_LINK_REPORT,
-  NEAP_LINK_VOUCH,
-  NEAP_LINK_TCP_PROBE
-};
+enum { NEAP_LINK_PING = 1, NEAP_LINK_REPLY, NEAP_LINK_REPORT, NEAP_LINK_VOUCH, NEAP_LINK_TCP_PING };
 
 /* Verification of a suspected member. */
 #define NEAP_VERIFY_HDR(FIELD, WHEN)                                                               \
   FIELD(i16, type, "1 are you dead, 2 I am not dead")                                              \
-  FIELD(addr, from, "member that sends the probe or the reply")
+  FIELD(addr, from, "member that sends the ping or the reply")
 NEAP_HEADER(neap_verify_hdr, NEAP_VERIFY_HDR)
 
 /* JGroups FD_SOCK2: failure detection through TCP connections. */

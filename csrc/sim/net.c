@@ -6,7 +6,7 @@
  * of them do. The fragments that survive still use bandwidth.
  *
  * A link is FIFO unless `reorder` selects a packet. Random decisions come from the link's own
- * stream and precede the fault rules, so neither a rule nor another link changes them. */
+ * generator and precede the fault rules, so neither a rule nor another link changes them. */
 
 #include "sim/net.h"
 
@@ -460,7 +460,7 @@ void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, stru
   port->counts.bytes_sent += len;
   if (to) {
     struct endpoint *endpoint = endpoint_find(sim, to);
-    if (endpoint && !(endpoint->port && endpoint->port->port.spec.for_streams))
+    if (endpoint && !(endpoint->port && endpoint->port->port.spec.for_tcp))
       transmit(sim, packet, endpoint);
     else
       drop_packet(sim, &packet, NULL, NEAP_LOST_NO_PORT);
@@ -634,7 +634,7 @@ void neap_sim_net_init(struct sim *sim)
 
 void neap_sim_net_free(struct sim *sim)
 {
-  /* Layers close their streams. */
+  /* Layers close their sockets. */
   NEAP_ASSERT(neap_list_empty(&sim->connections) && neap_list_empty(&sim->listeners));
   for (uint32_t h = 0; h < sim->host_count; h++) {
     struct host *host = sim->hosts[h];

@@ -4,7 +4,7 @@
  *     endpoint  An IP address and port number. It outlives its port, so that a packet in flight
  *               is either lost or received by the next port bound to that address.
  *     port      An open socket, bound to an endpoint and optionally in a multicast group.
- *     link      One direction between two hosts, with a queue, settings and a random stream.
+ *     link      One direction between two hosts, with a queue, settings and a random generator.
  *     datagram  One copy of a packet, in transit to one endpoint.
  *
  * The simulator owns all of these; pointers between them are borrowed unless marked otherwise.
@@ -166,7 +166,7 @@ struct sim {
   struct queue bottlenecks[BOTTLENECKS_MAX]; /* Indexed by the `bottleneck` setting - 1. */
   uint64_t last_packet_id;
   bool closing;
-  struct neap_link connections, listeners; /* Oldest first (see stream.c). */
+  struct neap_link connections, listeners; /* Oldest first (see tcp.c). */
   /* Decides the fate of TCP segments and ICMP errors, so that they do not affect datagrams. */
   struct neap_random kernel_random;
   struct neap_random entropy; /* Serves the world's `entropy` method. */
@@ -257,7 +257,7 @@ enum sim_event {
   SIM_UNUSED,       /* Keeps the values below, on which the hashes of recordings depend. */
   SIM_STEPPED,      /* A paused member was single-stepped. */
   SIM_MAILBOX_EDIT, /* The user modified a queued message at a breakpoint. */
-  SIM_STREAM,
+  SIM_TCP,
   SIM_DNS,
   SIM_FILE,
   SIM_DRIFT,
@@ -319,7 +319,7 @@ int neap_sim_port_open(struct neap_world *world, struct neap_layer *layer,
  * packet, such as a heartbeat, does not keep the simulation from being idle. */
 void neap_sim_port_send(struct neap_port *port, const struct neap_addr *to, struct neap_slab *slab,
   const uint8_t *at, uint32_t len, bool background);
-/* Applies the fault rules to a packet that was written to a stream at time `sent` and has now been
+/* Applies the fault rules to a packet that was written to a socket at time `sent` and has now been
  * read, logs it, and passes what remains of it to the callback of `port`. */
 void neap_sim_receive_frame(
   struct sim *sim, struct packet packet, struct port *port, uint64_t sent);
@@ -431,20 +431,20 @@ void neap_sim_crash_stores(struct sim *sim, const char *name);
 /* Deletes all stores. Those that an application still has open can only be closed. */
 void neap_sim_free_stores(struct sim *sim);
 
-/* ---- stream.c ---- */
+/* ---- tcp.c ---- */
 
-/* The stream methods of struct neap_world_class, and port_deliver. */
-void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
+/* The TCP methods of struct neap_world_class, and port_deliver. */
+void neap_sim_port_deliver(struct neap_port *port, struct neap_tcp_socket *socket,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from);
-int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
-  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err);
-int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err);
-uint32_t neap_sim_stream_write(
-  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count);
-void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout);
-enum neap_stream_output neap_sim_stream_output(struct neap_stream *stream, uint64_t *rtt);
-void neap_sim_stream_close(struct neap_stream *stream);
+int neap_sim_tcp_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_tcp_fn *callback, struct neap_tcp_socket **socket, struct neap_error *err);
+int neap_sim_tcp_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **socket, struct neap_error *err);
+uint32_t neap_sim_tcp_write(
+  struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count);
+void neap_sim_tcp_set_timeout(struct neap_tcp_socket *socket, uint64_t timeout);
+enum neap_tcp_output neap_sim_tcp_output(struct neap_tcp_socket *socket, uint64_t *rtt);
+void neap_sim_tcp_close(struct neap_tcp_socket *socket);
 
 #endif

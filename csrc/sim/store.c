@@ -5,8 +5,8 @@
  * last batches. A sync takes a random time of 0.5 to 1.5 times the setting `sync_time`, and does
  * not end before the previous one.
  *
- * A replay has no application. Each store therefore has its own random stream, and only the timers
- * of a layer's store affect the simulation's hash. */
+ * A replay has no application. Each store therefore has its own random generator, and only the
+ * timers of a layer's store affect the simulation's hash. */
 
 #include "sim/net.h"
 

@@ -47,7 +47,7 @@ struct java_class {
   uint8_t flags;
 };
 
-struct stream {
+struct parser {
   struct neap_reader *r;
   struct neap_java_throwable *chain_end;
   uint32_t next_handle, class_count, field_count, depth;
@@ -57,7 +57,7 @@ struct stream {
 
 /* ---- Reading ---- */
 
-static struct neap_slice read_item(struct stream *s, struct neap_java_throwable *throwable);
+static struct neap_slice read_item(struct parser *s, struct neap_java_throwable *throwable);
 
 static struct neap_slice read_utf(struct neap_reader *r)
 {
@@ -79,7 +79,7 @@ static unsigned primitive_size(uint8_t type)
 }
 
 /* Returns true if the caller may recurse. It then decrements s->depth afterwards. */
-static bool descend(struct stream *s)
+static bool descend(struct parser *s)
 {
   if (s->depth == MAX_DEPTH) neap_fault(s->r, NEAP_FAULT_LENGTH);
   if (s->r->fault) return false;
@@ -88,14 +88,14 @@ static bool descend(struct stream *s)
 }
 
 /* Skips the data that a class has written itself, and the marker that ends it. */
-static void skip_annotation(struct stream *s)
+static void skip_annotation(struct parser *s)
 {
   struct neap_reader *r = s->r;
   while (!r->fault && neap_reader_remaining(r) && *r->at != TC_ENDBLOCKDATA) read_item(s, NULL);
   neap_read_u8(r);
 }
 
-static void read_field_list(struct stream *s, struct java_class *class)
+static void read_field_list(struct parser *s, struct java_class *class)
 {
   uint16_t count = neap_read_u16(s->r);
   if (count > MAX_FIELDS - s->field_count) {
@@ -117,7 +117,7 @@ static void read_field_list(struct stream *s, struct java_class *class)
 }
 
 /* Reads a class descriptor whose tag has been read. Returns NULL for null, and after a fault. */
-static const struct java_class *read_class(struct stream *s, uint8_t tag)
+static const struct java_class *read_class(struct parser *s, uint8_t tag)
 {
   struct neap_reader *r = s->r;
   if (tag == TC_NULL) return NULL;
@@ -149,7 +149,7 @@ static const struct java_class *read_class(struct stream *s, uint8_t tag)
 
 /* Reads the fields of an object, starting with those of its highest superclass. */
 static void read_fields(
-  struct stream *s, const struct java_class *class, struct neap_java_throwable *throwable)
+  struct parser *s, const struct java_class *class, struct neap_java_throwable *throwable)
 {
   if (!class || !descend(s)) return;
   read_fields(s, class->super, throwable);
@@ -168,7 +168,7 @@ static void read_fields(
   s->depth--;
 }
 
-static void skip_elements(struct stream *s, const struct java_class *class)
+static void skip_elements(struct parser *s, const struct java_class *class)
 {
   uint32_t count = neap_read_u32(s->r);
   unsigned size = class->name.len > 1 ? primitive_size(class->name.at[1]) : 0;
@@ -178,7 +178,7 @@ static void skip_elements(struct stream *s, const struct java_class *class)
 }
 
 /* Reads an object, array, class or enum constant, all of which start with a class descriptor. */
-static void read_instance(struct stream *s, uint8_t tag, struct neap_java_throwable *throwable)
+static void read_instance(struct parser *s, uint8_t tag, struct neap_java_throwable *throwable)
 {
   const struct java_class *class = read_class(s, neap_read_u8(s->r));
   if (!class) neap_fault(s->r, NEAP_FAULT_VALUE);
@@ -200,7 +200,7 @@ static void read_instance(struct stream *s, uint8_t tag, struct neap_java_throwa
 
 /* Reads any item. Returns its text if it is a string, and else a null slice. If it is an object and
  * `throwable` is not NULL, describes it there. */
-static struct neap_slice read_item(struct stream *s, struct neap_java_throwable *throwable)
+static struct neap_slice read_item(struct parser *s, struct neap_java_throwable *throwable)
 {
   struct neap_reader *r = s->r;
   uint8_t tag = neap_read_u8(r);
@@ -236,7 +236,7 @@ static struct neap_slice read_item(struct stream *s, struct neap_java_throwable 
 
 void neap_java_read(struct neap_reader *r, struct neap_java_throwable *chain)
 {
-  struct stream s = {
+  struct parser s = {
     .r = r, .chain_end = chain ? chain + NEAP_JAVA_CAUSES_MAX : NULL, .next_handle = FIRST_HANDLE};
   if (neap_read_u32(r) != STREAM_HEADER) neap_fault(r, NEAP_FAULT_VALUE);
   if (!r->fault) read_item(&s, chain);
@@ -260,7 +260,7 @@ static void write_class_start(
   neap_write_u16(w, field_count);
 }
 
-/* Java gives default values to the superclasses and fields that a stream omits. */
+/* Java gives default values to the superclasses and fields that a serialization stream omits. */
 void neap_java_write_exception(struct neap_writer *w, bool is_unsupported, const char *message)
 {
   neap_write_u32(w, STREAM_HEADER);

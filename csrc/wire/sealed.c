@@ -75,7 +75,7 @@ void neap_sealed_peek(struct neap_slice packet, uint32_t key_id, uint8_t *out)
 {
   uint8_t key[NEAP_KEY_BYTES];
   neap_sealed_simulation_key(key_id, key);
-  /* Block 0 of the key stream is the key of the tag. */
+  /* Block 0 of the keystream is the key of the tag. */
   crypto_stream_xchacha20_xor_ic(out, packet.at + NEAP_SEALED_HEADER_BYTES,
     packet.len - NEAP_SEAL_OVERHEAD, packet.at + NONCE_OFFSET, 1, key);
 }

@@ -13,7 +13,7 @@ local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
 local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
 local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 local REQUEST = { timeout = "4s" } -- Outlasts an election.
-local PROBE = { timeout = "500ms" }
+local READINESS = { timeout = "500ms" }
 
 local map -- nil until this node has joined the group
 local is_leader = false
@@ -69,7 +69,7 @@ local function handle(request)
   local key = path:match "^/keys/(.+)"
   if not key and path ~= "/ready" then return 404 end
   -- A read succeeds only if this node reaches a majority, and has caught up with it.
-  if not map or not key and not map:size(PROBE) then return 503, "not ready\n" end
+  if not map or not key and not map:size(READINESS) then return 503, "not ready\n" end
   if not key then return 200, "ready\n" end
   if method == "GET" then return read(key, query) end
   if method ~= "PUT" and method ~= "DELETE" then return 405 end

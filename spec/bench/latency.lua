@@ -120,13 +120,13 @@ function measure.idle(options)
   g.sim:run "1min"
   g.sim:settle()
   local function totals()
-    local sum = { packets = 0, periodic = 0, repairs = 0, probes = 0 }
+    local sum = { packets = 0, periodic = 0, repairs = 0, pings = 0 }
     for _, name in ipairs(g.names) do
       local s = g[name].stack
       sum.packets = sum.packets + s.udp.packets_sent
       sum.periodic = sum.periodic + s.fd_all.heartbeats_sent + s.stable.votes_sent + s.stable.rounds
-        + s.merge.infos_sent + 2 * s.fd_all.probes_sent -- Each link probe gets a reply.
-      sum.probes = sum.probes + s.fd_all.probes_sent
+        + s.merge.infos_sent + 2 * s.fd_all.pings_sent -- Each link ping gets a reply.
+      sum.pings = sum.pings + s.fd_all.pings_sent
       sum.repairs = sum.repairs + s.nakack.announcements_sent + s.nakack.xmit_reqs_sent
         + s.nakack.acks_sent
     end
@@ -137,7 +137,7 @@ function measure.idle(options)
   local after = totals()
   g.sim:close()
   return { packets = after.packets - before.packets, periodic = after.periodic - before.periodic,
-    repairs = after.repairs - before.repairs, probes = after.probes - before.probes }
+    repairs = after.repairs - before.repairs, pings = after.pings - before.pings }
 end
 
 --- Measures an RSVP multicast to five members.

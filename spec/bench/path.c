@@ -91,18 +91,18 @@ static void wire_close(struct neap_port *port)
   free(port);
 }
 
-/* This world has no streams. fd_sock, which is not on the data path, keeps retrying. */
+/* This world has no TCP. fd_sock, which is not on the data path, keeps retrying. */
 static int wire_listen(struct neap_layer *layer, const struct neap_addr *local,
-  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+  neap_tcp_fn *callback, struct neap_tcp_socket **socket, struct neap_error *err)
 {
   return NEAP_REFUSED;
 }
 
 static int wire_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err)
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **socket, struct neap_error *err)
 {
-  return wire_listen(layer, local, callback, stream, err);
+  return wire_listen(layer, local, callback, socket, err);
 }
 
 static const struct neap_world_class wire_class = {
@@ -111,8 +111,8 @@ static const struct neap_world_class wire_class = {
   .port_send = wire_send,
   .port_flush = wire_flush,
   .port_close = wire_close,
-  .stream_listen = wire_listen,
-  .stream_connect = wire_connect,
+  .tcp_listen = wire_listen,
+  .tcp_connect = wire_connect,
 };
 
 /* Delivers all queued packets. Packets sent in response stay queued for the next call. */

@@ -116,9 +116,9 @@ long-fuzz-live: built-with-sanitizers
 	@$(WITH_SANITIZERS) luajit spec/long/fuzz/live_main.lua $(or $(SECONDS),300) "$(SEED)" \
 	  $(BUILD)/fuzz-live
 
-## fuzz-streams: write mutated greetings and frames to a simulated tcp group (SEEDS=1..200)
-long-fuzz-streams: built-with-sanitizers
-	@$(WITH_SANITIZERS) luajit spec/long/fuzz/streams_main.lua $(subst .., ,$(or $(SEEDS),1..200))
+## fuzz-tcp: write mutated greetings and frames to a simulated tcp group (SEEDS=1..200)
+long-fuzz-tcp: built-with-sanitizers
+	@$(WITH_SANITIZERS) luajit spec/long/fuzz/tcp_main.lua $(subst .., ,$(or $(SEEDS),1..200))
 
 ## fuzz-api: call the Lua API with hostile arguments and handles (SEEDS=1..1000, or one SEED)
 long-fuzz-api: built-with-sanitizers

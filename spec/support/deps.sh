@@ -4,7 +4,7 @@
 #
 #     sh spec/support/deps.sh [--check] build test
 #
-# Each dependency is probed directly, so a copy that did not come from a package counts too.
+# Each dependency is tried directly, so a copy that did not come from a package counts too.
 set -eu
 : "${CC:=cc}" "${PKG_CONFIG:=pkg-config}" "${CLANG_FORMAT:=clang-format-19}"
 : "${OS_RELEASE:=/etc/os-release}"
@@ -40,7 +40,7 @@ case $CC in *clang*) cc=clang cc_min=11 ;; *) cc=gcc cc_min=5 ;; esac
 
 # ---- The dependencies ----
 
-# The columns are the group, the probe and its argument, the minimum version, and the packages of
+# The columns are the group, the trial and its argument, the minimum version, and the packages of
 # Debian, Fedora, Alpine and Arch. "=" is Debian's name, "@" marks a rock, and "-" is none.
 #
 # The minimums come from -fno-semantic-interposition (compilers), luaL_setfuncs (LuaJIT), XChaCha20
@@ -121,20 +121,20 @@ expand_groups() {
   done
 }
 
-# A probe fails if the dependency is missing. It prints the version if the table has a minimum.
-probe_program() { (PATH=$PATH:/usr/sbin:/sbin && command -v "$1"); }
-probe_compiler() { echo '#include <stdio.h>' | $CC -E - >/dev/null && $CC -dumpversion; }
-probe_cross() { echo '#include <gnu/stubs.h>' | "$1-linux-gnu-gcc" -E -; }
-probe_coreutils() { realpath -m --relative-to=/ /; }
-probe_pkg_config() { $PKG_CONFIG --version; }
-probe_library() { $PKG_CONFIG --modversion "$1"; }
-probe_fuzzer() { find "$(clang -print-resource-dir)/lib/" -name 'libclang_rt.fuzzer*' | grep .; }
-probe_buffer() { luajit -e "print((pcall(require, 'string.buffer')))"; }
-probe_formatter() { $CLANG_FORMAT --version | sed -n 's/.*version \([0-9.]*\).*/\1/p' | grep .; }
-probe_busted() {
+# A trial fails if the dependency is missing. It prints the version if the table has a minimum.
+trial_program() { (PATH=$PATH:/usr/sbin:/sbin && command -v "$1"); }
+trial_compiler() { echo '#include <stdio.h>' | $CC -E - >/dev/null && $CC -dumpversion; }
+trial_cross() { echo '#include <gnu/stubs.h>' | "$1-linux-gnu-gcc" -E -; }
+trial_coreutils() { realpath -m --relative-to=/ /; }
+trial_pkg_config() { $PKG_CONFIG --version; }
+trial_library() { $PKG_CONFIG --modversion "$1"; }
+trial_fuzzer() { find "$(clang -print-resource-dir)/lib/" -name 'libclang_rt.fuzzer*' | grep .; }
+trial_buffer() { luajit -e "print((pcall(require, 'string.buffer')))"; }
+trial_formatter() { $CLANG_FORMAT --version | sed -n 's/.*version \([0-9.]*\).*/\1/p' | grep .; }
+trial_busted() {
   command -v busted >/dev/null && luajit -e "print(require 'busted.core'().version)"
 }
-probe_module() {
+trial_module() {
   luajit -e "local m = require '$1'; print(m.version_string and m.version_string() or m.version)"
 }
 
@@ -145,9 +145,9 @@ NEEDS_BUFFER="the specs need a LuaJIT with string.buffer (2021 or later); 'make 
 
 # Calls the function $1 for each row of the groups $2, with the columns in variables.
 each_row() {
-  while read -r group probe min debian fedora alpine arch; do
+  while read -r group trial min debian fedora alpine arch; do
     [ -n "$group" ] || continue
-    kind=${probe%:*} name=${probe#*:}
+    kind=${trial%:*} name=${trial#*:}
     if contains "$2" "$group"; then "$1" </dev/null; fi
   done <<EOF
 $TABLE
@@ -185,7 +185,7 @@ add_packages() {
 }
 
 check_installed() {
-  if ! version=$("probe_$kind" "$name" 2>/dev/null); then
+  if ! version=$("trial_$kind" "$name" 2>/dev/null); then
     if [ "$kind" = compiler ] && ! contains "cc gcc clang" "$CC"; then
       add_problem "cannot compile with CC=$CC"
     fi

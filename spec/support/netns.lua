@@ -300,16 +300,16 @@ function netns.with(hosts, f)
   return result
 end
 
-local probe -- The cached results of the trial in netns.unavailable.
+local trial -- The cached results of the trial in netns.unavailable.
 
 --- Returns the reason why this machine cannot create such a network, or nil if it can.
 function netns.unavailable()
-  probe = probe or { pcall(netns.with, { "probe" }, function(net)
-    net:run("probe", "setpriv --pdeathsig KILL true")
+  trial = trial or { pcall(netns.with, { "trial" }, function(net)
+    net:run("trial", "setpriv --pdeathsig KILL true")
     net:lose(0.5)
-    net:limit("probe", 10)
+    net:limit("trial", 10)
   end) }
-  if not probe[1] then return "no network namespaces: " .. probe[2]:match "[^\n]*" end
+  if not trial[1] then return "no network namespaces: " .. trial[2]:match "[^\n]*" end
 end
 
 --- Observes a process for `seconds`, and returns the fraction of one core that it has used.

@@ -5,11 +5,11 @@
 
 local Field = require "neap.wire.field"
 local dissect = require "neap.wire.dissect"
-local streams = require "support.streams"
+local sockets = require "support.sockets"
 
 local tcp_peer = { CLOSE = "\255\255\255\251" }
 
-local WRITE_BYTES = 1024 -- The limit of fixtures/streams_plugin.c.
+local WRITE_BYTES = 1024 -- The limit of fixtures/sockets_plugin.c.
 
 --- Returns `n` as four big-endian bytes.
 function tcp_peer.u32(n)
@@ -62,9 +62,9 @@ Peer.__index = Peer
 
 --- Creates a host that can open up to 256 connections.
 function tcp_peer.new(sim, name)
-  local channel = sim:join("raw", { name = name, stack = streams.stack() })
+  local channel = sim:join("raw", { name = name, stack = sockets.stack() })
   sim:run "1ms"
-  return setmetatable({ sim = sim, raw = channel.stack.streams, channel = channel }, Peer)
+  return setmetatable({ sim = sim, raw = channel.stack.sockets, channel = channel }, Peer)
 end
 
 --- Connects to `address`, and writes `bytes` if given.

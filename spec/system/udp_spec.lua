@@ -219,7 +219,7 @@ end)
 
 describe("udp receiving untrusted packets #real", function()
   -- Sends raw packets to a member's unicast port and returns the increases of its metrics.
-  local function probe(packets)
+  local function feed(packets)
     local deltas = {}
     with_channel({ udp = { group = group(43) } }, function(channel)
       local fd, to = socket(), sockaddr(127, 0, 0, 1, channel.udp.local_port)
@@ -252,19 +252,19 @@ describe("udp receiving untrusted packets #real", function()
   local good = "\0\2\2\0\0" .. UUID .. "\0\1" .. TP
 
   it("accepts a valid message and counts malformed ones by reason", function()
-    assert.same({ messages = 1 }, probe { single(good) })
-    assert.same({ messages = 0, short = 2 }, probe { "", "\41" })
-    assert.same({ messages = 0, short = 1 }, probe { single(good:sub(1, 12)) })
-    assert.same({ messages = 0, length = 1 }, probe { single(good:sub(1, -3)) })
-    assert.same({ messages = 0, version = 1 }, probe { "\42\70\2" .. good })
-    assert.same({ messages = 0, type = 1 }, probe { single("\0\77" .. good:sub(3)) })
-    assert.same({ messages = 1, trailing = 1 }, probe { single(good .. "x") })
-    assert.same({ messages = 0, cluster = 1 }, probe { single(good:gsub("alone", "other")) })
-    assert.same({ messages = 0, cluster = 1 }, probe { list("\1", "other", 0, "") })
-    assert.same({ messages = 0, length = 1 }, probe { list("\1", "alone", 200, "") })
-    assert.same({ messages = 0, target = 1 }, probe { list("\2" .. ("t"):rep(16), "alone", 0, "") })
-    assert.same({ messages = 0, header = 1 }, probe { single(good:gsub("\57\0\60", "\57\0\61")) })
-    assert.same({ messages = 0, address = 1 }, probe { single("\0\2\2\0\0\99" .. good:sub(7)) })
+    assert.same({ messages = 1 }, feed { single(good) })
+    assert.same({ messages = 0, short = 2 }, feed { "", "\41" })
+    assert.same({ messages = 0, short = 1 }, feed { single(good:sub(1, 12)) })
+    assert.same({ messages = 0, length = 1 }, feed { single(good:sub(1, -3)) })
+    assert.same({ messages = 0, version = 1 }, feed { "\42\70\2" .. good })
+    assert.same({ messages = 0, type = 1 }, feed { single("\0\77" .. good:sub(3)) })
+    assert.same({ messages = 1, trailing = 1 }, feed { single(good .. "x") })
+    assert.same({ messages = 0, cluster = 1 }, feed { single(good:gsub("alone", "other")) })
+    assert.same({ messages = 0, cluster = 1 }, feed { list("\1", "other", 0, "") })
+    assert.same({ messages = 0, length = 1 }, feed { list("\1", "alone", 200, "") })
+    assert.same({ messages = 0, target = 1 }, feed { list("\2" .. ("t"):rep(16), "alone", 0, "") })
+    assert.same({ messages = 0, header = 1 }, feed { single(good:gsub("\57\0\60", "\57\0\61")) })
+    assert.same({ messages = 0, address = 1 }, feed { single("\0\2\2\0\0\99" .. good:sub(7)) })
   end)
 
   it("survives random and corrupted packets", function()
@@ -279,7 +279,7 @@ describe("udp receiving untrusted packets #real", function()
       local text, at = single(good), math.random(1, #good)
       packets[300 + n] = text:sub(1, at - 1) .. string.char(math.random(0, 255)) .. text:sub(at + 1)
     end
-    local deltas, all = probe(packets), 0
+    local deltas, all = feed(packets), 0
     for _, count in pairs(deltas) do all = all + count end
     assert(all > 400, all)
   end)

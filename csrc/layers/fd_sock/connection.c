@@ -31,7 +31,7 @@
 enum { FIRST_UNPRIVILEGED_PORT = 1024 };
 
 /* Enables TCP's keepalive. It is long, because fd_all deals with outages. */
-#define STREAM_TIMEOUT NEAP_S(60)
+#define SOCKET_TIMEOUT NEAP_S(60)
 
 static const struct neap_world_class *world_of(const struct fd_sock *f)
 {
@@ -49,12 +49,12 @@ struct neap_addr fd_sock_candidate(const struct fd_sock *f, struct neap_addr add
 /* ---- Output ---- */
 
 /* Writes the bytes from `bytes` to the position of `w`. Only a peer that never reads can fill the
- * stream's buffer, so the bytes that do not fit are dropped. */
+ * socket's buffer, so the bytes that do not fit are dropped. */
 static void write_bytes(struct fd_sock *f, struct fd_sock_connection *c, const uint8_t *bytes,
   const struct neap_writer *w)
 {
   NEAP_ASSERT(!w->full);
-  world_of(f)->stream_write(c->stream, &(struct neap_slice){bytes, (uint32_t)(w->at - bytes)}, 1);
+  world_of(f)->tcp_write(c->socket, &(struct neap_slice){bytes, (uint32_t)(w->at - bytes)}, 1);
 }
 
 static void send_greeting(struct fd_sock *f, struct fd_sock_connection *c)
@@ -127,9 +127,9 @@ static void close_connection(struct fd_sock *f, struct fd_sock_connection *c, bo
   neap_write_u32(&w, NEAP_CLOSE_FRAME);
   if (announce && (!c->shared_with_jgroups || f->version >= NEAP_CLOSE_FRAME_VERSION))
     write_bytes(f, c, bytes, &w);
-  world_of(f)->stream_close(c->stream);
+  world_of(f)->tcp_close(c->socket);
   neap_timer_stop(&c->idle_timer);
-  c->stream = NULL;
+  c->socket = NULL;
   f->open_connections--;
   if (c == f->neighbor_conn) f->neighbor_conn = NULL;
 }
@@ -162,7 +162,7 @@ static struct fd_sock_connection *allocate_entry(struct fd_sock *f)
   struct fd_sock_connection *oldest = NULL, *oldest_unused = NULL;
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (!c->stream) return c;
+    if (!c->socket) return c;
     struct fd_sock_connection **best = is_used(f, c) ? &oldest : &oldest_unused;
     if (c != f->neighbor_conn && (!*best || c->opened_at < (*best)->opened_at)) *best = c;
   }
@@ -171,10 +171,10 @@ static struct fd_sock_connection *allocate_entry(struct fd_sock *f)
   return oldest;
 }
 
-static struct fd_sock_connection *add_connection(struct fd_sock *f, struct neap_stream *stream)
+static struct fd_sock_connection *add_connection(struct fd_sock *f, struct neap_tcp_socket *socket)
 {
-  struct fd_sock_connection *c = stream->context = allocate_entry(f);
-  *c = (struct fd_sock_connection){.stream = stream, .opened_at = neap_now(&f->layer)};
+  struct fd_sock_connection *c = socket->context = allocate_entry(f);
+  *c = (struct fd_sock_connection){.socket = socket, .opened_at = neap_now(&f->layer)};
   neap_timer_init_background(&f->layer, &c->idle_timer, on_idle_timer);
   f->open_connections++;
   return c;
@@ -185,7 +185,7 @@ void fd_sock_expire_connections(struct fd_sock *f)
 {
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (!c->stream) continue;
+    if (!c->socket) continue;
     update_shared(f, c);
     if (!is_used(f, c)) neap_timer_reduce(&f->layer, &c->idle_timer, f->connect_timeout);
   }
@@ -249,7 +249,7 @@ static enum input_result unseal_frame(
   struct neap_stack *stack = f->layer.stack;
   struct neap_buffer plain, answer;
   enum neap_unseal_result opened = stack->sealer->unseal(
-    stack->sealer, NEAP_EXPECT_BARE, sealed, &c->stream->addr, &plain, &answer);
+    stack->sealer, NEAP_EXPECT_BARE, sealed, &c->socket->addr, &plain, &answer);
   struct neap_sealed_header header;
   bool may_be_copy = neap_sealed_read(sealed, &header) && header.marker == NEAP_SEALED_BARE;
   enum input_result result =
@@ -304,7 +304,7 @@ static void record_malformed(struct fd_sock *f, const struct fd_sock_connection 
   neap_layer_log(
     &f->layer, &(struct neap_record){NEAP_LEVEL_WARNING, "bad_connection", "closed a connection",
                  .fields = {{"reason", "invalid input"},
-                   {"from", neap_addr_text(&c->stream->addr, from)}, {"total", total, true}}});
+                   {"from", neap_addr_text(&c->socket->addr, from)}, {"total", total, true}}});
 }
 
 /* Appends `data` to the input buffer, and handles the greeting and all complete frames. Closes the
@@ -336,30 +336,30 @@ static void on_data(struct fd_sock *f, struct fd_sock_connection *c, struct neap
   }
 }
 
-static void on_stream(
-  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data)
+static void on_socket_event(
+  struct neap_tcp_socket *socket, enum neap_tcp_event event, struct neap_slice data)
 {
-  struct fd_sock *f = (struct fd_sock *)stream->layer;
-  struct fd_sock_connection *c = stream->context;
+  struct fd_sock *f = (struct fd_sock *)socket->layer;
+  struct fd_sock_connection *c = socket->context;
   switch (event) {
-  case NEAP_STREAM_ACCEPTED:
-    c = add_connection(f, stream);
-    world_of(f)->stream_set_timeout(stream, STREAM_TIMEOUT);
+  case NEAP_TCP_ACCEPTED:
+    c = add_connection(f, socket);
+    world_of(f)->tcp_set_timeout(socket, SOCKET_TIMEOUT);
     neap_timer_start(&f->layer, &c->idle_timer, f->connect_timeout);
     break;
-  case NEAP_STREAM_CONNECTED:
-    world_of(f)->stream_set_timeout(stream, STREAM_TIMEOUT);
+  case NEAP_TCP_CONNECTED:
+    world_of(f)->tcp_set_timeout(socket, SOCKET_TIMEOUT);
     if (!f->layer.stack->sealer) send_greeting(f, c);
     send_frame(f, c, FD_SOCK_CONNECT);
     break;
-  case NEAP_STREAM_DATA:
+  case NEAP_TCP_DATA:
     on_data(f, c, data);
     break;
-  case NEAP_STREAM_ENDED:
-    on_ended(f, c, stream->end_code);
+  case NEAP_TCP_ENDED:
+    on_ended(f, c, socket->end_code);
     break;
-  case NEAP_STREAM_WRITABLE:
-  case NEAP_STREAM_ACCEPT_FAILED:
+  case NEAP_TCP_WRITABLE:
+  case NEAP_TCP_ACCEPT_FAILED:
     break;
   }
 }
@@ -374,7 +374,7 @@ void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer)
   for (uint32_t i = 0; i <= f->port_range; i++) {
     struct neap_addr addr = fd_sock_candidate(f, f->local, i);
     err.text[0] = '\0';
-    if (world_of(f)->stream_listen(layer, &addr, on_stream, &f->listener, &err)) continue;
+    if (world_of(f)->tcp_listen(layer, &addr, on_socket_event, &f->listener, &err)) continue;
     f->local_port = addr.port;
     f->listen_failures = 0;
     return;
@@ -388,11 +388,11 @@ void fd_sock_listen(struct neap_layer *layer, struct neap_timer *timer)
  * Returns false if the attempt fails immediately. */
 bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
 {
-  struct neap_stream *stream;
+  struct neap_tcp_socket *socket;
   struct neap_error ignored = {""};
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (!c->stream || !c->shared_with_jgroups) continue;
+    if (!c->socket || !c->shared_with_jgroups) continue;
     /* By default JGroups greets with the address of its host name, often a loopback address. */
     bool is_neighbor = neap_addr_equal(&c->member, &f->neighbor->addr);
     if (is_neighbor ? c->remote.port != to->port : !neap_addr_equal(&c->remote, to)) continue;
@@ -400,9 +400,9 @@ bool fd_sock_connect(struct fd_sock *f, const struct neap_addr *to)
     send_frame(f, c, FD_SOCK_CONNECT);
     return true;
   }
-  if (world_of(f)->stream_connect(&f->layer, &f->local, to, 0, on_stream, &stream, &ignored))
+  if (world_of(f)->tcp_connect(&f->layer, &f->local, to, 0, on_socket_event, &socket, &ignored))
     return false;
-  f->neighbor_conn = add_connection(f, stream);
+  f->neighbor_conn = add_connection(f, socket);
   f->neighbor_conn->remote = *to;
   return true;
 }
@@ -418,12 +418,12 @@ void fd_sock_disconnect(struct fd_sock *f)
 /* Closes the listener and all connections, with a close frame if `announce` is set. */
 void fd_sock_close_all(struct fd_sock *f, bool announce)
 {
-  if (f->listener) world_of(f)->stream_close(f->listener);
+  if (f->listener) world_of(f)->tcp_close(f->listener);
   f->listener = NULL;
   f->local_port = 0;
   neap_timer_stop(&f->listen_timer);
   for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) {
     struct fd_sock_connection *c = &f->connections[i];
-    if (c->stream) close_connection(f, c, announce);
+    if (c->socket) close_connection(f, c, announce);
   }
 }

@@ -347,7 +347,7 @@ static void unsuspect(struct fd_sock *f, struct ring_peer *p)
 }
 
 /* Called when f->neighbor_conn has ended or leads to the wrong member, after it was set to NULL.
- * `end_code` is that of the stream, or 0 after a close frame or for the wrong member. */
+ * `end_code` is that of the socket, or 0 after a close frame or for the wrong member. */
 void fd_sock_on_disconnected(struct fd_sock *f, int end_code)
 {
   /* A JGroups member may run on Windows, which resets all connections of a dead process. */
@@ -526,11 +526,11 @@ static void fd_sock_check(const struct neap_layer *layer)
     suspects += p->suspicion != NULL;
     NEAP_ASSERT(!p->suspicion || (neap_in_view(layer->view, p->peer) && p->peer != f->neighbor));
   }
-  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) open += f->connections[i].stream != NULL;
+  for (unsigned i = 0; i < FD_SOCK_MAX_CONNECTIONS; i++) open += f->connections[i].socket != NULL;
   NEAP_ASSERT(suspects == f->suspects && open == f->open_connections);
   NEAP_ASSERT(f->suspect_timer.armed == (suspects > 0));
   NEAP_ASSERT(!f->connected || f->neighbor_conn);
-  NEAP_ASSERT(!f->neighbor_conn || (f->neighbor && f->neighbor_conn->stream));
+  NEAP_ASSERT(!f->neighbor_conn || (f->neighbor && f->neighbor_conn->socket));
   NEAP_ASSERT(f->ring_timer.armed == (f->neighbor != NULL));
   NEAP_ASSERT(f->listen_timer.armed == !f->listener);
 }

@@ -55,8 +55,8 @@ enum {
 NEAP_HEADER_ACCESSORS(neap_fd_sock_hdr, 0);
 
 struct fd_sock_connection {
-  struct neap_stream *stream; /* Owned. NULL if this entry is free. */
-  struct neap_addr remote;    /* The other side's listening address; null until it has greeted. */
+  struct neap_tcp_socket *socket; /* Owned. NULL if this entry is free. */
+  struct neap_addr remote; /* The other side's listening address; null until it has greeted. */
   struct neap_addr monitored_by; /* The member that monitors this one through it, or null. */
   struct neap_addr member;       /* The member at the other side; null until it has sent a frame. */
   bool shared_with_jgroups;      /* That member runs JGroups, and is or was in the view. */
@@ -78,7 +78,7 @@ struct fd_sock {
   uint16_t version;                   /* The transport's JGroups version. */
   bool leaving;
 
-  struct neap_stream *listener; /* Owned, or NULL. */
+  struct neap_tcp_socket *listener; /* Owned, or NULL. */
   uint32_t listen_failures;
   struct neap_timer listen_timer;
   struct neap_rate_limit reject_logs;

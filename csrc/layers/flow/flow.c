@@ -14,8 +14,8 @@ NEAP_HEADER_ACCESSORS(neap_fc_hdr, 0);
 
 /* A JGroups member ignores credit requests until it has installed the view, so it is asked several
  * times. The values are guesses. */
-#define PROBE_INTERVAL NEAP_S(2)
-enum { MAX_PROBES = 3 };
+#define POLL_INTERVAL NEAP_S(2)
+enum { MAX_POLLS = 3 };
 
 /* Among Neap members, credits return and wake a sender in this many parts. Credits that are owed or
  * unused cannot be in flight, which limits the rate on a long path. */
@@ -178,7 +178,7 @@ static void send_credit_msg(struct neap_flow *f, struct flow_peer *c, unsigned t
     f->credit_responses_sent++;
   else
     f->credit_requests_sent++;
-  if (type == NEAP_FC_REPLENISH && f->layer.stack->transport.over_streams &&
+  if (type == NEAP_FC_REPLENISH && f->layer.stack->transport.over_tcp &&
       neap_peer_is_neap(c->peer)) {
     struct neap_msg *copy = neap_msg_clone(m);
     copy->flags |= NEAP_NO_RELIABILITY;
@@ -406,15 +406,15 @@ static void stop_timers(struct flow_stream *s)
   neap_timer_stop(&s->retry_timer);
 }
 
-static void on_probe_timer(struct neap_layer *layer, struct neap_timer *timer)
+static void on_poll_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct neap_flow *f = (struct neap_flow *)layer;
-  struct flow_peer *c = NEAP_CONTAINER_OF(timer, struct flow_peer, probe_timer);
+  struct flow_peer *c = NEAP_CONTAINER_OF(timer, struct flow_peer, poll_timer);
   char name[NEAP_ADDR_TEXT];
   if (neap_compat_has_seen(c->peer, f->multicast ? NEAP_ROLE_MFC : NEAP_ROLE_UFC)) return;
-  if (c->probes_sent++ < MAX_PROBES) {
+  if (c->polls_sent++ < MAX_POLLS) {
     send_credit_msg(f, c, NEAP_FC_REQUEST, 1);
-    neap_timer_start(layer, timer, PROBE_INTERVAL);
+    neap_timer_start(layer, timer, POLL_INTERVAL);
     return;
   }
   neap_warn(layer, c->peer,
@@ -435,10 +435,10 @@ static void set_member(struct neap_flow *f, struct flow_peer *c, bool member)
   if (c->is_member == member && !reunited) return;
   c->is_member = member;
   c->backlog = c->expedited = 0;
-  c->probes_sent = 0;
-  neap_timer_stop(&c->probe_timer);
+  c->polls_sent = 0;
+  neap_timer_stop(&c->poll_timer);
   if (member && neap_peer_is_jgroups(c->peer))
-    neap_timer_start(&f->layer, &c->probe_timer, PROBE_INTERVAL);
+    neap_timer_start(&f->layer, &c->poll_timer, POLL_INTERVAL);
   if (member) {
     reset_overdraft(stream_of(f, c));
     c->limit = stream_of(f, c)->spent + f->credits;
@@ -457,7 +457,7 @@ static struct flow_peer *peer_state(struct neap_flow *f, struct neap_peer *peer)
   struct flow_peer *c = neap_peer_state(&f->layer, peer);
   if (c->peer) return c;
   c->peer = peer;
-  neap_timer_init_background(&f->layer, &c->probe_timer, on_probe_timer);
+  neap_timer_init_background(&f->layer, &c->poll_timer, on_poll_timer);
   if (f->multicast) return c;
   init_stream(f, c->stream, peer);
   if (!peer->self && neap_in_view(f->layer.view, peer)) set_member(f, c, true);
@@ -685,7 +685,7 @@ void neap_flow_peer_gone(struct neap_layer *layer, struct neap_peer *peer, void 
   struct flow_peer *c = state;
   if (!c->peer) return;
   if (!f->multicast) stop_timers(c->stream);
-  neap_timer_stop(&c->probe_timer);
+  neap_timer_stop(&c->poll_timer);
   f->unapplied_bytes -= c->arrived - c->last_applied;
   if (c->applied) neap_byte_counter_close(c->applied);
 }

@@ -89,8 +89,8 @@ struct flow_peer {
    * peer to go back to the normal amount. */
   bool sent_request;
   /* Requests a credit from a JGroups member until it shows that it has this protocol. */
-  struct neap_timer probe_timer;
-  uint8_t probes_sent;
+  struct neap_timer poll_timer;
+  uint8_t polls_sent;
 
   /* Receiving from the peer. */
   /* Counts the bytes from this peer that the application has finished processing. Owned; NULL until

@@ -126,7 +126,7 @@ struct neap_msg *flush_control_new(struct flush *f, struct neap_peer *to,
 void flush_send_urgent(struct flush *f, struct neap_msg *m)
 {
   enum { MAX_COPY = 1200 }; /* The copies for one FETCH stay well below a send queue's size. */
-  if (f->layer.stack->transport.over_streams && m->len <= MAX_COPY)
+  if (f->layer.stack->transport.over_tcp && m->len <= MAX_COPY)
     neap_pass_down_expedited(&f->layer, m);
   else
     neap_pass_down_msg(&f->layer, m);

@@ -113,7 +113,7 @@ static bool has_reported(const struct flush *f, const struct neap_peer *member)
 static bool may_be_behind_data(const struct flush *f, const struct neap_peer *member)
 {
   const struct flush_peer *p = neap_peer_state_find(&f->layer, member);
-  return f->layer.stack->transport.over_streams && !member->self && !has_reported(f, member) &&
+  return f->layer.stack->transport.over_tcp && !member->self && !has_reported(f, member) &&
          !(p && flush_same_view(p->unreported, f->reported)) &&
          neap_now(&f->layer) - f->proposed_at < MAX_STREAM_DELAY;
 }
@@ -382,7 +382,7 @@ void flush_on_control(
   if (hdr->type == NEAP_FLUSH_REPORTED) {
     p->reported = view;
     bool is_late = view.number >= f->reported.number && !flush_same_view(view, f->reported);
-    if (is_late && f->layer.stack->transport.over_streams)
+    if (is_late && f->layer.stack->transport.over_tcp)
       send_status(f, m->from, NEAP_FLUSH_UNREPORTED, view);
     return;
   }

@@ -1,6 +1,6 @@
 /* Removing members until all links in the view work.
  *
- * The link between two members is "silent" while the failure detector's probes go unanswered. It
+ * The link between two members is "silent" while the failure detector's pings go unanswered. It
  * is "bad" once that has lasted for the failure timeout although both members are alive. A bad link
  * blocks senders just as a crash does, so one of its ends must leave the view. Each member reports
  * its silent links, and the reports arrive here as silent_links events.

@@ -197,19 +197,19 @@ static void request_missing(
 /* JGroups ignores a NAK for a purged multicast, which looks like a lost or delayed NAK. This
  * requests all that the sender can have retained, so that the first answer shows where that begins.
  * A sender that waits for this member has its last multicast, so that is requested in any case. */
-static void probe_sender(struct nakack *n, struct stream *s)
+static void request_retained(struct nakack *n, struct stream *s)
 {
   uint64_t last = s->gaps.highest_known;
   request_missing(n, s, &s->win, last - neap_min(last, n->sender.window.messages), last - 1);
   request_missing(n, s, &(struct neap_window){.hd = last - 1, .high = last - 1}, last, last);
-  s->late_start->highest_probed = last;
+  s->late_start->requested_end = last;
 }
 
 static void start_late_start_timer(struct nakack *n, struct stream *s)
 {
   s->late_start->progress = s->win.hd;
   s->late_start->requested = neap_min(s->gaps.highest_requested, s->gaps.highest_known);
-  s->late_start->highest_probed = 0;
+  s->late_start->requested_end = 0;
   s->late_start->lowest_arrived = UINT64_MAX;
   neap_timer_start(&n->layer, &s->late_start->timer, LATE_START_PERIOD);
 }
@@ -269,12 +269,12 @@ static void on_late_start_timer(struct neap_layer *layer, struct neap_timer *tim
     return;
   bool is_stuck =
     !has_advanced && neap_peer_is_jgroups(s->peer) && !neap_gaps_are_suspended(&s->gaps);
-  if (is_stuck && late->requested > s->win.hd && late->lowest_arrived <= late->highest_probed) {
+  if (is_stuck && late->requested > s->win.hd && late->lowest_arrived <= late->requested_end) {
     nakack_start_late(n, s, neap_min(end_of_gap(s, late->requested), late->lowest_arrived - 1));
     is_stuck = false;
   }
   start_late_start_timer(n, s);
-  if (is_stuck && late->requested > s->win.hd) probe_sender(n, s);
+  if (is_stuck && late->requested > s->win.hd) request_retained(n, s);
 }
 
 /* Returns true for a JGroups member that has not acked all purged multicasts. Only a member that
@@ -289,7 +289,7 @@ static bool is_behind_purge(const struct nakack *n, const struct stream *s)
 /* Called after an ack from the member of `s`. A joiner drops the multicasts beyond its capacity,
  * and may thus never notice the purged ones. Announcing the last of those makes it send a NAK if it
  * lacks them, and has no effect if it is only slow to deliver them. */
-void nakack_probe_jgroups_joiner(struct nakack *n, struct stream *s)
+void nakack_announce_to_jgroups_joiner(struct nakack *n, struct stream *s)
 {
   if (!is_behind_purge(n, s)) return;
   struct neap_msg *m = neap_msg_new_internal(&n->layer, s->peer, NEAP_OOB | NEAP_NO_FC);

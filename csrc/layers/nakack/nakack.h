@@ -116,7 +116,7 @@ struct late_start {
   uint64_t joined_at;
   uint64_t progress;       /* win.hd when the timer was started. */
   uint64_t requested;      /* The highest seqno that had been requested by then. */
-  uint64_t highest_probed; /* The last seqno that a probe requested then, or 0. */
+  uint64_t requested_end;  /* The last seqno of request_retained() then, or 0. */
   uint64_t lowest_arrived; /* The lowest seqno after win.hd that has arrived since. */
 };
 
@@ -502,7 +502,7 @@ neap_timer_fn nakack_on_purge_timer;
 
 void nakack_allow_late_start(struct nakack *n, const struct neap_digest *digest);
 void nakack_start_late(struct nakack *n, struct stream *s, uint64_t low);
-void nakack_probe_jgroups_joiner(struct nakack *n, struct stream *s);
+void nakack_announce_to_jgroups_joiner(struct nakack *n, struct stream *s);
 void nakack_advance_jgroups_joiner(struct nakack *n, struct neap_peer *peer);
 
 void nakack_infer_jgroups_mode(struct nakack *n, struct stream *s, const struct neap_msg *m);

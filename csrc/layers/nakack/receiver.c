@@ -719,9 +719,9 @@ void nakack_on_progress(struct nakack *n, struct stream *s)
  * now and then. A Neap sender's announcements follow that data, and reveal any loss. */
 static uint64_t stability_delay(const struct nakack *n)
 {
-  enum { STREAM_INTERVALS = 16 }; /* By default, as long as failure detection waits for a frame. */
-  bool may_be_queued = n->layer.stack->transport.over_streams && n->all_neap;
-  return (may_be_queued ? STREAM_INTERVALS : 1) * n->repair.xmit_interval + NEAP_MS(1);
+  enum { TCP_INTERVALS = 16 }; /* By default, as long as failure detection waits for a frame. */
+  bool may_be_queued = n->layer.stack->transport.over_tcp && n->all_neap;
+  return (may_be_queued ? TCP_INTERVALS : 1) * n->repair.xmit_interval + NEAP_MS(1);
 }
 
 static void restart_stability_wait(const struct nakack *n, struct stream *s)

@@ -12,7 +12,7 @@ enum {
   HEADER_BYTES = 120, /* At most, on the wire. */
   /* Over TCP, a message is as small as over Ethernet. On a slow link, a few large ones would take
    * longer than election_timeout, with the heartbeats behind them. */
-  STREAM_PACKET_BODY = 1400,
+  TCP_PACKET_BODY = 1400,
 };
 /* Between searches; see search_for_voters(). All members answer a search, so a learner that knows
  * all voters and hears a minority, and probably only waits for an election, seldom makes one. Both
@@ -148,7 +148,7 @@ void raft_stop(struct raft *r, int code, const char *format, ...)
 uint32_t raft_body_limit(const struct raft *r)
 {
   uint64_t space = neap_max(r->layer.stack->transport.packet_body, NEAP_FRAG_SIZE_MIN);
-  if (r->layer.stack->transport.over_streams) space = neap_min(space, STREAM_PACKET_BODY);
+  if (r->layer.stack->transport.over_tcp) space = neap_min(space, TCP_PACKET_BODY);
   return (uint32_t)neap_min(space - HEADER_BYTES, RAFT_MAX_PAYLOAD);
 }
 

@@ -540,7 +540,7 @@ void state_fetch_on_silent_links(struct requester *r, const struct neap_silent_l
    * later. Half of that outlasts an outage of three quarters of the timeout, and leaves the other
    * half for a new transfer. */
   if (now - r->outage.first_reported_at < report->timeout / 2) return;
-  /* A congested link can lose probes and still carry the state. */
+  /* A congested link can lose pings and still carry the state. */
   if (r->fixed_provider || state_fetch_awaits_application(r) || idle_time(r) < report->timeout / 4)
     return;
   for (uint32_t i = 0; i < view->count; i++) {

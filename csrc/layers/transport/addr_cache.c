@@ -18,7 +18,7 @@
 
 /* Minimum interval between lookups of one address. The value is JGroups' who_has_cache_timeout. */
 #define LOOKUP_INTERVAL NEAP_S(2)
-/* No NAK, probe or leave request reaches a member of the view while its address is unknown. The
+/* No NAK, ping or leave request reaches a member of the view while its address is unknown. The
  * interval between those lookups therefore starts lower, and grows by this much each time. On a
  * long path, that costs a few needless lookups. */
 #define LOOKUP_STEP NEAP_MS(50)
@@ -214,8 +214,7 @@ static void report_refusal(struct neap_transport *t, const struct neap_addr *to,
     if (!is_watched || !neap_addr_equal(&p->physical_addr, to)) continue;
     neap_event_up(
       &t->layer, &NEAP_EVENT(port_refused, .peer = neap_peer_ref(p->peer), .relayed = relayed));
-    if (relayed || t->layer.stack->transport.over_streams)
-      continue; /* Resets have no rate limit. */
+    if (relayed || t->layer.stack->transport.over_tcp) continue; /* Resets have no rate limit. */
     p->relay_pending = true;
     neap_timer_reduce(&t->layer, &t->relay_timer, 0);
   }

@@ -321,8 +321,7 @@ static void send_msg(struct neap_transport *t, struct neap_msg *m)
   /* Other multicasts must not go to the seeds with one that is meant for them, and other
    * messages must not overtake a send queue. */
   bool alone = m->marks & NEAP_OWN_PACKET || (t->fan_out && m->marks & NEAP_TO_SEEDS);
-  bool changes_lane =
-    (m->marks ^ b->marks) & NEAP_EXPEDITED && t->layer.stack->transport.over_streams;
+  bool changes_lane = (m->marks ^ b->marks) & NEAP_EXPEDITED && t->layer.stack->transport.over_tcp;
   if ((alone || changes_lane) && b->slab) packet_send(t, b);
   if (!b->slab) packet_open(t, b, false);
   if (!encode_fast(t, b, m) && !encode(t, b, m)) {

@@ -191,8 +191,7 @@ static void start_check(
 void neap_transport_check_address(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_addr *source)
 {
-  if (neap_peer_is_jgroups(p->peer) || p->path.check.running ||
-      t->layer.stack->transport.over_streams)
+  if (neap_peer_is_jgroups(p->peer) || p->path.check.running || t->layer.stack->transport.over_tcp)
     return;
   if (!neap_transport_is_address_check_due(t, p)) return;
   p->path.source = *source;
@@ -377,7 +376,7 @@ static void expire_sizes(struct neap_transport_path *path, uint64_t now)
 void neap_transport_on_notice(
   struct neap_transport *t, struct neap_addr_entry *p, const struct neap_tp_ext_hdr *hdr)
 {
-  if (t->layer.stack->transport.over_streams) return;
+  if (t->layer.stack->transport.over_tcp) return;
   int kind = hdr->multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST;
   expire_sizes(&p->path, neap_now(&t->layer));
   uint32_t size = (uint32_t)neap_max(p->path.recent[kind], p->path.earlier[kind]);
@@ -401,7 +400,7 @@ void neap_transport_on_missed(struct neap_transport *t, struct neap_addr_entry *
 void neap_transport_path_sent(
   struct neap_transport *t, struct neap_addr_entry *to, uint32_t len, const struct neap_bundle *b)
 {
-  if (t->layer.stack->transport.over_streams) return;
+  if (t->layer.stack->transport.over_tcp) return;
   uint32_t *largest = to ? &to->path.largest_sent : &t->largest_multicast;
   if (len > *largest) *largest = len;
   struct neap_size_notice *notice = to ? &to->path.notice : &t->multicast_notice;
@@ -422,7 +421,7 @@ void neap_transport_path_sent(
 void neap_transport_path_received(
   struct neap_transport *t, struct neap_addr_entry *p, uint32_t len, bool multicast)
 {
-  if (t->layer.stack->transport.over_streams) return;
+  if (t->layer.stack->transport.over_tcp) return;
   struct neap_transport_path *path = &p->path;
   uint64_t now = neap_now(&t->layer);
   int kind = multicast ? NEAP_KIND_MULTICAST : NEAP_KIND_UNICAST;

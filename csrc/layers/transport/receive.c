@@ -122,14 +122,14 @@ static void drop(struct neap_msg *m, uint64_t *counter)
   neap_msg_free(m);
 }
 
-/* Adds m to the batch, or drops it if it is a round-trip time probe. Takes ownership of m. */
+/* Adds m to the batch, or drops it if it is a round-trip time ping. Takes ownership of m. */
 static inline void accept_msg(
   struct neap_transport *t, struct neap_batch *batch, struct neap_msg *m)
 {
   const struct neap_tp_hdr *hdr = neap_tp_hdr_get(m, &t->layer);
   if (hdr && hdr->flag) {
     neap_fastpath_reset(&t->rx_fastpath);
-    drop(m, &t->metrics.probes_ignored);
+    drop(m, &t->metrics.rtt_pings_ignored);
     return;
   }
   t->metrics.messages_received++;

@@ -89,8 +89,8 @@ static const struct neap_attr tcp_attrs[] = {
 static int start_listening(struct tcp *tcp, struct neap_error *err)
 {
   struct neap_port *port = tcp->port;
-  int code =
-    tcp_world(tcp)->stream_listen(&tcp->t.layer, &port->local, tcp_on_stream, &tcp->listener, err);
+  int code = tcp_world(tcp)->tcp_listen(
+    &tcp->t.layer, &port->local, tcp_on_socket_event, &tcp->listener, err);
   if (!code) port->local.port = port->spec.bind.port = tcp->listener->addr.port;
   return code;
 }
@@ -108,9 +108,9 @@ static int open_port(
   return code;
 }
 
-static void close_streams(struct tcp *tcp)
+static void close_sockets(struct tcp *tcp)
 {
-  if (tcp->listener) tcp_world(tcp)->stream_close(tcp->listener);
+  if (tcp->listener) tcp_world(tcp)->tcp_close(tcp->listener);
   tcp->listener = NULL;
   tcp_close_unidentified(tcp);
   tcp_free_routes(tcp);
@@ -122,7 +122,7 @@ static void on_port_timer(struct neap_layer *layer, struct neap_timer *timer)
   struct tcp *tcp = (struct tcp *)layer;
   struct neap_error err = {""};
   bool has_moved = neap_transport_follow_port(&tcp->t, tcp->port);
-  if (has_moved) close_streams(tcp);
+  if (has_moved) close_sockets(tcp);
   if (tcp->listener || !start_listening(tcp, &err)) return;
   if (has_moved) neap_warn(layer, NULL, "%s; other members cannot connect", err.text);
   neap_timer_start(layer, timer, LISTEN_RETRY_INTERVAL);
@@ -148,7 +148,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
 {
   struct tcp *tcp = (struct tcp *)layer;
   struct neap_transport *t = &tcp->t;
-  struct neap_port_spec spec = {.group.kind = NEAP_ADDR_NONE, .for_streams = true};
+  struct neap_port_spec spec = {.group.kind = NEAP_ADDR_NONE, .for_tcp = true};
   int code = neap_transport_bind(t, &spec, open_port, err);
   if (code) return code;
 
@@ -160,7 +160,7 @@ static int tcp_open(struct neap_layer *layer, struct neap_error *err)
   t->seed_state = tcp_seed_state;
   t->fan_out = true;
   t->auto_packet = t->max_datagram = NEAP_PACKET_MAX;
-  layer->stack->transport.over_streams = true;
+  layer->stack->transport.over_tcp = true;
   layer->stack->transport.queued_bytes = &tcp->queued_bytes;
   /* Multicasts and unicasts share a queue, and each have a window of their own. */
   layer->stack->transport.rx_buffer = tcp->send_queue / 2;
@@ -210,7 +210,7 @@ static void tcp_close(struct neap_layer *layer)
 {
   struct tcp *tcp = (struct tcp *)layer;
   neap_transport_close(&tcp->t);
-  close_streams(tcp);
+  close_sockets(tcp);
   if (tcp->read_slab) neap_slab_free(neap_world_of(layer), tcp->read_slab);
   tcp_world(tcp)->port_close(tcp->port);
   tcp->port = NULL;

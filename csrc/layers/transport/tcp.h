@@ -94,14 +94,14 @@ enum tcp_state { TCP_CONNECTING, TCP_UNIDENTIFIED, TCP_ESTABLISHED };
 
 struct tcp_connection {
   enum tcp_state state;
-  struct neap_link link;      /* Node in tcp.unidentified or tcp.seed_connects, or unlinked. */
-  struct neap_stream *stream; /* Owned. */
-  struct tcp_route *route;    /* Borrowed. NULL while the connection is unidentified. */
-  struct neap_addr addr;      /* The other side's listening address; null until it has greeted. */
+  struct neap_link link;          /* Node in tcp.unidentified or tcp.seed_connects, or unlinked. */
+  struct neap_tcp_socket *socket; /* Owned. */
+  struct tcp_route *route;        /* Borrowed. NULL while the connection is unidentified. */
+  struct neap_addr addr; /* The other side's listening address; null until it has greeted. */
   bool outgoing;
   bool has_valid_packet;
   bool needs_address_check; /* It came from another host than `addr`. */
-  bool blocked;             /* A write was short, and NEAP_STREAM_WRITABLE has not followed yet. */
+  bool blocked;             /* A write was short, and NEAP_TCP_WRITABLE has not followed yet. */
   bool has_partial_answer;  /* An answer was cut short, so the connection must be closed. */
   uint64_t opened_at, heard_at;
   uint64_t doubted_at;      /* When input was last found to be overdue, or 0. */
@@ -164,8 +164,8 @@ struct tcp {
   uint64_t send_blocked, send_dropped, dropped_unreachable;
   uint64_t rejected[TCP_FAULTS];
 
-  struct neap_port *port;       /* Owned. It has no sockets, and only follows the interface. */
-  struct neap_stream *listener; /* Owned. NULL if listening failed after a change of address. */
+  struct neap_port *port;           /* Owned. It has no sockets, and only follows the interface. */
+  struct neap_tcp_socket *listener; /* Owned. NULL if listening failed after a change of address. */
   struct tcp_route *buckets[TCP_BUCKETS];
   uint32_t route_count;
   struct neap_link routes;        /* Owned, oldest first. */
@@ -222,8 +222,8 @@ void tcp_check_routes(const struct tcp *tcp);
 
 /* ---- tcp_connection.c ---- */
 
-void tcp_on_stream(
-  struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data);
+void tcp_on_socket_event(
+  struct neap_tcp_socket *socket, enum neap_tcp_event event, struct neap_slice data);
 void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8_t *at,
   uint32_t len, const struct neap_addr *from);
 void tcp_record_sent(struct tcp *tcp, const struct neap_addr *to, struct neap_slice packet);

@@ -53,8 +53,8 @@ void tcp_close_connection(struct tcp *tcp, struct tcp_connection *c)
   bool is_mid_frame = c->has_partial_answer || (is_active(c) && c->route->written);
   NEAP_ASSERT(!tcp->reading);
   if (has_greeted && !is_mid_frame && tcp->t.version >= NEAP_CLOSE_FRAME_VERSION)
-    tcp_world(tcp)->stream_write(c->stream, &(struct neap_slice){bytes, sizeof bytes}, 1);
-  tcp_world(tcp)->stream_close(c->stream);
+    tcp_world(tcp)->tcp_write(c->socket, &(struct neap_slice){bytes, sizeof bytes}, 1);
+  tcp_world(tcp)->tcp_close(c->socket);
   if (c->route) tcp_route_detach(tcp, c);
   if (c->slab) neap_slab_free(neap_world_of(&tcp->t.layer), c->slab);
   neap_timer_stop(&c->timer);
@@ -75,7 +75,7 @@ void tcp_reject(struct tcp *tcp, struct tcp_connection *c, enum tcp_fault fault)
     bool is_normal = fault == TCP_NOT_IDENTIFIED && !neap_addr_none(&c->addr);
     struct neap_record record = {is_normal ? NEAP_LEVEL_DEBUG : NEAP_LEVEL_WARNING,
       "bad_connection", "closed a connection",
-      .fields = {{"reason", fault_texts[fault]}, {"from", neap_addr_text(&c->stream->addr, from)},
+      .fields = {{"reason", fault_texts[fault]}, {"from", neap_addr_text(&c->socket->addr, from)},
         {"total", total, true}}};
     neap_layer_log(layer, &record);
   }
@@ -171,7 +171,7 @@ void tcp_send_answer(struct neap_transport *t, const struct neap_buffer *answer,
   neap_write_u32(&(struct neap_writer){prefix, prefix + sizeof prefix, false}, answer->len);
   struct neap_slice packet = {answer->at, answer->len};
   struct neap_slice pieces[] = {{prefix, sizeof prefix}, packet};
-  if (tcp_world(tcp)->stream_write(c->stream, pieces, 2) == sizeof prefix + packet.len)
+  if (tcp_world(tcp)->tcp_write(c->socket, pieces, 2) == sizeof prefix + packet.len)
     tcp_record_sent(tcp, &c->addr, packet);
   else
     c->has_partial_answer = true;
@@ -202,16 +202,16 @@ void tcp_on_packet(struct neap_layer *layer, struct neap_slab *slab, const uint8
   c->valid_packet_at = neap_now(layer);
 }
 
-static uint8_t *get_buffer(struct neap_stream *stream, uint32_t *size)
+static uint8_t *get_buffer(struct neap_tcp_socket *socket, uint32_t *size)
 {
-  struct tcp *tcp = (struct tcp *)stream->layer;
-  struct tcp_connection *c = stream->context;
+  struct tcp *tcp = (struct tcp *)socket->layer;
+  struct tcp_connection *c = socket->context;
   if (neap_addr_none(&c->addr)) {
     *size = sizeof c->greeting - c->greeting_len;
     return c->greeting + c->greeting_len;
   }
   if (!c->slab && !tcp->read_slab)
-    tcp->read_slab = neap_slab_new(neap_world_of(stream->layer), NEAP_SLAB_BYTES);
+    tcp->read_slab = neap_slab_new(neap_world_of(socket->layer), NEAP_SLAB_BYTES);
   struct neap_slab *slab = c->slab ? c->slab : tcp->read_slab;
   *size = slab->size - slab->used;
   return slab->at + slab->used;
@@ -260,7 +260,7 @@ static bool on_frame(struct tcp *tcp, struct tcp_connection *c, const uint8_t *a
 {
   c->slab->background = neap_world_of(&tcp->t.layer)->background;
   tcp->reading = c;
-  tcp_world(tcp)->port_deliver(tcp->port, c->stream, c->slab, at, len, &c->addr);
+  tcp_world(tcp)->port_deliver(tcp->port, c->socket, c->slab, at, len, &c->addr);
   tcp->reading = NULL;
   if (c->has_partial_answer) {
     tcp_close_connection(tcp, c);
@@ -352,14 +352,14 @@ static void on_data(struct tcp *tcp, struct tcp_connection *c, uint32_t len)
 
 /* ---- Opening ---- */
 
-static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_stream *stream)
+static struct tcp_connection *connection_new(struct tcp *tcp, struct neap_tcp_socket *socket)
 {
   struct neap_layer *layer = &tcp->t.layer;
-  struct tcp_connection *c = stream->context = calloc(1, sizeof *c);
+  struct tcp_connection *c = socket->context = calloc(1, sizeof *c);
   NEAP_ASSERT(c);
-  c->stream = stream;
+  c->socket = socket;
   c->opened_at = c->heard_at = neap_now(layer);
-  stream->get_buffer = get_buffer;
+  socket->get_buffer = get_buffer;
   neap_link_init(&c->link);
   neap_timer_init_background(layer, &c->timer, on_timer);
   neap_timer_start(layer, &c->timer, tcp->connect_timeout);
@@ -380,14 +380,14 @@ static uint64_t connect_time_limit(const struct tcp *tcp, const struct tcp_route
 /* Starts a connect to the address of `r`. Returns NULL and sets *error if that fails at once. */
 static struct tcp_connection *start_connect(struct tcp *tcp, struct tcp_route *r, int *error)
 {
-  struct neap_stream *stream;
+  struct neap_tcp_socket *socket;
   struct neap_error err = {""};
-  while (tcp_world(tcp)->stream_connect(
-    &tcp->t.layer, &tcp->t.local_addr, &r->addr, r->max_segment, tcp_on_stream, &stream, &err)) {
+  while (tcp_world(tcp)->tcp_connect(&tcp->t.layer, &tcp->t.local_addr, &r->addr, r->max_segment,
+    tcp_on_socket_event, &socket, &err)) {
     *error = errno;
     if (*error != EMFILE || !evict_unidentified(tcp)) return NULL;
   }
-  struct tcp_connection *c = connection_new(tcp, stream);
+  struct tcp_connection *c = connection_new(tcp, socket);
   c->state = TCP_CONNECTING;
   c->addr = r->addr;
   c->outgoing = true;
@@ -426,8 +426,8 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   neap_write_greeting(&w, tcp->t.version, &tcp->t.physical_addr);
   /* The send buffer of a new connection is empty, so the greeting fits. */
   struct neap_slice greeting = {c->greeting, (uint32_t)(w.at - c->greeting)};
-  tcp_world(tcp)->stream_write(c->stream, &greeting, 1);
-  tcp_world(tcp)->stream_set_timeout(c->stream, tcp->stall_timeout);
+  tcp_world(tcp)->tcp_write(c->socket, &greeting, 1);
+  tcp_world(tcp)->tcp_set_timeout(c->socket, tcp->stall_timeout);
   neap_timer_stop(&c->timer);
   unlist(tcp, c);
   c->state = TCP_ESTABLISHED;
@@ -436,11 +436,11 @@ static void on_connected(struct tcp *tcp, struct tcp_connection *c)
   tcp_route_on_established(tcp, r);
 }
 
-static void on_accepted(struct tcp *tcp, struct neap_stream *stream)
+static void on_accepted(struct tcp *tcp, struct neap_tcp_socket *socket)
 {
   if (tcp->unidentified_connections == TCP_MAX_UNIDENTIFIED) evict_unidentified(tcp);
-  struct tcp_connection *c = connection_new(tcp, stream);
-  tcp_world(tcp)->stream_set_timeout(stream, tcp->stall_timeout);
+  struct tcp_connection *c = connection_new(tcp, socket);
+  tcp_world(tcp)->tcp_set_timeout(socket, tcp->stall_timeout);
   c->state = TCP_UNIDENTIFIED;
   neap_link_insert_before(&tcp->unidentified, &c->link);
   tcp->unidentified_connections++;
@@ -448,7 +448,7 @@ static void on_accepted(struct tcp *tcp, struct neap_stream *stream)
 }
 
 /* The usual reason is a lack of descriptors, so half of the unidentified connections give way. */
-static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener)
+static void on_accept_failed(struct tcp *tcp, const struct neap_tcp_socket *listener)
 {
   struct neap_layer *layer = &tcp->t.layer;
   char text[NEAP_ADDR_TEXT];
@@ -462,7 +462,7 @@ static void on_accept_failed(struct tcp *tcp, const struct neap_stream *listener
 static void on_ended(struct tcp *tcp, struct tcp_connection *c)
 {
   if (c->state == TCP_CONNECTING) {
-    tcp_fail_connect(tcp, c, c->stream->error);
+    tcp_fail_connect(tcp, c, c->socket->error);
     return;
   }
   if (c->state == TCP_ESTABLISHED) tcp->disconnects++;
@@ -470,28 +470,29 @@ static void on_ended(struct tcp *tcp, struct tcp_connection *c)
 }
 
 /* The callback of the listener and of all connections. */
-void tcp_on_stream(struct neap_stream *stream, enum neap_stream_event event, struct neap_slice data)
+void tcp_on_socket_event(
+  struct neap_tcp_socket *socket, enum neap_tcp_event event, struct neap_slice data)
 {
-  struct tcp *tcp = (struct tcp *)stream->layer;
-  struct tcp_connection *c = stream->context;
+  struct tcp *tcp = (struct tcp *)socket->layer;
+  struct tcp_connection *c = socket->context;
   switch (event) {
-  case NEAP_STREAM_ACCEPTED:
-    on_accepted(tcp, stream);
+  case NEAP_TCP_ACCEPTED:
+    on_accepted(tcp, socket);
     break;
-  case NEAP_STREAM_ACCEPT_FAILED:
-    on_accept_failed(tcp, stream);
+  case NEAP_TCP_ACCEPT_FAILED:
+    on_accept_failed(tcp, socket);
     break;
-  case NEAP_STREAM_CONNECTED:
+  case NEAP_TCP_CONNECTED:
     on_connected(tcp, c);
     break;
-  case NEAP_STREAM_DATA:
+  case NEAP_TCP_DATA:
     on_data(tcp, c, data.len);
     break;
-  case NEAP_STREAM_WRITABLE:
+  case NEAP_TCP_WRITABLE:
     c->blocked = false;
     if (is_active(c)) tcp_route_on_writable(tcp, c->route);
     break;
-  case NEAP_STREAM_ENDED:
+  case NEAP_TCP_ENDED:
     on_ended(tcp, c);
     break;
   }

@@ -292,9 +292,9 @@ static struct neap_slice skip_bytes(struct neap_slice bytes, uint32_t *skip)
 static void write_frames(struct tcp *tcp, struct tcp_route *r)
 {
   struct neap_world *world = neap_world_of(&tcp->t.layer);
-  struct neap_slice pieces[NEAP_STREAM_PIECES];
+  struct neap_slice pieces[NEAP_TCP_PIECES];
   uint32_t count = 0, len = 0, skip = r->written;
-  for (uint32_t i = r->first; i < r->end && count + 2 <= NEAP_STREAM_PIECES; i++) {
+  for (uint32_t i = r->first; i < r->end && count + 2 <= NEAP_TCP_PIECES; i++) {
     const struct tcp_frame *frame = &r->frames[i];
     struct neap_slice prefix =
       skip_bytes((struct neap_slice){frame->prefix, NEAP_FRAME_PREFIX}, &skip);
@@ -306,7 +306,7 @@ static void write_frames(struct tcp *tcp, struct tcp_route *r)
   /* The simulator classifies bytes by the work that writes them. */
   bool background = world->background;
   world->background = !has_foreground_frame(r);
-  uint32_t written = world->class->stream_write(r->active->stream, pieces, count);
+  uint32_t written = world->class->tcp_write(r->active->socket, pieces, count);
   world->background = background;
   if (written < len) {
     r->active->blocked = true;
@@ -425,11 +425,11 @@ static void end_stall(struct tcp *tcp, struct tcp_route *r)
 
 /* Returns the state of the route's output. A connect that is still running has probably lost its
  * SYN, which TCP repeats only after a second. A stall outlasts the connection on which it began. */
-static enum neap_stream_output examine_output(struct tcp *tcp, struct tcp_route *r)
+static enum neap_tcp_output examine_output(struct tcp *tcp, struct tcp_route *r)
 {
   if (!is_connected(r))
     return r->is_stalled || r->active ? NEAP_OUTPUT_STALLED : NEAP_OUTPUT_DELIVERED;
-  enum neap_stream_output output = tcp_world(tcp)->stream_output(r->active->stream, &r->rtt);
+  enum neap_tcp_output output = tcp_world(tcp)->tcp_output(r->active->socket, &r->rtt);
   tcp->latest_rtt = neap_min(r->rtt, MAX_ASSUMED_RTT);
   return output;
 }
@@ -486,7 +486,7 @@ static void on_stall_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct tcp *tcp = (struct tcp *)layer;
   struct tcp_route *r = NEAP_CONTAINER_OF(timer, struct tcp_route, stall_timer);
-  enum neap_stream_output output = examine_output(tcp, r);
+  enum neap_tcp_output output = examine_output(tcp, r);
   if (output != NEAP_OUTPUT_DELIVERED) start_stall_timer(tcp, r);
   expire_if_silent(tcp, r);
   struct neap_peer *member = output == NEAP_OUTPUT_STALLED ? tcp_member_at(tcp, &r->addr) : NULL;
@@ -536,7 +536,7 @@ static void abandon_stalled(struct tcp *tcp, struct tcp_route *r)
 {
   if (!r->is_stalled || !is_connected(r) || examine_output(tcp, r) != NEAP_OUTPUT_STALLED) return;
   count_stall(tcp, r);
-  tcp_world(tcp)->stream_set_timeout(r->active->stream, NEAP_MS(1));
+  tcp_world(tcp)->tcp_set_timeout(r->active->socket, NEAP_MS(1));
   tcp_close_connection(tcp, r->active);
 }
 
@@ -600,7 +600,7 @@ static void fail_address_check(struct tcp *tcp, struct tcp_route *r)
   neap_each_peer (&tcp->t.layer, p)
     if (p->known && neap_addr_equal(&p->physical_addr, &r->addr) &&
         neap_transport_is_address_check_due(&tcp->t, p))
-      neap_transport_report_unreachable(&tcp->t, p, &r->active->stream->addr, &r->addr);
+      neap_transport_report_unreachable(&tcp->t, p, &r->active->socket->addr, &r->addr);
   while (r->end && is_writable(r)) write_frames(tcp, r);
   tcp_close_connection(tcp, r->active);
 }
@@ -616,7 +616,7 @@ static void clear_error(struct tcp_route *r)
 static bool needs_address_check(
   const struct tcp *tcp, const struct tcp_route *r, const struct tcp_connection *c)
 {
-  if (r->has_connected || neap_addr_same_host(&c->stream->addr, &c->addr)) return false;
+  if (r->has_connected || neap_addr_same_host(&c->socket->addr, &c->addr)) return false;
   return tcp->t.sender && neap_peer_is_neap(tcp->t.sender) && !tcp_member_at(tcp, &c->addr);
 }
 

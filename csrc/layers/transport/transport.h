@@ -177,7 +177,7 @@ struct neap_transport_metrics {
   uint64_t local_port, effective_max_packet, cached_addresses;
   uint64_t messages_sent, messages_received, looped_back, single_message_packets, oversize,
     dropped_too_big, dropped_no_address, address_lookups, dropped_own, dropped_peer_limit,
-    probes_ignored, path_checks, segmented;
+    rtt_pings_ignored, path_checks, segmented;
   uint64_t bad[NEAP_FAULTS];
   uint64_t strays[NEAP_ROLES];
 };
@@ -377,8 +377,8 @@ NEAP_HEADER_ACCESSORS(neap_tp_ext_hdr, 1);
     {NEAP_COUNTER, "dropped_peer_limit", NEAP_TRANSPORT_AT(metrics.dropped_peer_limit), "packets", \
       .doc = "Number of packets from unknown senders dropped because this member already "         \
              "tracks the maximum number of senders outside the view."},                            \
-    {NEAP_COUNTER, "probes_ignored", NEAP_TRANSPORT_AT(metrics.probes_ignored), "messages",        \
-      .doc = "Number of round-trip time probes received from other programs. Neap does not "       \
+    {NEAP_COUNTER, "rtt_pings_ignored", NEAP_TRANSPORT_AT(metrics.rtt_pings_ignored), "messages",  \
+      .doc = "Number of round-trip time pings received from other programs. Neap does not "        \
              "answer them."},                                                                      \
     NEAP_TRANSPORT_STRAY("discovery", NEAP_ROLE_DISCOVERY, "another discovery protocol"),          \
     NEAP_TRANSPORT_STRAY("detection", NEAP_ROLE_DETECTION, "another failure detector"),            \

@@ -810,7 +810,7 @@ static void get_send_status(const struct peer *p, struct neap_get_send_status_ev
     status->laggards, (struct neap_member_info){.peer = p->peer,
                         .is_exact = status->uses_acks,
                         .seqno = out->window.low,
-                        .reached = p->peer->stack->transport.over_streams ? 0 : out->window.high,
+                        .reached = p->peer->stack->transport.over_tcp ? 0 : out->window.high,
                         .stalled_for = elapsed(p->pacer.layer, out->unacked_since)});
 }
 

@@ -120,7 +120,7 @@ local function format_totals(counts)
   local function add(count, noun, outcome)
     if count > 0 then text = text .. (", %s %s"):format(count_of(count, noun), outcome) end
   end
-  add(counts.foreign, "unrelated TCP stream", "skipped")
+  add(counts.foreign, "unrelated TCP flow", "skipped")
   add(counts.lost, "TCP byte", "missing from the capture")
   add(counts.cut, "datagram", "truncated by the capture")
   add(counts.dropped or 0, "frame", "dropped by the capturing program")

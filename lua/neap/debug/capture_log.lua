@@ -142,7 +142,7 @@ local function read_file(state, path)
     local record = { time = time, direction = item.direction, from = item.from, to = item.to,
       bytes = item.bytes:sub(-item.len), group = group }
     if item.transport == "tcp" then
-      record.is_stream = true
+      record.over_tcp = true
       record.from_socket = find_socket(file, item.from, item.to)
       record.to_socket = find_socket(file, item.to, item.from)
       record.from_socket.has_sent = true

@@ -160,7 +160,7 @@ local function to_observer(name, excerpt, budget)
   end
   for _, record in ipairs(records) do
     local is_multicast = bit.band(record.bytes:byte(3) or 0, C.NEAP_PACKET_MULTICAST) ~= 0
-    record.is_stream = excerpt.layers[#excerpt.layers] == "tcp"
+    record.over_tcp = excerpt.layers[#excerpt.layers] == "tcp"
     if record.direction == "sent" then
       record.from, record.to = excerpt.address, record.peer or excerpt.group or ""
     else

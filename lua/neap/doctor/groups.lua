@@ -5,7 +5,7 @@ local dissect = require "neap.wire.dissect"
 local keys = require "neap.base.keys"
 local list_of = require("neap.why.text").names
 local netif = require "neap.base.netif"
-local probe = require "neap.doctor.probe"
+local trial = require "neap.doctor.trial"
 local quantity = require "neap.base.quantity"
 local reference = require "neap.doc.reference"
 local stack = require "neap.stack"
@@ -134,7 +134,7 @@ local function test_loopback(listener)
   local udp = listener.udp
   local function has_failed() return udp.send_refused + udp.send_errors > 0 end
   listener:send "test"
-  probe.await(LOOPBACK_TIMEOUT, function() return udp.dropped_own > 0 or has_failed() end)
+  trial.await(LOOPBACK_TIMEOUT, function() return udp.dropped_own > 0 or has_failed() end)
   if has_failed() then return "this host refuses to send multicasts to %s" end
   if udp.dropped_own == 0 then return "this host drops multicasts to %s, even its own" end
 end
@@ -189,7 +189,7 @@ end
 function groups.check(exam, duration)
   local addresses, channels, listeners = addresses_to_watch(exam), {}, {}
   for _, address in ipairs(addresses) do
-    local channel, problem = probe.open { udp_for(exam, address) }
+    local channel, problem = trial.open { udp_for(exam, address) }
     if channel then
       channels[address], listeners[address] = channel, address
       listeners[channel.udp:status().local_address] = address

@@ -4,7 +4,7 @@ local C = require "neap.base.cdef"
 local fs = require "neap.base.fs"
 local keys = require "neap.base.keys"
 local netif = require "neap.base.netif"
-local probe = require "neap.doctor.probe"
+local trial = require "neap.doctor.trial"
 local quantity = require "neap.base.quantity"
 local stack = require "neap.stack"
 
@@ -44,13 +44,13 @@ end
 ---@param exam doctor.Exam
 ---@return boolean ok false if the transport cannot be opened
 function host.open_transport(exam)
-  local channel, problem = probe.open { probe.on_free_port(exam.transport) }
+  local channel, problem = trial.open { trial.on_free_port(exam.transport) }
   if not channel then
     exam:report("problem", "interface", problem, interface_advice(exam))
     return false
   end
-  exam.channel, exam.probe = channel, channel.stack[exam.transport.name]
-  exam.local_address = exam.probe:status().local_address
+  exam.channel, exam.trial = channel, channel.stack[exam.transport.name]
+  exam.local_address = exam.trial:status().local_address
   exam.ip = netif.ip_of(exam.local_address)
   exam.interface = find_interface(exam.ip)
   if exam.interface then return true end
@@ -106,7 +106,7 @@ local function port_range(first, extra)
 end
 
 local function check_fd_sock_port(exam, layer, warnings)
-  probe.await(WARNING_TIMEOUT, function() return layer.local_port > 0 or warnings[1] end)
+  trial.await(WARNING_TIMEOUT, function() return layer.local_port > 0 or warnings[1] end)
   if layer.local_port > 0 then
     return exam:report("ok", "ports", "fd_sock can listen on TCP port " .. layer.local_port)
   end
@@ -121,8 +121,8 @@ function host.check_ports(exam)
   local transport, fd_sock = exam.transport, exam:layer "fd_sock"
   local protocol, first = transport.class.name:upper(), tonumber(exam:get(transport, "bind_port"))
   local range = port_range(first, tonumber(exam:get(transport, "port_range")))
-  local channel, warnings = probe.open(fd_sock
-    and { probe.mute { as = "top" }, fd_sock, probe.mute {}, transport } or { transport })
+  local channel, warnings = trial.open(fd_sock
+    and { trial.mute { as = "top" }, fd_sock, trial.mute {}, transport } or { transport })
   if not channel then
     return exam:report("problem", "ports",
       ("a new member cannot bind %s port %s: %s"):format(protocol, range, warnings),
@@ -140,7 +140,7 @@ end
 --- Compares the packet size of udp with the MTU.
 ---@param exam doctor.Exam
 function host.check_mtu(exam)
-  local mtu, packet = exam.interface.mtu, exam.probe.effective_max_packet.bytes
+  local mtu, packet = exam.interface.mtu, exam.trial.effective_max_packet.bytes
   local headers = exam.ip:find ":" and C.NEAP_UDP6_HEADERS or C.NEAP_UDP4_HEADERS
   local text = ("%d, packets of up to %d bytes"):format(mtu, packet)
   local advice = ("set %s.max_packet = \"%%s\""):format(exam.transport.name)
@@ -156,9 +156,9 @@ function host.check_mtu(exam)
 end
 
 local function check_buffer(exam, direction, sysctl)
-  local requested = exam.probe[direction .. "_buffer"].bytes
+  local requested = exam.trial[direction .. "_buffer"].bytes
   -- Linux reports twice the size, to account for its own overhead; see socket(7).
-  local granted = math.floor(exam.probe[("effective_%s_buffer"):format(direction)].bytes / 2)
+  local granted = math.floor(exam.trial[("effective_%s_buffer"):format(direction)].bytes / 2)
   local limit = tonumber(fs.read_file("/proc/sys/" .. sysctl:gsub("%.", "/")) or "") or granted
   local text = ("%s buffer of %s"):format(direction, size_text(granted))
   local advice = ("sysctl -w %s=%d"):format(sysctl, requested)
@@ -184,15 +184,15 @@ end
 ---@param exam doctor.Exam
 ---@param encrypt table the layer in the stack description
 function host.check_keys(exam, encrypt)
-  local transport = probe.on_free_port(exam.transport)
+  local transport = trial.on_free_port(exam.transport)
   -- The layer would warn about the packets of real groups, which it cannot open.
-  if transport.class.name == "udp" then transport = probe.with(transport, { multicast = false }) end
-  local channel, warnings = probe.open { encrypt, transport }
+  if transport.class.name == "udp" then transport = trial.with(transport, { multicast = false }) end
+  local channel, warnings = trial.open { encrypt, transport }
   if not channel then
     return exam:report("problem", "keys", warnings,
       "copy the key file of another member, or create the first one with `neap keygen FILE`")
   end
-  probe.await(KEY_WARNING_TIMEOUT, function() return warnings[1] end)
+  trial.await(KEY_WARNING_TIMEOUT, function() return warnings[1] end)
   local path, ids = exam:get(encrypt, "key_file"), channel.stack[encrypt.name]:status().keys
   exam.key_ids = keys.set(ids)
   exam:report("ok", "keys", ("%s has the key ids %s"):format(path, table.concat(ids, ", ")))

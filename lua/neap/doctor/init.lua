@@ -1,6 +1,6 @@
 -- Checks that this host can run a stack, for `neap doctor`.
 --
--- The checks open the stack's own layers, a few at a time (probe.lua), so they fail as a member
+-- The checks open the stack's own layers, a few at a time (trial.lua), so they fail as a member
 -- would. They never join a group, and keep no port that a member could want.
 
 local groups = require "neap.doctor.groups"
@@ -26,7 +26,7 @@ local TRANSPORTS = { udp = true, tcp = true }
 ---@field multicast_layer? table the layer that uses IP multicast
 ---@field group? string its multicast address and port
 ---@field channel neap.Channel has only the transport, on a free port
----@field probe table that transport
+---@field trial table that transport
 ---@field local_address string the address and port to which it is bound
 ---@field ip string that address alone
 ---@field interface table the element of netif.addresses() for that address
@@ -64,8 +64,8 @@ local function run_checks(exam, duration)
     host.check_mtu(exam)
     host.check_buffers(exam)
   end
-  if exam.probe:status().multicast then
-    exam.multicast_layer, exam.group = exam.transport, exam.probe.group
+  if exam.trial:status().multicast then
+    exam.multicast_layer, exam.group = exam.transport, exam.trial.group
   end
   exam.channel:close()
   if exam:layer "encrypt" then host.check_keys(exam, exam:layer "encrypt") end
@@ -87,7 +87,7 @@ function doctor.examine(description, duration, on_finding)
     return exam:report("problem", "interface",
       ("cannot check the transport %s, only udp and tcp"):format(exam.transport.name))
   end
-  neap.log.configure { level = "off" } -- The probes would log the packets of real groups as faults.
+  neap.log.configure { level = "off" } -- The trials would log the packets of real groups as faults.
   neap.run(function()
     if host.open_transport(exam) then run_checks(exam, duration) end
   end)

@@ -7,7 +7,7 @@ local fs = require "neap.base.fs"
 local list_of = require("neap.why.text").names
 local neap = require "neap"
 local netif = require "neap.base.netif"
-local probe = require "neap.doctor.probe"
+local trial = require "neap.doctor.trial"
 local quantity = require "neap.base.quantity"
 
 local seeds = {}
@@ -42,7 +42,7 @@ local recorder = neap.layer "seed_recorder" {
 -- with the `address` and the `channel_group` of the member as which it ran.
 local function run_source(exam, source, found)
   current = { exam = exam, seeds = found }
-  local channel, problem = probe.open { source, recorder {}, probe.on_free_port(exam.transport) }
+  local channel, problem = trial.open { source, recorder {}, trial.on_free_port(exam.transport) }
   if not channel then return { problems = { problem } } end
   local layer = channel.stack[source.name]
   local function has_finished()
@@ -51,7 +51,7 @@ local function run_source(exam, source, found)
       and layer.writes == 0
     return not status.awaiting_seeds and (status.problems[1] or not is_writing)
   end
-  probe.await(quantity.ns(exam:get(source, "refresh_timeout") or 0) + SLACK, has_finished)
+  trial.await(quantity.ns(exam:get(source, "refresh_timeout") or 0) + SLACK, has_finished)
   local status = layer:status()
   status.address, status.channel_group = channel.address, channel.group
   channel:close()
@@ -69,7 +69,7 @@ local function remove_files(path, prefix)
 end
 
 local function read_group(exam, source, name, found)
-  local status = run_source(exam, probe.with(source, { observed_group = name }), found)
+  local status = run_source(exam, trial.with(source, { observed_group = name }), found)
   for _, problem in ipairs(status.problems) do
     exam:report("warning", "seeds", problem, "repair or delete the file")
   end

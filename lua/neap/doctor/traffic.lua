@@ -1,4 +1,4 @@
--- Listens to the packets that reach the open probes, and sorts their senders into groups.
+-- Listens to the packets that reach the open trials, and sorts their senders into groups.
 --
 -- The packets are read from a capture, which sees them before the transport drops them. It is kept
 -- in memory, and each slice of time has a size limit, so a busy network is only sampled.
@@ -84,7 +84,7 @@ local function note_packet(groups, at, item)
 end
 
 --- Listens for `duration` nanoseconds. Yields.
----@param listeners table<string, string> maps the local address of each probe to its multicast
+---@param listeners table<string, string> maps the local address of each trial to its multicast
 ---  address, and that address to itself
 ---@param duration number
 ---@return doctor.Group[] groups in the order in which they were first heard

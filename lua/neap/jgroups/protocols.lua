@@ -139,7 +139,7 @@ local RECORD_TYPE = { parse = string.upper }
 
 local DNS_PING = discovery {
   layer = "dns_ping",
-  -- JGroups probes the ports that its transport would try.
+  -- JGroups contacts the ports that its transport would try.
   convert = function(element)
     element:set("port_range", element.transport:read("port_range", "integer", "10"))
   end,

@@ -198,14 +198,14 @@ function laneColumns() {
 
 // ---- Colours and line styles --------------------------------------------------------------------
 
-const probe = element("span");
-probe.hidden = true;
-document.body.append(probe);
+const swatch = element("span");
+swatch.hidden = true;
+document.body.append(swatch);
 
 // Resolves a CSS colour variable for the current theme, because a canvas cannot use var().
 function resolveColour(name) {
-  probe.style.color = `var(--${name})`;
-  return getComputedStyle(probe).color;
+  swatch.style.color = `var(--${name})`;
+  return getComputedStyle(swatch).color;
 }
 
 const DASHES = { data: [], retransmission: [9, 4], request: [2, 3], ack: [7, 3, 2, 3],

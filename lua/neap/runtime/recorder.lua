@@ -403,7 +403,7 @@ end
 
 --- Writes the recording to a file and keeps appending to it. Raises if the file cannot be opened.
 ---@param path string
-function Recorder:stream_to(path)
+function Recorder:record_to(path)
   local file, problem = fs.open_private(path, "wb")
   if not file then errors.raise("cannot write the recording: %s", problem) end
   file:write(FILE_HEADER)

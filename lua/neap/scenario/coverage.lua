@@ -1,7 +1,7 @@
 -- Collects what the runs of a scenario have exercised, and decides whether that tested anything.
 --
 -- Each run yields a "tally" of counts, which a worker sends to its parent. Message kinds and states
--- are found by probes (csrc/debug/coverage.h). A process drops a probe after its first hit.
+-- are found by cover points (csrc/debug/coverage.h). A process drops a point after its first hit.
 
 --- What the runs of a passing scenario have exercised. `tostring` gives the printed form.
 ---@class neap.ScenarioSummary
@@ -33,7 +33,7 @@ local Coverage = {}
 Coverage.__index = Coverage
 
 local MAX_TYPE, MAX_LISTED = 255, 12
-local probe_array = ffi.typeof "struct neap_probe[?]"
+local point_array = ffi.typeof "struct neap_cover_point[?]"
 -- The faults that the search composes from those that a user can name.
 local PARTS = { outlive = { "pause", "restart" }, hold = { "delay" }, heal = {} }
 
@@ -45,40 +45,40 @@ local function add(total, tally)
   return total
 end
 
--- ---- Probes -------------------------------------------------------------------------------------
+-- ---- Cover points -------------------------------------------------------------------------------
 
-local function add_header_probes(probes, layer, header)
-  local function add_probe(kind, value)
-    table.insert(probes, { list = "unsent", class = layer.class.class, header = header,
+local function add_header_points(points, layer, header)
+  local function add_point(kind, value)
+    table.insert(points, { list = "unsent", class = layer.class.class, header = header,
       value = value, name = layer.name .. (kind ~= nil and " " .. ffi.string(kind) or "") })
   end
-  local count = #probes
+  local count = #points
   for value = 0, MAX_TYPE do
     local kind = C.neap_header_type_name(header, value)
-    if kind ~= nil then add_probe(kind, value) end
+    if kind ~= nil then add_point(kind, value) end
   end
-  if #probes == count then add_probe(header.label, -1) end
+  if #points == count then add_point(header.label, -1) end
 end
 
-local function add_layer_probes(probes, layer)
+local function add_layer_points(points, layer)
   local class = layer.class.class
-  -- A transport writes its header into the packet, where no probe sees it.
+  -- A transport writes its header into the packet, where no point sees it.
   local header = not guarantees.of(layer.class, "provides").unicast and class.headers or nil
   while header ~= nil and header.name ~= nil do
-    add_header_probes(probes, layer, header)
+    add_header_points(points, layer, header)
     header = header + 1
   end
   for _, attr in ipairs(reference.attributes(class)) do
     for index, choice in ipairs(attr.kind == "gauge" and attr.values or {}) do
       local gauge = C.neap_attr_find(class, attr.name)
-      table.insert(probes, { list = "unreached", class = class, gauge = gauge,
+      table.insert(points, { list = "unreached", class = class, gauge = gauge,
         value = gauge.type == C.NEAP_BOOL and (choice == "on" and 1 or 0) or index - 1,
         name = ("%s.%s=%s"):format(layer.name, attr.name, choice) })
     end
   end
 end
 
--- Adds a probe for the top layer of a stack, and notes whether the user has put a check into it.
+-- Adds a point for the top layer of a stack, and notes whether the user has put a check into it.
 local function read_stack(self, stack)
   local by_name, top = {}, nil
   for _, checker in ipairs(checkers.all()) do by_name[checker.name] = checker end
@@ -92,7 +92,7 @@ local function read_stack(self, stack)
     top = top or not checker and layer
   end
   if guarantees.of(top.class, "provides").discovery then return end
-  table.insert(self.probes, { name = "top layer hears", class = top.class.class })
+  table.insert(self.points, { name = "top layer hears", class = top.class.class })
 end
 
 --- Starts to collect.
@@ -100,25 +100,26 @@ end
 ---@param layers? table[] in a search, the layers under test
 ---@return table coverage
 function Coverage.new(spec, layers)
-  local self = setmetatable({ spec = spec, probes = {}, is_hit = {}, total = {} }, Coverage)
+  local self = setmetatable({ spec = spec, points = {}, is_hit = {}, total = {} }, Coverage)
   if not layers then return self end
-  self.probes[1] = { name = "the application hears" }
+  self.points[1] = { name = "the application hears" }
   read_stack(self, spec.stack)
   for _, name in ipairs(keys.sorted(spec.stacks)) do read_stack(self, spec.stacks[name]) end
-  for _, layer in ipairs(layers) do add_layer_probes(self.probes, layer) end
+  for _, layer in ipairs(layers) do add_layer_points(self.points, layer) end
   return self
 end
 
 --- Observes a run that is about to start.
 function Coverage:attach(run)
-  local world, probes = run.sim.world, {}
-  for _, probe in ipairs(self.probes) do
-    if not self.is_hit[probe.name] then table.insert(probes, probe) end
+  local world, points = run.sim.world, {}
+  for _, point in ipairs(self.points) do
+    if not self.is_hit[point.name] then table.insert(points, point) end
   end
-  self.run, self.attached = run, probes
-  world.probes = probe_array(#probes) -- C borrows it.
-  for index, probe in ipairs(probes) do world.probes[index - 1] = probe end
-  world.pointer.probes, world.pointer.probe_count = world.probes, #probes
+  self.run, self.attached = run, points
+  world.cover_points = point_array(#points) -- C borrows it.
+  for index, point in ipairs(points) do world.cover_points[index - 1] = point end
+  world.pointer.cover_points = world.cover_points
+  world.pointer.cover_point_count = #points
 end
 
 --- Returns the tally of the latest run, whose simulation has been closed.
@@ -127,9 +128,9 @@ function Coverage:tally()
   local tally = { runs = 1, faults = {}, hits = {}, sometimes = {},
     invocations = #run.history.operations, with_results = run.history:has_results() and 1 or 0,
     with_peers = run.names[2] and 1 or 0, with_shared = next(run.sim.world.shared) and 1 or 0 }
-  for index, probe in ipairs(self.attached) do
-    if run.sim.world.probes[index - 1].is_hit then
-      tally.hits[probe.name], self.is_hit[probe.name] = 1, true
+  for index, point in ipairs(self.attached) do
+    if run.sim.world.cover_points[index - 1].is_hit then
+      tally.hits[point.name], self.is_hit[point.name] = 1, true
     end
   end
   for _, kind in ipairs(run.case.faults or {}) do
@@ -261,9 +262,9 @@ function Coverage:summary(seconds, ended_by)
     invocations = total.invocations, refused = count_refusals(total), sometimes = total.sometimes,
     unsent = {}, unreached = {} }
   local is_done = keys.copy(total.hits)
-  for _, probe in ipairs(self.probes) do
-    if probe.list and not is_done[probe.name] then table.insert(summary[probe.list], probe.name) end
-    is_done[probe.name] = true -- The variants of a header have the same names.
+  for _, point in ipairs(self.points) do
+    if point.list and not is_done[point.name] then table.insert(summary[point.list], point.name) end
+    is_done[point.name] = true -- The variants of a header have the same names.
   end
   return setmetatable(summary, Summary)
 end

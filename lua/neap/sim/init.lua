@@ -717,7 +717,7 @@ function Sim:record(path)
     self:set(self.settings)
   end
   recorder = self.world.recorder
-  if at_start then recorder:stream_to(path) else recorder:save(path) end
+  if at_start then recorder:record_to(path) else recorder:save(path) end
   return true
 end
 

@@ -15,7 +15,7 @@ local host = {}
 local reads -- Those of the stack that is being evaluated, in order.
 local substitute -- See host.substitute.
 
-local is_probing = false -- See host.attribute_computed.
+local is_trial_run = false -- See host.attribute_computed.
 local loaded_files = {}
 
 --- True while a stack is evaluated with inputs that are not this host's. That must have no effect:
@@ -144,9 +144,9 @@ local function values_without(description, read, evaluate)
   local inputs = keys.copy(description.inputs)
   local is_optional = read.default ~= nil and tostring(read.default) ~= read.input
   inputs[read.key] = not is_optional and "1" .. read.input
-  is_probing = true
+  is_trial_run = true
   local ok, other = pcall(host.substitute, function(key) return inputs[key] end, true, evaluate)
-  is_probing = false
+  is_trial_run = false
   return values_of(ok and other or description.base)
 end
 
@@ -155,7 +155,7 @@ end
 ---@param own_reads table[] from host.record
 ---@param evaluate fun():neap.StackDescription? runs that file again
 function host.attribute_computed(description, own_reads, evaluate)
-  for _, read in ipairs(is_probing and {} or own_reads) do
+  for _, read in ipairs(is_trial_run and {} or own_reads) do
     local others = read.input and not read.is_used and values_without(description, read, evaluate)
     for _, layer in ipairs(others and description.layers or {}) do
       for index, setting in ipairs(layer.settings) do

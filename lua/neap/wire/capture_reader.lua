@@ -20,7 +20,7 @@ local offload = require "neap.wire.offload"
 local pcap = require "neap.wire.pcap"
 local sealed = require "neap.wire.sealed"
 
----@class wire.Item one packet, or one unit of a TCP stream; several can share a captured frame
+---@class wire.Item one packet, or one unit of a TCP flow; several can share a captured frame
 ---@field kind "packet"|"message"|"sealed"|"greeting"|"close"|"broken"
 ---@field frame? integer number of the captured frame that completed the item
 ---@field time? number seconds since the first frame
@@ -86,7 +86,7 @@ local function packet(bytes)
 end
 
 -- Returns the length of the greeting, frame or close marker that follows the first `used` bytes of
--- a TCP stream's buffer. If its header is incomplete, returns the length of that. Returns nil if
+-- a TCP flow's buffer. If its header is incomplete, returns the length of that. Returns nil if
 -- the length is invalid.
 local function item_length(buffer, used)
   if #buffer < used + 4 then return 4 end
@@ -98,37 +98,37 @@ local function item_length(buffer, used)
 end
 
 -- Returns the wire.Item for a complete greeting, frame or close marker.
-local function decode_item(stream, bytes)
+local function decode_item(flow, bytes)
   if bytes:sub(1, 4) == COOKIE then return decode_greeting(bytes) end
   if bytes == CLOSE then return { kind = "close" } end
   local body, len = bytes:sub(5), #bytes - 4
   local is_bare = len > 0 and body:byte() <= BARE_FIRST_BYTE_MAX
   if sealed.kind(body) ~= "handshake" then -- Both kinds of connection carry these.
-    stream.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
+    flow.kind = (is_bare or sealed.kind(body) == "bare") and "fd_sock2" or "tcp"
   end
   local item = is_bare and decode_bare(body) or packet(body)
   item.len = len
   return item
 end
 
--- Decides whether a TCP stream carries JGroups traffic. Updates and returns its state:
+-- Decides whether a TCP flow carries JGroups traffic. Updates and returns its state:
 --
 --     new      -> jgroups   either direction started with a greeting or a sealed frame (`greeted`)
 --     new      -> foreign   otherwise; this state is final
 --     resync   -> jgroups   the buffer looks like the start of a frame
 --
--- A stream is in the state "resync" when missing or invalid data has hidden its frame boundaries.
-local function update_state(stream, greeted, counts)
-  if stream.state == "new" and #stream.buffer >= 4 then
-    if stream.buffer:sub(1, 4) == COOKIE or sealed.kind(stream.buffer:sub(5, 6)) == "bare" then
-      greeted[stream.key], greeted[stream.to .. " " .. stream.from] = true, true
+-- A flow is in the state "resync" when missing or invalid data has hidden its frame boundaries.
+local function update_state(flow, greeted, counts)
+  if flow.state == "new" and #flow.buffer >= 4 then
+    if flow.buffer:sub(1, 4) == COOKIE or sealed.kind(flow.buffer:sub(5, 6)) == "bare" then
+      greeted[flow.key], greeted[flow.to .. " " .. flow.from] = true, true
     end
-    stream.state = greeted[stream.key] and "jgroups" or "foreign"
-    if stream.state == "foreign" then counts.foreign = counts.foreign + 1 end
-  elseif stream.state == "resync" then
-    if looks_like_frame(stream.buffer) then stream.state = "jgroups" else stream.buffer = "" end
+    flow.state = greeted[flow.key] and "jgroups" or "foreign"
+    if flow.state == "foreign" then counts.foreign = counts.foreign + 1 end
+  elseif flow.state == "resync" then
+    if looks_like_frame(flow.buffer) then flow.state = "jgroups" else flow.buffer = "" end
   end
-  return stream.state
+  return flow.state
 end
 
 local function new_decoder(on_item)
@@ -162,40 +162,40 @@ local function new_decoder(on_item)
     end
   end
 
-  local function read_items(stream, frame)
-    local buffer, used = stream.buffer, 0
+  local function read_items(flow, frame)
+    local buffer, used = flow.buffer, 0
     local len = item_length(buffer, used)
     while len and used + len <= #buffer do
       local bytes = buffer:sub(used + 1, used + len)
-      item(decode_item(stream, bytes), stream, frame, bytes)
+      item(decode_item(flow, bytes), flow, frame, bytes)
       used = used + len
       len = item_length(buffer, used)
     end
-    stream.buffer = buffer:sub(used + 1)
+    flow.buffer = buffer:sub(used + 1)
     if len then
-      stream.missing = len - #stream.buffer
+      flow.missing = len - #flow.buffer
     else
-      item({ kind = "broken", fault = "length" }, stream, frame, stream.buffer)
-      stream.buffer, stream.state = "", "resync"
+      item({ kind = "broken", fault = "length" }, flow, frame, flow.buffer)
+      flow.buffer, flow.state = "", "resync"
     end
   end
 
-  local function tcp(stream, bytes, frame, after_gap)
-    if after_gap and stream.state ~= "foreign" then
-      stream.buffer, stream.chunks, stream.missing = "", {}, 0
-      stream.state = stream.from_start and not stream.state and "new" or "resync"
+  local function tcp(flow, bytes, frame, after_gap)
+    if after_gap and flow.state ~= "foreign" then
+      flow.buffer, flow.chunks, flow.missing = "", {}, 0
+      flow.state = flow.from_start and not flow.state and "new" or "resync"
     end
-    if stream.state == "foreign" then return end
+    if flow.state == "foreign" then return end
     -- Appending each segment of a long frame to the buffer would take quadratic time.
-    table.insert(stream.chunks, bytes)
-    stream.missing = stream.missing - #bytes
-    if stream.missing > 0 then return end
-    stream.buffer, stream.chunks = stream.buffer .. table.concat(stream.chunks), {}
-    if update_state(stream, greeted, counts) == "jgroups" then read_items(stream, frame) end
+    table.insert(flow.chunks, bytes)
+    flow.missing = flow.missing - #bytes
+    if flow.missing > 0 then return end
+    flow.buffer, flow.chunks = flow.buffer .. table.concat(flow.chunks), {}
+    if update_state(flow, greeted, counts) == "jgroups" then read_items(flow, frame) end
   end
 
-  local function lost(stream, count)
-    if stream.state == "jgroups" then counts.lost = counts.lost + count end
+  local function lost(flow, count)
+    if flow.state == "jgroups" then counts.lost = counts.lost + count end
   end
 
   local net = inet.new { udp = udp, tcp = tcp, lost = lost }
@@ -214,7 +214,7 @@ end
 ---@param source string|file* the contents of a pcap or pcapng file, or the open file
 ---@param on_item fun(item: wire.Item) called for each item in order
 ---@return table? counts `frames`, `packets` (all items), `broken` (items with a fault), `foreign`
----  (skipped TCP streams), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
+---  (skipped TCP flows), `lost` (missing TCP bytes) and `cut` (truncated datagrams). Also
 ---  `start`, the time of the first frame, and `damage` and `dropped` as for pcap.frames.
 ---@return string? error if `source` is not a capture file or cannot be read
 function capture_reader.read(source, on_item)

@@ -1,10 +1,10 @@
--- Reassembly of UDP datagrams and TCP streams from captured frames.
+-- Reassembly of UDP datagrams and TCP flows from captured frames.
 --
 -- Supports Ethernet (with VLAN tags), Linux cooked, raw IP and BSD loopback frames, and fragmented
 -- IPv4 (RFC 791) and IPv6 (RFC 8200). Checksums are not verified.
 --
 -- Buffering is limited. Beyond FRAGMENTS_MAX incomplete datagrams, the oldest is discarded. Beyond
--- PENDING_MAX out-of-order bytes in a TCP stream, its first gap is skipped.
+-- PENDING_MAX out-of-order bytes in a TCP flow, its first gap is skipped.
 
 local Heap = require "neap.base.heap"
 
@@ -71,11 +71,11 @@ end
 ---
 ---     udp(flow, bytes, frame, truncated)   a datagram
 ---     tcp(flow, bytes, frame, after_gap)   the next bytes; after_gap is also true at the start
----     lost(flow, count)                    this many bytes of the stream are missing
+---     lost(flow, count)                    this many bytes of the flow are missing
 ---@param callbacks { udp: function, tcp: function, lost: function }
 ---@return table reassembler
 function inet.new(callbacks)
-  return setmetatable({ callbacks = callbacks, fragments = {}, order = {}, streams = {} }, inet)
+  return setmetatable({ callbacks = callbacks, fragments = {}, order = {}, flows = {} }, inet)
 end
 
 -- Returns the signed distance between two TCP sequence numbers, allowing for wraparound.
@@ -93,25 +93,25 @@ local function take_next(pending, next)
   return piece, piece.at + #piece.bytes > next and piece.bytes:sub(next - piece.at + 1) or ""
 end
 
--- Delivers buffered segments until the next gap. Positions in a stream do not wrap around.
-local function advance(self, stream, frame)
+-- Delivers buffered segments until the next gap. Positions in a flow do not wrap around.
+local function advance(self, flow, frame)
   while true do
-    local segment, bytes = take_next(stream.pending, stream.next)
+    local segment, bytes = take_next(flow.pending, flow.next)
     if not segment then return end
-    stream.pending_bytes = stream.pending_bytes - #segment.bytes
+    flow.pending_bytes = flow.pending_bytes - #segment.bytes
     if #bytes > 0 then
-      stream.next = stream.next + #bytes
-      self.callbacks.tcp(stream, bytes, frame, stream.after_gap)
-      stream.after_gap = false
+      flow.next = flow.next + #bytes
+      self.callbacks.tcp(flow, bytes, frame, flow.after_gap)
+      flow.after_gap = false
     end
   end
 end
 
 -- Reports the first gap as lost and resumes at the buffered segment after it.
-local function skip_gap(self, stream, frame)
-  self.callbacks.lost(stream, stream.pending[1].at - stream.next)
-  stream.next, stream.after_gap = stream.pending[1].at, true
-  advance(self, stream, frame)
+local function skip_gap(self, flow, frame)
+  self.callbacks.lost(flow, flow.pending[1].at - flow.next)
+  flow.next, flow.after_gap = flow.pending[1].at, true
+  advance(self, flow, frame)
 end
 
 local function tcp(self, from, to, bytes, frame)
@@ -121,19 +121,19 @@ local function tcp(self, from, to, bytes, frame)
   if #bytes < 20 or offset < 20 then return end
   from, to = ("%s:%d"):format(from, source), ("%s:%d"):format(to, target)
   local key = from .. " " .. to
-  local stream = self.streams[key]
-  if syn or not stream then
-    stream = { from = from, to = to, key = key, pending = Heap(), pending_bytes = 0,
+  local flow = self.flows[key]
+  if syn or not flow then
+    flow = { from = from, to = to, key = key, pending = Heap(), pending_bytes = 0,
       next = seq + (syn and 1 or 0), after_gap = true, from_start = syn }
-    self.streams[key] = stream
-    self.streams[#self.streams + 1] = stream
+    self.flows[key] = flow
+    self.flows[#self.flows + 1] = flow
   end
   local data = bytes:sub(offset + 1)
   if #data == 0 then return end
-  stream.pending:add { at = stream.next + distance(stream.next, seq), bytes = data }
-  stream.pending_bytes = stream.pending_bytes + #data
-  advance(self, stream, frame)
-  while stream.pending_bytes > PENDING_MAX do skip_gap(self, stream, frame) end
+  flow.pending:add { at = flow.next + distance(flow.next, seq), bytes = data }
+  flow.pending_bytes = flow.pending_bytes + #data
+  advance(self, flow, frame)
+  while flow.pending_bytes > PENDING_MAX do skip_gap(self, flow, frame) end
 end
 
 local function udp(self, from, to, bytes, frame)
@@ -234,8 +234,8 @@ end
 --- Ends the capture: passes the TCP data that is still buffered behind missing segments to the
 --- `tcp` callback. The callback's `frame` argument is nil for this data.
 function inet:finish()
-  for _, stream in ipairs(self.streams) do
-    while stream.pending[1] do skip_gap(self, stream, nil) end
+  for _, flow in ipairs(self.flows) do
+    while flow.pending[1] do skip_gap(self, flow, nil) end
   end
 end
 

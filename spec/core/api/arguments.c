@@ -97,7 +97,7 @@ CASE(rejects_other_null_arguments)
 
 CASE(rejects_reserved_fields_that_are_not_zero)
 {
-  struct probe ann = {0};
+  struct spy ann = {0};
   struct neap_callbacks on = {.reserved[0] = &ann};
   REJECTS_NULL(neap_new_with(&(struct neap_options){.reserved[7] = &ann}), "neap_new_with: 'res");
   REJECTS_NULL(neap_join(neap, group, "bare", NULL, &on, NULL), "neap_join: 'reserved'");
@@ -134,7 +134,7 @@ CASE(explains_why_it_cannot_join)
 
 CASE(explains_why_it_cannot_send)
 {
-  struct probe ann = {0}, bare = {0};
+  struct spy ann = {0}, bare = {0};
   start(&ann, "ann", "lan");
   FAILS(send_text(&ann, "x", 0), NEAP_E_NOT_JOINED, "neap_send: not joined: wait for the");
   FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_NOT_JOINED, "neap_flush_sent: not joined");

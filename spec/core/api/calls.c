@@ -2,7 +2,7 @@
 
 #include "harness.h"
 
-static struct probe ann, bob;
+static struct spy ann, bob;
 static int held_request, ended_id, ended_code;
 static enum neap_run_status last_status;
 static char results[512], ended_detail[256], first[64];
@@ -44,7 +44,7 @@ static void on_call_done(
 
 static void join_both(bool ann_serves)
 {
-  struct neap_callbacks on = probe_callbacks;
+  struct neap_callbacks on = spy_callbacks;
   on.call_done = on_call_done;
   on.request = ann_serves ? on_request : NULL;
   ann.member = neap_join(neap, group, "state", "ann", &on, &ann);
@@ -97,7 +97,7 @@ CASE(reports_the_answer_or_the_error_of_each_called_member)
 }
 
 /* Fetches the state while bob owes a reply, for which its `callback` must wait. */
-static void fetch_during_request(struct probe *requester, int callback)
+static void fetch_during_request(struct spy *requester, int callback)
 {
   ann.state_size = bob.state_size = 1000;
   join_both(true);

@@ -4,7 +4,7 @@
 
 #include <unistd.h>
 
-static struct probe ann, bob;
+static struct spy ann, bob;
 static char events[256];
 
 static void note(const char *text)
@@ -15,14 +15,14 @@ static void note(const char *text)
 
 static void on_message(struct neap_member *member, const struct neap_message *m, void *context)
 {
-  probe_callbacks.message(member, m, context);
+  spy_callbacks.message(member, m, context);
   note(bob.body);
 }
 
 static void on_view(struct neap_member *member, const char *id, const char *const *names,
   unsigned count, void *context)
 {
-  probe_callbacks.view(member, id, names, count, context);
+  spy_callbacks.view(member, id, names, count, context);
   note("view");
 }
 
@@ -44,7 +44,7 @@ static void on_unblock(struct neap_member *member, void *context)
 /* Joins as bob, whose callbacks are noted in `events`. */
 static void join_bob(const char *stack)
 {
-  struct neap_callbacks on = probe_callbacks;
+  struct neap_callbacks on = spy_callbacks;
   on.message = on_message;
   on.view = on_view;
   on.block = on_block;
@@ -53,9 +53,9 @@ static void join_bob(const char *stack)
   RUN_UNTIL(ann.view_size == 2 && bob.view_size == 2);
 }
 
-static void send_in_view(struct probe *probe, enum callback callback)
+static void send_in_view(struct spy *spy, enum callback callback)
 {
-  if (callback == ON_VIEW) EQUAL(send_text(probe, "2", 0), 0);
+  if (callback == ON_VIEW) EQUAL(send_text(spy, "2", 0), 0);
 }
 
 CASE(flushes_the_group)
@@ -119,10 +119,10 @@ CASE(refuses_multicasts_that_cannot_be_totally_ordered)
 static char order[2][128];
 
 /* Takes long enough for the time slice to expire after a few messages. */
-static void record_slowly(struct probe *probe, enum callback callback)
+static void record_slowly(struct spy *spy, enum callback callback)
 {
   if (callback != ON_MESSAGE && callback != ON_VIEW) return;
-  strcat(order[probe == &bob], callback == ON_VIEW ? "|" : probe->body);
+  strcat(order[spy == &bob], callback == ON_VIEW ? "|" : spy->body);
   usleep(2000);
 }
 

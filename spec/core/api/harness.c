@@ -47,38 +47,38 @@ double now(void)
 
 #define COPY(to, from) ((from) ? (snprintf(to, sizeof to, "%s", from), to) : (to[0] = 0, NULL))
 
-static void called(struct probe *probe, struct neap_member *member, enum callback callback)
+static void called(struct spy *spy, struct neap_member *member, enum callback callback)
 {
-  CHECK(probe->member == member);
-  probe->calls[callback]++;
-  if (probe->hook) probe->hook(probe, callback);
+  CHECK(spy->member == member);
+  spy->calls[callback]++;
+  if (spy->hook) spy->hook(spy, callback);
 }
 
 static void on_message(struct neap_member *member, const struct neap_message *m, void *context)
 {
-  struct probe *probe = context;
-  probe->message = *m;
-  snprintf(probe->body, sizeof probe->body, "%.*s", (int)m->len, m->body ? (char *)m->body : "");
-  probe->message.body = m->body ? probe->body : NULL;
-  probe->message.to = COPY(probe->to, m->to);
-  probe->message.to_address = COPY(probe->to_address, m->to_address);
-  probe->message.from = COPY(probe->from, m->from);
-  probe->message.from_address = COPY(probe->from_address, m->from_address);
-  called(probe, member, ON_MESSAGE);
+  struct spy *spy = context;
+  spy->message = *m;
+  snprintf(spy->body, sizeof spy->body, "%.*s", (int)m->len, m->body ? (char *)m->body : "");
+  spy->message.body = m->body ? spy->body : NULL;
+  spy->message.to = COPY(spy->to, m->to);
+  spy->message.to_address = COPY(spy->to_address, m->to_address);
+  spy->message.from = COPY(spy->from, m->from);
+  spy->message.from_address = COPY(spy->from_address, m->from_address);
+  called(spy, member, ON_MESSAGE);
   /* The message stays valid, whatever the hook has done. */
-  SAME_TEXT(m->from, probe->from);
-  CHECK(!m->len || *(const char *)m->body == probe->body[0]);
+  SAME_TEXT(m->from, spy->from);
+  CHECK(!m->len || *(const char *)m->body == spy->body[0]);
 }
 
 static void on_view(struct neap_member *member, const char *id, const char *const *names,
   unsigned count, void *context)
 {
-  struct probe *probe = context;
-  int len = snprintf(probe->view, sizeof probe->view, "%s", id);
-  for (unsigned i = 0; i < count; i++) len += sprintf(probe->view + len, " %s", names[i]);
-  probe->view_size = count;
-  called(probe, member, ON_VIEW);
-  CONTAINS(probe->view, names[count - 1]);
+  struct spy *spy = context;
+  int len = snprintf(spy->view, sizeof spy->view, "%s", id);
+  for (unsigned i = 0; i < count; i++) len += sprintf(spy->view + len, " %s", names[i]);
+  spy->view_size = count;
+  called(spy, member, ON_VIEW);
+  CONTAINS(spy->view, names[count - 1]);
 }
 
 static void on_writable(struct neap_member *member, void *context)
@@ -88,55 +88,55 @@ static void on_writable(struct neap_member *member, void *context)
 
 static void on_done(struct neap_member *member, int id, int code, const char *detail, void *context)
 {
-  struct probe *probe = context;
-  probe->request_id = id;
-  probe->code = code;
-  CHECK(COPY(probe->detail, detail));
-  called(probe, member, ON_DONE);
-  SAME_TEXT(detail, probe->detail);
+  struct spy *spy = context;
+  spy->request_id = id;
+  spy->code = code;
+  CHECK(COPY(spy->detail, detail));
+  called(spy, member, ON_DONE);
+  SAME_TEXT(detail, spy->detail);
 }
 
 static void on_closed(struct neap_member *member, const char *reason, void *context)
 {
-  struct probe *probe = context;
-  CHECK(COPY(probe->reason, reason));
-  called(probe, member, ON_CLOSED);
-  probe->member = NULL;
+  struct spy *spy = context;
+  CHECK(COPY(spy->reason, reason));
+  called(spy, member, ON_CLOSED);
+  spy->member = NULL;
 }
 
 static void on_warning(
   struct neap_member *member, const char *text, const char *peer, void *context)
 {
-  struct probe *probe = context;
-  CHECK(COPY(probe->warning, text));
-  (void)COPY(probe->warning_peer, peer);
-  called(probe, member, ON_WARNING);
-  SAME_TEXT(text, probe->warning);
+  struct spy *spy = context;
+  CHECK(COPY(spy->warning, text));
+  (void)COPY(spy->warning_peer, peer);
+  called(spy, member, ON_WARNING);
+  SAME_TEXT(text, spy->warning);
 }
 
-static void write_state(struct probe *probe)
+static void write_state(struct spy *spy)
 {
   static unsigned char pattern[251 * 200];
   for (size_t i = 0; i < sizeof pattern; i++) pattern[i] = (unsigned char)(i % 251);
-  while (probe->state_written < probe->state_size) {
-    size_t offset = probe->state_written % 251, len = probe->state_size - probe->state_written;
+  while (spy->state_written < spy->state_size) {
+    size_t offset = spy->state_written % 251, len = spy->state_size - spy->state_written;
     if (len > sizeof pattern - offset) len = sizeof pattern - offset;
-    int64_t accepted = neap_state_write(probe->member, pattern + offset, len, probe->state_size);
+    int64_t accepted = neap_state_write(spy->member, pattern + offset, len, spy->state_size);
     if (accepted == NEAP_E_CLOSED) return;
     CHECK(accepted >= 0);
-    probe->state_written += (size_t)accepted;
+    spy->state_written += (size_t)accepted;
     if ((size_t)accepted < len) return;
   }
-  neap_state_end(probe->member);
+  neap_state_end(spy->member);
 }
 
 static void on_state_request(struct neap_member *member, const char *requester, void *context)
 {
-  struct probe *probe = context;
-  CHECK(COPY(probe->state_peer, requester));
-  probe->state_written = 0;
-  called(probe, member, ON_STATE_REQUEST);
-  if (!probe->holds_state) write_state(probe);
+  struct spy *spy = context;
+  CHECK(COPY(spy->state_peer, requester));
+  spy->state_written = 0;
+  called(spy, member, ON_STATE_REQUEST);
+  if (!spy->holds_state) write_state(spy);
 }
 
 static void on_state_writable(struct neap_member *member, void *context)
@@ -152,27 +152,27 @@ static void on_state_stop(struct neap_member *member, void *context)
 
 static void on_state_begin(struct neap_member *member, const char *provider, void *context)
 {
-  struct probe *probe = context;
-  CHECK(COPY(probe->state_peer, provider));
-  probe->state_received = 0;
-  called(probe, member, ON_STATE_BEGIN);
+  struct spy *spy = context;
+  CHECK(COPY(spy->state_peer, provider));
+  spy->state_received = 0;
+  called(spy, member, ON_STATE_BEGIN);
 }
 
 static int on_state_chunk(
   struct neap_member *member, const void *data, size_t len, uint64_t total_bytes, void *context)
 {
-  struct probe *probe = context;
-  probe->state_total = total_bytes;
-  called(probe, member, ON_STATE_CHUNK);
+  struct spy *spy = context;
+  spy->state_total = total_bytes;
+  called(spy, member, ON_STATE_CHUNK);
   for (size_t i = 0; i < len; i++)
-    EQUAL(((const unsigned char *)data)[i], probe->state_received++ % 251);
-  return probe->rejects_state;
+    EQUAL(((const unsigned char *)data)[i], spy->state_received++ % 251);
+  return spy->rejects_state;
 }
 
 static int on_state_commit(struct neap_member *member, void *context)
 {
   called(context, member, ON_STATE_COMMIT);
-  return ((struct probe *)context)->rejects_state;
+  return ((struct spy *)context)->rejects_state;
 }
 
 static void on_state_abort(struct neap_member *member, const char *reason, void *context)
@@ -181,7 +181,7 @@ static void on_state_abort(struct neap_member *member, const char *reason, void 
   called(context, member, ON_STATE_ABORT);
 }
 
-const struct neap_callbacks probe_callbacks = {.message = on_message,
+const struct neap_callbacks spy_callbacks = {.message = on_message,
   .view = on_view,
   .writable = on_writable,
   .done = on_done,
@@ -197,55 +197,55 @@ const struct neap_callbacks probe_callbacks = {.message = on_message,
 
 /* ---- Members ---- */
 
-void start(struct probe *probe, const char *name, const char *stack)
+void start(struct spy *spy, const char *name, const char *stack)
 {
   static unsigned started;
   static const char *const alone[] = {"gms.join_timeout=50ms", NULL};
-  struct neap_join_options options = {.name = name, .on = &probe_callbacks, .context = probe};
+  struct neap_join_options options = {.name = name, .on = &spy_callbacks, .context = spy};
   *(strncmp(stack, "return", 6) ? &options.stack : &options.stack_text) = stack;
   if (!started++ && strcmp(stack, "bare")) options.overrides = alone;
-  CHECK(probe->member = neap_join_with(neap, group, &options));
+  CHECK(spy->member = neap_join_with(neap, group, &options));
 }
 
-void join(struct probe *probe, const char *name, const char *stack)
+void join(struct spy *spy, const char *name, const char *stack)
 {
-  start(probe, name, stack);
-  RUN_UNTIL(probe->calls[ON_VIEW]);
+  start(spy, name, stack);
+  RUN_UNTIL(spy->calls[ON_VIEW]);
 }
 
-void join_pair(struct probe *ann, struct probe *bob, const char *stack)
+void join_pair(struct spy *ann, struct spy *bob, const char *stack)
 {
   join(ann, "ann", stack);
   join(bob, "bob", stack);
   RUN_UNTIL(ann->view_size == 2 && bob->view_size == 2);
 }
 
-int outcome(struct probe *probe, int id)
+int outcome(struct spy *spy, int id)
 {
   CHECK(id > 0);
-  RUN_UNTIL(probe->request_id == id);
-  return probe->code;
+  RUN_UNTIL(spy->request_id == id);
+  return spy->code;
 }
 
-int send_text(struct probe *probe, const char *text, unsigned flags)
+int send_text(struct spy *spy, const char *text, unsigned flags)
 {
-  return neap_send(probe->member, NULL, text, strlen(text), flags);
+  return neap_send(spy->member, NULL, text, strlen(text), flags);
 }
 
-unsigned fill_window(struct probe *probe)
+unsigned fill_window(struct spy *spy)
 {
   static const char body[10000] = "filler";
   unsigned sent = 0;
   int code;
-  while ((code = neap_send(probe->member, NULL, body, sizeof body, 0)) == 0) sent++;
+  while ((code = neap_send(spy->member, NULL, body, sizeof body, 0)) == 0) sent++;
   FAILS(code, NEAP_E_WOULD_BLOCK, "would block");
   return sent;
 }
 
-double number(struct probe *probe, const char *attribute)
+double number(struct spy *spy, const char *attribute)
 {
   double value;
-  EQUAL(neap_get_number(probe->member, attribute, &value), 0);
+  EQUAL(neap_get_number(spy->member, attribute, &value), 0);
   return value;
 }
 

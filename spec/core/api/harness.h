@@ -74,11 +74,11 @@ enum callback {
 };
 
 /* A member, and a record of its callbacks. */
-struct probe {
+struct spy {
   struct neap_member *member; /* NULL after `closed`. */
   unsigned calls[CALLBACKS];
   /* Optional; called at the end of each callback. */
-  void (*hook)(struct probe *probe, enum callback callback);
+  void (*hook)(struct spy *spy, enum callback callback);
 
   /* The arguments of the latest callback of each kind. */
   unsigned view_size;
@@ -96,29 +96,29 @@ struct probe {
   bool rejects_state; /* Fail in `state_chunk` and `state_commit`. */
 };
 
-extern const struct neap_callbacks probe_callbacks;
+extern const struct neap_callbacks spy_callbacks;
 
 /* Starts joining `group`. `stack` is a name, or the text of a stack file if it starts with
  * "return". The first member of a case does not wait long for others to answer. */
-void start(struct probe *probe, const char *name, const char *stack);
+void start(struct spy *spy, const char *name, const char *stack);
 
 /* Joins `group` and waits for the first view. */
-void join(struct probe *probe, const char *name, const char *stack);
+void join(struct spy *spy, const char *name, const char *stack);
 
 /* Joins as "ann" and "bob", and waits until both have the same view. */
-void join_pair(struct probe *ann, struct probe *bob, const char *stack);
+void join_pair(struct spy *ann, struct spy *bob, const char *stack);
 
 /* Waits for `done` to report the request `id`, and returns its code. */
-int outcome(struct probe *probe, int id);
+int outcome(struct spy *spy, int id);
 
 /* Multicasts a string. */
-int send_text(struct probe *probe, const char *text, unsigned flags);
+int send_text(struct spy *spy, const char *text, unsigned flags);
 
 /* Multicasts until that would block. Returns the number of messages sent. */
-unsigned fill_window(struct probe *probe);
+unsigned fill_window(struct spy *spy);
 
 /* Returns a numeric attribute. */
-double number(struct probe *probe, const char *attribute);
+double number(struct spy *spy, const char *attribute);
 
 /* The lan stack with a discard layer at the bottom, and with scripted.lua at the top. */
 extern const char LOSSY[], SCRIPTED[];

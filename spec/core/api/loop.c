@@ -10,7 +10,7 @@
 #include <sys/time.h>
 #include <unistd.h>
 
-static struct probe ann, bob;
+static struct spy ann, bob;
 
 CASE(steps_until_the_timeout_or_an_event)
 {
@@ -22,9 +22,9 @@ CASE(steps_until_the_timeout_or_an_event)
   EQUAL(ann.calls[ON_VIEW], 1);
 }
 
-static void take_6_ms(struct probe *probe, enum callback callback)
+static void take_6_ms(struct spy *spy, enum callback callback)
 {
-  (void)probe;
+  (void)spy;
   for (double began = now(); callback == ON_MESSAGE && now() - began < 0.006;) sched_yield();
 }
 
@@ -108,7 +108,7 @@ CASE(runs_in_another_event_loop_without_polling)
   start(&ann, "ann", "bare");
   while (!ann.calls[ON_VIEW]) poll_neap(), neap_step(neap, 0);
   struct neap *second = neap_new();
-  CHECK(bob.member = neap_join(second, group, "bare", "bob", &probe_callbacks, &bob));
+  CHECK(bob.member = neap_join(second, group, "bare", "bob", &spy_callbacks, &bob));
   EQUAL(send_text(&bob, "x", NEAP_SEND_NO_LOOPBACK), 0);
   EQUAL(neap_wait(second), 0);
   while (neap_wait(second) == 0) neap_step(second, 0);
@@ -203,7 +203,7 @@ static void *join_and_free(void *unused)
 {
   struct neap *second = neap_new();
   struct neap_join_options options = {
-    .stack_text = SLOW_DETECTION, .name = "bob", .on = &probe_callbacks, .context = &bob};
+    .stack_text = SLOW_DETECTION, .name = "bob", .on = &spy_callbacks, .context = &bob};
   CHECK(bob.member = neap_join_with(second, group, &options));
   while (bob.view_size < 2) neap_step(second, 100);
   EQUAL(send_text(&bob, "bye", 0), 0);
@@ -225,12 +225,12 @@ CASE(leaves_the_group_when_the_instance_is_freed)
 
 static void *join_as_cho_and_free(void *unused)
 {
-  struct probe cho = {0};
+  struct spy cho = {0};
   struct neap *second = neap_new();
   struct neap_join_options options = {.stack_text = SLOW_DETECTION,
     .name = "cho",
     .overrides = (const char *[]){"gms.leave_timeout=5s", NULL},
-    .on = &probe_callbacks,
+    .on = &spy_callbacks,
     .context = &cho};
   CHECK(cho.member = neap_join_with(second, group, &options));
   while (cho.view_size < 3) neap_step(second, 100);

@@ -10,7 +10,7 @@
 #include <stdlib.h>
 #include <unistd.h>
 
-static struct probe ann, bob;
+static struct spy ann, bob;
 
 CASE(reads_and_changes_parameters)
 {

@@ -4,15 +4,15 @@
 
 #include <unistd.h>
 
-static struct probe ann, bob, cho;
+static struct spy ann, bob, cho;
 
-/* Waits for the next message at `probe`. */
-static const struct neap_message *receive(struct probe *probe)
+/* Waits for the next message at `spy`. */
+static const struct neap_message *receive(struct spy *spy)
 {
-  unsigned before = probe->calls[ON_MESSAGE];
-  RUN_UNTIL(probe->calls[ON_MESSAGE] > before);
-  EQUAL(probe->calls[ON_MESSAGE], before + 1);
-  return &probe->message;
+  unsigned before = spy->calls[ON_MESSAGE];
+  RUN_UNTIL(spy->calls[ON_MESSAGE] > before);
+  EQUAL(spy->calls[ON_MESSAGE], before + 1);
+  return &spy->message;
 }
 
 CASE(delivers_multicasts_with_sender_and_seqno)

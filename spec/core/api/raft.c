@@ -2,34 +2,34 @@
 
 #include "harness.h"
 
-static struct probe ann, bob, twin;
+static struct spy ann, bob, twin;
 static uint64_t done_index, leader_term;
 static char leader[64];
 
-static void on_done(struct probe *probe, enum callback callback)
+static void on_done(struct spy *spy, enum callback callback)
 {
-  if (callback == ON_DONE) done_index = neap_done_index(probe->member);
+  if (callback == ON_DONE) done_index = neap_done_index(spy->member);
 }
 
 static void on_leader(struct neap_member *member, uint64_t term, const char *name, void *context)
 {
-  CHECK(member == ((struct probe *)context)->member);
+  CHECK(member == ((struct spy *)context)->member);
   leader_term = term;
   snprintf(leader, sizeof leader, "%s", name ? name : "");
 }
 
 /* Joins a cluster whose first voter is ann. `directory` is a name within the case's own. */
-static struct neap_member *join_raft(struct probe *probe, const char *name, const char *directory)
+static struct neap_member *join_raft(struct spy *spy, const char *name, const char *directory)
 {
   char setting[512];
   snprintf(setting, sizeof setting, "raft.directory=%s/%s-%s", getenv("HOME"), group, directory);
   const char *const overrides[] = {"raft.voters=ann", setting, NULL};
-  struct neap_callbacks on = probe_callbacks;
+  struct neap_callbacks on = spy_callbacks;
   on.leader = on_leader;
   struct neap_join_options options = {
-    .name = name, .stack = "raft", .overrides = overrides, .on = &on, .context = probe};
-  probe->hook = on_done;
-  return probe->member = neap_join_with(neap, group, &options);
+    .name = name, .stack = "raft", .overrides = overrides, .on = &on, .context = spy};
+  spy->hook = on_done;
+  return spy->member = neap_join_with(neap, group, &options);
 }
 
 CASE(a_raft_member_proposes_reads_and_changes_the_voters)

@@ -6,7 +6,7 @@
 
 enum { STATE_SIZE = 1000000 };
 
-static struct probe ann, bob;
+static struct spy ann, bob;
 
 static void fetch_from_ann(void)
 {
@@ -15,7 +15,7 @@ static void fetch_from_ann(void)
   EQUAL(bob.state_received, STATE_SIZE);
 }
 
-CASE(streams_the_state_with_backpressure)
+CASE(sends_the_state_with_backpressure)
 {
   ann.state_size = STATE_SIZE;
   join_pair(&ann, &bob, "return extend('state', { state_transfer { window_bytes = '256kB' } })");
@@ -86,7 +86,7 @@ CASE(pauses_both_members_until_the_state_is_read_in_flush_mode)
   CHECK(!bob.message.replayed);
 }
 
-CASE(streams_the_state_under_total_order)
+CASE(sends_the_state_under_total_order)
 {
   ann.state_size = STATE_SIZE;
   join_pair(&ann, &bob, "total");
@@ -95,7 +95,7 @@ CASE(streams_the_state_under_total_order)
 
 CASE(explains_why_it_cannot_fetch_the_state)
 {
-  struct probe lan = {0};
+  struct spy lan = {0};
   start(&ann, "ann", "state");
   FAILS(neap_get_state(ann.member, NULL, 0), NEAP_E_NOT_JOINED, "neap_get_state: not joined");
   RUN_UNTIL(ann.calls[ON_VIEW]);

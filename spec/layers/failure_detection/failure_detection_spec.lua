@@ -153,7 +153,7 @@ describe("a live member", function()
       assert.is_true(g:total("verify_suspect", "requests_sent") > 20)
     end))
 
-  it("stays while its data arrives, even if no probe is answered", keeps_view("lan", 2, function(g)
+  it("stays while its data arrives, even if no ping is answered", keeps_view("lan", 2, function(g)
     g.sim:drop { layer = "fd_all" }
     for _, name in ipairs(g.names) do
       g.sim:spawn(function()

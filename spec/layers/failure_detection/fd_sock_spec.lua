@@ -6,7 +6,7 @@ local golden = require "support.golden"
 local group = require "support.group"
 local jgroups_member = require "support.fixtures.jgroups_member"
 local neap = require "neap"
-local streams = require "support.streams"
+local sockets = require "support.sockets"
 local why = require "neap.why"
 
 local THREE, FIVE = { "ann", "bob", "cho" }, { "ann", "bob", "cho", "dee", "eve" }
@@ -33,12 +33,12 @@ local function reset_all(g, names)
   return count
 end
 
--- Returns a layer with raw access to the streams of a host, which need not be a member.
-local function raw_streams(g, host)
-  local channel = g.sim:join("raw", { name = host, stack = streams.stack(),
+-- Returns a layer with raw access to the sockets of a host, which need not be a member.
+local function raw_sockets(g, host)
+  local channel = g.sim:join("raw", { name = host, stack = sockets.stack(),
     with = { udp = { group = "239.1.1.1:1" } } })
   g:run "1ms"
-  return channel.stack.streams
+  return channel.stack.sockets
 end
 
 describe("fd_sock", function()
@@ -285,7 +285,7 @@ describe("fd_sock", function()
   end
 
   it("joins although its ports are taken, and uses one later", with_group({}, function(g)
-    local other = raw_streams(g, "ann")
+    local other = raw_sockets(g, "ann")
     for port = 17900, 17903 do assert(other:listen("10.0.0.1:" .. port)) end
     g:form(THREE):run("2min"):agree(THREE)
     assert.equal(2, #g.warnings) -- One at ann, and one at cho, which cannot connect to it.
@@ -299,7 +299,7 @@ describe("fd_sock", function()
 
   it("skips a candidate port that belongs to another member", with_group({}, function(g)
     g.with.udp.bind_addr = "10.9.9.9"
-    assert(raw_streams(g, "other"):listen "10.9.9.9:17900")
+    assert(raw_sockets(g, "other"):listen "10.9.9.9:17900")
     g:form(THREE):run "5s" -- Each member listens on the first candidate port of the next.
     g.sim:kill "cho"
     g:wait({ "ann", "bob" }, FAST)
@@ -333,7 +333,7 @@ describe("a connection of fd_sock", function()
   it("has the frames of a JGroups capture", with_group({ "ann" }, function(g)
     local capture = hex(golden.text "udp-basic.pcap")
     for _, frame in ipairs { GREETING, CONNECT, CONNECT_RSP } do expect.has(capture, frame) end
-    local raw, ann = raw_streams(g, "bob"), encoded(g.ann)
+    local raw, ann = raw_sockets(g, "bob"), encoded(g.ann)
     local response = CONNECT_RSP:gsub(B, ann):gsub(hex "gold", hex "chat")
     assert.equal(response:rep(2), raw:status(send(g, raw, GREETING .. CONNECT:rep(2))).hex)
 
@@ -344,7 +344,7 @@ describe("a connection of fd_sock", function()
   end))
 
   it("is shared with a JGroups member that greets as 127.0.0.1", with_group({}, function(g)
-    local ann, raw = g:form({ "ann" }).ann, raw_streams(g, "fay")
+    local ann, raw = g:form({ "ann" }).ann, raw_sockets(g, "fay")
     local fay = jgroups_member.new(g.sim, "fay", "chat")
     fay:join(ann.address)
     g:run "50ms"
@@ -368,7 +368,7 @@ describe("a connection of fd_sock", function()
   end))
 
   it("is closed on invalid input", with_group(THREE, function(g)
-    local raw = raw_streams(g, "eve")
+    local raw = raw_sockets(g, "eve")
     for n, text in ipairs { hex "GET / HTTP/1.1", "62656c612946ffff" .. ("00"):rep(300),
       "62656c612946000105", GREETING .. "7fffffff", GREETING .. "80000000", GREETING .. "00000000",
       GREETING .. "000000050000000000", GREETING .. "000000fd",
@@ -379,7 +379,7 @@ describe("a connection of fd_sock", function()
   end))
 
   it("logs the source of a port scan, at a limited rate", with_group(THREE, function(g)
-    local raw, records = raw_streams(g, "eve"), {}
+    local raw, records = raw_sockets(g, "eve"), {}
     neap.log.configure { level = "warning", sink = function(_, record)
       table.insert(records, record.event .. " " .. tostring(record.from))
     end }
@@ -389,7 +389,7 @@ describe("a connection of fd_sock", function()
   end))
 
   it("survives a flood of corrupt and unfinished greetings", with_group(THREE, function(g)
-    local raw, valid = raw_streams(g, "eve"), GREETING .. CONNECT
+    local raw, valid = raw_sockets(g, "eve"), GREETING .. CONNECT
     local connects = g:total("fd_sock", "connects")
     for at = 0, #valid - 2, 2 do
       send(g, raw, valid:sub(1, at) .. "ff" .. valid:sub(at + 3))

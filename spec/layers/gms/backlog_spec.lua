@@ -256,7 +256,7 @@ describe("gms with a backlog", function()
     assert.equal(1, #g.views.dan)
   end)
 
-  it("keeps a TCP link whose probes would wait behind unicasts", function()
+  it("keeps a TCP link whose pings would wait behind unicasts", function()
     form("tcp", { fd_all = { timeout = "4s" } })
     assert(g.bob:send(BACKLOG, { to = "ann" }))
     g:run_until(function() return g.bodies.ann[1] end, "100ms", 300)

@@ -7,7 +7,7 @@ local seeds = require "support.seeds"
 describe("gms", function()
   it("places a hold before fetching the digest and releases it after the view acks", function()
     local seen = {}
-    local probe = neap.layer "probe" {
+    local stub = neap.layer "stub" {
       doc = "Records the events that gms sends down.",
       event = function(_, event, up)
         local kinds = { hold = true, release = true, get_digest = true, view = true }
@@ -17,7 +17,7 @@ describe("gms", function()
       end,
     }
     local g = group.empty {
-      latency = "1ms", stack = group.stack_with(probe {}, "gms"),
+      latency = "1ms", stack = group.stack_with(stub {}, "gms"),
     }
     g:form { "ann" }
     seen = {}

@@ -113,7 +113,7 @@ describe("a join through a NAKACK4 coordinator", function()
     assert.equal(1, g.bob.nakack.malformed)
   end)
 
-  it("probes a sender whose seqnos have reached 2^63", function()
+  it("queries a sender whose seqnos have reached 2^63", function()
     join("bob", { fay.address }, { [fay.address] = 0x7fffffffffffffffULL })
     announce(0x8000000000000000ULL, 7)
     multicast(0x8000000000000000ULL)
@@ -187,7 +187,7 @@ describe("a join through a NAKACK4 coordinator", function()
     gus:start()
     g.sim:run "10ms"
 
-    -- An ack alone does not show that the joiner lacks anything, so it is only probed.
+    -- An ack alone does not show that the joiner lacks anything, so it gets only an announcement.
     local sent = g.ann.nakack.announcements_sent
     gus.header_counts = {}
     ack(10)

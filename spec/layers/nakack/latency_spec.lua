@@ -36,7 +36,7 @@ describe("an idle group", function()
     it(("sends only periodic messages, in %s mode"):format(mode), function()
       local traffic = measure.idle { seed = 7, mode = mode }
       assert.equal(0, traffic.repairs)
-      assert(traffic.probes <= 6 * 150, traffic.probes) -- One per direction and half timeout.
+      assert(traffic.pings <= 6 * 150, traffic.pings) -- One per direction and half timeout.
       assert(traffic.packets > 0 and traffic.packets <= traffic.periodic, traffic.packets)
     end)
   end

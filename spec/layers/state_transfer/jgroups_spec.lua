@@ -90,7 +90,7 @@ describe("a Neap requester with a JGroups provider", function()
     assert.same({}, fay.unknown)
   end)
 
-  it("streams the state in chunks, within the window, and reports progress", function()
+  it("sends the state in chunks, within the window, and reports progress", function()
     local g = mixed_group { state_transfer = { chunk_size = "100B", window_bytes = "1000B" } }
     local state, chunks, progress = ("0123456789"):rep(125), {}, {}
     g.ann:on("state", { chunk = function(chunk)
@@ -217,7 +217,7 @@ describe("a Neap provider with a JGroups requester", function()
       .. "\0\0\0", message.body)
   end
 
-  it("sends a streamed state in one message, with the digest from its start", function()
+  it("sends a chunked state in one message, with the digest from its start", function()
     local g = mixed_group { state_transfer = { chunk_size = "100B", window_bytes = "1000B" } }
     g.bob:send "m1"
     g.sim:run "100ms"

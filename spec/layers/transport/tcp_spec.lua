@@ -147,7 +147,7 @@ describe("tcp", function()
         assert.equal(n, #g.bodies.cho)
       end
       local stuck = route(g, "ann", BOB)
-      -- Heartbeats and probes may exceed the limit.
+      -- Heartbeats and pings may exceed the limit.
       assert.is_true(stuck.dropped > 700 and stuck.queued_bytes <= 1e6 + 4000)
       expect.has(tostring(why.suspected("bob", ann)), "the connection from ann to bob is backed up")
 

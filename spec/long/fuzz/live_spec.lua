@@ -6,7 +6,8 @@ local keys = require "neap.base.keys"
 local operations = require "long.fuzz.operations"
 
 local FAULT_MESSAGES = [[merge:info merge:ack merge:view_req merge:links gms:merge_req gms:merge_rsp
-  gms:install_merge gms:lineage gms:excluded fd_all:probe fd_all:reply fd_all:report fd_sock:suspect
+  gms:install_merge gms:lineage gms:excluded
+  fd_all:link_ping fd_all:reply fd_all:report fd_sock:suspect
   fd_sock:unsuspect nakack:highest nakack:window unicast:probe unicast:report path:query path:report
   path:padding path:segment map:sum map:ver map:add map:ack]]
 

@@ -2284,7 +2284,7 @@ return {
       to = "CHECK_BURST = 1" },
     { name = "path-loss-lowers-size",
       specs = { "layers/transport/path_spec" },
-      doc = "A few lost probes lower the packet size.",
+      doc = "A few lost path checks lower the packet size.",
       from = "c->round++ < MAX_ROUNDS",
       to = "c->round++ < 1" },
     { name = "path-trusts-old-packet",

@@ -80,9 +80,9 @@ function faults.long_pauses(scenario, name)
   scenario:pause(name, 1500 * scenario.plan.failure_seconds)
 end
 
---- Resets the stream connections between the member and all others. This must exclude nobody.
-function faults.stream_resets(scenario, name)
-  scenario:on_fault("stream resets", name)
+--- Resets the TCP connections between the member and all others. This must exclude nobody.
+function faults.tcp_resets(scenario, name)
+  scenario:on_fault("TCP resets", name)
   for _, other in ipairs(scenario:alive()) do
     if other ~= name then scenario.sim:reset { from = name, to = other } end
   end
@@ -90,10 +90,10 @@ end
 
 --- Makes the middleboxes forget the member's connections. This must exclude nobody. Once per run,
 --- because a member whose every new connection dies is unreachable.
-function faults.forgotten_streams(scenario, name)
-  if scenario.has_forgotten_streams then return end
-  scenario.has_forgotten_streams = true
-  scenario:on_fault("forgotten streams", name)
+function faults.tcp_forgotten(scenario, name)
+  if scenario.is_tcp_forgotten then return end
+  scenario.is_tcp_forgotten = true
+  scenario:on_fault("forgotten connections", name)
   for _, other in ipairs(scenario:alive()) do
     if other ~= name then
       scenario.sim:reset { from = name, to = other, silent = true }

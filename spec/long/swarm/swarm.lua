@@ -63,7 +63,7 @@ local FEATURES = {
   "no_loopback", "low_bandwidth", "partitions", "changes", "restarts", "long_pauses",
   "small_packets", "small_inboxes", "stalled_callbacks", "callback_errors", "lua_layers",
   "extreme_settings", "group_changes", "expiries", "table_losses", "long_partitions", "flapping",
-  "lasting_partition", "bottlenecks", "link_mtus", "black_holes", "stream_resets",
+  "lasting_partition", "bottlenecks", "link_mtus", "black_holes", "tcp_resets",
   "congestion_modes", "firewalls", "lost_notices", "false_exclusions", "interfaces",
 }
 
@@ -274,7 +274,7 @@ end
 -- The features that start_faults injects repeatedly, with the function of that name in faults.lua.
 local FAULTS = {
   "pauses", "crashes", "leaves", "toggles", "partitions", "changes", "long_pauses",
-  "group_changes", "expiries", "table_losses", "states", "crash_points", "stream_resets",
+  "group_changes", "expiries", "table_losses", "states", "crash_points", "tcp_resets",
   "false_exclusions", "interfaces", "large_messages",
 }
 

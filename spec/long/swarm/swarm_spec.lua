@@ -19,7 +19,7 @@ describe("the swarm", function()
   -- Runs a plan whose only faults are connection resets and firewalls. Returns the violations.
   local function run_with_resets(seed, verification_timeout)
     local plan = swarm.plan(seed)
-    plan.has, plan.drops_packets = { stream_resets = true, firewalls = true }, false
+    plan.has, plan.drops_packets = { tcp_resets = true, firewalls = true }, false
     plan.stack, plan.count, plan.sends = swarm.stack, 4, 5
     plan.net = { latency = "20ms", middlebox = "proxy" }
     plan.links = { { from = "ann", to = "bob", firewall = "reject_tcp" } }

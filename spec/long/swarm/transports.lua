@@ -100,8 +100,8 @@ end
 local function add_middlebox(plan, rng)
   plan.net.middlebox = rng:pick { "firewall", "proxy" }
   plan.net.middlebox_timeout = rng:pick { "4s", "15s", "1min" }
-  plan.has.forgotten_streams = true
-  table.insert(plan.faults, { kind = "forgotten_streams", inject = faults.forgotten_streams })
+  plan.has.tcp_forgotten = true
+  table.insert(plan.faults, { kind = "tcp_forgotten", inject = faults.tcp_forgotten })
   table.insert(plan.variants, "middlebox " .. plan.net.middlebox)
 end
 

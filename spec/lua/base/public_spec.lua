@@ -45,7 +45,7 @@ describe("every public function", function()
     objects = {}
     modules = { neap = neap, history = history, replay = replay, why = require "neap.why",
       scenario = require "neap.scenario", remote = require "neap.debug.remote" }
-    local probe = neap.layer "public_probe" {
+    local stub = neap.layer "public_stub" {
       doc = "Hands its objects to the spec.",
       down = function(self, batch)
         objects.batch = batch
@@ -54,12 +54,12 @@ describe("every public function", function()
       ops = { run = { doc = "Runs the spec.", run = function(self) in_layer(self) end } },
     }
     g = group.new { names = { "ann", "bob" }, log = 10,
-      stack = group.stack_with(probe {}, "merge", "lan") }
+      stack = group.stack_with(stub {}, "merge", "lan") }
     function in_layer(self)
       objects.self, objects.timer = self, self:timer(nothing)
       objects.receipts, objects.byte_counter = self:receipts "bob", self:byte_counter "bob"
     end
-    g.ann.public_probe:run()
+    g.ann.public_stub:run()
     g.sim:start("cho", function()
       objects.map, objects.store = neap.map("map", { stack = "state" }), neap.open_store "store"
     end)
@@ -120,7 +120,7 @@ describe("every public function", function()
     end
     if object == objects.self then
       in_layer = run
-      g.ann.public_probe:run()
+      g.ann.public_stub:run()
     else
       g.sim:spawn(run)
       g:run "1ms"

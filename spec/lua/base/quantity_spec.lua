@@ -39,11 +39,11 @@ describe("a computed duration", function()
   for _, given in ipairs { 1000 / 3 .. "ms", neap.duration(1000 / 3, "ms") } do
     it("is accepted as a " .. type(given) .. " wherever a duration is", function()
       local NS, fired = 333333333, nil
-      local probe = neap.layer "duration_probe" { doc = "Starts a timer.",
+      local stub = neap.layer "duration_stub" { doc = "Starts a timer.",
         attrs = { neap.param { "pause", unit = "ns", default = given, live = "now", doc = "." } },
         open = function(self) self:after(given, function() fired = self:now() end) end }
       local stack = neap.stack(function(s)
-        return s.extend("lan", { s.before("udp", probe {}), s.stable { interval = given } })
+        return s.extend("lan", { s.before("udp", stub {}), s.stable { interval = given } })
       end)
       local sim, slept = neap.sim { jitter = given, record = true }, nil
       local ann = sim:join("g", { stack = stack, with = { gms = { leave_timeout = given } } })
@@ -58,7 +58,7 @@ describe("a computed duration", function()
       assert.same({ NS, NS, NS }, { sim:now(), slept, fired })
       sim:run "5s"
       ann.rsvp.timeout = given
-      assert.same({ NS, NS, NS, NS }, { ann.duration_probe.pause.ns, ann.stable.interval.ns,
+      assert.same({ NS, NS, NS, NS }, { ann.duration_stub.pause.ns, ann.stable.interval.ns,
         ann.gms.leave_timeout.ns, ann.rsvp.timeout.ns })
       local handle = ann:send("x", { rsvp = true, wait = false, timeout = given })
       assert(sim:run_until(function() return #handle.missing == 0 end, given))

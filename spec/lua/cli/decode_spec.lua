@@ -116,7 +116,7 @@ describe("neap decode", function()
     assert.same({ { 7, 90 }, { 8, 90 }, { 9, 5 } }, found)
   end)
 
-  local function stream(parts, seq)
+  local function flow(parts, seq)
     local packets = {}
     for n, part in ipairs(parts) do
       packets[n] = frames.ip4(6, frames.tcp(7801, 7800, part[1], part[2], part[3]))
@@ -136,20 +136,20 @@ describe("neap decode", function()
       local shuffled = {}
       for n, which in ipairs(order) do shuffled[n] = parts[which] end
       assert.same({ "greeting", "one", "two", "close" },
-        bodies(frames.pcap(101, (stream(shuffled)))))
+        bodies(frames.pcap(101, (flow(shuffled)))))
     end
   end)
 
   it("handles wraparound of TCP sequence numbers", function()
     local text = GREETING .. frame_of(packet "one")
     local first = 2 ^ 32 - 20
-    assert.same({ "greeting", "one" }, bodies(frames.pcap(101, (stream {
+    assert.same({ "greeting", "one" }, bodies(frames.pcap(101, (flow {
       { first - 1, "", 2 }, { first, text:sub(1, 30) }, { (first + 30) % 2 ^ 32, text:sub(31) },
     }))))
   end)
 
   it("recognizes an FD_SOCK2 connection by its bare messages", function()
-    local decoded = items(frames.pcap(101, (stream {
+    local decoded = items(frames.pcap(101, (flow {
       { 0, "", 2 }, { 1, GREETING .. frame_of(fd_sock_connect()) } })))
     assert.equal("fd_sock2", decoded[2].transport)
     assert.equal("connect", decoded[2].message.headers[1].type_name)
@@ -157,7 +157,7 @@ describe("neap decode", function()
 
   it("resynchronizes in the middle of a connection and after a gap", function()
     local two = frame_of(packet "two")
-    local decoded, counts = items(frames.pcap(101, (stream {
+    local decoded, counts = items(frames.pcap(101, (flow {
       { 500, frame_of(packet "one"):sub(20) }, { 600, two }, { 900, two } })))
     assert.same({ 2, 0 }, { counts.packets, counts.broken })
     assert.equal("two", decoded[2].packet.messages[1].body)
@@ -165,7 +165,7 @@ describe("neap decode", function()
   end)
 
   it("skips unrelated TCP connections", function()
-    local _, counts = items(frames.pcap(101, (stream {
+    local _, counts = items(frames.pcap(101, (flow {
       { 0, "", 2 }, { 1, "GET / HTTP/1.1\r\n\r\n" }, { 19, "more" } })))
     assert.same({ 0, 1 }, { counts.packets, counts.foreign })
   end)
@@ -270,8 +270,8 @@ describe("hostile captures #once", function()
     -- Frames that differ in only a few bytes would collide in the string table of luajit2.
     local words = { "\41" }
     for n = 1, 5e5 do words[n + 1] = bit.tohex(n * 40503 % 2 ^ 32) end
-    local stream = GREETING .. frame_of(table.concat(words)) .. frame_of(packet "end")
-    for at = 1, #stream, 200 do packets[#packets + 1] = segment(at, stream:sub(at, at + 199)) end
+    local flow = GREETING .. frame_of(table.concat(words)) .. frame_of(packet "end")
+    for at = 1, #flow, 200 do packets[#packets + 1] = segment(at, flow:sub(at, at + 199)) end
     local decoded = timed(items, packets)
     assert.same({ 3, 4e6 + 1, "end" },
       { #decoded, decoded[2].len, decoded[3].packet.messages[1].body })

@@ -30,7 +30,7 @@ describe("control traffic", function()
   end
 
   it("is drawn in a ladder diagram only on request if it is periodic #slow", function()
-    for _, label in ipairs { "  merge info", "  fd_all probe", "  path query" } do
+    for _, label in ipairs { "  merge info", "  fd_all link_ping", "  path query" } do
       assert.matches(label, draw(true))
       assert.not_matches(label, draw(false))
     end

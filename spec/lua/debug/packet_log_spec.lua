@@ -110,7 +110,7 @@ describe("packet_log.merge", function()
   end
 
   -- ann sends packets at 10 ms intervals, which bob receives at the given times.
-  local function merge_stream(packets, arrivals, stop)
+  local function merge_series(packets, arrivals, stop)
     local ann = { name = "ann", records = {}, stop = stop }
     local bob = { name = "bob", records = {}, stop = stop }
     local function add(observer, time, direction, from, to, bytes)
@@ -130,14 +130,14 @@ describe("packet_log.merge", function()
   end
 
   it("finds no loss when a stalled receiver reads identical packets at once", function()
-    local log = merge_stream({ "beat", "beat", "beat" }, { 90, 90, 90 }, 500 * MS)
+    local log = merge_series({ "beat", "beat", "beat" }, { 90, 90, 90 }, 500 * MS)
     assert.same({ 5, 0, 0 }, { #log, count(log, "lost"), count(log, "duplicate") })
   end)
 
   it("finds no loss however long the receiver was stopped", function()
     local beats, arrivals = {}, {}
     for n = 1, 900 do beats[n], arrivals[n] = "beat", math.max(8000, (n + 2) * 10 + 1) end
-    local log = merge_stream(beats, arrivals, 10000 * MS)
+    local log = merge_series(beats, arrivals, 10000 * MS)
     assert.same({ 902, 0, 0 }, { #log, count(log, "lost"), count(log, "duplicate") })
     assert.near(8000 * MS - 30 * MS, log[3].arrives - log[3].sent, MS)
   end)
@@ -148,16 +148,16 @@ describe("packet_log.merge", function()
     table.remove(arrivals, 5)
     arrivals[900] = arrivals[899]
     -- So far, every beat from the fifth on may just have been read 10 ms late.
-    assert.is_string(merge_stream(beats, arrivals, 10000 * MS)[7].unknown)
+    assert.is_string(merge_series(beats, arrivals, 10000 * MS)[7].unknown)
     table.insert(arrivals, 5, false)
     beats[100] = "unique"
-    local log = merge_stream(beats, arrivals, 10000 * MS)
+    local log = merge_series(beats, arrivals, 10000 * MS)
     assert.same({ 1, 1 }, { count(log, "lost"), count(log, "duplicate") })
     assert.is_string(log[7].lost)
   end)
 
   it("knows that one of the last packets is lost if a later one has arrived", function()
-    local log = merge_stream({ "slow", "lost", "next" }, { 49, false, 51 })
+    local log = merge_series({ "slow", "lost", "next" }, { 49, false, 51 })
     assert.equal("not received", log[4].lost)
   end)
 

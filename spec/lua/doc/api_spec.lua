@@ -25,14 +25,14 @@ end
 -- Returns the tables of public functions, by the prefix of their documented names.
 local function public_tables()
   local sim, instance, batch, map = neap.sim {}, nil, nil, nil
-  local probe = neap.layer "api_probe" {
+  local stub = neap.layer "api_stub" {
     doc = "Exposes the objects that a layer receives.",
     down = function(self, messages)
       instance, batch = self, messages
       for m in messages:each() do self:pass_down(m) end
     end,
   }
-  local stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", probe {}) }) end)
+  local stack = neap.stack(function(s) return s.extend("lan", { s.before("udp", stub {}) }) end)
   local channel = sim:join("g", { stack = stack, name = "ann" })
   sim:spawn(function() map = assert(neap.map("m", { stack = "state", name = "bob" })) end)
   sim:run "3s"

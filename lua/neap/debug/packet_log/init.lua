@@ -38,7 +38,7 @@ local ALL = observations.ALL
 ---@field from string "ip:port"
 ---@field to string "ip:port"; the group's address for a multicast
 ---@field bytes string the packet, decrypted if possible
----@field is_stream? boolean it was sent over TCP
+---@field over_tcp? boolean it was sent over TCP
 
 --- What was recorded at one vantage.
 ---@class debug.Input

@@ -115,7 +115,7 @@ local function find_covered_times(sample, latest, receiver, caught_up, timing)
   local first = begins + (sample.vantage.error or timing.clock_error)
     + (receiver.error or timing.clock_error)
   -- TCP may deliver after any delay, and whatever happens on other connections.
-  if sample.record.is_stream then return first, -math.huge end
+  if sample.record.over_tcp then return first, -math.huge end
   local delay = latest and latest.send and latest.time - latest.send.time or 0
   return first, caught_up.arrived - math.max(timing.transit, delay) - MAX_LAG
 end

@@ -328,7 +328,7 @@ local function add_item(tvb, pinfo, root, text)
   end
 end
 
-local function dissect_stream(tvb, pinfo, root)
+local function dissect_tcp(tvb, pinfo, root)
   local text, at = bytes_of(tvb), 0
   while at < #text do
     local len = item_length(text:sub(at + 1, at + 8))
@@ -351,7 +351,7 @@ neap:register_heuristic("tcp", function(tvb, pinfo, root)
   local start = tvb:len() >= 4 and tvb(0, math.min(6, tvb:len())):raw() or ""
   if start:sub(1, 4) ~= COOKIE and sealed.kind(start:sub(5)) ~= "bare" then return false end
   pinfo.conversation = neap
-  dissect_stream(tvb, pinfo, root)
+  dissect_tcp(tvb, pinfo, root)
   return true
 end)
 
@@ -359,7 +359,7 @@ end)
 --- for TCP connections recognized as Neap traffic, and when the user chooses "Decode As".
 ---@return integer consumed number of bytes
 function neap.dissector(tvb, pinfo, root)
-  if pinfo.port_type == 2 then return dissect_stream(tvb, pinfo, root) end -- 2 is PT_TCP.
+  if pinfo.port_type == 2 then return dissect_tcp(tvb, pinfo, root) end -- 2 is PT_TCP.
   if not dissect_mping(tvb, pinfo, root) then
     add_datagram(tvb, pinfo, root, offload.split(bytes_of(tvb), reader.packet))
   end

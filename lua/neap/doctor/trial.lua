@@ -1,6 +1,6 @@
 -- Opens some of a stack's layers on the real network, cut off from any group.
 --
--- A probe has a group name of its own, so its transport drops the packets of real groups.
+-- A trial has a group name of its own, so its transport drops the packets of real groups.
 
 local Channel = require "neap.channel"
 local World = require "neap.runtime.world"
@@ -8,16 +8,16 @@ local keys = require "neap.base.keys"
 local neap = require "neap"
 local stack = require "neap.stack"
 
-local probe = {}
+local trial = {}
 
---- The name of the group of all probes.
-probe.GROUP = "neap-doctor"
+--- The name of the group of all trials.
+trial.GROUP = "neap-doctor"
 
 local POLL_INTERVAL = 10e6
 
 --- A layer that drops what the layers above it send. It also stands in for the layers that fd_sock
 --- requires above and below it, but does not use until there is a view.
-probe.mute = neap.layer "mute" {
+trial.mute = neap.layer "mute" {
   doc = "Drops all outgoing messages.",
   provides = "discovery view verification",
   down = function() end,
@@ -27,7 +27,7 @@ probe.mute = neap.layer "mute" {
 ---@param layer table
 ---@param changes table<string, any>
 ---@return table layer
-function probe.with(layer, changes)
+function trial.with(layer, changes)
   local copy = keys.copy(layer)
   copy.settings = {}
   for _, setting in ipairs(layer.settings) do
@@ -42,8 +42,8 @@ end
 --- Returns a copy of a transport that neither takes a member's port nor claims its address.
 ---@param transport table
 ---@return table transport
-function probe.on_free_port(transport)
-  return probe.with(transport, { bind_port = 0, external_addr = "", external_port = 0 })
+function trial.on_free_port(transport)
+  return trial.with(transport, { bind_port = 0, external_addr = "", external_port = 0 })
 end
 
 --- Opens layers. The caller closes the channel.
@@ -51,10 +51,10 @@ end
 ---@return neap.Channel? channel
 ---@return string[]|neap.ErrorCode warnings a list that grows while the channel is open, or the
 ---  error
-function probe.open(layers)
+function trial.open(layers)
   local description = stack.describe(function(s) return s.stack "doctor" { "", unpack(layers) } end)
   local warnings = {}
-  local channel, _, problem = Channel.open(World.current(), probe.GROUP, {
+  local channel, _, problem = Channel.open(World.current(), trial.GROUP, {
     stack = description,
     on = {
       message = function() end,
@@ -70,7 +70,7 @@ end
 ---@param timeout number
 ---@param condition function
 ---@return any result the last result of `condition`
-function probe.await(timeout, condition)
+function trial.await(timeout, condition)
   for _ = 1, timeout / POLL_INTERVAL do
     if condition() then break end
     neap.sleep(neap.duration(POLL_INTERVAL))
@@ -78,4 +78,4 @@ function probe.await(timeout, condition)
   return condition()
 end
 
-return probe
+return trial

@@ -1,4 +1,4 @@
-/* Simulated TCP streams; see core/world.h for the interface.
+/* Simulated TCP sockets; see core/world.h for the interface.
  *
  * A connection has two ends. Each end produces a SYN, then bytes, then a FIN or RST. Three
  * positions in that output record how much has been written, has been sent and has arrived. All
@@ -45,7 +45,7 @@ enum { MAX_BUFFER_BYTES = 4 << 20 };    /* The default maximum of tcp_wmem in Li
 #define MIN_RTO NEAP_MS(200)
 #define MAX_RTO NEAP_S(120)
 enum { SYN_RETRIES = 6, DATA_RETRIES = 15 };
-/* TCP_THIN_LINEAR_TIMEOUTS, which stream_set_timeout enables: with fewer than four full segments in
+/* TCP_THIN_LINEAR_TIMEOUTS, which tcp_set_timeout enables: with fewer than four full segments in
  * flight, the first retransmissions do not back off. */
 enum { THIN_BYTES = 3 * 1448, THIN_RETRIES = 6 };
 
@@ -70,14 +70,14 @@ struct segment {
 enum end_state {
   UNUSED,      /* Not accepted, or closed by its layer. */
   LISTENING,   /* A listener is stored as the `client` of a connection without a `server`. */
-  CONNECTING,  /* The layer has not yet seen NEAP_STREAM_CONNECTED. */
-  QUEUED,      /* The layer has not yet seen NEAP_STREAM_ACCEPTED. */
+  CONNECTING,  /* The layer has not yet seen NEAP_TCP_CONNECTED. */
+  QUEUED,      /* The layer has not yet seen NEAP_TCP_ACCEPTED. */
   ESTABLISHED, /* The layer can read and write. */
-  ENDED,       /* The layer has seen NEAP_STREAM_ENDED. */
+  ENDED,       /* The layer has seen NEAP_TCP_ENDED. */
 };
 
 struct end {
-  struct neap_stream stream;
+  struct neap_tcp_socket socket;
   struct connection *connection;
   struct end *other;
   struct host *host;          /* NULL if no host has the address. */
@@ -91,7 +91,7 @@ struct end {
   struct position written, sent, arrived;
   uint32_t foreground; /* Offset in the buffer after the last byte of foreground work. */
   unsigned retries;
-  uint64_t timeout;      /* See stream_set_timeout; 0 if there is none. */
+  uint64_t timeout;      /* See tcp_set_timeout; 0 if there is none. */
   uint64_t sent_at;      /* When the segment in flight was first sent. */
   uint64_t last_sent_at; /* The same for the last segment that has arrived. */
   bool awaiting_writable;
@@ -104,7 +104,7 @@ struct connection {
   struct neap_addr addr; /* The listening address. */
   struct end client, server;
   uint64_t active_at;   /* When a segment last arrived. */
-  uint16_t max_segment; /* See stream_connect. Only a black hole depends on it. */
+  uint16_t max_segment; /* See tcp_connect. Only a black hole depends on it. */
   bool is_forgotten;
 };
 
@@ -158,7 +158,7 @@ static bool is_writable(const struct end *e)
 /* Returns how the input of `e` has ended, or 0 if it has not. */
 static int end_code(const struct end *e)
 {
-  return e->stream.end_code ? e->stream.end_code : e->other->arrived.end_code;
+  return e->socket.end_code ? e->socket.end_code : e->other->arrived.end_code;
 }
 
 static int errno_of(int code)
@@ -171,17 +171,17 @@ static int errno_of(int code)
 static void schedule_callback(struct end *e)
 {
   if (e->state == UNUSED || e->state == ENDED) return;
-  neap_timer_reduce(e->stream.layer, &e->callback_timer, 0);
+  neap_timer_reduce(e->socket.layer, &e->callback_timer, 0);
   if (e->other->foreground && e->other->arrived.bytes) neap_timer_promote(&e->callback_timer);
 }
 
-static void notify(struct end *e, enum neap_stream_event event, struct neap_slice data)
+static void notify(struct end *e, enum neap_tcp_event event, struct neap_slice data)
 {
   uint64_t checksum = neap_sim_checksum(data.at, data.len);
-  neap_sim_hash_event(e->connection->sim, SIM_STREAM, e->host, checksum + event);
+  neap_sim_hash_event(e->connection->sim, SIM_TCP, e->host, checksum + event);
   /* Look for the next event in a later step, because the callback may free `e`. */
   if (e->other->arrived.bytes || end_code(e) || e->awaiting_writable) schedule_callback(e);
-  e->stream.callback(&e->stream, event, data);
+  e->socket.callback(&e->socket, event, data);
 }
 
 static void read_bytes(struct end *e)
@@ -190,7 +190,7 @@ static void read_bytes(struct end *e)
   struct neap_random *random = &e->connection->sim->kernel_random;
   uint8_t buffer[BUFFER_BYTES];
   uint32_t size = sizeof buffer;
-  uint8_t *bytes = e->stream.get_buffer ? e->stream.get_buffer(&e->stream, &size) : buffer;
+  uint8_t *bytes = e->socket.get_buffer ? e->socket.get_buffer(&e->socket, &size) : buffer;
   uint32_t len = (uint32_t)neap_min(writer->arrived.bytes, size);
   if (neap_random_bool(random, 0.5)) len = 1 + (uint32_t)neap_random_below(random, len);
   memcpy(bytes, writer->buffer + writer->start, len);
@@ -205,7 +205,7 @@ static void read_bytes(struct end *e)
     writer->start = 0;
   }
   if (writer->awaiting_writable) schedule_callback(writer);
-  notify(e, NEAP_STREAM_DATA, (struct neap_slice){bytes, len});
+  notify(e, NEAP_TCP_DATA, (struct neap_slice){bytes, len});
 }
 
 static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer)
@@ -216,24 +216,24 @@ static void on_callback_timer(struct neap_layer *layer, struct neap_timer *timer
   if (e->state != ESTABLISHED && input->syn) {
     bool is_accepted = e->state == QUEUED;
     e->state = ESTABLISHED;
-    notify(e, is_accepted ? NEAP_STREAM_ACCEPTED : NEAP_STREAM_CONNECTED, none);
+    notify(e, is_accepted ? NEAP_TCP_ACCEPTED : NEAP_TCP_CONNECTED, none);
   } else if (input->bytes) {
     read_bytes(e);
   } else if (end_code(e)) {
     e->state = ENDED;
-    e->stream.end_code = end_code(e);
-    e->stream.error = errno_of(e->stream.end_code);
-    notify(e, NEAP_STREAM_ENDED, none);
+    e->socket.end_code = end_code(e);
+    e->socket.error = errno_of(e->socket.end_code);
+    notify(e, NEAP_TCP_ENDED, none);
   } else if (e->awaiting_writable && is_writable(e)) {
     e->awaiting_writable = false;
-    notify(e, NEAP_STREAM_WRITABLE, none);
+    notify(e, NEAP_TCP_WRITABLE, none);
   }
 }
 
 static void open_end(
-  struct end *e, struct neap_layer *layer, neap_stream_fn *callback, enum end_state state)
+  struct end *e, struct neap_layer *layer, neap_tcp_fn *callback, enum end_state state)
 {
-  e->stream = (struct neap_stream){.layer = layer, .callback = callback};
+  e->socket = (struct neap_tcp_socket){.layer = layer, .callback = callback};
   e->host = neap_sim_host(e->connection->sim, neap_self(layer)->name);
   e->host_addr = e->host->addr;
   e->state = state;
@@ -361,7 +361,7 @@ static void discard_output(struct end *e)
 static void abort_end(struct end *e, int code)
 {
   discard_output(e);
-  e->stream.end_code = code;
+  e->socket.end_code = code;
   schedule_callback(e);
 }
 
@@ -373,18 +373,18 @@ static void on_syn(struct connection *c)
     end_output(&c->server, NEAP_REFUSED);
     return;
   }
-  open_end(&c->server, listener->stream.layer, listener->stream.callback, QUEUED);
-  c->server.stream.addr = c->client.host_addr;
-  c->server.stream.addr.port = 0;
+  open_end(&c->server, listener->socket.layer, listener->socket.callback, QUEUED);
+  c->server.socket.addr = c->client.host_addr;
+  c->server.socket.addr.port = 0;
   c->server.written.syn = true;
   send_segment(&c->server, 0);
 }
 
 /* A writer whose buffer is full of unread bytes sends nothing, and so would never notice that the
- * reader is gone. Like TCP, it probes the zero window with one byte. */
-static void probe_window(struct end *writer)
+ * reader is gone. Like TCP, it tests the zero window with one byte. */
+static void test_zero_window(struct end *writer)
 {
-  if (!writer->arrived.bytes || writer->stream.end_code) return;
+  if (!writer->arrived.bytes || writer->socket.end_code) return;
   if (writer->arrived.bytes < writer->written.bytes || is_writable(writer)) return;
   writer->arrived.bytes--;
   send_segment(writer, 0);
@@ -399,7 +399,7 @@ static void on_segment_lost(struct end *e)
     abort_end(e, NEAP_TIMEOUT);
     /* The client's own retransmissions, which are not modelled, have gone unanswered too. */
     if (e->other->state == CONNECTING) abort_end(e->other, NEAP_TIMEOUT);
-    probe_window(e->other);
+    test_zero_window(e->other);
     return;
   }
   bool is_thin = e->timeout && e->arrived.syn && e->sent.bytes - e->arrived.bytes < THIN_BYTES;
@@ -465,7 +465,7 @@ static void on_segment_timer(struct neap_layer *layer, struct neap_timer *timer)
   e->retries = 0;
   if (is_syn)
     on_syn(c);
-  else if (to->state == UNUSED || to->stream.end_code)
+  else if (to->state == UNUSED || to->socket.end_code)
     end_output(to, NEAP_RESET);
   /* A kernel reports a connection only when the client's ACK has passed the queue too. That ACK
    * is not modelled, so the client's first output stands for it. */
@@ -489,8 +489,8 @@ static struct connection *connection_new(
   return c;
 }
 
-int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
-  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+int neap_sim_tcp_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_tcp_fn *callback, struct neap_tcp_socket **socket, struct neap_error *err)
 {
   struct sim *sim = neap_sim_of(neap_world_of(layer));
   char text[NEAP_ADDR_TEXT];
@@ -499,14 +499,14 @@ int neap_sim_stream_listen(struct neap_layer *layer, const struct neap_addr *loc
       err, NEAP_ADDRESS, "listen on %s: address in use", neap_addr_text(local, text));
   struct connection *c = connection_new(sim, &sim->listeners, local);
   open_end(&c->client, layer, callback, LISTENING);
-  c->client.stream.addr = *local;
-  *stream = &c->client.stream;
+  c->client.socket.addr = *local;
+  *socket = &c->client.socket;
   return 0;
 }
 
-int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err)
+int neap_sim_tcp_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **socket, struct neap_error *err)
 {
   struct sim *sim = neap_sim_of(neap_world_of(layer));
   const struct end *listener = find_listener(sim, to);
@@ -515,19 +515,19 @@ int neap_sim_stream_connect(struct neap_layer *layer, const struct neap_addr *lo
   c->server.host = listener ? listener->host : neap_sim_host_at(sim, to);
   c->server.host_addr = listener ? listener->host_addr : *to;
   c->max_segment = max_segment;
-  c->client.stream.addr = *to;
+  c->client.socket.addr = *to;
   c->client.written.syn = true;
   send_segment(&c->client, 0);
-  *stream = &c->client.stream;
+  *socket = &c->client.socket;
   return 0;
 }
 
-uint32_t neap_sim_stream_write(
-  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count)
+uint32_t neap_sim_tcp_write(
+  struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count)
 {
-  struct end *e = (struct end *)stream;
+  struct end *e = (struct end *)socket;
   uint32_t start = e->written.bytes;
-  if (e->state != ESTABLISHED || stream->end_code || e->host->killed) return 0;
+  if (e->state != ESTABLISHED || socket->end_code || e->host->killed) return 0;
   uint32_t limit = (uint32_t)neap_max(window_of(e), start);
   for (uint32_t i = 0; i < count; i++) {
     uint32_t len = (uint32_t)neap_min(pieces[i].len, limit - e->written.bytes);
@@ -544,28 +544,28 @@ uint32_t neap_sim_stream_write(
   return e->written.bytes - start;
 }
 
-void neap_sim_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
+void neap_sim_tcp_set_timeout(struct neap_tcp_socket *socket, uint64_t timeout)
 {
-  struct end *e = (struct end *)stream;
+  struct end *e = (struct end *)socket;
   e->timeout = timeout;
   if (e->retries && e->arrived.syn && e->connection->sim->world.now > e->sent_at + timeout)
     abort_end(e, NEAP_TIMEOUT);
 }
 
-enum neap_stream_output neap_sim_stream_output(struct neap_stream *stream, uint64_t *rtt)
+enum neap_tcp_output neap_sim_tcp_output(struct neap_tcp_socket *socket, uint64_t *rtt)
 {
-  const struct end *e = (struct end *)stream;
+  const struct end *e = (struct end *)socket;
   *rtt = 2 * config_of(e)->latency + config_of(e)->jitter;
   /* `retries` includes the retransmission that has been scheduled. */
   if (e->retries > 2) return NEAP_OUTPUT_STALLED;
   return e->written.bytes > e->arrived.bytes ? NEAP_OUTPUT_IN_FLIGHT : NEAP_OUTPUT_DELIVERED;
 }
 
-void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
+void neap_sim_port_deliver(struct neap_port *port, struct neap_tcp_socket *socket,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
 {
   struct sim *sim = neap_sim_of(port->world);
-  const struct end *writer = ((struct end *)stream)->other;
+  const struct end *writer = ((struct end *)socket)->other;
   struct packet packet = {.from = writer->host,
     .id = ++sim->last_packet_id,
     .src = from,
@@ -574,7 +574,7 @@ void neap_sim_port_deliver(struct neap_port *port, struct neap_stream *stream,
     .len = len,
     .checksum = neap_sim_checksum(at, len),
     .background = slab->background,
-    .sealer = writer->state == UNUSED ? NULL : writer->stream.layer->stack->sealer};
+    .sealer = writer->state == UNUSED ? NULL : writer->socket.layer->stack->sealer};
   neap_sim_receive_frame(
     sim, packet, NEAP_CONTAINER_OF(port, struct port, port), writer->last_sent_at);
 }
@@ -586,13 +586,13 @@ static void close_queued(struct sim *sim, const struct neap_addr *addr)
     struct connection *c = CONNECTION_OF(l);
     next = l->next;
     if (c->server.state == QUEUED && neap_addr_equal(&c->addr, addr))
-      neap_sim_stream_close(&c->server.stream);
+      neap_sim_tcp_close(&c->server.socket);
   }
 }
 
-void neap_sim_stream_close(struct neap_stream *stream)
+void neap_sim_tcp_close(struct neap_tcp_socket *socket)
 {
-  struct end *e = (struct end *)stream;
+  struct end *e = (struct end *)socket;
   struct connection *c = e->connection;
   if (e->state == LISTENING) close_queued(c->sim, &c->addr);
   e->state = UNUSED;
@@ -608,8 +608,8 @@ void neap_sim_stream_close(struct neap_stream *stream)
     free(c);
   } else if (e->host->powered_off) {
     discard_output(e);
-    probe_window(e->other);
-  } else if (stream->end_code != NEAP_TIMEOUT) {
+    test_zero_window(e->other);
+  } else if (socket->end_code != NEAP_TIMEOUT) {
     end_output(e, e->other->arrived.bytes ? NEAP_RESET : NEAP_CLOSED);
   }
 }
@@ -622,7 +622,7 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
   for (struct neap_link *l = sim->connections.next; l != &sim->connections; l = l->next) {
     struct connection *c = CONNECTION_OF(l);
     if (c->client.host != client || c->server.host != server) continue;
-    if (c->client.state != ESTABLISHED || c->client.stream.end_code) continue;
+    if (c->client.state != ESTABLISHED || c->client.socket.end_code) continue;
     count++;
     c->is_forgotten |= is_silent;
     if (is_silent) continue;
@@ -630,6 +630,6 @@ uint32_t neap_sim_reset(struct neap_world *world, const char *from, const char *
     abort_end(&c->client, code);
     abort_end(&c->server, code);
   }
-  neap_sim_hash_event(sim, SIM_STREAM, client, count);
+  neap_sim_hash_event(sim, SIM_TCP, client, count);
   return count;
 }

@@ -1,4 +1,4 @@
-/* Streams on non-blocking TCP sockets; see core/world.h for the interface.
+/* Non-blocking TCP sockets; see core/world.h for the interface.
  *
  * libuv only polls the sockets. Its own streams queue without limit and can raise SIGPIPE, which a
  * library must not disable for its process. Here the kernel's buffers are the only ones. */
@@ -13,21 +13,21 @@
 /* How long polling is suspended when a ready socket cannot be served. The value is a guess. */
 #define SUSPEND_TIME NEAP_MS(100)
 
-/* Seconds of silence before the first keepalive probe, and between probes. */
+/* Seconds of silence before the first keepalive, and between keepalives. */
 enum { KEEPALIVE_IDLE = NEAP_KEEPALIVE_IDLE / NEAP_S(1), KEEPALIVE_INTERVAL = 5 };
 
 /* Linux starts no new segment, of up to 64 kB, while this many bytes wait to be sent. Nothing can
  * overtake them, and by default they grow to many seconds of a slow link. */
 enum { MAX_UNSENT_BYTES = 16384 };
 
-enum stream_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
+enum socket_state { LISTENING, CONNECTING, ESTABLISHED, ENDED };
 
-struct real_stream {
-  struct neap_stream stream;
+struct real_socket {
+  struct neap_tcp_socket socket;
   struct real *real;
   uv_poll_t poll;
   int fd;
-  enum stream_state state;
+  enum socket_state state;
   bool awaiting_writable;
   int write_error; /* The socket's error if a write consumed it; recv() then reports end of file. */
   struct neap_timer resume_timer;
@@ -35,7 +35,7 @@ struct real_stream {
 
 static void on_ready(uv_poll_t *poll, int status, int events);
 
-static void start_polling(struct real_stream *s)
+static void start_polling(struct real_socket *s)
 {
   bool writable = s->state == CONNECTING || s->awaiting_writable;
   uv_poll_start(&s->poll, UV_READABLE | (writable ? UV_WRITABLE : 0), on_ready);
@@ -43,21 +43,21 @@ static void start_polling(struct real_stream *s)
 
 static void resume_polling(struct neap_layer *layer, struct neap_timer *timer)
 {
-  start_polling(NEAP_CONTAINER_OF(timer, struct real_stream, resume_timer));
+  start_polling(NEAP_CONTAINER_OF(timer, struct real_socket, resume_timer));
 }
 
-static void suspend_polling(struct real_stream *s)
+static void suspend_polling(struct real_socket *s)
 {
   uv_poll_stop(&s->poll);
-  neap_timer_start(s->stream.layer, &s->resume_timer, SUSPEND_TIME);
+  neap_timer_start(s->socket.layer, &s->resume_timer, SUSPEND_TIME);
 }
 
 /* Takes ownership of `fd` and starts polling it. Returns NULL if that fails. */
-static struct neap_stream *stream_new(
-  struct neap_layer *layer, neap_stream_fn *callback, int fd, enum stream_state state)
+static struct neap_tcp_socket *socket_new(
+  struct neap_layer *layer, neap_tcp_fn *callback, int fd, enum socket_state state)
 {
   struct real *real = (struct real *)neap_world_of(layer);
-  struct real_stream *s = calloc(1, sizeof *s);
+  struct real_socket *s = calloc(1, sizeof *s);
   if (!s || uv_poll_init(&real->loop, &s->poll, fd)) {
     free(s);
     close(fd);
@@ -65,104 +65,105 @@ static struct neap_stream *stream_new(
   }
   setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
   setsockopt(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, &(int){MAX_UNSENT_BYTES}, sizeof(int));
-  s->stream = (struct neap_stream){.layer = layer, .callback = callback};
+  s->socket = (struct neap_tcp_socket){.layer = layer, .callback = callback};
   s->real = real;
   s->poll.data = s;
   s->fd = fd;
   s->state = state;
   neap_timer_init_background(layer, &s->resume_timer, resume_polling);
   start_polling(s);
-  return &s->stream;
+  return &s->socket;
 }
 
-static void notify(struct neap_stream *stream, enum neap_stream_event event)
+static void notify(struct neap_tcp_socket *socket, enum neap_tcp_event event)
 {
-  stream->callback(stream, event, (struct neap_slice){0});
+  socket->callback(socket, event, (struct neap_slice){0});
 }
 
 /* Reports the end of a connection. `error` is an errno value, or 0 for end of file. */
-static void end_stream(struct real_stream *s, int error)
+static void end_socket(struct real_socket *s, int error)
 {
   if (!error) error = s->write_error;
-  s->stream.error = error;
+  s->socket.error = error;
   if (error == ETIMEDOUT)
-    s->stream.end_code = NEAP_TIMEOUT;
+    s->socket.end_code = NEAP_TIMEOUT;
   else if (s->state == CONNECTING)
-    s->stream.end_code = NEAP_REFUSED;
+    s->socket.end_code = NEAP_REFUSED;
   else
-    s->stream.end_code = error ? NEAP_RESET : NEAP_CLOSED;
+    s->socket.end_code = error ? NEAP_RESET : NEAP_CLOSED;
   s->state = ENDED;
   uv_poll_stop(&s->poll);
   neap_timer_stop(&s->resume_timer);
-  notify(&s->stream, NEAP_STREAM_ENDED);
+  notify(&s->socket, NEAP_TCP_ENDED);
 }
 
-static void accept_stream(struct real_stream *s)
+static void accept_socket(struct real_socket *s)
 {
   struct sockaddr_storage name;
   int fd = accept4(
     s->fd, (struct sockaddr *)&name, &(socklen_t){sizeof name}, SOCK_NONBLOCK | SOCK_CLOEXEC);
   if (fd < 0) {
     if (errno == EAGAIN || errno == ECONNABORTED) return;
-    s->stream.error = errno;
+    s->socket.error = errno;
     /* Without a free descriptor, the connection stays queued and the socket stays readable. */
     suspend_polling(s);
-    notify(&s->stream, NEAP_STREAM_ACCEPT_FAILED);
+    notify(&s->socket, NEAP_TCP_ACCEPT_FAILED);
     return;
   }
-  struct neap_stream *accepted = stream_new(s->stream.layer, s->stream.callback, fd, ESTABLISHED);
+  struct neap_tcp_socket *accepted =
+    socket_new(s->socket.layer, s->socket.callback, fd, ESTABLISHED);
   if (!accepted) return;
   accepted->addr = neap_real_addr(&name);
-  notify(accepted, NEAP_STREAM_ACCEPTED);
+  notify(accepted, NEAP_TCP_ACCEPTED);
 }
 
-static void finish_connect(struct real_stream *s)
+static void finish_connect(struct real_socket *s)
 {
   int error = 0;
   getsockopt(s->fd, SOL_SOCKET, SO_ERROR, &error, &(socklen_t){sizeof error});
   if (error) {
-    end_stream(s, error);
+    end_socket(s, error);
     return;
   }
   s->state = ESTABLISHED;
   start_polling(s);
-  notify(&s->stream, NEAP_STREAM_CONNECTED);
+  notify(&s->socket, NEAP_TCP_CONNECTED);
 }
 
-static void read_stream(struct real_stream *s)
+static void read_socket(struct real_socket *s)
 {
   uint8_t buffer[READ_BYTES];
   uint32_t size = sizeof buffer;
-  uint8_t *bytes = s->stream.get_buffer ? s->stream.get_buffer(&s->stream, &size) : buffer;
+  uint8_t *bytes = s->socket.get_buffer ? s->socket.get_buffer(&s->socket, &size) : buffer;
   ssize_t len = recv(s->fd, bytes, size, 0);
   /* A packet buffer or capture must not date a packet before it was sent, as the cached time
    * could. */
-  if (NEAP_BUFFERED(s->stream.layer->stack) || s->real->world.capture)
+  if (NEAP_BUFFERED(s->socket.layer->stack) || s->real->world.capture)
     s->real->world.now = neap_real_clock();
   s->real->saw_traffic |= len > 0;
   if (len > 0)
-    s->stream.callback(&s->stream, NEAP_STREAM_DATA, (struct neap_slice){bytes, (uint32_t)len});
+    s->socket.callback(&s->socket, NEAP_TCP_DATA, (struct neap_slice){bytes, (uint32_t)len});
   else if (!len || (errno != EAGAIN && errno != EINTR))
-    end_stream(s, len ? errno : 0);
+    end_socket(s, len ? errno : 0);
 }
 
 static void on_ready(uv_poll_t *poll, int status, int events)
 {
-  struct real_stream *s = poll->data;
+  struct real_socket *s = poll->data;
   s->real->world.now = neap_real_clock(); /* The loop may have slept, and callbacks start timers. */
   if (status < 0) start_polling(s);       /* libuv stops polling a socket that has an error. */
-  if (s->stream.layer->stack->paused) {
+  if (s->socket.layer->stack->paused) {
     suspend_polling(s);
   } else if (s->state == LISTENING) {
-    accept_stream(s);
+    accept_socket(s);
   } else if (s->state == CONNECTING) {
     finish_connect(s);
   } else {
-    if (events & UV_READABLE || status < 0) read_stream(s);
+    if (events & UV_READABLE || status < 0) read_socket(s);
     if (s->state != ESTABLISHED || !(events & UV_WRITABLE)) return;
     s->awaiting_writable = false;
     start_polling(s);
-    notify(&s->stream, NEAP_STREAM_WRITABLE);
+    notify(&s->socket, NEAP_TCP_WRITABLE);
   }
 }
 
@@ -184,9 +185,9 @@ static bool start_socket(int fd, const struct neap_addr *local, const struct nea
          errno == EINPROGRESS;
 }
 
-static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err)
+static int open_socket(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **opened, struct neap_error *err)
 {
   char text[NEAP_ADDR_TEXT];
   int family = local->size == 16 ? AF_INET6 : AF_INET;
@@ -196,8 +197,8 @@ static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
   bool is_started = fd >= 0 && start_socket(fd, local, to);
   int error = is_started ? ENOMEM : errno;
   if (!is_started && fd >= 0) close(fd);
-  *stream = is_started ? stream_new(layer, callback, fd, to ? CONNECTING : LISTENING) : NULL;
-  if (!*stream) {
+  *opened = is_started ? socket_new(layer, callback, fd, to ? CONNECTING : LISTENING) : NULL;
+  if (!*opened) {
     int code = neap_real_error(
       err, error, "%s %s", to ? "connect to" : "listen on", neap_addr_text(to ? to : local, text));
     errno = error;
@@ -205,33 +206,33 @@ static int open_stream(struct neap_layer *layer, const struct neap_addr *local,
   }
   struct sockaddr_storage name = {0};
   if (!to) getsockname(fd, (struct sockaddr *)&name, &(socklen_t){sizeof name});
-  (*stream)->addr = to ? *to : neap_real_addr(&name);
+  (*opened)->addr = to ? *to : neap_real_addr(&name);
   return 0;
 }
 
-int neap_real_stream_listen(struct neap_layer *layer, const struct neap_addr *local,
-  neap_stream_fn *callback, struct neap_stream **stream, struct neap_error *err)
+int neap_real_tcp_listen(struct neap_layer *layer, const struct neap_addr *local,
+  neap_tcp_fn *callback, struct neap_tcp_socket **socket, struct neap_error *err)
 {
-  return open_stream(layer, local, NULL, 0, callback, stream, err);
+  return open_socket(layer, local, NULL, 0, callback, socket, err);
 }
 
-int neap_real_stream_connect(struct neap_layer *layer, const struct neap_addr *local,
-  const struct neap_addr *to, uint16_t max_segment, neap_stream_fn *callback,
-  struct neap_stream **stream, struct neap_error *err)
+int neap_real_tcp_connect(struct neap_layer *layer, const struct neap_addr *local,
+  const struct neap_addr *to, uint16_t max_segment, neap_tcp_fn *callback,
+  struct neap_tcp_socket **socket, struct neap_error *err)
 {
   struct neap_addr any_port = *local;
   any_port.port = 0;
-  return open_stream(layer, &any_port, to, max_segment, callback, stream, err);
+  return open_socket(layer, &any_port, to, max_segment, callback, socket, err);
 }
 
-uint32_t neap_real_stream_write(
-  struct neap_stream *stream, const struct neap_slice *pieces, uint32_t count)
+uint32_t neap_real_tcp_write(
+  struct neap_tcp_socket *socket, const struct neap_slice *pieces, uint32_t count)
 {
-  struct real_stream *s = (struct real_stream *)stream;
+  struct real_socket *s = (struct real_socket *)socket;
   if (s->state != ESTABLISHED) return 0;
-  struct iovec iovs[NEAP_STREAM_PIECES];
+  struct iovec iovs[NEAP_TCP_PIECES];
   size_t len = 0;
-  NEAP_ASSERT(count <= NEAP_STREAM_PIECES);
+  NEAP_ASSERT(count <= NEAP_TCP_PIECES);
   for (uint32_t i = 0; i < count; i++) {
     iovs[i] = (struct iovec){(void *)(uintptr_t)pieces[i].at, pieces[i].len};
     len += pieces[i].len;
@@ -247,9 +248,9 @@ uint32_t neap_real_stream_write(
   return written < 0 ? 0 : (uint32_t)written;
 }
 
-void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
+void neap_real_tcp_set_timeout(struct neap_tcp_socket *socket, uint64_t timeout)
 {
-  int fd = ((struct real_stream *)stream)->fd, ms = (int)(timeout / NEAP_MS(1));
+  int fd = ((struct real_socket *)socket)->fd, ms = (int)(timeout / NEAP_MS(1));
   setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &ms, sizeof ms);
   setsockopt(fd, IPPROTO_TCP, TCP_THIN_LINEAR_TIMEOUTS, &(int){1}, sizeof(int));
   setsockopt(fd, IPPROTO_TCP, TCP_KEEPIDLE, &(int){KEEPALIVE_IDLE}, sizeof(int));
@@ -257,17 +258,17 @@ void neap_real_stream_set_timeout(struct neap_stream *stream, uint64_t timeout)
   setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &(int){1}, sizeof(int));
 }
 
-enum neap_stream_output neap_real_stream_output(struct neap_stream *stream, uint64_t *rtt)
+enum neap_tcp_output neap_real_tcp_output(struct neap_tcp_socket *socket, uint64_t *rtt)
 {
   struct tcp_info info = {0};
   socklen_t len = sizeof info;
-  getsockopt(((struct real_stream *)stream)->fd, IPPROTO_TCP, TCP_INFO, &info, &len);
+  getsockopt(((struct real_socket *)socket)->fd, IPPROTO_TCP, TCP_INFO, &info, &len);
   *rtt = NEAP_US(info.tcpi_rtt);
   if (info.tcpi_retransmits >= 2) return NEAP_OUTPUT_STALLED;
   return info.tcpi_unacked ? NEAP_OUTPUT_IN_FLIGHT : NEAP_OUTPUT_DELIVERED;
 }
 
-void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
+void neap_real_port_deliver(struct neap_port *port, struct neap_tcp_socket *socket,
   struct neap_slab *slab, const uint8_t *at, uint32_t len, const struct neap_addr *from)
 {
   if (port->world->taps) neap_real_trace_packet(port, NEAP_TRACE_ARRIVED, from, len);
@@ -276,14 +277,14 @@ void neap_real_port_deliver(struct neap_port *port, struct neap_stream *stream,
 
 static void on_closed(uv_handle_t *handle)
 {
-  struct real_stream *s = handle->data;
+  struct real_socket *s = handle->data;
   s->real->closing--;
   free(s);
 }
 
-void neap_real_stream_close(struct neap_stream *stream)
+void neap_real_tcp_close(struct neap_tcp_socket *socket)
 {
-  struct real_stream *s = (struct real_stream *)stream;
+  struct real_socket *s = (struct real_socket *)socket;
   s->state = ENDED;
   s->real->closing++;
   neap_timer_stop(&s->resume_timer);

@@ -1,4 +1,4 @@
--- Fuzzes the stream framing of tcp. A stranger opens many connections to the members of a simulated
+-- Fuzzes the framing of tcp. A stranger opens many connections to the members of a simulated
 -- group, and writes mutated greetings and frames to them in interleaved pieces.
 --
 -- Without encryption a stranger can forge packets, so it does not claim a member's address. With
@@ -11,7 +11,7 @@ local neap = require "neap"
 local operations = require "long.fuzz.operations"
 local tcp_peer = require "support.tcp_peer"
 
-local fuzz_streams = {}
+local fuzz_tcp = {}
 
 local NAMES = { "ann", "bob", "cho" }
 local MAX_CONNECTIONS = 250 -- Below the limit of support/tcp_peer.lua.
@@ -74,7 +74,7 @@ end
 ---@param steps integer number of writes and closes
 ---@return integer count the number of frames that the members took from the stranger
 ---@return integer replayed the number of frames that it made from recorded packets
-function fuzz_streams.round(seed, steps)
+function fuzz_tcp.round(seed, steps)
   local is_sealed = seed % 2 == 1
   local sim, channels, received = neap.sim { seed = seed, latency = "1ms", log = 200 }, {}, {}
   local stack, counts = is_sealed and SEALED or "tcp", { replayed = 0 }
@@ -142,4 +142,4 @@ function fuzz_streams.round(seed, steps)
   return frames, counts.replayed
 end
 
-return fuzz_streams
+return fuzz_tcp

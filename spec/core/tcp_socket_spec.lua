@@ -1,16 +1,16 @@
--- Streams behave alike in the real and the simulated world. The simulator also applies its faults.
+-- Sockets behave alike in the real and the simulated world. The simulator also applies its faults.
 
 local build = require "support.build"
 local neap = require "neap"
 local seeds = require "support.seeds"
-local streams = require "support.streams"
+local sockets = require "support.sockets"
 
 local PORT = 21000 + require("neap.core").pid() % 10000
 
--- The numbers of the streams after Pair:connect. Stream 1 at bob is the listener.
+-- The numbers of the sockets after Pair:connect. Socket 1 at bob is the listener.
 local CLIENT, SERVER = "1", "2"
 
--- The `streams` layers of two members, `ann` and `bob`, and an `address` for bob to listen at.
+-- The `sockets` layers of two members, `ann` and `bob`, and an `address` for bob to listen at.
 local Pair = {}
 Pair.__index = Pair
 
@@ -34,7 +34,7 @@ local function simulated(f)
     local sim = neap.sim { seed = seed, jitter = "1ms" }
     local pair = { sim = sim, address = "10.0.0.2:7000", step = function() sim:run "100ms" end }
     for _, name in ipairs { "ann", "bob" } do
-      pair[name] = sim:join("raw", { name = name, stack = streams.stack() }).stack.streams
+      pair[name] = sim:join("raw", { name = name, stack = sockets.stack() }).stack.sockets
     end
     sim:settle()
     f(setmetatable(pair, Pair))
@@ -47,11 +47,11 @@ local function real(ip, udp)
     local unavailable
     neap.run(function()
       local pair = { address = ip .. ":" .. PORT, step = function() neap.sleep "2ms" end }
-      local options = { stack = streams.stack(), with = { udp = udp } }
+      local options = { stack = sockets.stack(), with = { udp = udp } }
       local ann, _, detail = neap.join("raw", options)
       if udp and not ann then unavailable = detail return end
       local bob = assert(neap.join("raw", options))
-      pair.ann, pair.bob = ann.stack.streams, bob.stack.streams
+      pair.ann, pair.bob = ann.stack.sockets, bob.stack.sockets
       pair.step()
       local ok, problem = pcall(f, setmetatable(pair, Pair))
       ann:close()
@@ -67,7 +67,7 @@ local ipv6 = real("[::1]", { bind_addr = "::1", group = "[ff15::7]:7600" })
 
 for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
   { "IPv6 #real", ipv6 } } do
-  describe("a stream on " .. world[1], function()
+  describe("a socket on " .. world[1], function()
     local function case(name, f) it(name, function() world[2](f) end) end
 
     case("delivers bytes both ways, and those written just before a close", function(p)
@@ -104,7 +104,7 @@ for _, world in ipairs { { "the simulator", simulated }, { "IPv4 #real", ipv4 },
   end)
 end
 
-describe("a real stream #real", function()
+describe("a real socket #real", function()
   it("reports a reset instead of raising SIGPIPE", function()
     ipv4(function(p)
       p:connect()
@@ -140,7 +140,7 @@ describe("a real stream #real", function()
   end)
 end)
 
-describe("a simulated stream", function()
+describe("a simulated socket", function()
   local function case(name, f)
     it(name, function() simulated(function(p) p:connect() f(p, p.sim) end) end)
   end
@@ -209,7 +209,7 @@ describe("a simulated stream", function()
 
   case("stays open after a silent kill, until it writes to the restarted host", function(p, sim)
     sim:kill("bob", { silent = true })
-    sim:join("raw", { name = "bob", stack = streams.stack() })
+    sim:join("raw", { name = "bob", stack = sockets.stack() })
     sim:run "1min"
     assert.equal("open", p.ann:status(CLIENT).state)
     p.ann:write(CLIENT .. " 00")
