@@ -202,7 +202,7 @@ describe("gms with a backlog", function()
 
   it("accepts bursts again from a sender that was busy during a join", function()
     g = group.empty { stack = "lan", mtu = "1472B", checking = false, capacity = "40MB",
-      queue = "1MB" }:form { "ann", "bob" }
+      queue = "128kB" }:form { "ann", "bob" }
     local body, count = ("x"):rep(10000), 0
     g.sim:spawn(function()
       while #g.ann:view().members < 3 do g.ann:send(body) end

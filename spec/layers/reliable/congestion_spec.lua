@@ -175,6 +175,30 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.not_matches("loss_tolerance", tostring(why(members.ann)))
     end)
 
+    it("does not hold back light traffic at loss above its tolerance #slow", function()
+      form({ mbits = 10, rtt_ms = 70, queue = "64kB", loss = 0.3 }, { names = { "ann", "cho" } })
+      local delays = {}
+      members.cho:on("message", function(msg)
+        table.insert(delays, sim:now() - tonumber(msg.body))
+      end)
+      for _ = 1, 3000 do
+        assert(members.ann:send(("%.0f"):format(sim:now()) .. (" "):rep(1000), { to = to }))
+        sim:run "100ms"
+      end
+      table.sort(delays)
+      at_most(700e6, delays[2970])
+    end)
+
+    for _, case in ipairs { { mbits = 10, cost = 1.5 }, { mbits = 0.1, cost = 4 } } do
+      it(("does not flood a policer of %g Mbit/s"):format(case.mbits), function()
+        form({ mbits = case.mbits, rtt_ms = 20 }, { names = { "ann", "cho" } })
+        sim:set { policer = "32kB" }
+        flood("ann", to)
+        at_least(0.6, (goodput(30 / case.mbits)))
+        at_most(case.cost * received.ann, bytes_sent())
+      end)
+    end
+
     it("gives no advice on loss that a visible queue explains", function()
       form(SLOW, { with = { [layer] = { loss_tolerance = 0 } } })
       local warnings = collect_loss_warnings()

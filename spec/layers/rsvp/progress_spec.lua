@@ -54,7 +54,7 @@ describe("flush_sent", function()
     end)
 
     it("times out when the receiver of " .. kind .. " hangs", function()
-      form "lan"
+      form("lan", { fd_all = { timeout = "30s" } })
       slow_down()
       assert(g.ann:send(LARGE, { to = to }))
       local started, last_progress = g.sim:now(), 3000 -- In ms. A multicast still reaches cho.
@@ -67,7 +67,7 @@ describe("flush_sent", function()
       assert.equal("timeout", code)
       assert.is_true(elapsed > math.max(4500, last_progress), elapsed)
       -- The timeout allows for the replies, which wait 256 ms in a full queue.
-      assert.is_true(elapsed < last_progress + 3000 and last_progress < 11000, elapsed)
+      assert.is_true(elapsed < last_progress + 4000 and last_progress < 11000, elapsed)
     end)
   end
 

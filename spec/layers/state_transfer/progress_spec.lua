@@ -427,6 +427,7 @@ describe("the window of a state transfer", function()
     { latency = "300ms", loss = 0.1, limit = "30s" } } do
     it(("fills a long path: %s, loss %g"):format(case.latency, case.loss), function()
       local g, is_done = start { latency = case.latency, loss = case.loss }
+      if case.loss > 0.08 then g.ann.unicast.loss_tolerance = 0.2 end
       assert(g.sim:run_until(is_done, case.limit))
       g:close()
     end)

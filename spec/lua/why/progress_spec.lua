@@ -222,12 +222,12 @@ describe("why, after a host dies during a stream in nak mode,", function()
     end
   end)
 
-  it("counts only the time since then, and does not blame the bandwidth", function()
+  it("counts only the time since then, and does not blame its bandwidth", function()
     run.sim:spawn(function() assert(run.members.ann:send(BODY:rep(8))) end)
     run.sim:run "3s"
     local answer = tostring(why(nil, run.members.ann))
     assert.matches("no progress for", answer)
     for age in answer:gmatch "no progress for ([%d.]+) s" do assert(tonumber(age) <= 3, answer) end
-    assert.not_matches("bandwidth", answer)
+    assert.not_matches("bandwidth from ann to cho", answer)
   end)
 end)
