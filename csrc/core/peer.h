@@ -64,7 +64,7 @@ struct neap_peer {
   uint64_t alive_at;
   struct neap_progress mcast_progress, ucast_progress; /* Set by the layers that move the data. */
   /* Measured by a pacer, in ns, or 0: the round trip without queues, the same with the retries
-   * that random loss requires, and the recent maximum with both queues and retries. */
+   * that loss requires, and the recent maximum with both queues and retries. */
   uint64_t base_rtt, base_reply_time, reply_time;
   /* When a stall of `tcp` on the way to the peer last ended, or 0. Not authenticated. */
   uint64_t resumed_at;

@@ -54,8 +54,10 @@ struct neap_announcer {
 /* Resets the backoff, for example because acks show that the receivers respond. */
 void neap_announcer_reset(struct neap_announcer *a);
 
-/* Start a new series, without and with a new message. Call neap_announcer_update() next. */
+/* Starts a new series. Call neap_announcer_update() next. */
 void neap_announcer_restart(struct neap_announcer *a);
+
+/* Does the same after a new message. */
 void neap_announcer_on_send(struct neap_announcer *a);
 
 /* Starts, shortens or stops the timer, so that it runs if `plan` has a reason. */

@@ -3,17 +3,14 @@
 #include "reliable/rtt.h"
 
 #include "base/minmax.h"
-#include "core/timer.h"
 
-/* Samples can come from the network. This limit prevents overflows. */
-#define MAX_SAMPLE NEAP_S(60)
 /* A sample counts as at most this multiple of the estimate, so one stall has little effect. */
 enum { MAX_OUTLIER = 4 };
 
 void neap_rtt_sample(struct neap_rtt *rtt, uint64_t sample)
 {
   uint64_t old = rtt->smoothed;
-  sample = neap_min(neap_max(sample, 1), MAX_SAMPLE);
+  sample = neap_min(neap_max(sample, 1), NEAP_MAX_RTT);
   if (!old) {
     *rtt = (struct neap_rtt){.smoothed = sample, .deviation = sample / 2};
     return;

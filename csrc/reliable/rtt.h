@@ -7,7 +7,10 @@
 #ifndef NEAP_RELIABLE_RTT_H
 #define NEAP_RELIABLE_RTT_H
 
-#include <stdint.h>
+#include "core/timer.h"
+
+/* Samples can come from the network. This limit prevents overflows. */
+#define NEAP_MAX_RTT NEAP_S(60)
 
 /* Times in nanoseconds. A zeroed struct has no sample. */
 struct neap_rtt {

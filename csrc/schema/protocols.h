@@ -113,7 +113,7 @@ enum { NEAP_PING_CLASS = 53, NEAP_GMS_CLASS = 55, NEAP_MERGE_CLASS = 75 };
 /* Transport header, present on every message. */
 #define NEAP_TP_HDR(FIELD, WHEN)                                                                   \
   FIELD(ascii, cluster, "cluster name")                                                            \
-  FIELD(i8, flag, "0 normal message, 1 RTT ping request, 2 RTT ping response")                     \
+  FIELD(i8, flag, "0 normal message, 1 RTT request, 2 RTT response")                               \
   WHEN(i32, index, flag, NEAP_BITS(0x7f), "index of the RTT ping")
 NEAP_HEADER(neap_tp_hdr, NEAP_TP_HDR)
 

@@ -128,7 +128,7 @@ void state_provide_finish(struct provider *p)
   neap_digest_unref(p->provided_digest);
   p->provided_digest = NULL;
   state_jgroups_free_collected(p);
-  p->barrier_id = p->send_offset = p->acked_bytes = p->send_limit = 0;
+  p->barrier_id = p->send_offset = p->acked_bytes = p->send_limit = p->min_rtt = 0;
   p->state_was_read = false;
   p->waiting_for[0] = 0;
   state_serve_next(p);
@@ -707,7 +707,7 @@ static uint64_t send_window(const struct provider *p)
 {
   if (p->window_bytes) return p->window_bytes;
   double rate = (double)p->acked_bytes / (double)(neap_now(p->layer) - p->first_chunk_at + 1);
-  double window = rate * (double)(WINDOW_TIME + WINDOW_ROUNDS * p->current.peer->base_rtt);
+  double window = rate * (double)(WINDOW_TIME + WINDOW_ROUNDS * p->min_rtt);
   return (uint64_t)fmin(fmax(window, STATE_MIN_WINDOW), STATE_MAX_WINDOW);
 }
 
@@ -790,6 +790,8 @@ void state_provide_on_msg(
   } else if (hdr->type == NEAP_STATE_CHUNK_ACK && p->step == PROVIDE_READING) {
     if (hdr->bytes > p->send_offset || hdr->bytes <= p->acked_bytes) return;
     p->acked_bytes = hdr->bytes;
+    uint64_t rtt = p->current.peer->base_rtt;
+    if (!p->min_rtt || rtt < p->min_rtt) p->min_rtt = rtt;
     p->send_limit = neap_max(p->send_limit, p->acked_bytes + send_window(p));
     neap_timer_stop(&p->stall_timer.timer);
     record_progress(p);

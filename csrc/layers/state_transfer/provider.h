@@ -51,9 +51,10 @@ struct provider {
    * still needs. This is the id of that event, needed to allow purging again. 0 if none is in
    * effect. */
   uint64_t hold_id;
-  uint64_t holds_taken;    /* Number of holds so far; makes their ids unique. */
-  uint64_t send_offset;    /* Bytes of the current state sent in chunks so far. */
-  uint64_t acked_bytes;    /* Those that the requester's application has consumed. */
+  uint64_t holds_taken; /* Number of holds so far; makes their ids unique. */
+  uint64_t send_offset; /* Bytes of the current state sent in chunks so far. */
+  uint64_t acked_bytes; /* Those that the requester's application has consumed. */
+  uint64_t min_rtt; /* Since the first chunk, or 0. Later RTTs include the transfer's own queue. */
   uint64_t first_chunk_at; /* When the first chunk was sent. */
   uint64_t window_bytes;   /* Value of the parameter when the transfer started. */
   /* Flow control limit: the total number of bytes of state that the application may write. It rises

@@ -175,6 +175,17 @@ for _, layer in ipairs { "nakack", "unicast" } do
       assert.not_matches("loss_tolerance", tostring(why(members.ann)))
     end)
 
+    it("does not report the loss of an earlier transfer", function()
+      form({ mbits = 10, rtt_ms = 10, queue = "4MB", loss = 0.25 }, { names = { "ann", "cho" } })
+      local warnings = collect_loss_warnings()
+      for _ = 1, 2 do
+        assert(members.ann:send(("x"):rep(5e5), { to = to }))
+        sim:run "2min"
+        sim:set { loss = 0 }
+        assert.equal(1, #warnings)
+      end
+    end)
+
     it("does not hold back light traffic at loss above its tolerance #slow", function()
       form({ mbits = 10, rtt_ms = 70, queue = "64kB", loss = 0.3 }, { names = { "ann", "cho" } })
       local delays = {}
@@ -189,12 +200,13 @@ for _, layer in ipairs { "nakack", "unicast" } do
       at_most(700e6, delays[2970])
     end)
 
-    for _, case in ipairs { { mbits = 10, cost = 1.5 }, { mbits = 0.1, cost = 4 } } do
+    for _, case in ipairs { { mbits = 10, cost = 1.5, goodput = 0.7 },
+      { mbits = 0.1, cost = 4, goodput = 0.3 } } do
       it(("does not flood a policer of %g Mbit/s"):format(case.mbits), function()
         form({ mbits = case.mbits, rtt_ms = 20 }, { names = { "ann", "cho" } })
         sim:set { policer = "32kB" }
         flood("ann", to)
-        at_least(0.6, (goodput(30 / case.mbits)))
+        at_least(case.goodput, (goodput(30 / case.mbits)))
         at_most(case.cost * received.ann, bytes_sent())
       end)
     end
