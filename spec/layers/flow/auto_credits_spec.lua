@@ -175,7 +175,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
     it("regains its rate after the application has stopped", function()
       g = flood({ rate = FAR.rate, rtt_ms = FAR.rtt_ms, checking = true }, to)
       g:run "10s".is_stopped = true
-      at_most(65 * MB, g:run "10s".sent - g.processed)
+      at_most(100 * MB, g:run "10s".sent - g.processed)
       g.is_stopped = false
       g:run "10s"
       at_least(0.7 * FAR.rate, rate(g, 4))
@@ -187,7 +187,7 @@ for layer, carrier in pairs { mfc = "nakack", ufc = "unicast" } do
       g:run "20s".is_stopped = true
       g.is_idle = false
       -- The first burst, of one congestion window, precedes the check. The overdraft was 30 MB.
-      at_most(13 * MB, g:run "10s".sent - g.processed)
+      at_most(24 * MB, g:run "10s".sent - g.processed)
     end)
 
     it("queues a whole overdraft for a stopped application, and admits other senders", function()

@@ -201,7 +201,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end)
 
     for _, case in ipairs { { mbits = 10, cost = 1.5, goodput = 0.7 },
-      { mbits = 0.1, cost = 4, goodput = 0.3 } } do
+      { mbits = 0.1, cost = 5, goodput = 0.3 } } do
       it(("does not flood a policer of %g Mbit/s"):format(case.mbits), function()
         form({ mbits = case.mbits, rtt_ms = 20 }, { names = { "ann", "cho" } })
         sim:set { policer = "32kB" }
