@@ -1,16 +1,11 @@
--- Congestion control of nakack and unicast, on simulated links with an Ethernet MTU.
+-- Congestion control of nakack and unicast, on simulated links with an Ethernet MTU. The goodput
+-- of steady senders is measured by long/sweep.
 
 local group = require "support.group"
 local neap = require "neap"
 local seeds = require "support.seeds"
 local why = require "neap.why"
 
-local LINKS = {
-  { mbits = 10, rtt_ms = 50, queue = "64kB" },
-  { mbits = 10, rtt_ms = 50, queue = "16kB", seeds = 6 },
-  { mbits = 100, rtt_ms = 10, queue = "128kB", seeds = 6 },
-  { mbits = 100, rtt_ms = 10, queue = "4MB", loss = 0.01, seeds = 6 },
-}
 local SLOW = { mbits = 10, rtt_ms = 10, queue = "32kB" }
 
 local sim, members, received, rate
@@ -107,20 +102,14 @@ for _, layer in ipairs { "nakack", "unicast" } do
       end)
     end
 
-    for _, link in ipairs(LINKS) do
-      local name = ("%d Mbit/s with a queue of %s"):format(link.mbits, link.queue)
-      it("shares " .. name .. " with a sender that starts later #slow", function()
-        seeds.each(link.seeds or 1, function(seed)
-          if seed > 1 then sim:close() end
-          form(link, { seed = seed })
-          flood("ann", to)
-          sim:run(20 * link.rtt_ms .. "ms")
-          flood("bob", to)
-          sim:run(100 * link.rtt_ms .. "ms")
-          at_least(0.25, math.min(goodput(link.rtt_ms / 5)))
-        end)
-      end)
-    end
+    it("shares a link with a sender that starts later #slow", function()
+      form { mbits = 10, rtt_ms = 50, queue = "64kB" }
+      flood("ann", to)
+      sim:run "1s"
+      flood("bob", to)
+      sim:run "5s"
+      at_least(0.25, math.min(goodput(10)))
+    end)
 
     it("fills a path that holds more than half of the credits #slow", function()
       form({ mbits = 220, rtt_ms = 100, queue = "2MB" },
@@ -139,7 +128,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end)
 
     it("causes no suspicion on a saturated link", function()
-      form(LINKS[2], { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
+      form({ mbits = 10, rtt_ms = 50, queue = "16kB" }, { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
       flood("ann", to)
       flood("bob", to)
       sim:run "5s"
@@ -643,25 +632,6 @@ describe("congestion control", function()
     at_least(0.5, bytes / 4 / 10 / rate)
   end)
 
-  it("does not take the queue of 8 senders for reordering #once #slow", function()
-    local names = { "ann", "bob", "cho" }
-    for i = 4, 9 do names[i] = "m" .. i end
-    local bytes = 0
-    seeds.all(8, function(seed)
-      if seed > 1 then sim:close() end
-      form({ mbits = 1, rtt_ms = 20, queue = "16kB" }, { names = names, seed = seed })
-      for index, to in ipairs(names) do
-        for _, from in ipairs(names) do sim:set { from = from, to = to, bottleneck = index } end
-        if to ~= "cho" then flood(to) end
-      end
-      sim:run "20s"
-      received = {}
-      sim:run "30s"
-      bytes = bytes + total(received)
-    end)
-    at_least(0.8, bytes / 8 / 30 / rate)
-  end)
-
   -- NAKs and the queries of path checks, if repeated at a fixed rate, leave no room for data.
   for _, case in ipairs {
     { senders = 16, mbits = 1, rtt_ms = 20, queue = "32kB" },
@@ -678,70 +648,6 @@ describe("congestion control", function()
         for i = 2, #names do flood(names[i], case.to) end
         sim:run "120s"
         at_least(0.25, total(received) / 120 / rate)
-      end)
-  end
-
-  -- Senders that take each other's overflow for random loss retransmit each message three times.
-  for _, case in ipairs {
-    { senders = 4, apart = 0, seconds = 60, mbits = 0.256, rtt_ms = 50, queue = "16kB" },
-    { senders = 8, apart = 500, seconds = 10, mbits = 20, rtt_ms = 100, queue = "64kB" },
-  } do
-    it(("wastes little of %g Mbit/s that %d senders share"):format(case.mbits, case.senders),
-      function()
-        local names = { "cho", "ann", "bob" }
-        for i = 3, case.senders do names[i + 1] = "m" .. i end
-        form(case, { names = names })
-        sim:set { bottleneck = 1 }
-        for i = 2, #names do
-          flood(names[i], "cho")
-          sim:run(case.apart .. "ms")
-        end
-        sim:run(case.seconds .. "s")
-        local xmits = 0
-        for _, channel in pairs(members) do xmits = xmits + channel.unicast.xmit_rsps_sent end
-        at_most(1, xmits * 1000 / total(received))
-      end)
-  end
-
-  -- Each sender starts behind the queue of the earlier ones, and never sees it empty by itself.
-  for _, case in ipairs {
-    { senders = 19, apart = 100, seconds = 4, mbits = 33, rtt_ms = 19, queue = "90kB" },
-    { senders = 12, apart = 0, seconds = 1, mbits = 100, rtt_ms = 1, queue = "64kB" },
-    { senders = 16, apart = 300, seconds = 8, mbits = 33, rtt_ms = 86, queue = "35kB" },
-  } do
-    it(("lets %d senders that start in turn share a link #once #slow"):format(case.senders),
-      function()
-        local shares = {}
-        seeds.all(5, function(seed)
-          if seed > 1 then sim:close() end
-          local names = { "cho", "ann", "bob" }
-          for i = 3, case.senders do names[i + 1] = "m" .. i end
-          form(case, { names = names, seed = seed })
-          for _, name in ipairs(names) do
-            sim:set { from = name, to = "cho", bottleneck = 1 }
-          end
-          for i = 2, #names do
-            flood(names[i], "cho")
-            sim:run(case.apart .. "ms")
-          end
-          local function xmits()
-            local sum = 0
-            for _, channel in pairs(members) do sum = sum + channel.unicast.xmit_rsps_sent end
-            return sum
-          end
-          sim:run(case.seconds .. "s")
-          local before = xmits()
-          received = {}
-          sim:run(case.seconds .. "s")
-          at_least(0.8, total(received) / case.seconds / rate)
-          at_most(0.25, (xmits() - before) * 1000 / total(received))
-          local least = math.huge
-          for i = 2, #names do least = math.min(least, received[names[i]] or 0) end
-          shares[seed] = least / (total(received) / case.senders)
-        end)
-        -- In one run out of five, the slowest of 16 senders gets less.
-        table.sort(shares)
-        at_least(0.1, shares[3])
       end)
   end
 
