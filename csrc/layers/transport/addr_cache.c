@@ -276,7 +276,8 @@ int neap_transport_list_addresses(
     neap_result_peer(result, "member", p->peer);
     neap_result_string(result, "physical_address", neap_addr_text(&p->physical_addr, address));
     neap_result_bool(result, "non_member", is_non_member(t, p));
-    if (p->path.limit) neap_result_uint(result, "max_packet", p->path.limit);
+    if (p->path.limit && p->path.limit < t->local_limit)
+      neap_result_uint(result, "max_packet", p->path.limit);
     if (p->path.multicast_blocked) neap_result_bool(result, "multicast_blocked", true);
     neap_result_end(result);
   }

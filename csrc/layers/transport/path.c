@@ -163,8 +163,9 @@ static void send_paddings(
     struct neap_addr_entry *to = kind == NEAP_KIND_UNICAST ? p : NULL;
     if (!to && sizes.full == multicast->full && sizes.next == multicast->next) continue;
     if (!to) *multicast = sizes;
-    send_padding(t, to, sizes.full);
+    /* The smaller goes first, because the larger may fill a queue or exhaust a policer. */
     if (sizes.next < sizes.full) send_padding(t, to, sizes.next);
+    send_padding(t, to, sizes.full);
   }
 }
 

@@ -33,7 +33,11 @@ void neap_transport_send_segments(
     .count = (uint8_t)count,
     .size = (uint16_t)packet.len};
   t->metrics.segmented++;
-  for (uint32_t offset = 0; offset < packet.len; offset += step, hdr.index++) {
+  /* A policer or a short queue passes only the start of a burst, so each attempt needs another. */
+  uint32_t first = (uint32_t)neap_layer_random(&t->layer, count);
+  for (uint32_t i = 0; i < count; i++) {
+    hdr.index = (uint8_t)((first + i) % count);
+    uint32_t offset = hdr.index * step;
     struct neap_slice body = {packet.at + offset, (uint32_t)neap_min(step, packet.len - offset)};
     neap_transport_send_control(t, to, &hdr, body, background);
   }

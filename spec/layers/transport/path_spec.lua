@@ -2,6 +2,7 @@
 
 local dissect = require "neap.wire.dissect"
 local group = require "support.group"
+local neap = require "neap"
 local why = require "neap.why"
 
 -- Returns a group, and a list that collects the transport warnings of its members.
@@ -66,6 +67,36 @@ describe("a path that starts to drop large packets", function()
   it("combines the segments of several retransmissions", group.seeds(function()
     send_sync((new_group { black_hole = "548B", loss = 0.15 })) -- 51 segments per attempt
   end))
+
+  for _, stack in ipairs { "lan", "raft" } do
+    for _, limit in ipairs { "policer", "queue" } do
+      it(("passes a packet larger than a %s with %s #slow"):format(limit, stack), function()
+        group.each_seed(10, function(seed)
+          local sim, members, delivered = neap.sim { seed = seed }, {}, 0
+          for _, name in ipairs { "ann", "bob", "cho" } do
+            members[name] = sim:join("g", { stack = stack, name = name,
+              with = stack == "raft" and { raft = { voters = "ann,bob,cho" } } or nil,
+              on = { message = function() delivered = delivered + 1 end } })
+            sim:run "2s"
+          end
+          sim:set { capacity = "125kB", [limit] = "16kB", mtu = "1472B" }
+          assert(members.ann:send(("x"):rep(40000)))
+          assert(sim:run_until(function() return delivered == 3 end, "1min"))
+          assert.is_true(packet_size(members.ann) > 548)
+          sim:close()
+        end)
+      end)
+    end
+  end
+
+  it("is no longer a fault once max_packet is low enough", function()
+    local g = new_group { mtu = "8972B", black_hole = "1472B" }
+    send_sync(g)
+    g.ann.udp.max_packet = "1473B"
+    assert.matches("set udp.max_packet", tostring(why(g.ann)))
+    g.ann.udp.max_packet = "1472B"
+    assert.not_matches("max_packet", tostring(why(g.ann)))
+  end)
 
   it("is detected without retransmissions", function()
     local g = new_group { mtu = "8972B", black_hole = "1472B" }
