@@ -155,9 +155,10 @@ static const struct neap_attr nakack_attrs[] = {
            "is congested, instead of by unicast to each. Ignored without IP multicast."},
   {NEAP_PARAM, "parity", AT(params.parity), "", NAKACK_PARITY_AUTO, NAKACK_PARITY_OFF,
     NAKACK_PARITY_AUTO, .type = NEAP_CHOICE, .choices = "off on auto", .live = NEAP_NOW,
-    .doc = "Repair this member's multicasts with parity, which replaces a different message at "
-           "each receiver but doubles the CPU time. `auto` does so below 20 MB/s, if several "
-           "members lose much of a backlog. `on` warns if the transport or the view prevents it. "
+    .doc = "Repair this member's multicasts with parity (forward error correction, FEC), which "
+           "replaces a different message at each receiver but doubles the CPU time. `auto` does so "
+           "below 20 MB/s, if several members lose much of a backlog. A change to `on` is refused "
+           "without IP multicast; otherwise `on` warns while it has no effect. "
            "Small messages and the end of a burst are retransmitted in any case."},
   {NEAP_PARAM, "use_mcast_xmit_req", AT(params.use_mcast_xmit_req), "", NAKACK_MCAST_NAK_AUTO,
     NAKACK_MCAST_NAK_OFF, NAKACK_MCAST_NAK_AUTO, .type = NEAP_CHOICE, .choices = "off on auto",
@@ -735,6 +736,12 @@ static int nakack_validate(const struct neap_layer *layer, const struct neap_att
 {
   const struct nakack *n = (const struct nakack *)layer;
   const struct neap_view *view = layer->view;
+  bool enables_parity = attr->at == AT(params.parity) && value->number == NAKACK_PARITY_ON &&
+                        n->params.parity != NAKACK_PARITY_ON;
+  if (enables_parity && layer->stack->transport.fan_out) {
+    snprintf(error, size, "\"on\" needs the udp transport with IP multicast; use \"auto\"");
+    return NEAP_REFUSED;
+  }
   if (attr->at != AT(params.retransmission) || value->number == n->sender.mode) return 0;
   for (uint32_t i = 0; view && i < view->count; i++) {
     const char *reason = mode_refusal(n, view->members[i], value->number);

@@ -167,6 +167,13 @@ describe("repair by parity", function()
       g:close()
     end)
 
+    it("is refused as a change over TCP", function()
+      local g = form(1, { stack = "tcp" })
+      assert.error_matches(function() g.m1.nakack.parity = "on" end, "needs the udp transport")
+      assert.equal("auto", g.m1.nakack.parity)
+      g:close()
+    end)
+
     it("warns about TCP", function()
       expect_warning(form(1, { stack = "tcp", with = { nakack = { parity = "on" } } }), "udp")
     end)

@@ -207,6 +207,14 @@ local CHANGES = {
   },
 }
 
+-- Picks a value that the plan's transport allows. A plan with `hosts` has no IP multicast.
+local function pick_value(scenario, attribute, values)
+  local value, plan = scenario.rng:pick(values), scenario.plan
+  local lacks_multicast = plan.hosts or plan.transport == "tcp"
+  if attribute == "parity" and value == "on" and lacks_multicast then return "auto" end
+  return value
+end
+
 --- Changes one attribute of the member at run time.
 function faults.changes(scenario, name)
   local layers = { "nakack", "unicast", "mfc", "ufc", "frag", "stable", "rsvp" }
@@ -215,7 +223,8 @@ function faults.changes(scenario, name)
   for attribute in pairs(CHANGES[layer]) do attributes[#attributes + 1] = attribute end
   table.sort(attributes)
   local attribute = scenario.rng:pick(attributes)
-  scenario.channels[name].stack[layer][attribute] = scenario.rng:pick(CHANGES[layer][attribute])
+  scenario.channels[name].stack[layer][attribute] =
+    pick_value(scenario, attribute, CHANGES[layer][attribute])
 end
 
 --- Makes the member leave gracefully. Once per run.
@@ -262,7 +271,7 @@ function faults.group_changes(scenario, name)
   for _ = 1, scenario.rng:between(1, 2) do
     local layer, attribute, values = unpack(scenario.rng:pick(GROUP_CHANGES))
     settings[layer] = settings[layer] or {}
-    settings[layer][attribute] = scenario.rng:pick(values)
+    settings[layer][attribute] = pick_value(scenario, attribute, values)
   end
   if scenario:set(name, settings, { all = true }) then
     scenario:count "group-wide changes"
