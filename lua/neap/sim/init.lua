@@ -75,10 +75,10 @@ end
 ---@field capacity? neap.SizeLike bandwidth of each link in bytes per second (default 0:
 ---  unlimited)
 ---@field queue? neap.SizeLike queue size of a link with limited capacity (default 256 KiB)
----@field policer? neap.SizeLike Burst size of a token bucket that replaces the queue and refills
----  at `capacity`, which must be set (default 0: off). A datagram passes at once or is dropped; a
----  full bucket passes one of any size up to `mtu`. TCP slows down instead, and uses the burst only
----  with a `tcp_window`.
+---@field policer? neap.SizeLike Burst size of a rate limit (policer): a token bucket that replaces
+---  the `queue` and refills at `capacity`, which must be set (default 0: off). A datagram passes at
+---  once or is dropped; only a full bucket passes one above the burst size, up to `mtu`. TCP slows
+---  down instead, and uses the burst only with a `tcp_window`.
 ---@field bottleneck? integer Links with the same number, from 1 to 64, share one queue and its
 ---  capacity. A multicast passes through it once. With 0, the default, each link has its own.
 ---@field mtu? neap.SizeLike Largest datagram that needs no IP fragmentation: "1472B" for
@@ -123,6 +123,10 @@ function Sim:set(settings)
   elseif settings.from ~= nil then
     argument.typed("sim", "option 'from'", settings.from, "string")
     argument.typed("sim", "option 'to'", settings.to, "string")
+  end
+  if settings.queue and tostring(settings.policer):find "[1-9]" then
+    errors.raise("sim: queue = %s has no effect, because a policer replaces the queue; "
+      .. "give only one of them", tostring(settings.queue))
   end
   for _, name in ipairs(keys.sorted(settings)) do
     if name ~= "from" and name ~= "to" then

@@ -203,6 +203,13 @@ describe("the simulated network", function()
     assert.same({ 1, 2, 1 }, { #received.ann, #received.bob, #received.cho })
   end)
 
+  it("refuses a queue together with a policer, and changes nothing", function()
+    local sim = new_group({ policer = "0B", queue = "1MB" }, "ann")
+    local settings = { capacity = "1MB", policer = "64kB", queue = "1MB" }
+    assert.error_matches(function() sim:set(settings) end, "queue = 1MB has no effect")
+    assert.error_matches(function() sim:set { policer = "64kB" } end, "also set the rate")
+  end)
+
   it("refuses a policer on links without a capacity", function()
     local sim = new_group({ policer = 0 }, "ann", "bob")
     sim:set { from = "ann", to = "bob", capacity = "1MB" }

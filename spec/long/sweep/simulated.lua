@@ -82,7 +82,8 @@ local function add_path(bed)
   set_bad_links(bed, { jitter = duration(point.jitter / 1000), loss_burst = point.burst })
   bed.sim:set { tcp_window = size(points.tcp_window(points.with(point, { mbit = 0 }))) }
   if point.mbit > 0 then
-    set_bad_links(bed, { capacity = size(points.capacity(point)), queue = size(points.queue(point)),
+    set_bad_links(bed, { capacity = size(points.capacity(point)),
+      queue = point.policer == 0 and size(points.queue(point)) or nil,
       policer = size(point.policer * 1000), tcp_window = size(points.tcp_window(point)) })
     each_bad_link(bed, function(from, to, index)
       bed.sim:set { from = from, to = to, bottleneck = point.links == "shared" and 1 or index }
