@@ -248,6 +248,19 @@ describe("a receiver that holds back a sender", function()
     end)
   end
 
+  for _, latency in ipairs { "200us", "50ms" } do
+    for _, limit in ipairs { { "queue", "500kB" }, { "queue", "12kB" }, { "policer", "32kB" } } do
+      local kind, size = unpack(limit)
+      it(("is named behind a %s of %s, %s away #slow"):format(kind, size, latency), function()
+        local g = new_group("lan", "nak")
+        g.sim:set { latency = latency, loss = 0.01, capacity = "5MB" }
+        g.sim:set { from = "bob", to = "cho", capacity = "250kB", [kind] = size }
+        assert.same({ "cho" }, warnings(flood(g, "bob"):run "12s"))
+        g:close()
+      end)
+    end
+  end
+
   it("is named among receivers that are slow too, but much less so", function()
     local g = new_group("lan", "nak")
     for _, name in ipairs(g.names) do set_delay(g, name, name == "cho" and "40ms" or "4ms") end
@@ -312,6 +325,24 @@ describe("equally slow receivers #slow", function()
         g:close()
       end)
     end
+  end
+
+  for _, case in ipairs {
+    { "a shared queue", senders = 4, links = { capacity = "1MB", queue = "64kB", bottleneck = 1 } },
+    { "a deep queue", senders = 4, links = { capacity = "60kB", queue = "4MB", bottleneck = 1 } },
+    { "tolerated loss", senders = 1, links = { capacity = "500kB", loss = 0.2 }, tolerance = 0.4 },
+  } do
+    it("are not named when their windows drift apart, with " .. case[1], function()
+      group.each_seed(2, function(seed)
+        local g = group.new { seed = seed, stack = "lan", names = { "ann", "bob", "cho", "dee" },
+          latency = "10ms", mtu = "1472B", checking = false, message = function() end,
+          with = { nakack = { loss_tolerance = case.tolerance } } }
+        g.sim:set(case.links)
+        for index = 1, case.senders do flood(g, g.names[index]) end
+        assert.same({}, warnings(g:run "30s"))
+        g.sim:close()
+      end)
+    end)
   end
 
   -- Those reports also take some capacity, so the path to the other sender is a little slower.

@@ -1513,8 +1513,8 @@ return {
     { name = "nakack-equal-link-as-laggard",
       specs = { "layers/nakack/laggard_spec" },
       doc = "One of several full links is named.",
-      from = "if (!is_limiting && ",
-      to = "if (false && !is_limiting && " },
+      from = "if (neap_estimate_has_queue(other)) continue;",
+      to = "" },
   },
   ["csrc/layers/nakack/parity.c"] = {
     { name = "nakack-old-block-seems-ahead",
