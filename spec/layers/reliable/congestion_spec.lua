@@ -168,7 +168,7 @@ for _, layer in ipairs { "nakack", "unicast" } do
       form({ mbits = 10, rtt_ms = 10, queue = "4MB", loss = 0.25 }, { names = { "ann", "cho" } })
       local warnings = collect_loss_warnings()
       for _ = 1, 2 do
-        assert(members.ann:send(("x"):rep(5e5), { to = to }))
+        assert(members.ann:send(("x"):rep(15e5), { to = to }))
         sim:run "2min"
         sim:set { loss = 0 }
         assert.equal(1, #warnings)
