@@ -52,6 +52,17 @@ describe("a raft proposal", function()
     for _, name in ipairs { leader, follower } do assert(c:write(name, ("."):rep(10000), "4s")) end
   end))
 
+  it("has the path checked after a retransmission", test({ empty = true }, function(c)
+    c.sim:set { mtu = "1472B" }
+    local leader, follower = c:start "ann":start "bob":start "cho":leader()
+    local checks = c:run "5s"[leader].udp.path_checks
+    c.sim:drop { from = leader, to = follower, layer = "raft", times = 3 }
+    assert(c:write(leader, ("."):rep(30000)))
+    c:run "2s"
+    assert.is_true(c[leader].raft.retransmissions > 0)
+    assert.is_true(c[leader].udp.path_checks > checks)
+  end))
+
   it("crosses a slow link only once", test({ empty = true }, function(c)
     c.sim:set { mtu = "1472B", latency = "10ms", capacity = "125kB" }
     for _, name in ipairs { "ann", "bob", "cho" } do c:start(name) end
