@@ -128,7 +128,8 @@ for _, layer in ipairs { "nakack", "unicast" } do
     end)
 
     it("causes no suspicion on a saturated link", function()
-      form({ mbits = 10, rtt_ms = 50, queue = "16kB" }, { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
+      form({ mbits = 10, rtt_ms = 50, queue = "16kB" },
+        { with = { fd_all = { interval = "200ms", timeout = "1s" } } })
       flood("ann", to)
       flood("bob", to)
       sim:run "5s"
