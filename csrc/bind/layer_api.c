@@ -15,6 +15,9 @@
 
 #include <string.h>
 
+#include <endian.h>
+#include <sodium.h>
+
 /* ---- Messages ---- */
 
 /* Returns a copy of `bytes` that lives as long as `m`; see neap_msg_store(). */
@@ -43,6 +46,15 @@ NEAP_EXPORT struct neap_msg *neap_bind_msg_unpack(
 NEAP_EXPORT uint64_t neap_bind_fnv64(const char *text, size_t len)
 {
   return neap_fnv64(NEAP_FNV64_BASIS, text, len);
+}
+
+/* Continues `hash`, which starts as 0, with an integer and a string. The result is an integer below
+ * 2^52, which a Lua number holds exactly: part of the string's SipHash, keyed with the other two. */
+NEAP_EXPORT double neap_bind_hash(uint64_t hash, uint64_t number, const char *text, size_t len)
+{
+  uint64_t key[2] = {htole64(hash), htole64(number)}, result;
+  crypto_shorthash((uint8_t *)&result, (const uint8_t *)text, len, (const uint8_t *)key);
+  return (double)(le64toh(result) >> 12);
 }
 
 /* Returns the built-in header with this protocol id and class id, or NULL. Stores its field

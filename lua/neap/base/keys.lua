@@ -19,7 +19,9 @@ local keys = {}
 ---@return table t
 function keys.each(t) return next, t end
 
-local function precedes(a, b)
+--- Tests whether the key `a` comes before `b` in the result of keys.sorted.
+---@return boolean
+function keys.precedes(a, b)
   local kind = type(a)
   if kind ~= type(b) then return kind < type(b) end -- "boolean" < "number" < "string"
   if kind == "string" or kind == "number" then return a < b end
@@ -32,7 +34,7 @@ end
 function keys.sorted(t)
   local list = {}
   for key in keys.each(t) do list[#list + 1] = key end -- any order: sorted below
-  table.sort(list, precedes)
+  table.sort(list, keys.precedes)
   return list
 end
 

@@ -28,17 +28,15 @@ local function user_machine(options)
     if a == nil and b == nil then return true end
     return a, b, c
   end
-  function machine.snapshot()
-    if not snapshot then return false end
-    local bytes, problem = serialize.write(snapshot(), "snapshot", math.huge)
-    return bytes or error(problem, 0)
+  function machine.snapshot(_, writer)
+    writer:put(snapshot ~= nil)
+    if snapshot then writer:put(snapshot()) end
   end
-  function machine.restore(_, bytes)
-    if not bytes then return end
+  function machine.load(_, reader) return reader:get() and { state = reader:get() } end
+  function machine.restore(_, loaded)
+    if not loaded then return end
     if not restore then error(NO_MACHINE, 0) end
-    local state, after = serialize.read(bytes)
-    if not after then error("it is malformed", 0) end
-    restore(state)
+    restore(loaded.state)
   end
   return machine
 end

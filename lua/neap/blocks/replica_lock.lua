@@ -111,16 +111,18 @@ function Locks:apply(index, action, name, id, number, member)
   return true
 end
 
---- Returns a list of `{ name, id, member, lease, renewal, token }`.
-function Locks:snapshot()
+--- Writes a list of `{ name, id, member, lease, renewal, token }`.
+function Locks:snapshot(writer)
   local list = {}
   for _, name in ipairs(keys.sorted(self.queues)) do
     for _, claim in ipairs(self.queues[name]) do
       list[#list + 1] = { name, claim.id, claim.member, claim.lease, claim.renewal, claim.token }
     end
   end
-  return list
+  writer:put(list)
 end
+
+function Locks.load(_, reader) return reader:get() end
 
 function Locks:restore(list)
   self.queues = {}

@@ -2,8 +2,15 @@
 --
 -- An entry is PREFIX and `{ id, number, command }` in the format of string.buffer. By the first
 -- two, the proposer finds the caller that awaits the result. A command lists the name of a machine
--- and up to five arguments for its `apply`. A snapshot lists the snapshots of the machines. All
--- these tables are lists, whose encoding is the same in every process.
+-- and up to five arguments for its `apply`. These tables are lists, whose encoding is the same in
+-- every process.
+--
+-- A snapshot (replica_snapshot.lua) has a part for each machine. No entry is applied while one is
+-- written or read, but the event loop runs. A machine has these methods for it:
+--
+--     snapshot(writer)   writes the state
+--     load(reader)       returns the state that `snapshot` has written, and changes nothing
+--     restore(loaded)    replaces the state, once all machines have loaded theirs
 --
 -- An error in a machine stops the replica. Skipping the entry instead would let replicas differ,
 -- because the error need not occur at all of them.
@@ -12,6 +19,7 @@ local Options = require "neap.base.options"
 local PRIVATE = require "neap.runtime.private"
 local buffer = require "string.buffer"
 local core = require "neap.core"
+local encoding = require "neap.blocks.replica_snapshot"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
 local quantity = require "neap.base.quantity"
@@ -36,7 +44,7 @@ function Log.new(channel)
     channel = channel, world = private.world, dispatcher = private.dispatcher,
     process = private.world.owners[channel], -- in a simulation
     id = channel.address:sub(-17), -- Random, so it differs from that of this member's past lives.
-    machines = {}, -- by name; each has the methods apply, snapshot and restore
+    machines = {}, -- by name
     request_count = 0,
     results = {}, -- by request number: false while its caller waits, and then the list of results
     is_leader = false, is_leaving = false,
@@ -189,14 +197,26 @@ local function apply(self, msg)
   end
 end
 
-local function snapshot(self)
-  local parts = {}
-  for index, name in ipairs(MACHINES) do parts[index] = self.machines[name]:snapshot() end
-  return buffer.encode(parts)
+local function snapshot(self, out)
+  local function write(chunk) assert(out:write(chunk)) end
+  local function pause()
+    self:sleep(1)
+    assert(self.channel:is_open())
+  end
+  local writer = encoding.writer(write, pause)
+  for _, name in ipairs(MACHINES) do self.machines[name]:snapshot(writer) end
+  local hash = writer:finish()
+  self.hash = hash
 end
 
-local function restore(self, bytes)
-  local parts = buffer.decode(bytes)
+local function load(self, reader)
+  local parts = {}
+  for index, name in ipairs(MACHINES) do parts[index] = self.machines[name]:load(reader) end
+  return parts
+end
+
+local function restore(self, reader)
+  local parts = reader:finish()
   for index = #MACHINES, 1, -1 do -- Maps come last, because their watchers may read the others.
     self.machines[MACHINES[index]]:restore(parts[index])
   end
@@ -209,6 +229,23 @@ local function stop(self, what, problem)
   self.channel:close()
 end
 
+local function state_handler(self)
+  local handler, reader = {}, nil
+  local function try(...)
+    self.restorer = coroutine.running()
+    local ok, problem = errors.pcall(...)
+    self.restorer = nil
+    if not ok then stop(self, "restore a snapshot", problem) end
+  end
+  function handler.begin() reader = encoding.reader(function() return load(self, reader) end) end
+  function handler.chunk(bytes) try(reader.feed, reader, bytes) end
+  function handler.commit()
+    try(restore, self, reader)
+    reader = nil
+  end
+  return handler
+end
+
 --- Sets the channel's handlers, which starts the delivery of entries.
 function Log:attach()
   local channel, private, locks = self.channel, self.channel[PRIVATE], self.machines.lock
@@ -217,13 +254,8 @@ function Log:attach()
     if self.is_leader then locks:restart_leases() end
   end
   self.is_leader = channel.raft.role == "leader"
-  channel:on("state_request", function() return snapshot(self) end)
-  channel:on("state", function(bytes)
-    self.restorer = coroutine.running()
-    local ok, problem = errors.pcall(restore, self, bytes)
-    self.restorer = nil
-    if not ok then stop(self, "restore a snapshot", problem) end
-  end)
+  channel:on("state_request", function(out) snapshot(self, out) end)
+  channel:on("state", state_handler(self))
   channel:on("message", function(msg)
     local ok, problem = xpcall(apply, errors.traceback, self, msg)
     if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end

@@ -45,40 +45,24 @@ function Maps:apply(_, name, key, value, expected)
   return true
 end
 
--- Lists a map's name, keys and values. Sorting would take most of the time, during which the event
--- loop is blocked, so only a simulation does it, to be reproducible.
-local function flatten(name, values, is_sorted)
-  local list, length = { name }, 1
-  local function add(key)
-    list[length + 1], list[length + 2], length = key, values[key], length + 2
+function Maps:snapshot(writer)
+  local maps = {}
+  for name, contents in keys.each(self.by_name) do -- any order: the writer sorts
+    if contents.size > 0 then maps[name] = { contents.size, contents.values } end
   end
-  if is_sorted then
-    for _, key in ipairs(keys.sorted(values)) do add(key) end
-  else
-    for key in keys.each(values) do add(key) end -- any order: restore builds a table
-  end
-  return list
+  writer:put(maps)
 end
 
---- Returns a list of `{ name, key, value, key, value, ... }`.
-function Maps:snapshot()
-  local maps = {}
-  for _, name in ipairs(keys.sorted(self.by_name)) do
-    local list = flatten(name, self.by_name[name].values, self.log.world.is_sim)
-    if list[2] then maps[#maps + 1] = list end
-  end
-  return maps
-end
+function Maps.load(_, reader) return reader:get() end
 
 function Maps:restore(maps)
   local old = {}
   for name, contents in keys.each(self.by_name) do -- any order: no callbacks
     old[name], contents.values, contents.size = contents.values, {}, 0
   end
-  for _, list in ipairs(maps) do
-    local contents = contents_of(self, list[1])
-    for index = 2, #list, 2 do contents.values[list[index]] = list[index + 1] end
-    contents.size = (#list - 1) / 2
+  for name, saved in keys.each(maps) do -- any order: no callbacks
+    local contents = contents_of(self, name)
+    contents.size, contents.values = saved[1], saved[2]
   end
   for _, name in ipairs(keys.sorted(old)) do
     local contents, before = self.by_name[name], old[name]
