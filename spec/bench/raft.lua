@@ -14,9 +14,11 @@ int bench_fdatasync(int fd) asm("fdatasync");
 local OUTSTANDING = 256
 local SECONDS = os.getenv "QUICK" and 0.2 or 1.5
 local ENTRIES = tonumber(os.getenv "ENTRIES") or os.getenv "QUICK" and 2e5 or 1e7
+local MAP_KEYS = os.getenv "QUICK" and 2e4 or 5e5
 local PROGRAMS = {
   c = ("'%s/bench/voter'"):format(build.dir),
   lua = ("'%s' run spec/bench/members/voter.lua"):format(build.neap),
+  map = ("'%s' run spec/bench/members/map_voter.lua"):format(build.neap),
 }
 
 -- ---- Voters -------------------------------------------------------------------------------------
@@ -121,6 +123,14 @@ local function paused_follower(voters)
   return { ratio = paused.rate / before.rate, gap = paused.gap, usual_gap = before.gap }
 end
 
+local function time_restart(voters)
+  voters:kill(voters.follower)
+  local start = netns.now()
+  start_voter(voters, voters.follower)
+  voters:await(voters.follower, "ready", 1)
+  return netns.now() - start
+end
+
 -- The files do not shrink while they are open, apart from the write-ahead log.
 local function long_log(voters)
   local seconds, parts = 0, 10 -- Each part has its own time limit, so a slow disk does not fail.
@@ -134,11 +144,24 @@ local function long_log(voters)
     result.peak_rss = math.max(result.peak_rss, voters:peak_rss(rank))
     result.disk = math.max(result.disk, tonumber(bytes))
   end
-  voters:kill(voters.follower)
-  local start = netns.now()
-  start_voter(voters, voters.follower)
-  voters:await(voters.follower, "ready", 1)
-  result.restart = netns.now() - start
+  result.restart = time_restart(voters)
+  return result
+end
+
+-- Each key is written twice, so that a snapshot has all of them. Returns the worst voter's figures.
+local function large_map(voters)
+  local result = { peak_rss = 0 }
+  local first = propose(voters, voters.leader, OUTSTANDING, 0, MAP_KEYS)
+  local second = propose(voters, voters.leader, OUTSTANDING, 0, MAP_KEYS)
+  for rank = 1, 3 do
+    for name, value in pairs(propose(voters, rank, 0, 0, 0)) do
+      result[name] = math.max(result[name] or 0, value)
+    end
+    result.peak_rss = math.max(result.peak_rss, voters:peak_rss(rank))
+  end
+  result.rate = 2 / (1 / first.rate + 1 / second.rate)
+  result.restart = time_restart(voters)
+  result.peak_rss = math.max(result.peak_rss, voters:peak_rss(voters.follower))
   return result
 end
 
@@ -190,5 +213,13 @@ add(("long log, %g million entries"):format(ENTRIES / 1e6), { case("c", long_log
     return { { "k/s", runs:max "rate" / 1e3 }, { "memory_MB", runs:max "peak_rss" / 1e6, 64 },
       { "disk_MB", runs:max "disk" / 1e6, 256 }, { "restart_s", runs:max "restart", 2 } }
   end)
+
+add(("large map, %d values"):format(MAP_KEYS), { case("map", large_map, 1) }, function(runs)
+  return { { "k/s", runs:max "rate" / 1e3 },
+    { "memory_vs_data", runs:max "peak_rss" / runs:max "bytes", 2.5 },
+    { "loop_pause_ms", runs:max "loop_pause" * 1e3, 100 }, { "elections", runs:max "elections", 0 },
+    { "apply_pause_s", runs:max "apply_pause" }, { "lost_locks", runs:max "lost_locks" },
+    { "restart_s", runs:max "restart" } }
+end)
 
 return rows

@@ -32,6 +32,7 @@ Log.RESERVED = { "message", "batch", "state", "state_request" }
 
 local PREFIX = "\0R1"
 local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
+local SIMULATED_CHUNK_TIME = 1e6 -- Nanoseconds; about what encoding a chunk takes on a real host.
 local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
 
 --- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
@@ -200,7 +201,7 @@ end
 local function snapshot(self, out)
   local function write(chunk) assert(out:write(chunk)) end
   local function pause()
-    self:sleep(1)
+    self:sleep(self.world.is_sim and SIMULATED_CHUNK_TIME or 1)
     assert(self.channel:is_open())
   end
   local writer = encoding.writer(write, pause)
