@@ -645,6 +645,9 @@ enum neap_raft_type {
   WHEN(clong, log_term, type, NEAP_RAFT_WITH_TERM, "term of that entry")                           \
   WHEN(clong, commit, type, NEAP_RAFT_FROM_LEADER, "the leader's commit index")                    \
   WHEN(clong, round, type, NEAP_RAFT_FROM_LEADER | NEAP_RAFT_REPLIES, "set by the leader; echoed") \
+  WHEN(u8, health, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the receiver's enum raft_health") \
+  WHEN(u8, spare, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the voters that may still fail")   \
+  WHEN(clong, syncing, type, NEAP_IN(8), "age of an overdue sync in nanoseconds, or 0")            \
   WHEN(clong, snapshot, type, NEAP_IN(9), "index of the snapshot being received, or 0")            \
   WHEN(clong, offset, type, NEAP_IN(7) | NEAP_IN(9), "position in the snapshot, in bytes")         \
   WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \

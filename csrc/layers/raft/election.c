@@ -199,12 +199,12 @@ void raft_election_receive(
 /* ---- Giving up leadership ---- */
 
 /* Starts a transfer to `successor`, or if that is NULL, to the voter with the longest log. The
- * leader accepts no proposals meanwhile. Returns false if there is no such voter that responds. */
+ * leader accepts no proposals meanwhile. Returns false if there is no such useful voter. */
 bool raft_election_transfer(struct raft *r, struct raft_member *successor)
 {
   struct raft_member *best = NULL;
   raft_each_member (r, member) {
-    if (member == r->self || !member->is_voter || !raft_member_is_responsive(r, member)) continue;
+    if (member == r->self || !raft_member_is_useful(r, member)) continue;
     if (successor && member != successor) continue;
     const struct raft_progress *p = &member->progress;
     if (!best || p->match > best->progress.match ||

@@ -89,7 +89,10 @@ bool raft_follower_receive(
   if (r->role == RAFT_LEADER || hdr->log_term > hdr->term) return false;
   if (hdr->type == NEAP_RAFT_APPEND && !has_valid_entries(hdr, body)) return false;
   if (body.len && !raft_follower_has_space(r, hdr)) return false; /* A stream waits for space. */
+  if (hdr->health > RAFT_NO_VOTE || hdr->spare > RAFT_MAX_VOTERS / 2) return false;
   raft_election_on_leader(r, from);
+  if (!body.len && hdr->round >= r->following.round)
+    raft_health_on_verdict(r, hdr->health, hdr->spare);
   r->following.round = neap_max(r->following.round, hdr->round);
   r->following.commit = neap_max(r->following.commit, hdr->commit);
   bool is_valid =
@@ -107,6 +110,7 @@ void raft_follower_ack(struct raft *r)
   struct neap_raft_hdr ack = {NEAP_RAFT_ACK, .round = r->following.round,
     .index = neap_min(r->following.match, r->log.durable.index)};
   if (ack.round == last->round && ack.index == last->index) return;
+  ack.syncing = r->log.overdue_sync;
   *last = ack;
   raft_send(r, r->leader, ack, (struct neap_slice){0});
 }

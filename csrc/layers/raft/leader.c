@@ -21,7 +21,7 @@ void raft_leader_begin(struct raft *r)
 {
   raft_each_member (r, member) raft_leader_reset_progress(r, member);
   raft_log_append(r, &(struct raft_entry){.kind = RAFT_ENTRY_EMPTY, .term = r->state.term});
-  r->leading.first_index = r->leading.recent_commit[0] = r->leading.recent_commit[1] = r->log.last;
+  r->leading.first_index = r->log.last;
   r->leading.broadcast_round = ++r->leading.round;
 }
 
@@ -62,6 +62,7 @@ static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_ra
 {
   if (hdr->index > r->log.last || hdr->round > r->leading.round) return false;
   p->acked_at = raft_now(r);
+  p->overdue_sync = hdr->syncing;
   p->acked_round = neap_max(p->acked_round, hdr->round);
   p->match = neap_max(p->match, hdr->index);
   p->next = neap_max(p->next, p->match + 1);
@@ -147,6 +148,8 @@ static void send_to_follower(
     raft_stream_send(r, to, hdr, body);
   } else {
     to->progress.sent_round = hdr.round;
+    hdr.health = (uint8_t)raft_health_verdict(r, to);
+    hdr.spare = (uint8_t)r->metrics.spare_voters;
     raft_send(r, to, hdr, body);
   }
 }
@@ -208,6 +211,7 @@ static void replicate_to(struct raft *r, struct raft_member *to)
 void raft_leader_replicate(struct raft *r)
 {
   uint64_t max_lag = 0;
+  raft_health_judge(r);
   raft_each_member (r, member) {
     if (member == r->self) continue;
     replicate_to(r, member);

@@ -207,6 +207,20 @@ void raft_log_sync(struct raft *r)
   log->batch = neap_store_sync(log->store);
 }
 
+/* Reports a sync that may never end. It goes by `tick_due`, so a pause does not blame the disk. */
+void raft_log_tick(struct raft *r)
+{
+  struct raft_log *log = &r->log;
+  if (!log->batch || r->tick_due <= log->sync_began_at + r->election_timeout) return;
+  uint64_t age = r->tick_due - log->sync_began_at;
+  r->metrics.sync_time.smoothed = neap_max(r->metrics.sync_time.smoothed, age);
+  r->metrics.sync_time.sum += age - log->overdue_sync;
+  log->overdue_sync = age;
+  if (neap_may_warn(&r->health.sync_warnings, raft_now(r)))
+    neap_warn(&r->layer, NULL, "a sync has not finished after %" PRIu64 " ms; check the disk",
+      age / NEAP_MS(1));
+}
+
 /* Notes the end of the running sync, if it has ended. */
 void raft_log_on_synced(struct raft *r)
 {
@@ -214,6 +228,8 @@ void raft_log_on_synced(struct raft *r)
   if (!log->batch || neap_store_synced(log->store) < log->batch) return;
   log->batch = 0;
   log->durable = log->syncing;
+  r->metrics.sync_time.sum -= log->overdue_sync;
+  log->overdue_sync = 0;
   neap_histogram_add(&r->metrics.sync_time, raft_now(r) - log->sync_began_at);
 }
 

@@ -67,12 +67,20 @@ static const struct neap_attr raft_attrs[] = {
     .doc = "Index of the last entry that this member has and knows to be committed."},
   {NEAP_GAUGE, "applied_index", AT(metrics.applied_index), "entries",
     .doc = "Index of the last entry that the application has processed."},
+  {NEAP_GAUGE, "ready", AT(metrics.ready), "", .type = NEAP_BOOL,
+    .doc = "Whether this member has a working leader, has synced and applied what was committed an "
+           "`election_timeout` ago, and can vote if it is listed as a voter or replaces one."},
+  {NEAP_GAUGE, "spare_voters", AT(metrics.spare_voters), "voters",
+    .doc = "Number of further voters that may fail, according to the leader. It is 0 without a "
+           "leader, and until a change of voters is committed."},
   {NEAP_GAUGE, "lag", AT(metrics.lag), "entries",
-    .doc = "Entries that the leader has reported as committed and this member has not applied."},
+    .doc = "Entries that the leader has reported as committed and this member has not applied. "
+           "At least 1 while it has no leader or is not `ready`."},
   {NEAP_GAUGE, "follower_lag", AT(metrics.follower_lag), "entries",
     .doc = "At the leader, the entries that the slowest voter has not acknowledged; otherwise 0."},
   {NEAP_GAUGE, "sync_time", AT(metrics.sync_time), "ns", .is_histogram = true,
-    .doc = "Moving average of the time that a sync of the store takes."},
+    .doc = "Moving average of the time that a sync of the store takes. A running sync counts "
+           "once it is older than `election_timeout`."},
   {NEAP_COUNTER, "elections", AT(metrics.elections), "times",
     .doc = "Number of terms in which this member was a candidate."},
   {NEAP_COUNTER, "rewinds", AT(metrics.rewinds), "times",
@@ -104,6 +112,7 @@ static const struct neap_op raft_ops[] = {
     "this member's requests, or its messages to that member, make no progress, and "
     "`leaderless_for` if no leader has committed an entry for longer than an election takes. A "
     "voter is `reachable` if any packet has lately come from a process with its name. "
+    "`unready` says why this member is not ready, and `problem` what is wrong with a member. "
     "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
@@ -129,6 +138,7 @@ void raft_stop(struct raft *r, int code, const char *format, ...)
 {
   if (r->is_stopped) return;
   r->is_stopped = true;
+  r->metrics.ready = false;
   struct neap_event event =
     NEAP_EVENT(connect_failed, .code = code, .reason = "raft has stopped: ");
   char *rest = strchr(event.connect_failed.reason, 0);
@@ -203,7 +213,7 @@ static bool is_valid(const struct neap_raft_hdr *hdr)
 {
   uint64_t numbers = hdr->term | hdr->index | hdr->log_term | hdr->commit | hdr->round |
                      hdr->offset | hdr->size | hdr->session | hdr->seqno | hdr->base | hdr->stamp |
-                     hdr->delay;
+                     hdr->delay | hdr->syncing;
   if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
   if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
   return hdr->type && hdr->type <= NEAP_RAFT_PROBE && hdr->cluster && hdr->target;
@@ -425,7 +435,7 @@ static void update_metrics(struct raft *r)
     r->metrics.role = r->state.cluster ? RAFT_LEARNER : RAFT_FOUNDING;
   r->metrics.commit_index = r->commit + r->machine.jump;
   r->metrics.applied_index = r->receipts->applied;
-  r->metrics.lag = neap_max(r->commit, r->following.commit) - r->applied;
+  raft_health_update(r);
   if (r->role != RAFT_LEADER) r->metrics.follower_lag = 0;
 }
 
@@ -476,12 +486,12 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
   if (raft_now(r) > r->tick_due) raft_election_on_pause(r, raft_now(r) - r->tick_due);
+  raft_log_tick(r);
   start_tick(r);
   raft_voters_tick(r);
+  if (r->role == RAFT_LEADER) raft_health_judge(r); /* It may be about to step down. */
   raft_election_tick(r);
   r->leading.broadcast_round = ++r->leading.round;
-  r->leading.recent_commit[1] = r->leading.recent_commit[0];
-  r->leading.recent_commit[0] = r->commit;
   r->client.is_read_sent = false;
   if (has_working_leader(r)) r->led_at = raft_now(r);
   if (is_leader_silent(r)) send_hello(r, r->leader->peer); /* Refused after a crash. */

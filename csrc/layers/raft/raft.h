@@ -7,6 +7,7 @@
  *   election.c   terms, votes and the transfer of leadership
  *   leader.c     replication, commitment and the confirmation of reads
  *   follower.c   accepting entries
+ *   health.c     which voters are useful, and whether this member is ready
  *   stream.c     order, retransmission and flow control for entries, snapshots and proposals
  *   machine.c    applying committed entries: sessions, and delivery to the application
  *   snapshot.c   taking, receiving and installing snapshots
@@ -64,6 +65,23 @@ enum raft_role {
 
 NEAP_HEADER_ACCESSORS(neap_raft_hdr, 0);
 
+/* See raft_health_texts. Only the member itself can find the last. */
+enum raft_health {
+  RAFT_UNKNOWN,
+  RAFT_HEALTHY,
+  RAFT_SILENT,
+  RAFT_BEHIND,
+  RAFT_SYNCING,
+  RAFT_NO_MAJORITY,
+  RAFT_NO_VOTE,
+  RAFT_APPLYING,
+};
+
+struct raft_lap {
+  uint64_t goal, began_at; /* `goal` is an index, or 0 before the first lap. */
+  enum raft_health health;
+};
+
 /* What a leader knows about a member. It is reset at each election. */
 struct raft_progress {
   uint64_t next, match; /* The next entry to send, and the last that is durable there. */
@@ -72,6 +90,9 @@ struct raft_progress {
   uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
   uint64_t snapshot_index, snapshot_sent; /* The latter is in bytes. */
   uint64_t read_id, read_round; /* Its pending read, or 0, and the round that confirms it. */
+  struct raft_lap lap;
+  uint64_t judged_match, synced_at; /* `match`, and when it last changed or was complete. */
+  uint64_t overdue_sync;            /* That of its raft_log. */
 };
 
 struct raft_member {
@@ -103,6 +124,7 @@ struct raft_log {
   uint64_t state_version;
   bool is_state_changed, has_writes; /* Since the last sync began. */
   uint64_t batch, sync_began_at;     /* The running sync; `batch` is 0 if there is none. */
+  uint64_t overdue_sync;             /* Its age, if that is above election_timeout; otherwise 0. */
   struct raft_marks syncing, durable;
 };
 
@@ -177,7 +199,8 @@ struct raft {
   uint64_t timeout, heartbeat_interval, election_timeout, snapshot_bytes, max_sessions;
   struct neap_congestion_params congestion;
   struct {
-    uint64_t role, commit_index, applied_index, lag, follower_lag;
+    uint64_t role, commit_index, applied_index, lag, follower_lag, spare_voters;
+    bool ready;
     char *leader; /* Points to `announced.name`. */
     struct neap_histogram sync_time;
     uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
@@ -220,13 +243,20 @@ struct raft {
     /* Followers echo the round of the messages that they get. It increases whenever the leader
      * needs to tell their later answers from earlier ones. */
     uint64_t round;
-    uint64_t recent_commit[2];     /* The commit index at the last two ticks, the latest first. */
     uint64_t broadcast_round;      /* Each follower must be sent this round or a later one. */
     uint64_t read_round;           /* The same for voters, whose answers confirm the reads. */
     struct raft_member *successor; /* The target of a transfer, or NULL. */
     uint64_t transfer_until;
     bool is_successor_told;
   } leading;
+  struct {
+    enum raft_health verdict, own; /* The leader's, and that with what only this member knows. */
+    uint64_t judged_at;
+    struct raft_lap applying;
+    bool has_majority;   /* Of useful voters, at a leader. */
+    bool replaces_voter; /* A voter had this member's name, but other storage. */
+    struct neap_rate_limit sync_warnings;
+  } health;
 
   struct {
     uint64_t term;
@@ -296,6 +326,7 @@ void raft_log_compact(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_reset(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_promise(struct raft *r);
 void raft_log_sync(struct raft *r);
+void raft_log_tick(struct raft *r);
 void raft_log_on_synced(struct raft *r);
 
 /* voters.c */
@@ -342,6 +373,15 @@ bool raft_follower_receive(struct raft *r, struct raft_member *from,
   const struct neap_raft_hdr *hdr, struct neap_slice body);
 bool raft_follower_has_space(const struct raft *r, const struct neap_raft_hdr *hdr);
 void raft_follower_ack(struct raft *r);
+
+/* health.c */
+extern const char *const raft_health_texts[];
+enum raft_health raft_member_health(const struct raft *r, const struct raft_member *member);
+bool raft_member_is_useful(const struct raft *r, const struct raft_member *member);
+enum raft_health raft_health_verdict(const struct raft *r, const struct raft_member *member);
+void raft_health_on_verdict(struct raft *r, enum raft_health verdict, uint64_t spare_voters);
+void raft_health_judge(struct raft *r);
+void raft_health_update(struct raft *r);
 
 /* stream.c */
 bool raft_stream_has_space(const struct raft *r, const struct raft_member *to);

@@ -348,7 +348,7 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
     learner = member;
   }
   if (!learner) return refuse(result, "no learner called '%s' is responding; start it first", name);
-  if (learner->progress.match < r->leading.recent_commit[1])
+  if (raft_member_health(r, learner) != RAFT_HEALTHY)
     return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
       learner->progress.match, r->commit);
   if (!raft_voters_add(&voters, name, learner->storage))
@@ -361,16 +361,24 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
 {
   struct raft *r = (struct raft *)layer;
   struct raft_voters voters = {0};
-  uint32_t responsive = 0;
+  const struct raft_member *useless = NULL;
+  uint32_t useful = 0;
   if (check_can_change(r, result)) return NEAP_REFUSED;
   if (!raft_voters_find(&r->voters, name)) return refuse(result, "'%s' is not a voter", name);
   raft_each_member (r, member) {
     if (!member->is_voter || !strcmp(member->name, name)) continue;
     raft_voters_add(&voters, member->name, member->storage);
-    responsive += raft_member_is_responsive(r, member);
+    if (raft_member_is_useful(r, member))
+      useful++;
+    else
+      useless = member;
   }
-  if (responsive <= voters.count / 2)
-    return refuse(result, "without '%s', no majority of the voters would be responding", name);
+  if (!voters.count) return refuse(result, "'%s' is the only voter; add another first", name);
+  if (useless && useful <= voters.count / 2)
+    return refuse(result,
+      "without '%s', no majority of the voters would be useful; first repair or remove '%s', "
+      "which %s",
+      name, useless->name, raft_health_texts[raft_member_health(r, useless)]);
   append_voters(r, &voters);
   return 0;
 }
@@ -380,12 +388,12 @@ int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_res
   struct raft *r = (struct raft *)layer;
   if (check_can_change(r, result)) return NEAP_REFUSED;
   if (!*name)
-    return raft_election_transfer(r, NULL) ? 0 : refuse(result, "no other voter is responding");
+    return raft_election_transfer(r, NULL) ? 0 : refuse(result, "no other voter is up to date");
   const struct raft_voter *voter = raft_voters_find(&r->voters, name);
   if (!voter) return refuse(result, "'%s' is not a voter", name);
   struct raft_member *successor = find_member(r, name, voter->storage);
   if (successor == r->self || raft_election_transfer(r, successor)) return 0;
-  return refuse(result, "'%s' is not responding", name);
+  return refuse(result, "'%s' %s", name, raft_health_texts[raft_member_health(r, successor)]);
 }
 
 static void add_id(struct neap_result *result, const char *name, uint64_t id)
@@ -414,6 +422,18 @@ static bool is_reachable(struct raft *r, const struct raft_member *voter)
   return peer && peer->heard_at && raft_now(r) - peer->heard_at < limit;
 }
 
+/* A follower knows only its own health. Waiting for others is not a member's problem. */
+static void add_health(struct raft *r, const struct raft_member *member, struct neap_result *result)
+{
+  bool is_self = member == r->self;
+  if (!is_self && r->role != RAFT_LEADER) return;
+  enum raft_health health = is_self ? r->health.own : raft_member_health(r, member);
+  uint64_t overdue_sync = is_self ? r->log.overdue_sync : member->progress.overdue_sync;
+  if (health > RAFT_HEALTHY && health != RAFT_APPLYING && health != RAFT_NO_MAJORITY)
+    neap_result_string(result, "problem", raft_health_texts[health]);
+  if (overdue_sync) neap_result_duration(result, "syncing_for", overdue_sync);
+}
+
 static void add_members(struct raft *r, struct neap_result *result)
 {
   raft_each_member (r, member) {
@@ -424,6 +444,7 @@ static void add_members(struct raft *r, struct neap_result *result)
     if (member == r->self) neap_result_bool(result, "self", true);
     if (member->is_voter && is_reachable(r, member)) neap_result_bool(result, "reachable", true);
     if (member->peer) neap_result_duration(result, "silent_for", raft_now(r) - member->heard_at);
+    add_health(r, member, result);
     if (!raft_stream_is_idle(member)) add_stall(r, result, member->sender.progress_at);
     if (member->peer && raft_stream_has_backlog(r, member))
       neap_congestion_describe(
@@ -469,6 +490,8 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   if (raft_client_is_waiting(r)) add_stall(r, result, r->client.progress_at);
   if (r->tick_due - r->led_at > ELECTION_TIMEOUTS * r->election_timeout) /* Not by a pause. */
     neap_result_duration(result, "leaderless_for", raft_now(r) - r->led_at);
+  if (r->health.own != RAFT_HEALTHY)
+    neap_result_string(result, "unready", raft_health_texts[r->health.own]);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
   neap_result_list(result, "members");
   if (r->state.cluster)

@@ -213,6 +213,31 @@ local function explain_streams(snapshot, channel, status)
   return answer:add "the path may drop large packets, or a slow disk or application holds them up"
 end
 
+-- Adds why this member is not ready, and the syncs that are overdue.
+local function add_health(answer, channel, status)
+  if status.unready and status.leader then
+    answer:add("%s is not ready: it %s", channel.name, status.unready)
+  end
+  for _, other in ipairs(status.members) do
+    if other.syncing_for then
+      answer:add("a sync of the disk at %s has not finished after %s", other.name,
+        text.elapsed(other.syncing_for))
+    end
+  end
+end
+
+-- Returns the problem with the voters that are not useful, or with this member, if there is one.
+local function explain_health(status)
+  local answers = {}
+  for _, other in ipairs(status.members) do
+    if other.problem and (other.voter or other.self) then
+      table.insert(answers,
+        Answer.problem("%s is not ready: it %s", other.name, other.problem):blame(other.name))
+    end
+  end
+  return answers[1] and Answer.merge(answers)
+end
+
 local function add_progress(answer, snapshot, channel, status)
   answer:add("%s has entries up to %d, committed up to %d and applied up to %d; a sync takes %s",
     channel.name, status.last_index, status.commit_index, status.applied_index,
@@ -232,6 +257,7 @@ function raft.explain(snapshot, channel)
   local answer, missing = explain_quorum(snapshot, channel, status)
   local waits = describe_waits(snapshot, channel, status)
   local lossy = heard_with(snapshot, channel, status, "excess_loss")
+  local unhealthy = status.leader and not status.leaderless_for and explain_health(status)
   answer = answer or explain_streams(snapshot, channel, status)
   if answer then
     if waits then answer:add("%s", waits) end
@@ -242,13 +268,19 @@ function raft.explain(snapshot, channel)
     answer = Answer.problem("%s sends slowly to %s because of loss", channel.name, names_of(lossy))
     answer.cause = "loss"
     if waits then answer:add("%s", waits) end
+  elseif unhealthy then
+    answer = Answer.problem("%s", unhealthy.summary)
+    if waits then answer:add("%s", waits) end
   elseif waits then
     answer = Answer.ok("%s", waits)
   elseif status.applied_index < status.commit_index then
     answer = Answer.ok("%s has committed entries that it has not applied", channel.name)
+  elseif status.unready then
+    answer = Answer.problem("%s is not ready: it %s", channel.name, status.unready)
   else
     return nil
   end
+  add_health(answer:include(unhealthy), channel, status)
   for _, other in ipairs(lossy) do answer:add("raft: %s", other.excess_loss) end
   if status.cluster and (waits or not answer.stuck) then
     add_progress(answer, snapshot, channel, status)

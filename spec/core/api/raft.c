@@ -47,6 +47,7 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
 
   FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_REFUSED, "only a multicast");
   FAILS(neap_run_operation(bob.member, "raft.add_voter", "bob"), NEAP_E_REFUSED, "only the leader");
+  RUN_UNTIL(number(&bob, "raft.ready") == 1);
   RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob"));
   RUN_UNTIL(!strcmp(leader, "bob") || (neap_run_operation(ann.member, "raft.transfer", "bob"), 0));
 }

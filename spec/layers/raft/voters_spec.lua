@@ -112,9 +112,9 @@ describe("the voters of raft", function()
   end))
 
   it("admit only a learner that has caught up", test(WITH_DAN, function(c, leader)
-    c:set_sync_time("dan", "2s")
+    c:set_sync_time("dan", "4s")
     assert(c:write(leader, "x=1"))
-    assert.matches("'dan' has not caught up", refusal(c:run "200ms", leader, "add_voter", "dan"))
+    assert.matches("'dan' has not caught up", refusal(c:run "1100ms", leader, "add_voter", "dan"))
     assert.matches("no learner called 'eve'", refusal(c, leader, "add_voter", "eve"))
   end))
 

@@ -3020,7 +3020,7 @@ return {
     { name = "raft-promotes-lagging-learner",
       specs = { "layers/raft/voters_spec" },
       doc = "A learner becomes a voter before it has caught up.",
-      from = "if (learner->progress.match < r->leading.recent_commit[1])",
+      from = "if (raft_member_health(r, learner) != RAFT_HEALTHY)",
       to = "if (false)" },
   },
   ["lua/neap/blocks/replica_lock.lua"] = {

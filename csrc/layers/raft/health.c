@@ -1,0 +1,123 @@
+/* Which voters are useful, and whether this member is ready.
+ *
+ * A member is healthy if it answers the leader, and has synced what was committed an election
+ * timeout ago. A majority has always done so, however slow all disks are. If a majority hangs,
+ * however, nothing is committed, so a member that lacks entries must also make some progress. A
+ * healthy voter is useful. Only the leader can judge this, and its heartbeats carry the verdict. */
+
+#include "layers/raft/raft.h"
+
+/* Election timeouts without a finished sync that separate a hung disk from a slow one. A guess. */
+enum { STALL_TIMEOUTS = 5 };
+
+/* The phrases follow the name of a member. */
+const char *const raft_health_texts[] = {
+  [RAFT_UNKNOWN] = "has not been confirmed by a leader yet",
+  [RAFT_SILENT] = "is not responding to the leader",
+  [RAFT_BEHIND] = "has not caught up with the leader's log",
+  [RAFT_SYNCING] = "has not caught up, because its disk is slow or hangs",
+  [RAFT_NO_MAJORITY] = "is in a cluster without a majority of useful voters",
+  [RAFT_NO_VOTE] = "is in NEAP_VOTERS or replaces a voter, but cannot vote until add_voter",
+  [RAFT_APPLYING] = "has not applied the committed entries",
+};
+
+/* A member pursues a moving target in laps, each to where the target was when the lap began. It
+ * keeps up if a lap takes no longer than an election timeout (4.2.1). */
+static void pursue(const struct raft *r, struct raft_lap *lap, uint64_t position, uint64_t target)
+{
+  if (!lap->goal) *lap = (struct raft_lap){target, raft_now(r), RAFT_UNKNOWN};
+  bool is_late = position < target && raft_now(r) - lap->began_at > r->election_timeout;
+  if (position >= lap->goal) *lap = (struct raft_lap){target, raft_now(r), RAFT_HEALTHY};
+  if (is_late) lap->health = RAFT_BEHIND;
+}
+
+/* Returns this leader's verdict on a voter or learner, which may be itself. */
+enum raft_health raft_member_health(const struct raft *r, const struct raft_member *member)
+{
+  const struct raft_progress *p = &member->progress;
+  if (!raft_member_is_responsive(r, member))
+    return raft_now(r) - p->acked_at < r->election_timeout ? RAFT_UNKNOWN : RAFT_SILENT;
+  bool is_stalled = raft_now(r) - p->synced_at > STALL_TIMEOUTS * r->election_timeout;
+  if (!is_stalled && p->lap.health != RAFT_BEHIND) return p->lap.health;
+  return p->overdue_sync ? RAFT_SYNCING : RAFT_BEHIND;
+}
+
+/* Returns true if this leader can count on `member` for a majority. */
+bool raft_member_is_useful(const struct raft *r, const struct raft_member *member)
+{
+  return member->is_voter && raft_member_health(r, member) == RAFT_HEALTHY;
+}
+
+/* Returns what this leader tells a member. A new one does not know yet what is committed. */
+enum raft_health raft_health_verdict(const struct raft *r, const struct raft_member *member)
+{
+  if (r->commit < r->leading.first_index) return RAFT_UNKNOWN;
+  if (!member->is_voter && raft_voters_find(&r->voters, member->name)) return RAFT_NO_VOTE;
+  enum raft_health health = raft_member_health(r, member);
+  return health == RAFT_HEALTHY && !r->health.has_majority ? RAFT_NO_MAJORITY : health;
+}
+
+/* Takes the leader's verdict on this member. The previous one bridges a quick change of leader. */
+void raft_health_on_verdict(struct raft *r, enum raft_health verdict, uint64_t spare_voters)
+{
+  r->metrics.spare_voters = spare_voters;
+  if (verdict == RAFT_UNKNOWN) return;
+  if (verdict == RAFT_NO_VOTE) r->health.replaces_voter = true;
+  r->health.verdict = verdict;
+  r->health.judged_at = raft_now(r);
+}
+
+/* Updates this leader's verdicts. All that it has inherited may have been committed. */
+void raft_health_judge(struct raft *r)
+{
+  uint32_t useful = 0, majority = r->voters.count / 2 + 1;
+  r->self->progress.overdue_sync = r->log.overdue_sync;
+  raft_each_member (r, member) {
+    struct raft_progress *p = &member->progress;
+    if (!p->synced_at || p->match != p->judged_match || p->match == r->log.last)
+      p->synced_at = raft_now(r);
+    p->judged_match = p->match;
+    pursue(r, &p->lap, p->match, neap_max(r->commit, r->leading.first_index - 1));
+    if (raft_member_is_useful(r, member)) useful++;
+  }
+  r->health.has_majority = useful >= majority;
+  /* After a failure, either side of an uncommitted change might be the one that counts. */
+  bool is_settled = r->commit >= neap_max(r->voters_index, r->leading.first_index);
+  uint32_t spare = is_settled && useful > majority ? useful - majority : 0;
+  raft_health_on_verdict(r, raft_health_verdict(r, r->self), spare);
+}
+
+/* Returns true if this member is a voter, and its addition cannot be undone. */
+static bool can_vote(const struct raft *r)
+{
+  return r->self->is_voter && (r->was_voter || r->commit >= r->voters_index);
+}
+
+static enum raft_health own_health(const struct raft *r)
+{
+  if (r->health.verdict != RAFT_HEALTHY) return r->health.verdict;
+  if (r->health.applying.health != RAFT_HEALTHY) return RAFT_APPLYING;
+  bool should_vote = r->health.replaces_voter || raft_voters_find(&r->listed, r->state.name);
+  return should_vote && !can_vote(r) ? RAFT_NO_VOTE : RAFT_HEALTHY;
+}
+
+/* Updates the metrics that say whether this member is ready. */
+void raft_health_update(struct raft *r)
+{
+  uint64_t commit = neap_max(r->commit, r->following.commit);
+  if (raft_now(r) - r->health.judged_at > r->election_timeout) r->health.verdict = RAFT_UNKNOWN;
+  if (r->health.verdict == RAFT_UNKNOWN || !r->leader) r->metrics.spare_voters = 0;
+
+  /* All members pause for a snapshot at the same entry, so that time does not count. */
+  if (r->snapshot.phase == RAFT_SNAPSHOT_READING || r->snapshot.phase == RAFT_SNAPSHOT_WRITING)
+    r->health.applying.began_at = raft_now(r);
+  if (r->health.verdict != RAFT_UNKNOWN)
+    pursue(r, &r->health.applying, r->applied, commit);
+  else
+    r->health.applying = (struct raft_lap){0};
+
+  if (can_vote(r)) r->health.replaces_voter = false;
+  r->health.own = own_health(r);
+  r->metrics.ready = r->health.own == RAFT_HEALTHY && !r->is_leaving;
+  r->metrics.lag = neap_max(commit - r->applied, r->metrics.ready && r->leader ? 0 : 1);
+}
