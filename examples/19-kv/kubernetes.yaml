@@ -7,7 +7,7 @@ metadata:
   name: kv-peers
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true # A pod becomes ready only after it has found a majority.
+  publishNotReadyAddresses: true # A pod must find the others before it can become ready.
   selector: { app: kv }
   ports:
     - { name: group, port: 7800 }

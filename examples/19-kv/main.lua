@@ -1,7 +1,7 @@
 -- A linearizable key-value store with an HTTP interface. See README.md for how to run it.
 --
 --     GET, PUT, DELETE /keys/KEY    a write is answered when a majority has it on disk
---     GET /health, /ready           whether the process is running, and whether it serves keys
+--     GET /health, /ready           whether the process is running, and whether it is up to date
 --     GET /metrics                  in the Prometheus text format
 
 local http = require "http"
@@ -13,9 +13,8 @@ local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
 local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
 local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 local REQUEST = { timeout = "4s" } -- Outlasts an election.
-local READINESS = { timeout = "500ms" }
 
-local map -- nil until this node has joined the group
+local map, channel -- nil until this node has joined the group
 local is_leader = false
 local writes = { acknowledged = 0, failed = 0 }
 
@@ -58,6 +57,12 @@ kv_writes_total{result="acknowledged"} %d
 kv_writes_total{result="failed"} %d
 ]]
 
+-- A node with a new disk serves keys too, but a rollout must wait until it can vote. The local read
+-- fails if the replica has stopped serving.
+local function is_ready()
+  return map:size { stale = true } and channel:is_open() and channel.raft.ready
+end
+
 local function handle(request)
   local method, path, query = request.method, request.path, request.query
   if path == "/health" then return 200, "ok\n" end
@@ -68,8 +73,7 @@ local function handle(request)
   end
   local key = path:match "^/keys/(.+)"
   if not key and path ~= "/ready" then return 404 end
-  -- A read succeeds only if this node reaches a majority, and has caught up with it.
-  if not map or not key and not map:size(READINESS) then return 503, "not ready\n" end
+  if not map or not key and not is_ready() then return 503, "not ready\n" end
   if not key then return 200, "ready\n" end
   if method == "GET" then return read(key, query) end
   if method ~= "PUT" and method ~= "DELETE" then return 405 end
@@ -96,6 +100,6 @@ neap.run(function()
       end)
     end,
   } }))
-  map = replica:map "keys"
+  map, channel = replica:map "keys", replica.channel
   neap.log.info("serving", { address = ADDRESS, port = PORT })
 end, { shutdown_timeout = "25s" })

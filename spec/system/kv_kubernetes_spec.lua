@@ -174,6 +174,23 @@ describe("the key-value store in imitated pods #real #slow #serial", function()
         :format(pods[1].process.pid, in_container(pods[1], "/usr/local/bin/neap repl --attach"))),
         new.id)
 
+      -- A pod with a new volume finds the others although it is not ready, and is replaced.
+      stop(pods[3])
+      net:run("node", ("rm -r %s/%s.data"):format(net.dir, pods[3].host))
+      start(pods[3])
+      await(function() return request(pods[3], "http", "/keys/tea") == 200 end, "kv-2 has no keys")
+      for _, operation in ipairs { "remove_voter", "add_voter" } do
+        assert.equal(503, (request(pods[3], "http", "/ready")))
+        await(function()
+          local metrics = select(2, request(pods[1], "http", "/metrics"))
+          local leader = pods[metrics:find "\nkv_leader 1" and 1 or 2]
+          return net:run("node", ([[echo '_G[%q].raft:%s "kv-2"' | nsenter -m -t %d %s || true]])
+            :format(leader.name, operation, leader.process.pid,
+              in_container(leader, "/usr/local/bin/neap repl --attach --write"))):find "true"
+        end, operation .. " was not accepted")
+      end
+      await_group()
+
       -- A pod of another namespace has the same key, and a stale record leads it here.
       local other = { name = "kv-0", namespace = "staging", host = "other",
         address = new_address() }

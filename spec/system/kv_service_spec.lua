@@ -13,7 +13,7 @@ local MAX_PAUSE = 1 -- Seconds.
 local CLIENTS, WRITES_PER_STEP = 6, 500
 
 describe("the example key-value store #real #slow #serial", function()
-  local prefix, unit, net, nodes
+  local prefix, unit, net, nodes, load
 
   setup(function()
     prefix = build.temp_dir()
@@ -86,16 +86,31 @@ describe("the example key-value store #real #slow #serial", function()
     assert.equal(0, nodes[name]:exit_status(), nodes[name]:output())
   end
 
+  local function start_load()
+    load = net:spawn("client", ("luajit spec/support/fixtures/kv_load.lua %d %s %s %s")
+      :format(CLIENTS, net:address "kv1", net:address "kv2", net:address "kv3"))
+  end
+
+  local function await_writes()
+    local function count() return tonumber(load:output():match ".*writes (%d+)\n" or 0) end
+    local target = count() + WRITES_PER_STEP
+    await(function() return count() >= target end, "the writes did not continue")
+  end
+
+  -- Asserts that every node has every acknowledged write.
+  local function finish_load()
+    await_writes()
+    load:terminate()
+    local result = dkjson.decode(await(function() return load:output():match "result (.*)\n" end,
+      "the clients did not finish"))
+    assert.same({}, result.errors)
+    return result
+  end
+
   it_on_hosts("loses no write and never pauses for 1 s during a rolling restart", function()
     start_all()
     assert.matches("\nUid:%s+65534", fs.read_file(("/proc/%d/status"):format(nodes.kv1.pid)))
-    local load = net:spawn("client", ("luajit spec/support/fixtures/kv_load.lua %d %s %s %s")
-      :format(CLIENTS, net:address "kv1", net:address "kv2", net:address "kv3"))
-    local function await_writes()
-      local function count() return tonumber(load:output():match ".*writes (%d+)\n" or 0) end
-      local target = count() + WRITES_PER_STEP
-      await(function() return count() >= target end, "the writes did not continue")
-    end
+    start_load()
     for _, name in ipairs(NODES) do -- At least one of them is the leader when it stops.
       await_writes()
       nodes[name]:terminate()
@@ -104,19 +119,54 @@ describe("the example key-value store #real #slow #serial", function()
       start(name)
       await_status(name, "/ready", 200)
     end
-    await_writes()
-    load:terminate()
-    local result = dkjson.decode(await(function() return load:output():match "result (.*)\n" end,
-      "the clients did not finish"))
+    local result = finish_load()
     print(("# rolling restart: %d writes, longest pause %.0f ms, longest write %.0f ms")
       :format(result.writes, result.longest_pause * 1e3, result.longest_write * 1e3))
-    assert.same({}, result.errors)
     assert(result.reads > 2 * result.writes and result.failovers >= #NODES, load:output())
     assert(result.longest_pause < MAX_PAUSE and result.longest_write < MAX_PAUSE, load:output())
     for _, process in ipairs(net.processes) do
       local log = process:output()
       assert.is_nil(log:find "Z error ", log)
     end
+  end)
+
+  -- Repeats an operation at each node until the leader accepts it.
+  local function at_leader(operation, voter)
+    local COMMAND = [[echo 'neap.assert(%s.raft:%s "%s")' | %s --write 2>&1 || echo failed]]
+    await(function()
+      for _, name in ipairs(NODES) do
+        local repl = as_service(("%s/bin/neap repl --attach %s"):format(prefix, name))
+        local output = net:run(name, COMMAND:format(name, operation, voter, repl))
+        if not output:find "failed" then return true end
+      end
+    end, operation .. " was not accepted")
+  end
+
+  it_on_hosts("holds up the replacement of hosts until each can vote, and loses nothing", function()
+    start_all()
+    start_load()
+    await_writes()
+    for _, name in ipairs(NODES) do
+      nodes[name]:terminate()
+      await_clean_exit(name)
+      net:run(name, ("rm -r %s/%s/neap-kv"):format(net.dir, name))
+      start(name)
+      if name == NODES[1] then -- A script that only wipes disks gets no further than this.
+        await(function()
+          assert.not_equal(200, (request(name, "/ready")))
+          return request(name, "/keys/none") == 404
+        end, name .. " did not catch up")
+        await_writes()
+        assert.equal(503, (request(name, "/ready")))
+        assert.equal(0, metric(name, "neap_raft_ready"))
+      end
+      at_leader("remove_voter", name)
+      assert.not_equal(200, (request(name, "/ready")))
+      at_leader("add_voter", name)
+      await_status(name, "/ready", 200)
+    end
+    await(function() return metric("kv1", "neap_raft_spare_voters") == 1 end, "no voter is spare")
+    finish_load()
   end)
 
   it_on_hosts("answers a pending write before it exits", function()
