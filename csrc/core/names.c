@@ -62,7 +62,7 @@ struct neap_peer *neap_peer_named(struct neap_layer *layer, const char *name)
   if (peer) {
     bool is_silent =
       !peer->heard_at || neap_now(layer) - peer->heard_at > NEAP_NAME_LOOKUP_INTERVAL;
-    if (is_silent && !peer->self) neap_look_up_names(layer);
+    if ((is_silent || peer->is_foreign) && !peer->self) neap_look_up_names(layer);
     return peer;
   }
   struct neap_addr addr = neap_name_address(stack, name);

@@ -129,6 +129,7 @@ struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_a
  * only the older one has been heard since the last lookup. */
 static struct entry *choose_incarnation(struct neap_stack *stack, struct entry *a, struct entry *b)
 {
+  if (a->peer.is_foreign != b->peer.is_foreign) return a->peer.is_foreign ? b : a;
   struct entry *newer = a->rank > b->rank ? a : b, *older = newer == a ? b : a;
   if (!newer->peer.heard_at) return older;
   uint64_t looked_up_at = stack->names.next_lookup - NEAP_NAME_LOOKUP_INTERVAL;

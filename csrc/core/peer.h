@@ -54,6 +54,7 @@ struct neap_peer {
   bool was_member;     /* Private to peer.c: the peer was in a view at the last collection. */
   /* How the peer first entered a view of this stack; see neap_view_note_arrivals. */
   bool was_admitted;
+  bool is_foreign; /* It belongs to another installation, so a namesake takes precedence. */
   uint64_t arrival;
   /* For the log: why the peer is expected to leave the view. Owned; NULL if unknown. */
   char *departure;

@@ -629,6 +629,7 @@ enum neap_raft_type {
   NEAP_RAFT_READ_OK,     /* The read may proceed when `index` has been applied. */
   NEAP_RAFT_TIMEOUT_NOW, /* The leader asks its successor to campaign. */
   NEAP_RAFT_PROBE,       /* Asks for a REPORT. */
+  NEAP_RAFT_CLUSTER,     /* Answers a member outside the cluster. The body has the voters. */
 };
 
 /* Consensus. layers/raft/format.h describes the bodies. The macros are sets of types. */
@@ -657,7 +658,9 @@ enum neap_raft_type {
   WHEN(clong, stamp, type, NEAP_RAFT_STAMPED, "time of sending; a report echoes the highest")      \
   WHEN(clong, delay, type, NEAP_IN(11), "nanoseconds since that stamp arrived")                    \
   WHEN(clong, read, type, NEAP_IN(12) | NEAP_IN(13), "identifies the read")                        \
-  WHEN(clong, listed, type, NEAP_IN(1), "hash of the names of the initial voters")                 \
+  WHEN(clong, listed, type, NEAP_IN(1) | NEAP_IN(16), "hash of the voters; echoed if known")       \
+  WHEN(clong, acked, type, NEAP_RAFT_FROM_LEADER, "last entry that the receiver must have")        \
+  WHEN(clong, retired, type, NEAP_IN(8), "the sender's storage id before it lost entries, or 0")   \
   WHEN(clong, accepted, type, NEAP_IN(1), "the cluster that the sender has agreed to found, or 0") \
   FIELD(clong, cluster, "id of the sender's cluster, or 0 if it has none")                         \
   FIELD(clong, storage, "id of the sender's storage")                                              \

@@ -82,6 +82,29 @@ bool raft_follower_has_space(const struct raft *r, const struct neap_raft_hdr *h
          r->snapshot.bytes - log->durable.snapshot_bytes < RAFT_MAX_UNSETTLED;
 }
 
+/* Returns true if the log lacks an entry that this member has acked in this term. Such an entry was
+ * durable and cannot have been replaced, so no restart or delayed message explains that. */
+static bool has_lost_entries(struct raft *r, const struct neap_raft_hdr *hdr)
+{
+  if (hdr->target != r->state.storage) return false; /* It has waited in the stream. */
+  if (hdr->acked > r->log.last) return true;
+  return hdr->index <= hdr->acked && !agrees_up_to(r, hdr->index, hdr->log_term);
+}
+
+/* Storage that has lost entries may also have lost votes, so this member goes on as a learner, like
+ * one with a new disk. The rest of its log is still valid. */
+static void retire_storage(struct raft *r)
+{
+  neap_warn(&r->layer, NULL,
+    "this member lacks entries that it has acknowledged to %s, so it continues as a learner",
+    r->leader->name);
+  r->state.retired = r->state.storage;
+  raft_log_new_identity(r);
+  r->self->storage = r->state.storage;
+  r->self->is_voter = false;
+  raft_voters_reload(r);
+}
+
 /* Handles an APPEND or SNAPSHOT of the current term. */
 bool raft_follower_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
@@ -93,6 +116,7 @@ bool raft_follower_receive(
   raft_election_on_leader(r, from);
   if (!body.len && hdr->round >= r->following.round)
     raft_health_on_verdict(r, hdr->health, hdr->spare);
+  if (has_lost_entries(r, hdr) && !raft_is_stopped(r)) retire_storage(r);
   r->following.round = neap_max(r->following.round, hdr->round);
   r->following.commit = neap_max(r->following.commit, hdr->commit);
   bool is_valid =
@@ -112,5 +136,6 @@ void raft_follower_ack(struct raft *r)
   if (ack.round == last->round && ack.index == last->index) return;
   ack.syncing = r->log.overdue_sync;
   *last = ack;
+  ack.retired = r->state.retired;
   raft_send(r, r->leader, ack, (struct neap_slice){0});
 }

@@ -8,7 +8,7 @@
 
 #include <stdlib.h>
 
-enum { FORMAT_VERSION = 1, MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 80 };
+enum { FORMAT_VERSION = 2, MAX_STATE_BYTES = 2 * NEAP_NAME_MAX + RAFT_MAX_VOTERS_BYTES + 88 };
 
 static uint32_t key_length(enum raft_key_kind kind)
 {
@@ -137,6 +137,30 @@ uint64_t raft_voters_hash(const struct raft_voters *voters)
   return hash % (RAFT_NUMBER_LIMIT - 1) + 1;
 }
 
+uint64_t raft_names_hash(const struct raft_voters *voters)
+{
+  struct raft_voters names = *voters;
+  for (uint32_t i = 0; i < names.count; i++) names.list[i].storage = 0;
+  return raft_voters_hash(&names);
+}
+
+uint32_t raft_lists_find(const struct raft_lists *lists, uint64_t hash)
+{
+  uint32_t at = 0;
+  while (at < lists->count && lists->hashes[at] != hash) at++;
+  return at;
+}
+
+void raft_lists_add(struct raft_lists *lists, uint64_t hash)
+{
+  uint32_t at = raft_lists_find(lists, hash);
+  if (lists->count && at == 0) return;
+  if (at == RAFT_MAX_LISTS) at = 1;
+  if (at == lists->count) lists->count++;
+  for (; at + 1 < lists->count; at++) lists->hashes[at] = lists->hashes[at + 1];
+  lists->hashes[at] = hash;
+}
+
 /* ---- The hard state ---- */
 
 void raft_read_state(struct neap_reader *in, struct raft_state *state)
@@ -147,7 +171,7 @@ void raft_read_state(struct neap_reader *in, struct raft_state *state)
   raft_read_voters(in, &state->founders);
   uint64_t *numbers[] = {&state->storage, &state->cluster, &state->term, &state->vote,
     &state->base_index, &state->base_term, &state->snapshot_index, &state->snapshot_term,
-    &state->snapshot_size};
+    &state->snapshot_size, &state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) *numbers[i] = neap_read_u64(in);
   if (neap_reader_remaining(in) || !state->storage || state->term >= RAFT_NUMBER_LIMIT ||
       state->snapshot_index >= RAFT_NUMBER_LIMIT || state->base_index > state->snapshot_index)
@@ -163,7 +187,8 @@ void raft_put_state(struct neap_store *store, const struct raft_state *state)
   raft_write_name(&out, state->name);
   raft_write_voters(&out, &state->founders);
   uint64_t numbers[] = {state->storage, state->cluster, state->term, state->vote, state->base_index,
-    state->base_term, state->snapshot_index, state->snapshot_term, state->snapshot_size};
+    state->base_term, state->snapshot_index, state->snapshot_term, state->snapshot_size,
+    state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(&out, numbers[i]);
   NEAP_ASSERT(!out.full);
   struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);

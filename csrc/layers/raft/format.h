@@ -31,6 +31,7 @@
 
 enum {
   RAFT_MAX_VOTERS = 9,
+  RAFT_MAX_LISTS = 128,     /* Enough to replace each of nine voters seven times. */
   RAFT_MAX_PAYLOAD = 16384, /* Of an entry. A larger proposal takes several. */
   RAFT_ENTRY_OVERHEAD = 33, /* At most, apart from the payload. */
   RAFT_MAX_VOTERS_BYTES = 1 + RAFT_MAX_VOTERS * (NEAP_NAME_MAX + 8),
@@ -63,9 +64,16 @@ struct raft_voters {
   } list[RAFT_MAX_VOTERS]; /* Sorted by name. */
 };
 
+/* The lists of voters that a cluster has had: the founding one, and the latest others in order. */
+struct raft_lists {
+  uint32_t count;
+  uint64_t hashes[RAFT_MAX_LISTS]; /* See raft_names_hash(). */
+};
+
 struct raft_state {
   char group[NEAP_NAME_MAX], name[NEAP_NAME_MAX];
   uint64_t storage;               /* Random, and never 0. */
+  uint64_t retired;               /* The previous id if the storage has lost entries, or 0. */
   struct raft_voters founders;    /* The set that this member has accepted, or empty. */
   uint64_t cluster;               /* 0 until this member belongs to one. */
   uint64_t term, vote;            /* `vote` is a storage id, or 0. */
@@ -110,6 +118,15 @@ bool raft_voters_add(struct raft_voters *voters, const char *name, uint64_t stor
 
 /* Returns a hash of the names and storage ids, which is never 0. */
 uint64_t raft_voters_hash(const struct raft_voters *voters);
+
+/* The same for the names alone. */
+uint64_t raft_names_hash(const struct raft_voters *voters);
+
+/* Returns the position of a hash, or lists->count if it is absent. */
+uint32_t raft_lists_find(const struct raft_lists *lists, uint64_t hash);
+
+/* Makes a hash the latest. If there is no space, forgets the oldest but the founding one. */
+void raft_lists_add(struct raft_lists *lists, uint64_t hash);
 
 /* ---- Segments ---- */
 

@@ -80,12 +80,27 @@ static void on_reject(struct raft *r, struct raft_member *from, const struct nea
   r->metrics.rewinds++;
 }
 
+/* Stops counting on the storage id that `from` has given up; see retire_storage(). */
+static void on_retired(struct raft *r, const struct raft_member *from, uint64_t storage)
+{
+  raft_each_member (r, member) {
+    if (member->storage != storage || member->progress.has_denied) continue;
+    member->progress = (struct raft_progress){.next = r->log.last + 1, .has_denied = true};
+    neap_warn(&r->layer, from->peer,
+      "%s lacks entries that it has acknowledged: its directory is an older copy, or its disk "
+      "ignores fsync%s",
+      from->name,
+      member->is_voter ? "; it cannot vote until you call remove_voter and then add_voter" : "");
+  }
+}
+
 /* Handles a message of the current term for its leader, which may come from this member itself. */
 bool raft_leader_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
   struct raft_progress *p = &from->progress;
-  if (r->role != RAFT_LEADER) return true;
+  if (r->role != RAFT_LEADER || p->has_denied) return true;
+  if (hdr->retired) on_retired(r, from, hdr->retired);
   if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, hdr, body);
   if (hdr->type == NEAP_RAFT_ACK) return on_ack(r, p, hdr);
   if (hdr->type == NEAP_RAFT_REJECT) on_reject(r, from, hdr);
@@ -143,6 +158,8 @@ static void send_to_follower(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body)
 {
   hdr.round = r->leading.round;
+  /* If the old copy is restored once more, it must retire again. */
+  hdr.acked = to->progress.has_denied ? r->log.last : to->progress.match;
   hdr.commit = to->progress.sent_commit = r->commit;
   if (body.len) {
     raft_stream_send(r, to, hdr, body);

@@ -190,6 +190,14 @@ void raft_log_promise(struct raft *r)
   r->log.is_state_changed = true;
 }
 
+/* Gives the storage a new id, under which this member has promised nothing. */
+void raft_log_new_identity(struct raft *r)
+{
+  r->state.storage = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
+  r->state.founders.count = 0;
+  raft_log_promise(r);
+}
+
 /* Starts to make all changes durable, unless a sync is running. */
 void raft_log_sync(struct raft *r)
 {
@@ -269,8 +277,7 @@ static bool load_state(struct raft *r)
   }
   strcpy(r->state.group, r->layer.stack->cluster);
   strcpy(r->state.name, neap_self(&r->layer)->name);
-  r->state.storage = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
-  raft_log_promise(r);
+  raft_log_new_identity(r);
   return !neap_store_first(r->log.store, all, all, &any);
 }
 
@@ -305,8 +312,8 @@ int raft_log_open(struct raft *r, neap_store_fn *callback, struct neap_error *er
     return neap_error(err, r->log.store->code, "%s", r->log.store->error.text);
   if (is_valid) return 0;
   return neap_error(err, NEAP_SYSTEM,
-    "the storage is corrupt or from another version; if the other voters have a majority, delete "
-    "it, and remove and add this voter");
+    "the storage is corrupt or from another version; keep it, because it may be the last copy; "
+    "if the other voters have a leader, replace this voter (see `neap help recover`)");
 }
 
 void raft_log_close(struct raft *r)

@@ -4,8 +4,8 @@
  * most once and in order, however often it is in the log (6.3). A new session expires the least
  * recently used one if there are too many. This depends only on the log, so all members agree.
  *
- * In a snapshot: u64 jump, voters, u16 count; for each session: u64 id, nonce, counter and used_at,
- * name, u32 length, parts. */
+ * In a snapshot: u64 jump, voters, u8 count, the u64 hashes of the lists, u16 count; for each
+ * session: u64 id, nonce, counter and used_at, name, u32 length, parts. */
 
 #include "base/array.h"
 #include "layers/raft/raft.h"
@@ -81,7 +81,7 @@ static void add_part(struct raft_session *session, struct neap_slice part)
 struct neap_slice raft_machine_encode(const struct raft_machine *machine)
 {
   const struct raft_session *sessions = machine->sessions;
-  size_t size = 16 + RAFT_MAX_VOTERS_BYTES;
+  size_t size = 16 + RAFT_MAX_VOTERS_BYTES + sizeof machine->lists;
   for (uint32_t i = 0; i < machine->session_count; i++)
     size += 40 + NEAP_NAME_MAX + sessions[i].parts_len;
   uint8_t *bytes = malloc(size);
@@ -89,6 +89,9 @@ struct neap_slice raft_machine_encode(const struct raft_machine *machine)
   struct neap_writer out = {bytes + 4, bytes + size, false};
   neap_write_u64(&out, machine->jump);
   raft_write_voters(&out, &machine->voters);
+  neap_write_u8(&out, (uint8_t)machine->lists.count);
+  for (uint32_t i = 0; i < machine->lists.count; i++)
+    neap_write_u64(&out, machine->lists.hashes[i]);
   neap_write_u16(&out, (uint16_t)machine->session_count);
   for (uint32_t i = 0; i < machine->session_count; i++) {
     neap_write_u64(&out, sessions[i].id);
@@ -112,6 +115,8 @@ bool raft_machine_decode(struct raft_machine *machine, struct neap_slice bytes)
   struct neap_reader in = neap_reader_of(bytes.at, bytes.len);
   machine->jump = neap_read_u64(&in);
   raft_read_voters(&in, &machine->voters);
+  for (unsigned left = neap_read_u8(&in); left; left--)
+    raft_lists_add(&machine->lists, neap_read_u64(&in));
   uint32_t count = neap_read_u16(&in);
   if (count > RAFT_MAX_SESSIONS || machine->jump >= RAFT_NUMBER_LIMIT) return false;
   for (; count; count--) {
@@ -178,6 +183,7 @@ static void apply_entry(
   } else if (entry->kind == RAFT_ENTRY_VOTERS) {
     struct neap_reader in = neap_reader_of(entry->payload.at, entry->payload.len);
     raft_read_voters(&in, &machine->voters);
+    raft_lists_add(&machine->lists, raft_names_hash(&machine->voters));
   } else if (entry->kind == RAFT_ENTRY_JUMP) {
     machine->jump = (machine->jump + entry->counter) % RAFT_NUMBER_LIMIT;
     neap_receipts_reset(r->receipts, machine->index + machine->jump - 1);

@@ -27,7 +27,8 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "voters", AT(voters_text), "", .type = NEAP_TEXT, .text = "",
     .visibility = NEAP_COMMON, .validate_text = raft_voters_validate, .is_list = true,
     .doc = "Names of the initial voters, separated by commas, and the same at all members. They "
-           "found the cluster once all of them run. Other members are learners. If empty, this "
+           "found the cluster once all of them run. Other members are learners. A new member "
+           "joins only a cluster that has had exactly these voters. If empty, this "
            "member is the only voter. Three voters survive the failure of one, and five that of "
            "two. `neap help recover` covers replacing a voter, backup and recovery."},
   {NEAP_PARAM, "directory", AT(directory), "", .type = NEAP_TEXT, .text = "", .is_path = true,
@@ -113,6 +114,8 @@ static const struct neap_op raft_ops[] = {
     "`leaderless_for` if no leader has committed an entry for longer than an election takes. A "
     "voter is `reachable` if any packet has lately come from a process with its name. "
     "`unready` says why this member is not ready, and `problem` what is wrong with a member. "
+    "It has `denied` if it has lost entries that it had acknowledged. `seen` describes a cluster "
+    "that answers a member which has none. "
     "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
@@ -216,25 +219,49 @@ static bool is_valid(const struct neap_raft_hdr *hdr)
                      hdr->delay | hdr->syncing;
   if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
   if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
-  return hdr->type && hdr->type <= NEAP_RAFT_PROBE && hdr->cluster && hdr->target;
+  return hdr->type && hdr->type <= NEAP_RAFT_CLUSTER && hdr->cluster && hdr->target;
+}
+
+static void send_cluster(struct raft *r, struct neap_peer *to, uint64_t storage, uint64_t listed)
+{
+  uint8_t bytes[RAFT_MAX_VOTERS_BYTES];
+  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
+  raft_write_voters(&out, &r->voters);
+  struct neap_raft_hdr hdr = {NEAP_RAFT_CLUSTER, .listed = listed, .target = storage};
+  send_to_peer(r, to, hdr, (struct neap_slice){bytes, (uint32_t)(out.at - bytes)}, 0);
+}
+
+/* Returns true if the sender is in this member's cluster, or may join it. Answers an outsider. */
+static bool admit(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
+{
+  from->is_foreign = false;
+  if (!r->state.cluster || hdr->cluster == r->state.cluster) return true;
+  bool may_join = !hdr->cluster && raft_lists_find(&r->lists, hdr->listed) < r->lists.count;
+  bool answers_hello = r->leader ? r->leader == r->self : r->self->is_voter;
+  if (hdr->type != NEAP_RAFT_CLUSTER && (hdr->target || answers_hello))
+    send_cluster(r, from, hdr->storage, may_join ? hdr->listed : 0);
+  if (may_join) return true;
+  from->is_foreign = hdr->cluster || r->lists.count;
+  if (hdr->cluster && neap_may_warn(&r->member_warnings, raft_now(r)))
+    neap_warn(&r->layer, from,
+      "ignoring %s, which belongs to cluster %016" PRIx64 " instead of %016" PRIx64
+      "; each has its own data, so keep the directories of both, and compare NEAP_VOTERS",
+      from->name, hdr->cluster, r->state.cluster);
+  else if (answers_hello && neap_may_warn(&r->member_warnings, raft_now(r)))
+    neap_warn(&r->layer, from,
+      "not admitting %s: its NEAP_VOTERS (raft.voters) is not a list that this cluster has had",
+      from->name);
+  return false;
 }
 
 /* Returns true if a message is meant for this member. A HELLO may come from one with no cluster. */
 static bool is_accepted(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
 {
-  if (hdr->target && hdr->target != r->state.storage) return false;
-  if (!strcmp(from->name, r->state.name)) {
-    if (neap_may_warn(&r->member_warnings, raft_now(r)))
-      neap_warn(&r->layer, from, "another process also has the name '%s'", from->name);
-    return false;
-  }
-  if (!hdr->cluster || !r->state.cluster || hdr->cluster == r->state.cluster) return true;
-  if (neap_may_warn(&r->member_warnings, raft_now(r)))
-    neap_warn(&r->layer, from,
-      "ignoring %s, which belongs to cluster %016" PRIx64 " instead of %016" PRIx64
-      "; compare NEAP_VOTERS, and delete the storage that is not wanted",
-      from->name, hdr->cluster, r->state.cluster);
-  return false;
+  bool is_namesake = hdr->type != NEAP_RAFT_CLUSTER && !strcmp(from->name, r->state.name);
+  if (is_namesake && neap_may_warn(&r->member_warnings, raft_now(r)))
+    neap_warn(&r->layer, from, "another process also has the name '%s'", from->name);
+  if (!admit(r, from, hdr) || is_namesake) return false;
+  return !hdr->target || hdr->target == r->state.storage;
 }
 
 /* Handles a message of the current term, which may have come through a stream. */
@@ -273,6 +300,10 @@ static void receive(struct raft *r, const struct neap_msg *m, const struct neap_
     return;
   }
   if (!r->state.cluster) raft_founding_receive(r, m->from, hdr);
+  if (hdr->type == NEAP_RAFT_CLUSTER) {
+    raft_founding_on_cluster(r, hdr, (struct neap_slice){m->body, m->len});
+    return;
+  }
   struct raft_member *from = r->state.cluster ? raft_member_heard(r, m->from, hdr->storage) : NULL;
   if (!from) return;
   if (hdr->term > r->state.term)

@@ -85,6 +85,7 @@ struct raft_lap {
 /* What a leader knows about a member. It is reset at each election. */
 struct raft_progress {
   uint64_t next, match; /* The next entry to send, and the last that is durable there. */
+  bool has_denied;      /* It has lost entries that it had acked, and retired this storage id. */
   uint64_t sent_round, sent_commit;
   uint64_t acked_round, acked_at;
   uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
@@ -141,6 +142,7 @@ struct raft_machine {
   uint64_t index; /* The last entry that it includes. */
   uint64_t jump;  /* The application sees each index increased by this. */
   struct raft_voters voters;
+  struct raft_lists lists;
   struct raft_session *sessions; /* Owned; sorted by id. */
   uint32_t session_count, sessions_capacity;
 };
@@ -221,6 +223,7 @@ struct raft {
   struct raft_member *self, *leader; /* `leader` is NULL if none is known to be alive. */
   struct raft_voters voters;         /* The latest configuration, committed or not (4.1). */
   uint64_t voters_index;
+  struct raft_lists lists;   /* Up to that configuration. */
   bool was_voter;            /* This member is in the configuration before that. */
   bool is_voters_checked;    /* The latest has been compared with `listed`. */
   struct raft_voters listed; /* The parameter `voters`, without storage ids. */
@@ -228,6 +231,11 @@ struct raft {
   struct {
     uint64_t storage, accepted;
   } founders[RAFT_MAX_VOTERS];
+  struct raft_seen {
+    uint64_t cluster, heard_at;
+    struct raft_voters voters;
+    bool knows_list; /* It has had the voters in `listed`. */
+  } seen;            /* While founding: a cluster that has lately answered, or zeros. */
 
   enum raft_role role;
   uint64_t campaign_began_at, prevote_time; /* The latter is at least a round trip. */
@@ -268,7 +276,7 @@ struct raft {
   uint64_t tick_due;    /* A tick that is much later reveals a pause. */
   uint64_t led_at;      /* When this member last had a working leader; see has_working_leader(). */
   uint64_t searched_at; /* Or when this member last had no reason to search for voters. */
-  struct neap_rate_limit hello_limit, search_limit, member_warnings, voter_warnings,
+  struct neap_rate_limit hello_limit, search_limit, member_warnings, voter_warnings, seen_warnings,
     snapshot_warnings;
   bool is_leaving, is_stopped;
 };
@@ -325,6 +333,7 @@ void raft_log_truncate(struct raft *r, uint64_t last);
 void raft_log_compact(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_reset(struct raft *r, uint64_t index, uint64_t term);
 void raft_log_promise(struct raft *r);
+void raft_log_new_identity(struct raft *r);
 void raft_log_sync(struct raft *r);
 void raft_log_tick(struct raft *r);
 void raft_log_on_synced(struct raft *r);
@@ -340,6 +349,8 @@ void raft_voters_adopt(struct raft *r, uint64_t index, const struct raft_entry *
 void raft_voters_reload(struct raft *r);
 void raft_voters_tick(struct raft *r);
 void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr);
+void raft_founding_on_cluster(
+  struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body);
 void raft_founding_advance(struct raft *r);
 int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result);

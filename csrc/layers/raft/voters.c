@@ -4,7 +4,10 @@
  * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
- * of the list has not. Any other member joins the cluster of the first leader that addresses it.
+ * of the list has not.
+ *
+ * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
+ * ever had the voters that the member lists. Only then does the member follow its leader.
  *
  * Changes. The leader adds or removes one voter at a time, so that the majorities of consecutive
  * configurations overlap (4.1). It first commits an entry of its own term, which rules out a
@@ -124,6 +127,9 @@ void raft_voters_open(struct raft *r)
 {
   parse_names(r->voters_text, &r->listed);
   if (!r->listed.count) raft_voters_add(&r->listed, r->state.name, 0);
+  bool has_new_list = raft_names_hash(&r->state.founders) != raft_names_hash(&r->listed);
+  if (!r->state.cluster && r->state.founders.count && has_new_list)
+    raft_log_new_identity(r); /* It has no entries, but one id may accept only one set. */
   r->self = add_member(r, r->state.name, r->state.storage);
 }
 
@@ -156,6 +162,7 @@ void raft_voters_adopt(struct raft *r, uint64_t index, const struct raft_entry *
   struct neap_reader in = neap_reader_of(entry->payload.at, entry->payload.len);
   raft_read_voters(&in, &voters);
   set_voters(r, index, &voters);
+  raft_lists_add(&r->lists, raft_names_hash(&voters));
 }
 
 /* Finds the latest configuration again, after the log has lost entries. */
@@ -163,6 +170,7 @@ void raft_voters_reload(struct raft *r)
 {
   struct raft_entry entry;
   set_voters(r, r->machine.index, &r->machine.voters);
+  r->lists = r->machine.lists;
   for (uint64_t i = r->machine.index + 1; i <= r->log.last && raft_log_entry(r, i, &entry); i++)
     raft_voters_adopt(r, i, &entry);
 }
@@ -179,9 +187,9 @@ static void append_voters(struct raft *r, const struct raft_voters *voters)
 static void warn_of_new_storage(struct raft *r)
 {
   neap_warn(&r->layer, NULL,
-    "'%s' cannot vote, because the cluster does not know its storage: the data directory is new, "
-    "or two processes have this name; to replace the voter, remove it and add it again with "
-    "remove_voter and add_voter at the leader",
+    "'%s' cannot vote, because the cluster does not know its storage: the data directory is new "
+    "or an older copy, or two processes have this name; to replace the voter, remove it and add it "
+    "again with remove_voter and add_voter at the leader",
     r->state.name);
 }
 
@@ -207,8 +215,25 @@ static void warn_of_missing_founders(struct raft *r)
     if (!r->founders[i].storage) raft_voters_add(&missing, r->listed.list[i].name, 0);
   if (missing.count && !r->state.founders.count && neap_may_warn(&r->voter_warnings, raft_now(r)))
     neap_warn(&r->layer, NULL,
-      "founding the cluster needs all listed voters with empty storage; waiting for %s",
+      "this member has no data, and needs a leader, or all listed voters to found a new cluster; "
+      "waiting for %s",
       format_names(&missing, names));
+}
+
+static void warn_of_seen_cluster(struct raft *r)
+{
+  char actual[NAMES_TEXT], listed[NAMES_TEXT];
+  format_names(&r->seen.voters, actual);
+  if (r->seen.knows_list)
+    neap_warn(&r->layer, NULL,
+      "this member has no data and cannot vote; it waits for a leader of cluster %016" PRIx64
+      "; keep the directories of its voters %s, which may hold the last copy",
+      r->seen.cluster, actual);
+  else
+    neap_warn(&r->layer, NULL,
+      "not joining cluster %016" PRIx64 ", which has other voters; if this member belongs to it, "
+      "set NEAP_VOTERS (raft.voters) to %s instead of %s",
+      r->seen.cluster, actual, format_names(&r->listed, listed));
 }
 
 /* Forgets silent learners, and gives the warnings that are due. */
@@ -224,7 +249,9 @@ void raft_voters_tick(struct raft *r)
   }
   bool is_current = r->leader && r->commit >= neap_max(r->voters_index, r->following.commit);
   if (is_current && r->commit && !r->is_voters_checked) check_voters(r);
-  if (!r->state.cluster && raft_voters_find(&r->listed, r->state.name) &&
+  if (raft_now(r) - r->seen.heard_at > LEARNER_TIMEOUTS * r->election_timeout)
+    memset(&r->seen, 0, sizeof r->seen);
+  if (!r->state.cluster && !r->seen.knows_list && raft_voters_find(&r->listed, r->state.name) &&
       raft_now(r) - r->self->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
     warn_of_missing_founders(r);
 }
@@ -269,22 +296,38 @@ static void on_founder_hello(
       neap_may_warn(&r->member_warnings, raft_now(r)))
     neap_warn(&r->layer, from,
       "cannot found the cluster: a voter has lost its storage meanwhile, or two processes have one "
-      "name; no entry exists yet, so delete the storage of %s and start them again",
-      format_names(&r->listed, names));
+      "name; this member has no entries, so stop all that log this warning, and start only those "
+      "with new directories");
 }
 
 /* Handles a message while this member belongs to no cluster. It may join one as a result. */
 void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
 {
   bool is_from_leader = hdr->type == NEAP_RAFT_APPEND || hdr->type == NEAP_RAFT_SNAPSHOT;
-  if (!hdr->cluster) {
+  bool is_admitted = hdr->cluster == r->seen.cluster && r->seen.knows_list;
+  if (!hdr->cluster)
     on_founder_hello(r, from, hdr);
-  } else if (hdr->cluster == accepted_set(r) || is_from_leader) {
+  else if (hdr->cluster == accepted_set(r) || (is_from_leader && is_admitted))
     join_cluster(r, hdr->cluster);
-  } else if (raft_voters_find(&r->listed, r->state.name) &&
-             neap_may_warn(&r->voter_warnings, raft_now(r))) {
-    warn_of_new_storage(r);
+}
+
+/* Handles CLUSTER. A cluster that this member may join takes precedence over others. */
+void raft_founding_on_cluster(
+  struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  bool knows_list = hdr->listed == raft_names_hash(&r->listed);
+  if (r->state.cluster || (r->seen.knows_list && !knows_list)) return;
+  struct raft_voters voters;
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  raft_read_voters(&in, &voters);
+  if (in.fault) {
+    r->metrics.malformed++;
+    return;
   }
+  /* A leader normally follows soon, so the first such answer only starts the interval. */
+  bool is_joining = knows_list && !r->seen.knows_list;
+  r->seen = (struct raft_seen){hdr->cluster, raft_now(r), voters, knows_list};
+  if (neap_may_warn(&r->seen_warnings, raft_now(r)) && !is_joining) warn_of_seen_cluster(r);
 }
 
 /* Accepts the set of founders, and joins their cluster, as soon as that is possible. */
@@ -419,7 +462,7 @@ static bool is_reachable(struct raft *r, const struct raft_member *voter)
   const struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voter->name);
   uint64_t limit = neap_max(r->election_timeout, 3 * NEAP_NAME_LOOKUP_INTERVAL);
   limit += 2 * r->metrics.sync_time.smoothed; /* No campaign runs while a term or vote is synced. */
-  return peer && peer->heard_at && raft_now(r) - peer->heard_at < limit;
+  return peer && !peer->is_foreign && peer->heard_at && raft_now(r) - peer->heard_at < limit;
 }
 
 /* A follower knows only its own health. Waiting for others is not a member's problem. */
@@ -440,6 +483,8 @@ static void add_members(struct raft *r, struct neap_result *result)
     neap_result_record(result, NULL);
     neap_result_string(result, "name", member->name);
     add_id(result, "storage", member->storage);
+    if (member->progress.has_denied || member->storage == r->state.retired)
+      neap_result_bool(result, "denied", true);
     neap_result_bool(result, "voter", member->is_voter);
     if (member == r->self) neap_result_bool(result, "self", true);
     if (member->is_voter && is_reachable(r, member)) neap_result_bool(result, "reachable", true);
@@ -481,6 +526,14 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   if (r->leader) neap_result_string(result, "leader", r->leader->name);
   add_id(result, "cluster", r->state.cluster);
   add_id(result, "storage", r->state.storage);
+  if (r->seen.cluster && !r->state.cluster) {
+    char names[NAMES_TEXT];
+    neap_result_record(result, "seen");
+    add_id(result, "cluster", r->seen.cluster);
+    neap_result_string(result, "voters", format_names(&r->seen.voters, names));
+    neap_result_bool(result, "knows_list", r->seen.knows_list);
+    neap_result_end(result);
+  }
   neap_result_uint(result, "last_index", r->log.last + r->machine.jump);
   neap_result_uint(result, "commit_index", r->commit + r->machine.jump);
   neap_result_uint(result, "applied_index", r->receipts->applied);

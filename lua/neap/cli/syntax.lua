@@ -197,7 +197,7 @@ local recover = add_command("recover", "Start a new raft cluster from one member
 Use it if a majority of the voters has lost its storage, or to restore a backup. The member must be
 stopped, and becomes the only voter. Confirmed entries can be lost.
 
-While a majority works, replace a voter instead: start it with an empty directory, and call
+While a majority works, replace a voter instead: start it with a new directory, and call
 raft:remove_voter and then raft:add_voter at the leader. To back up a running member, use:
 
   sqlite3 DIRECTORY/raft.db "VACUUM INTO 'BACKUP/raft.db'"

@@ -22,7 +22,7 @@ local function missing_voters(snapshot, channel, status)
   local missing, count = {}, 0
   local limit = snapshot:number(channel, "raft", "election_timeout")
   for _, other in ipairs(status.members) do
-    local is_heard = other.silent_for and other.silent_for.ns < limit
+    local is_heard = other.silent_for and other.silent_for.ns < limit and not other.denied
       or status.role == "founding" and other.storage
     if other.voter then count = count + 1 end
     if other.voter and not other.self and not is_heard then table.insert(missing, other) end
@@ -59,7 +59,8 @@ local function add_voter(answer, snapshot, channel, status, voter, may_be_health
   answer:blame(name)
   if has_new_storage(status, voter) then
     answer.cause = answer.cause or "restarted"
-    answer:add("%s runs with new storage, so it cannot vote", name)
+    answer:add("%s %s, so it cannot vote", name,
+      voter.denied and "has lost entries that it had acknowledged" or "runs with new storage")
     if not status.leader then return end
     local leader = text.variable(status.leader)
     return answer:suggest("%s.raft:remove_voter %q", leader, name)
@@ -72,14 +73,27 @@ local function add_voter(answer, snapshot, channel, status, voter, may_be_health
 end
 
 local function without_cluster(status, name, missing)
+  local seen = status.seen
+  if seen and seen.knows_list then
+    return Answer.problem("%s has no data, and waits for a leader of cluster %s", name,
+      seen.cluster)
+      :add("keep the directories of its voters %s: one may hold the last copy", seen.voters), {}
+  end
+  local answer = Answer.problem("%s is not a listed voter, and no leader has admitted it", name)
   for _, other in ipairs(status.members) do
     if other.self then
-      return Answer.problem("%s waits for %s to found the cluster", name,
+      answer = Answer.problem("%s waits for %s to found the cluster", name,
         missing[1] and names_of(missing) or "the listed voters")
-        :add "founding needs all listed voters, with the same NEAP_VOTERS and empty storage"
+        :add "founding needs all listed voters, with the same NEAP_VOTERS"
+        :add "if the cluster has run before, start its voters with the directories that they have"
     end
   end
-  return Answer.problem("%s is not a listed voter, and no leader has contacted it", name)
+  if seen then
+    answer:add("cluster %s has the voters %s, and does not know the list of %s", seen.cluster,
+      seen.voters, name)
+      :suggest("if %s belongs to that cluster, start it with NEAP_VOTERS=%s", name, seen.voters)
+  end
+  return answer, missing
 end
 
 -- A learner asks no voter for an answer, so it can only miss the one that it heard last.
@@ -132,7 +146,7 @@ end
 -- Returns the problem with the voters or the leader, if any, and the members that are missing.
 local function explain_quorum(snapshot, channel, status)
   local name, missing, count = channel.name, missing_voters(snapshot, channel, status)
-  if status.role == "founding" then return without_cluster(status, name, missing), missing end
+  if status.role == "founding" then return without_cluster(status, name, missing) end
   if not status.leader or status.leaderless_for then
     return without_leader(snapshot, channel, status, missing, count)
   end
