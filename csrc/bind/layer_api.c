@@ -49,7 +49,7 @@ NEAP_EXPORT uint64_t neap_bind_fnv64(const char *text, size_t len)
 }
 
 /* Continues `hash`, which starts as 0, with an integer and a string. The result is an integer below
- * 2^52, which a Lua number holds exactly: part of the string's SipHash, keyed with the other two. */
+ * 2^52, which a Lua number holds exactly: the string's SipHash, keyed with the other two. */
 NEAP_EXPORT double neap_bind_hash(uint64_t hash, uint64_t number, const char *text, size_t len)
 {
   uint64_t key[2] = {htole64(hash), htole64(number)}, result;

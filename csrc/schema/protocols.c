@@ -66,7 +66,7 @@ static const char *const sequencer[] = {"order", "no_loopback", NULL};
 static const char *const jgroups_sequencer[] = {"forward", "flush", "bcast", "wrapped_bcast", NULL};
 static const char *const raft[] = {"hello", "prevote", "prevote_ok", "vote", "vote_ok", "append",
   "snapshot", "ack", "reject", "propose", "report", "read", "read_ok", "timeout_now", "probe",
-  "cluster", NULL};
+  "cluster", "hashes", "verdict", NULL};
 static const char *const correlator[] = {"request", "response", "exception", NULL};
 
 const struct neap_type_name_table neap_type_name_tables[] = {

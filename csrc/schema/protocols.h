@@ -630,6 +630,8 @@ enum neap_raft_type {
   NEAP_RAFT_TIMEOUT_NOW, /* The leader asks its successor to campaign. */
   NEAP_RAFT_PROBE,       /* Asks for a REPORT. */
   NEAP_RAFT_CLUSTER,     /* Answers a member outside the cluster. The body has the voters. */
+  NEAP_RAFT_HASHES,      /* The body has hashes of the sender's state. */
+  NEAP_RAFT_VERDICT,     /* The body has the result of comparing them. */
 };
 
 /* Consensus. layers/raft/format.h describes the bodies. The macros are sets of types. */

@@ -57,11 +57,8 @@ kv_writes_total{result="acknowledged"} %d
 kv_writes_total{result="failed"} %d
 ]]
 
--- A node with a new disk serves keys too, but a rollout must wait until it can vote. The local read
--- fails if the replica has stopped serving.
-local function is_ready()
-  return map:size { stale = true } and channel:is_open() and channel.raft.ready
-end
+-- A node with a new disk serves keys too, but a rollout must wait until it can vote.
+local function is_ready() return channel:is_open() and channel.raft.ready end
 
 local function handle(request)
   local method, path, query = request.method, request.path, request.query
@@ -91,10 +88,13 @@ neap.run(function()
     neap.log.info("draining requests", { reason = reason })
     server:drain()
   end)
-  local replica = neap.assert(neap.replicate("kv", { stack = STACK, name = NAME, on = {
+  local replica
+  replica = neap.assert(neap.replicate("kv", { stack = STACK, name = NAME, on = {
     leader = function(_, name) is_leader = name == NAME end,
     error = function(text) -- For example, the disk has failed. Let the supervisor restart the node.
       neap.spawn(function()
+        -- A node whose data differs is not ready, but must keep voting.
+        if replica and replica.channel:is_open() then return neap.log.error(text) end
         neap.stop()
         error(text, 0)
       end)

@@ -74,9 +74,10 @@ function Cluster:start(name, options)
   self.sim:start(name, function()
     if options.prepare then options.prepare() end
     local state = { values = {}, count = 0, digest = 0 }
+    local filler = options.replicate and "pad" or name -- Replicas must have equal snapshots.
     local machine = {
       apply = function(body, index) apply(state, body, index) end,
-      snapshot = function() return encode(state, name, self.padding) end,
+      snapshot = function() return encode(state, filler, self.padding) end,
       restore = function(text) decode(state, text) end,
     }
     local on = {

@@ -163,6 +163,26 @@ void raft_lists_add(struct raft_lists *lists, uint64_t hash)
 
 /* ---- The hard state ---- */
 
+void raft_read_hashes(struct neap_reader *in, struct raft_hashes *hashes)
+{
+  hashes->judged_index = neap_read_clong(in);
+  hashes->is_outvoted = neap_read_u8(in);
+  for (unsigned i = 0; i < RAFT_LEVELS; i++) {
+    hashes->levels[i].index = neap_read_clong(in);
+    hashes->levels[i].hash = neap_read_clong(in);
+  }
+}
+
+void raft_write_hashes(struct neap_writer *out, const struct raft_hashes *hashes)
+{
+  neap_write_clong(out, hashes->judged_index);
+  neap_write_u8(out, hashes->is_outvoted);
+  for (unsigned i = 0; i < RAFT_LEVELS; i++) {
+    neap_write_clong(out, hashes->levels[i].index);
+    neap_write_clong(out, hashes->levels[i].hash);
+  }
+}
+
 void raft_read_state(struct neap_reader *in, struct raft_state *state)
 {
   if (neap_read_u8(in) != FORMAT_VERSION) neap_fault(in, NEAP_FAULT_VALUE);
@@ -173,6 +193,7 @@ void raft_read_state(struct neap_reader *in, struct raft_state *state)
     &state->base_index, &state->base_term, &state->snapshot_index, &state->snapshot_term,
     &state->snapshot_size, &state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) *numbers[i] = neap_read_u64(in);
+  raft_read_hashes(in, &state->hashes);
   if (neap_reader_remaining(in) || !state->storage || state->term >= RAFT_NUMBER_LIMIT ||
       state->snapshot_index >= RAFT_NUMBER_LIMIT || state->base_index > state->snapshot_index)
     neap_fault(in, NEAP_FAULT_VALUE);
@@ -180,7 +201,7 @@ void raft_read_state(struct neap_reader *in, struct raft_state *state)
 
 void raft_put_state(struct neap_store *store, const struct raft_state *state)
 {
-  uint8_t bytes[MAX_STATE_BYTES];
+  uint8_t bytes[MAX_STATE_BYTES + RAFT_MAX_HASHES_BYTES];
   struct neap_writer out = {bytes, bytes + sizeof bytes, false};
   neap_write_u8(&out, FORMAT_VERSION);
   raft_write_name(&out, state->group);
@@ -190,6 +211,7 @@ void raft_put_state(struct neap_store *store, const struct raft_state *state)
     state->base_term, state->snapshot_index, state->snapshot_term, state->snapshot_size,
     state->retired};
   for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) neap_write_u64(&out, numbers[i]);
+  raft_write_hashes(&out, &state->hashes);
   NEAP_ASSERT(!out.full);
   struct raft_key key = raft_key(RAFT_KEY_STATE, 0, 0);
   neap_store_put(

@@ -11,6 +11,7 @@
  *
  *   entry      u8 kind, clong term, clong session, clong counter, cint length, payload
  *   voters     u8 count; for each, in the order of names: u8 length, name, u64 storage id
+ *   hashes     clong judged_index, u8 is_outvoted; for each level: clong index, clong hash
  *   snapshot   u32 length, the layer's state (machine.c) of that length, the application's state
  *
  * A backup, or the survivor of a lost majority, becomes a new cluster through one batch. It gives
@@ -35,6 +36,8 @@ enum {
   RAFT_MAX_PAYLOAD = 16384, /* Of an entry. A larger proposal takes several. */
   RAFT_ENTRY_OVERHEAD = 33, /* At most, apart from the payload. */
   RAFT_MAX_VOTERS_BYTES = 1 + RAFT_MAX_VOTERS * (NEAP_NAME_MAX + 8),
+  RAFT_LEVELS = 32,
+  RAFT_MAX_HASHES_BYTES = 10 + 18 * RAFT_LEVELS,
 };
 
 enum raft_key_kind { RAFT_KEY_STATE = 'h', RAFT_KEY_LOG = 'l', RAFT_KEY_SNAPSHOT = 's' };
@@ -70,6 +73,15 @@ struct raft_lists {
   uint64_t hashes[RAFT_MAX_LISTS]; /* See raft_names_hash(). */
 };
 
+/* The hashes of a member's state; see compare.c. The indexes are those of the application. */
+struct raft_hashes {
+  uint64_t judged_index; /* Of the verdict. Hashes of earlier indexes cannot change that. */
+  bool is_outvoted;
+  struct raft_hash {
+    uint64_t index, hash; /* Both 0 if unused. */
+  } levels[RAFT_LEVELS];
+};
+
 struct raft_state {
   char group[NEAP_NAME_MAX], name[NEAP_NAME_MAX];
   uint64_t storage;               /* Random, and never 0. */
@@ -79,6 +91,7 @@ struct raft_state {
   uint64_t term, vote;            /* `vote` is a storage id, or 0. */
   uint64_t base_index, base_term; /* The entry before the first of the log. */
   uint64_t snapshot_index, snapshot_term, snapshot_size; /* All 0 if there is no snapshot. */
+  struct raft_hashes hashes;
 };
 
 struct raft_key {
@@ -105,6 +118,8 @@ void raft_read_entry(struct neap_reader *in, struct raft_entry *entry);
 void raft_write_entry(struct neap_writer *out, const struct raft_entry *entry);
 void raft_read_voters(struct neap_reader *in, struct raft_voters *voters);
 void raft_write_voters(struct neap_writer *out, const struct raft_voters *voters);
+void raft_read_hashes(struct neap_reader *in, struct raft_hashes *hashes);
+void raft_write_hashes(struct neap_writer *out, const struct raft_hashes *hashes);
 void raft_read_state(struct neap_reader *in, struct raft_state *state);
 
 /* Writes the hard state to the store, without a sync. */

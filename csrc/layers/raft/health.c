@@ -19,6 +19,7 @@ const char *const raft_health_texts[] = {
   [RAFT_NO_MAJORITY] = "is in a cluster without a majority of useful voters",
   [RAFT_NO_VOTE] = "is in NEAP_VOTERS or replaces a voter, but cannot vote until add_voter",
   [RAFT_APPLYING] = "has not applied the committed entries",
+  [RAFT_OUTVOTED] = "has a state that differs from the majority's",
 };
 
 /* A member pursues a moving target in laps, each to where the target was when the lap began. It
@@ -95,6 +96,7 @@ static bool can_vote(const struct raft *r)
 
 static enum raft_health own_health(const struct raft *r)
 {
+  if (r->metrics.outvoted) return RAFT_OUTVOTED;
   if (r->health.verdict != RAFT_HEALTHY) return r->health.verdict;
   if (r->health.applying.health != RAFT_HEALTHY) return RAFT_APPLYING;
   bool should_vote = r->health.replaces_voter || raft_voters_find(&r->listed, r->state.name);

@@ -4,8 +4,8 @@
  * most once and in order, however often it is in the log (6.3). A new session expires the least
  * recently used one if there are too many. This depends only on the log, so all members agree.
  *
- * In a snapshot: u64 jump, voters, u8 count, the u64 hashes of the lists, u16 count; for each
- * session: u64 id, nonce, counter and used_at, name, u32 length, parts. */
+ * In a snapshot: u64 jump and log_bytes, voters, u8 count, the u64 hashes of the lists, u16 count;
+ * for each session: u64 id, nonce, counter and used_at, name, u32 length, parts. */
 
 #include "base/array.h"
 #include "layers/raft/raft.h"
@@ -81,13 +81,14 @@ static void add_part(struct raft_session *session, struct neap_slice part)
 struct neap_slice raft_machine_encode(const struct raft_machine *machine)
 {
   const struct raft_session *sessions = machine->sessions;
-  size_t size = 16 + RAFT_MAX_VOTERS_BYTES + sizeof machine->lists;
+  size_t size = 24 + RAFT_MAX_VOTERS_BYTES + sizeof machine->lists;
   for (uint32_t i = 0; i < machine->session_count; i++)
     size += 40 + NEAP_NAME_MAX + sessions[i].parts_len;
   uint8_t *bytes = malloc(size);
   NEAP_ASSERT(bytes);
   struct neap_writer out = {bytes + 4, bytes + size, false};
   neap_write_u64(&out, machine->jump);
+  neap_write_u64(&out, machine->log_bytes);
   raft_write_voters(&out, &machine->voters);
   neap_write_u8(&out, (uint8_t)machine->lists.count);
   for (uint32_t i = 0; i < machine->lists.count; i++)
@@ -114,6 +115,7 @@ bool raft_machine_decode(struct raft_machine *machine, struct neap_slice bytes)
 {
   struct neap_reader in = neap_reader_of(bytes.at, bytes.len);
   machine->jump = neap_read_u64(&in);
+  machine->log_bytes = neap_read_u64(&in);
   raft_read_voters(&in, &machine->voters);
   for (unsigned left = neap_read_u8(&in); left; left--)
     raft_lists_add(&machine->lists, neap_read_u64(&in));
@@ -210,7 +212,7 @@ void raft_machine_advance(struct raft *r)
     struct neap_peer *from = find_proposer(r, &entry, batch.last);
     if (!from) break; /* Unused peers expire, and each tick tries again. */
     machine->index++;
-    r->snapshot.log_bytes += RAFT_ENTRY_OVERHEAD + entry.payload.len;
+    machine->log_bytes += RAFT_ENTRY_OVERHEAD + entry.payload.len;
     apply_entry(r, &entry, from, &batch);
   }
   if (raft_is_stopped(r)) neap_batch_free(&batch);

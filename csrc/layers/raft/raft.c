@@ -50,8 +50,9 @@ static const struct neap_attr raft_attrs[] = {
       "down after this long without a majority. It should be several times a round trip plus "
       "a sync."},
   {NEAP_PARAM, "snapshot_bytes", AT(snapshot_bytes), "bytes", 16u << 20, 1, 0, .live = NEAP_NOW,
-    .doc = "A snapshot is taken when the log has grown by this much, and by the size of the last "
-           "snapshot. The log keeps the entries since the last but one."},
+    .doc = "Bytes of log between snapshots. The interval is this or the size of the last snapshot, "
+           "whichever is larger, rounded up to a power of two. "
+           "The log keeps the entries since the last but one."},
   NEAP_CONGESTION_ATTRS(AT(congestion),
     "It covers entries, snapshots and proposals. Over TCP, it only keeps the queue ahead of "
     "heartbeats short. With `off`, 2 MB may be in flight to each member."),
@@ -94,6 +95,12 @@ static const struct neap_attr raft_attrs[] = {
     .doc = "Number of snapshots that the application has written."},
   {NEAP_COUNTER, "snapshots_installed", AT(metrics.snapshots_installed), "snapshots",
     .doc = "Number of snapshots that the application has installed, after a restart or a lag."},
+  {NEAP_GAUGE, "compared_index", AT(metrics.compared_index), "entries",
+    .doc = "Latest index at which this member's state was compared with an agreeing majority."},
+  {NEAP_GAUGE, "diverged", AT(compare.difference.count), "members",
+    .doc = "Number of members that are outvoted, or whose states differ without a majority."},
+  {NEAP_GAUGE, "outvoted", AT(metrics.outvoted), "members",
+    .doc = "1 while this member's state differs from that of a majority of the voters, or else 0."},
   {NEAP_COUNTER, "foreign", AT(metrics.foreign), "messages",
     .doc = "Number of messages dropped because they were for another cluster, list of voters or "
            "storage, or came from a second process with this member's name."},
@@ -126,6 +133,10 @@ static const struct neap_op raft_ops[] = {
     raft_op_remove_voter, .takes_argument = true},
   {"transfer", "At the leader, starts to pass its role to the voter with this name, or to any.",
     raft_op_transfer, .takes_argument = true},
+  {"set_hash",
+    "While the application reads its state for a snapshot, gives a positive hash of it, to be "
+    "compared with those of other members. 0 withdraws all hashes. neap.replicate calls this.",
+    raft_op_set_hash, .takes_argument = true},
   {0},
 };
 
@@ -219,7 +230,7 @@ static bool is_valid(const struct neap_raft_hdr *hdr)
                      hdr->delay | hdr->syncing;
   if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
   if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
-  return hdr->type && hdr->type <= NEAP_RAFT_CLUSTER && hdr->cluster && hdr->target;
+  return hdr->type && hdr->type <= NEAP_RAFT_VERDICT && hdr->cluster && hdr->target;
 }
 
 static void send_cluster(struct raft *r, struct neap_peer *to, uint64_t storage, uint64_t listed)
@@ -280,6 +291,10 @@ bool raft_dispatch(
   case NEAP_RAFT_PROPOSE:
   case NEAP_RAFT_READ:
     return raft_leader_receive(r, from, hdr, body);
+  case NEAP_RAFT_HASHES:
+    return raft_compare_on_hashes(r, &from->progress, body);
+  case NEAP_RAFT_VERDICT:
+    return raft_compare_on_verdict(r, body);
   case NEAP_RAFT_READ_OK:
     raft_client_receive(r, hdr);
     return true;
@@ -488,6 +503,7 @@ static void raft_end_turn(struct neap_layer *layer)
   announce_leader(r);
   raft_machine_advance(r);
   raft_snapshot_advance(r);
+  raft_compare_advance(r);
   raft_client_send(r);
   if (r->role == RAFT_LEADER)
     raft_leader_replicate(r);
@@ -570,6 +586,7 @@ static int raft_open(struct neap_layer *layer, struct neap_error *err)
     return code;
   }
   r->self->heard_at = r->searched_at = r->led_at = raft_now(r);
+  r->metrics.outvoted = r->state.hashes.is_outvoted;
   layer->stack->max_body = RAFT_MAX_PROPOSAL;
   layer->stack->names.scope = r->state.cluster;
   neap_require_names(layer);

@@ -11,6 +11,7 @@
  *   stream.c     order, retransmission and flow control for entries, snapshots and proposals
  *   machine.c    applying committed entries: sessions, and delivery to the application
  *   snapshot.c   taking, receiving and installing snapshots
+ *   compare.c    finding members whose states differ
  *   client.c     this member's proposals and read barriers
  *
  *              timeout                  majority             majority
@@ -65,7 +66,7 @@ enum raft_role {
 
 NEAP_HEADER_ACCESSORS(neap_raft_hdr, 0);
 
-/* See raft_health_texts. Only the member itself can find the last. */
+/* See raft_health_texts. Only the member itself can find the last two. */
 enum raft_health {
   RAFT_UNKNOWN,
   RAFT_HEALTHY,
@@ -75,6 +76,7 @@ enum raft_health {
   RAFT_NO_MAJORITY,
   RAFT_NO_VOTE,
   RAFT_APPLYING,
+  RAFT_OUTVOTED,
 };
 
 struct raft_lap {
@@ -94,6 +96,9 @@ struct raft_progress {
   struct raft_lap lap;
   uint64_t judged_match, synced_at; /* `match`, and when it last changed or was complete. */
   uint64_t overdue_sync;            /* That of its raft_log. */
+  struct raft_hashes hashes;
+  bool has_hashes; /* It has sent HASHES. */
+  bool is_suspect; /* It is outvoted, or another state has more voters. It should not lead. */
 };
 
 struct raft_member {
@@ -139,8 +144,9 @@ struct raft_session {
 
 /* The part of the replicated state that belongs to the layer. */
 struct raft_machine {
-  uint64_t index; /* The last entry that it includes. */
-  uint64_t jump;  /* The application sees each index increased by this. */
+  uint64_t index;     /* The last entry that it includes. */
+  uint64_t jump;      /* The application sees each index increased by this. */
+  uint64_t log_bytes; /* The size of all entries so far. */
   struct raft_voters voters;
   struct raft_lists lists;
   struct raft_session *sessions; /* Owned; sorted by id. */
@@ -160,11 +166,20 @@ struct raft_snapshot {
   uint32_t request_id;
   uint64_t index, term, bytes; /* Of the unfinished snapshot. */
   uint64_t credit;             /* The limit in the last state_credit event. */
-  uint64_t log_bytes;          /* The size of the entries applied since the last snapshot. */
+  uint64_t log_bytes;          /* machine.log_bytes at the last snapshot, even a failed one. */
   bool needs_install;          /* The application lacks the stored snapshot. */
   bool awaits_processing;      /* One is due, but delivered messages are unprocessed. */
   uint64_t state_offset;       /* Where the application's state begins in that. */
   uint64_t install_offset;     /* How much of it has been passed up. */
+  unsigned level;              /* Of the one being taken; see compare.c. */
+  bool has_hash;
+};
+
+/* The members whose states differ, as the leader has found them. */
+struct raft_difference {
+  uint64_t count;
+  uint64_t id; /* Depends on the members and on which are outvoted, but not on the index. */
+  char text[NEAP_EVENT_TEXT];
 };
 
 struct raft_client {
@@ -207,6 +222,7 @@ struct raft {
     struct neap_histogram sync_time;
     uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
     uint64_t malformed, foreign;
+    uint64_t compared_index, outvoted;
   } metrics;
 
   struct raft_state state;
@@ -214,6 +230,11 @@ struct raft {
   struct raft_machine machine;
   struct raft_snapshot snapshot;
   struct raft_client client;
+  struct {
+    struct raft_difference difference;
+    uint64_t due; /* Of the next HASHES or VERDICT. */
+    uint64_t term, term_began_at;
+  } compare;
   uint64_t commit;
   uint64_t applied;               /* The application has processed the log up to here. */
   struct neap_receipts *receipts; /* Owned; tracks the indexes that the application sees. */
@@ -424,6 +445,13 @@ void raft_snapshot_stop_receiving(struct raft *r);
 bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body);
 bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event);
 void raft_snapshot_advance(struct raft *r);
+
+/* compare.c */
+void raft_compare_record(struct raft *r, unsigned level, uint64_t hash);
+int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_result *result);
+bool raft_compare_on_verdict(struct raft *r, struct neap_slice body);
+bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap_slice body);
+void raft_compare_advance(struct raft *r);
 
 /* client.c */
 void raft_client_open(struct raft *r);

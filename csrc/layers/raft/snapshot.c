@@ -79,6 +79,7 @@ static bool load_machine(struct raft *r, uint64_t index, uint64_t size)
   if (!is_valid) return false;
   r->machine = machine;
   r->commit = index;
+  r->snapshot.log_bytes = machine.log_bytes;
   r->snapshot.needs_install = true;
   r->snapshot.state_offset = sizeof field + len;
   return true;
@@ -155,7 +156,7 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
     return false;
   }
   finish(r);
-  s->log_bytes = 0;
+  raft_compare_record(r, 0, 0);
   raft_log_reset(r, s->index, s->term);
   r->following.match = s->index;
   raft_voters_reload(r);
@@ -166,11 +167,22 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
 
 /* ---- Taking ---- */
 
-/* A snapshot that is larger than the log since the last one would cost more than it saves. */
+/* Returns the largest n such that the size of all entries has passed a multiple of 2^n since the
+ * last snapshot. It is 0 if there is no new entry. */
+static unsigned passed_level(const struct raft *r)
+{
+  return 63 - (unsigned)__builtin_clzll((r->machine.log_bytes ^ r->snapshot.log_bytes) | 1);
+}
+
+/* A snapshot that is larger than the log since the last one would cost more than it saves.
+ *
+ * Intervals are powers of two, and count from the first entry. So wherever a member takes a
+ * snapshot, all members with the same or a shorter interval do too, whatever their past. */
 static bool is_due(const struct raft *r)
 {
-  return r->snapshot.phase == RAFT_SNAPSHOT_IDLE &&
-         r->snapshot.log_bytes >= neap_max(r->snapshot_bytes, r->state.snapshot_size);
+  unsigned level = passed_level(r);
+  return r->snapshot.phase != RAFT_SNAPSHOT_RECEIVING && level &&
+         (uint64_t)1 << level >= neap_max(r->snapshot_bytes, r->state.snapshot_size);
 }
 
 /* Returns true if the application must not get further entries now. */
@@ -192,7 +204,10 @@ static void begin_taking(struct raft *r)
   add_bytes(r, machine);
   free((void *)machine.at);
   s->state_offset = s->bytes;
-  s->log_bytes = s->credit = 0;
+  s->level = passed_level(r);
+  s->has_hash = false;
+  s->log_bytes = r->machine.log_bytes;
+  s->credit = 0;
   neap_event_up(&r->layer, &NEAP_EVENT(state_request, .request_id = ++s->request_id,
                              .peer = neap_peer_ref(neap_self(&r->layer))));
 }
@@ -212,6 +227,7 @@ static void finish_taking(struct raft *r)
   uint64_t previous_index = r->state.snapshot_index, previous_term = r->state.snapshot_term;
   finish(r);
   raft_log_compact(r, previous_index, previous_term);
+  if (!r->snapshot.has_hash) raft_compare_record(r, 0, 0);
   r->metrics.snapshots_taken++;
 }
 

@@ -394,6 +394,7 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
   if (raft_member_health(r, learner) != RAFT_HEALTHY)
     return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
       learner->progress.match, r->commit);
+  if (learner->progress.is_suspect) return refuse(result, "the state of '%s' differs", name);
   if (!raft_voters_add(&voters, name, learner->storage))
     return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
   append_voters(r, &voters);
@@ -436,6 +437,7 @@ int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_res
   if (!voter) return refuse(result, "'%s' is not a voter", name);
   struct raft_member *successor = find_member(r, name, voter->storage);
   if (successor == r->self || raft_election_transfer(r, successor)) return 0;
+  if (successor->progress.is_suspect) return refuse(result, "the state of '%s' differs", name);
   return refuse(result, "'%s' %s", name, raft_health_texts[raft_member_health(r, successor)]);
 }
 
@@ -546,6 +548,9 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   if (r->health.own != RAFT_HEALTHY)
     neap_result_string(result, "unready", raft_health_texts[r->health.own]);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
+  if (r->compare.difference.count)
+    neap_result_string(result, "difference", r->compare.difference.text);
+  if (r->metrics.outvoted) neap_result_uint(result, "outvoted_at", r->state.hashes.judged_index);
   neap_result_list(result, "members");
   if (r->state.cluster)
     add_members(r, result);

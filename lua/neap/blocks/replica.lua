@@ -66,7 +66,7 @@ Replica.__index = Replica
 ---@param options? neap.WriteOptions
 ---@return any result the results of `apply`, at most three; true if it has returned nothing
 ---@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be, as
----  after a timeout. With "timeout", "closed" or "too big", it has not been proposed.
+---  after a timeout. With "timeout", "closed", "too big" or "refused", it has not been proposed.
 ---@return string? detail names the members that have not answered
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
@@ -83,7 +83,7 @@ end
 ---@param options? neap.ReadOptions
 ---@return any result the results of `f`, or nil after a failure
 ---@return neap.ErrorCode? code "timeout", "closed", or "would block" if thousands of reads are
----  waiting
+---  waiting; "refused" if this member's state differs from that of a majority
 ---@return string? detail names the members that have not answered
 function Replica:read(f, options)
   argument.typed("read", "the first argument", f, "function")
@@ -144,10 +144,13 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 ---  replica stops and closes its channel.
 ---@field snapshot? fun(): any Returns the whole state, as a string or a table of plain values.
 ---@field restore? fun(state: any) Replaces the whole state with a copy of a result of `snapshot`.
+---@field compare? boolean Compare the state with the other members at snapshots (default true). A
+---  difference is an error, and a member that is outvoted by a majority refuses requests.
 
-local MACHINE_OPTIONS = { apply = "function", snapshot = "function", restore = "function" }
+local MACHINE_OPTIONS = { apply = "function", snapshot = "function", restore = "function",
+  compare = "boolean" }
 local OPTIONS = { apply = "function", snapshot = "function", restore = "function", stack = "any",
-  name = "string", with = "any", on = "table" }
+  name = "string", with = "any", on = "table", compare = "boolean" }
 
 local function open_channel(join, group, options)
   for _, event in ipairs(Log.RESERVED) do
@@ -178,7 +181,7 @@ return function(join, group, options)
     if not is_channel then channel:close() end
     errors.raise "replicate: the stack must contain the raft layer; use stack = \"raft\""
   end
-  local log = Log.new(channel)
+  local log = Log.new(channel, options.compare ~= false)
   log.machines = { user = user_machine(options), map = Maps.new(log), lock = Locks.new(log) }
   log:attach()
   return setmetatable({ channel = channel, log = log, has_machine = options.apply ~= nil }, Replica)

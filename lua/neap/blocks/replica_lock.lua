@@ -221,7 +221,7 @@ end
 ---  by default, or with 0, it waits for as long as it takes
 ---@return integer|nil token The fencing token, which exceeds that of every earlier grant.
 ---@return neap.ErrorCode? code "timeout", "closed", or "refused" if lock:release was called
----  meanwhile
+---  meanwhile or this member is outvoted
 ---@return string? detail
 function Lock:acquire(options)
   local locks, log = self.locks, self.locks.log
@@ -259,6 +259,7 @@ function Lock:acquire(options)
     end
   end
   if log:is_running() then return nil, "refused", "released while waiting" end
+  if log.outvoted then return log:refuse() end
   return nil, "closed", log.failure or "the replica has left the group"
 end
 
@@ -306,7 +307,8 @@ public.class(Lock, "lock", "pass options to replica:lock")
 ---@field lease? neap.DurationLike How long the others wait for a holder that has crashed or is cut
 ---  off (default "10s"). A holder keeps the lock while the group is unavailable for half of that.
 ---@field on_lost? fun(token: integer) Called in a new coroutine when the lock is lost other than by
----  lock:release: the lease could not be renewed in time, or the replica has left or stopped.
+---  lock:release: the lease could not be renewed in time, or the replica has left, has stopped or
+---  is outvoted.
 
 local function new_lock(locks, operation, name, options)
   local lease = quantity.ns(options.lease or DEFAULT_LEASE)
@@ -322,7 +324,7 @@ function Locks:open(name, options)
     Options.check("lock", options, { lease = "any", on_lost = "function" }))
 end
 
---- Ends all attempts, because the replica is leaving or has stopped.
+--- Ends all attempts, because the replica is leaving, has stopped or is outvoted.
 function Locks:close()
   for _, id in ipairs(keys.sorted(self.attempts)) do
     if self.attempts[id] then lose(self.attempts[id]) end
@@ -346,10 +348,16 @@ Election.__index = Election
 
 local function campaign(election, on_elected)
   local lock, log = election.lock, election.lock.locks.log
-  while not election.has_resigned and lock:acquire() do
-    local ended = lock.attempt.ended
-    if on_elected and not log:call(on_elected, lock.token) then return election:resign() end
-    log.world:wait(ended)
+  while not election.has_resigned do
+    local token, code = lock:acquire()
+    if code == "closed" then return end
+    if token then
+      local ended = lock.attempt.ended
+      if on_elected and not log:call(on_elected, token) then return election:resign() end
+      log.world:wait(ended)
+    elseif log.outvoted then
+      log:sleep(lock.lease / RETRIES)
+    end
   end
 end
 

@@ -33,10 +33,12 @@ Log.RESERVED = { "message", "batch", "state", "state_request" }
 local PREFIX = "\0R1"
 local MACHINES = { "map", "lock", "user" } -- In the order of a snapshot.
 local SIMULATED_CHUNK_TIME = 1e6 -- Nanoseconds; about what encoding a chunk takes on a real host.
+local REFUSAL_DELAY = 1e7 -- In ns. A caller that retries at once must not block the event loop.
+local OUTVOTED = "%s refuses requests, because its state differed from the majority's at index %.0f"
 local WRITE_OPTIONS, READ_OPTIONS = { timeout = "any" }, { timeout = "any", stale = "boolean" }
 
 --- Creates the log of a channel. The caller fills in `machines`, and then calls Log:attach.
-function Log.new(channel)
+function Log.new(channel, compares)
   local private = channel[PRIVATE]
   if private.on_close or private.dispatcher.deliveries > 0 then
     errors.raise "replicate: the channel already has a replica, or has delivered entries"
@@ -51,6 +53,9 @@ function Log.new(channel)
     is_leader = false, is_leaving = false,
     restorer = nil, -- the coroutine that is restoring a snapshot
     failure = nil, -- why a machine has stopped the replica
+    compares = compares,
+    difference = nil, -- which replicas differ, according to the raft layer
+    outvoted = nil, -- why requests are refused, while the state differs from the majority's
   }, Log)
 end
 
@@ -87,9 +92,17 @@ end
 
 -- ---- Requests -----------------------------------------------------------------------------------
 
---- Tests whether the replica has neither stopped nor begun to leave.
+--- Tests whether the replica has neither stopped nor begun to leave, and is not outvoted.
 function Log:is_running()
-  return not (self.is_leaving or self.failure) and self.channel:is_open()
+  return not (self.is_leaving or self.failure or self.outvoted) and self.channel:is_open()
+end
+
+--- Returns the results of a request while the replica is not running. May yield unless `at_once`.
+function Log:refuse(at_once)
+  local reason = self.channel:is_open() and not self.is_leaving and self.outvoted
+  if not reason then return nil, "closed", self.failure or "the channel is closed" end
+  if not at_once then self:sleep(REFUSAL_DELAY) end
+  return nil, "refused", reason
 end
 
 --- Validates `{ timeout }`, and returns it in nanoseconds, or nil for the default.
@@ -152,12 +165,13 @@ end
 ---@return any ... three results of `apply`, or as for replica:submit
 function Log:propose(operation, limit, command, is_urgent)
   self:check_can_wait(operation)
-  if not self:is_running() then return nil, "closed", explain(self, "closed") end
+  if not self:is_running() then return self:refuse() end
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
   local ok, code, detail = send(self, { self.id, number, command }, limit, is_urgent)
   local results = self.results[number]
   self.results[number] = nil
+  if results and self.outvoted then return nil, "unknown", self.outvoted end
   if results then return results[1], results[2], results[3] end
   local is_unknown = ok or type(detail) == "table" and detail.unknown
   return nil, is_unknown and "unknown" or code, explain(self, code, detail)
@@ -176,6 +190,7 @@ function Log:barrier(operation, options)
     self:check_can_wait(operation)
     ok, code, detail = self.channel:read_barrier { timeout = options.timeout }
   end
+  if self.outvoted then return self:refuse(options.stale) end
   if ok and not self.failure then return true end
   code = ok and "closed" or code
   return nil, code, explain(self, code, detail)
@@ -207,7 +222,7 @@ local function snapshot(self, out)
   local writer = encoding.writer(write, pause)
   for _, name in ipairs(MACHINES) do self.machines[name]:snapshot(writer) end
   local hash = writer:finish()
-  self.hash = hash
+  if self.compares then self.channel.raft:set_hash(("%.0f"):format(hash + 1)) end
 end
 
 local function load(self, reader)
@@ -247,6 +262,25 @@ local function state_handler(self)
   return handler
 end
 
+-- Follows the raft layer's comparison of the replicas, and reports each new difference.
+local function check_verdict(self)
+  if not self.channel:is_open() then return end
+  local status = self.channel.raft:status()
+  local is_new = status.difference and status.difference ~= self.difference
+    or status.outvoted_at and not self.outvoted
+  self.difference = status.difference
+  self.outvoted = status.outvoted_at and OUTVOTED:format(self.channel.name, status.outvoted_at)
+  if not is_new then return end
+  if self.outvoted then self:spawn(self.machines.lock.close, self.machines.lock) end
+  local text = ("replicate: %s%s; check that apply and snapshot are deterministic, and see "
+    .. '"Replicas that differ" in guide 18'):format(self.difference or "the replicas differ",
+    self.outvoted and "; " .. self.outvoted or "")
+  if self.dispatcher.handlers.error then -- Otherwise it is logged as an unhandled error.
+    self.world.logger:write("error", "replicas_differ", text, self.channel)
+  end
+  self:spawn(self.dispatcher.report, self.dispatcher, text)
+end
+
 --- Sets the channel's handlers, which starts the delivery of entries.
 function Log:attach()
   local channel, private, locks = self.channel, self.channel[PRIVATE], self.machines.lock
@@ -261,6 +295,12 @@ function Log:attach()
     local ok, problem = xpcall(apply, errors.traceback, self, msg)
     if not ok then stop(self, ("apply entry %.0f"):format(msg.index), problem) end
   end)
+  if self.compares then
+    function private.on_warning() check_verdict(self) end -- The layer warns of each change.
+    check_verdict(self)
+  else
+    channel.raft:set_hash "0"
+  end
   private.reserved = keys.set(Log.RESERVED)
   function private.on_leave()
     self.is_leaving = true

@@ -17,7 +17,7 @@ local printable_lines = require("neap.base.format").printable_lines
 ---@field cause? string The first fault that was found, if any: "paused", "killed", "restarted",
 ---  "cut", "loss", "fault rule", "network", "encryption", "no handler", "slow callback",
 ---  "held by layer", "layer error", "state transfer", "incompatible member",
----  "purged" or "no response".
+---  "purged", "diverged" or "no response".
 ---@field in_flight? boolean true if no problem was found, but messages are still on their way
 ---@field responsible string[] names of the members that are responsible
 ---@field evidence string[] observations that support the summary, with the causes first

@@ -252,6 +252,17 @@ local function explain_health(status)
   return answers[1] and Answer.merge(answers)
 end
 
+-- Adds that replicas differ, if they do, to an answer that may be nil.
+local function add_difference(other, name, status)
+  if not (status.difference or status.outvoted_at) then return other end
+  local answer = Answer.problem("%s", status.difference
+    or ("the replicas differ at index %d"):format(status.outvoted_at))
+  answer.cause = "diverged"
+  if status.outvoted_at then answer:blame(name):add("%s is outvoted and refuses requests", name) end
+  answer:add 'apply and snapshot must be deterministic; see "Replicas that differ" in guide 18'
+  return answer:include(other)
+end
+
 local function add_progress(answer, snapshot, channel, status)
   answer:add("%s has entries up to %d, committed up to %d and applied up to %d; a sync takes %s",
     channel.name, status.last_index, status.commit_index, status.applied_index,
@@ -273,6 +284,7 @@ function raft.explain(snapshot, channel)
   local lossy = heard_with(snapshot, channel, status, "excess_loss")
   local unhealthy = status.leader and not status.leaderless_for and explain_health(status)
   answer = answer or explain_streams(snapshot, channel, status)
+  answer = add_difference(answer, channel.name, status)
   if answer then
     if waits then answer:add("%s", waits) end
     add_voters(answer, snapshot, channel, status, missing or {})

@@ -65,7 +65,7 @@ describe("a raft cluster under fuzzing", function()
     run(1, false, function(packet) mutator:mutate(packet.bytes) end):close()
     local seen = table.concat(keys.sorted(mutator.counts), " ") .. " "
     for type in ([[hello prevote prevote_ok vote vote_ok append snapshot ack reject propose report
-      read read_ok timeout_now probe cluster]]):gmatch "%S+" do
+      read read_ok timeout_now probe cluster hashes verdict]]):gmatch "%S+" do
       assert(seen:find("raft:" .. type .. " ", 1, true), type)
     end
   end)

@@ -430,6 +430,7 @@ function Run:recover()
   self.is_quiet = true
   for _, name in ipairs(c.names) do
     if c:is_up(name) and c[name].raft.snapshots_installed > 0 then self:note "installed" end
+    if c:is_up(name) and c[name].raft.compared_index > 0 then self:note "compared" end
   end
   sim:heal()
   if self.plan.tcp then sim:set { loss = 0 } end -- A loss stalls it for many election timeouts.

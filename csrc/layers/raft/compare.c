@@ -1,0 +1,252 @@
+/* Compares the states of the members by the hashes that their applications give at snapshots.
+ *
+ * A member keeps its hashes in its hard state, and sends them to the leader in HASHES. The leader
+ * judges each member at the latest of its indexes at which a majority of the voters has one hash:
+ * the member agrees or is outvoted. A VERDICT tells it that, and describes all known differences.
+ * Both messages are repeated each election timeout, and nothing is written to the log.
+ *
+ * A member keeps the latest hash of each level, which is the exponent of the largest interval that
+ * has a snapshot at that index (snapshot.c). Each level is kept twice as long as the one below, so
+ * members have indexes in common whatever their lag and their intervals.
+ *
+ * VERDICT: clong judged_index, u8 is_outvoted, u16 count, u64 id, text; see raft_difference. */
+
+#include "base/text.h"
+#include "layers/raft/raft.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+/* Returns the hash for an index, or 0. */
+static uint64_t hash_at(const struct raft_hashes *hashes, uint64_t index)
+{
+  for (unsigned i = 0; i < RAFT_LEVELS; i++)
+    if (hashes->levels[i].index == index) return hashes->levels[i].hash;
+  return 0;
+}
+
+/* ---- This member ---- */
+
+/* Notes the hash of the current state. With 0, there is none, and earlier verdicts end. */
+void raft_compare_record(struct raft *r, unsigned level, uint64_t hash)
+{
+  uint64_t index = r->machine.index + r->machine.jump;
+  if (hash)
+    r->state.hashes.levels[level % RAFT_LEVELS] = (struct raft_hash){index, hash};
+  else
+    r->state.hashes = (struct raft_hashes){.judged_index = index + 1};
+  r->log.is_state_changed = true;
+  r->compare.due = 0;
+}
+
+int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_result *result)
+{
+  struct raft *r = (struct raft *)layer;
+  char *end;
+  uint64_t hash = strtoull(text, &end, 10);
+  if (*end || !*text || (hash && r->snapshot.phase != RAFT_SNAPSHOT_READING)) {
+    snprintf(result->error, sizeof result->error,
+      "set_hash: expected 0, or a positive integer during a snapshot, got '%.32s'", text);
+    return NEAP_REFUSED;
+  }
+  r->snapshot.has_hash = hash;
+  raft_compare_record(r, r->snapshot.level, hash);
+  return 0;
+}
+
+static void accept_verdict(struct raft *r, uint64_t index, bool is_outvoted)
+{
+  struct raft_hashes *own = &r->state.hashes;
+  if (index < own->judged_index) return;
+  r->log.is_state_changed |= is_outvoted != own->is_outvoted;
+  own->judged_index = index;
+  own->is_outvoted = is_outvoted;
+  if (hash_at(own, index)) r->metrics.compared_index = index;
+}
+
+static void accept_difference(struct raft *r, const struct raft_difference *difference)
+{
+  if (difference->id == r->compare.difference.id) return;
+  r->compare.difference = *difference;
+  if (difference->count) neap_warn(&r->layer, NULL, "%s", difference->text);
+}
+
+/* ---- The leader ---- */
+
+static uint32_t count_votes(const struct raft *r, uint64_t index, uint64_t hash)
+{
+  uint32_t votes = 0;
+  raft_each_member (r, voter)
+    votes += voter->is_voter && hash && hash_at(&voter->progress.hashes, index) == hash;
+  return votes;
+}
+
+static void judge(const struct raft *r, struct raft_member *member)
+{
+  struct raft_progress *p = &member->progress;
+  uint64_t latest = 0;
+  p->is_suspect = false;
+  for (const struct raft_hash *h = p->hashes.levels; h < p->hashes.levels + RAFT_LEVELS; h++) {
+    if (!h->index || h->index < p->hashes.judged_index) continue;
+    uint32_t own = count_votes(r, h->index, h->hash), max = 0;
+    raft_each_member (r, voter)
+      if (voter->is_voter)
+        max = (uint32_t)neap_max(
+          max, count_votes(r, h->index, hash_at(&voter->progress.hashes, h->index)));
+    if (max > 1 && h->index > latest) {
+      latest = h->index;
+      p->is_suspect = own < max;
+    }
+    if (max <= r->voters.count / 2) continue;
+    p->hashes.judged_index = h->index;
+    p->hashes.is_outvoted = own < max;
+  }
+  p->is_suspect |= p->hashes.is_outvoted;
+}
+
+/* A learner that has left no longer matters. */
+static bool is_relevant(const struct raft *r, const struct raft_member *member)
+{
+  return member->is_voter || raft_now(r) - member->progress.acked_at < r->election_timeout;
+}
+
+/* Returns the latest index that `member` shares with some other member, if they differ there and
+ * no verdict covers that. Otherwise returns 0. Learners are only compared with voters. */
+static uint64_t find_dispute(const struct raft *r, const struct raft_member *member)
+{
+  raft_each_member (r, other) {
+    const struct raft_hashes *own = &member->progress.hashes, *theirs = &other->progress.hashes;
+    if (!member->is_voter && !other->is_voter) continue;
+    if (theirs->is_outvoted || !is_relevant(r, other)) continue;
+    struct raft_hash last = {.index = neap_max(own->judged_index, theirs->judged_index)};
+    for (const struct raft_hash *h = own->levels; h < own->levels + RAFT_LEVELS; h++)
+      if (h->index > last.index && hash_at(theirs, h->index)) last = *h;
+    if (last.hash && last.hash != hash_at(theirs, last.index)) return last.index;
+  }
+  return 0;
+}
+
+static struct raft_difference find_difference(const struct raft *r)
+{
+  enum { OUTVOTED, DISPUTED, AGREEING, GROUPS };
+  static const char *const labels[] = {"; outvoted: ", "; without a majority: ", "; majority: "};
+  struct raft_difference difference = {0};
+  char buffers[GROUPS][sizeof difference.text];
+  struct neap_text names[GROUPS];
+  for (int i = 0; i < GROUPS; i++) names[i] = neap_text_of(buffers[i], sizeof *buffers);
+  uint64_t latest = 0;
+  raft_each_member (r, member) {
+    const struct raft_hashes *hashes = &member->progress.hashes;
+    uint64_t index = hashes->is_outvoted ? hashes->judged_index : find_dispute(r, member);
+    if (!index || !is_relevant(r, member)) continue;
+    unsigned group = hashes->is_outvoted ? OUTVOTED : DISPUTED;
+    neap_text_add(&names[group], "%s%s", names[group].len ? ", " : labels[group], member->name);
+    difference.count++;
+    difference.id += member->storage << group;
+    latest = neap_max(latest, index);
+  }
+  raft_each_member (r, voter) {
+    uint32_t votes = count_votes(r, latest, hash_at(&voter->progress.hashes, latest));
+    if (!voter->is_voter || votes <= r->voters.count / 2) continue;
+    neap_text_add(
+      &names[AGREEING], "%s%s", names[AGREEING].len ? ", " : labels[AGREEING], voter->name);
+  }
+  struct neap_text text = neap_text_of(difference.text, sizeof difference.text);
+  if (latest)
+    neap_text_add(&text, "the replicas differ at index %" PRIu64 "%s%s%s", latest,
+      buffers[OUTVOTED], buffers[DISPUTED], buffers[AGREEING]);
+  return difference;
+}
+
+static void judge_all(struct raft *r)
+{
+  struct raft_hashes *own = &r->self->progress.hashes;
+  *own = r->state.hashes;
+  raft_each_member (r, member) judge(r, member);
+  accept_verdict(r, own->judged_index, own->is_outvoted);
+  struct raft_difference difference = find_difference(r);
+  /* A new leader may lack the hashes that show a known difference, until they are repeated. */
+  bool is_new = raft_now(r) - r->compare.term_began_at < 2 * r->election_timeout;
+  if (!is_new || !r->compare.difference.count) accept_difference(r, &difference);
+}
+
+/* ---- Messages ---- */
+
+/* Sends a VERDICT as the leader, and otherwise HASHES. */
+static void send_to(struct raft *r, struct raft_member *to)
+{
+  const struct raft_difference *difference = &r->compare.difference;
+  uint8_t bytes[RAFT_MAX_HASHES_BYTES];
+  struct neap_writer out = {bytes, bytes + sizeof bytes, false};
+  struct neap_raft_hdr hdr = {.type = NEAP_RAFT_HASHES};
+  if (r->role == RAFT_LEADER) {
+    hdr.type = NEAP_RAFT_VERDICT;
+    neap_write_clong(&out, to->progress.hashes.judged_index);
+    neap_write_u8(&out, to->progress.hashes.is_outvoted);
+    neap_write_u16(&out, (uint16_t)difference->count);
+    neap_write_u64(&out, difference->id);
+    neap_write_bytes(&out, difference->text, strlen(difference->text));
+  } else {
+    raft_write_hashes(&out, &r->state.hashes);
+  }
+  NEAP_ASSERT(!out.full);
+  raft_send(r, to, hdr, (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
+}
+
+/* Handles a VERDICT of the current term. */
+bool raft_compare_on_verdict(struct raft *r, struct neap_slice body)
+{
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  uint64_t index = neap_read_clong(&in);
+  bool is_outvoted = neap_read_u8(&in);
+  struct raft_difference difference = {.count = neap_read_u16(&in)};
+  difference.id = neap_read_u64(&in);
+  if (in.fault) return false;
+  struct neap_text text = neap_text_of(difference.text, sizeof difference.text);
+  neap_text_add_printable(&text, in.at, neap_reader_remaining(&in));
+  if (index <= r->machine.index + r->machine.jump) accept_verdict(r, index, is_outvoted);
+  accept_difference(r, &difference);
+  return true;
+}
+
+/* Handles HASHES of the current term. Those that arrive in a short time are judged together. */
+bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap_slice body)
+{
+  struct neap_reader in = neap_reader_of(body.at, body.len);
+  struct raft_hashes hashes;
+  raft_read_hashes(&in, &hashes);
+  if (in.fault) return false;
+  if (memcmp(hashes.levels, p->hashes.levels, sizeof hashes.levels))
+    r->compare.due = neap_min(r->compare.due, raft_now(r) + r->heartbeat_interval);
+  memcpy(p->hashes.levels, hashes.levels, sizeof hashes.levels);
+  if (hashes.judged_index > p->hashes.judged_index) p->hashes = hashes;
+  p->is_suspect |= p->hashes.is_outvoted;
+  p->has_hashes = true;
+  return true;
+}
+
+/* Sends the messages that are due, and warns when this member's verdict changes. */
+void raft_compare_advance(struct raft *r)
+{
+  if (r->leader && r->compare.term != r->state.term) {
+    r->compare.term = r->state.term;
+    r->compare.due = r->compare.term_began_at = raft_now(r);
+  }
+  if (r->leader && raft_now(r) >= r->compare.due) {
+    r->compare.due = raft_now(r) + r->election_timeout;
+    if (r->role == RAFT_LEADER) {
+      judge_all(r);
+      raft_each_member (r, member)
+        if (member->progress.has_hashes) send_to(r, member);
+    } else if (r->state.snapshot_index || r->snapshot.has_hash) {
+      send_to(r, r->leader);
+    }
+  }
+  bool is_outvoted = r->state.hashes.is_outvoted;
+  if (is_outvoted == r->metrics.outvoted) return;
+  if (!is_outvoted && r->snapshot.needs_install) return; /* The application has the old state. */
+  r->metrics.outvoted = is_outvoted;
+  neap_warn(&r->layer, NULL, "the state of %s is %s outvoted", r->state.name,
+    is_outvoted ? "now" : "no longer");
+}
