@@ -86,9 +86,19 @@ struct neap_peer *neap_peer_find(struct neap_stack *stack, const struct neap_add
   return found ? &entry_in(stack->peers, found)->peer : NULL;
 }
 
+/* Returns true if unused peers expire at once. A stack that has names instead of views can meet any
+ * number of them in a short time, and its transport holds those whose addresses it has. */
+static bool is_crowded(const struct neap_stack *stack)
+{
+  if (stack->peers->count < PEERS_MAX / 4 * 3) return false;
+  return stack->names.required && !stack->layers[stack->count - 1]->view;
+}
+
 void neap_peers_collect_if_expired(struct neap_stack *stack)
 {
-  if (stack->peers && stack->world->now >= stack->peers->next_expiry) stack->collect_due = true;
+  if (!stack->peers) return;
+  if (stack->world->now >= stack->peers->next_expiry || is_crowded(stack))
+    stack->collect_due = true;
 }
 
 struct neap_peer *neap_peer_intern(struct neap_stack *stack, const struct neap_addr *addr)
@@ -291,6 +301,13 @@ static bool in_some_view(const struct neap_stack *stack, const struct neap_peer 
   return neap_in_view(stack->view, peer);
 }
 
+static bool is_in_use(const struct neap_stack *stack, const struct neap_peer *peer)
+{
+  for (uint32_t i = 0; i < stack->count; i++)
+    if (is_held(stack->layers[i], peer->slot)) return true;
+  return peer->refs;
+}
+
 static void state_free(struct neap_layer *layer, struct neap_peer *peer)
 {
   void *state = neap_peer_state_find(layer, peer);
@@ -321,6 +338,7 @@ void neap_peers_collect(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;
   uint64_t now = stack->world->now;
+  bool needs_space = is_crowded(stack);
   stack->collect_due = false;
   peers->next_expiry = UINT64_MAX;
   for (uint32_t s = 0; s < peers->used; s++) {
@@ -334,15 +352,10 @@ void neap_peers_collect(struct neap_stack *stack)
     if (entry->peer.was_member) entry->expires_at = now;
     entry->peer.was_member = false;
     peers->next_expiry = neap_min(peers->next_expiry, entry->expires_at);
-    if (now < entry->expires_at) continue;
-    bool keep = false;
-    for (uint32_t i = 0; i < stack->count; i++) {
-      if (is_held(stack->layers[i], s))
-        keep = true;
-      else
-        state_free(stack->layers[i], &entry->peer);
-    }
-    if (!keep && !entry->peer.refs) peer_free(stack, entry);
+    if (now < entry->expires_at && (!needs_space || is_in_use(stack, &entry->peer))) continue;
+    for (uint32_t i = 0; i < stack->count; i++)
+      if (!is_held(stack->layers[i], s)) state_free(stack->layers[i], &entry->peer);
+    if (!is_in_use(stack, &entry->peer)) peer_free(stack, entry);
   }
 }
 

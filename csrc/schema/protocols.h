@@ -651,9 +651,10 @@ enum neap_raft_type {
   WHEN(u8, health, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the receiver's enum raft_health") \
   WHEN(u8, spare, type, NEAP_RAFT_FROM_LEADER, "in a heartbeat, the voters that may still fail")   \
   WHEN(clong, syncing, type, NEAP_IN(8), "age of an overdue sync in nanoseconds, or 0")            \
-  WHEN(clong, snapshot, type, NEAP_IN(9), "index of the snapshot being received, or 0")            \
+  WHEN(clong, snapshot, type, NEAP_IN(7) | NEAP_IN(9), "checksum of the whole snapshot, or 0")     \
   WHEN(clong, offset, type, NEAP_IN(7) | NEAP_IN(9), "position in the snapshot, in bytes")         \
   WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \
+  WHEN(clong, sync_time, type, NEAP_IN(8), "the sender's longest recent sync, in nanoseconds")     \
   WHEN(clong, session, type, NEAP_IN(10), "the proposer's session, or 0 to open one")              \
   WHEN(clong, seqno, type, NEAP_RAFT_STREAMED, "position in the stream, or 0 in a heartbeat")      \
   WHEN(clong, base, type, NEAP_RAFT_STAMPED, "lowest seqno that is not known to be delivered")     \

@@ -104,6 +104,8 @@ static void update_window(struct raft *r)
   /* A long election_timeout indicates slow disks or paths that this member cannot measure. */
   uint64_t target = neap_max(TARGET_LATENCY, r->election_timeout / 2);
   target = neap_max(target, commit_time(r));
+  /* However small the window is, an entry waits for the running sync and then for its own. */
+  target = neap_max(target, 2 * r->log.peak_sync_time);
   uint64_t latency = neap_max(raft_now(r) - c->timed.proposed_at, 1);
   uint64_t window = MIN_WINDOW + c->timed.bytes * target / latency;
   /* A timely commit does not show that more would be late, and a late one of a few bytes says
@@ -395,8 +397,28 @@ static void reset_session(struct raft *r)
   raft_segment_keep_through(&c->proposals, 0);
 }
 
-/* Looks for this member's session, after an OPEN entry or a snapshot has changed the table. */
-void raft_client_on_sessions(struct raft *r)
+/* Moves the uncommitted proposals to a new session. */
+static void renew_session(struct raft *r)
+{
+  struct raft_client *c = &r->client;
+  struct raft_segment old = c->proposals;
+  for (struct neap_link *at = c->sends.next; at != &c->sends; at = at->next)
+    ((struct request *)at)->awaited -= c->committed;
+  raft_segment_drop_through(&old, c->committed);
+  c->proposals = (struct raft_segment){0};
+  reset_session(r);
+  for (struct neap_reader in = neap_reader_of(old.bytes, old.size); neap_reader_remaining(&in);) {
+    struct raft_entry entry;
+    raft_read_entry(&in, &entry);
+    entry.counter = last_counter(c) + 1;
+    raft_segment_append(&c->proposals, &entry);
+  }
+  raft_segment_free(&old);
+}
+
+/* Looks for this member's session, after an OPEN entry or a snapshot has changed the table.
+ * `may_repeat` means that no uncommitted proposal can have taken effect, even in part. */
+void raft_client_on_sessions(struct raft *r, bool may_repeat)
 {
   struct raft_client *c = &r->client;
   const struct raft_session *session = raft_machine_find_nonce(&r->machine, c->nonce);
@@ -406,6 +428,8 @@ void raft_client_on_sessions(struct raft *r)
     if (session->counter <= c->committed) return;
     abandon_sends(r, session->counter); /* A snapshot does not tell their indexes. */
     raft_client_on_committed(r, session->counter);
+  } else if (may_repeat && c->committed) { /* Unused sessions could expire each other for ever. */
+    renew_session(r);
   } else if (c->session) { /* A late copy of the OPEN entry may have opened another. */
     if (c->committed < last_counter(c)) {
       c->has_lost_proposals = true;

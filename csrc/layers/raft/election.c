@@ -3,12 +3,23 @@
  * A member first asks whether it would win (PreVote, 9.6), and members that hear a leader say no.
  * Its term therefore increases only if a majority lacks a leader. All messages carry the sender's
  * actual term, so a PREVOTE is about the next one. Only grants are answered, and requests are
- * repeated at each tick. A leader that no majority answers steps down (6.2). */
+ * repeated at each tick. A leader that no majority answers steps down (6.2).
+ *
+ * A vote takes a sync, which can outlast election_timeout. A candidate therefore counts the votes
+ * of its term even while it asks about the next. */
 
 #include "layers/raft/raft.h"
 
 /* A leaving leader waits this many ticks for its successor, which needs two syncs. */
 enum { LEAVE_TICKS = 5 };
+
+/* Returns how long to wait for disks whose syncs take about `sync_time`. Two members in turn may
+ * each have to finish one sync and make another. The limit, a guess, applies after a hang. */
+static uint64_t disk_allowance(const struct raft *r, uint64_t sync_time)
+{
+  enum { SYNCS = 4, MAX_TIMEOUTS = 30 };
+  return neap_min(SYNCS * sync_time, MAX_TIMEOUTS * r->election_timeout);
+}
 
 static void restart_timer(struct raft *r)
 {
@@ -28,6 +39,9 @@ static void set_role(struct raft *r, enum raft_role role, struct raft_member *le
   r->role = role;
   r->leading.successor = NULL;
   raft_each_member (r, member) member->has_granted = member == r->self;
+  if (role != RAFT_PRECANDIDATE)
+    raft_each_member (r, member) member->has_voted = false;
+  if (leader) r->following.voted_at = 0;
   if (role == RAFT_LEADER)
     neap_timer_stop(&r->election_timer);
   else if (!r->election_timer.armed)
@@ -35,7 +49,7 @@ static void set_role(struct raft *r, enum raft_role role, struct raft_member *le
   if (leader == r->leader) return;
   r->leader = leader;
   raft_each_member (r, member) raft_stream_cancel(member);
-  raft_snapshot_stop_receiving(r); /* Two members may encode the same state differently. */
+  if (role == RAFT_LEADER) raft_snapshot_stop_receiving(r);
   raft_client_on_leader(r);
 }
 
@@ -92,8 +106,10 @@ static void request_votes(struct raft *r)
 {
   struct neap_raft_hdr hdr = {r->role == RAFT_CANDIDATE ? NEAP_RAFT_VOTE : NEAP_RAFT_PREVOTE,
     .index = r->log.last, .log_term = r->log.last_term};
-  raft_each_member (r, member)
-    if (member->is_voter && !member->has_granted) raft_send(r, member, hdr, (struct neap_slice){0});
+  raft_each_member (r, member) {
+    bool has_answered = r->role == RAFT_CANDIDATE ? member->has_voted : member->has_granted;
+    if (member->is_voter && !has_answered) raft_send(r, member, hdr, (struct neap_slice){0});
+  }
 }
 
 static void become_candidate(struct raft *r)
@@ -102,6 +118,8 @@ static void become_candidate(struct raft *r)
   r->state.vote = r->state.storage;
   r->metrics.elections++;
   set_role(r, RAFT_CANDIDATE, NULL);
+  r->self->has_voted = true;
+  r->following.voted_at = raft_now(r);
   restart_timer(r);
   request_votes(r);
 }
@@ -113,12 +131,20 @@ static void become_precandidate(struct raft *r)
   request_votes(r);
 }
 
+/* Returns true if this member has voted, and its vote or those of others may still await a sync. */
+static bool awaits_votes(const struct raft *r)
+{
+  if (!r->following.voted_at) return false;
+  return !raft_is_state_durable(r) ||
+         raft_now(r) - r->following.voted_at < disk_allowance(r, r->log.last_sync_time);
+}
+
 static void on_election_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct raft *r = (struct raft *)layer;
   restart_timer(r);
   neap_stack_ready(layer->stack);
-  if (!raft_is_state_durable(r) && r->role == RAFT_CANDIDATE) return; /* Its requests still wait. */
+  if (awaits_votes(r)) return;
   if (may_campaign(r))
     become_precandidate(r);
   else
@@ -155,6 +181,7 @@ static void on_prevote_request(
   struct raft *r, struct raft_member *candidate, const struct neap_raft_hdr *hdr)
 {
   if (hears_leader(r)) return;
+  if (awaits_votes(r)) return;
   if (is_up_to_date(r, hdr)) {
     grant(r, candidate, NEAP_RAFT_PREVOTE_OK);
   } else if (r->role == RAFT_FOLLOWER && !may_campaign(r) && !r->is_leaving) {
@@ -170,13 +197,14 @@ static void on_vote_request(
 {
   /* The vote may be split, so do not wait a whole timeout. With slow answers, the shorter random
    * delay would not separate the candidates, and they would meet again in each term. */
-  uint64_t answer_time = r->prevote_time + 4 * r->metrics.sync_time.smoothed;
+  uint64_t answer_time = r->prevote_time + disk_allowance(r, r->log.last_sync_time);
   if (r->role == RAFT_CANDIDATE && r->prevote_time < r->election_timeout / 8)
     neap_timer_reduce(&r->layer, &r->election_timer,
       r->heartbeat_interval + answer_time + neap_layer_random(&r->layer, r->election_timeout / 4));
   if (r->state.vote && r->state.vote != candidate->storage) return;
   if (!is_up_to_date(r, hdr)) return;
   if (!r->state.vote) raft_log_promise(r);
+  if (!r->state.vote && !r->leader) r->following.voted_at = raft_now(r);
   r->state.vote = candidate->storage;
   if (r->role == RAFT_PRECANDIDATE) set_role(r, RAFT_FOLLOWER, NULL);
   restart_timer(r);
@@ -191,12 +219,23 @@ void raft_election_receive(
   if (hdr->type == NEAP_RAFT_PREVOTE) on_prevote_request(r, from, hdr);
   if (hdr->type == NEAP_RAFT_VOTE) on_vote_request(r, from, hdr);
   if (hdr->type == NEAP_RAFT_PREVOTE_OK && r->role == RAFT_PRECANDIDATE) from->has_granted = true;
-  if (hdr->type == NEAP_RAFT_VOTE_OK && r->role == RAFT_CANDIDATE) from->has_granted = true;
+  if (hdr->type == NEAP_RAFT_VOTE_OK && r->self->has_voted) from->has_voted = true;
   if (hdr->type == NEAP_RAFT_TIMEOUT_NOW && from == r->leader && may_campaign(r))
     become_candidate(r);
 }
 
 /* ---- Giving up leadership ---- */
+
+static uint64_t inverted_sync_time(const struct raft_member *member)
+{
+  return UINT64_MAX - member->progress.sync_time;
+}
+
+/* Returns election_timeout plus the allowance for the disks of the fastest majority. */
+static uint64_t disk_timeout(const struct raft *r)
+{
+  return r->election_timeout + disk_allowance(r, UINT64_MAX - raft_quorum(r, inverted_sync_time));
+}
 
 /* Starts a transfer to `successor`, or if that is NULL, to the voter with the longest log. The
  * leader accepts no proposals meanwhile. Returns false if there is no such useful voter. */
@@ -215,7 +254,7 @@ bool raft_election_transfer(struct raft *r, struct raft_member *successor)
   r->leading.successor = best;
   r->leading.is_successor_told = false;
   r->leading.transfer_until =
-    raft_now(r) + (r->is_leaving ? LEAVE_TICKS * r->heartbeat_interval : r->election_timeout);
+    raft_now(r) + (r->is_leaving ? LEAVE_TICKS * r->heartbeat_interval : disk_timeout(r));
   return best;
 }
 
@@ -247,13 +286,15 @@ static uint64_t acked_at(const struct raft_member *member)
 static void tick_as_leader(struct raft *r)
 {
   r->self->progress.acked_at = raft_now(r);
+  r->self->progress.sync_time = raft_log_sync_time(r);
   r->leading.is_successor_told = false;
   bool has_majority = raft_now(r) - raft_quorum(r, acked_at) < r->election_timeout;
   bool has_failed = r->leading.successor && raft_now(r) >= r->leading.transfer_until;
   if (has_failed) r->leading.successor = NULL;
-  /* The others commit without this member's disk, but only until its unsettled entries are full. */
+  /* The others commit without this member's disk, but only until its unsettled entries are full.
+   * Another leader helps only if their disks are much faster. */
   bool is_disk_slow =
-    r->commit > r->log.durable.index && raft_now(r) - r->log.sync_began_at > r->election_timeout;
+    r->commit > r->log.durable.index && raft_now(r) - r->log.sync_began_at > disk_timeout(r);
   if (!has_majority || (has_failed && must_resign(r)))
     set_role(r, RAFT_FOLLOWER, NULL);
   else if (is_disk_slow && !r->leading.successor)
@@ -273,14 +314,19 @@ static uint64_t has_granted(const struct raft_member *member)
   return member->has_granted;
 }
 
+static uint64_t has_voted(const struct raft_member *member)
+{
+  return member->has_voted;
+}
+
 /* Counts the votes, and continues a transfer. */
 void raft_election_advance(struct raft *r)
 {
-  if (r->role == RAFT_PRECANDIDATE && raft_quorum(r, has_granted)) {
+  if (r->role == RAFT_PRECANDIDATE && raft_quorum(r, has_granted) && !raft_quorum(r, has_voted)) {
     r->prevote_time = raft_now(r) - r->campaign_began_at;
     become_candidate(r);
   }
-  if (r->role == RAFT_CANDIDATE && raft_is_state_durable(r) && raft_quorum(r, has_granted)) {
+  if (r->self->has_voted && raft_is_state_durable(r) && raft_quorum(r, has_voted)) {
     set_role(r, RAFT_LEADER, r->self);
     raft_leader_begin(r);
   }

@@ -28,7 +28,7 @@ static void reject(struct raft *r, const struct neap_raft_hdr *hdr, uint64_t ind
   r->following.rejected_round = hdr->round;
   struct neap_raft_hdr reply = {NEAP_RAFT_REJECT, .index = index, .round = hdr->round};
   if (r->snapshot.phase == RAFT_SNAPSHOT_RECEIVING) {
-    reply.snapshot = r->snapshot.index;
+    reply.snapshot = r->snapshot.checksum;
     reply.offset = r->snapshot.bytes;
   }
   raft_send(r, r->leader, reply, (struct neap_slice){0});
@@ -135,6 +135,7 @@ void raft_follower_ack(struct raft *r)
     .index = neap_min(r->following.match, r->log.durable.index)};
   if (ack.round == last->round && ack.index == last->index) return;
   ack.syncing = r->log.overdue_sync;
+  ack.sync_time = raft_log_sync_time(r);
   *last = ack;
   ack.retired = r->state.retired;
   raft_send(r, r->leader, ack, (struct neap_slice){0});

@@ -63,6 +63,7 @@ static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_ra
   if (hdr->index > r->log.last || hdr->round > r->leading.round) return false;
   p->acked_at = raft_now(r);
   p->overdue_sync = hdr->syncing;
+  p->sync_time = hdr->sync_time;
   p->acked_round = neap_max(p->acked_round, hdr->round);
   p->match = neap_max(p->match, hdr->index);
   p->next = neap_max(p->next, p->match + 1);
@@ -75,7 +76,8 @@ static void on_reject(struct raft *r, struct raft_member *from, const struct nea
   if (hdr->round < p->rewound_in) return;
   p->rewound_in = ++r->leading.round;
   p->next = neap_max(p->match, neap_min(hdr->index, p->next - 1)) + 1;
-  p->snapshot_sent = hdr->snapshot == p->snapshot_index ? hdr->offset : 0;
+  p->snapshot_index = r->state.snapshot_index;
+  p->snapshot_sent = hdr->snapshot == r->snapshot.stored_checksum ? hdr->offset : 0;
   raft_stream_cancel(from);
   r->metrics.rewinds++;
 }
@@ -189,7 +191,8 @@ static void send_snapshot(struct raft *r, struct raft_member *to, bool has_body)
 {
   struct raft_progress *p = &to->progress;
   struct neap_raft_hdr hdr = {NEAP_RAFT_SNAPSHOT, .index = r->state.snapshot_index,
-    .log_term = r->state.snapshot_term, .offset = p->snapshot_sent, .size = r->state.snapshot_size};
+    .log_term = r->state.snapshot_term, .offset = p->snapshot_sent, .size = r->state.snapshot_size,
+    .snapshot = r->snapshot.stored_checksum};
   struct neap_slice body = {0};
   if (has_body) body = raft_snapshot_read(r, hdr.index, hdr.offset, raft_body_limit(r));
   p->snapshot_sent += body.len;

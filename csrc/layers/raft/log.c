@@ -10,6 +10,7 @@
 
 enum {
   ROW_BYTES = 65536,
+  PEAK_SYNCS = 16, /* A slow sync is remembered for about this many further ones. A guess. */
   /* The tail is cut back to half of this, which still covers a leader's unsettled entries. */
   MAX_TAIL_BYTES = 2 * RAFT_MAX_UNSETTLED,
 };
@@ -238,7 +239,16 @@ void raft_log_on_synced(struct raft *r)
   log->durable = log->syncing;
   r->metrics.sync_time.sum -= log->overdue_sync;
   log->overdue_sync = 0;
-  neap_histogram_add(&r->metrics.sync_time, raft_now(r) - log->sync_began_at);
+  log->last_sync_time = raft_now(r) - log->sync_began_at;
+  log->peak_sync_time -= log->peak_sync_time / PEAK_SYNCS;
+  log->peak_sync_time = neap_max(log->peak_sync_time, log->last_sync_time);
+  neap_histogram_add(&r->metrics.sync_time, log->last_sync_time);
+}
+
+/* Returns the duration of the longest recent sync, including the running one. */
+uint64_t raft_log_sync_time(const struct raft *r)
+{
+  return neap_max(r->log.peak_sync_time, r->log.batch ? raft_now(r) - r->log.sync_began_at : 0);
 }
 
 /* ---- Opening ---- */

@@ -180,8 +180,10 @@ static void apply_entry(
   if (entry->kind == RAFT_ENTRY_PART || entry->kind == RAFT_ENTRY_DATA) {
     m = apply_proposal(r, entry);
   } else if (entry->kind == RAFT_ENTRY_OPEN) {
+    const struct raft_session *own = find_session(machine, r->client.session);
+    bool may_repeat = own && !own->parts;
     open_session(machine, entry);
-    raft_client_on_sessions(r);
+    raft_client_on_sessions(r, may_repeat);
   } else if (entry->kind == RAFT_ENTRY_VOTERS) {
     struct neap_reader in = neap_reader_of(entry->payload.at, entry->payload.len);
     raft_read_voters(&in, &machine->voters);

@@ -9,7 +9,7 @@
 enum {
   HELLO_TICKS = 4,    /* Heartbeat intervals between HELLOs. */
   MAX_HELD = 256,     /* Further messages are dropped while the hard state is not durable. */
-  HEADER_BYTES = 120, /* At most, on the wire. */
+  HEADER_BYTES = 140, /* At most, on the wire. */
   /* Over TCP, a message is as small as over Ethernet. On a slow link, a few large ones would take
    * longer than election_timeout, with the heartbeats behind them. */
   TCP_PACKET_BODY = 1400,
@@ -48,7 +48,7 @@ static const struct neap_attr raft_attrs[] = {
     .doc =
       "A voter campaigns after one to two times this long without a leader, and a leader steps "
       "down after this long without a majority. It should be several times a round trip plus "
-      "a sync."},
+      "a usual sync."},
   {NEAP_PARAM, "snapshot_bytes", AT(snapshot_bytes), "bytes", 16u << 20, 1, 0, .live = NEAP_NOW,
     .doc = "Bytes of log between snapshots. The interval is this or the size of the last snapshot, "
            "whichever is larger, rounded up to a power of two. "
@@ -176,9 +176,11 @@ uint32_t raft_body_limit(const struct raft *r)
   return (uint32_t)neap_min(space - HEADER_BYTES, RAFT_MAX_PAYLOAD);
 }
 
-/* Another process may have the same name, so a member that is being heard keeps its address. */
+/* Another process may have the same name, so a member that is being heard keeps its address. So
+ * does a silent learner, which has probably exited, and sends HELLO if it returns. */
 static struct neap_peer *route_to(struct raft *r, const struct raft_member *member)
 {
+  if (member->peer && !member->is_voter && r->role == RAFT_LEADER) return member->peer;
   if (member->peer && raft_now(r) - member->heard_at < NEAP_NAME_LOOKUP_INTERVAL)
     return member->peer;
   struct neap_peer *peer = neap_peer_named(&r->layer, member->name);
@@ -227,7 +229,7 @@ static bool is_valid(const struct neap_raft_hdr *hdr)
 {
   uint64_t numbers = hdr->term | hdr->index | hdr->log_term | hdr->commit | hdr->round |
                      hdr->offset | hdr->size | hdr->session | hdr->seqno | hdr->base | hdr->stamp |
-                     hdr->delay | hdr->syncing;
+                     hdr->delay | hdr->syncing | hdr->sync_time;
   if (numbers >= RAFT_NUMBER_LIMIT || !hdr->storage) return false;
   if (hdr->type == NEAP_RAFT_HELLO) return hdr->cluster || !hdr->term;
   return hdr->type && hdr->type <= NEAP_RAFT_VERDICT && hdr->cluster && hdr->target;

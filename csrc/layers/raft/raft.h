@@ -92,6 +92,7 @@ struct raft_progress {
   uint64_t acked_round, acked_at;
   uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
   uint64_t snapshot_index, snapshot_sent; /* The latter is in bytes. */
+  uint64_t sync_time;                     /* Its raft_log_sync_time(). */
   uint64_t read_id, read_round; /* Its pending read, or 0, and the round that confirms it. */
   struct raft_lap lap;
   uint64_t judged_match, synced_at; /* `match`, and when it last changed or was complete. */
@@ -108,7 +109,8 @@ struct raft_member {
   struct neap_peer *peer; /* Owned; the source of its last message, or NULL. */
   uint64_t heard_at;
   bool is_voter;    /* In the latest configuration of the log. */
-  bool has_granted; /* It has granted the current PREVOTE or VOTE. */
+  bool has_granted; /* It has granted the current PREVOTE. */
+  bool has_voted;   /* For this member, which has campaigned in this term and may still win. */
   struct raft_progress progress;
   struct raft_sender sender;
   struct raft_receiver receiver;
@@ -132,6 +134,7 @@ struct raft_log {
   uint64_t batch, sync_began_at;     /* The running sync; `batch` is 0 if there is none. */
   uint64_t overdue_sync;             /* Its age, if that is above election_timeout; otherwise 0. */
   struct raft_marks syncing, durable;
+  uint64_t last_sync_time, peak_sync_time; /* The latter is a maximum that decays. */
 };
 
 struct raft_session {
@@ -165,6 +168,8 @@ struct raft_snapshot {
   enum raft_snapshot_phase phase;
   uint32_t request_id;
   uint64_t index, term, bytes; /* Of the unfinished snapshot. */
+  uint64_t checksum;           /* Of that: as far as it is written, or as the leader has stated. */
+  uint64_t stored_checksum;    /* Of the current snapshot. */
   uint64_t credit;             /* The limit in the last state_credit event. */
   uint64_t log_bytes;          /* machine.log_bytes at the last snapshot, even a failed one. */
   bool needs_install;          /* The application lacks the stored snapshot. */
@@ -263,6 +268,7 @@ struct raft {
   struct {
     uint64_t heard_at, commit; /* Of the leader. */
     uint64_t match;            /* The log agrees with the leader's up to here. */
+    uint64_t voted_at;         /* 0 once a leader is known. */
     uint64_t round, rejected_round;
     struct neap_raft_hdr last_ack;
     bool has_paused; /* This member has, since it last heard the leader. */
@@ -358,6 +364,7 @@ void raft_log_new_identity(struct raft *r);
 void raft_log_sync(struct raft *r);
 void raft_log_tick(struct raft *r);
 void raft_log_on_synced(struct raft *r);
+uint64_t raft_log_sync_time(const struct raft *r);
 
 /* voters.c */
 const char *raft_voters_validate(const char *text);
@@ -460,7 +467,7 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m);
 bool raft_client_on_event(struct raft *r, const struct neap_event *event);
 void raft_client_on_leader(struct raft *r);
 void raft_client_on_committed(struct raft *r, uint64_t counter);
-void raft_client_on_sessions(struct raft *r);
+void raft_client_on_sessions(struct raft *r, bool may_repeat);
 void raft_client_receive(struct raft *r, const struct neap_raft_hdr *hdr);
 bool raft_client_is_waiting(const struct raft *r);
 bool raft_client_has_unsent(const struct raft *r);

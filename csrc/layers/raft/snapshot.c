@@ -6,8 +6,12 @@
  *
  * After a restart, or when the leader's snapshot has arrived, the layer takes its own state from it
  * at once. The application gets its part when it has processed all earlier deliveries. Only one
- * snapshot is being taken, received or installed at a time. */
+ * snapshot is being taken, received or installed at a time.
+ *
+ * Snapshots of one index can differ between members, and at one member after a power failure. A
+ * checksum therefore identifies a snapshot, and any leader that has it can resume its transfer. */
 
+#include "base/fnv.h"
 #include "layers/raft/raft.h"
 
 #include <stdlib.h>
@@ -90,7 +94,9 @@ bool raft_snapshot_open(struct raft *r)
 {
   uint64_t index = r->state.snapshot_index, size = 0;
   if (!index) return true;
-  for (uint32_t len; (len = find_bytes(r, index, size).len);) size += len;
+  r->snapshot.stored_checksum = NEAP_FNV64_BASIS ^ index;
+  for (struct neap_slice bytes; (bytes = find_bytes(r, index, size)).len; size += bytes.len)
+    r->snapshot.stored_checksum = neap_fnv64(r->snapshot.stored_checksum, bytes.at, bytes.len);
   if (size != r->state.snapshot_size || !load_machine(r, index, size)) return false;
   raft_voters_reload(r);
   return true;
@@ -106,11 +112,14 @@ static void begin(struct raft *r, enum raft_snapshot_phase phase, uint64_t index
   s->phase = phase;
   s->index = index;
   s->term = term;
+  s->checksum = NEAP_FNV64_BASIS ^ index;
   s->bytes = r->log.syncing.snapshot_bytes = r->log.durable.snapshot_bytes = 0;
 }
 
 static void add_bytes(struct raft *r, struct neap_slice bytes)
 {
+  if (r->snapshot.phase != RAFT_SNAPSHOT_RECEIVING)
+    r->snapshot.checksum = neap_fnv64(r->snapshot.checksum, bytes.at, bytes.len);
   for (uint32_t done = 0, len; done < bytes.len; done += len) {
     struct raft_key key = raft_key(RAFT_KEY_SNAPSHOT, r->snapshot.index, r->snapshot.bytes);
     len = (uint32_t)neap_min(bytes.len - done, CHUNK_BYTES);
@@ -128,6 +137,7 @@ static void finish(struct raft *r)
   r->state.snapshot_index = s->index;
   r->state.snapshot_term = s->term;
   r->state.snapshot_size = s->bytes;
+  s->stored_checksum = s->checksum;
   remove_snapshots(r, 0, s->index);
 }
 
@@ -144,11 +154,14 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
 {
   struct raft_snapshot *s = &r->snapshot;
   if (hdr->offset + body.len > hdr->size) return false;
-  if (s->phase == RAFT_SNAPSHOT_IDLE ||
-      (s->phase == RAFT_SNAPSHOT_RECEIVING && hdr->index > s->index))
+  /* A heartbeat may be older than the chunks, so it does not end their transfer. */
+  if (body.len && (hdr->index != s->index || hdr->snapshot != s->checksum))
+    raft_snapshot_stop_receiving(r);
+  if (s->phase == RAFT_SNAPSHOT_IDLE) {
     begin(r, RAFT_SNAPSHOT_RECEIVING, hdr->index, hdr->log_term);
-  if (s->phase != RAFT_SNAPSHOT_RECEIVING || hdr->index != s->index || hdr->offset != s->bytes)
-    return true;
+    s->checksum = hdr->snapshot;
+  }
+  if (s->phase != RAFT_SNAPSHOT_RECEIVING || !body.len || hdr->offset != s->bytes) return true;
   add_bytes(r, body);
   if (s->bytes < hdr->size) return true;
   if (!load_machine(r, s->index, s->bytes)) {
@@ -161,7 +174,7 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
   r->following.match = s->index;
   raft_voters_reload(r);
   r->client.is_open_sent = false; /* The snapshot may include both the opening and the expiry. */
-  raft_client_on_sessions(r);
+  raft_client_on_sessions(r, false);
   return true;
 }
 

@@ -236,15 +236,16 @@ static void warn_of_seen_cluster(struct raft *r)
       r->seen.cluster, actual, format_names(&r->listed, listed));
 }
 
-/* Forgets silent learners, and gives the warnings that are due. */
+/* Forgets silent learners, sooner if the table is full, and gives the warnings that are due. */
 void raft_voters_tick(struct raft *r)
 {
+  uint64_t timeouts = r->member_count < RAFT_MAX_MEMBERS ? LEARNER_TIMEOUTS : 1;
   for (struct neap_link *at = r->members.next, *next; at != &r->members; at = next) {
     struct raft_member *member = (struct raft_member *)at;
     next = at->next;
     if (!member->is_voter && member != r->self && member != r->leader &&
         member != r->leading.successor &&
-        raft_now(r) - member->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
+        raft_now(r) - member->heard_at > timeouts * r->election_timeout)
       remove_member(r, member);
   }
   bool is_current = r->leader && r->commit >= neap_max(r->voters_index, r->following.commit);

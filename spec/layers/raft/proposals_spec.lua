@@ -144,12 +144,28 @@ describe("a raft proposal", function()
     assert.equal(1, c:run "2s":converge())
   end))
 
-  it("has an unknown outcome if its session expires", test({ raft = { max_sessions = 1 } },
+  it("moves to a new session if its own expires", test({ raft = { max_sessions = 1 } },
+    function(c, leader, proposer)
+      assert(c:write(proposer, "x=1"))
+      c:split { proposer }
+      c[proposer]:send("x=2" .. ("."):rep(20000))
+      local send = c:spawn(function() return c[proposer]:send("x=3", { rsvp = true }) end)
+      assert(c:write(leader, "x=4"))
+      c.sim:heal()
+      c:run "500ms"
+      assert.is_truthy(send[1])
+      assert.same({ 4, "3", {} }, { c:converge(), c.states[leader].values.x, c.warnings })
+    end))
+
+  local FORGETFUL = { max_sessions = 1, snapshot_bytes = "1kB" }
+  it("has an unknown outcome if a snapshot lacks its session", test({ raft = FORGETFUL },
     function(c, leader, proposer)
       assert(c:write(proposer, "x=1"))
       c:split { proposer }
       local send = c:spawn(function() return c[proposer]:send("x=2", { rsvp = true }) end)
-      assert(c:write(leader, "x=3"))
+      for n = 1, 5 do assert(c:write(leader, n .. ("."):rep(1000))) end
+      assert(c[leader].raft:transfer()) -- The next leader has no entries to retransmit.
+      c:run "100ms"
       c.sim:heal()
       c:run "500ms"
       assert.same({ "reset", true }, { send[2], send[3].unknown })
@@ -158,7 +174,7 @@ describe("a raft proposal", function()
       assert.equal("reset", select(2, c:call(flush_sent)))
       assert(c:call(flush_sent))
       assert(c:write(proposer, "x=4"))
-      assert.equal(3, c:converge())
+      assert.equal(7, c:converge())
     end))
 
   it("blocks at the gate without a majority", test({}, function(c, leader)

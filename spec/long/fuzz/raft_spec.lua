@@ -25,6 +25,7 @@ local SCRIPT = {
   [60] = function(c) c.sim:heal() end,
   [65] = function(c) c:drop("propose", { times = 2 }) end,
   [68] = function(c) c:drop("report", { times = 30 }) end,
+  [70] = function(c) c:start "eve" end, -- It needs a snapshot.
   [74] = function(c) administer(c, "transfer") end,
   [86] = function(c) administer(c, "add_voter", "dan") end,
   [94] = function(c) c.sim:restart(c:find_leader() or "ann") end,
@@ -155,9 +156,8 @@ describe("a raft member", function()
           src = ("4a470000-0000-0001-8000-%012x"):format(n) } } } }
       if n % 50 == 0 then c:run "1ms" end
     end
-    c.sim:clear(rule) -- The table of peers has no space for dan, who has proposed the entry.
-    assert.same({ 0, leader }, { c:run "1s".states[follower].count, c[follower].raft.leader })
-    assert.equal(1, c:run "1min".states[follower].count)
+    c.sim:clear(rule) -- The table of peers needs space for dan, who has proposed the entry.
+    assert.same({ 1, leader }, { c:run "1s".states[follower].count, c[follower].raft.leader })
   end))
 
   it("counts malformed messages, and ignores them", raft.test({}, function(c, leader, follower)

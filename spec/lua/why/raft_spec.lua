@@ -77,7 +77,7 @@ describe("why, on the raft stack #once", function()
   local ENDLESS_ELECTIONS = {
     ["votes are lost"] = function(sim) sim:drop { layer = "raft", type = "vote_ok" } end,
     ["acks are lost"] = function(sim) sim:drop { layer = "raft", type = "ack" } end,
-    ["syncs are too slow"] = function(sim) sim:set { sync_time = "3s" } end,
+    ["the disks hang"] = function(sim) sim:set { sync_time = "10min" } end,
     ["the latency is too high"] = function(sim) sim:set { latency = "1500ms" } end,
   }
   for cause, inject in pairs(ENDLESS_ELECTIONS) do
@@ -92,7 +92,7 @@ describe("why, on the raft stack #once", function()
         assert(answer.stuck, tostring(answer))
         expect.has(answer.summary, "has had no working leader for ")
         expect.has(tostring(answer), "election_timeout")
-        if not cause:find "lost" then assert.same({}, answer.responsible) end
+        if cause:find "latency" then assert.same({}, answer.responsible) end
       end
     end)
   end
