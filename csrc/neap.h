@@ -29,7 +29,8 @@
  * **Processes.** An instance belongs to the process that created it, so a daemon must fork first.
  * In a child, neap_free() of an inherited instance does nothing, and other calls on it or its
  * members fail with `NEAP_E_INVALID`. The child holds the sockets open until it calls exec or
- * exits. neap_new() opens `/dev/null` on any of the descriptors 0 to 2 that is closed.
+ * exits. It keeps no store locked, but needs exec to open one that was open at the fork.
+ * neap_new() opens `/dev/null` on any of the descriptors 0 to 2 that is closed.
  *
  * **Errors.** A function that fails returns NULL or a negative `enum neap_status`.
  * neap_last_error() then returns a description. Passing NULL for a required pointer fails with
@@ -585,9 +586,12 @@ NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int tim
 NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);
 
 /** Returns the index of the entry for which a send with NEAP_SEND_RSVP or a barrier has waited on a
- * `raft` stack. Call it in `done`; elsewhere, and after a failure, it returns 0. The outcome of a
- * send for which `done` reports a failure is unknown: it may be committed, even later. */
+ * `raft` stack. Call it in `done`; elsewhere, and after a failure, it returns 0. */
 NEAP_API uint64_t neap_done_index(const struct neap_member *member);
+
+/** Returns 1 in `done` for a send on a `raft` stack that has timed out before it left this member,
+ * and so is never delivered. Otherwise returns 0: a failed send may be committed, even later. */
+NEAP_API int neap_done_withdrawn(const struct neap_member *member);
 
 /** Runs an operation of a layer, and discards its value.
  * @param member    The member.

@@ -268,9 +268,11 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
     break;
   case NEAP_EVENT_RSVP_DONE:
     member->done_index = event->rsvp_done.index;
+    member->done_withdrawn = event->rsvp_done.withdrawn;
     on_request_done(
       member, event, event->rsvp_done.request_id, event->rsvp_done.code, event->rsvp_done.members);
     member->done_index = 0;
+    member->done_withdrawn = false;
     break;
   case NEAP_EVENT_FLUSH_DONE:
     on_request_done(member, event, event->flush_done.request_id, event->flush_done.code,

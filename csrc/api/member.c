@@ -285,6 +285,11 @@ uint64_t neap_done_index(const struct neap_member *member)
   return neap_api_check_member(member, __func__) < 0 ? 0 : member->done_index;
 }
 
+int neap_done_withdrawn(const struct neap_member *member)
+{
+  return neap_api_check_member(member, __func__) < 0 ? 0 : member->done_withdrawn;
+}
+
 int neap_flush_group(struct neap_member *member, int timeout_ms)
 {
   const char *reason;

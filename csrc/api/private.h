@@ -82,6 +82,7 @@ struct neap_member {
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
   uint64_t done_index; /* See neap_done_index(). */
+  bool done_withdrawn; /* See neap_done_withdrawn(). */
   bool was_blocked;    /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
 };
 

@@ -8,7 +8,10 @@
  *
  * SQLite checks only the structure of its pages, so each entry has a checksum. It takes a missing
  * or damaged log for one that ends early. To notice that, the database and the lock file both count
- * the commits. The lock file is written after each commit, so it can lag but never lead. */
+ * the commits. The lock file is written after each commit, so it can lag but never lead.
+ *
+ * A forked child shares the lock, so it closes its descriptor at once. It would not inherit a lock
+ * of fcntl(), but a process loses such a lock when any of its code opens and closes the file. */
 
 #include "real/database.h"
 
@@ -22,6 +25,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/file.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 #define APPLICATION_ID "1315266928" /* "Neap" */
@@ -64,6 +68,8 @@ static const char *const STATEMENTS[] = {
 };
 
 struct database {
+  struct neap_link link; /* In `databases`. */
+  bool is_read_only, is_inherited;
   sqlite3 *writer, *reader; /* Each is used by one thread at a time. */
   sqlite3_stmt *statements[ALL + 1];
   int lock_fd;
@@ -73,6 +79,42 @@ struct database {
   struct neap_error failure;
   char path[PATH_MAX + NEAP_STORE_NAME_MAX + sizeof "/.db"];
 };
+
+/* ---- Forks ---- */
+
+/* Those of the whole process. The mutex also keeps fork() apart from the changes of a lock_fd. */
+static struct neap_link databases = {&databases, &databases};
+static pthread_mutex_t databases_mutex = PTHREAD_MUTEX_INITIALIZER;
+
+static void lock_list(void)
+{
+  pthread_mutex_lock(&databases_mutex);
+}
+
+static void unlock_list(void)
+{
+  pthread_mutex_unlock(&databases_mutex);
+}
+
+static void on_fork_in_child(void)
+{
+  for (struct neap_link *at = databases.next; at != &databases; at = at->next) {
+    struct database *db = (struct database *)at;
+    if (!db->is_inherited && db->lock_fd >= 0) close(db->lock_fd);
+    db->is_inherited = true;
+  }
+  unlock_list();
+}
+
+__attribute__((constructor)) static void watch_forks(void)
+{
+  NEAP_ASSERT(pthread_atfork(lock_list, unlock_list, on_fork_in_child) == 0);
+}
+
+bool neap_database_is_inherited(const struct database *db)
+{
+  return db->is_inherited;
+}
 
 /* ---- Helpers ---- */
 
@@ -223,20 +265,30 @@ static int lock(
   char lock_path[sizeof db->path + sizeof "-lock"];
   snprintf(db->path, sizeof db->path, "%s/%s.db", absolute, name);
   snprintf(lock_path, sizeof lock_path, "%s-lock", db->path);
+  /* SQLite would go on with the parent's record of the file's locks and log. */
+  for (struct neap_link *at = databases.next; at != &databases; at = at->next) {
+    const struct database *other = (struct database *)at;
+    if (other->is_inherited && !strcmp(other->path, db->path))
+      return neap_error(err, NEAP_REFUSED,
+        "%s is already open through fork; fork before you open it, or call exec", db->path);
+  }
+  bool is_backup = !access(db->path, F_OK) && access(lock_path, F_OK) && errno == ENOENT;
+  if (is_backup && db->is_read_only) return 0;
   /* A voter that is restored from a backup would have forgotten its votes. */
-  if (!access(db->path, F_OK) && access(lock_path, F_OK) && errno == ENOENT)
+  if (is_backup)
     return neap_error(err, NEAP_SYSTEM,
       "%s has no lock file, so it is a backup or belongs to another program; restore a backup of "
       "raft with `neap recover`, and any other by creating an empty %s.db-lock",
       db->path, name);
-  db->lock_fd = open(lock_path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+  int flags = O_CLOEXEC | (db->is_read_only ? O_RDONLY : O_RDWR | O_CREAT);
+  db->lock_fd = open(lock_path, flags, 0600);
   if (db->lock_fd < 0) return neap_real_error(err, errno, "%s", lock_path);
   if (flock(db->lock_fd, LOCK_EX | LOCK_NB)) {
     if (errno != EWOULDBLOCK) return neap_real_error(err, errno, "cannot lock %s", db->path);
     return neap_error(err, NEAP_REFUSED,
       "%s is already open; each member needs its own data directory (NEAP_DATA_DIR)", db->path);
   }
-  int fd = open(db->path, O_RDWR | O_CREAT | O_CLOEXEC, 0600); /* SQLite's mode is 0644. */
+  int fd = open(db->path, flags, 0600); /* SQLite's mode is 0644. */
   if (fd < 0) return neap_real_error(err, errno, "%s", db->path);
   close(fd);
   return 0;
@@ -259,10 +311,28 @@ static int sync_directories(const struct database *db, struct neap_error *err)
   return 0;
 }
 
+/* Even a read-only connection writes NAME.db-shm, unless it is exclusive, which it can be only
+ * without SQLite's locks. It also creates a missing log and deletes that of an empty file, unless
+ * it is "immutable", which ignores the log. Returns a result code of SQLite. */
+static int connect_read_only(const struct database *db, sqlite3 **connection)
+{
+  char log[sizeof db->path + sizeof "-wal"], uri[3 * sizeof db->path + sizeof "file:?immutable=1"];
+  snprintf(log, sizeof log, "%s-wal", db->path);
+  struct stat file;
+  bool has_log = !access(log, F_OK) && !stat(db->path, &file) && file.st_size;
+  char *end = stpcpy(uri, "file:");
+  for (const char *at = db->path; *at; at++) end += sprintf(end, "%%%02x", (uint8_t)*at);
+  if (!has_log) strcpy(end, "?immutable=1");
+  int code = sqlite3_open_v2(uri, connection, SQLITE_OPEN_READONLY | SQLITE_OPEN_URI, "unix-none");
+  return code ? code : sqlite3_exec(*connection, "PRAGMA locking_mode = EXCLUSIVE", 0, 0, 0);
+}
+
 static int open_connection(struct database *db, sqlite3 **connection, struct neap_error *err)
 {
-  if (sqlite3_open_v2(db->path, connection, SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX, NULL))
-    return sql_error(db, *connection, err);
+  int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX;
+  int result = db->is_read_only ? connect_read_only(db, connection)
+                                : sqlite3_open_v2(db->path, connection, flags, NULL);
+  if (result) return sql_error(db, *connection, err);
   sqlite3_busy_timeout(*connection, BUSY_TIMEOUT_MS);
   /* Closing must not change a file that is foreign or corrupt. */
   sqlite3_db_config(*connection, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, 1, NULL);
@@ -296,10 +366,11 @@ static int verify_file(struct database *db, struct neap_error *err)
       (id && query(db, "SELECT count FROM commits", &db->commits, err)))
     return NEAP_SYSTEM;
   if (!is_whole) return corrupt(db, "SQLite's quick_check has found damaged pages", err);
-  if (pread(db->lock_fd, count, sizeof count - 1, 0) < 0)
+  if (db->lock_fd >= 0 && pread(db->lock_fd, count, sizeof count - 1, 0) < 0)
     return neap_real_error(err, errno, "%s-lock", db->path);
   if (atoll(count) > db->commits)
     return corrupt(db, "it has lost durable writes; a file was damaged, removed or replaced", err);
+  if (db->is_read_only) return 0;
   if (query(db, SETTINGS, NULL, err) || (!id && query(db, SCHEMA, NULL, err))) return NEAP_SYSTEM;
   return db->commits ? 0 : sync_directories(db, err);
 }
@@ -323,26 +394,37 @@ static void free_database(struct database *db)
   for (int i = 0; i <= ALL; i++) sqlite3_finalize(db->statements[i]);
   sqlite3_close(db->reader);
   sqlite3_close(db->writer);
-  if (db->lock_fd >= 0) close(db->lock_fd);
+  lock_list();
+  neap_link_remove(&db->link);
+  if (db->lock_fd >= 0) {
+    flock(db->lock_fd, LOCK_UN); /* A new child may not have run yet. */
+    close(db->lock_fd);
+  }
+  unlock_list();
   free(db);
 }
 
-int neap_database_open(
-  const char *directory, const char *name, struct database **result, struct neap_error *err)
+int neap_database_open(const char *directory, const char *name, bool is_read_only,
+  struct database **result, struct neap_error *err)
 {
   struct database *db = calloc(1, sizeof *db);
   NEAP_ASSERT(db);
   db->lock_fd = -1;
   memset(db->end, 0xff, sizeof db->end);
+  db->is_read_only = is_read_only;
+  lock_list();
+  neap_link_insert_before(&databases, &db->link);
   int code = lock(db, directory, name, err);
+  unlock_list();
   if (!code) code = open_connection(db, &db->writer, err);
   if (!code) code = verify_file(db, err);
   if (!code) code = open_connection(db, &db->reader, err);
   if (!code) code = verify_entries(db, err);
   /* The previous process may have left a commit whose sync failed or never finished. The read
    * opens the write-ahead log of a backup that had none; the checkpoint would fail without it. */
-  if (!code) code = query(db, "SELECT count FROM commits; PRAGMA wal_checkpoint", NULL, err);
-  if (!code) code = neap_database_commit(db, err);
+  if (!code && !is_read_only)
+    code = query(db, "SELECT count FROM commits; PRAGMA wal_checkpoint", NULL, err);
+  if (!code && !is_read_only) code = neap_database_commit(db, err);
   if (code)
     free_database(db);
   else
@@ -352,6 +434,7 @@ int neap_database_open(
 
 void neap_database_close(struct database *db)
 {
-  sqlite3_db_config(db->writer, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, db->has_failed, NULL);
+  sqlite3_db_config(
+    db->writer, SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, db->has_failed || db->is_read_only, NULL);
   free_database(db);
 }

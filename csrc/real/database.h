@@ -8,10 +8,14 @@
 struct database;
 
 /* Opens or creates the store `name` in `directory`, locks it and verifies all its entries. Returns
- * 0, or NEAP_REFUSED or NEAP_SYSTEM with `err` set. */
-int neap_database_open(
-  const char *directory, const char *name, struct database **db, struct neap_error *err);
+ * 0, or NEAP_REFUSED or NEAP_SYSTEM with `err` set. With `is_read_only`, it changes no file, and
+ * accepts a backup. */
+int neap_database_open(const char *directory, const char *name, bool is_read_only,
+  struct database **db, struct neap_error *err);
 void neap_database_close(struct database *db);
+
+/* Tests whether this process got `db` through fork(). It must then neither use nor close it. */
+bool neap_database_is_inherited(const struct database *db);
 
 /* Like `seek` of struct neap_store_class, for the committed entries. Returns 1, 0 if there is no
  * such entry, or NEAP_SYSTEM with `err` set. The caller frees entry->key.at, which includes the

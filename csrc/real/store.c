@@ -272,6 +272,10 @@ static void store_remove_range(
 static void store_sync(struct neap_store *store)
 {
   struct real_store *s = (struct real_store *)store;
+  if (neap_database_is_inherited(s->db)) { /* The child lacks the thread. */
+    neap_store_fail(store, NEAP_CLOSED, "it belongs to the parent process; open it after fork");
+    return;
+  }
   append(s, END_OF_BATCH, (struct neap_slice){0}, (struct neap_slice){0});
   pthread_mutex_lock(&s->mutex);
   if (!s->first_ready) s->first_ready = s->batch;
@@ -346,6 +350,7 @@ static void shut_down(struct real_store *s, bool has_thread)
 static void store_close(struct neap_store *store)
 {
   struct real_store *s = (struct real_store *)store;
+  if (s->real && neap_database_is_inherited(s->db)) return;
   if (s->real) shut_down(s, true);
   free(s);
 }
@@ -389,7 +394,7 @@ int neap_real_store_open(struct neap_world *world, const char *member,
   if (!directory || !*directory) directory = getenv("NEAP_DATA_DIR");
   if (!directory || !*directory) directory = fallback;
   struct database *db;
-  int code = neap_database_open(directory, spec->name, &db, err);
+  int code = neap_database_open(directory, spec->name, spec->is_read_only, &db, err);
   if (code) return code;
   struct real_store *s = malloc(sizeof *s);
   NEAP_ASSERT(s);

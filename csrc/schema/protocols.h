@@ -656,6 +656,7 @@ enum neap_raft_type {
   WHEN(clong, size, type, NEAP_IN(7), "size of the snapshot in bytes")                             \
   WHEN(clong, sync_time, type, NEAP_IN(8), "the sender's longest recent sync, in nanoseconds")     \
   WHEN(clong, session, type, NEAP_IN(10), "the proposer's session, or 0 to open one")              \
+  WHEN(clong, counter, type, NEAP_IN(10), "counter of the first entry; the others follow it")      \
   WHEN(clong, seqno, type, NEAP_RAFT_STREAMED, "position in the stream, or 0 in a heartbeat")      \
   WHEN(clong, base, type, NEAP_RAFT_STAMPED, "lowest seqno that is not known to be delivered")     \
   WHEN(clong, stamp, type, NEAP_RAFT_STAMPED, "time of sending; a report echoes the highest")      \

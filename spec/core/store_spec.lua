@@ -217,6 +217,49 @@ describe("a store on a real disk #real #once #slow", function()
     check_log(kill_writer(1, function() expect_refusal("refused", " is already open") end))
   end)
 
+  -- Runs `code` in a program that has `store` open. Returns its output.
+  local function run_forking(code)
+    local program = build.write("store_fork.lua", [[
+      local neap, ffi = require "neap", require "ffi"
+      ffi.cdef "int fork(void), wait(int *), close(int), raise(int), sleep(int);"
+      io.stdout:setvbuf "no"
+      neap.run(function()
+        local C, store = ffi.C, assert(neap.open_store "forked")
+    ]] .. code .. " end)")
+    return (build.run(("NEAP_DATA_DIR=%s timeout 20 %s run %s"):format(directory, build.neap,
+      program)))
+  end
+
+  for _, ending in ipairs { "store:close() assert(neap.open_store 'forked')", "C.raise(9)" } do
+    it("is not kept locked by a forked child after " .. ending:match "^%S+", function()
+      local text = run_forking([[
+        local child = C.fork()
+        if child == 0 then C.close(1) C.close(2) C.sleep(60) C.raise(9) end
+        print(child) ]] .. ending)
+      local second = run_forking "print 'open'"
+      shell("kill -KILL " .. text:match "%d+")
+      assert.is_nil(text:find "refused")
+      assert.equal("open\n", second)
+    end)
+  end
+
+  it("stays locked and usable if a forked child closes it or exits", function()
+    assert.equal(("closed refused 0 refused true\n"):rep(2), run_forking [[
+      for round = 1, 2 do
+        if C.fork() == 0 then
+          io.write(select(2, store:sync()), " ")
+          if round == 1 then store:close() end
+          io.write(select(2, neap.open_store "forked"), " ")
+          return
+        end
+        local status = ffi.new "int[1]"
+        C.wait(status)
+        store:put("key", "value")
+        io.write(status[0], " ", select(2, neap.open_store "forked"), " ")
+        print(store:sync())
+      end]])
+  end)
+
   it("reuses the space of removed entries", function()
     expect.has(build.run(writer(300)), "\n30000\n")
     assert.is_true(#build.read(path()) < 4e6) -- 25 MB were written, and 1.7 MB remain.

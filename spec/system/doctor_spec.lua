@@ -20,7 +20,7 @@ function Host:stack(edits, base)
 end
 
 -- Runs the command on the host ann. Returns its output with single spaces, and its exit status.
--- With the JIT off, the output is the same on every LuaJIT.
+-- With the JIT off, only a weak string hash makes the output depend on the LuaJIT.
 function Host:doctor(arguments, prefix)
   arguments = arguments or ""
   if not arguments:find "%-%-listen" then arguments = "--listen 100ms " .. arguments end
@@ -81,10 +81,12 @@ end
 
 describe("neap doctor #real #slow", function()
   it("finds no problem on a healthy host", on_hosts(function(host)
+    local text, code = host:doctor()
+    local warnings = text:find "weak string hash" and "1 warning\n" or "0 warnings\n"
     expect(0, { "ok interface eth0, address 10.77.0.1\n", "ok ports fd_sock can listen",
       "ok mtu 1500, packets of up to 1472 bytes\n", "ok buffers receive buffer of 8MiB",
       "ok multicast 239.7.7.7:7600 works within this host, but no other host was heard",
-      "ok group none heard", "lan: 0 problems, 0 warnings\n" }, host:doctor())
+      "ok group none heard", "lan: 0 problems, " .. warnings }, text, code)
   end))
 
   it("reports an invalid stack or time", function()

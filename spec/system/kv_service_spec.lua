@@ -171,6 +171,7 @@ describe("the example key-value store #real #slow #serial", function()
 
   it_on_hosts("answers a pending write before it exits", function()
     start_all()
+    assert.equal(204, (request("kv1", "/keys/tea", "-X PUT -d 2"))) -- Opens its session.
     nodes.kv2:pause()
     nodes.kv3:pause()
     local put = net:spawn("client",

@@ -6,7 +6,8 @@
  *     installs a snapshot. A confirmed entry that is lost therefore shows at the next delivery.
  *   - The proposals of one process are delivered at most once, and in order. They are recognized by
  *     their proposer's name and their body, so this is checked only in a simulation.
- *   - A synchronous send succeeds with the index of its own entry.
+ *   - A synchronous send succeeds with the index of its own entry. A withdrawn one is never
+ *     delivered.
  *   - A read barrier includes all entries that any member had delivered when it began.
  *   - A term has one leader.
  *
@@ -35,7 +36,7 @@ struct entry {
 /* The proposals of one process. */
 struct proposer {
   struct proposer *next;
-  uint64_t *hashes; /* Owned. */
+  uint64_t *hashes; /* Owned; 0 for a withdrawn one. */
   uint32_t count, capacity;
   uint32_t settled; /* This many have been delivered, or overtaken by a later one. */
 };
@@ -64,6 +65,7 @@ struct check_raft {
   struct request {
     uint32_t id;
     uint64_t hash, min_index; /* `hash` is 0 for a barrier. */
+    uint32_t position;        /* Of a send, in proposer->hashes. */
   } requests[MAX_REQUESTS];
 };
 
@@ -97,15 +99,18 @@ static uint32_t position_of(const struct group *group, uint64_t index)
 static bool settle_proposal(struct group *group, uint64_t hash)
 {
   struct proposer *best = NULL;
-  uint32_t fewest = UINT32_MAX;
+  uint32_t fewest = UINT32_MAX, position = 0;
   for (struct proposer *p = group->proposers; p; p = p->next) {
-    for (uint32_t i = p->settled; i < p->count && i - p->settled <= fewest; i++) {
-      if (p->hashes[i] != hash) continue;
-      best = p;
-      fewest = i - p->settled;
+    for (uint32_t i = p->settled, overtaken = 0; i < p->count && overtaken <= fewest; i++) {
+      if (p->hashes[i] == hash) {
+        best = p;
+        fewest = overtaken;
+        position = i;
+      }
+      if (p->hashes[i]) overtaken++;
     }
   }
-  if (best) best->settled += fewest + 1;
+  if (best) best->settled = position + 1;
   return best;
 }
 
@@ -133,7 +138,8 @@ static void on_delivery(struct check_raft *c, const struct neap_msg *m)
   group->entries[group->count++] = (struct entry){m->seqno, hash};
   if (!group->is_unordered && !settle_proposal(group, hash))
     neap_checker_violation(&c->layer,
-      "entry %" PRIu64 " repeats a proposal of %s, follows a later one, or was never proposed",
+      "entry %" PRIu64 " repeats a proposal of %s, follows a later one, was withdrawn, "
+      "or was never proposed",
       m->seqno, m->from->name);
 }
 
@@ -142,7 +148,7 @@ static void on_proposal(struct check_raft *c, const struct neap_msg *m)
   struct proposer *p = c->proposer;
   uint64_t hash = hash_of(m);
   if (m->request_id)
-    c->requests[m->request_id % MAX_REQUESTS] = (struct request){m->request_id, hash, 0};
+    c->requests[m->request_id % MAX_REQUESTS] = (struct request){m->request_id, hash, 0, p->count};
   c->group->is_unordered |= p->count == MAX_RECORDS;
   if (c->group->is_unordered) return;
   NEAP_ARRAY_RESERVE(p->hashes, p->capacity, p->count + 1);
@@ -156,11 +162,21 @@ static void on_barrier(struct check_raft *c, uint32_t id)
     (struct request){id, 0, group->count ? group->entries[group->count - 1].index : 0};
 }
 
+static void on_withdrawn(struct check_raft *c, const struct request *request)
+{
+  if (c->group->is_unordered) return;
+  c->proposer->hashes[request->position] = 0;
+  /* The entry that was matched with it may have been an equal proposal of an earlier process. */
+  if (request->position < c->proposer->settled && !settle_proposal(c->group, request->hash))
+    neap_checker_violation(&c->layer, "a send was withdrawn after its delivery");
+}
+
 static void on_done(struct check_raft *c, const struct neap_rsvp_done_event *done)
 {
   const struct group *group = c->group;
   const struct request *request = &c->requests[done->request_id % MAX_REQUESTS];
   uint32_t at = position_of(group, request->hash ? done->index : request->min_index);
+  if (done->withdrawn && request->hash && request->id == done->request_id) on_withdrawn(c, request);
   if (done->code || request->id != done->request_id || at == MAX_RECORDS) return;
   if (!request->hash) {
     if (done->index < request->min_index ||

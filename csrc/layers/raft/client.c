@@ -2,7 +2,8 @@
  *
  * A proposal becomes entries that fit in a packet, with consecutive counters. They are kept until
  * they have taken effect here, and sent again to each new leader. The stream to the leader repairs
- * losses. A timeout only ends the application's wait.
+ * losses. A timeout withdraws a proposal of which no part has gone to any leader, and later ones
+ * take over its counters. Otherwise it only ends the application's wait.
  *
  * The gate limits the uncommitted proposals to a window. All members' proposals share the leader's
  * log, so a fixed window would let one writer on a slow path delay the others without bound. The
@@ -39,6 +40,8 @@ struct request {
   uint64_t awaited; /* The counter of a send's last entry, or a barrier's read id, or 0. */
   uint64_t index;   /* The request ends when the log is applied up to here; 0 if not known yet. */
   int code;         /* Its result at that time. */
+  uint32_t entries; /* The number of a send's own; 0 for flush_sent. */
+  bool is_withdrawn;
 };
 
 static struct request *first_of(const struct neap_link *list)
@@ -151,8 +154,9 @@ static struct request *find_announced(struct raft_client *c, uint32_t id)
 
 static void finish_request(struct raft *r, struct request *request, int code)
 {
-  neap_event_up(&r->layer, &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
-                             .index = code ? 0 : request->index + r->machine.jump));
+  neap_event_up(&r->layer,
+    &NEAP_EVENT(rsvp_done, .request_id = request->id, .code = code,
+      .index = code ? 0 : request->index + r->machine.jump, .withdrawn = request->is_withdrawn));
   neap_timer_stop(&request->limit.timer);
   neap_link_remove(&request->link);
   free(request);
@@ -160,10 +164,31 @@ static void finish_request(struct raft *r, struct request *request, int code)
   if (!code) r->client.progress_at = raft_now(r);
 }
 
+/* Removes the entries of a send. A flush_sent that waits for them fails too. */
+static void withdraw(struct raft *r, struct request *request)
+{
+  struct raft_client *c = &r->client;
+  uint64_t first = request->awaited - request->entries + 1;
+  raft_segment_remove(&c->proposals, first, request->entries);
+  if (c->timed.counter >= first) c->timed.counter = 0;
+  request->is_withdrawn = true;
+  for (struct neap_link *at = request->link.next; at != &c->sends;) {
+    struct request *later = (struct request *)at;
+    at = at->next;
+    later->awaited -= request->entries;
+    if (!later->entries && !later->code) later->code = NEAP_TIMEOUT;
+    if (later->awaited <= c->committed) finish_request(r, later, later->code);
+  }
+}
+
 static void on_timeout(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct request *request = NEAP_CONTAINER_OF(timer, struct request, limit.timer);
-  finish_request((struct raft *)layer, request, NEAP_TIMEOUT);
+  struct raft *r = (struct raft *)layer;
+  bool is_uncommitted_send = request->entries && !request->index;
+  if (is_uncommitted_send && request->awaited - request->entries >= r->client.max_sent)
+    withdraw(r, request);
+  finish_request(r, request, NEAP_TIMEOUT);
 }
 
 /* Whatever is applied precedes the request, unless a layer above still has its message. */
@@ -230,10 +255,11 @@ void raft_client_propose(struct raft *r, const struct neap_msg *m)
   if (!raft_client_is_waiting(r)) c->progress_at = raft_now(r);
   do {
     uint32_t len = (uint32_t)neap_min(m->len - done, max_len);
-    raft_segment_append(&c->proposals,
-      &(struct raft_entry){done + len < m->len ? RAFT_ENTRY_PART : RAFT_ENTRY_DATA,
-        .counter = last_counter(c) + 1, .payload = {len ? m->body + done : NULL, len}});
+    raft_segment_append(
+      &c->proposals, &(struct raft_entry){done + len < m->len ? RAFT_ENTRY_PART : RAFT_ENTRY_DATA,
+                       .payload = {len ? m->body + done : NULL, len}});
     done += len;
+    if (request) request->entries++;
   } while (done < m->len);
   time_proposal(r);
   if (!request) return;
@@ -311,8 +337,8 @@ static void send_open(struct raft *r)
   uint8_t bytes[RAFT_ENTRY_OVERHEAD + NEAP_NAME_MAX];
   struct neap_writer out = {bytes, bytes + sizeof bytes, false};
   raft_write_entry(&out, &(struct raft_entry){RAFT_ENTRY_OPEN, .session = r->max_sessions,
-                           .counter = r->client.nonce, .payload = neap_text_slice(r->state.name)});
-  send_to_leader(r, (struct neap_raft_hdr){.type = NEAP_RAFT_PROPOSE},
+                           .payload = neap_text_slice(r->state.name)});
+  send_to_leader(r, (struct neap_raft_hdr){NEAP_RAFT_PROPOSE, .counter = r->client.nonce},
     (struct neap_slice){bytes, (uint32_t)(out.at - bytes)});
   r->client.is_open_sent = true;
 }
@@ -329,9 +355,12 @@ static void send_proposals(struct raft *r)
   struct neap_raft_hdr hdr = {NEAP_RAFT_PROPOSE, .session = c->session};
   if (!c->session && !c->is_open_sent && may_propose(r)) send_open(r);
   uint32_t count;
-  for (; raft_client_has_unsent(r) && may_propose(r); c->sent += count)
+  for (; raft_client_has_unsent(r) && may_propose(r); c->sent += count) {
+    hdr.counter = c->sent + 1;
     send_to_leader(
-      r, hdr, raft_segment_read(&c->proposals, c->sent + 1, raft_body_limit(r), &count));
+      r, hdr, raft_segment_read(&c->proposals, hdr.counter, raft_body_limit(r), &count));
+  }
+  c->max_sent = neap_max(c->max_sent, c->sent);
 }
 
 static void begin_read(struct raft_client *c)
@@ -391,7 +420,7 @@ static void reset_session(struct raft *r)
 {
   struct raft_client *c = &r->client;
   c->nonce = 1 + neap_layer_random(&r->layer, RAFT_NUMBER_LIMIT - 1);
-  c->session = c->committed = c->sent = c->timed.counter = 0;
+  c->session = c->committed = c->sent = c->max_sent = c->timed.counter = 0;
   c->is_open_sent = false;
   c->proposals.first = 1;
   raft_segment_keep_through(&c->proposals, 0);
@@ -410,7 +439,6 @@ static void renew_session(struct raft *r)
   for (struct neap_reader in = neap_reader_of(old.bytes, old.size); neap_reader_remaining(&in);) {
     struct raft_entry entry;
     raft_read_entry(&in, &entry);
-    entry.counter = last_counter(c) + 1;
     raft_segment_append(&c->proposals, &entry);
   }
   raft_segment_free(&old);

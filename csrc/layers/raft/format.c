@@ -265,18 +265,25 @@ void raft_segment_keep_through(struct raft_segment *segment, uint64_t index)
   if (raft_segment_has(segment, index + 1)) segment->count = (uint32_t)(index + 1 - segment->first);
 }
 
+void raft_segment_remove(struct raft_segment *segment, uint64_t index, uint32_t count)
+{
+  uint64_t at = index - segment->first;
+  NEAP_ASSERT(count && index >= segment->first && at + count <= segment->count);
+  uint32_t begin = segment->offsets[at], end = offset_after(segment, index + count - 1);
+  memmove(segment->bytes + begin, segment->bytes + end, segment->size - end);
+  segment->count -= count;
+  segment->size -= end - begin;
+  for (; at < segment->count; at++)
+    segment->offsets[at] = segment->offsets[at + count] - (end - begin);
+}
+
 void raft_segment_drop_through(struct raft_segment *segment, uint64_t index)
 {
   if (index < segment->first) return;
-  uint32_t bytes = offset_after(segment, index);
   uint32_t count =
     raft_segment_has(segment, index) ? (uint32_t)(index + 1 - segment->first) : segment->count;
+  if (count) raft_segment_remove(segment, segment->first, count);
   segment->first = index + 1;
-  segment->count -= count;
-  segment->size -= bytes;
-  if (segment->size) memmove(segment->bytes, segment->bytes + bytes, segment->size);
-  for (uint32_t i = 0; i < segment->count; i++)
-    segment->offsets[i] = segment->offsets[i + count] - bytes;
 }
 
 void raft_segment_free(struct raft_segment *segment)

@@ -173,6 +173,9 @@ struct neap_slice raft_segment_read(
 void raft_segment_keep_through(struct raft_segment *segment, uint64_t index);
 void raft_segment_drop_through(struct raft_segment *segment, uint64_t index);
 
+/* Removes `count` entries from `index` on, which lowers the indexes of the later ones. */
+void raft_segment_remove(struct raft_segment *segment, uint64_t index, uint32_t count);
+
 void raft_segment_free(struct raft_segment *segment);
 
 #endif

@@ -40,10 +40,12 @@ static bool on_propose(struct raft *r, const struct neap_raft_hdr *hdr, struct n
 {
   struct neap_reader in = neap_reader_of(body.at, body.len);
   if (!raft_leader_has_space(r)) return false; /* Streams and client.c wait for space. */
-  while (neap_reader_remaining(&in)) {
+  for (uint64_t counter = hdr->counter; neap_reader_remaining(&in); counter++) {
     struct raft_entry entry;
     raft_read_entry(&in, &entry);
     if (in.fault || entry.kind < RAFT_ENTRY_OPEN || entry.kind > RAFT_ENTRY_DATA) return false;
+    if (counter >= RAFT_NUMBER_LIMIT) return false;
+    entry.counter = counter;
     entry.term = r->state.term;
     if (entry.kind != RAFT_ENTRY_OPEN) entry.session = hdr->session;
     raft_log_append(r, &entry);

@@ -37,7 +37,7 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_PARAM, "timeout", AT(timeout), "ns", NEAP_S(10), 0, NEAP_S(86400), .live = NEAP_NOW,
     .doc = "Default time for which a synchronous send or a read barrier waits while this member's "
            "log makes no progress; 0 for no limit. A proposal that has timed out may still be "
-           "committed."},
+           "committed, unless it has never left this member."},
   {NEAP_PARAM, "heartbeat_interval", AT(heartbeat_interval), "ns", NEAP_MS(50), NEAP_MS(1),
     NEAP_S(60), .live = NEAP_TICK,
     .doc =

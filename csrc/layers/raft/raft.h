@@ -193,6 +193,7 @@ struct raft_client {
    * and those up to `sent` have gone to the current leader. */
   struct raft_segment proposals;
   uint64_t committed, sent;
+  uint64_t max_sent; /* Later ones have gone to no leader, so their counters can still change. */
   bool is_open_sent;
   uint64_t window;       /* The bytes that can be committed within the target latency. */
   bool is_in_slow_start; /* No commit has been late under this leader. */

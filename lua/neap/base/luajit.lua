@@ -24,7 +24,7 @@ luajit.is_faulty = ffi.alignof "char &" ~= 1
 --- What a faulty build means for the user, and what to do about it.
 luajit.PROBLEM = "this LuaJIT miscompiles pairs and next (LuaJIT issue 829), so Neap keeps code "
   .. "that uses them in the slower interpreter"
-luajit.ADVICE = "install a LuaJIT from 2023 or later (Debian 12: luajit2 and libluajit2-5.1-dev)"
+luajit.ADVICE = "install a LuaJIT from 2025 or later, such as Debian 13's luajit"
 
 --- Makes room for all the compiled code of a simulation. With LuaJIT's defaults, its cache
 --- overflows and is emptied about ten times a second, which halves the speed.

@@ -65,8 +65,8 @@ Replica.__index = Replica
 ---@param command any a boolean, number, string or table of these, up to 1 MiB
 ---@param options? neap.WriteOptions
 ---@return any result the results of `apply`, at most three; true if it has returned nothing
----@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be, as
----  after a timeout. With "timeout", "closed", "too big" or "refused", it has not been proposed.
+---@return neap.ErrorCode? code "unknown" if the command may have been applied, or may still be.
+---  With "timeout", "closed", "too big" or "refused", it is never applied.
 ---@return string? detail names the members that have not answered
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)

@@ -287,7 +287,11 @@ function Lock:release(options)
   log:check_can_wait "release"
   if not self.attempt then return true end
   local is_waiting = not self.attempt.token
-  return log:propose("release", limit, give_up(self.attempt), is_waiting)
+  local command = give_up(self.attempt)
+  local ok, code, detail = log:propose("release", limit, command, is_waiting)
+  if code ~= "timeout" then return ok, code, detail end
+  log:post(command, is_waiting) -- Otherwise the others would wait for a whole lease.
+  return nil, "unknown", detail
 end
 
 --- Returns the holder according to the local copy, which can be out of date. Does not yield.

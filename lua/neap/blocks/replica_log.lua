@@ -120,13 +120,14 @@ function Log:check_can_wait(operation)
 end
 
 --- Says which members an operation is waiting for.
-function Log:describe_wait()
+---@param is_unsent? boolean it is a write that has timed out before it was sent
+function Log:describe_wait(is_unsent)
   local layer, silent = self.channel.raft, {}
   local status, patience = layer:status(), quantity.ns(layer.election_timeout)
   local leader = not status.leaderless_for and status.leader
   -- Under load, some entries are always being applied.
   local awaits_apply = status.applied_index < status.commit_index
-    and (status.proposals == 0 or status.stalled_for)
+    and (status.proposals == 0 and not is_unsent or status.stalled_for)
   if leader and awaits_apply then
     return "this member has committed entries that it has not applied; does apply or watch wait?"
   elseif leader and status.role ~= "leader" then
@@ -144,7 +145,8 @@ function Log:describe_wait()
 end
 
 local function explain(self, code, detail)
-  if code == "timeout" and self.channel:is_open() then return self:describe_wait() end
+  local is_unsent = type(detail) == "table" and detail.sent == false
+  if code == "timeout" and self.channel:is_open() then return self:describe_wait(is_unsent) end
   if code == "reset" then return "this member has fallen behind, and has missed the result" end
   if code == "closed" then return self.failure or "the channel is closed" end
   return tostring(detail or "the entry is committed, but this member has missed its result")
@@ -177,9 +179,16 @@ function Log:propose(operation, limit, command, is_urgent)
   return nil, is_unknown and "unknown" or code, explain(self, code, detail)
 end
 
---- Like Log:propose, but in the background. The command is lost if it waits for capacity for
---- raft.timeout, which bounds the number of waiting commands.
-function Log:post(command, is_urgent) self:start(send, self, { "", 0, command }, nil, is_urgent) end
+--- Like Log:propose, but in the background, and the command waits for a leader without limit. It is
+--- lost if there is no capacity for it after raft.timeout, which bounds the waiting commands.
+function Log:post(command, is_urgent)
+  self:start(function()
+    local entry = { "", 0, command }
+    local _, code, detail = send(self, entry, nil, is_urgent)
+    if code ~= "timeout" or detail.unknown then return end
+    self.channel:send(PREFIX .. buffer.encode(entry), { block = false })
+  end)
+end
 
 --- Yields until this member has applied every entry that was committed before the call.
 ---@return any ... true, or as for replica:read

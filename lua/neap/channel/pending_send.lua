@@ -17,7 +17,7 @@ local quantity = require "neap.base.quantity"
 ---@field ignored_ack_on? string[] Targets that applied their own ack policy instead of the
 ---  requested one, if any: non-Neap members, and all targets of a multicast that may reach one.
 ---@field unknown? boolean On a "raft" stack, true if the entry may be committed, now or later.
----@field sent? boolean False if the send timed out before the stack had capacity for it.
+---@field sent? boolean False if the send timed out while it waited for capacity or a leader.
 
 local PendingSend = Handle.subclass()
 
@@ -158,13 +158,16 @@ function PendingSend:on_done(code, outcomes)
 end
 
 --- Completes a proposal with the result of the consensus layer.
----@param code integer 0 or a negative error code
----@param index ffi.cdata* its index in the log
+---@param done ffi.cdata* the payload of an rsvp_done event; borrowed
 ---@package
-function PendingSend:on_applied(code, index)
-  if code < 0 then return self:finish(nil, errors.code_name(code), self:progress()) end
+function PendingSend:on_applied(done)
+  if done.code < 0 then
+    local unsent = done.withdrawn and errors.detail({ sent = false, left = {} },
+      "the entry has gone to no leader, and is never committed")
+    return self:finish(nil, errors.code_name(done.code), unsent or self:progress())
+  end
   self.missing = {}
-  self:finish(true, quantity.exact(index))
+  self:finish(true, quantity.exact(done.index))
 end
 
 --- Returns why waiting for the send would deadlock, or nil.

@@ -1,9 +1,11 @@
 -- neap recover: makes one member's raft storage, or a backup of it, the start of a new cluster.
 
 local C = require "neap.base.cdef"
+local Run = require "neap.runtime.run"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local neap = require "neap"
+local open_store = require("neap.runtime.store").open_for_application
 local printable_lines = require("neap.base.format").printable_lines
 
 local recover = {}
@@ -22,7 +24,8 @@ never start them again.
 
 -- Returns the summary of the old log, or nil and a message.
 local function run(directory, force)
-  local store, _, detail = neap.open_store("raft", { directory = directory })
+  local store, _, detail = open_store(Run.active.world, nil, "raft", { directory = directory },
+    not force)
   if not store then return nil, detail end
   local summary, err = ffi.new "struct neap_raft_summary", ffi.new "struct neap_error"
   if C.neap_bind_raft_recover(store.world.pointer, store.c, summary, err) < 0 then
@@ -43,15 +46,15 @@ function recover.main(args)
   if fs.type(path) ~= "file" then return 1, path .. " does not exist" end
   -- A store without its lock file is a backup. It must stay one until it has been recovered.
   local lock = path .. "-lock"
-  local is_backup = not fs.type(lock)
-  if is_backup then
+  local needs_lock = args.force and not fs.type(lock)
+  if needs_lock then
     local file, problem = fs.open_private(lock, "a")
     if not file then return 1, problem end
     file:close()
   end
   local summary, problem
   neap.run(function() summary, problem = run(args.directory, args.force) end)
-  if is_backup and not (summary and args.force) then os.remove(lock) end
+  if needs_lock and not summary then os.remove(lock) end
   if not summary then return 1, problem end
   local name = ffi.string(summary.name)
   io.write(printable_lines(("%s in group %s, cluster %s: last term %d, %d entries\n%s"):format(name,

@@ -200,7 +200,7 @@ stopped, and becomes the only voter. Confirmed entries can be lost.
 While a majority works, replace a voter instead: start it with a new directory, and call
 raft:remove_voter and then raft:add_voter at the leader. To back up a running member, use:
 
-  sqlite3 DIRECTORY/raft.db "VACUUM INTO 'BACKUP/raft.db'"
+  (umask 077 && sqlite3 DIRECTORY/raft.db "VACUUM INTO 'BACKUP/raft.db'")
 
 The guide is examples/guides/18-operating-raft.md.]])
 recover:argument("directory", "The member's data directory, or one with a backup called raft.db.")

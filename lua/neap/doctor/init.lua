@@ -3,8 +3,10 @@
 -- The checks open the stack's own layers, a few at a time (trial.lua), so they fail as a member
 -- would. They never join a group, and keep no port that a member could want.
 
+local ffi = require "ffi"
 local groups = require "neap.doctor.groups"
 local host = require "neap.doctor.host"
+local keys = require "neap.base.keys"
 local luajit = require "neap.base.luajit"
 local neap = require "neap"
 local reference = require "neap.doc.reference"
@@ -56,6 +58,18 @@ function Exam.get(_, layer, name)
   end
 end
 
+-- LuaJIT hashes a few bytes of a string, and switches to a second hash after 32 collisions. In some
+-- builds, that also skips most bytes, among them always those at seven eighths of a long string.
+local function has_weak_string_hash()
+  local strings, hashes = {}, {}
+  for index = 1, 256 do
+    strings[index] = ("x"):rep(3584) .. string.char(index - 1) .. ("x"):rep(511)
+  end
+  -- The hash and the length precede the bytes (GCstr in lj_obj.h).
+  for _, text in ipairs(strings) do hashes[ffi.cast("const uint32_t *", text)[-2]] = true end
+  return #keys.sorted(hashes) < #strings / 2
+end
+
 local function run_checks(exam, duration)
   host.check_interface(exam)
   host.check_environment(exam)
@@ -82,6 +96,9 @@ function doctor.examine(description, duration, on_finding)
     transport = description.layers[#description.layers] }, Exam)
   if luajit.is_faulty and jit.status() then
     exam:report("warning", "luajit", luajit.PROBLEM, luajit.ADVICE)
+  elseif has_weak_string_hash() then
+    exam:report("warning", "luajit", "this LuaJIT has a weak string hash, so long messages and "
+      .. "other strings that resemble each other take quadratic time", luajit.ADVICE)
   end
   if not TRANSPORTS[exam.transport.class.name] then
     return exam:report("problem", "interface",

@@ -179,9 +179,10 @@ function Store:__tostring() return ("store '%s'"):format(self.name) end
 local store = {}
 
 -- Opens a store with the C function `open`, and adds it to the list `siblings`.
-local function open_with(open, siblings, name, options)
+local function open_with(open, siblings, name, options, is_read_only)
   argument.typed("open_store", "the name", name, "string")
   local spec = ffi.new("struct neap_store_spec", name, options.directory)
+  spec.is_read_only = is_read_only or false
   local result, err = ffi.new "struct neap_store *[1]", ffi.new "struct neap_error"
   local code = open(spec, result, err)
   if code == C.NEAP_CONFIG then errors.raise("open_store: %s", ffi.string(err.text)) end
@@ -195,14 +196,14 @@ end
 --- Implements neap.open_store.
 ---@param world World
 ---@param process Process|nil the owner; nil on a real network
-function store.open_for_application(world, process, name, options)
+function store.open_for_application(world, process, name, options, is_read_only)
   options = Options.check("open_store", options, { directory = "string" })
   if world.is_sim and not process then
     errors.raise "open_store: must be called in a member's handler or program; see sim:start"
   end
   local self, code, detail = open_with(function(...)
     return C.neap_store_open_for_application(world.pointer, process and process.name or "", ...)
-  end, (process or world).stores, name, options)
+  end, (process or world).stores, name, options, is_read_only)
   if not self then return nil, code, detail end
   self.world = world
   ffi.gc(self.c, C.neap_store_close) -- For a world that is garbage collected.

@@ -5,10 +5,12 @@
 static struct spy ann, bob, twin;
 static uint64_t done_index, leader_term;
 static char leader[64];
+static int is_withdrawn;
 
 static void on_done(struct spy *spy, enum callback callback)
 {
   if (callback == ON_DONE) done_index = neap_done_index(spy->member);
+  if (callback == ON_DONE) is_withdrawn = neap_done_withdrawn(spy->member);
 }
 
 static void on_leader(struct neap_member *member, uint64_t term, const char *name, void *context)
@@ -50,6 +52,54 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
   RUN_UNTIL(number(&bob, "raft.ready") == 1);
   RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob"));
   RUN_UNTIL(!strcmp(leader, "bob") || (neap_run_operation(ann.member, "raft.transfer", "bob"), 0));
+}
+
+CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)
+{
+  CHECK(join_raft(&bob, "bob", "b"));
+  struct neap_send_options options = {.flags = NEAP_SEND_RSVP, .timeout_ms = 10};
+  EQUAL(outcome(&bob, neap_send_with(bob.member, "old", 3, &options)), NEAP_E_TIMEOUT);
+  CHECK(is_withdrawn && !neap_done_withdrawn(bob.member));
+  CHECK(join_raft(&ann, "ann", "a"));
+  EQUAL(outcome(&bob, send_text(&bob, "new", NEAP_SEND_RSVP)), 0);
+  CHECK(!is_withdrawn);
+  EQUAL(bob.calls[ON_MESSAGE], 1);
+}
+
+enum { SNAPSHOT_SIZE = 3000001 };
+
+/* Checks that a new process gets the snapshot, and then only the entry that follows it. */
+static void check_install(struct spy *spy)
+{
+  EQUAL(outcome(spy, neap_read_barrier(spy->member, 0)), 0);
+  EQUAL(spy->state_received, SNAPSHOT_SIZE);
+  EQUAL(spy->state_total, SNAPSHOT_SIZE);
+  CHECK(spy->calls[ON_STATE_CHUNK] > 1);
+  EQUAL(spy->calls[ON_STATE_COMMIT], 1);
+  EQUAL(spy->calls[ON_MESSAGE], 1);
+  SAME_TEXT(spy->body, "after");
+}
+
+CASE(a_large_raft_snapshot_is_taken_and_installed_in_chunks)
+{
+  CHECK(join_raft(&ann, "ann", "a"));
+  EQUAL(neap_set(ann.member, "raft.snapshot_bytes", "1000B"), 0);
+  static const char filler[1000];
+  for (int taken = 1; taken <= 2; taken++) { /* Only the second one cuts the log. */
+    ann.state_size = taken == 2 ? SNAPSHOT_SIZE : 0;
+    EQUAL(neap_send_with(ann.member, filler, sizeof filler, &(struct neap_send_options){0}), 0);
+    if (taken == 2) EQUAL(send_text(&ann, "after", 0), 0);
+    RUN_UNTIL(ann.calls[ON_MESSAGE] == 3 || number(&ann, "raft.snapshots_taken") == taken);
+  }
+  EQUAL(ann.state_written, SNAPSHOT_SIZE); /* The next entry has waited for all of it. */
+  CHECK(ann.calls[ON_STATE_WRITABLE] > 1);
+
+  CHECK(join_raft(&bob, "bob", "b"));
+  check_install(&bob);
+  EQUAL(neap_close(ann.member), 0);
+  RUN_UNTIL(!ann.member);
+  CHECK(join_raft(&twin, "ann", "a"));
+  check_install(&twin);
 }
 
 CASE(a_second_raft_member_needs_its_own_directory_and_name)

@@ -137,11 +137,44 @@ describe("a raft proposal", function()
   end))
 
   it("has an unknown outcome after a timeout, and may commit", test({}, function(c, _, proposer)
+    assert(c:write(proposer, "x=0"))
     c:split { proposer }
-    local _, code, detail = c:write(proposer, "x=1", "1s")
+    local _, code, detail = c:write(proposer, "x=1", "5s") -- It has no leader by then.
     assert.same({ "timeout", true }, { code, detail.unknown })
     c.sim:heal()
-    assert.equal(1, c:run "2s":converge())
+    assert.equal(2, c:run "2s":converge())
+  end))
+
+  it("is withdrawn at its timeout if it has never been sent", test({}, function(c, _, proposer)
+    local function send(body, timeout)
+      local options = { rsvp = true, timeout = timeout, wait = false }
+      local handle = assert(c[proposer]:send(body .. ("."):rep(20000), options))
+      return c:spawn(function() return handle:wait() end)
+    end
+    assert(c:write(proposer, ("."):rep(100000))) -- Opens the window.
+    c:split { proposer }
+    c[proposer]:send "a=1"
+    c:run "3s"
+    local first, kept, second = send("b=1", "2s"), send("c=1", "20s"), send("d=1", "1s")
+    c[proposer]:send "e=1"
+    local flush = c:spawn(function() return c[proposer]:flush_sent() end)
+    assert.is_true(c:run "1ms"[proposer].raft:status().proposals >= 8)
+    c:run "3s".sim:heal()
+    assert(c:write(proposer, "f=1"))
+    for _, failed in ipairs { first, second } do
+      assert.same({ "timeout", false }, { failed[2], failed[3].sent, failed[3].unknown })
+    end
+    assert.same({ true, "timeout", 5 }, { kept[1], flush[2], c:converge() })
+    assert.same({ a = "1", c = "1", e = "1", f = "1" }, c.states.ann.values)
+  end))
+
+  it("frees the window and ends flush_sent when withdrawn", test({ empty = true }, function(c)
+    c:start "ann":run "1ms"
+    c.ann:send(("."):rep(100000), { rsvp = true, timeout = "1s", wait = false })
+    assert.equal("timeout", select(2, c:call(function() return c.ann:flush_sent() end)))
+    assert.is_true(c.sim:now() < 2e9)
+    assert(c.ann:send("x=1", { block = false }))
+    assert.equal(1, c:start "bob":start "cho":run "4s":converge())
   end))
 
   it("moves to a new session if its own expires", test({ raft = { max_sessions = 1 } },

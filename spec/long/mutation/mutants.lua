@@ -2883,6 +2883,11 @@ return {
       to = "" },
   },
   ["csrc/layers/raft/client.c"] = {
+    { name = "raft-withdraws-sent-proposal",
+      specs = { "layers/raft/proposals_spec" },
+      doc = "A timeout withdraws a proposal that an earlier leader may have.",
+      from = ">= r->client.max_sent",
+      to = ">= r->client.sent" },
     { name = "raft-ignores-majority-rtt",
       specs = { "layers/raft/proposals_spec" },
       doc = "The leader ignores how long its majority's paths are.",
@@ -3063,9 +3068,9 @@ return {
     { name = "lock-held-during-release",
       specs = { "layers/raft/safety_spec" },
       doc = "A lock is held until its release has been applied.",
-      from = 'return log:propose("release", limit, give_up(self.attempt), is_waiting)',
+      from = "local command = give_up(self.attempt)",
       to = [[log:propose("release", limit, { "lock", "drop", self.name, self.attempt.id })
-        if self.attempt then give_up(self.attempt) end return true ]] },
+        if not self.attempt then return true end local command = give_up(self.attempt) ]] },
     { name = "lock-token-follows-renewal",
       specs = { "layers/raft/safety_spec" },
       doc = "A fencing token is the index of the claim's latest renewal.",

@@ -59,10 +59,12 @@ describe("a replicated state machine", function()
   end)
 
   case("says that an outcome is unknown, and which voters are missing", {}, function(g)
+    g:call(function() return g.ann:submit(0) end)
     replicas.isolate(g, "ann")
     local _, code, detail = g:call(function() return g.ann:submit(1, { timeout = "4s" }) end)
     assert.same({ "unknown", "no leader; no answer from bob, cho" }, { code, detail })
     assert.equal("timeout", (select(2, g:call(function() return g.ann:read(error) end))))
+    assert.same({ nil, "timeout", detail }, { g:call(function() return g.ann:submit(10) end) })
     g.sim:heal()
     assert.equal(3, (g:call(function() return g.ann:submit(2) end)))
   end)
@@ -281,6 +283,17 @@ describe("a lock", function()
     g:run "500ms"
     return lock, times
   end
+
+  case("is released as soon as there is a leader again", {}, function(g)
+    local lock = g.ann:lock("l", { lease = "10min" })
+    assert(g:call(function() return lock:acquire() end))
+    replicas.isolate(g, "ann")
+    g:run "3s"
+    assert.equal("unknown", (select(2, g:call(function() return lock:release() end))))
+    g:run "12s"
+    g.sim:heal()
+    assert(g:call(function() return g.bob:lock "l":acquire { timeout = "5s" } end))
+  end)
 
   case("is renewed, and passed on in the order of the requests", {}, function(g)
     local first, times = contend(g, "cho")

@@ -15,6 +15,7 @@ local MEMBER = [[
         state_request = function() return state end, state = function(s) state = s end } }))
     local _, index = neap.assert(channel:send(arg[1], { rsvp = true }))
     print(("result %s %d %s"):format(state, index, channel.raft:status().cluster))
+    if arg[1] == "crash" then os.execute "kill -KILL $PPID" end
     neap.sleep "50ms"
     channel:leave()
   end)]]
@@ -55,6 +56,32 @@ describe("neap recover #real #slow #once", function()
     end)
   end
 
+  it("changes nothing without --force, and needs no permission to write", function()
+    local copy = ("'%s/a?%%41#'"):format(directory)
+    local function list() return (build.run(("cd %s; stat -c %%y . *; cksum *"):format(copy))) end
+    local function describe_copy(change)
+      build.run(("cd %s; mkdir %s; cp raft.* %s; cd %s && %s"):format(directory, copy, copy, copy,
+        change))
+      local before, command = list(), ("%s recover %s"):format(build.neap, copy)
+      local text = build.run(command)
+      build.run("chmod -R a-w " .. copy)
+      local prefix = build.run "id -u" == "0\n" and "setpriv --bounding-set -dac_override " or ""
+      assert.equal(text, (build.run(prefix .. command)))
+      assert.equal(before, list())
+      build.run(("chmod -R u+w %s; rm -r %s"):format(copy, copy))
+      return text
+    end
+    append "crash"
+    local text = describe_copy "true"
+    expect.has(text, "nothing was changed")
+    assert.equal(text, describe_copy "rm raft.db-shm")
+    assert.equal(text, describe_copy "sqlite3 raft.db 'PRAGMA wal_checkpoint'")
+    assert.equal(text, describe_copy [[sqlite3 raft.db "VACUUM INTO 'b'"; rm raft.*; mv b raft.db]])
+    expect.has(describe_copy "rm raft.db-wal", "is corrupt")
+    expect.has(describe_copy "truncate -s 0 raft.db", "is corrupt")
+    expect.has(recover("--force", 0), text:match "[^\n]*")
+  end)
+
   it("is the only way to start from a backup", function()
     append "a"
     assert.same({ "", 0 }, { build.run(("cd %s && sqlite3 raft.db \"VACUUM INTO 'backup'\" && "
@@ -68,9 +95,11 @@ describe("neap recover #real #slow #once", function()
   it("refuses a missing, corrupt or open store", function()
     expect.has(recover("--force", 1), "raft.db does not exist")
     append "a"
-    local text = build.run(("flock %s/raft.db-lock %s recover --force %s"):format(directory,
-      build.neap, directory))
-    expect.has(text, "is already open")
+    for _, flags in ipairs { "", "--force" } do
+      local text = build.run(("flock %s/raft.db-lock %s recover %s %s"):format(directory,
+        build.neap, flags, directory))
+      expect.has(text, "is already open")
+    end
     build.run(("truncate -s 5000 %s/raft.db"):format(directory))
     expect.has(recover("--force", 1), "is corrupt")
   end)

@@ -102,7 +102,7 @@ describe("once Neap is loaded, compiled code #once", function()
 end)
 
 describe("the advice to install another LuaJIT #once", function()
-  local function count_advice(text) return select(2, text:gsub("luajit2 and", "")) end
+  local function count_advice(text) return select(2, text:gsub("install a LuaJIT", "")) end
 
   -- Returns the log of a program with three worlds. build.run would remove the warning.
   local function log_with(jit_options)
@@ -124,6 +124,21 @@ describe("the advice to install another LuaJIT #once", function()
 
   it("is part of the findings of neap doctor #real", function()
     local text = neap("doctor bare --listen 100ms", "", "warning")
-    assert.equal(luajit.is_faulty and 1 or 0, count_advice(text), text)
+    local has_fault = luajit.is_faulty or text:find "weak string hash"
+    assert.equal(has_fault and 1 or 0, count_advice(text), text)
+  end)
+
+  it("names a weak string hash if similar strings are slow #real #slow", function()
+    local function time(offset)
+      local strings, head, tail = {}, ("y"):rep(offset), ("y"):rep(1000 - offset)
+      collectgarbage "stop"
+      local began = os.clock()
+      for n = 10001, 15000 do table.insert(strings, head .. n .. tail) end
+      collectgarbage "restart"
+      return os.clock() - began
+    end
+    local is_slow = time(850) > 15 * time(1000)
+    local text = neap("doctor bare --listen 100ms", "-joff")
+    assert.equal(is_slow, text:find "weak string hash" ~= nil, text)
   end)
 end)
