@@ -6,6 +6,7 @@
 #include "bind/bind.h"
 
 #include "debug/capture.h"
+#include "core/byte_map.h" /* For the FFI declarations. */
 #include "core/guarantee.h"
 
 #include "config/reconfig.h"

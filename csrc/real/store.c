@@ -5,10 +5,11 @@
  *
  * A read combines the database with the queue, which takes precedence, so it does not matter how
  * much of the queue the thread has committed. Reads first index the queue: the latest write of each
- * key is in a skip list (Pugh, 1990), and the removed ranges are in a plain list.
+ * key is in an ordered map, and the removed ranges are in a plain list.
  *
  * The event loop waits for the disk only to open, to close, and to read what is not cached. */
 
+#include "core/byte_map.h"
 #include "real/database.h"
 #include "real/private.h"
 
@@ -18,18 +19,13 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-/* Each level of the skip list has a quarter of the writes of the one below. */
-enum { LEVELS = 12 };
-
 enum write_kind { PUT, REMOVE_KEY, REMOVE_RANGE, END_OF_BATCH };
 
 struct write {
   struct write *next; /* In the queue. */
   enum write_kind kind;
-  struct neap_slice key, value; /* Follow `forward`. For a removal, they are the bounds. */
+  struct neap_slice key, value; /* Follow the struct. For a removal, they are the bounds. */
   struct neap_link range_link;
-  uint32_t levels;
-  struct write *forward[];
 };
 
 struct real_store {
@@ -40,12 +36,12 @@ struct real_store {
   pthread_t thread;
   int wake_fd;
   uv_poll_t *poll; /* Freed when libuv has closed it. */
-  uint64_t synced, writes;
+  uint64_t synced;
 
   struct write *oldest, *newest; /* The queue. Owned. */
   struct write *batch;           /* The first write of the current batch, or NULL. */
   struct write *unindexed;       /* The first write that no read has seen, or NULL. */
-  struct write *index[LEVELS];
+  struct neap_byte_map index;    /* Its values are pointers to writes. */
   struct neap_link ranges;
   /* Owned. The last two results from the database, because a result can be an argument. */
   void *results[2];
@@ -101,25 +97,13 @@ static void *run_thread(void *context)
 
 /* ---- The index of the queue ---- */
 
-/* Returns the indexed write with the highest key below `key`, or NULL. Stores the link to the next
- * one, for each level, in `links`. */
-static struct write *find(struct real_store *s, struct neap_slice key, struct write **links[LEVELS])
+/* Returns the indexed write that neap_byte_map_seek() finds, or NULL. */
+static const struct write *find(struct real_store *s, struct neap_slice key, bool before)
 {
-  struct write *below = NULL, **forward = s->index;
-  for (int level = LEVELS; level--;) {
-    while (forward[level] && neap_store_compare(forward[level]->key, key) < 0) {
-      below = forward[level];
-      forward = below->forward;
-    }
-    links[level] = &forward[level];
-  }
-  return below;
-}
-
-static void unlink_next(struct write **links[LEVELS])
-{
-  const struct write *w = *links[0];
-  for (uint32_t level = 0; level < w->levels; level++) *links[level] = w->forward[level];
+  const struct neap_byte_entry *entry = neap_byte_map_seek(&s->index, key.at, key.len, before);
+  const struct write *w = NULL;
+  if (entry) memcpy(&w, entry->bytes + entry->key_len, sizeof w);
+  return w;
 }
 
 static bool range_contains(const struct write *range, struct neap_slice key)
@@ -130,32 +114,26 @@ static bool range_contains(const struct write *range, struct neap_slice key)
 
 static void add_to_index(struct real_store *s, struct write *w)
 {
-  struct write **links[LEVELS];
-  find(s, w->key, links);
-  if (w->kind == REMOVE_RANGE) {
-    while (*links[0] && range_contains(w, (*links[0])->key)) unlink_next(links);
-    neap_link_insert_before(&s->ranges, &w->range_link);
+  if (w->kind != REMOVE_RANGE) {
+    neap_byte_map_set(&s->index, w->key.at, w->key.len, &w, sizeof w);
     return;
   }
-  if (*links[0] && !neap_store_compare((*links[0])->key, w->key)) unlink_next(links);
-  for (uint32_t level = 0; level < w->levels; level++) {
-    w->forward[level] = *links[level];
-    *links[level] = w;
-  }
+  for (const struct write *old; (old = find(s, w->key, false)) && range_contains(w, old->key);)
+    neap_byte_map_set(&s->index, old->key.at, old->key.len, NULL, 0);
+  neap_link_insert_before(&s->ranges, &w->range_link);
 }
 
 /* Frees the oldest write, and returns its kind. */
 static enum write_kind drop_oldest(struct real_store *s)
 {
-  struct write *w = s->oldest, **links[LEVELS];
+  struct write *w = s->oldest;
   enum write_kind kind = w->kind;
   if (w == s->unindexed) {
     s->unindexed = w->next;
   } else if (kind == REMOVE_RANGE) {
     neap_link_remove(&w->range_link);
-  } else if (kind != END_OF_BATCH) {
-    find(s, w->key, links);
-    if (*links[0] == w) unlink_next(links);
+  } else if (kind != END_OF_BATCH && find(s, w->key, false) == w) {
+    neap_byte_map_set(&s->index, w->key.at, w->key.len, NULL, 0);
   }
   s->oldest = w->next;
   free(w);
@@ -191,8 +169,7 @@ static const struct write *seek_write(struct real_store *s, struct neap_slice ke
 {
   uint8_t end[NEAP_STORE_KEY_MAX + 1];
   if (before && !key.len) key = (struct neap_slice){memset(end, 0xff, sizeof end), sizeof end};
-  struct write **links[LEVELS], *below = find(s, key, links);
-  return before ? below : *links[0];
+  return find(s, key, before);
 }
 
 static bool store_seek(
@@ -236,17 +213,13 @@ static struct neap_slice copy_to(uint8_t *at, struct neap_slice bytes)
 static void append(
   struct real_store *s, enum write_kind kind, struct neap_slice key, struct neap_slice value)
 {
-  uint32_t levels = 1;
-  uint64_t random = ++s->writes * UINT64_C(0x9e3779b97f4a7c15); /* Fibonacci hashing. */
-  for (; levels < LEVELS && !(random >> 62); random <<= 2) levels++;
-  struct write *w = malloc(sizeof *w + levels * sizeof *w->forward + key.len + value.len);
+  struct write *w = malloc(sizeof *w + key.len + value.len);
   NEAP_ASSERT(w);
-  uint8_t *bytes = (uint8_t *)(w->forward + levels);
+  uint8_t *bytes = (uint8_t *)(w + 1);
   w->next = NULL;
   w->kind = kind;
   w->key = copy_to(bytes, key);
   w->value = copy_to(bytes + key.len, value);
-  w->levels = levels;
   if (s->oldest)
     s->newest->next = w;
   else

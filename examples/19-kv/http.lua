@@ -11,7 +11,7 @@ local TIMEOUT_MS = 10000 -- For a client to read the previous response and send 
 local REASONS = { [200] = "OK", [204] = "No Content", [400] = "Bad Request", [404] = "Not Found",
   [405] = "Method Not Allowed", [411] = "Length Required", [412] = "Precondition Failed",
   [413] = "Content Too Large", [431] = "Request Header Fields Too Large",
-  [500] = "Internal Server Error", [503] = "Service Unavailable" }
+  [500] = "Internal Server Error", [503] = "Service Unavailable", [507] = "Insufficient Storage" }
 
 -- ---- Connections --------------------------------------------------------------------------------
 

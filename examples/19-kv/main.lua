@@ -11,10 +11,11 @@ local uv = require "luv"
 local NAME = os.getenv "KV_NAME" or uv.os_gethostname()
 local ADDRESS = os.getenv "KV_ADDRESS" or "127.0.0.1"
 local PORT = assert(tonumber(os.getenv "KV_PORT" or 8080), "KV_PORT must be a number")
+local QUOTA = os.getenv "KV_QUOTA" or "300MB" -- Suits a memory limit of 1 GiB.
 local STACK = arg[0]:gsub("[^/]*$", os.getenv "KV_PEERS" and "stack_dns.lua" or "stack.lua", 1)
 local REQUEST = { timeout = "4s" } -- Outlasts an election.
 
-local map, channel -- nil until this node has joined the group
+local replica, map -- nil until this node has joined the group
 local is_leader = false
 local writes = { acknowledged = 0, failed = 0 }
 
@@ -40,6 +41,7 @@ local function write(key, value, query)
     return 204
   end
   writes.failed = writes.failed + 1
+  if code == "over quota" then return 507, "the store is full; delete keys, or raise KV_QUOTA\n" end
   return 503, ("%s: %s\n"):format(code == "unknown" and "outcome unknown" or "unavailable",
     detail or code)
 end
@@ -51,6 +53,12 @@ kv_leader %d
 # HELP kv_keys Number of keys in the local replica.
 # TYPE kv_keys gauge
 kv_keys %d
+# HELP kv_used_bytes Size of the keys and values in the local replica.
+# TYPE kv_used_bytes gauge
+kv_used_bytes %.0f
+# HELP kv_quota_bytes Limit of that size, or 0.
+# TYPE kv_quota_bytes gauge
+kv_quota_bytes %.0f
 # HELP kv_writes_total Number of writes made through this node.
 # TYPE kv_writes_total counter
 kv_writes_total{result="acknowledged"} %d
@@ -58,14 +66,15 @@ kv_writes_total{result="failed"} %d
 ]]
 
 -- A node with a new disk serves keys too, but a rollout must wait until it can vote.
-local function is_ready() return channel:is_open() and channel.raft.ready end
+local function is_ready() return replica.channel:is_open() and replica.channel.raft.ready end
 
 local function handle(request)
   local method, path, query = request.method, request.path, request.query
   if path == "/health" then return 200, "ok\n" end
   if path == "/metrics" then
-    return 200, METRICS:format(is_leader and 1 or 0,
-      map and map:size { stale = true } or 0, writes.acknowledged, writes.failed)
+    local usage = map and replica:usage { stale = true } or { bytes = 0, quota = 0 }
+    return 200, METRICS:format(is_leader and 1 or 0, map and map:size { stale = true } or 0,
+      usage.bytes, usage.quota, writes.acknowledged, writes.failed)
       .. neap.metrics.text()
   end
   local key = path:match "^/keys/(.+)"
@@ -88,7 +97,6 @@ neap.run(function()
     neap.log.info("draining requests", { reason = reason })
     server:drain()
   end)
-  local replica
   replica = neap.assert(neap.replicate("kv", { stack = STACK, name = NAME, on = {
     leader = function(_, name) is_leader = name == NAME end,
     error = function(text) -- For example, the disk has failed. Let the supervisor restart the node.
@@ -100,6 +108,8 @@ neap.run(function()
       end)
     end,
   } }))
-  map, channel = replica:map "keys", replica.channel
+  map = replica:map "keys"
   neap.log.info("serving", { address = ADDRESS, port = PORT })
+  -- The nodes share one quota, so the one that has started last decides.
+  repeat local ok, code = replica:set_quota(QUOTA, { timeout = 0 }) until ok or code == "closed"
 end, { shutdown_timeout = "25s" })

@@ -66,13 +66,13 @@ describe("the example key-value store #real #slow #serial", function()
   end
 
   -- Plays the part of systemd, which creates the StateDirectory below %S.
-  local function start(name, voters)
+  local function start(name, voters, env)
     local root = ("%s/%s"):format(net.dir, name)
     net:run(name, ("install -d -o 65534 %s/%s"):format(root, unit:match "\nStateDirectory=(%S+)"))
     nodes[name] = net:spawn(name,
       as_service(("NEAP_INTERFACE=eth0 KV_NAME=%s KV_ADDRESS=%s NEAP_VOTERS=%s %s %s"):format(name,
         net:address(name), voters or table.concat(NODES, ","),
-        unit:match "\nEnvironment=(NEAP_DATA_DIR=%S+)":gsub("%%S", root),
+        unit:match "\nEnvironment=(NEAP_DATA_DIR=%S+)":gsub("%%S", root) .. " " .. (env or ""),
         unit:match "\nExecStart=([^\n]*)")))
   end
 
@@ -106,6 +106,18 @@ describe("the example key-value store #real #slow #serial", function()
     assert.same({}, result.errors)
     return result
   end
+
+  it_on_hosts("answers 507 at its quota, until a key is deleted", function()
+    start("kv1", "kv1", "KV_QUOTA=1kB")
+    await_status("kv1", "/ready", 200)
+    await(function() return metric("kv1", "kv_quota_bytes") == 1000 end, "there is no quota")
+    local put = "-X PUT -d " .. ("x"):rep(600)
+    assert.equal(204, (request("kv1", "/keys/a", put)))
+    assert.equal(507, (request("kv1", "/keys/b", put)))
+    assert.is_true(metric("kv1", "kv_used_bytes") > 600)
+    assert.equal(204, (request("kv1", "/keys/a", "-X DELETE")))
+    assert.equal(204, (request("kv1", "/keys/b", put)))
+  end)
 
   it_on_hosts("loses no write and never pauses for 1 s during a rolling restart", function()
     start_all()

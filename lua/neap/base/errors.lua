@@ -95,6 +95,7 @@ end
 ---| "not a member" # The other member is not in the view, or is not running in the simulation.
 ---| "not joined" # This member has no view, because it is joining or rejoining.
 ---| "not linearizable" # history:check has found operations that cannot be ordered.
+---| "over quota" # The write would exceed the quota of the maps, and has changed nothing.
 ---| "refused" # The operation is not possible with this stack, in this state or in this callback.
 ---| "reset" # A rejoin, a view change or a lost connection has interrupted the operation.
 ---| "skipped" # The member has not run the request, because a state that it fetched includes it.

@@ -46,7 +46,12 @@ end
 
 writers["nil"] = function() return "n" end
 function writers.boolean(value) return value and "t" or "f" end
-function writers.string(value) return ("s%d:%s"):format(#value, value) end
+
+function writers.string(value, out)
+  out[#out + 1] = ("s%d:"):format(#value)
+  out.bytes = out.bytes + #out[#out]
+  return value
+end
 
 function writers.number(value)
   if value ~= value then return "dnan;" end
@@ -92,13 +97,14 @@ end
 ---@param value any
 ---@param path? string name of the value in error messages (default "value")
 ---@param limit? number maximum size in bytes (default 1 MB)
+---@param concat? fun(parts: string[]): string replaces table.concat, if there is a `limit`
 ---@return string? bytes
 ---@return string? error names the offending element, as in "args.f: cannot serialize a function"
-function serialize.write(value, path, limit)
+function serialize.write(value, path, limit, concat)
   if type(value) == "number" and not limit then return writers.number(value) end
   local out = { bytes = 0, limit = limit or MAX_BYTES, path = { [0] = path or "value" } }
   local ok, err = pcall(write, out, value, 0)
-  if ok then return table.concat(out) end
+  if ok then return (concat or table.concat)(out) end
   if type(err) ~= "table" then error(err, 0) end
   return nil, err.message
 end

@@ -30,11 +30,13 @@ local REPLICA = setmetatable({}, { __tostring = function() return "(private)" en
 
 -- ---- Watchers -----------------------------------------------------------------------------------
 
-local function notify(map, key, value, before, writer)
+local function notify(map, key, entry, previous_entry)
   local replica = map[REPLICA]
+  if not replica.watchers[1] then return end
+  local value, before = Store.value_of(entry), Store.value_of(previous_entry)
   if value == before then return end
   for _, f in ipairs(replica.watchers) do
-    local ok, problem = errors.pcall(f, key, value, before, writer)
+    local ok, problem = errors.pcall(f, key, value, before, entry.writer)
     if not ok and not errors.report_to_repl(f, problem) then
       table.insert(replica.problems, problem)
     end
@@ -98,8 +100,7 @@ function Map:remove(key, options) return write(self, key, nil, options) end
 ---@return string|nil value
 function Map:get(key)
   check_key(key)
-  local entry = self[REPLICA].store.entries[key]
-  return entry and entry.value
+  return Store.value_of(self[REPLICA].store:find(key))
 end
 
 --- Returns the number of keys in the local copy.
@@ -110,14 +111,7 @@ function Map:size() return self[REPLICA].store.size end
 --- Iterates over the local copy in key order: `for key, value in map:each() do ... end`.
 ---@api map:each
 ---@return function iterator
-function Map:each()
-  local entries = self[REPLICA].store.entries
-  local sorted, at = keys.sorted(entries), 0
-  return function()
-    repeat at = at + 1 until at > #sorted or (entries[sorted[at]] and entries[sorted[at]].value)
-    if sorted[at] then return sorted[at], entries[sorted[at]].value end
-  end
-end
+function Map:each() return self[REPLICA].store:each() end
 
 --- Registers a function that is called whenever the local copy changes.
 ---@api map:watch

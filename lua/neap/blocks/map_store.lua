@@ -6,6 +6,10 @@
 --     view                number of the view in which it was written
 --     written_at          when it was written, on the local clock; sent to others as an age
 --     value               nil in a tombstone, which keeps an older put from restoring the key
+--     serial              in a stored entry: the number of keys that had been added before its key
+--
+-- Entries are kept in a ByteMap, as a HEAD, the writer and the value. Here and in messages, a value
+-- ends with a tag (byte_map.lua), which is taken from its timestamp.
 --
 -- Timestamps come from a hybrid logical clock (Kulkarni et al. 2014) for each key, here a single
 -- number: the wall-clock or virtual time in microseconds, raised if necessary above the key's last
@@ -14,10 +18,11 @@
 --
 -- The hash of its key assigns an entry to a leaf of the tree. The hash of a node is the sum of the
 -- hashes of the versions below it. Node 1 is the root, and the children of node n start at
--- n * FANOUT. The tree is updated only when it is read, so a write computes no hash.
+-- n * FANOUT.
 
+local ByteMap = require "neap.blocks.byte_map"
 local C = require "neap.base.cdef"
-local bit = require "bit"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 
 local Store = { ROOT = 1 }
@@ -35,16 +40,19 @@ local MAX_AHEAD = 2 ^ 52
 -- A timestamp that is this many microseconds ahead causes a warning.
 local MAX_SKEW = 5e6
 local MS = 1e6
+local TAG_BYTES = ByteMap.TAG_BYTES
+local HEAD = ffi.new "struct { double timestamp, view, written_at, serial, writer_len; }"
+local HEAD_BYTES = ffi.sizeof(HEAD)
 
 --- Creates an empty store.
 ---@param world table provides the time
----@param on_change function called as `f(key, value, previous, writer)` after each accepted entry
+---@param on_change function called as `f(key, entry, previous_entry)` after each accepted entry
 ---@param on_skew function called as `f(key, writer, seconds)` for a timestamp that is far ahead
 ---@return table store
 function Store.new(world, on_change, on_skew)
   return setmetatable({
     world = world, on_change = on_change, on_skew = on_skew,
-    entries = {},
+    entries = ByteMap.new(), keys_added = 0,
     size = 0, -- the number of entries that have a value
     clock = 0, -- the time of this member's last write, made strictly increasing
     pending = {}, -- by key: the timestamp of this member's last write, until that is applied
@@ -55,27 +63,21 @@ function Store.new(world, on_change, on_skew)
     removals_until_expiry = MIN_TOMBSTONES,
     forgotten_until = -math.huge, -- the latest written_at of an expired tombstone
     hashes = {}, -- by node; nil for an empty one
-    leaves = {}, -- by node: the hash of each key's version
-    changed = {}, -- the keys whose entries the tree does not reflect yet
+    leaves = ByteMap.new(), -- has each key, after the tag of its leaf
   }, Store)
 end
 
 -- ---- Hash tree ----------------------------------------------------------------------------------
 
--- FNV-1a with a final mixing step, without which the sums of similar strings would collide.
-local function hash(text)
-  local h = C.neap_bind_fnv64(text, #text)
-  for _ = 1, 2 do h = bit.bxor(h, bit.rshift(h, 32)) * 0x9e3779b97f4a7c15ULL end
-  return tonumber(bit.rshift(h, 12)) -- 52 bits; see HASH_RANGE
-end
+local function hash(text, number) return C.neap_bind_hash(0, number, text, #text) end
 
--- Updates the hashes from the leaf of `key` up to the root, after its entry has changed.
-local function index_key(self, key)
-  local node, entry = LEAVES + hash(key) % LEAVES, self.entries[key]
-  local leaf = self.leaves[node] or {}
-  local version = entry and hash(("%.0f %s"):format(entry.timestamp, entry.writer))
-  local difference = (version or 0) - (leaf[key] or 0)
-  self.leaves[node], leaf[key] = leaf, version
+local function hash_version(entry) return entry and hash(entry.writer, entry.timestamp) or 0 end
+
+-- Updates the hashes from the leaf of `key` up to the root. Either entry may be nil.
+local function index_key(self, key, entry, before)
+  local node = LEAVES + hash(key, 0) % LEAVES
+  local difference = hash_version(entry) - hash_version(before)
+  if not (entry and before) then self.leaves:set(ByteMap.tag(node) .. key, entry and "") end
   while node >= Store.ROOT do
     local sum = ((self.hashes[node] or 0) + difference) % HASH_RANGE
     self.hashes[node] = sum ~= 0 and sum or nil
@@ -83,18 +85,12 @@ local function index_key(self, key)
   end
 end
 
---- Brings the tree up to date.
----@return table hashes by node; nil for a node without entries
-function Store:update_tree()
-  for key in keys.each(self.changed) do index_key(self, key) end -- any order: sums commute
-  self.changed = {}
-  return self.hashes
-end
-
 --- Appends a node's non-empty children to `nodes`, or the keys of a leaf to `key_list`.
 function Store:expand(node, nodes, key_list)
   if node >= LEAVES then
-    for _, key in ipairs(keys.sorted(self.leaves[node])) do table.insert(key_list, key) end
+    for key in self.leaves:each(ByteMap.tag(node)) do
+      table.insert(key_list, key:sub(TAG_BYTES + 1))
+    end
     return
   end
   for child = node * FANOUT, (node + 1) * FANOUT - 1 do
@@ -103,6 +99,42 @@ function Store:expand(node, nodes, key_list)
 end
 
 -- ---- Entries ------------------------------------------------------------------------------------
+
+local function pack_entry(entry, serial)
+  HEAD.timestamp, HEAD.view, HEAD.written_at = entry.timestamp, entry.view, entry.written_at
+  HEAD.serial, HEAD.writer_len = serial, #entry.writer
+  return ffi.string(HEAD, HEAD_BYTES) .. entry.writer .. (entry.value or "")
+end
+
+local function unpack_entry(bytes)
+  if not bytes then return nil end
+  ffi.copy(HEAD, bytes, HEAD_BYTES)
+  local writer_end = HEAD_BYTES + HEAD.writer_len
+  return { timestamp = HEAD.timestamp, view = HEAD.view, written_at = HEAD.written_at,
+    serial = HEAD.serial, writer = bytes:sub(HEAD_BYTES + 1, writer_end),
+    value = writer_end < #bytes and bytes:sub(writer_end + 1) or nil }
+end
+
+--- Returns a copy of the entry for `key`, or nil.
+function Store:find(key) return unpack_entry(self.entries:get(key)) end
+
+--- Returns the value of an entry without its tag, or nil if there is no entry or no value.
+function Store.value_of(entry)
+  local value = entry and entry.value
+  ByteMap.advance_collector(value)
+  return value and value:sub(1, -TAG_BYTES - 1)
+end
+
+--- Iterates in order over the keys that exist now, and the values that they have by their turn.
+function Store:each()
+  local iterator, keys_added = self.entries:each "", self.keys_added
+  return function()
+    for key, bytes in iterator do
+      local entry = unpack_entry(bytes)
+      if entry.value and entry.serial < keys_added then return key, Store.value_of(entry) end
+    end
+  end
+end
 
 -- Returns the wall-clock or virtual time in microseconds.
 local function physical_time(world)
@@ -115,12 +147,14 @@ end
 
 --- Returns a new entry that wins over all that this store has seen for `key`. Does not store it.
 function Store:new_entry(key, writer, view, value)
-  local stored, pending = self.entries[key], self.pending[key]
+  local stored, pending = self:find(key), self.pending[key]
   local last = math.max(stored and stored.timestamp or self.forgotten_timestamp, pending or 0)
   local now = physical_time(self.world)
   local was_corrected = self.clock > now + MAX_SKEW
   self.clock = was_corrected and now or math.max(self.clock + 1, now)
   self.pending[key] = math.max(last + 1, self.clock)
+  ByteMap.advance_collector(value)
+  value = value and value .. ByteMap.tag(self.pending[key])
   return { timestamp = self.pending[key], writer = writer, view = view,
     written_at = self.world:now(), value = value, previous_pending = pending }
 end
@@ -141,25 +175,27 @@ local function check_skew(self, key, entry, before)
 end
 
 --- Tests whether `entry` is newer than the stored entry for `key`.
-function Store:lacks(key, entry) return is_newer(entry, self.entries[key]) end
+function Store:lacks(key, entry) return is_newer(entry, self:find(key)) end
 
 --- Tests whether `entry` could be a put whose removal this store has forgotten.
 function Store:may_restore(key, entry)
-  return entry.value and not self.entries[key] and entry.written_at <= self.forgotten_until
+  return entry.value and not self:find(key) and entry.written_at <= self.forgotten_until
 end
 
 --- Stores an entry unless it is outdated. Yields if `on_change` does.
 ---@return boolean stored
 function Store:apply(key, entry)
-  local before = self.entries[key]
+  local before = self:find(key)
   if (self.pending[key] or math.huge) <= entry.timestamp then self.pending[key] = nil end
   if not is_newer(entry, before) then return false end
   local previous = before and before.value
-  self.entries[key], self.changed[key] = entry, true
+  self.entries:set(key, pack_entry(entry, before and before.serial or self.keys_added))
+  if not before then self.keys_added = self.keys_added + 1 end
+  index_key(self, key, entry, before)
   self.tombstones[key] = not entry.value and entry or nil
   self.size = self.size + (entry.value and 1 or 0) - (previous and 1 or 0)
   if entry.timestamp > self.plausible_until then check_skew(self, key, entry, before) end
-  self.on_change(key, entry.value, previous, entry.writer)
+  self.on_change(key, entry, before)
   return true
 end
 
@@ -178,8 +214,9 @@ function Store:expire_tombstones()
     if tombstones[key].written_at < oldest then
       self.forgotten_until = math.max(self.forgotten_until, tombstones[key].written_at)
       self.forgotten_timestamp = math.max(self.forgotten_timestamp, tombstones[key].timestamp)
-      self.entries[key], tombstones[key], self.changed[key] = nil, nil, nil
-      index_key(self, key)
+      index_key(self, key, nil, tombstones[key])
+      self.entries:set(key, nil)
+      tombstones[key] = nil
       remaining = remaining - 1
     end
   end
@@ -215,7 +252,7 @@ function Store:decode(text, at)
     if math.max(#view, #age) > MAX_DIGITS then return end
     local value_at, size = key_at + tonumber(key_size), tonumber(value_size)
     at = value_at + math.max(size, 0)
-    if at > #text + 1 then return end
+    if at > #text + 1 or size >= 0 and size < TAG_BYTES then return end
     return text:sub(key_at, value_at - 1), { timestamp = tonumber(timestamp), writer = writer,
       view = tonumber(view), written_at = now - tonumber(age) * MS,
       value = size >= 0 and text:sub(value_at, at - 1) or nil }
@@ -226,8 +263,8 @@ end
 --- milliseconds ("inf" if there is none), then the entries.
 function Store:snapshot()
   local encoded = { ("%.0f\n"):format((self.world:now() - self.forgotten_until) / MS) }
-  for _, key in ipairs(keys.sorted(self.entries)) do
-    encoded[#encoded + 1] = self:encode(key, self.entries[key])
+  for key, bytes in self.entries:each "" do
+    encoded[#encoded + 1] = self:encode(key, unpack_entry(bytes))
   end
   return table.concat(encoded)
 end

@@ -185,14 +185,15 @@ end
 local function push_keys(self, neighbor, key_list)
   local store = self.store
   local function encode(key, version_only)
-    return store.entries[key] and store:encode(key, store.entries[key], version_only)
+    local entry = store:find(key)
+    return entry and store:encode(key, entry, version_only)
   end
   offer(self, neighbor, "ver", key_list, function(key) return encode(key, true) end,
     function(lacking) offer(self, neighbor, "add", lacking, encode) end)
 end
 
 local function push_nodes(self, neighbor, nodes)
-  local hashes = self.store:update_tree()
+  local hashes = self.store.hashes
   local function encode(node)
     local hash = hashes[node]
     -- Even a member without entries must find out whether its neighbor has a map.
@@ -256,7 +257,7 @@ end
 local answer = {}
 
 function answer.sum(self, text, flags)
-  local hashes = self.store:update_tree()
+  local hashes = self.store.hashes
   for line in text:gmatch "[^\n]+" do
     local node, hash = line:match "^(%d+) (%d+)$"
     table.insert(flags, node and hashes[tonumber(node)] ~= tonumber(hash) and "1" or "0")

@@ -13,6 +13,7 @@ local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
+local quantity = require "neap.base.quantity"
 local serialize = require "neap.base.serialize"
 
 -- ---- The application's state machine ------------------------------------------------------------
@@ -92,12 +93,50 @@ function Replica:read(f, options)
   return f()
 end
 
+local function reject_quota(operation, options)
+  if type(options) ~= "table" or rawget(options, "quota") == nil then return end
+  errors.raise("%s: 'quota' is not an option, because all maps and members share one; call "
+    .. "replica:set_quota(size)", operation)
+end
+
 --- Returns the map with this name, which is empty at first. Does not yield.
 ---@api replica:map
 ---@param name string
 ---@return neap.SharedMap map
-function Replica:map(name)
+function Replica:map(name, ...)
+  reject_quota("map", ...)
+  public.check_count("replica:map", 2, self, name, ...)
   return self.log.machines.map:open(argument.typed("map", "the name", name, "string"))
+end
+
+--- Limits the total size of all maps, at all members and across restarts. Yields like
+--- replica:submit. A write that would raise replica:usage above the quota fails with "over quota".
+---@api replica:set_quota
+---@param size neap.SizeLike|integer such as "300MB", or bytes; 0 for no limit; a new group has 1 GB
+---@param options? neap.WriteOptions
+---@return true|nil ok
+---@return neap.ErrorCode? code as for replica:submit
+---@return string? detail
+function Replica:set_quota(size, options)
+  local limit = Log.limit("set_quota", options)
+  if argument.is_integer(size, 0, 2 ^ 53) then size = quantity.size(size) end
+  local bytes, problem = quantity.read(size, "bytes")
+  if not bytes then errors.raise("set_quota: %s", problem) end
+  return self.log:propose("set_quota", limit, { "map", "set_quota", tonumber(bytes) })
+end
+
+--- Returns the total size of all maps, and their quota, in bytes. Yields like replica:read. Each
+--- key counts with its encoded value, the name of its map and about 65 bytes; each map like a key.
+---@api replica:usage
+---@param options? neap.ReadOptions
+---@return { bytes: integer, quota: integer }|nil usage
+---@return neap.ErrorCode? code as for replica:read
+---@return string? detail
+function Replica:usage(options)
+  local ok, code, detail = self.log:barrier("usage", options)
+  if not ok then return nil, code, detail end
+  local maps = self.log.machines.map
+  return { bytes = maps:usage(), quota = maps.quota }
 end
 
 --- Returns a new contender for the lock with this name. Does not yield, and does not acquire it.
@@ -128,7 +167,8 @@ end
 ---@return any ... the results of channel:leave
 function Replica:leave() return self.channel:leave() end
 
-public.class(Replica, "replica", "change the state with replica:submit(command)")
+public.class(Replica, "replica",
+  "change the state with replica:submit(command), and the quota with replica:set_quota(size)")
 
 function Replica.__tostring(replica) return "replica at " .. tostring(replica.channel) end
 
@@ -142,7 +182,8 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 ---  replica:submit. It runs at every member, and again after a restart, so it must depend only on
 ---  the state and its arguments, have no other effects, and not yield. If it raises an error, the
 ---  replica stops and closes its channel.
----@field snapshot? fun(): any Returns the whole state, as a string or a table of plain values.
+---@field snapshot? fun(): any Returns the whole state, as a plain value. Tables may be shared or
+---  cyclic, but have no metatables. The result is read later, so only `apply` may change it.
 ---@field restore? fun(state: any) Replaces the whole state with a copy of a result of `snapshot`.
 ---@field compare? boolean Compare the state with the other members at snapshots (default true). A
 ---  difference is an error, and a member that is outvoted by a majority refuses requests.
@@ -165,6 +206,7 @@ end
 --- Implements neap.replicate, which documents the other parameters and the results.
 ---@param join function neap.join
 return function(join, group, options)
+  reject_quota("replicate", options)
   local is_channel = introspect.is_channel(group)
   options = Options.check("replicate", options, is_channel and MACHINE_OPTIONS or OPTIONS)
   if not options.apply ~= not options.snapshot or not options.apply ~= not options.restore then

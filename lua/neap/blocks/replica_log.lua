@@ -1,9 +1,9 @@
 -- The log of a raft channel, as the state machines of a replica (replica.lua) use it.
 --
--- An entry is PREFIX and `{ id, number, command }` in the format of string.buffer. By the first
+-- An entry is PREFIX and `{ command, id, number }` in the format of string.buffer. By the last
 -- two, the proposer finds the caller that awaits the result. A command lists the name of a machine
 -- and up to five arguments for its `apply`. These tables are lists, whose encoding is the same in
--- every process.
+-- every process. The number is last, so that it serves as a tag (byte_map.lua).
 --
 -- A snapshot (replica_snapshot.lua) has a part for each machine. No entry is applied while one is
 -- written or read, but the event loop runs. A machine has these methods for it:
@@ -170,7 +170,7 @@ function Log:propose(operation, limit, command, is_urgent)
   if not self:is_running() then return self:refuse() end
   local number = self.request_count + 1
   self.request_count, self.results[number] = number, false
-  local ok, code, detail = send(self, { self.id, number, command }, limit, is_urgent)
+  local ok, code, detail = send(self, { command, self.id, number }, limit, is_urgent)
   local results = self.results[number]
   self.results[number] = nil
   if results and self.outvoted then return nil, "unknown", self.outvoted end
@@ -183,7 +183,7 @@ end
 --- lost if there is no capacity for it after raft.timeout, which bounds the waiting commands.
 function Log:post(command, is_urgent)
   self:start(function()
-    local entry = { "", 0, command }
+    local entry = { command, "", 0 }
     local _, code, detail = send(self, entry, nil, is_urgent)
     if code ~= "timeout" or detail.unknown then return end
     self.channel:send(PREFIX .. buffer.encode(entry), { block = false })
@@ -214,11 +214,11 @@ local function apply(self, msg)
       text = ("replicate: ignoring a message of %s that is not a command"):format(msg.from) }
   end
   local entry = buffer.decode(body:sub(#PREFIX + 1))
-  local command = entry[3]
+  local command = entry[1]
   local a, b, c = self.machines[command[1]]:apply(msg.index, command[2], command[3],
     command[4], command[5], command[6])
-  if entry[1] == self.id and self.results[entry[2]] == false then
-    self.results[entry[2]] = { a, b, c }
+  if entry[2] == self.id and self.results[entry[3]] == false then
+    self.results[entry[3]] = { a, b, c }
   end
 end
 
@@ -318,6 +318,7 @@ function Log:attach()
   function private.on_close()
     self.is_leader = false
     self:spawn(locks.close, locks)
+    self.machines.map:close()
   end
 end
 

@@ -3,14 +3,49 @@
 -- Every replica applies the commands of all maps, whether or not its application uses them. Values
 -- are kept in their canonical serialized form, so cas compares tables by content, and a reader
 -- cannot change the replica. In commands and results, false stands for an absent value.
+--
+-- One ByteMap holds all maps. Its keys and values end with a tag, which is a hash of the rest:
+--
+--     LENGTH ":" NAME KEY   a value of the map NAME, whose name has LENGTH bytes
+--     "#" NAME              the number of keys of a map that has any; this value has no tag
 
+local ByteMap = require "neap.blocks.byte_map"
+local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
+local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local serialize = require "neap.base.serialize"
+local time_slice = require "neap.base.time_slice"
+
+local TAG_BYTES = ByteMap.TAG_BYTES
+-- These decide which writes succeed, so all members must have the same.
+local DEFAULT_QUOTA = 1e9
+local ENTRY_OVERHEAD = 48 -- About what ByteMap and malloc need for an entry.
+local SIZE_FORMAT = "%010d" -- With a fixed width, a map's own cost does not change.
+
+local function concat_with_tag(parts)
+  local hash = 0
+  for _, part in ipairs(parts) do hash = C.neap_bind_hash(hash, 0, part, #part) end
+  parts[#parts + 1] = ByteMap.tag(hash)
+  return table.concat(parts)
+end
+
+local function prefix_of(name) return #name .. ":" .. name end
+
+local function encode_key(prefix, key)
+  ByteMap.advance_collector(key)
+  return prefix .. key .. ByteMap.tag(C.neap_bind_hash(0, 0, key, #key))
+end
+
+local function decode_key(prefix, key)
+  ByteMap.advance_collector(key)
+  return key:sub(#prefix + 1, -TAG_BYTES - 1)
+end
 
 local function decode(bytes)
+  ByteMap.advance_collector(bytes)
   if bytes then return (serialize.read(bytes)) end
   return nil
 end
@@ -20,59 +55,131 @@ end
 local Maps = {}
 Maps.__index = Maps
 
-function Maps.new(log) return setmetatable({ log = log, by_name = {} }, Maps) end
-
-local function contents_of(self, name)
-  self.by_name[name] = self.by_name[name] or { values = {}, size = 0, watchers = {} }
-  return self.by_name[name]
+function Maps.new(log)
+  return setmetatable({
+    log = log, entries = ByteMap.new(TAG_BYTES), quota = DEFAULT_QUOTA,
+    spare = nil, -- the entries that a snapshot is loaded into, and then those that they replace
+    watchers = {}, -- lists of functions, by the name of their map
+  }, Maps)
 end
 
-local function notify(self, contents, key, value, previous)
-  if value == previous then return end
-  for index = 1, #contents.watchers do
-    self.log:call(contents.watchers[index], key, decode(value), decode(previous))
+--- Returns the number of bytes that count towards the quota.
+function Maps:usage()
+  local count, bytes = self.entries:size()
+  return bytes + count * ENTRY_OVERHEAD
+end
+
+local function cost(key, value) return value and #key + #value + ENTRY_OVERHEAD or 0 end
+
+-- Returns the number of keys of a map, and the key under which that is stored.
+local function size_of(self, name)
+  local size_key = encode_key("#", name)
+  return tonumber(self.entries:get(size_key) or 0), size_key
+end
+
+local function notify(self, watchers, name, key, value, previous)
+  if not watchers or value == previous then return end
+  for index = 1, #watchers do
+    self.log:call(watchers[index], decode_key(prefix_of(name), key), decode(value),
+      decode(previous))
   end
 end
 
---- Applies a command. Returns true, or false and the current value if that is not `expected`.
-function Maps:apply(_, name, key, value, expected)
-  local contents = contents_of(self, name)
-  local previous = contents.values[key] or false
-  if expected ~= nil and previous ~= expected then return false, previous end
-  contents.values[key] = value or nil
-  contents.size = contents.size + (value and 1 or 0) - (previous and 1 or 0)
-  notify(self, contents, key, value, previous)
+local commands = {}
+
+function commands.set_quota(self, quota)
+  self.quota = quota
   return true
 end
 
-function Maps:snapshot(writer)
-  local maps = {}
-  for name, contents in keys.each(self.by_name) do -- any order: the writer sorts
-    if contents.size > 0 then maps[name] = { contents.size, contents.values } end
+-- Returns true, false and the current value if that is not `expected`, or nil, code and detail.
+function commands.write(self, name, key, value, expected)
+  assert(#key >= TAG_BYTES)
+  local previous = self.entries:get(key)
+  if expected ~= nil and previous ~= expected then return false, previous end
+  local growth, size, size_key = cost(key, value) - cost(key, previous), nil, nil
+  if (not value) ~= (not previous) then size, size_key = size_of(self, name) end
+  if size == 0 then growth = growth + cost(size_key, SIZE_FORMAT:format(1)) end
+  if growth > 0 and self.quota > 0 and self:usage() + growth > self.quota then
+    return nil, "over quota", ("the maps use %.0f bytes of their quota of %.0f, and this write "
+      .. "needs %d more; remove keys, or raise the quota with replica:set_quota")
+      :format(self:usage(), self.quota, growth)
   end
-  writer:put(maps)
+  self.entries:set(key, value)
+  if size then
+    size = size + (value and 1 or -1)
+    self.entries:set(size_key, size > 0 and SIZE_FORMAT:format(size))
+  end
+  notify(self, self.watchers[name], name, key, value, previous)
+  return true
 end
 
-function Maps.load(_, reader) return reader:get() end
+function Maps:apply(_, command, a, b, c, d) return commands[command](self, a, b, c, d) end
 
-function Maps:restore(maps)
-  local old = {}
-  for name, contents in keys.each(self.by_name) do -- any order: no callbacks
-    old[name], contents.values, contents.size = contents.values, {}, 0
+function Maps:snapshot(writer)
+  writer:put(self.quota)
+  writer:put((self.entries:size()))
+  for key, value in self.entries:each "" do
+    writer:put_bytes(key, #key)
+    writer:put_bytes(value, #value)
   end
-  for name, saved in keys.each(maps) do -- any order: no callbacks
-    local contents = contents_of(self, name)
-    contents.size, contents.values = saved[1], saved[2]
+end
+
+-- Frees entries in the background, or at once if the member may never run again.
+local function discard(self, entries)
+  local world = self.log.world
+  if not entries then return end
+  if world.is_sim or world.finished then return entries:clear() end
+  self.log:spawn(time_slice.run, world, entries.clear, entries, time_slice.pause)
+end
+
+function Maps:load(reader)
+  local entries = ByteMap.new(TAG_BYTES)
+  discard(self, self.spare) -- An earlier snapshot may have been abandoned.
+  self.spare = entries
+  local quota = reader:get()
+  for _ = 1, reader:get() do
+    local key = ffi.string(reader:get_bytes())
+    assert(#key >= TAG_BYTES, "it is malformed")
+    entries:set(key, ffi.string(reader:get_bytes()))
   end
-  for _, name in ipairs(keys.sorted(old)) do
-    local contents, before = self.by_name[name], old[name]
-    for _, key in ipairs(contents.watchers[1] and keys.sorted(before) or {}) do
-      if not contents.values[key] then notify(self, contents, key, nil, before[key]) end
+  return { entries = entries, quota = quota }
+end
+
+-- Tells the watchers how the entries differ from `old`: for each map, the removals come first.
+local function notify_differences(self, old)
+  local watchers, new, channel = {}, self.entries, self.log.channel
+  for name, list in keys.each(self.watchers) do -- any order: only copies
+    watchers[name] = keys.copy(list) -- A later watcher starts from the new entries.
+  end
+  for _, name in ipairs(keys.sorted(watchers)) do
+    for key, previous in old:each(prefix_of(name)) do
+      if not channel:is_open() then return end -- Both are being freed.
+      if not new:get(key) then notify(self, watchers[name], name, key, false, previous) end
+      ByteMap.advance_collector(previous) -- With two states, memory is at its peak.
+      time_slice.pause()
     end
-    for _, key in ipairs(contents.watchers[1] and keys.sorted(contents.values) or {}) do
-      notify(self, contents, key, contents.values[key], before[key])
+    for key, value in new:each(prefix_of(name)) do
+      if not channel:is_open() then return end
+      notify(self, watchers[name], name, key, value, old:get(key))
+      ByteMap.advance_collector(value)
+      time_slice.pause()
     end
   end
+end
+
+function Maps:restore(loaded)
+  local old = self.entries
+  self.entries, self.quota, self.spare = loaded.entries, loaded.quota, old
+  time_slice.run(self.log.world, notify_differences, self, old)
+  discard(self, old)
+end
+
+--- Frees the contents of all maps.
+function Maps:close()
+  discard(self, self.entries)
+  discard(self, self.spare)
+  self.entries = ByteMap.new(TAG_BYTES)
 end
 
 -- ---- Public methods -----------------------------------------------------------------------------
@@ -86,14 +193,16 @@ Map.__index = Map
 
 local function encode(operation, name, value)
   if value == nil then return false end
-  local bytes, problem = serialize.write(value, name, math.huge) -- The send limits it.
+  -- The send limits the size.
+  local bytes, problem = serialize.write(value, name, math.huge, concat_with_tag)
   return bytes or errors.raise("%s: %s", operation, problem)
 end
 
 local function write(map, operation, options, key, value, expected)
   argument.typed(operation, "the key", key, "string")
+  key = encode_key(map.prefix, key)
   return map.log:propose(operation, map.log.limit(operation, options),
-    { "map", map.name, key, encode(operation, "value", value), expected })
+    { "map", "write", map.name, key, encode(operation, "value", value), expected })
 end
 
 --- Returns the value of a key. Yields until the local copy has every write that has completed at
@@ -108,7 +217,7 @@ function Map:get(key, options)
   argument.typed("get", "the key", key, "string")
   local ok, code, detail = self.log:barrier("get", options)
   if not ok then return nil, code, detail end
-  return decode(self.contents.values[key])
+  return decode(self.maps.entries:get(encode_key(self.prefix, key)))
 end
 
 --- Returns the keys in ascending order. Yields like shared_map:get.
@@ -120,7 +229,11 @@ end
 function Map:keys(options)
   local ok, code, detail = self.log:barrier("keys", options)
   if not ok then return nil, code, detail end
-  return keys.sorted(self.contents.values)
+  local list = {}
+  for key in self.maps.entries:each(self.prefix) do
+    list[#list + 1] = decode_key(self.prefix, key)
+  end
+  return list
 end
 
 --- Returns the number of keys. Yields like shared_map:get.
@@ -132,7 +245,7 @@ end
 function Map:size(options)
   local ok, code, detail = self.log:barrier("size", options)
   if not ok then return nil, code, detail end
-  return self.contents.size
+  return (size_of(self.maps, self.name))
 end
 
 --- Sets a key. Yields until a majority has stored that, and this member has applied it.
@@ -141,7 +254,7 @@ end
 ---@param value any not nil
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return neap.ErrorCode? code as for replica:submit
+---@return neap.ErrorCode? code "over quota" (see replica:set_quota), or as for replica:submit
 ---@return string? detail
 function Map:put(key, value, options)
   if value == nil then errors.raise "put: the value must not be nil; use remove" end
@@ -164,7 +277,7 @@ function Map:remove(key, options) return write(self, "remove", options, key, nil
 ---@param value any nil removes the key
 ---@param options? neap.WriteOptions
 ---@return true|nil ok
----@return neap.ErrorCode? code "mismatch" if the key has another value, or as for replica:submit
+---@return neap.ErrorCode? code "mismatch" if the key has another value, or as for shared_map:put
 ---@return string? detail
 ---@return any current after a mismatch, the value of the key
 function Map:cas(key, expected, value, options)
@@ -182,18 +295,23 @@ end
 ---  `previous` is nil for a new key
 function Map:watch(f)
   argument.typed("watch", "the argument", f, "function")
-  table.insert(self.contents.watchers, errors.with_repl_limit(f))
-  local values = self.contents.values
-  for _, key in ipairs(keys.sorted(values)) do self.log:call(f, key, decode(values[key]), nil) end
+  local watchers = self.maps.watchers
+  watchers[self.name] = watchers[self.name] or {}
+  table.insert(watchers[self.name], errors.with_repl_limit(f))
+  for key, value in self.maps.entries:each(self.prefix) do
+    self.log:call(f, decode_key(self.prefix, key), decode(value), nil)
+  end
 end
 
-public.class(Map, "shared_map", "use shared_map:put(key, value)")
+public.class(Map, "shared_map", "use shared_map:put(key, value), or replica:set_quota(size)")
 
-function Map.__tostring(map) return ("map %s of %d keys"):format(map.name, map.contents.size) end
+function Map.__tostring(map)
+  return ("map %s of %d keys"):format(map.name, (size_of(map.maps, map.name)))
+end
 
 --- Returns the neap.SharedMap with this name.
 function Maps:open(name)
-  return setmetatable({ log = self.log, name = name, contents = contents_of(self, name) }, Map)
+  return setmetatable({ log = self.log, maps = self, name = name, prefix = prefix_of(name) }, Map)
 end
 
 return Maps

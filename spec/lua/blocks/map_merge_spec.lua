@@ -113,8 +113,8 @@ describe("neap.map after a merge", function()
   it("stays writable after an entry with the highest valid timestamp", function()
     local g = new(1, 2)
     local highest = 2 ^ 52 + math.floor(tonumber(g.sim:now()) / 1e3)
-    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 1\nk1x"):format(highest))
-    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 1\nk2x"):format(2 ^ 53 - 1))
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 7\nk1x000000"):format(highest))
+    g.maps.ann.channel:send(("put000000 %.0f forger 1 0 2 7\nk2x000000"):format(2 ^ 53 - 1))
     g:expect { k1 = "x" }
     g.maps.bob:put("k1", "new")
     g:expect { k1 = "new" }

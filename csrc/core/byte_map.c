@@ -1,0 +1,94 @@
+/* Ordered maps of byte strings; see byte_map.h. */
+
+#include "core/byte_map.h"
+
+#include "base/assert.h"
+#include "base/random.h"
+#include "core/store.h"
+
+#include <stdlib.h>
+
+enum { LEVELS = NEAP_BYTE_MAP_LEVELS };
+
+static int compare(const struct neap_byte_map *map, const struct neap_byte_entry *entry,
+  const void *key, uint32_t key_len)
+{
+  return neap_store_compare((struct neap_slice){entry->bytes, entry->key_len - map->suffix_len},
+    (struct neap_slice){key, key_len - map->suffix_len});
+}
+
+/* Returns the entry with the highest key below `key`, or NULL. Stores the link to the next one, for
+ * each level, in `links`. */
+static struct neap_byte_entry *find(struct neap_byte_map *map, const void *key, uint32_t key_len,
+  struct neap_byte_entry **links[LEVELS])
+{
+  NEAP_ASSERT(key_len >= map->suffix_len);
+  struct neap_byte_entry *below = NULL, *above = NULL, **forward = map->first;
+  for (int level = LEVELS; level--;) {
+    while (forward[level] != above && compare(map, forward[level], key, key_len) < 0) {
+      below = forward[level];
+      forward = below->forward;
+    }
+    above = forward[level];
+    links[level] = &forward[level];
+  }
+  return below;
+}
+
+const struct neap_byte_entry *neap_byte_map_seek(
+  struct neap_byte_map *map, const void *key, uint32_t key_len, bool before)
+{
+  struct neap_byte_entry **links[LEVELS], *below = find(map, key, key_len, links);
+  return before ? below : *links[0];
+}
+
+const struct neap_byte_entry *neap_byte_map_get(
+  struct neap_byte_map *map, const void *key, uint32_t key_len)
+{
+  const struct neap_byte_entry *entry = neap_byte_map_seek(map, key, key_len, false);
+  return entry && !compare(map, entry, key, key_len) ? entry : NULL;
+}
+
+static void remove_next(struct neap_byte_map *map, struct neap_byte_entry **links[LEVELS])
+{
+  struct neap_byte_entry *entry = *links[0];
+  for (int level = 0; level < LEVELS && *links[level] == entry; level++)
+    *links[level] = entry->forward[level];
+  map->count--;
+  map->bytes -= entry->key_len + entry->value_len;
+  free(entry);
+}
+
+void neap_byte_map_set(struct neap_byte_map *map, const void *key, uint32_t key_len,
+  const void *value, uint32_t value_len)
+{
+  struct neap_byte_entry **links[LEVELS];
+  find(map, key, key_len, links);
+  map->changes++;
+  if (*links[0] && !compare(map, *links[0], key, key_len)) remove_next(map, links);
+  if (!value) return;
+  struct neap_random random;
+  neap_random_seed(&random, map->changes);
+  size_t levels = 1;
+  while (levels < LEVELS && neap_random_next(&random) % 4 == 0) levels++;
+  struct neap_byte_entry *entry =
+    malloc(sizeof *entry + levels * sizeof *entry->forward + key_len + value_len);
+  NEAP_ASSERT(entry);
+  *entry = (struct neap_byte_entry){key_len, value_len, (uint8_t *)(entry->forward + levels)};
+  memcpy(entry->bytes, key, key_len);
+  memcpy(entry->bytes + key_len, value, value_len);
+  for (size_t level = 0; level < levels; level++) {
+    entry->forward[level] = *links[level];
+    *links[level] = entry;
+  }
+  map->count++;
+  map->bytes += key_len + value_len;
+}
+
+bool neap_byte_map_remove_first(struct neap_byte_map *map)
+{
+  const struct neap_byte_entry *first = map->first[0];
+  if (!first) return false;
+  neap_byte_map_set(map, first->bytes, first->key_len, NULL, 0);
+  return true;
+}
