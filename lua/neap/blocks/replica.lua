@@ -20,8 +20,9 @@ local serialize = require "neap.base.serialize"
 
 local NO_MACHINE = "other members have a state machine, but neap.replicate got no 'apply' here"
 
-local function user_machine(options)
+local function user_machine(log, options)
   local apply, snapshot, restore = options.apply, options.snapshot, options.restore
+  if apply and log.world.wrap_apply then apply = log.world.wrap_apply(log.channel, options) end
   local machine = {}
   function machine.apply(_, index, bytes)
     if not apply then error(NO_MACHINE, 0) end
@@ -224,7 +225,7 @@ return function(join, group, options)
     errors.raise "replicate: the stack must contain the raft layer; use stack = \"raft\""
   end
   local log = Log.new(channel, options.compare ~= false)
-  log.machines = { user = user_machine(options), map = Maps.new(log), lock = Locks.new(log) }
+  log.machines = { user = user_machine(log, options), map = Maps.new(log), lock = Locks.new(log) }
   log:attach()
   return setmetatable({ channel = channel, log = log, has_machine = options.apply ~= nil }, Replica)
 end

@@ -60,7 +60,7 @@
 --- "untested" (a search exercised nothing). The last two concern all runs, and have no seed.
 ---@class neap.ScenarioFailure
 ---@field kind string "always", "never", "eventually", "checker", "delivery", "history", "storm",
----  "workload", "formation", "step", "blocked", "error", or one of the four above
+---  "workload", "formation", "step", "blocked", "snapshot", "error", or one of the four above
 ---@field subject string name of the condition, source of the violation, kind of the undelivered
 ---  message, or first line of the error
 ---@field detail? string the complete violation or error, or the undelivered message
