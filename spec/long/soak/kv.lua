@@ -5,7 +5,8 @@
 --
 -- Each round applies every kind of fault once, in a random order, until the time is up. After
 -- each fault is repaired, operations must succeed again. The history is kept if the test fails, or
--- if HISTORY names a file for it.
+-- if HISTORY names a file for it. The nodes must also take and install snapshots, and log no error,
+-- such as a difference between their states.
 
 package.path = "spec/?.lua;" .. package.path
 
@@ -38,13 +39,28 @@ local function shuffled(list)
   return list
 end
 
+-- Returns 0 if the node does not answer.
+local function metric(name, key)
+  local text = net:run("client", ("curl -s -m 1 http://%s:8080/metrics || true")
+    :format(net:address(name)))
+  return tonumber(text:match("\n" .. key .. "%S* (%d+)") or 0)
+end
+
+-- Sums a counter over all processes, including the last values seen at those that have been killed.
+local function total(key)
+  for _, name in ipairs(names) do
+    nodes[name][key] = math.max(nodes[name][key] or 0, metric(name, "neap_raft_" .. key))
+  end
+  local sum = 0
+  for _, process in ipairs(net.processes) do sum = sum + (process[key] or 0) end
+  return sum
+end
+
 -- Returns a random minority of the nodes, and the others. Half of the time, the leader is in it.
 local function split()
   local order, size = shuffled(names), math.random(math.floor((COUNT - 1) / 2))
   for index, name in ipairs(math.random(2) == 1 and order or {}) do
-    local metrics = net:run("client", ("curl -s -m 1 http://%s:8080/metrics || true")
-      :format(net:address(name)))
-    if metrics:find "\nkv_leader 1" then order[1], order[index] = name, order[1] end
+    if metric(name, "kv_leader") == 1 then order[1], order[index] = name, order[1] end
   end
   return { unpack(order, 1, size) }, { unpack(order, size + 1) }
 end
@@ -91,7 +107,7 @@ end
 local function install()
   net:run("client", ("cp -r examples/19-kv %s/kv"):format(net.dir))
   assert(fs.write_file(net.dir .. "/kv/stack.lua", (build.read "examples/19-kv/stack.lua"
-    :gsub("\n}%)", '\n  raft { snapshot_bytes = "8kB" },%0'))))
+    :gsub("\n}%)", '\n  raft { snapshot_bytes = "2kB" },%0'))))
 end
 
 local function run()
@@ -105,6 +121,7 @@ local function run()
     :format(build.neap, HISTORY, SEED, table.concat(addresses, " ")))
   await_progress()
   local started, faults = netns.now(), 0
+  local taken, installed
   repeat
     for _, fault in ipairs(shuffled(FAULTS)) do
       local few, others = split()
@@ -117,12 +134,20 @@ local function run()
       print(("%6.1f s  %-12s %-8s resumed after %.1f s, %d operations"):format(repaired - started,
         fault[1], fault[1] == "kill all" and "" or table.concat(few, " "), netns.now() - repaired,
         succeeded()))
+      taken, installed = total "snapshots_taken", total "snapshots_installed"
     end
   until netns.now() - started >= SECONDS
   repair()
   clients:terminate()
   net:await(PATIENCE, function() return clients:output():find "done\n" end, "a key is unreadable")
   assert(not clients:output():find "unexpected", clients:output():match "unexpected[^\n]*")
+  for _, process in ipairs(net.processes) do
+    for line in process:output():gmatch "[^\n]+" do
+      assert(not line:find "^%S+ error ", process.host .. " has logged: " .. line)
+    end
+  end
+  print(("%d snapshots taken, %d installed"):format(taken, installed))
+  assert(taken > 0 and installed > 0, "the faults have not met snapshots")
   return faults
 end
 
