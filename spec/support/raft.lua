@@ -22,9 +22,8 @@ Cluster.__index = Cluster
 
 local stacks = {}
 
-local function stack_for(is_tcp, is_encrypted, hosts)
-  local key = tostring(is_tcp) .. tostring(is_encrypted) .. tostring(hosts)
-  stacks[key] = stacks[key] or checkers.add_to(neap.stack(function(s)
+local function plain_stack(is_tcp, is_encrypted, hosts)
+  return neap.stack(function(s)
     local edits = { "The raft stack over another transport." }
     if hosts then
       table.insert(edits, s.replace("ping", s.tcpping { initial_hosts = hosts }))
@@ -33,7 +32,12 @@ local function stack_for(is_tcp, is_encrypted, hosts)
     if is_tcp then table.insert(edits, s.over_tcp {}) end
     if is_encrypted then table.insert(edits, s.encrypted {}) end
     return s.extend("raft", edits)
-  end))
+  end)
+end
+
+local function stack_for(is_tcp, is_encrypted, hosts)
+  local key = tostring(is_tcp) .. tostring(is_encrypted) .. tostring(hosts)
+  stacks[key] = stacks[key] or checkers.add_to(plain_stack(is_tcp, is_encrypted, hosts))
   return stacks[key]
 end
 
@@ -65,7 +69,7 @@ end
 ---@param options? table `raft`: its own parameters; `on`: other handlers, or false to omit one;
 ---  `program(channel, state)`: runs in its process after each start; `replicate`: run the
 ---  application as the state machine of a neap.Replica, which is `state.replica`; `prepare()`: runs
----  before each join
+---  before each join; `extend(machine, state)`: may replace the functions of the application
 function Cluster:start(name, options)
   options = options or {}
   local parameters = keys.copy(self.parameters)
@@ -80,6 +84,7 @@ function Cluster:start(name, options)
       snapshot = function() return encode(state, filler, self.padding) end,
       restore = function(text) decode(state, text) end,
     }
+    if options.extend then options.extend(machine, state) end
     local on = {
       warning = function(warning) table.insert(self.warnings, name .. ": " .. warning.text) end,
       error = function(text) table.insert(self.errors, name .. ": " .. text) end,
@@ -112,6 +117,17 @@ function raft.empty(options)
     group = "g",
     stack = stack_for(options.tcp, options.encrypted, options.hosts), parameters = parameters,
     padding = options.padding or 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
+end
+
+--- Creates another cluster without members, on the same network and with the same group name. It
+--- has no check_raft, which knows one log for each name.
+---@param options table `voters` as text; `tcp`, `encrypted` and `hosts` as for raft.empty
+function Cluster:neighbour(options)
+  local parameters = keys.copy(self.parameters)
+  parameters.voters = options.voters
+  return setmetatable({ sim = self.sim, group = self.group, parameters = parameters,
+    stack = plain_stack(options.tcp, options.encrypted, options.hosts),
+    padding = 0, names = {}, states = {}, warnings = {}, errors = {} }, Cluster)
 end
 
 --- Creates a cluster of the voters and `options.learners`, and runs until it has a leader.

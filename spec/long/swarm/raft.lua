@@ -8,6 +8,10 @@
 --   - the history of the map is linearizable
 --   - no two members hold the lock at once, and its tokens increase
 --   - after the faults, and after a power failure of all members, all have the same state
+--   - a state of random shape (shapes.lua) equals that of a model which never restores a snapshot
+--   - no member reports an error, such as a difference between replicas
+--   - no member has the id or the data of a second cluster with the same group name, or vice versa
+--   - the leader stays, and commits, while all disks are slower than the election timeout
 --   - a majority then commits, while the other members suffer faults
 --   - a member stops when its disk fails, and refuses the storage of another group
 --   - after the offline recovery of any member, it commits, with indexes beyond all earlier ones
@@ -18,10 +22,13 @@ local ffi = require "ffi"
 local history = require "neap.history"
 local neap = require "neap"
 local raft = require "support.raft"
+local shapes = require "long.swarm.shapes"
 
 local swarm = {}
 
 local NAMES = { "ann", "bob", "cho", "dan", "eve", "fay" }
+-- The voters of a second cluster. Without a list, its process is a cluster of its own.
+local NEIGHBOURS = { "", "", "xan", "xan,abe", "xan,abe,zoe" }
 local TIMEOUT_MS = 100 -- The election timeout.
 local LEASE_MS = 300
 -- Without IP multicast, a member that has a leader searches only every 30 s, and that can be lost.
@@ -52,6 +59,15 @@ local function draw_congestion(rng, parameters)
   parameters.loss_tolerance = rng:pick { 0, 0.08, 0.08, 0.6, 1 }
 end
 
+local function draw_surroundings(plan)
+  local rng = Rng.new(plan.seed * 107)
+  plan.shapes = rng:chance(0.5)
+  plan.neighbour = rng:chance(0.25) and rng:pick(NEIGHBOURS)
+  plan.neighbour_lead = rng:pick { 0.01, 4 } * TIMEOUT_MS
+  plan.slow_sync = rng:chance(0.25) and rng:pick { 0.8, 1.5, 3 } * TIMEOUT_MS
+  if plan.slow_sync then table.insert(plan.kinds, "slow_disks") end
+end
+
 --- Draws the settings of a seed.
 function swarm.plan(seed)
   local rng = Rng.new(seed)
@@ -77,13 +93,16 @@ function swarm.plan(seed)
     snapshot_bytes = rng:pick { "300B", "5kB", "16MB" }, max_sessions = rng:pick { 2, 1024, 1024 } }
   plan.congestion_rng = Rng.new(seed * 103)
   draw_congestion(plan.congestion_rng, plan.with)
+  draw_surroundings(plan)
   return plan
 end
 
 function swarm.describe(plan)
-  return ("%d voters of %d members%s%s%s%s, loss %s: %s"):format(plan.voters, plan.count,
+  return ("%d voters of %d members%s%s%s%s%s%s, loss %s: %s"):format(plan.voters, plan.count,
     plan.hosts and ", initial hosts " .. plan.hosts or "",
     plan.tcp and ", tcp" or "", plan.encrypted and ", encrypted" or "",
+    plan.shapes and ", shapes" or "",
+    plan.neighbour and (", second cluster '%s'"):format(plan.neighbour) or "",
     plan.churn and ", churn" or "", plan.net.loss, table.concat(plan.kinds, " "))
 end
 
@@ -173,7 +192,73 @@ function Run:serve(replica)
   assert(replica.channel.group == "g", "a member has accepted the storage of another group")
   if self.plan.locking and not self.is_quiet then neap.spawn(self.contend, self, replica) end
   if self.rng:chance(0.3) then neap.spawn(self.use_map, self, replica) end
+  for _ = 1, self.plan.shapes and not self.is_quiet and 3 or 0 do -- Even a short run gets a graph.
+    neap.spawn(replica.submit, replica, self:next_value())
+  end
   self:use_map(replica)
+end
+
+-- ---- Shapes of state ----------------------------------------------------------------------------
+
+-- Adds a graph to a member's state. The model applies each command when the first member does.
+function Run:add_graph(machine, state)
+  local apply, snapshot, restore = machine.apply, machine.snapshot, machine.restore
+  state.graph = {}
+  function machine.apply(body, index)
+    apply(body, index)
+    shapes.apply(state.graph, self.plan.seed + state.digest)
+    if state.count <= self.model.count then return end
+    self.model.count = state.count
+    shapes.apply(self.model.graph, self.plan.seed + state.digest)
+  end
+  function machine.snapshot() return { rest = snapshot(), graph = state.graph } end
+  function machine.restore(saved)
+    restore(saved.rest)
+    state.graph = saved.graph
+    for feature in pairs(select(2, shapes.describe(state.graph))) do
+      self:note("restored " .. feature)
+    end
+  end
+end
+
+function Run:check_graphs()
+  local expected = shapes.describe(self.model.graph)
+  for _, name in ipairs(self.plan.shapes and self.c.names or {}) do
+    assert(shapes.describe(self.c.states[name].graph) == expected, "the graph differs at " .. name)
+  end
+end
+
+-- ---- A second cluster ---------------------------------------------------------------------------
+
+-- Partitions do not affect its members, so they also reach a member that is cut off from its own.
+function Run:start_neighbour()
+  local plan = self.plan
+  local names = plan.neighbour == "" and "xan" or plan.neighbour
+  self.neighbour = self.c:neighbour { voters = plan.neighbour, tcp = plan.tcp,
+    encrypted = plan.encrypted, hosts = plan.hosts and plan.hosts .. "," .. names }
+  for name in names:gmatch "%a+" do
+    self.neighbour:start(name, { replicate = true,
+      program = function(_, state) state.replica:submit("neighbour=1", { timeout = 0 }) end })
+  end
+  self.sim:run(ms(plan.neighbour_lead))
+end
+
+function Run:check_separation()
+  for _, cluster in ipairs(self.neighbour and { self.neighbour, self.c } or {}) do
+    for _, name in ipairs(cluster.names) do
+      local status = cluster:is_up(name) and cluster[name].raft:status()
+      if status and status.role ~= "founding" then
+        local state = cluster.states[name]
+        self.owners[status.cluster] = self.owners[status.cluster] or cluster
+        assert(self.owners[status.cluster] == cluster, name .. " shares the other cluster's id")
+        assert(state.count == 0 or (cluster == self.c) == not state.values.neighbour,
+          name .. " has the other cluster's data")
+        if cluster[name].raft.foreign > 0 then
+          self.coverage[self.plan.neighbour == "" and "met a stray" or "met a second cluster"] = 1
+        end
+      end
+    end
+  end
 end
 
 -- ---- Faults -------------------------------------------------------------------------------------
@@ -236,7 +321,8 @@ function faults.drift(self, name)
 end
 
 function faults.delay(self, name)
-  self.sim:delay { layer = "raft", type = self.rng:pick(TYPES), times = self.rng:between(1, 10),
+  self.delays[#self.delays + 1] = self.sim:delay {
+    layer = "raft", type = self.rng:pick(TYPES), times = self.rng:between(1, 10),
     [self.rng:pick { "from", "to" }] = name, by = ms(TIMEOUT_MS * self.rng:between(1, 5)) }
 end
 
@@ -257,6 +343,16 @@ end
 
 function faults.slow_disk(self, name)
   self.sim:set { from = name, to = name, sync_time = self.rng:pick { "1ms", "40ms", "200ms" } }
+end
+
+function Run:set_sync_times(time)
+  for _, name in ipairs(self.c.names) do self.c:set_sync_time(name, time) end
+end
+
+function faults.slow_disks(self)
+  self:set_sync_times(ms(self.plan.slow_sync))
+  if self.rng:chance(0.3) then return end
+  self:later(function() self:set_sync_times(self.plan.net.sync_time) end)
 end
 
 function faults.leave(self, name)
@@ -319,8 +415,8 @@ function Run:await_trigger(trigger)
   local _, _, where = sim:run(ms(self.rng:pick { 0.2, 3, 3, 3 } * TIMEOUT_MS))
   sim:stop_clear()
   sim:run(ms(0.001 + self.rng:pick { 0, 2, 20 } * self.rng:real()))
-  return where and where.member or self.rng:chance(0.6) and self.c:find_leader()
-    or self.rng:pick(self.c.names)
+  return where and self.c[where.member] and where.member
+    or self.rng:chance(0.6) and self.c:find_leader() or self.rng:pick(self.c.names)
 end
 
 -- Cuts off a leader, perhaps with a follower, soon after its election. A series of these leaves the
@@ -352,6 +448,7 @@ function Run:inject_faults()
     faults[kind](self, name)
     self.sim:run(ms(self.rng:pick { 0.1, 10, TIMEOUT_MS } * self.rng:real() + 0.001))
     if self.rng:chance(0.2) then self.sim:heal() end
+    self:check_separation()
     self:replace_wiped()
   end
 end
@@ -389,6 +486,8 @@ function Run:converge()
   end
   self:write_at_one_of(c.names)
   c:converge()
+  self:check_graphs()
+  self:check_separation()
   for _, name in ipairs(c.names) do
     assert(c:voters(name) == c:voters "ann", "the voters differ at " .. name)
   end
@@ -456,6 +555,27 @@ function Run:recover()
   self:await_listed_learner()
   c:converge()
   assert(c.states.ann.digest == digest, "the state has changed in a power failure")
+  self:check_graphs()
+end
+
+-- Ends every other reason for an election first.
+function Run:check_slow_disks()
+  local c, sim = self.c, self.sim
+  sim:set { loss = 0 }
+  for _, id in ipairs(self.delays) do sim:clear(id) end
+  for _, name in ipairs(c.names) do sim:drift(name, 1) end
+  sim:run(ms(5 * TIMEOUT_MS)) -- The longest delay.
+  self:converge()
+  local layer = c[c:leader()].raft
+  local term = layer.term
+  self:set_sync_times(ms(self.plan.slow_sync))
+  for _ = 1, 5 do
+    self:write_at_one_of { self.rng:pick(c.names) }
+    assert(layer.role == "leader" and layer.term == term, "slow disks have deposed the leader")
+    self:note "write on slow disks"
+  end
+  self:set_sync_times(self.plan.net.sync_time)
+  if not self.plan.tcp then sim:set { loss = self.plan.net.loss } end
 end
 
 -- Leaves a bare majority connected. The other members keep random links.
@@ -506,9 +626,11 @@ end
 function Run:run()
   local c, plan = self.c, self.plan
   self.sim:set(plan.net)
+  if plan.neighbour then self:start_neighbour() end
   for index = 1, plan.count do
     if plan.locking then faults.drift(self, NAMES[index]) end
     c:start(NAMES[index], { replicate = true, prepare = function() self:prepare(NAMES[index]) end,
+      extend = plan.shapes and function(...) self:add_graph(...) end,
       program = function(_, state) self:serve(state.replica) end })
   end
   for _ = 1, self.rng:between(0, 3) do -- Founding must survive these too.
@@ -517,6 +639,7 @@ function Run:run()
   end
   self:await_listed_learner()
   c:run_until("all members to join the cluster", function()
+    self:check_separation()
     for _, name in ipairs(c.names) do
       if not c:is_up(name) or c[name].raft.commit_index == 0 then return false end
     end
@@ -527,7 +650,10 @@ function Run:run()
   for _, name in ipairs(c.names) do
     assert(c[name].raft.malformed == 0, name .. " has received malformed messages")
   end
+  if plan.slow_sync then self:check_slow_disks() end
   self:check_majority()
+  self:check_separation()
+  if self.neighbour then assert(not self.neighbour.errors[1], self.neighbour.errors[1]) end
   self.coverage.entries, self.coverage.terms = c.states.ann.count, c[c:leader()].raft.term
   neap.assert(self.history:check { model = "register" })
   if self.rng:chance(0.2) then self:check_offline_recovery() end
@@ -554,7 +680,8 @@ function swarm.try(seed, verbose)
     tcp = plan.tcp, encrypted = plan.encrypted, hosts = plan.hosts, padding = plan.padding }
   local kinds = " " .. table.concat(plan.kinds, " ")
   local run = setmetatable({ plan = plan, rng = plan.rng, c = c, sim = c.sim, coverage = {},
-    history = history.new(), values = 0, locks = {}, failing = {}, token = 0,
+    history = history.new(), values = 0, locks = {}, failing = {}, token = 0, delays = {},
+    model = { graph = {}, count = 0 }, owners = {}, -- The cluster of each id.
     has_disk_faults = kinds:find " disk",
     has_voter_changes = kinds:find "voters",
     has_wipes = kinds:find "wipe" and plan.voters >= 3 }, Run)
