@@ -18,7 +18,7 @@
 
 enum {
   CHUNK_BYTES = 16384,    /* A leader reads a whole chunk for each packet that it sends. */
-  WINDOW_BYTES = 1 << 20, /* What may be on its way between the application and the disk. */
+  WINDOW_BYTES = 1 << 20, /* What may be on its way from the disk to the application. */
 };
 
 /* ---- Chunks ---- */
@@ -229,8 +229,8 @@ static void grant_credit(struct raft *r)
 {
   struct raft_snapshot *s = &r->snapshot;
   uint64_t durable = neap_max(r->log.durable.snapshot_bytes, s->state_offset) - s->state_offset;
-  if (s->credit == durable + WINDOW_BYTES) return;
-  s->credit = durable + WINDOW_BYTES;
+  if (s->credit == durable + RAFT_MAX_UNSETTLED) return;
+  s->credit = durable + RAFT_MAX_UNSETTLED;
   neap_event_up(
     &r->layer, &NEAP_EVENT(state_credit, .request_id = s->request_id, .max_bytes = s->credit));
 }

@@ -1,4 +1,4 @@
--- Lets long computations of the debugging tools share the event loop of a running member.
+-- Lets long computations share the event loop of a running member.
 --
 -- Such code calls pause() in its loops. That does nothing except under time_slice.run, so the same
 -- code also serves simulations and captures. Each pause is also a point of cancellation.
