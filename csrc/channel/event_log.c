@@ -97,7 +97,8 @@ static void log_view(const struct neap_channel *channel, const struct neap_view 
   struct neap_record_field *more = &record.fields[3];
   if (is_first_view(view)) {
     record.event = "join";
-    record.text = view->count > 1 ? "joined the group" : "joined the group as its only member";
+    bool is_alone = view->count == 1 && !channel->has_consensus;
+    record.text = is_alone ? "joined the group as its only member" : "joined the group";
     *more =
       (struct neap_record_field){"address", neap_addr_text(&view->stack->self->addr, address)};
   } else {
@@ -136,12 +137,14 @@ void neap_channel_log_event(const struct neap_channel *channel, const struct nea
     log_text(channel, NEAP_LEVEL_WARNING, "warning", event->warning.text, event->warning.peer);
     break;
   case NEAP_EVENT_STATE_REQUEST:
-    log_text(channel, NEAP_LEVEL_INFO, "state_request", "a member requests the state",
+    log_text(channel, NEAP_LEVEL_INFO, "state_request",
+      channel->has_consensus ? "taking a snapshot" : "a member requests the state",
       event->state_request.peer);
     break;
   case NEAP_EVENT_STATE_BEGIN:
-    log_text(
-      channel, NEAP_LEVEL_INFO, "state_begin", "receiving the state", event->state_begin.peer);
+    log_text(channel, NEAP_LEVEL_INFO, "state_begin",
+      channel->has_consensus ? "installing a snapshot" : "receiving the state",
+      event->state_begin.peer);
     break;
   case NEAP_EVENT_STATE_END:
     log_text(channel, NEAP_LEVEL_INFO, "state_end", "received the state", NULL);

@@ -423,25 +423,16 @@ static void reset_session(struct raft *r)
   c->session = c->committed = c->sent = c->max_sent = c->timed.counter = 0;
   c->is_open_sent = false;
   c->proposals.first = 1;
-  raft_segment_keep_through(&c->proposals, 0);
 }
 
 /* Moves the uncommitted proposals to a new session. */
 static void renew_session(struct raft *r)
 {
   struct raft_client *c = &r->client;
-  struct raft_segment old = c->proposals;
   for (struct neap_link *at = c->sends.next; at != &c->sends; at = at->next)
     ((struct request *)at)->awaited -= c->committed;
-  raft_segment_drop_through(&old, c->committed);
-  c->proposals = (struct raft_segment){0};
+  raft_segment_drop_through(&c->proposals, c->committed);
   reset_session(r);
-  for (struct neap_reader in = neap_reader_of(old.bytes, old.size); neap_reader_remaining(&in);) {
-    struct raft_entry entry;
-    raft_read_entry(&in, &entry);
-    raft_segment_append(&c->proposals, &entry);
-  }
-  raft_segment_free(&old);
 }
 
 /* Looks for this member's session, after an OPEN entry or a snapshot has changed the table.
@@ -465,6 +456,7 @@ void raft_client_on_sessions(struct raft *r, bool may_repeat)
         "the session of this member has expired, so its latest proposals may be lost");
     }
     abandon_sends(r, UINT64_MAX);
+    raft_segment_drop_through(&c->proposals, last_counter(c));
     reset_session(r);
   }
 }

@@ -9,6 +9,8 @@
  * has a snapshot at that index (snapshot.c). Each level is kept twice as long as the one below, so
  * members have indexes in common whatever their lag and their intervals.
  *
+ * neap.replicate reads the status after each warning, so those given here have no rate limit.
+ *
  * VERDICT: clong judged_index, u8 is_outvoted, u16 count, u64 id, text; see raft_difference. */
 
 #include "base/text.h"
@@ -28,14 +30,18 @@ static uint64_t hash_at(const struct raft_hashes *hashes, uint64_t index)
 
 /* ---- This member ---- */
 
-/* Notes the hash of the current state. With 0, there is none, and earlier verdicts end. */
-void raft_compare_record(struct raft *r, unsigned level, uint64_t hash)
+/* Withdraws this member's hashes, and ends the verdict on them. */
+void raft_compare_reset(struct raft *r)
 {
-  uint64_t index = r->machine.index + r->machine.jump;
-  if (hash)
-    r->state.hashes.levels[level % RAFT_LEVELS] = (struct raft_hash){index, hash};
-  else
-    r->state.hashes = (struct raft_hashes){.judged_index = index + 1};
+  r->state.hashes = (struct raft_hashes){.judged_index = r->machine.index + r->machine.jump + 1};
+  r->log.is_state_changed = true;
+  r->compare.due = 0;
+}
+
+static void record_hash(struct raft *r, uint64_t hash)
+{
+  r->state.hashes.levels[r->snapshot.level % RAFT_LEVELS] =
+    (struct raft_hash){r->machine.index + r->machine.jump, hash};
   r->log.is_state_changed = true;
   r->compare.due = 0;
 }
@@ -51,7 +57,10 @@ int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_res
     return NEAP_REFUSED;
   }
   r->snapshot.has_hash = hash;
-  raft_compare_record(r, r->snapshot.level, hash);
+  if (hash)
+    record_hash(r, hash);
+  else
+    raft_compare_reset(r);
   return 0;
 }
 
@@ -217,6 +226,8 @@ bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap
   struct raft_hashes hashes;
   raft_read_hashes(&in, &hashes);
   if (in.fault) return false;
+  /* Only a jump that this member has yet to apply explains this. HASHES is repeated. */
+  if (hashes.judged_index > r->log.last + r->machine.jump + 1) return true;
   if (memcmp(hashes.levels, p->hashes.levels, sizeof hashes.levels))
     r->compare.due = neap_min(r->compare.due, raft_now(r) + r->heartbeat_interval);
   memcpy(p->hashes.levels, hashes.levels, sizeof hashes.levels);

@@ -269,7 +269,7 @@ static void advance_transfer(struct raft *r)
 {
   if (must_resign(r) && !r->leading.successor && !raft_election_transfer(r, NULL))
     set_role(r, RAFT_FOLLOWER, NULL);
-  /* Such a member still campaigns, because it may have the only complete log. */
+  /* A member whose state differs still campaigns, because it may have the only complete log. */
   if (r->role == RAFT_LEADER && r->self->progress.is_suspect && !r->leading.successor)
     raft_election_transfer(r, NULL);
   struct raft_member *successor = r->leading.successor;

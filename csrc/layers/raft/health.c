@@ -111,7 +111,9 @@ void raft_health_update(struct raft *r)
   if (r->health.verdict == RAFT_UNKNOWN || !r->leader) r->metrics.spare_voters = 0;
 
   /* All members pause for a snapshot at the same entry, so that time does not count. */
-  if (r->snapshot.phase == RAFT_SNAPSHOT_READING || r->snapshot.phase == RAFT_SNAPSHOT_WRITING)
+  const struct raft_snapshot *s = &r->snapshot;
+  bool is_taking = s->phase == RAFT_SNAPSHOT_READING || s->phase == RAFT_SNAPSHOT_WRITING;
+  if (is_taking && raft_now(r) - s->grown_at <= STALL_TIMEOUTS * r->election_timeout)
     r->health.applying.began_at = raft_now(r);
   if (r->health.verdict != RAFT_UNKNOWN)
     pursue(r, &r->health.applying, r->applied, commit);

@@ -89,6 +89,7 @@ static void on_retired(struct raft *r, const struct raft_member *from, uint64_t 
 {
   raft_each_member (r, member) {
     if (member->storage != storage || member->progress.has_denied) continue;
+    if (member == from || strcmp(member->name, from->name)) continue;
     member->progress = (struct raft_progress){.next = r->log.last + 1, .has_denied = true};
     neap_warn(&r->layer, from->peer,
       "%s lacks entries that it has acknowledged: its directory is an older copy, or its disk "

@@ -237,6 +237,7 @@ static bool is_valid(const struct neap_raft_hdr *hdr)
 
 static void send_cluster(struct raft *r, struct neap_peer *to, uint64_t storage, uint64_t listed)
 {
+  if (!raft_is_state_durable(r)) return; /* Outsiders must not fill `held`. */
   uint8_t bytes[RAFT_MAX_VOTERS_BYTES];
   struct neap_writer out = {bytes, bytes + sizeof bytes, false};
   raft_write_voters(&out, &r->voters);
@@ -296,7 +297,7 @@ bool raft_dispatch(
   case NEAP_RAFT_HASHES:
     return raft_compare_on_hashes(r, &from->progress, body);
   case NEAP_RAFT_VERDICT:
-    return raft_compare_on_verdict(r, body);
+    return from != r->leader || raft_compare_on_verdict(r, body);
   case NEAP_RAFT_READ_OK:
     raft_client_receive(r, hdr);
     return true;

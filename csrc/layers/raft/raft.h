@@ -178,6 +178,7 @@ struct raft_snapshot {
   uint64_t install_offset;     /* How much of it has been passed up. */
   unsigned level;              /* Of the one being taken; see compare.c. */
   bool has_hash;
+  uint64_t grown_at; /* When `bytes` last increased. */
 };
 
 /* The members whose states differ, as the leader has found them. */
@@ -455,7 +456,7 @@ bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event);
 void raft_snapshot_advance(struct raft *r);
 
 /* compare.c */
-void raft_compare_record(struct raft *r, unsigned level, uint64_t hash);
+void raft_compare_reset(struct raft *r);
 int raft_op_set_hash(struct neap_layer *layer, const char *text, struct neap_result *result);
 bool raft_compare_on_verdict(struct raft *r, struct neap_slice body);
 bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap_slice body);

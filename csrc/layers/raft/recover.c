@@ -21,6 +21,7 @@ static bool read_summary(
   if (in.fault) return false;
   *summary = (struct neap_raft_summary){
     .cluster = state->cluster, .last_term = state->base_term, .length = state->base_index};
+  summary->is_outvoted = state->hashes.is_outvoted;
   strcpy(summary->group, state->group);
   strcpy(summary->name, state->name);
   if (!neap_store_last(store, raft_key_slice(&low), raft_key_slice(&high), &row)) return true;

@@ -13,6 +13,7 @@
 struct neap_raft_summary {
   char group[NEAP_NAME_MAX], name[NEAP_NAME_MAX];
   uint64_t cluster, last_term, length;
+  bool is_outvoted;
 };
 
 /* Fills `summary`, and writes the recovery as one batch, which the caller may sync or discard. The

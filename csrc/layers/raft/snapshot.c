@@ -125,6 +125,7 @@ static void add_bytes(struct raft *r, struct neap_slice bytes)
     len = (uint32_t)neap_min(bytes.len - done, CHUNK_BYTES);
     neap_store_put(r->log.store, raft_key_slice(&key), (struct neap_slice){bytes.at + done, len});
     r->snapshot.bytes += len;
+    r->snapshot.grown_at = raft_now(r);
     r->log.has_writes = true;
   }
 }
@@ -169,7 +170,7 @@ bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, stru
     return false;
   }
   finish(r);
-  raft_compare_record(r, 0, 0);
+  raft_compare_reset(r);
   raft_log_reset(r, s->index, s->term);
   r->following.match = s->index;
   raft_voters_reload(r);
@@ -240,7 +241,7 @@ static void finish_taking(struct raft *r)
   uint64_t previous_index = r->state.snapshot_index, previous_term = r->state.snapshot_term;
   finish(r);
   raft_log_compact(r, previous_index, previous_term);
-  if (!r->snapshot.has_hash) raft_compare_record(r, 0, 0);
+  if (!r->snapshot.has_hash) raft_compare_reset(r);
   r->metrics.snapshots_taken++;
 }
 

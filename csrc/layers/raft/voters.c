@@ -336,6 +336,7 @@ void raft_founding_advance(struct raft *r)
 {
   const struct raft_voter *self = raft_voters_find(&r->listed, r->state.name);
   if (r->state.cluster || !self) return;
+  if (r->seen.knows_list && !accepted_set(r)) return; /* Their cluster exists already. */
   struct raft_voters founders = r->listed;
   r->founders[self - r->listed.list].storage = r->state.storage;
   for (uint32_t i = 0; i < founders.count; i++)
@@ -378,6 +379,12 @@ static int check_can_change(struct raft *r, struct neap_result *result)
   return 0;
 }
 
+static const char *describe_unfit(const struct raft *r, const struct raft_member *member)
+{
+  if (member->progress.is_suspect) return raft_health_texts[RAFT_OUTVOTED];
+  return raft_health_texts[raft_member_health(r, member)];
+}
+
 int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
 {
   struct raft *r = (struct raft *)layer;
@@ -391,11 +398,16 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
     if (learner) return refuse(result, "two processes have the name '%s'", name);
     learner = member;
   }
-  if (!learner) return refuse(result, "no learner called '%s' is responding; start it first", name);
+  if (!learner)
+    return refuse(result,
+      "no learner called '%s' is responding; start it first, with the present voters in "
+      "NEAP_VOTERS",
+      name);
   if (raft_member_health(r, learner) != RAFT_HEALTHY)
     return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
       learner->progress.match, r->commit);
-  if (learner->progress.is_suspect) return refuse(result, "the state of '%s' differs", name);
+  if (learner->progress.is_suspect)
+    return refuse(result, "'%s' %s", name, describe_unfit(r, learner));
   if (!raft_voters_add(&voters, name, learner->storage))
     return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
   append_voters(r, &voters);
@@ -413,7 +425,8 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
   raft_each_member (r, member) {
     if (!member->is_voter || !strcmp(member->name, name)) continue;
     raft_voters_add(&voters, member->name, member->storage);
-    if (raft_member_is_useful(r, member))
+    /* Among fewer voters, a state that differs might become the majority's. */
+    if (raft_member_is_useful(r, member) && !member->progress.is_suspect)
       useful++;
     else
       useless = member;
@@ -423,7 +436,7 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
     return refuse(result,
       "without '%s', no majority of the voters would be useful; first repair or remove '%s', "
       "which %s",
-      name, useless->name, raft_health_texts[raft_member_health(r, useless)]);
+      name, useless->name, describe_unfit(r, useless));
   append_voters(r, &voters);
   return 0;
 }
@@ -438,8 +451,7 @@ int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_res
   if (!voter) return refuse(result, "'%s' is not a voter", name);
   struct raft_member *successor = find_member(r, name, voter->storage);
   if (successor == r->self || raft_election_transfer(r, successor)) return 0;
-  if (successor->progress.is_suspect) return refuse(result, "the state of '%s' differs", name);
-  return refuse(result, "'%s' %s", name, raft_health_texts[raft_member_health(r, successor)]);
+  return refuse(result, "'%s' %s", name, describe_unfit(r, successor));
 }
 
 static void add_id(struct neap_result *result, const char *name, uint64_t id)

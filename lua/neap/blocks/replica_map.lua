@@ -13,7 +13,6 @@ local ByteMap = require "neap.blocks.byte_map"
 local C = require "neap.base.cdef"
 local argument = require "neap.base.argument"
 local errors = require "neap.base.errors"
-local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local public = require "neap.base.public"
 local serialize = require "neap.base.serialize"
@@ -120,8 +119,8 @@ function Maps:snapshot(writer)
   writer:put(self.quota)
   writer:put((self.entries:size()))
   for key, value in self.entries:each "" do
-    writer:put_bytes(key, #key)
-    writer:put_bytes(value, #value)
+    writer:put(key)
+    writer:put(value)
   end
 end
 
@@ -139,9 +138,9 @@ function Maps:load(reader)
   self.spare = entries
   local quota = reader:get()
   for _ = 1, reader:get() do
-    local key = ffi.string(reader:get_bytes())
+    local key = reader:get()
     assert(#key >= TAG_BYTES, "it is malformed")
-    entries:set(key, ffi.string(reader:get_bytes()))
+    entries:set(key, reader:get())
   end
   return { entries = entries, quota = quota }
 end

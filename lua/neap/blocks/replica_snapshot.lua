@@ -109,10 +109,11 @@ local function put_head(self, kind, number)
   write_head(self, number * KINDS + kind)
 end
 
-local function put_bytes(self, kind, bytes, length)
+local function put_text(self, kind, text)
+  local length = #text
   put_head(self, kind, length)
   for offset = 0, length - 1, CHUNK_BYTES do
-    local part = ffi.cast(byte_pointer, bytes) + offset
+    local part = ffi.cast(byte_pointer, text) + offset
     local part_length = math.min(length - offset, CHUNK_BYTES)
     add_to_hash(self, 0, part, part_length)
     self.buffer:putcdata(part, part_length)
@@ -124,7 +125,7 @@ end
 local function put_scalar(self, value)
   local kind = type(value)
   if kind == "string" then
-    put_bytes(self, STRING, value, #value)
+    put_text(self, STRING, value)
   elseif kind == "number" and value % 1 == 0 and 1 / value > 0 and value < INTEGER_LIMIT then
     put_head(self, INTEGER, value) -- The division excludes -0 too.
   elseif kind == "nil" or kind == "boolean" then
@@ -132,7 +133,7 @@ local function put_scalar(self, value)
   else
     local text = serialize.write(value)
     if not text then return false end
-    put_bytes(self, SERIALIZED, text, #text)
+    put_text(self, SERIALIZED, text)
   end
   return true
 end
@@ -165,18 +166,20 @@ end
 --- Writes a value, which must not change meanwhile. Raises an error with the path of any part that
 --- has no encoding.
 function Writer:put(value)
-  local ids, hashes, count, frame = {}, {}, 0, nil -- `ids` by table, and `hashes` by id.
+  if type(value) ~= "table" and put_scalar(self, value) then return end
+  local ids, hashes, depths, count, frame = {}, {}, {}, 0, nil -- `ids` by table; the others by id.
   while true do
     if type(value) ~= "table" then
       if not put_scalar(self, value) then refuse(frame, "is a %s", type(value)) end
     elseif ids[value] then
-      add_to_hash(self, hashes[ids[value]])
-      write_head(self, ids[value] * KINDS + REFERENCE)
+      local id = ids[value]
+      -- In a cycle, the table has no hash yet, and its distance stands for that.
+      add_to_hash(self, hashes[id] or (frame.depth - depths[id]) * KINDS + REFERENCE)
+      write_head(self, id * KINDS + REFERENCE)
     else
       count = count + 1
       frame = begin_table(self, frame, value, count)
-      -- Until a table is complete, which matters in a cycle, its depth stands for its hash.
-      ids[value], hashes[count] = count, frame.depth * KINDS + REFERENCE
+      ids[value], hashes[count], depths[count] = count, false, frame.depth
     end
     while frame and frame.at == #frame.keys do
       hashes[frame.id], self.hash = self.hash, frame.parent_hash
@@ -191,9 +194,6 @@ function Writer:put(value)
     value = frame.table[key]
   end
 end
-
---- Writes a string that is given as a pointer, which must stay valid meanwhile, and a length.
-function Writer:put_bytes(bytes, length) put_bytes(self, STRING, bytes, length) end
 
 --- Writes the last chunk.
 ---@return integer hash of all the values, below 2^52
@@ -260,10 +260,11 @@ end
 
 --- In `load`, reads the next value.
 function Reader:get()
+  local kind, number = read_head(self)
+  if kind ~= TABLE then return read_scalar(self, kind, number) end
   local tables, count, result = {}, 0, {}
   local frame, key = { table = result, remaining = 1 }, "value"
   while true do
-    local kind, number = read_head(self)
     frame.remaining = frame.remaining - 1
     if kind == TABLE then
       count = count + 1
@@ -278,16 +279,8 @@ function Reader:get()
     while frame and frame.remaining == 0 do frame = frame.parent end
     if not frame then return result.value end
     key = read_scalar(self, read_head(self))
+    kind, number = read_head(self)
   end
-end
-
---- In `load`, reads the next value, which must be a string.
----@return ffi.cdata* bytes valid until the next use of the reader
----@return integer length
-function Reader:get_bytes()
-  local kind, length = read_head(self)
-  check(kind == STRING)
-  return take(self, length), length
 end
 
 return snapshot

@@ -60,6 +60,9 @@ function recover.main(args)
   io.write(printable_lines(("%s in group %s, cluster %s: last term %d, %d entries\n%s"):format(name,
     ffi.string(summary.group), bit.tohex(summary.cluster), summary.last_term, summary.length,
     (args.force and NEXT_STEPS or WARNING):gsub("%$(%a+)", { name = name }))))
+  if summary.is_outvoted then
+    print "WARNING: the state of this member differed from the majority's. Prefer another member's."
+  end
   io.stdout:flush()
   if args.force then return 0 end
   return 1, "nothing was changed; repeat with --force to recover"

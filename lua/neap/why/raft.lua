@@ -263,6 +263,13 @@ local function add_difference(other, name, status)
   return answer:include(other)
 end
 
+local function add_foreign(answer, snapshot, channel)
+  local foreign = snapshot:number(channel, "raft", "foreign")
+  if foreign == 0 then return end
+  answer:add("%s has dropped %s for another cluster, storage or NEAP_VOTERS; see its warnings",
+    channel.name, text.count(foreign, "message"))
+end
+
 local function add_progress(answer, snapshot, channel, status)
   answer:add("%s has entries up to %d, committed up to %d and applied up to %d; a sync takes %s",
     channel.name, status.last_index, status.commit_index, status.applied_index,
@@ -311,11 +318,7 @@ function raft.explain(snapshot, channel)
   if status.cluster and (waits or not answer.stuck) then
     add_progress(answer, snapshot, channel, status)
   end
-  local foreign = snapshot:number(channel, "raft", "foreign")
-  if foreign > 0 and not status.leader then
-    answer:add("%s has dropped %s for another cluster, storage or NEAP_VOTERS; see its warnings",
-      channel.name, text.count(foreign, "message"))
-  end
+  if not status.leader then add_foreign(answer, snapshot, channel) end
   local findings = member.local_findings(snapshot, channel)
   if member.has_fault(findings) then answer:blame(channel.name).stuck = true end
   return answer:add_findings(findings)
@@ -328,6 +331,7 @@ function raft.describe(snapshot, channel)
   if not status.leader then return nil end
   local answer = Answer.ok("%s leads term %d; the voters are %s", status.leader, status.term,
     names_of(voters_of(status)))
+  if #voters_of(status) == 1 then add_foreign(answer, snapshot, channel) end -- Perhaps a stray.
   if not snapshot:member(status.leader, channel.group) then
     answer:add("only %s knows whether all of them respond", status.leader)
   end

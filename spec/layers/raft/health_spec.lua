@@ -30,6 +30,16 @@ local function stays_unready(c, name, milliseconds)
   for _ = 1, milliseconds do assert_unready(c:run "1ms", name) end
 end
 
+describe("a raft member whose snapshot hangs", function()
+  it("is not ready", test({}, function(c, leader, a)
+    c[a]:on("state_request", function() neap.sleep "1h" end)
+    c[a].raft.snapshot_bytes = "1B"
+    keep_writing(c, leader, "500ms")
+    assert.is_true(c:run "3s"[a].raft.ready)
+    assert_unready(c:run "5s", a)
+  end))
+end)
+
 describe("a raft voter with a new disk #slow", function()
   local function replace(c, leader, name)
     c.sim:wipe(name)

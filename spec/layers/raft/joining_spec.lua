@@ -41,6 +41,18 @@ describe("a raft member with empty storage", function()
       end))
   end
 
+  it("founds no second cluster with the others of an old list",
+    test({ voters = { "ann", "bob" }, learners = { "dan" } }, function(c, leader, a)
+      assert(c:write(leader, "x=1"))
+      change(c, leader, "add_voter", "dan")
+      for _, name in ipairs { leader, a } do c.sim:kill(name) end
+      for _, name in ipairs { leader, a } do
+        c:run "3s".sim:wipe(name)
+        c.sim:restart(name)
+      end
+      assert.same({ "founding", "founding" }, { c:run "5s".ann.raft.role, c.bob.raft.role })
+    end))
+
   it("joins with any earlier list, after snapshots and restarts",
     test({ learners = { "dan" }, raft = { snapshot_bytes = "1B" } }, function(c, leader, a, b)
       change(c, leader, "add_voter", "dan")

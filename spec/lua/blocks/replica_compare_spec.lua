@@ -95,6 +95,14 @@ describe("an outvoted replica", function()
     assert.same({ 16, a, b }, { c:run "3s".states[b].count, refusing(c), (c:leader()) })
   end))
 
+  it("is not ready, and does not count for a removal", test(3, function(c, leader, a, b)
+    outvote(c, a, leader)
+    assert.same({ false, true }, { c[a].raft.ready, c[b].raft.ready })
+    assert.matches(a .. "', which has a state that differs",
+      select(3, c[leader].raft:remove_voter(b)))
+    assert(c[leader].raft:remove_voter(a))
+  end))
+
   it("serves again once it agrees", test(3, function(c, leader, a)
     local election = c.states[a].replica:election "e"
     outvote(c, a, leader)

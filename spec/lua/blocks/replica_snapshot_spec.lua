@@ -114,6 +114,7 @@ describe("the hash of a snapshot", function()
 
   it("is the same whether or not equal tables are shared", function()
     local role = { rights = { "read" } }
+    role.rights.owner = role
     assert.equal(hash_of { role, { role } }, hash_of { copy(role), { role } })
   end)
 end)

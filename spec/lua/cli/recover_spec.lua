@@ -56,6 +56,27 @@ describe("neap recover #real #slow #once", function()
     end)
   end
 
+  it("warns of a state that differed from the majority's", function()
+    local script = build.write("recover_outvoted.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local replica
+        for _, name in ipairs { "ann", "bob", "cho" } do
+          replica = neap.assert(neap.replicate("recover", { name = name, on = { error = print },
+            with = { raft = { voters = "ann,bob,cho", snapshot_bytes = "1B",
+              directory = arg[1] .. "/" .. name } },
+            apply = os.clock, restore = os.clock, snapshot = function() return name == "cho" end }))
+        end
+        repeat until select(2, replica:submit "next") == "refused"
+        neap.stop()
+      end)]])
+    build.run(("timeout 60 %s run %s %s"):format(build.neap, script, directory))
+    for name, is_outvoted in pairs { ann = false, cho = true } do
+      local text = build.run(("%s recover %s/%s"):format(build.neap, directory, name))
+      assert.equal(is_outvoted, text:find "differed from the majority's" ~= nil, text)
+    end
+  end)
+
   it("changes nothing without --force, and needs no permission to write", function()
     local copy = ("'%s/a?%%41#'"):format(directory)
     local function list() return (build.run(("cd %s; stat -c %%y . *; cksum *"):format(copy))) end
