@@ -1,5 +1,5 @@
 /* The packet log: a ring buffer of recent simulated packets, for sequence diagrams and reports.
- * Each entry references the packet's buffer instead of copying it, and is decoded on demand. */
+ * Entries are decoded on demand. */
 
 #include "sim/net.h"
 
@@ -36,17 +36,30 @@ const char *neap_lost_text(unsigned lost)
   return "?";
 }
 
+/* Returns a copy of a packet, which the entries of one multicast share. A reference to the sender's
+ * buffer would change the run, because the bundler reuses a buffer that nobody else refers to. */
+static struct neap_slab *copy_packet(struct sim *sim, const struct packet *packet)
+{
+  const struct log_entry *last = &sim->log[(sim->logged - 1) % sim->log_size];
+  if (last->slab && last->len == packet->len && !memcmp(last->bytes, packet->bytes, last->len))
+    return neap_slab_ref(last->slab);
+  struct neap_slab *copy = neap_slab_new_exact(&sim->world, packet->len);
+  memcpy(copy->at, packet->bytes, packet->len);
+  return copy;
+}
+
 uint64_t neap_sim_log_add(struct sim *sim, const struct packet *packet, const struct host *to,
   enum neap_lost lost, uint64_t arrives)
 {
+  struct neap_slab *copy = copy_packet(sim, packet);
   struct log_entry *entry = &sim->log[sim->logged++ % sim->log_size];
   if (entry->slab) neap_slab_free(&sim->world, entry->slab);
   *entry = (struct log_entry){.sent = sim->world.now,
     .arrives = arrives,
     .from = packet->from,
     .to = to,
-    .slab = neap_slab_ref(packet->slab),
-    .bytes = packet->bytes,
+    .slab = copy,
+    .bytes = copy->at,
     .len = packet->len,
     .lost = (uint8_t)lost,
     .background = packet->background,

@@ -132,6 +132,17 @@ local function random_run(seed)
 end
 
 describe("a recording", function()
+  it("of large packets has the same hash with a packet log", function()
+    local function run(log)
+      local g = require("support.replicas").new { seed = 3, log = log }
+      g:call(function()
+        for n = 1, 16 do g.bob:map "m":put("k", ("y"):rep(n % 2 * 6e4)) end
+      end)
+      return g.sim:hash()
+    end
+    assert.equal(run(), run(1000))
+  end)
+
   it("replays random callback and coroutine activity to the same hash", function()
     seeds.each(10, function(seed)
       local entries = random_run(seed)
