@@ -69,6 +69,7 @@ int neap_raft_recover(struct neap_store *store, uint64_t random, struct neap_raf
   state.cluster = 1 + random % (RAFT_NUMBER_LIMIT - 1);
   state.term++;
   state.vote = 0;
+  state.hashes = (struct raft_hashes){0}; /* The old cluster's verdict ends with it. */
   write_entries(store, &state, summary->length + 1);
   raft_put_state(store, &state);
   return 0;

@@ -103,6 +103,30 @@ describe("neap recover #real #slow #once", function()
     expect.has(recover("--force", 0), text:match "[^\n]*")
   end)
 
+  it("ends the verdict on an outvoted member", function()
+    local program = build.write("recover_outvoted.lua", [[
+      local neap = require "neap"
+      neap.run(function()
+        local function start(name, directory)
+          return neap.assert(neap.replicate("recover", { name = name, on = { error = print },
+            with = { raft = { voters = "ann", directory = directory, snapshot_bytes = "1B" } },
+            apply = os.clock, restore = os.clock, snapshot = function() return name end }))
+        end
+        local bob = start("bob", arg[1])
+        local ann = arg[2] and start("ann", arg[2])
+        while ann and bob.channel.raft.outvoted == 0 do
+          bob:submit "next"
+          neap.sleep "50ms"
+        end
+        print("result", select(2, bob:submit "next") or "served")
+        neap.stop()
+      end)]])
+    local command = ("timeout 60 %s run %s %s"):format(build.neap, program, directory)
+    expect.has(build.run(("%s %s/ann"):format(command, directory)), "result\trefused")
+    recover("--force", 0)
+    expect.has(build.run(command), "result\tserved")
+  end)
+
   it("is the only way to start from a backup", function()
     append "a"
     assert.same({ "", 0 }, { build.run(("cd %s && sqlite3 raft.db \"VACUUM INTO 'backup'\" && "
