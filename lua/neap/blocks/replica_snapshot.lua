@@ -71,6 +71,17 @@ local function sorted_keys(t, pause)
   return run
 end
 
+-- Returns n if the keys are 1 to n. They then need neither sorting nor memory.
+local function list_length(t, pause)
+  local length = 0
+  for _ in keys.each(t) do -- any order: only counts
+    length = length + 1
+    if t[length] == nil then return nil end
+    if length % CHUNK_KEYS == 0 then pause() end
+  end
+  return length
+end
+
 -- ---- Writing ------------------------------------------------------------------------------------
 
 local Writer = {}
@@ -143,7 +154,7 @@ local function refuse(frame, problem, ...)
   local path = ""
   for _ = 1, MAX_PATH_KEYS do
     if not frame then break end
-    local key = frame.keys[frame.at]
+    local key = frame.key
     local literal = type(key) == "string" and ("%q"):format(key) or tostring(key)
     path = (keys.is_name(key) and "." .. key or "[" .. literal .. "]") .. path
     frame = frame.parent
@@ -157,15 +168,18 @@ end
 local function begin_table(self, parent, t, id)
   if debug.getmetatable(t) then refuse(parent, "has a metatable") end
   local frame = { parent = parent, parent_hash = self.hash, table = t, id = id,
-    keys = sorted_keys(t, self.pause), at = 0, depth = parent and parent.depth + 1 or 0 }
+    length = list_length(t, self.pause), at = 0, depth = parent and parent.depth + 1 or 1 }
+  frame.keys = not frame.length and sorted_keys(t, self.pause)
+  frame.length = frame.length or #frame.keys
   self.hash = 0
-  put_head(self, TABLE, #frame.keys)
+  put_head(self, TABLE, frame.length)
   return frame
 end
 
 --- Writes a value, which must not change meanwhile. Raises an error with the path of any part that
---- has no encoding.
-function Writer:put(value)
+--- has no encoding, or if there is a second value.
+function Writer:put(value, second)
+  if second ~= nil then error("snapshot() returns several values; return one table instead", 0) end
   if type(value) ~= "table" and put_scalar(self, value) then return end
   local ids, hashes, depths, count, frame = {}, {}, {}, 0, nil -- `ids` by table; the others by id.
   while true do
@@ -181,14 +195,15 @@ function Writer:put(value)
       frame = begin_table(self, frame, value, count)
       ids[value], hashes[count], depths[count] = count, false, frame.depth
     end
-    while frame and frame.at == #frame.keys do
+    while frame and frame.at == frame.length do
       hashes[frame.id], self.hash = self.hash, frame.parent_hash
       add_to_hash(self, hashes[frame.id])
       frame = frame.parent
     end
     if not frame then return end
     frame.at = frame.at + 1
-    local key = frame.keys[frame.at]
+    local key = not frame.keys and frame.at or frame.keys[frame.at]
+    frame.key = key
     if not KEY_TYPES[type(key)] then refuse(frame.parent, "has a %s as a key", type(key)) end
     put_scalar(self, key)
     value = frame.table[key]

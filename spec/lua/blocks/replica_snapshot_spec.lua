@@ -92,6 +92,16 @@ describe("the encoding of a snapshot", function()
     assert.is_true(#chunks == 1 and pauses >= 4)
   end)
 
+  it("needs no memory for the keys of a list", function()
+    local list, most = {}, 0
+    for n = 1, 100000 do list[n] = true end
+    local function used() return collectgarbage() + collectgarbage "count" end
+    local before = used()
+    local writer = snapshot.writer(function() most = most > 0 and most or used() end, os.clock)
+    writer:put(list)
+    assert.is_true(most - before < 700)
+  end)
+
   it("splits a long string into chunks", function()
     local text = ("0123456"):rep(150000)
     local bytes, _, chunks = encode(text)
@@ -114,6 +124,8 @@ describe("the hash of a snapshot", function()
 
   it("is the same whether or not equal tables are shared", function()
     local role = { rights = { "read" } }
+    role.rights.owner = role
+    assert.equal(hash_of { role, { role } }, hash_of { copy(role), { role } })
     role.rights.owner = role
     assert.equal(hash_of { role, { role } }, hash_of { copy(role), { role } })
   end)
