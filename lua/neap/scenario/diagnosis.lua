@@ -144,7 +144,7 @@ function diagnosis.add(spec, failure, reason)
   local shrinking = reason and "not shrunk, because " .. reason
     or ("shrunk to %d of %d steps, in %d runs"):format(#case.steps, case.original_steps, case.tries)
   local text = fit({
-    cause, { failure.note }, { warning, stall },
+    cause, { failure.note }, { run.note }, { warning, stall },
     { ("members %s; %s:"):format(format.names(case.members), shrinking), steps,
       weight = #case.steps <= ROWS / 2 and #case.steps },
     { next(case.net) and "  net = " .. Recorder.text(Recorder.plain(case.net)) },

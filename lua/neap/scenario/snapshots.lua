@@ -6,7 +6,7 @@
 -- shows when its states and results are compared with those of the others.
 
 local Random = require "neap.sim.random"
-local Recorder = require "neap.runtime.recorder"
+local argument = require "neap.base.argument"
 local encoding = require "neap.blocks.replica_snapshot"
 local errors = require "neap.base.errors"
 local introspect = require "neap.runtime.introspect"
@@ -15,15 +15,18 @@ local message = require "neap.runtime.message"
 
 local SHORT_LOG = "1kB"
 -- The bytes of state that a group may encode, so that a large state does not take quadratic time.
+-- Beyond that, it takes a snapshot whenever the number of commands has doubled.
 local INITIAL_CREDIT, CREDIT_PER_COMMAND = 65536, 256
-local DIFFERENCE = "at entry %.0f, %s has %s\nbut %s has %s\n"
+local DIFFERENCE = "at entry %.0f, %s and %s differ in %s\n"
   .. "snapshot must return all of the state, restore must replace all of it, and apply must be "
   .. "deterministic"
+local NOTE = "note: to test snapshots, %s has restored one instead of applying entry %.0f, as a "
+  .. "member that lags does. If the test needs every call of apply, set raft.snapshot_bytes."
 
-local function encode(value)
+local function encode(...)
   local chunks = {}
   local writer = encoding.writer(function(chunk) table.insert(chunks, chunk) end, function() end)
-  writer:put(value)
+  writer:put(...)
   return { hash = writer:finish(), bytes = table.concat(chunks) }
 end
 
@@ -33,9 +36,23 @@ local function decode(encoded)
   return reader:finish()
 end
 
-local function describe(encoded)
-  local ok, text = pcall(Recorder.text, decode(encoded))
-  return ok and text or ("a value with the hash %x"):format(encoded.hash) -- Such as a cycle.
+-- Describes the difference between two values that has the shortest path.
+local function find_difference(theirs, ours)
+  local queue, seen = { { "value", theirs, ours } }, {}
+  for _, item in ipairs(queue) do
+    local path, a, b = unpack(item, 1, 3)
+    local are_tables = type(a) == "table" and type(b) == "table"
+    if not are_tables and not keys.deep_equal(a, b) then
+      return ("%s: %s and %s"):format(path, argument.describe(a), argument.describe(b))
+    elseif are_tables and not seen[a] then
+      seen[a] = true
+      local left, right = keys.sorted(a), keys.sorted(b)
+      for _, key in ipairs(#left > #right and left or right) do
+        table.insert(queue, { path .. "." .. tostring(key), a[key], b[key] })
+      end
+    end
+  end
+  return "the references between its tables"
 end
 
 -- Returns a replacement for machine.apply.
@@ -51,12 +68,13 @@ local function checked_apply(run, member, machine)
     error(a, 0)
   end
   local function take()
-    return call("cannot take a snapshot", function() return encode((machine.snapshot())) end)
+    return call("cannot take a snapshot", function() return encode(machine.snapshot()) end)
   end
   local function compare(subject, entry, theirs, ours)
-    if machine.compare == false or not (theirs and ours) or theirs.hash == ours.hash then return end
-    run.fail("snapshot", subject,
-      DIFFERENCE:format(entry.index, entry.name, describe(theirs), name, describe(ours)))
+    if run.failure or machine.compare == false or entry.compare == false then return end
+    if not (theirs and ours) or theirs.hash == ours.hash then return end
+    run.fail("snapshot", subject, DIFFERENCE:format(entry.index, entry.name, name,
+      find_difference(decode(theirs), decode(ours))))
   end
   local function restore(entry)
     call("cannot restore a snapshot", machine.restore, decode(entry.state))
@@ -70,9 +88,11 @@ local function checked_apply(run, member, machine)
       compare("the states differ", entry, entry.state, entry.state and take())
       return ...
     end
-    local state = group.credit > 0 and take()
+    group.commands = group.commands + 1
+    local state = (group.credit > 0 or math.frexp(group.commands) == 0.5) and take() -- At 2^n.
     group.credit = group.credit + CREDIT_PER_COMMAND - (state and #state.bytes or 0)
-    entries[index] = { index = index, name = name, state = state, results = is_plain and results }
+    entries[index] = { index = index, name = name, state = state, results = is_plain and results,
+      compare = machine.compare }
     if state and group.machines == 1 then restore(entries[index]) end
     return ...
   end
@@ -88,6 +108,7 @@ local function checked_apply(run, member, machine)
     if not entry then return after_apply(index, machine.apply(command, index)) end
     if skips_next and entry.state and member.proposer ~= name then -- A proposer needs the result.
       skips_next = false
+      run.note = run.note or NOTE:format(name, index)
       return restore(entry)
     end
     skips_next = skips_next or group.random:chance(0.5)
@@ -119,7 +140,7 @@ return function(run)
   function observer.on_open(_, channel)
     if not has_default_log(channel) then return end
     local group = groups[channel.group] or { channels = {}, clusters = {}, machines = 0,
-      credit = INITIAL_CREDIT, random = Random.new(run.case.seed) }
+      commands = 0, credit = INITIAL_CREDIT, random = Random.new(run.case.seed) }
     groups[channel.group], group.channels[channel.name] = group, channel
     members[channel] = { channel = channel, group = group, default = channel.raft.snapshot_bytes }
   end

@@ -59,6 +59,14 @@ describe("a short scenario on raft", function()
     { "a field that only restore forgets #slow", "after restore differs", function(m, state)
       function m.restore(saved) state.count = saved.count end
     end },
+    { "a second result of snapshot #slow", "returns several values", function(m, state)
+      function m.snapshot() return state.items, state.count end
+    end },
+    { "a large state that differs later #slow", "differ in value.items.2", function(m, state)
+      state.items.filler = ("x"):rep(1e5)
+      local items = state.items -- Stale after a restore.
+      function m.apply(item) table.insert(items, item) end
+    end },
     { "an error in snapshot #slow", "no way out",
       function(m) function m.snapshot() error "no way out" end end },
     { "an error in restore #slow", "no way in", raise_in_restore },
@@ -69,6 +77,20 @@ describe("a short scenario on raft", function()
       assert.equal("snapshot", failure.kind)
     end)
   end
+
+  it("says that it has skipped a command, if the test fails #slow", function()
+    local text = try { program = program(), within = "1s", eventually = function() end }
+    assert.matches("instead of applying entry %d+.*snapshot_bytes", text)
+  end)
+
+  it("compares nobody with a member that has turned that off #slow", function()
+    local function upgrade(m, state)
+      m.compare = false
+      function m.snapshot() return { count = state.count, items = state.items, version = 2 } end
+    end
+    assert.equal("passed",
+      (try { program = { ann = program(upgrade), bob = program(upgrade), cho = program() } }))
+  end)
 
   it("restores a single member's own snapshot #slow", function()
     assert.matches("no way in", (try { members = { "ann" }, program = program(raise_in_restore) }))
