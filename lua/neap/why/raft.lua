@@ -244,7 +244,8 @@ end
 local function explain_health(status)
   local answers = {}
   for _, other in ipairs(status.members) do
-    if other.problem and (other.voter or other.self) then
+    local is_replaced = other.voter and has_new_storage(status, other) -- See add_voter.
+    if other.problem and (other.self or other.voter and not is_replaced) then
       table.insert(answers,
         Answer.problem("%s is not ready: it %s", other.name, other.problem):blame(other.name))
     end
