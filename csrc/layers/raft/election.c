@@ -15,7 +15,7 @@ enum { LEAVE_TICKS = 5 };
 
 /* Returns how long to wait for disks whose syncs take about `sync_time`. Two members in turn may
  * each have to finish one sync and make another. The limit, a guess, applies after a hang. */
-static uint64_t disk_allowance(const struct raft *r, uint64_t sync_time)
+uint64_t raft_disk_allowance(const struct raft *r, uint64_t sync_time)
 {
   enum { SYNCS = 4, MAX_TIMEOUTS = 30 };
   return neap_min(SYNCS * sync_time, MAX_TIMEOUTS * r->election_timeout);
@@ -136,7 +136,7 @@ static bool awaits_votes(const struct raft *r)
 {
   if (!r->following.voted_at) return false;
   return !raft_is_state_durable(r) ||
-         raft_now(r) - r->following.voted_at < disk_allowance(r, r->log.last_sync_time);
+         raft_now(r) - r->following.voted_at < raft_disk_allowance(r, r->log.last_sync_time);
 }
 
 static void on_election_timeout(struct neap_layer *layer, struct neap_timer *timer)
@@ -197,7 +197,7 @@ static void on_vote_request(
 {
   /* The vote may be split, so do not wait a whole timeout. With slow answers, the shorter random
    * delay would not separate the candidates, and they would meet again in each term. */
-  uint64_t answer_time = r->prevote_time + disk_allowance(r, r->log.last_sync_time);
+  uint64_t answer_time = r->prevote_time + raft_disk_allowance(r, r->log.last_sync_time);
   if (r->role == RAFT_CANDIDATE && r->prevote_time < r->election_timeout / 8)
     neap_timer_reduce(&r->layer, &r->election_timer,
       r->heartbeat_interval + answer_time + neap_layer_random(&r->layer, r->election_timeout / 4));
@@ -234,7 +234,8 @@ static uint64_t inverted_sync_time(const struct raft_member *member)
 /* Returns election_timeout plus the allowance for the disks of the fastest majority. */
 static uint64_t disk_timeout(const struct raft *r)
 {
-  return r->election_timeout + disk_allowance(r, UINT64_MAX - raft_quorum(r, inverted_sync_time));
+  return r->election_timeout +
+         raft_disk_allowance(r, UINT64_MAX - raft_quorum(r, inverted_sync_time));
 }
 
 /* Starts a transfer to `successor`, or if that is NULL, to the voter with the longest log. The

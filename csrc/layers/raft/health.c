@@ -38,7 +38,9 @@ enum raft_health raft_member_health(const struct raft *r, const struct raft_memb
   const struct raft_progress *p = &member->progress;
   if (!raft_member_is_responsive(r, member))
     return raft_now(r) - p->acked_at < r->election_timeout ? RAFT_UNKNOWN : RAFT_SILENT;
-  bool is_stalled = raft_now(r) - p->synced_at > STALL_TIMEOUTS * r->election_timeout;
+  uint64_t limit = STALL_TIMEOUTS * r->election_timeout;
+  limit += raft_disk_allowance(r, r->log.last_sync_time); /* All disks may be slow. */
+  bool is_stalled = raft_now(r) - p->synced_at > limit || p->overdue_sync > limit;
   if (!is_stalled && p->lap.health != RAFT_BEHIND) return p->lap.health;
   return p->overdue_sync ? RAFT_SYNCING : RAFT_BEHIND;
 }

@@ -10,7 +10,8 @@
 
 enum {
   ROW_BYTES = 65536,
-  PEAK_SYNCS = 16, /* A slow sync is remembered for about this many further ones. A guess. */
+  PEAK_SYNCS = 16,   /* A slow sync is remembered for about this many further ones. A guess. */
+  IDLE_TIMEOUTS = 3, /* Election timeouts between the syncs of an idle member. A guess. */
   /* The tail is cut back to half of this, which still covers a leader's unsettled entries. */
   MAX_TAIL_BYTES = 2 * RAFT_MAX_UNSETTLED,
 };
@@ -216,10 +217,22 @@ void raft_log_sync(struct raft *r)
   log->batch = neap_store_sync(log->store);
 }
 
+/* Only a sync shows that a disk has begun to hang, or has recovered. An idle member therefore
+ * writes its hard state again, and forgets how long the syncs before the last one took. */
+static void probe_idle_disk(struct raft *r)
+{
+  struct raft_log *log = &r->log;
+  uint64_t synced_at = log->sync_began_at + log->last_sync_time;
+  if (log->batch || raft_now(r) - synced_at < IDLE_TIMEOUTS * r->election_timeout) return;
+  log->is_state_changed = true;
+  log->peak_sync_time = log->last_sync_time;
+}
+
 /* Reports a sync that may never end. It goes by `tick_due`, so a pause does not blame the disk. */
 void raft_log_tick(struct raft *r)
 {
   struct raft_log *log = &r->log;
+  probe_idle_disk(r);
   if (!log->batch || r->tick_due <= log->sync_began_at + r->election_timeout) return;
   uint64_t age = r->tick_due - log->sync_began_at;
   r->metrics.sync_time.smoothed = neap_max(r->metrics.sync_time.smoothed, age);
@@ -300,6 +313,7 @@ static bool load_log(struct raft *r)
   if (!raft_snapshot_open(r) || !scan_log(r)) return false;
   log->written = log->durable.index = log->last;
   log->tail.first = log->last + 1;
+  log->sync_began_at = raft_now(r);
   return true;
 }
 

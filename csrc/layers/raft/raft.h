@@ -388,6 +388,7 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
 int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_result *result);
 
 /* election.c */
+uint64_t raft_disk_allowance(const struct raft *r, uint64_t sync_time);
 void raft_election_open(struct raft *r);
 void raft_election_hurry(struct raft *r);
 void raft_election_on_term(struct raft *r, uint64_t term);

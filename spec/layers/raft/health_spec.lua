@@ -45,6 +45,7 @@ describe("a raft voter with a new disk #slow", function()
     c.sim:wipe(name)
     c.sim:restart(name)
     stays_unready(c, name, 1200)
+    assert.is_nil(tostring(why(c[leader])):find "not responding")
     assert.equal(0, c[leader].raft.spare_voters)
     assert(c[leader].raft:remove_voter(name))
     stays_unready(c, name, 200)
@@ -105,6 +106,18 @@ describe("the health of raft", function()
     assert(layer:remove_voter(hung))
   end))
 
+  for position, role in ipairs { "leader", "follower" } do
+    it("notices without a write that the disk of a " .. role .. " hangs", test({}, function(c, ...)
+      local leader, _, other = ...
+      local hung, layer = select(position, ...), c[leader].raft
+      c:set_sync_time(hung, "1h")
+      assert_unready(c:run "9s", hung)
+      assert.same({ 2, 0 }, { count_ready(c), layer.spare_voters })
+      assert.matches(hung .. ".* its disk is slow or hangs", (select(3, layer:remove_voter(other))))
+      assert(c:write(other, "x=1"))
+    end))
+  end
+
   it("notices the hung disk of a leader", test({}, function(c, leader, a)
     c:set_sync_time(leader, "1h")
     assert(c:write(a, "x=1"))
@@ -123,6 +136,13 @@ describe("the health of raft", function()
     for _, name in ipairs { a, b } do c:set_sync_time(name, "1500ms") end
     keep_writing(c, leader)
     for _ = 1, 200 do assert.is_true(count_ready(c:run "100ms") >= 2) end
+  end))
+
+  it("keeps a majority ready if all disks are very slow #slow", test({}, function(c, leader)
+    c.sim:set { sync_time = "6s" }
+    keep_writing(c, leader)
+    c:run "10s" -- The first such sync looks like a hang.
+    for _ = 1, 200 do assert.is_true(count_ready(c:run "200ms") >= 2) end
   end))
 
   it("lasts through a long snapshot", test({ raft = { snapshot_bytes = "1kB" },

@@ -48,6 +48,29 @@ for _, voters in ipairs { THREE, FIVE } do
   end)
 end
 
+describe("disks that have recovered in an idle cluster #slow", function()
+  local function after_slowness(f)
+    return test({}, function(c, leader, ...)
+      c.sim:set { sync_time = "8s" }
+      c[leader]:send "x=1"
+      c:run "1s".sim:set { sync_time = "1ms" }
+      f(c:run "25s", leader, ...)
+    end)
+  end
+
+  it("do not delay the handover from a hung one", after_slowness(function(c, leader, a)
+    c:set_sync_time(leader, "1h")
+    assert(c:write(a, "x=2"))
+    assert.not_equal(leader, (c:run "2s":leader()))
+  end))
+
+  it("do not prolong a transfer that fails", after_slowness(function(c, leader, a, b)
+    c.sim:kill(b)
+    assert(c[leader].raft:transfer(b))
+    assert(c:write(a, "x=2", "2s"))
+  end))
+end)
+
 describe("a voter with a fast disk", function()
   it("is elected by one with a slow disk", test({}, function(c, leader, fast, slow)
     local term = c[leader].raft.term
