@@ -88,7 +88,7 @@ for _, transport in ipairs { "UDP", "TCP" } do
       raft = { snapshot_bytes = "1kB" } }
 
     local function begin_transfer(c, leader)
-      for n = 1, 14 do assert(c:write(leader, n .. ("."):rep(50000))) end
+      for n = 1, 21 do assert(c:write(leader, n .. ("."):rep(50000))) end
       c:start "dan":run "1us"
       for _, name in ipairs(THREE) do
         c.sim:set { from = name, to = "dan", capacity = "50kB", queue = "16kB" }
@@ -112,14 +112,14 @@ for _, transport in ipairs { "UDP", "TCP" } do
         assert.equal(0, c.dan.raft.snapshots_installed)
         c.sim:heal()
         await(c, "the snapshot", 11, function() return c.dan.raft.snapshots_installed == 1 end)
-        assert.equal(14, c:converge())
+        assert.equal(21, c:converge())
       end))
     end
 
     it("is not continued with the bytes of another leader", test(options, function(c, leader)
       begin_transfer(c, leader)
       assert(c:run "5s"[leader].raft:transfer())
-      assert.equal(14, c:converge())
+      assert.equal(21, c:converge())
     end))
 
     it("lets a learner catch up with writes of 35 kB/s", test(options, function(c, leader)
