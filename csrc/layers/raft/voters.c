@@ -310,6 +310,8 @@ void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct 
     on_founder_hello(r, from, hdr);
   else if (hdr->cluster == accepted_set(r) || (is_from_leader && is_admitted))
     join_cluster(r, hdr->cluster);
+  else if (is_from_leader && hdr->cluster != r->seen.cluster)
+    r->hello_limit = (struct neap_rate_limit){0}; /* Its CLUSTER was lost, so ask again now. */
 }
 
 /* Handles CLUSTER. A cluster that this member may join takes precedence over others. */

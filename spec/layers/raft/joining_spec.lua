@@ -80,6 +80,13 @@ describe("a raft member with empty storage", function()
       assert.same({ "", "ann", "ann" }, { c.bob.raft.leader, c.cho.raft.leader, c.dan.raft.leader })
     end))
 
+  it("asks again at the next heartbeat if the answer is lost", test({}, function(c, leader)
+    local rule = c:drop "cluster"
+    c:start "dan":run_until("a HELLO", function() return c[leader].raft:status().members[4] end)
+    c:run "5ms".sim:clear(rule)
+    assert.equal(leader, c:run "120ms".dan.raft.leader)
+  end))
+
   it("ignores a leader that admitted it with another list", test({}, function(c)
     local rule = c:drop("append", { to = "dan" })
     c:start "dan":run "300ms".sim:kill "dan"
