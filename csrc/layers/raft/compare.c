@@ -95,7 +95,7 @@ static void judge(const struct raft *r, struct raft_member *member)
 {
   struct raft_progress *p = &member->progress;
   uint64_t latest = 0;
-  p->is_suspect = false;
+  p->has_minority_state = false;
   for (const struct raft_hash *h = p->hashes.levels; h < p->hashes.levels + RAFT_LEVELS; h++) {
     if (!h->index || h->index < p->hashes.judged_index) continue;
     uint32_t own = count_votes(r, h->index, h->hash), max = 0;
@@ -105,13 +105,13 @@ static void judge(const struct raft *r, struct raft_member *member)
           max, count_votes(r, h->index, hash_at(&voter->progress.hashes, h->index)));
     if (max > 1 && h->index > latest) {
       latest = h->index;
-      p->is_suspect = own < max;
+      p->has_minority_state = own < max;
     }
     if (max <= r->voters.count / 2) continue;
     p->hashes.judged_index = h->index;
     p->hashes.is_outvoted = own < max;
   }
-  p->is_suspect |= p->hashes.is_outvoted;
+  p->has_minority_state |= p->hashes.is_outvoted;
 }
 
 /* A learner that has left no longer matters. */
@@ -232,7 +232,7 @@ bool raft_compare_on_hashes(struct raft *r, struct raft_progress *p, struct neap
     r->compare.due = neap_min(r->compare.due, raft_now(r) + r->heartbeat_interval);
   memcpy(p->hashes.levels, hashes.levels, sizeof hashes.levels);
   if (hashes.judged_index > p->hashes.judged_index) p->hashes = hashes;
-  p->is_suspect |= p->hashes.is_outvoted;
+  p->has_minority_state |= p->hashes.is_outvoted;
   p->has_hashes = true;
   return true;
 }

@@ -246,7 +246,7 @@ bool raft_election_transfer(struct raft *r, struct raft_member *successor)
   raft_each_member (r, member) {
     if (member == r->self || !raft_member_is_useful(r, member)) continue;
     if (successor && member != successor) continue;
-    if (member->progress.is_suspect) continue;
+    if (member->progress.has_minority_state) continue;
     const struct raft_progress *p = &member->progress;
     if (!best || p->match > best->progress.match ||
         (p->match == best->progress.match && p->acked_at > best->progress.acked_at))
@@ -271,7 +271,7 @@ static void advance_transfer(struct raft *r)
   if (must_resign(r) && !r->leading.successor && !raft_election_transfer(r, NULL))
     set_role(r, RAFT_FOLLOWER, NULL);
   /* A member whose state differs still campaigns, because it may have the only complete log. */
-  if (r->role == RAFT_LEADER && r->self->progress.is_suspect && !r->leading.successor)
+  if (r->role == RAFT_LEADER && r->self->progress.has_minority_state && !r->leading.successor)
     raft_election_transfer(r, NULL);
   struct raft_member *successor = r->leading.successor;
   if (!successor || r->leading.is_successor_told || successor->progress.match < r->log.last) return;

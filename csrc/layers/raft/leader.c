@@ -207,7 +207,8 @@ static bool may_send_more(const struct raft *r, const struct raft_member *to)
   const struct raft_progress *p = &to->progress;
   if (raft_is_stopped(r) || !raft_stream_has_space(r, to)) return false;
   if (!needs_snapshot(r, p)) return p->next <= r->log.last;
-  if (r->self->progress.is_suspect) return false; /* Copies of its state could become a majority. */
+  if (r->self->progress.has_minority_state)
+    return false; /* Copies of its state could become a majority. */
   return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size;
 }
 

@@ -219,7 +219,7 @@ void raft_log_sync(struct raft *r)
 
 /* Only a sync shows that a disk has begun to hang, or has recovered. An idle member therefore
  * writes its hard state again, and forgets how long the syncs before the last one took. */
-static void probe_idle_disk(struct raft *r)
+static void test_idle_disk(struct raft *r)
 {
   struct raft_log *log = &r->log;
   uint64_t synced_at = log->sync_began_at + log->last_sync_time;
@@ -232,7 +232,7 @@ static void probe_idle_disk(struct raft *r)
 void raft_log_tick(struct raft *r)
 {
   struct raft_log *log = &r->log;
-  probe_idle_disk(r);
+  test_idle_disk(r);
   if (!log->batch || r->tick_due <= log->sync_began_at + r->election_timeout) return;
   uint64_t age = r->tick_due - log->sync_began_at;
   r->metrics.sync_time.smoothed = neap_max(r->metrics.sync_time.smoothed, age);

@@ -98,8 +98,8 @@ struct raft_progress {
   uint64_t judged_match, synced_at; /* `match`, and when it last changed or was complete. */
   uint64_t overdue_sync;            /* That of its raft_log. */
   struct raft_hashes hashes;
-  bool has_hashes; /* It has sent HASHES. */
-  bool is_suspect; /* It is outvoted, or another state has more voters. It should not lead. */
+  bool has_hashes;         /* It has sent HASHES. */
+  bool has_minority_state; /* It is outvoted, or another state has more voters. */
 };
 
 struct raft_member {

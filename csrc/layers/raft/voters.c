@@ -383,7 +383,7 @@ static int check_can_change(struct raft *r, struct neap_result *result)
 
 static const char *describe_unfit(const struct raft *r, const struct raft_member *member)
 {
-  if (member->progress.is_suspect) return raft_health_texts[RAFT_OUTVOTED];
+  if (member->progress.has_minority_state) return raft_health_texts[RAFT_OUTVOTED];
   return raft_health_texts[raft_member_health(r, member)];
 }
 
@@ -408,7 +408,7 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
   if (raft_member_health(r, learner) != RAFT_HEALTHY)
     return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
       learner->progress.match, r->commit);
-  if (learner->progress.is_suspect)
+  if (learner->progress.has_minority_state)
     return refuse(result, "'%s' %s", name, describe_unfit(r, learner));
   if (!raft_voters_add(&voters, name, learner->storage))
     return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
@@ -428,7 +428,7 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
     if (!member->is_voter || !strcmp(member->name, name)) continue;
     raft_voters_add(&voters, member->name, member->storage);
     /* Among fewer voters, a state that differs might become the majority's. */
-    if (raft_member_is_useful(r, member) && !member->progress.is_suspect)
+    if (raft_member_is_useful(r, member) && !member->progress.has_minority_state)
       useful++;
     else
       useless = member;
