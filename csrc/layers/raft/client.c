@@ -56,25 +56,26 @@ static uint64_t last_counter(const struct raft_client *c)
 
 /* ---- The window ---- */
 
-/* Returns the time that a commit may take over the stream to `member` without any queue. Random
- * loss adds repairs on the way to the leader, and again on the way back. */
-static uint64_t commit_time_of(const struct raft_member *member)
+static uint64_t min_rtt_of(const struct raft_member *member)
 {
-  const struct neap_estimate *e = &member->sender.congestion.estimate;
-  return (uint64_t)(COMMIT_TRIPS * e->min_rtt / neap_estimate_answer_rate(e));
+  return (uint64_t)member->sender.congestion.estimate.min_rtt;
 }
 
-static uint64_t inverted_commit_time_of(const struct raft_member *member)
+static uint64_t inverted_min_rtt_of(const struct raft_member *member)
 {
-  return UINT64_MAX - commit_time_of(member);
+  return UINT64_MAX - min_rtt_of(member);
 }
 
-/* Returns the commit time of the stream to the leader or, at the leader, of the fastest majority.
- * It is 0 if no such stream has been measured. */
+/* Returns the time that a commit may take without any queue, over the stream to the leader or, at
+ * the leader, those to the fastest majority. It is 0 if no such stream has been measured. */
 static uint64_t commit_time(const struct raft *r)
 {
-  if (r->role == RAFT_LEADER) return UINT64_MAX - raft_quorum(r, inverted_commit_time_of);
-  return r->leader ? commit_time_of(r->leader) : 0;
+  uint64_t rtt = r->leader ? min_rtt_of(r->leader) : 0;
+  if (r->role == RAFT_LEADER) rtt = UINT64_MAX - raft_quorum(r, inverted_min_rtt_of);
+  /* Random loss adds repairs on the way to the leader, and again on the way back. It is taken as
+   * half of the tolerance, because measuring it takes longer than slow start. */
+  double delivered = 1 - r->congestion.loss_tolerance / 2;
+  return (uint64_t)(COMMIT_TRIPS * (double)rtt / (delivered * delivered));
 }
 
 /* Returns the congestion window of the stream to the leader or, at the leader, the lowest among
