@@ -8,6 +8,12 @@ local netns = require "support.netns"
 
 local TIMEOUT = 30 -- seconds
 
+-- Returns the end of the summary if nothing is wrong, except perhaps for this machine's LuaJIT.
+local function usual_warnings()
+  local text = build.run(("NEAP_LUAJIT=-joff %s doctor --listen 100ms"):format(build.neap))
+  return text:find "weak string hash" and "1 warning\n" or "0 warnings\n"
+end
+
 local Host = {}
 Host.__index = Host
 
@@ -232,7 +238,7 @@ describe("neap doctor #real #slow", function()
       local path, id = keygen(net, "a.key")
       host:member("bob", "chat", stack_with(path))
       local sealed = ("group sealed packets at 239.7.7.7:7600 with key id %s"):format(id)
-      expect(0, { "0 problems, 0 warnings" },
+      expect(0, { "0 problems, " .. usual_warnings() },
         host:await_doctor(stack_with(path), "ok " .. sealed .. ", which is in the key file; heard"))
       host:await_doctor(stack_with((keygen(net, "b.key"))),
         "warning " .. sealed .. ", which is not in the key file; heard 10.77.0.2:")
@@ -251,7 +257,7 @@ describe("neap doctor #real #slow", function()
     it("a layer that may supply its own", on_hosts(function(host, net)
       assert(fs.write_file(net.dir .. "/mine.lua",
         'return require("neap").layer "mine" { doc = "." }'))
-      expect(0, { "not checked: any from mine", "0 warnings" },
+      expect(0, { "not checked: any from mine", usual_warnings() },
         host:doctor(host:stack('before("tcpping", mine {})', "tcp")))
     end))
 
@@ -315,7 +321,7 @@ describe("neap doctor #real #slow", function()
     it("the multicast of mping, and who uses it", on_hosts(function(host)
       local stack = host:stack('replace("tcpping", mping { refresh_interval = "100ms" })', "tcp")
       host:member("bob", "chat", stack)
-      expect(0, { "ok multicast 232.5.6.7:7555 works", "0 problems, 0 warnings" },
+      expect(0, { "ok multicast 232.5.6.7:7555 works", "0 problems, " .. usual_warnings() },
         host:await_doctor(stack, "group 'chat' at 232.5.6.7:7555: Neap, with mping; heard bob ("))
       host:firewall("input", "udp dport 7555 drop")
       expect(1, { "problem multicast this host drops multicasts" }, host:doctor(stack))

@@ -66,7 +66,7 @@ CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)
   EQUAL(bob.calls[ON_MESSAGE], 1);
 }
 
-enum { SNAPSHOT_SIZE = 3000001 };
+enum { SNAPSHOT_SIZE = 9000001 };
 
 /* Checks that a new process gets the snapshot, and then only the entry that follows it. */
 static void check_install(struct spy *spy)
