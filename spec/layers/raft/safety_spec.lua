@@ -110,6 +110,7 @@ describe("an uncommitted suffix of a raft log", function()
     assert(c:write(d, "x=3"))
     c.sim:heal()
     assert.equal(12, c:run "3s":converge())
+    assert.equal("follower", c[b].raft.role) -- It is not taken for a voter that has lost entries.
   end))
 
   it("takes its change of voters with it", test({}, function(c, old, a, b)
