@@ -142,14 +142,18 @@ describe("the example key-value store #real #slow #serial", function()
     end
   end)
 
-  -- Repeats an operation at each node until the leader accepts it.
+  -- Repeats an operation at each node until the leader accepts it. Net:run would not preload the
+  -- sanitizers, which the REPL needs.
   local function at_leader(operation, voter)
-    local COMMAND = [[echo 'neap.assert(%s.raft:%s "%s")' | %s --write 2>&1 || echo failed]]
+    local COMMAND = [[sh -c 'echo "neap.assert(%s.raft:%s \"%s\")" | %s/bin/neap %s']]
     await(function()
       for _, name in ipairs(NODES) do
-        local repl = as_service(("%s/bin/neap repl --attach %s"):format(prefix, name))
-        local output = net:run(name, COMMAND:format(name, operation, voter, repl))
-        if not output:find "failed" then return true end
+        local repl = net:spawn(name, as_service(
+          COMMAND:format(name, operation, voter, prefix, "repl --write --attach " .. name)))
+        await(function() return not repl:is_running() end, "the REPL did not exit")
+        local status = repl:exit_status()
+        repl:kill() -- Releases its pipe.
+        if status == 0 then return true end
       end
     end, operation .. " was not accepted")
   end
