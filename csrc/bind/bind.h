@@ -74,6 +74,7 @@ struct neap_bind {
   /* The world's finalizer is closing it. That can happen at any allocation, so no code of the
    * application may run. */
   bool is_garbage;
+  int pid;          /* Of the process that has created a real world; 0 in a simulation. */
   uint32_t last_id; /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;

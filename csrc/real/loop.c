@@ -334,7 +334,6 @@ static void on_timerfd_closed(uv_handle_t *handle)
 static void real_free(struct neap_world *world)
 {
   struct real *real = (struct real *)world;
-  if (real->pid != getpid()) return; /* A forked child shares the epoll set with its parent. */
   while (!neap_list_empty(&world->stacks))
     neap_stack_close(NEAP_CONTAINER_OF(world->stacks.next, struct neap_stack, link));
   while (!neap_list_empty(&real->watches))
@@ -409,7 +408,6 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
     return NULL;
   }
   neap_world_init(&real->world, &real_class, &neap_debug_observer, seed);
-  real->pid = getpid();
   neap_link_init(&real->ports);
   neap_link_init(&real->watches);
   neap_link_init(&real->file_jobs);

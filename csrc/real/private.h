@@ -33,7 +33,6 @@ struct udp_socket;
 
 struct real {
   struct neap_world world;
-  pid_t pid; /* Of the process that has created it. */
   uv_loop_t loop;
   uv_poll_t clock; /* Polls clock_fd, a timerfd; libuv timers resolve only 1 ms. */
   int clock_fd;

@@ -140,6 +140,14 @@ static enum write_kind drop_oldest(struct real_store *s)
   return kind;
 }
 
+/* Fails the store in a forked child, which lacks the thread and must not use the connection. */
+static bool fail_if_inherited(struct real_store *s)
+{
+  if (!neap_database_is_inherited(s->db)) return false;
+  neap_store_fail(&s->store, NEAP_CLOSED, "it belongs to the parent process; open it after fork");
+  return true;
+}
+
 /* ---- Reading ---- */
 
 /* Seeks in the database, outside the removed ranges. The caller frees the key of the result, which
@@ -176,6 +184,7 @@ static bool store_seek(
   struct neap_store *store, struct neap_slice key, bool before, struct neap_store_entry *entry)
 {
   struct real_store *s = (struct real_store *)store;
+  if (fail_if_inherited(s)) return false;
   for (; s->unindexed; s->unindexed = s->unindexed->next)
     if (s->unindexed->kind != END_OF_BATCH) add_to_index(s, s->unindexed);
   const struct write *w = seek_write(s, key, before);
@@ -245,10 +254,7 @@ static void store_remove_range(
 static void store_sync(struct neap_store *store)
 {
   struct real_store *s = (struct real_store *)store;
-  if (neap_database_is_inherited(s->db)) { /* The child lacks the thread. */
-    neap_store_fail(store, NEAP_CLOSED, "it belongs to the parent process; open it after fork");
-    return;
-  }
+  if (fail_if_inherited(s)) return;
   append(s, END_OF_BATCH, (struct neap_slice){0}, (struct neap_slice){0});
   pthread_mutex_lock(&s->mutex);
   if (!s->first_ready) s->first_ready = s->batch;

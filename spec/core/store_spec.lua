@@ -243,6 +243,12 @@ describe("a store on a real disk #real #once #slow", function()
     end)
   end
 
+  it("cannot be read by a forked child", function()
+    assert.matches("belongs to the parent process", run_forking [[
+      if C.fork() == 0 then return print(pcall(store.get, store, "key")) end
+      C.wait(nil)]])
+  end)
+
   it("stays locked and usable if a forked child closes it or exits", function()
     assert.equal(("closed refused 0 refused true\n"):rep(2), run_forking [[
       for round = 1, 2 do

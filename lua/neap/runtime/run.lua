@@ -12,6 +12,9 @@
 --
 -- The phases hooks and leaving each end after the shutdown timeout at the latest. Run:advance makes
 -- the transitions, and is called after every iteration of the event loop.
+--
+-- A forked child goes straight to closed, and releases nothing. The members, their locks and the
+-- descriptors are still its parent's.
 
 local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
@@ -37,6 +40,8 @@ Run.repl_by_default = false
 Run.has_existed = false
 
 local DEADLOCK = "neap.run: deadlock: the main function is waiting, but no timer or I/O is pending"
+local FORKED = "neap.run: a forked child cannot use the event loop of its parent process; "
+  .. "fork before neap.run or neap.start"
 
 -- LuaJIT collects garbage whenever the heap has doubled, and each collection visits all live
 -- objects. With a small heap, that would be after every thousand 1 kB bodies. An unused buffer of
@@ -50,6 +55,8 @@ local owns_process = false -- See Run.own_process.
 --- Implements neap.on_shutdown.
 ---@param f function
 function Run.add_hook(f) table.insert(hooks, f) end
+
+local function is_inherited(self) return self.pid ~= core.pid() end
 
 local function close_world(world)
   if world.repl_server then world.repl_server:close() end
@@ -69,6 +76,7 @@ function Run.new(main, options)
   local self = setmetatable({
     world = world, phase = "running", timeout = options.shutdown_timeout, reload = options.reload,
     catches_signals = options.signals or options.signals == nil and owns_process,
+    pid = core.pid(),
     started = false, -- the main function has been called
     returned = false, -- the main function has returned
     failure = nil, -- `{ value }` if the main function has raised an error or is deadlocked
@@ -213,6 +221,10 @@ end
 ---@return boolean finished true if only closing remains
 function Run:advance(is_luv_idle, is_idle)
   local world = self.world
+  if is_inherited(self) then
+    if not self.returned then self.failure = self.failure or { value = FORKED } end
+    return true
+  end
   if self.phase == "running" then
     stop_if_ended(self, is_luv_idle, is_idle)
     if self.phase == "running" then return false end
@@ -232,7 +244,7 @@ end
 local function release(self)
   Run.active, hooks, self.phase = nil, {}, "closed"
   if self.detach_luv then self.detach_luv() end
-  close_world(self.world)
+  if not is_inherited(self) then close_world(self.world) end
   if self.catches_signals then core.signal_release() end
 end
 
@@ -319,11 +331,12 @@ end
 
 --- Leaves all groups without calling the hooks or luv, and frees the world. The process must exit
 --- next: the caller may be anywhere inside the event loop, which is run again here, on top of it.
---- Does nothing if there is no run, or in a layer callback, where the engine cannot be entered.
+--- Does nothing if there is no run, in a forked child, or in a layer callback, where the engine
+--- cannot be entered.
 ---@return boolean ok false if the shutdown has timed out
 function Run.leave_before_exit()
   local self = Run.active
-  if not self or core.in_layer() then return true end
+  if not self or is_inherited(self) or core.in_layer() then return true end
   if not self.started then
     log(self, "warning", "the main function has not run; call uv.run() after neap.start")
   end
