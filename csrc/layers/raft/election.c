@@ -232,7 +232,7 @@ static uint64_t inverted_sync_time(const struct raft_member *member)
 }
 
 /* Returns election_timeout plus the allowance for the disks of the fastest majority. */
-static uint64_t disk_timeout(const struct raft *r)
+uint64_t raft_disk_timeout(const struct raft *r)
 {
   return r->election_timeout +
          raft_disk_allowance(r, UINT64_MAX - raft_quorum(r, inverted_sync_time));
@@ -255,7 +255,7 @@ bool raft_election_transfer(struct raft *r, struct raft_member *successor)
   r->leading.successor = best;
   r->leading.is_successor_told = false;
   r->leading.transfer_until =
-    raft_now(r) + (r->is_leaving ? LEAVE_TICKS * r->heartbeat_interval : disk_timeout(r));
+    raft_now(r) + (r->is_leaving ? LEAVE_TICKS * r->heartbeat_interval : raft_disk_timeout(r));
   return best;
 }
 
@@ -295,7 +295,7 @@ static void tick_as_leader(struct raft *r)
   /* The others commit without this member's disk, but only until its unsettled entries are full.
    * Another leader helps only if their disks are much faster. */
   bool is_disk_slow =
-    r->commit > r->log.durable.index && raft_now(r) - r->log.sync_began_at > disk_timeout(r);
+    r->commit > r->log.durable.index && raft_now(r) - r->log.sync_began_at > raft_disk_timeout(r);
   if (!has_majority || (has_failed && must_resign(r)))
     set_role(r, RAFT_FOLLOWER, NULL);
   else if (is_disk_slow && !r->leading.successor)

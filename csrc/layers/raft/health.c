@@ -1,7 +1,7 @@
 /* Which voters are useful, and whether this member is ready.
  *
- * A member is healthy if it answers the leader, and has synced what was committed an election
- * timeout ago. A majority has always done so, however slow all disks are. If a majority hangs,
+ * A member is healthy if it answers the leader, and syncs what has been committed within an
+ * election timeout. A majority has always done so, however slow all disks are. If a majority hangs,
  * however, nothing is committed, so a member that lacks entries must also make some progress. A
  * healthy voter is useful. Only the leader can judge this, and its heartbeats carry the verdict. */
 
@@ -16,15 +16,17 @@ const char *const raft_health_texts[] = {
   [RAFT_SILENT] = "is not responding to the leader",
   [RAFT_BEHIND] = "has not caught up with the leader's log",
   [RAFT_SYNCING] = "has not caught up, because its disk is slow or hangs",
+  [RAFT_WITHHELD] = "needs a snapshot, but the leader's state differs from the majority's",
   [RAFT_NO_MAJORITY] = "is in a cluster without a majority of useful voters",
   [RAFT_NO_VOTE] = "is in NEAP_VOTERS or replaces a voter, but cannot vote until add_voter",
   [RAFT_APPLYING] = "has not applied the committed entries",
   [RAFT_OUTVOTED] = "has a state that differs from the majority's",
 };
 
-/* A member pursues a moving target in laps, each to where the target was when the lap began. It
- * keeps up if a lap takes no longer than an election timeout (4.2.1). */
-static void pursue(const struct raft *r, struct raft_lap *lap, uint64_t position, uint64_t target)
+/* A member catches up in laps (the "rounds" of 4.2.1), each to where the target was when the lap
+ * began. It keeps up if a lap takes at most an election timeout, so it can lag by two. */
+static void update_lap(
+  const struct raft *r, struct raft_lap *lap, uint64_t position, uint64_t target)
 {
   if (!lap->goal) *lap = (struct raft_lap){target, raft_now(r), RAFT_UNKNOWN};
   bool is_late = position < target && raft_now(r) - lap->began_at > r->election_timeout;
@@ -38,6 +40,9 @@ enum raft_health raft_member_health(const struct raft *r, const struct raft_memb
   const struct raft_progress *p = &member->progress;
   if (!raft_member_is_responsive(r, member))
     return raft_now(r) - p->acked_at < r->election_timeout ? RAFT_UNKNOWN : RAFT_SILENT;
+  if (raft_leader_withholds_snapshot(r, member)) return RAFT_WITHHELD;
+  /* In an idle cluster, only the test of its disk can show that a member would fall behind. */
+  if (p->overdue_sync && p->overdue_sync > raft_disk_timeout(r)) return RAFT_SYNCING;
   uint64_t limit = STALL_TIMEOUTS * r->election_timeout;
   limit += raft_disk_allowance(r, r->log.last_sync_time); /* All disks may be slow. */
   bool is_stalled = raft_now(r) - p->synced_at > limit || p->overdue_sync > limit;
@@ -54,6 +59,7 @@ bool raft_member_is_useful(const struct raft *r, const struct raft_member *membe
 /* Returns what this leader tells a member. A new one does not know yet what is committed. */
 enum raft_health raft_health_verdict(const struct raft *r, const struct raft_member *member)
 {
+  if (raft_leader_withholds_snapshot(r, member)) return RAFT_WITHHELD;
   if (r->commit < r->leading.first_index) return RAFT_UNKNOWN;
   if (!member->is_voter && raft_voters_find(&r->voters, member->name)) return RAFT_NO_VOTE;
   enum raft_health health = raft_member_health(r, member);
@@ -80,7 +86,7 @@ void raft_health_judge(struct raft *r)
     if (!p->synced_at || p->match != p->judged_match || p->match == r->log.last)
       p->synced_at = raft_now(r);
     p->judged_match = p->match;
-    pursue(r, &p->lap, p->match, neap_max(r->commit, r->leading.first_index - 1));
+    update_lap(r, &p->lap, p->match, neap_max(r->commit, r->leading.first_index - 1));
     if (raft_member_is_useful(r, member)) useful++;
   }
   r->health.has_majority = useful >= majority;
@@ -113,12 +119,10 @@ void raft_health_update(struct raft *r)
   if (r->health.verdict == RAFT_UNKNOWN || !r->leader) r->metrics.spare_voters = 0;
 
   /* All members pause for a snapshot at the same entry, so that time does not count. */
-  const struct raft_snapshot *s = &r->snapshot;
-  bool is_taking = s->phase == RAFT_SNAPSHOT_READING || s->phase == RAFT_SNAPSHOT_WRITING;
-  if (is_taking && raft_now(r) - s->grown_at <= STALL_TIMEOUTS * r->election_timeout)
-    r->health.applying.began_at = raft_now(r);
+  bool is_growing = raft_now(r) - r->snapshot.grown_at <= STALL_TIMEOUTS * r->election_timeout;
+  if (raft_snapshot_is_taking(r) && is_growing) r->health.applying.began_at = raft_now(r);
   if (r->health.verdict != RAFT_UNKNOWN)
-    pursue(r, &r->health.applying, r->applied, commit);
+    update_lap(r, &r->health.applying, r->applied, commit);
   else
     r->health.applying = (struct raft_lap){0};
 

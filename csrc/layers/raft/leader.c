@@ -60,6 +60,14 @@ static bool needs_snapshot(const struct raft *r, const struct raft_progress *p)
   return p->next <= r->state.base_index;
 }
 
+/* Returns true if `member` needs a snapshot that this leader must not send, because copies of its
+ * differing state could become a majority. */
+bool raft_leader_withholds_snapshot(const struct raft *r, const struct raft_member *member)
+{
+  return r->self->progress.has_minority_state && member != r->self &&
+         needs_snapshot(r, &member->progress);
+}
+
 static bool on_ack(struct raft *r, struct raft_progress *p, const struct neap_raft_hdr *hdr)
 {
   if (hdr->index > r->log.last || hdr->round > r->leading.round) return false;
@@ -88,9 +96,9 @@ static void on_reject(struct raft *r, struct raft_member *from, const struct nea
 static void on_retired(struct raft *r, const struct raft_member *from, uint64_t storage)
 {
   raft_each_member (r, member) {
-    if (member->storage != storage || member->progress.has_denied) continue;
+    if (member->storage != storage || member->progress.is_retired) continue;
     if (member == from || strcmp(member->name, from->name)) continue;
-    member->progress = (struct raft_progress){.next = r->log.last + 1, .has_denied = true};
+    member->progress = (struct raft_progress){.next = r->log.last + 1, .is_retired = true};
     neap_warn(&r->layer, from->peer,
       "%s lacks entries that it has acknowledged: its directory is an older copy, or its disk "
       "ignores fsync%s",
@@ -104,7 +112,7 @@ bool raft_leader_receive(
   struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr, struct neap_slice body)
 {
   struct raft_progress *p = &from->progress;
-  if (r->role != RAFT_LEADER || p->has_denied) return true;
+  if (r->role != RAFT_LEADER || p->is_retired) return true;
   if (hdr->retired) on_retired(r, from, hdr->retired);
   if (hdr->type == NEAP_RAFT_PROPOSE) return on_propose(r, hdr, body);
   if (hdr->type == NEAP_RAFT_ACK) return on_ack(r, p, hdr);
@@ -164,7 +172,7 @@ static void send_to_follower(
 {
   hdr.round = r->leading.round;
   /* If the old copy is restored once more, it must retire again. */
-  hdr.acked = to->progress.has_denied ? r->log.last : to->progress.match;
+  hdr.acked = to->progress.is_retired ? r->log.last : to->progress.match;
   hdr.commit = to->progress.sent_commit = r->commit;
   if (body.len) {
     raft_stream_send(r, to, hdr, body);
@@ -207,8 +215,7 @@ static bool may_send_more(const struct raft *r, const struct raft_member *to)
   const struct raft_progress *p = &to->progress;
   if (raft_is_stopped(r) || !raft_stream_has_space(r, to)) return false;
   if (!needs_snapshot(r, p)) return p->next <= r->log.last;
-  if (r->self->progress.has_minority_state)
-    return false; /* Copies of its state could become a majority. */
+  if (raft_leader_withholds_snapshot(r, to)) return false;
   return raft_member_is_responsive(r, to) && p->snapshot_sent < r->state.snapshot_size;
 }
 

@@ -70,8 +70,9 @@ static const struct neap_attr raft_attrs[] = {
   {NEAP_GAUGE, "applied_index", AT(metrics.applied_index), "entries",
     .doc = "Index of the last entry that the application has processed."},
   {NEAP_GAUGE, "ready", AT(metrics.ready), "", .type = NEAP_BOOL,
-    .doc = "Whether this member has a working leader, has synced and applied what was committed an "
-           "`election_timeout` ago, and can vote if it is listed as a voter or replaces one."},
+    .doc =
+      "Whether this member has a working leader, syncs and applies committed entries within an "
+      "`election_timeout`, and can vote if it is listed as a voter or replaces one."},
   {NEAP_GAUGE, "spare_voters", AT(metrics.spare_voters), "voters",
     .doc = "Number of further voters that may fail, according to the leader. It is 0 without a "
            "leader, and until a change of voters is committed."},
@@ -93,6 +94,8 @@ static const struct neap_attr raft_attrs[] = {
            "lost and sent again."},
   {NEAP_COUNTER, "snapshots_taken", AT(metrics.snapshots_taken), "snapshots",
     .doc = "Number of snapshots that the application has written."},
+  {NEAP_COUNTER, "snapshots_failed", AT(metrics.snapshots_failed), "snapshots",
+    .doc = "Number of snapshots that the application could not write. The log keeps growing."},
   {NEAP_COUNTER, "snapshots_installed", AT(metrics.snapshots_installed), "snapshots",
     .doc = "Number of snapshots that the application has installed, after a restart or a lag."},
   {NEAP_GAUGE, "compared_index", AT(metrics.compared_index), "entries",
@@ -121,8 +124,9 @@ static const struct neap_op raft_ops[] = {
     "`leaderless_for` if no leader has committed an entry for longer than an election takes. A "
     "voter is `reachable` if any packet has lately come from a process with its name. "
     "`unready` says why this member is not ready, and `problem` what is wrong with a member. "
-    "It has `denied` if it has lost entries that it had acknowledged. `seen` describes a cluster "
-    "that answers a member which has none. "
+    "It is `retired` if it has lost entries that it had acknowledged, and `withheld` if it needs "
+    "a snapshot from a leader whose state differs. `snapshot_error` says why the latest snapshot "
+    "has failed. `seen` describes a cluster that answers a member which has none. "
     "`excess_loss` is set while loss above `loss_tolerance` makes data for a member wait.",
     raft_op_status},
   {"add_voter",
@@ -223,6 +227,14 @@ void raft_send(
   raft_send_marked(r, to, hdr, body, 0);
 }
 
+/* Sends HELLO; a NULL `to` multicasts it. */
+void raft_send_hello(struct raft *r, struct neap_peer *to)
+{
+  struct neap_raft_hdr hdr = {NEAP_RAFT_HELLO, .listed = raft_names_hash(&r->listed)};
+  if (r->state.founders.count) hdr.accepted = raft_voters_hash(&r->state.founders);
+  send_to_peer(r, to, hdr, (struct neap_slice){0}, to ? 0 : NEAP_TO_SEEDS | NEAP_NO_LOOPBACK);
+}
+
 /* ---- Receiving ---- */
 
 static bool is_valid(const struct neap_raft_hdr *hdr)
@@ -245,13 +257,22 @@ static void send_cluster(struct raft *r, struct neap_peer *to, uint64_t storage,
   send_to_peer(r, to, hdr, (struct neap_slice){bytes, (uint32_t)(out.at - bytes)}, 0);
 }
 
+/* Returns true if this follower has missed a heartbeat. */
+static bool is_leader_silent(const struct raft *r)
+{
+  return r->leader && r->leader != r->self &&
+         raft_now(r) - r->following.heard_at > r->heartbeat_interval + r->heartbeat_interval / 4;
+}
+
 /* Returns true if the sender is in this member's cluster, or may join it. Answers an outsider. */
 static bool admit(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr)
 {
   from->is_foreign = false;
   if (!r->state.cluster || hdr->cluster == r->state.cluster) return true;
   bool may_join = !hdr->cluster && raft_lists_find(&r->lists, hdr->listed) < r->lists.count;
-  bool answers_hello = r->leader ? r->leader == r->self : r->self->is_voter;
+  /* Without a leader, even a learner answers, because it may have the last copy. */
+  bool lacks_leader = !r->leader || is_leader_silent(r);
+  bool answers_hello = lacks_leader ? r->lists.count > 0 : r->leader == r->self;
   if (hdr->type != NEAP_RAFT_CLUSTER && (hdr->target || answers_hello))
     send_cluster(r, from, hdr->storage, may_join ? hdr->listed : 0);
   if (may_join) return true;
@@ -319,7 +340,7 @@ static void receive(struct raft *r, const struct neap_msg *m, const struct neap_
   }
   if (!r->state.cluster) raft_founding_receive(r, m->from, hdr);
   if (hdr->type == NEAP_RAFT_CLUSTER) {
-    raft_founding_on_cluster(r, hdr, (struct neap_slice){m->body, m->len});
+    raft_founding_on_cluster(r, m->from, hdr, (struct neap_slice){m->body, m->len});
     return;
   }
   struct raft_member *from = r->state.cluster ? raft_member_heard(r, m->from, hdr->storage) : NULL;
@@ -382,26 +403,12 @@ static enum neap_verdict raft_event(struct neap_layer *layer, struct neap_event 
 
 /* ---- Acting ---- */
 
-/* Returns true if this follower has missed a heartbeat. */
-static bool is_leader_silent(const struct raft *r)
-{
-  return r->leader && r->leader != r->self &&
-         raft_now(r) - r->following.heard_at > r->heartbeat_interval + r->heartbeat_interval / 4;
-}
-
 /* Returns true if the leader has committed an entry in its term, or this member lags too far to
  * tell. Leaders that are replaced before that do not count. */
 static bool has_working_leader(struct raft *r)
 {
   if (!r->leader) return false;
   return r->following.commit > r->commit || raft_log_term(r, r->commit) == r->state.term;
-}
-
-static void send_hello(struct raft *r, struct neap_peer *to)
-{
-  struct neap_raft_hdr hdr = {NEAP_RAFT_HELLO, .listed = raft_voters_hash(&r->listed)};
-  if (r->state.founders.count) hdr.accepted = raft_voters_hash(&r->state.founders);
-  send_to_peer(r, to, hdr, (struct neap_slice){0}, to ? 0 : NEAP_TO_SEEDS | NEAP_NO_LOOPBACK);
 }
 
 static const struct raft_voters *presumed_voters(const struct raft *r)
@@ -414,12 +421,12 @@ static void ask_for_leader(struct raft *r)
 {
   const struct raft_voters *voters = presumed_voters(r);
   if (!r->layer.stack->transport.fan_out || raft_voters_find(voters, r->state.name)) {
-    send_hello(r, NULL);
+    raft_send_hello(r, NULL);
     return;
   }
   for (uint32_t i = 0; i < voters->count; i++) {
     struct neap_peer *peer = neap_peer_find_named(r->layer.stack, voters->list[i].name);
-    if (peer) send_hello(r, peer);
+    if (peer) raft_send_hello(r, peer);
   }
 }
 
@@ -458,7 +465,7 @@ static void search_for_voters(struct raft *r)
   if (raft_now(r) - r->searched_at < neap_max(interval, SEARCH_INTERVAL)) return;
   r->searched_at = raft_now(r);
   neap_look_up_names(&r->layer);
-  if (!r->leader) send_hello(r, NULL);
+  if (!r->leader) raft_send_hello(r, NULL);
 }
 
 static void announce_leader(struct raft *r)
@@ -544,7 +551,7 @@ static void on_tick(struct neap_layer *layer, struct neap_timer *timer)
   r->leading.broadcast_round = ++r->leading.round;
   r->client.is_read_sent = false;
   if (has_working_leader(r)) r->led_at = raft_now(r);
-  if (is_leader_silent(r)) send_hello(r, r->leader->peer); /* Refused after a crash. */
+  if (is_leader_silent(r)) raft_send_hello(r, r->leader->peer); /* Refused after a crash. */
   if (layer->stack->transport.fan_out) search_for_voters(r);
   neap_stack_ready(layer->stack);
 }

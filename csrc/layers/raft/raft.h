@@ -73,6 +73,7 @@ enum raft_health {
   RAFT_SILENT,
   RAFT_BEHIND,
   RAFT_SYNCING,
+  RAFT_WITHHELD,
   RAFT_NO_MAJORITY,
   RAFT_NO_VOTE,
   RAFT_APPLYING,
@@ -87,7 +88,7 @@ struct raft_lap {
 /* What a leader knows about a member. It is reset at each election. */
 struct raft_progress {
   uint64_t next, match; /* The next entry to send, and the last that is durable there. */
-  bool has_denied;      /* It has lost entries that it had acked, and retired this storage id. */
+  bool is_retired;      /* It has lost entries that it had acked, and retired this storage id. */
   uint64_t sent_round, sent_commit;
   uint64_t acked_round, acked_at;
   uint64_t rewound_in;                    /* Rejections of earlier rounds have been dealt with. */
@@ -178,7 +179,8 @@ struct raft_snapshot {
   uint64_t install_offset;     /* How much of it has been passed up. */
   unsigned level;              /* Of the one being taken; see compare.c. */
   bool has_hash;
-  uint64_t grown_at; /* When `bytes` last increased. */
+  uint64_t grown_at;           /* When `bytes` last increased. */
+  char error[NEAP_EVENT_TEXT]; /* Why the latest has failed; empty if it has not. */
 };
 
 /* The members whose states differ, as the leader has found them. */
@@ -228,7 +230,7 @@ struct raft {
     char *leader; /* Points to `announced.name`. */
     struct neap_histogram sync_time;
     uint64_t elections, rewinds, retransmissions, snapshots_taken, snapshots_installed;
-    uint64_t malformed, foreign;
+    uint64_t snapshots_failed, malformed, foreign;
     uint64_t compared_index, outvoted;
   } metrics;
 
@@ -261,9 +263,12 @@ struct raft {
   } founders[RAFT_MAX_VOTERS];
   struct raft_seen {
     uint64_t cluster, heard_at;
+    uint64_t since; /* When an equally likely cluster first answered. */
     struct raft_voters voters;
-    bool knows_list; /* It has had the voters in `listed`. */
-  } seen;            /* While founding: a cluster that has lately answered, or zeros. */
+    char member[NEAP_NAME_MAX]; /* The one that has answered. */
+    bool knows_list;            /* It has had the voters in `listed`. */
+  } seen;                       /* While founding: a cluster that has lately answered, or zeros. */
+  uint32_t founding_ticks;      /* Since the first HELLO has left. */
 
   enum raft_role role;
   uint64_t campaign_began_at, prevote_time; /* The latter is at least a round trip. */
@@ -344,6 +349,7 @@ void raft_send_marked(struct raft *r, struct raft_member *to, struct neap_raft_h
   struct neap_slice body, uint16_t marks);
 void raft_send(
   struct raft *r, struct raft_member *to, struct neap_raft_hdr hdr, struct neap_slice body);
+void raft_send_hello(struct raft *r, struct neap_peer *to);
 bool raft_dispatch(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr,
   struct neap_slice body);
 uint32_t raft_body_limit(const struct raft *r);
@@ -379,8 +385,8 @@ void raft_voters_adopt(struct raft *r, uint64_t index, const struct raft_entry *
 void raft_voters_reload(struct raft *r);
 void raft_voters_tick(struct raft *r);
 void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct neap_raft_hdr *hdr);
-void raft_founding_on_cluster(
-  struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body);
+void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
+  const struct neap_raft_hdr *hdr, struct neap_slice body);
 void raft_founding_advance(struct raft *r);
 int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_result *result);
 int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result);
@@ -389,6 +395,7 @@ int raft_op_transfer(struct neap_layer *layer, const char *name, struct neap_res
 
 /* election.c */
 uint64_t raft_disk_allowance(const struct raft *r, uint64_t sync_time);
+uint64_t raft_disk_timeout(const struct raft *r);
 void raft_election_open(struct raft *r);
 void raft_election_hurry(struct raft *r);
 void raft_election_on_term(struct raft *r, uint64_t term);
@@ -405,6 +412,7 @@ void raft_election_advance(struct raft *r);
 void raft_leader_begin(struct raft *r);
 void raft_leader_reset_progress(struct raft *r, struct raft_member *member);
 bool raft_leader_has_space(const struct raft *r);
+bool raft_leader_withholds_snapshot(const struct raft *r, const struct raft_member *member);
 bool raft_leader_receive(struct raft *r, struct raft_member *from, const struct neap_raft_hdr *hdr,
   struct neap_slice body);
 void raft_leader_commit(struct raft *r);
@@ -451,6 +459,7 @@ bool raft_snapshot_open(struct raft *r);
 struct neap_slice raft_snapshot_read(
   struct raft *r, uint64_t index, uint64_t offset, uint32_t max_bytes);
 bool raft_snapshot_blocks_delivery(const struct raft *r);
+bool raft_snapshot_is_taking(const struct raft *r);
 void raft_snapshot_stop_receiving(struct raft *r);
 bool raft_snapshot_receive(struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body);
 bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event);

@@ -9,11 +9,13 @@
  * snapshot is being taken, received or installed at a time.
  *
  * Snapshots of one index can differ between members, and at one member after a power failure. A
- * checksum therefore identifies a snapshot, and any leader that has it can resume its transfer. */
+ * checksum therefore identifies a snapshot, and any leader that has it can resume its transfer.
+ * The receiver only compares it with the checksum that earlier chunks have stated. */
 
 #include "base/fnv.h"
 #include "layers/raft/raft.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 
 enum {
@@ -139,6 +141,7 @@ static void finish(struct raft *r)
   r->state.snapshot_term = s->term;
   r->state.snapshot_size = s->bytes;
   s->stored_checksum = s->checksum;
+  s->error[0] = '\0';
   remove_snapshots(r, 0, s->index);
 }
 
@@ -205,9 +208,10 @@ bool raft_snapshot_blocks_delivery(const struct raft *r)
   return r->snapshot.needs_install || r->snapshot.phase == RAFT_SNAPSHOT_READING || is_due(r);
 }
 
-static bool is_taking(const struct raft_snapshot *s)
+/* Returns true while the application writes a snapshot. */
+bool raft_snapshot_is_taking(const struct raft *r)
 {
-  return s->phase == RAFT_SNAPSHOT_READING || s->phase == RAFT_SNAPSHOT_WRITING;
+  return r->snapshot.phase == RAFT_SNAPSHOT_READING || r->snapshot.phase == RAFT_SNAPSHOT_WRITING;
 }
 
 static void begin_taking(struct raft *r)
@@ -257,6 +261,8 @@ static void on_taking_event(struct raft *r, const struct neap_event *event)
     r->snapshot.phase = RAFT_SNAPSHOT_WRITING;
   } else if (event->kind == NEAP_EVENT_STATE_STOP) {
     r->snapshot.phase = RAFT_SNAPSHOT_IDLE;
+    r->metrics.snapshots_failed++;
+    snprintf(r->snapshot.error, sizeof r->snapshot.error, "%s", event->state_stop.reason);
     if (neap_may_warn(&r->snapshot_warnings, raft_now(r)))
       neap_warn(&r->layer, NULL, "cannot take a snapshot, so the log keeps growing: %s",
         event->state_stop.reason);
@@ -314,7 +320,7 @@ bool raft_snapshot_on_event(struct raft *r, const struct neap_event *event)
   case NEAP_EVENT_STATE_READ_END:
   case NEAP_EVENT_STATE_WRITE:
   case NEAP_EVENT_STATE_STOP:
-    if (is_taking(&r->snapshot)) on_taking_event(r, event);
+    if (raft_snapshot_is_taking(r)) on_taking_event(r, event);
     return true;
   case NEAP_EVENT_STATE_CONSUMED:
   case NEAP_EVENT_STATE_CANCEL:
@@ -341,5 +347,5 @@ void raft_snapshot_advance(struct raft *r)
     else
       begin_taking(r);
   }
-  if (is_taking(s)) grant_credit(r);
+  if (raft_snapshot_is_taking(r)) grant_credit(r);
 }

@@ -4,7 +4,7 @@
  * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
- * of the list has not.
+ * of the list has not. Nor do they if any other member of their cluster answers their HELLO.
  *
  * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
  * ever had the voters that the member lists. Only then does the member follow its leader.
@@ -25,6 +25,9 @@
 enum {
   LEARNER_TIMEOUTS = 10, /* A learner is forgotten after this many silent election timeouts. */
   ELECTION_TIMEOUTS = 3, /* An election takes fewer, even with a split vote. */
+  /* A founder first sends HELLO at this many ticks, in case its cluster exists already. A guess,
+   * which allows for loss without a noticeable delay. */
+  FOUNDING_TICKS = 5,
   NAMES_TEXT = RAFT_MAX_VOTERS * NEAP_NAME_MAX,
 };
 
@@ -227,8 +230,9 @@ static void warn_of_seen_cluster(struct raft *r)
   if (r->seen.knows_list)
     neap_warn(&r->layer, NULL,
       "this member has no data and cannot vote; it waits for a leader of cluster %016" PRIx64
-      "; keep the directories of its voters %s, which may hold the last copy",
-      r->seen.cluster, actual);
+      "; keep the directories of %s and its other members, which may hold the last copy; if most "
+      "of the voters %s are lost for good, see `neap help recover`",
+      r->seen.cluster, r->seen.member, actual);
   else
     neap_warn(&r->layer, NULL,
       "not joining cluster %016" PRIx64 ", which has other voters; if this member belongs to it, "
@@ -252,7 +256,17 @@ void raft_voters_tick(struct raft *r)
   if (is_current && r->commit && !r->is_voters_checked) check_voters(r);
   if (raft_now(r) - r->seen.heard_at > LEARNER_TIMEOUTS * r->election_timeout)
     memset(&r->seen, 0, sizeof r->seen);
-  if (!r->state.cluster && !r->seen.knows_list && raft_voters_find(&r->listed, r->state.name) &&
+  if (r->state.cluster) return;
+  bool is_listed = raft_voters_find(&r->listed, r->state.name);
+  if (is_listed && r->founding_ticks < FOUNDING_TICKS && raft_is_state_durable(r)) {
+    r->founding_ticks++;
+    r->hello_limit = (struct neap_rate_limit){0};
+  }
+  /* A leader, or the answer of a more likely cluster, normally follows soon. */
+  if (r->seen.cluster && raft_now(r) - r->seen.since > r->election_timeout &&
+      neap_may_warn(&r->seen_warnings, raft_now(r)))
+    warn_of_seen_cluster(r);
+  if (!r->seen.knows_list && is_listed &&
       raft_now(r) - r->self->heard_at > LEARNER_TIMEOUTS * r->election_timeout)
     warn_of_missing_founders(r);
 }
@@ -281,7 +295,7 @@ static void on_founder_hello(
   char names[NAMES_TEXT];
   const struct raft_voter *listed = raft_voters_find(&r->listed, from->name);
   if (!listed) return;
-  if (hdr->listed != raft_voters_hash(&r->listed)) {
+  if (hdr->listed != raft_names_hash(&r->listed)) {
     r->metrics.foreign++;
     if (neap_may_warn(&r->member_warnings, raft_now(r)))
       neap_warn(&r->layer, from,
@@ -311,26 +325,38 @@ void raft_founding_receive(struct raft *r, struct neap_peer *from, const struct 
   else if (hdr->cluster == accepted_set(r) || (is_from_leader && is_admitted))
     join_cluster(r, hdr->cluster);
   else if (is_from_leader && hdr->cluster != r->seen.cluster)
-    r->hello_limit = (struct neap_rate_limit){0}; /* Its CLUSTER was lost, so ask again now. */
+    raft_send_hello(r, from); /* Its CLUSTER was lost, or another has replaced it. */
 }
 
-/* Handles CLUSTER. A cluster that this member may join takes precedence over others. */
-void raft_founding_on_cluster(
-  struct raft *r, const struct neap_raft_hdr *hdr, struct neap_slice body)
+/* Returns how likely it is that the operator means a cluster: most if this member may join it, and
+ * otherwise the more, the more of its voters are listed. */
+static uint32_t rank_cluster(const struct raft *r, const struct raft_seen *seen)
 {
-  bool knows_list = hdr->listed == raft_names_hash(&r->listed);
-  if (r->state.cluster || (r->seen.knows_list && !knows_list)) return;
-  struct raft_voters voters;
+  if (seen->knows_list) return RAFT_MAX_VOTERS + 1;
+  uint32_t shared = 0;
+  for (uint32_t i = 0; i < seen->voters.count; i++)
+    if (raft_voters_find(&r->listed, seen->voters.list[i].name)) shared++;
+  return shared;
+}
+
+/* Handles CLUSTER. Of several clusters, this member remembers the most likely one. */
+void raft_founding_on_cluster(struct raft *r, const struct neap_peer *from,
+  const struct neap_raft_hdr *hdr, struct neap_slice body)
+{
+  if (r->state.cluster) return;
+  struct raft_seen seen = {hdr->cluster, .heard_at = raft_now(r), .since = raft_now(r),
+    .knows_list = hdr->listed == raft_names_hash(&r->listed)};
   struct neap_reader in = neap_reader_of(body.at, body.len);
-  raft_read_voters(&in, &voters);
+  raft_read_voters(&in, &seen.voters);
   if (in.fault) {
     r->metrics.malformed++;
     return;
   }
-  /* A leader normally follows soon, so the first such answer only starts the interval. */
-  bool is_joining = knows_list && !r->seen.knows_list;
-  r->seen = (struct raft_seen){hdr->cluster, raft_now(r), voters, knows_list};
-  if (neap_may_warn(&r->seen_warnings, raft_now(r)) && !is_joining) warn_of_seen_cluster(r);
+  uint32_t rank = rank_cluster(r, &seen), previous_rank = rank_cluster(r, &r->seen);
+  if (rank < previous_rank) return;
+  if (rank == previous_rank && r->seen.cluster) seen.since = r->seen.since;
+  strcpy(seen.member, from->name);
+  r->seen = seen;
 }
 
 /* Accepts the set of founders, and joins their cluster, as soon as that is possible. */
@@ -338,7 +364,8 @@ void raft_founding_advance(struct raft *r)
 {
   const struct raft_voter *self = raft_voters_find(&r->listed, r->state.name);
   if (r->state.cluster || !self) return;
-  if (r->seen.knows_list && !accepted_set(r)) return; /* Their cluster exists already. */
+  bool may_exist = r->seen.knows_list || r->founding_ticks < FOUNDING_TICKS;
+  if (may_exist && !accepted_set(r)) return;
   struct raft_voters founders = r->listed;
   r->founders[self - r->listed.list].storage = r->state.storage;
   for (uint32_t i = 0; i < founders.count; i++)
@@ -383,8 +410,14 @@ static int check_can_change(struct raft *r, struct neap_result *result)
 
 static const char *describe_unfit(const struct raft *r, const struct raft_member *member)
 {
-  if (member->progress.has_minority_state) return raft_health_texts[RAFT_OUTVOTED];
-  return raft_health_texts[raft_member_health(r, member)];
+  enum raft_health health = raft_member_health(r, member);
+  if (health == RAFT_HEALTHY && member->progress.has_minority_state) health = RAFT_OUTVOTED;
+  raft_each_member (r, other) {
+    bool is_successor = other != member && !strcmp(other->name, member->name);
+    if (health == RAFT_SILENT && is_successor && raft_member_is_responsive(r, other))
+      return "runs with new storage, so it cannot vote";
+  }
+  return raft_health_texts[health];
 }
 
 int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_result *result)
@@ -406,8 +439,8 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
       "NEAP_VOTERS",
       name);
   if (raft_member_health(r, learner) != RAFT_HEALTHY)
-    return refuse(result, "'%s' has not caught up: it has %" PRIu64 " of %" PRIu64 " entries", name,
-      learner->progress.match, r->commit);
+    return refuse(result, "'%s' %s; it has %" PRIu64 " of %" PRIu64 " entries", name,
+      describe_unfit(r, learner), learner->progress.match, r->commit);
   if (learner->progress.has_minority_state)
     return refuse(result, "'%s' %s", name, describe_unfit(r, learner));
   if (!raft_voters_add(&voters, name, learner->storage))
@@ -420,25 +453,39 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
 {
   struct raft *r = (struct raft *)layer;
   struct raft_voters voters = {0};
-  const struct raft_member *useless = NULL;
-  uint32_t useful = 0;
+  const struct raft_member *useless = NULL, *differing = NULL;
+  uint32_t useful_count = 0, differing_count = 0;
   if (check_can_change(r, result)) return NEAP_REFUSED;
-  if (!raft_voters_find(&r->voters, name)) return refuse(result, "'%s' is not a voter", name);
+  const struct raft_voter *voter = raft_voters_find(&r->voters, name);
+  if (!voter) return refuse(result, "'%s' is not a voter", name);
+  const struct raft_member *removed = find_member(r, name, voter->storage);
   raft_each_member (r, member) {
-    if (!member->is_voter || !strcmp(member->name, name)) continue;
+    if (!member->is_voter || member == removed) continue;
     raft_voters_add(&voters, member->name, member->storage);
-    /* Among fewer voters, a state that differs might become the majority's. */
-    if (raft_member_is_useful(r, member) && !member->progress.has_minority_state)
-      useful++;
-    else
+    if (!raft_member_is_useful(r, member)) {
       useless = member;
+      continue;
+    }
+    useful_count++;
+    if (!member->progress.has_minority_state) continue;
+    differing = member;
+    differing_count++;
   }
   if (!voters.count) return refuse(result, "'%s' is the only voter; add another first", name);
-  if (useless && useful <= voters.count / 2)
+  if (useful_count <= voters.count / 2)
     return refuse(result,
       "without '%s', no majority of the voters would be useful; first repair or remove '%s', "
       "which %s",
       name, useless->name, describe_unfit(r, useless));
+  /* A state that differs must not become the majority's. Nor may the right one lose its majority,
+   * unless the removed voter does not contribute to that anyway. */
+  bool contributes = raft_member_is_useful(r, removed) && !removed->progress.has_minority_state;
+  bool loses_majority = contributes && useful_count - differing_count <= voters.count / 2;
+  if (differing_count > voters.count / 2 || loses_majority)
+    return refuse(result,
+      "without '%s', no majority of the voters would have the right state; first add a voter, or "
+      "remove '%s', which %s",
+      name, differing->name, describe_unfit(r, differing));
   append_voters(r, &voters);
   return 0;
 }
@@ -491,6 +538,7 @@ static void add_health(struct raft *r, const struct raft_member *member, struct 
   uint64_t overdue_sync = is_self ? r->log.overdue_sync : member->progress.overdue_sync;
   if (health > RAFT_HEALTHY && health != RAFT_APPLYING && health != RAFT_NO_MAJORITY)
     neap_result_string(result, "problem", raft_health_texts[health]);
+  if (health == RAFT_WITHHELD) neap_result_bool(result, "withheld", true);
   if (overdue_sync) neap_result_duration(result, "syncing_for", overdue_sync);
 }
 
@@ -500,8 +548,8 @@ static void add_members(struct raft *r, struct neap_result *result)
     neap_result_record(result, NULL);
     neap_result_string(result, "name", member->name);
     add_id(result, "storage", member->storage);
-    if (member->progress.has_denied || member->storage == r->state.retired)
-      neap_result_bool(result, "denied", true);
+    if (member->progress.is_retired || member->storage == r->state.retired)
+      neap_result_bool(result, "retired", true);
     neap_result_bool(result, "voter", member->is_voter);
     if (member == r->self) neap_result_bool(result, "self", true);
     if (member->is_voter && is_reachable(r, member)) neap_result_bool(result, "reachable", true);
@@ -548,6 +596,7 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
     neap_result_record(result, "seen");
     add_id(result, "cluster", r->seen.cluster);
     neap_result_string(result, "voters", format_names(&r->seen.voters, names));
+    neap_result_string(result, "member", r->seen.member);
     neap_result_bool(result, "knows_list", r->seen.knows_list);
     neap_result_end(result);
   }
@@ -563,6 +612,7 @@ int raft_op_status(struct neap_layer *layer, const char *argument, struct neap_r
   if (r->health.own != RAFT_HEALTHY)
     neap_result_string(result, "unready", raft_health_texts[r->health.own]);
   neap_result_bool(result, "changing", r->commit < r->voters_index || r->leading.successor);
+  if (r->snapshot.error[0]) neap_result_string(result, "snapshot_error", r->snapshot.error);
   if (r->compare.difference.count)
     neap_result_string(result, "difference", r->compare.difference.text);
   if (r->metrics.outvoted) neap_result_uint(result, "outvoted_at", r->state.hashes.judged_index);

@@ -24,8 +24,9 @@ never start them again.
 
 -- Returns the summary of the old log, or nil and a message.
 local function run(directory, force)
-  local store, _, detail = open_store(Run.active.world, nil, "raft", { directory = directory },
+  local store, code, detail = open_store(Run.active.world, nil, "raft", { directory = directory },
     not force)
+  if code == "refused" then return nil, directory .. " is in use; stop its member first" end
   if not store then return nil, detail end
   local summary, err = ffi.new "struct neap_raft_summary", ffi.new "struct neap_error"
   if C.neap_bind_raft_recover(store.world.pointer, store.c, summary, err) < 0 then
@@ -42,6 +43,9 @@ end
 ---@return integer status
 ---@return string? message
 function recover.main(args)
+  if fs.type(args.directory) == "file" then
+    return 1, args.directory .. " is a file; name a directory that contains it as raft.db"
+  end
   local path = args.directory .. "/raft.db"
   if fs.type(path) ~= "file" then return 1, path .. " does not exist" end
   -- A store without its lock file is a backup. It must stay one until it has been recovered.

@@ -22,7 +22,7 @@ local function missing_voters(snapshot, channel, status)
   local missing, count = {}, 0
   local limit = snapshot:number(channel, "raft", "election_timeout")
   for _, other in ipairs(status.members) do
-    local is_heard = other.silent_for and other.silent_for.ns < limit and not other.denied
+    local is_heard = other.silent_for and other.silent_for.ns < limit and not other.retired
       or status.role == "founding" and other.storage
     if other.voter then count = count + 1 end
     if other.voter and not other.self and not is_heard then table.insert(missing, other) end
@@ -60,8 +60,11 @@ local function add_voter(answer, snapshot, channel, status, voter, may_be_health
   if has_new_storage(status, voter) then
     answer.cause = answer.cause or "restarted"
     answer:add("%s %s, so it cannot vote", name,
-      voter.denied and "has lost entries that it had acknowledged" or "runs with new storage")
+      voter.retired and "has lost entries that it had acknowledged" or "runs with new storage")
     if not status.leader then return end
+    if name == channel.name and not voter.retired then
+      answer:add("if another process still runs as %s, stop this one and remove no voter", name)
+    end
     local leader = text.variable(status.leader)
     return answer:suggest("%s.raft:remove_voter %q", leader, name)
       :suggest("%s.raft:add_voter %q -- once the removal is committed", leader, name)
@@ -77,7 +80,9 @@ local function without_cluster(status, name, missing)
   if seen and seen.knows_list then
     return Answer.problem("%s has no data, and waits for a leader of cluster %s", name,
       seen.cluster)
-      :add("keep the directories of its voters %s: one may hold the last copy", seen.voters), {}
+      :add("keep the directories of %s and its other members: one may hold the last copy",
+        seen.member)
+      :add("if most of the voters %s are lost for good, see `neap help recover`", seen.voters), {}
   end
   local answer = Answer.problem("%s is not a listed voter, and no leader has admitted it", name)
   for _, other in ipairs(status.members) do
@@ -110,9 +115,11 @@ end
 
 local function without_leader(snapshot, channel, status, silent, count)
   local name, majority, missing, reachable = channel.name, math.floor(count / 2) + 1, {}, {}
+  local wiped = 0
   for _, voter in ipairs(silent) do
-    local is_reachable = voter.reachable and not has_new_storage(status, voter)
-    table.insert(is_reachable and reachable or missing, voter)
+    local is_wiped = has_new_storage(status, voter)
+    if is_wiped then wiped = wiped + 1 end
+    table.insert(voter.reachable and not is_wiped and reachable or missing, voter)
   end
   local answer
   if not status.leader and count - #silent < majority and missing[1] then
@@ -123,7 +130,8 @@ local function without_leader(snapshot, channel, status, silent, count)
     if reachable[1] then
       answer:add("%s can be reached, and may follow a leader that %s does not hear",
         names_of(reachable), name)
-    elseif status.leaderless_for and status.leaderless_for.ns > RECOVERY_HINT_NS then
+    elseif count - wiped < majority
+      or status.leaderless_for and status.leaderless_for.ns > RECOVERY_HINT_NS then
       answer:add "if a majority of the voters is lost for good, see `neap help recover`"
     end
     return answer, missing
@@ -143,10 +151,26 @@ local function without_leader(snapshot, channel, status, silent, count)
     status.leader and {} or missing
 end
 
+-- Returns the problem with the members that the leader sends no snapshot, if there are any.
+local function explain_withheld(status)
+  local waiting = {}
+  for _, other in ipairs(status.leader and status.members or {}) do
+    if other.withheld then table.insert(waiting, other) end
+  end
+  if not waiting[1] then return nil end
+  return Answer.problem("the leader %s sends no snapshot to %s, because its own state differs",
+    status.leader, names_of(waiting)):blame(status.leader)
+    :suggest "start a voter that has the majority's state"
+    :suggest("if none is left, restart %s with compare = false, which makes its state the "
+      .. "cluster's", status.leader)
+end
+
 -- Returns the problem with the voters or the leader, if any, and the members that are missing.
 local function explain_quorum(snapshot, channel, status)
   local name, missing, count = channel.name, missing_voters(snapshot, channel, status)
   if status.role == "founding" then return without_cluster(status, name, missing) end
+  local withheld = explain_withheld(status)
+  if withheld then return withheld, status.role == "leader" and missing or {} end
   if not status.leader or status.leaderless_for then
     return without_leader(snapshot, channel, status, missing, count)
   end
@@ -241,7 +265,7 @@ local function add_health(answer, channel, status)
 end
 
 -- Returns the problem with the voters that are not useful, or with this member, if there is one.
-local function explain_health(status)
+local function explain_health(name, status)
   local answers = {}
   for _, other in ipairs(status.members) do
     local is_replaced = other.voter and has_new_storage(status, other) -- See add_voter.
@@ -249,6 +273,10 @@ local function explain_health(status)
       table.insert(answers,
         Answer.problem("%s is not ready: it %s", other.name, other.problem):blame(other.name))
     end
+  end
+  if status.snapshot_error then
+    table.insert(answers, Answer.problem("%s cannot take a snapshot, so its log keeps growing: %s",
+      name, status.snapshot_error):blame(name))
   end
   return answers[1] and Answer.merge(answers)
 end
@@ -290,7 +318,8 @@ function raft.explain(snapshot, channel)
   local answer, missing = explain_quorum(snapshot, channel, status)
   local waits = describe_waits(snapshot, channel, status)
   local lossy = heard_with(snapshot, channel, status, "excess_loss")
-  local unhealthy = status.leader and not status.leaderless_for and explain_health(status)
+  local unhealthy = status.leader and not status.leaderless_for
+    and explain_health(channel.name, status)
   answer = answer or explain_streams(snapshot, channel, status)
   answer = add_difference(answer, channel.name, status)
   if answer then

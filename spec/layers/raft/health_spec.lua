@@ -118,6 +118,15 @@ describe("the health of raft", function()
     end))
   end
 
+  it("counts on no idle disk whose sync is known to be overdue", test(WITH_DAN, function(c, leader)
+    local _, hung, other = c:leader { "ann", "bob", "cho" }
+    for _, name in ipairs { hung, "dan" } do c:set_sync_time(name, "1h") end
+    c:run_until("two warnings", function() return #c.warnings == 2 end)
+    local layer = c:run "300ms"[leader].raft
+    assert.same({ nil, nil, 0 },
+      { layer:remove_voter(other), (layer:add_voter "dan"), layer.spare_voters })
+  end))
+
   it("notices the hung disk of a leader", test({}, function(c, leader, a)
     c:set_sync_time(leader, "1h")
     assert(c:write(a, "x=1"))

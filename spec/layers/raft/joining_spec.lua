@@ -53,6 +53,38 @@ describe("a raft member with empty storage", function()
       assert.same({ "founding", "founding" }, { c:run "5s".ann.raft.role, c.bob.raft.role })
     end))
 
+  it("founds no second cluster beside a learner", test({ learners = { "dan" } }, function(c, leader)
+    assert(c:write(leader, "x=1"))
+    local voters = { "ann", "bob", "cho" }
+    for _, name in ipairs(voters) do c.sim:wipe(name) end
+    for _, name in ipairs(voters) do c.sim:restart(name) end
+    c:run "5s"
+    for _, name in ipairs(voters) do assert.equal("founding", c[name].raft.role) end
+    for _, text in ipairs { tostring(why(c.ann)), table.concat(c.warnings, "\n") } do
+      expect.has(text, "keep the directories of dan", "neap help recover")
+    end
+  end))
+
+  it("does not found again a cluster that has grown from it alone",
+    test({ voters = { "ann" }, learners = { "bob", "cho" } }, function(c)
+      change(c, "ann", "add_voter", "bob")
+      change(c, "ann", "add_voter", "cho")
+      assert(c:write("ann", "x=1"))
+      c.sim:wipe "ann"
+      c.sim:restart "ann"
+      assert.equal(1, c:run "1ms":converge())
+      assert.same({ "learner", false }, { c.ann.raft.role, c.ann.raft.ready })
+    end))
+
+  it("is told of the cluster that resembles its list, not of a stray one", test({}, function(c)
+    c.is_unchecked = true
+    start(c, "eve", "eve"):run "1s"
+    start(c, "dan", "ann,bob,cho,dan")
+    for _ = 1, 20 do expect.has(tostring(why(c:run "150ms".dan)), "NEAP_VOTERS=ann,bob,cho") end
+    assert.equal(1, count_warnings(c, "to ann,bob,cho instead"))
+    assert.equal(0, count_warnings(c, "to eve instead"))
+  end))
+
   it("joins with any earlier list, after snapshots and restarts",
     test({ learners = { "dan" }, raft = { snapshot_bytes = "1B" } }, function(c, leader, a, b)
       change(c, leader, "add_voter", "dan")

@@ -21,7 +21,7 @@ end
 
 describe("founding a raft cluster", function()
   it("needs no set-up for one voter", test({ empty = true, voters = {} }, function(c)
-    assert(c:start "ann":run "1ms":write("ann", "x=1", "100ms"))
+    assert(c:start "ann":run "1ms":write("ann", "x=1", "400ms"))
   end))
 
   it("waits for all listed voters, and says so", test(EMPTY, function(c)

@@ -103,6 +103,29 @@ describe("an outvoted replica", function()
     assert(c[leader].raft:remove_voter(a))
   end))
 
+  it("does not prevent the replacement of a lost voter", test(3, function(c, leader, a, b)
+    outvote(c, a, leader)
+    c.sim:wipe(b)
+    c.sim:restart(b)
+    local layer = c:run "2s"[leader].raft
+    assert.matches(b .. "', which runs with new storage", select(3, layer:remove_voter(a)))
+    assert(layer:remove_voter(b))
+    assert(c:run "2s"[leader].raft:add_voter(b))
+    assert.same({ a, true }, { refusing(c:run "1s"), c[b].raft.ready })
+    assert.is_nil(c.states[b].extra)
+    c.errors = {}
+  end))
+
+  it("does not become the majority by removals", test(5, function(c, leader, a, b, d, e)
+    c.states[a].extra, c.states[b].extra = "wrong", "wrong"
+    fill(c, leader)
+    c.sim:kill(d)
+    c.sim:kill(e)
+    assert(c:run "2s"[leader].raft:remove_voter(d))
+    assert.matches("right state", select(3, c:run "2s"[leader].raft:remove_voter(e)))
+    c.errors = {}
+  end))
+
   it("serves again once it agrees", test(3, function(c, leader, a)
     local election = c.states[a].replica:election "e"
     outvote(c, a, leader)
@@ -152,8 +175,22 @@ describe("an outvoted replica", function()
     c.sim:kill(a)
     c.sim:restart(b)
     assert.same({ leader }, { c:run "5s":find_leader(), c.states[b].extra })
+    for _, name in ipairs { leader, b } do
+      assert.matches(leader .. " sends no snapshot to " .. b, tostring(why(c[name])))
+    end
     c.sim:restart(a)
     assert.same({ 38 }, { c:run "5s".states[b].count, c.states[b].extra })
+    c.errors = {}
+  end))
+
+  it("sends its snapshot once the check is off", test(3, function(c, leader, a, b)
+    outvote(c, leader, a)
+    c.sim:kill(b)
+    fill(c, a, 30, 5000)
+    c.sim:kill(a)
+    c.uncompared[leader] = true
+    for _, name in ipairs { leader, b } do c.sim:restart(name) end
+    assert.same({ 38, "wrong" }, { c:run "5s".states[b].count, c.states[b].extra })
     c.errors = {}
   end))
 end)

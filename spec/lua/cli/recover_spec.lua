@@ -143,8 +143,9 @@ describe("neap recover #real #slow #once", function()
     for _, flags in ipairs { "", "--force" } do
       local text = build.run(("flock %s/raft.db-lock %s recover %s %s"):format(directory,
         build.neap, flags, directory))
-      expect.has(text, "is already open")
+      expect.has(text, "is in use; stop its member first")
     end
+    expect.has(build.run(("%s recover %s/raft.db"):format(build.neap, directory)), "is a file")
     build.run(("truncate -s 5000 %s/raft.db"):format(directory))
     expect.has(recover("--force", 1), "is corrupt")
   end)

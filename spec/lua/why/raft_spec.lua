@@ -92,7 +92,7 @@ describe("why, on the raft stack #once", function()
         assert(answer.stuck, tostring(answer))
         expect.has(answer.summary, "has had no working leader for ")
         expect.has(tostring(answer), "election_timeout")
-        if cause:find "latency" then assert.same({}, answer.responsible) end
+        if not cause:find "lost" then assert.same({}, answer.responsible) end
       end
     end)
   end
