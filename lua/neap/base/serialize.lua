@@ -60,6 +60,7 @@ function writers.number(value)
 end
 
 function writers.cdata(value)
+  if tostring(value):find "^ctype<" then return nil end -- ffi.istype accepts a type itself too.
   if ffi.istype(signed, value) then return "i" .. tostring(value):match "^-?%d+" .. ";" end
   if ffi.istype(unsigned, value) then return "u" .. tostring(value):match "^%d+" .. ";" end
   if not quantity.is(value) then return nil end

@@ -73,6 +73,7 @@ Replica.__index = Replica
 function Replica:submit(command, options)
   local limit = Log.limit("submit", options)
   if not self.has_machine then errors.raise "submit: neap.replicate got no option 'apply'" end
+  if command == nil then errors.raise "submit: the command must not be nil" end
   local bytes, problem = serialize.write(command, "command", math.huge) -- The send limits it.
   if not bytes then errors.raise("submit: %s", problem) end
   return self.log:propose("submit", limit, { "user", bytes })
@@ -120,7 +121,10 @@ end
 ---@return string? detail
 function Replica:set_quota(size, options)
   local limit = Log.limit("set_quota", options)
-  if argument.is_integer(size, 0, 2 ^ 53) then size = quantity.size(size) end
+  if type(size) == "number" and not argument.is_integer(size, 0, 2 ^ 53) then
+    errors.raise("set_quota: expected a whole number of bytes from 0, got %s", size)
+  end
+  if type(size) == "number" then size = quantity.size(size) end
   local bytes, problem = quantity.read(size, "bytes")
   if not bytes then errors.raise("set_quota: %s", problem) end
   return self.log:propose("set_quota", limit, { "map", "set_quota", tonumber(bytes) })

@@ -16,7 +16,8 @@
 -- The writer also hashes the values. A table enters the hash of its parent with its own hash, as
 -- in a Merkle tree, so equal values have equal hashes whether or not they share tables. That
 -- matters for a constant table that `apply` stores: a member that has restored a snapshot has both
--- the constant and its copy.
+-- the constant and its copy. A table from which a cycle can be reached has no such hash; see
+-- hash_cyclic_tables.
 
 local C = require "neap.base.cdef"
 local buffer = require "string.buffer"
@@ -32,6 +33,8 @@ local INTEGER_LIMIT = 2 ^ 53 / KINDS
 local MAX_HEAD_BYTES = 8
 -- Each of these takes a few milliseconds, after which the writer lets the event loop run.
 local CHUNK_BYTES, CHUNK_KEYS = 65536, 4096
+-- Each round follows cycles one reference further, and costs a pass over them. A guess.
+local MAX_ROUNDS = 16
 local MAX_PATH_KEYS = 20 -- In an error message.
 local KEY_TYPES = { boolean = true, number = true, string = true }
 
@@ -168,7 +171,7 @@ end
 local function begin_table(self, parent, t, id)
   if debug.getmetatable(t) then refuse(parent, "has a metatable") end
   local frame = { parent = parent, parent_hash = self.hash, table = t, id = id,
-    length = list_length(t, self.pause), at = 0, depth = parent and parent.depth + 1 or 1 }
+    length = list_length(t, self.pause), at = 0 }
   frame.keys = not frame.length and sorted_keys(t, self.pause)
   frame.length = frame.length or #frame.keys
   self.hash = 0
@@ -176,30 +179,76 @@ local function begin_table(self, parent, t, id)
   return frame
 end
 
+-- Returns one hash for the tables that lead to cycles. `hashes` covers the rest of their contents,
+-- and the references between them go from sources[n] to targets[n].
+--
+-- Each round mixes the hashes of the targets into those of the sources, until that tells no further
+-- tables apart (Moore, "Gedanken-experiments on sequential machines", 1956). The result covers the
+-- outermost table and the set of distinct hashes, neither of which depends on sharing. MAX_ROUNDS
+-- can only hide a difference in the length of a long run of equal tables.
+local function hash_cyclic_tables(hashes, sources, targets, pause)
+  local previous_count, count, sum
+  for _ = 1, MAX_ROUNDS do
+    local mixed, seen = {}, {}
+    for n, id in ipairs(sources) do
+      mixed[id] = C.neap_bind_hash(mixed[id] or hashes[id], hashes[targets[n]], "", 0)
+      if n % CHUNK_KEYS == 0 then pause() end
+    end
+    hashes, previous_count, count, sum = mixed, count, 0, 0
+    for n, id in ipairs(sources) do
+      local hash = hashes[id]
+      if not seen[hash] then seen[hash], count, sum = true, count + 1, (sum + hash) % 2 ^ 52 end
+      if n % CHUNK_KEYS == 0 then pause() end
+    end
+    if count == previous_count then break end
+  end
+  return C.neap_bind_hash(hashes[1], sum, "", 0)
+end
+
+-- Adds the table with this id to the hash of the table of `frame`.
+local function hash_reference(self, graph, frame, id)
+  local is_open = not graph.hashes[id]
+  if not (is_open or graph.is_cyclic[id]) then return add_to_hash(self, graph.hashes[id]) end
+  add_to_hash(self, REFERENCE)
+  graph.is_cyclic[frame.id] = true
+  table.insert(graph.sources, frame.id)
+  table.insert(graph.targets, id)
+end
+
+-- Hashes a table whose entries have all been written, and returns the frame of its parent.
+local function end_table(self, graph, frame)
+  graph.hashes[frame.id], self.hash = self.hash, frame.parent_hash
+  if frame.parent then
+    hash_reference(self, graph, frame.parent, frame.id)
+  elseif graph.is_cyclic[frame.id] then
+    add_to_hash(self, hash_cyclic_tables(graph.hashes, graph.sources, graph.targets, self.pause))
+  else
+    add_to_hash(self, graph.hashes[frame.id])
+  end
+  return frame.parent
+end
+
 --- Writes a value, which must not change meanwhile. Raises an error with the path of any part that
---- has no encoding, or if there is a second value.
-function Writer:put(value, second)
-  if second ~= nil then error("snapshot() returns several values; return one table instead", 0) end
+--- has no encoding, or if there is a further value.
+function Writer:put(value, ...)
+  if select("#", ...) > 0 and next { ... } then
+    error("snapshot() returns several values; return one table instead", 0)
+  end
   if type(value) ~= "table" and put_scalar(self, value) then return end
-  local ids, hashes, depths, count, frame = {}, {}, {}, 0, nil -- `ids` by table; the others by id.
+  local ids, count, frame = {}, 0, nil
+  local graph = { hashes = {}, is_cyclic = {}, sources = {}, targets = {} } -- The first two by id.
   while true do
     if type(value) ~= "table" then
       if not put_scalar(self, value) then refuse(frame, "is a %s", type(value)) end
     elseif ids[value] then
-      local id = ids[value]
-      -- In a cycle, the table has no hash yet, and its distance stands for that.
-      add_to_hash(self, hashes[id] or (frame.depth - depths[id]) * KINDS + REFERENCE)
-      write_head(self, id * KINDS + REFERENCE)
+      hash_reference(self, graph, frame, ids[value])
+      write_head(self, ids[value] * KINDS + REFERENCE)
     else
       count = count + 1
       frame = begin_table(self, frame, value, count)
-      ids[value], hashes[count], depths[count] = count, false, frame.depth
+      ids[value], graph.hashes[count] = count, false
     end
-    while frame and frame.at == frame.length do
-      hashes[frame.id], self.hash = self.hash, frame.parent_hash
-      add_to_hash(self, hashes[frame.id])
-      frame = frame.parent
-    end
+    while frame and frame.at == frame.length do frame = end_table(self, graph, frame) end
     if not frame then return end
     frame.at = frame.at + 1
     local key = not frame.keys and frame.at or frame.keys[frame.at]

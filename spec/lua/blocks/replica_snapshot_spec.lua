@@ -1,11 +1,13 @@
 -- The snapshots of neap.replicate: what they keep and refuse, their hash, and their chunks.
 
+local Random = require "neap.sim.random"
 local expect = require "support.expect"
 local ffi = require "ffi"
 local group = require "support.group"
 local neap = require "neap"
 local quantity = require "neap.base.quantity"
 local snapshot = require "neap.blocks.replica_snapshot"
+local why = require "neap.why"
 
 local function encode(value, pause)
   local chunks = {}
@@ -65,6 +67,7 @@ describe("the encoding of a snapshot", function()
     { { jobs = { {}, { run = print } } }, "snapshot().jobs[2].run is a function" },
     { { ["a b"] = io.stdout }, 'snapshot()["a b"] is a userdata' },
     { { a = ffi.new "int[1]" }, "snapshot().a is a cdata" },
+    { { a = ffi.typeof "int64_t" }, "snapshot().a is a cdata" },
     { { a = setmetatable({}, { __metatable = false }) }, "snapshot().a has a metatable" },
     { { a = { 1, [{}] = 1 } }, "snapshot().a has a table as a key" },
     { { a = { [1LL] = 1 } }, "snapshot().a has a cdata as a key" },
@@ -73,6 +76,12 @@ describe("the encoding of a snapshot", function()
       expect.has(select(2, pcall(encode, case[1])), case[2])
     end)
   end
+
+  it("refuses further results of snapshot, even after a nil", function()
+    local writer = snapshot.writer(os.clock, os.clock)
+    expect.has(select(2, pcall(writer.put, writer, 1, nil, false)), "several values")
+    writer:put(1, nil)
+  end)
 
   it("refuses bytes that end early or late", function()
     local bytes = encode { "one", { 0.5 } }
@@ -112,7 +121,8 @@ end)
 
 describe("the hash of a snapshot", function()
   it("differs for different values", function()
-    local to_root, to_self, one, two, long = { {} }, { {} }, { 1 }, { 2 }, ("x"):rep(70000)
+    local to_root, to_self = { {}, "outer" }, { {}, "outer" }
+    local one, two, long = { 1 }, { 2 }, ("x"):rep(70000)
     to_root[1][1], to_self[1][1] = to_root, to_self[1]
     local seen = {}
     for _, value in ipairs { {}, { {} }, { 1, 2 }, { 2, 1 }, { a = "bc" }, { ab = "c" }, to_root,
@@ -124,10 +134,36 @@ describe("the hash of a snapshot", function()
 
   it("is the same whether or not equal tables are shared", function()
     local role = { rights = { "read" } }
-    role.rights.owner = role
     assert.equal(hash_of { role, { role } }, hash_of { copy(role), { role } })
     role.rights.owner = role
     assert.equal(hash_of { role, { role } }, hash_of { copy(role), { role } })
+    assert.equal(hash_of { role, role.rights }, hash_of { copy(role), role.rights })
+  end)
+
+  it("tells apart references to equal tables with different parents", function()
+    local a, b = { name = "a" }, { name = "b" }
+    a.card, b.card = { owner = a }, { owner = b }
+    assert.not_equal(hash_of { a, b, a.card }, hash_of { a, b, b.card })
+  end)
+
+  it("is equal for two tables of a random graph just if no path tells them apart", function()
+    local function are_alike(a, b, assumed)
+      if type(a) ~= "table" or type(b) ~= "table" then return a == b end
+      local pair = ("%p %p"):format(a, b)
+      if assumed[pair] then return true end
+      assumed[pair] = true
+      return are_alike(a[1], b[1], assumed) and are_alike(a[2], b[2], assumed)
+    end
+    local counts = { [true] = 0, [false] = 0 }
+    for seed = 1, 500 do
+      local random, tables = Random.new(seed), { {}, {}, {}, {}, {}, {} }
+      local function pick() return random:chance(0.9) and random:pick(tables) end
+      for _, t in ipairs(tables) do t[1], t[2] = pick(), pick() end
+      local are_equal = hash_of(tables[1]) == hash_of(tables[2])
+      assert.equal(are_alike(tables[1], tables[2], {}), are_equal, "seed " .. seed)
+      counts[are_equal] = counts[are_equal] + 1
+    end
+    assert.is_true(counts[true] > 50 and counts[false] > 50)
   end)
 end)
 
@@ -166,5 +202,20 @@ describe("a replica", function()
       function(state) table.insert(state.jobs, setmetatable({}, {})) end)
     expect.has(g.errors[1], "snapshot().jobs[1] has a metatable")
     assert.equal(20, #g.state.jobs)
+  end)
+
+  it("shows a refused snapshot in why and a metric, until one succeeds", function()
+    local g = start(function() return { run = print } end, function() end)
+    assert.is_true(g.ann.channel.raft.snapshots_failed > 0)
+    expect.has(why(g.ann.channel).summary, "ann cannot take a snapshot", "raised an error")
+    g.state.run = nil
+    for _ = 1, 20 do g:call(function() neap.assert(g.ann:submit "next") end) end
+    g:run "1s"
+    assert.is_false(why(g.ann.channel).stuck)
+  end)
+
+  it("refuses nil as a command", function()
+    local g = start(function() return {} end, function() end)
+    expect.has(select(2, pcall(g.ann.submit, g.ann)), "submit: the command must not be nil")
   end)
 end)
