@@ -2,9 +2,10 @@
 
 local expect = {}
 
---- Asserts that `text` contains `expected`.
-function expect.has(text, expected)
+--- Asserts that `text` contains `expected`, and any further strings.
+function expect.has(text, expected, ...)
   assert(text:find(expected, 1, true), ("expected to find %q in:\n%s"):format(expected, text))
+  if select("#", ...) > 0 then expect.has(text, ...) end
 end
 
 --- Asserts that tostring(value) contains all the given strings.
