@@ -6,7 +6,6 @@
 
 #include <errno.h>
 #include <limits.h>
-#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -108,18 +107,6 @@ int neap_wait(struct neap *neap)
 
 /* ---- Lifecycle ---- */
 
-unsigned neap_api_fork_depth;
-
-static void on_fork_in_child(void)
-{
-  neap_api_fork_depth++;
-}
-
-__attribute__((constructor)) static void watch_forks(void)
-{
-  NEAP_ASSERT(pthread_atfork(NULL, NULL, on_fork_in_child) == 0);
-}
-
 static void destroy(struct neap *neap)
 {
   neap_api_close_lua(neap);
@@ -145,7 +132,7 @@ struct neap *neap_new_with(const struct neap_options *options)
     return NULL;
   }
   neap->wakeup_fd = -1;
-  neap->fork_depth = neap_api_fork_depth;
+  neap->fork_depth = neap_real_fork_depth;
   if (neap_api_open_lua(neap, options && options->repl) == 0 && open_wakeup(neap) == 0) return neap;
   destroy(neap);
   return NULL;

@@ -18,6 +18,7 @@
 #include "base/logger.h"
 #include "bind/bind.h"
 #include "neap.h"
+#include "real/real.h"
 
 struct neap {
   lua_State *L;                /* Owned. The module neap.embed is at index 1 of its stack. */
@@ -29,7 +30,7 @@ struct neap {
   struct neap_logger *logger;  /* Owned by L. */
   void (*log_callback)(const struct neap_log_entry *entry, void *context);
   void *log_context;
-  unsigned fork_depth; /* neap_api_fork_depth in the process that created the instance. */
+  unsigned fork_depth; /* neap_real_fork_depth in the process that created the instance. */
   bool has_repl;
   int wakeup_fd;      /* An eventfd that the event loop watches. */
   bool should_return; /* A wakeup or an event for the application ends the current step. */
@@ -103,14 +104,11 @@ int neap_api_check_timeout(int timeout_ms, const char *function);
 /* Fails with NEAP_E_INVALID because `argument` of the public function `function` is NULL. */
 int neap_api_fail_null(const char *function, const char *argument) __attribute__((cold));
 
-/* Increases in the child of each fork(). Comparing it is cheaper than calling getpid(). */
-extern unsigned neap_api_fork_depth;
-
 /* Tests whether this process got `neap` through fork(). It then shares the epoll set and the
  * sockets with its parent, and any use of them would disturb the parent. */
 static inline bool neap_api_is_inherited(const struct neap *neap)
 {
-  return neap->fork_depth != neap_api_fork_depth;
+  return neap->fork_depth != neap_real_fork_depth;
 }
 
 /* Returns 0 if `neap` can be used now. Otherwise fails with NEAP_E_INVALID. */

@@ -28,9 +28,17 @@ struct neap_world *neap_bind_check_world(lua_State *L)
   return bind->world;
 }
 
+bool neap_bind_is_inherited(const struct neap_world *world)
+{
+  const struct neap_bind *bind = world->host;
+  return bind->is_real && bind->fork_depth != neap_real_fork_depth;
+}
+
 struct neap_bind *neap_bind_enter(lua_State *L)
 {
   struct neap_bind *bind = neap_bind_check_world(L)->host;
+  if (neap_bind_is_inherited(bind->world))
+    neap_bind_raise(L, "a forked child cannot use the event loop of its parent process");
   /* A finalizer may have interrupted code that uses what the caller is about to change or free. */
   if (!bind->is_garbage && neap_bind_in_finalizer(L))
     neap_bind_raise(L, "cannot run, change or close a stack in a finalizer");

@@ -74,11 +74,16 @@ struct neap_bind {
   /* The world's finalizer is closing it. That can happen at any allocation, so no code of the
    * application may run. */
   bool is_garbage;
-  int pid;          /* Of the process that has created a real world; 0 in a simulation. */
-  uint32_t last_id; /* Most recently assigned channel id. */
+  bool is_real;
+  unsigned fork_depth; /* neap_real_fork_depth when the world was created. */
+  uint32_t last_id;    /* Most recently assigned channel id. */
   struct neap_bind_channel *channels;
   struct neap_in_flight *in_flight;
 };
+
+/* Returns true in a forked child, which shares the sockets and the epoll set of a real world with
+ * its parent, and so must neither run nor close it. */
+NEAP_EXPORT bool neap_bind_is_inherited(const struct neap_world *world);
 
 /* A Lua handle for a message. It has no padding, so the JIT compiler can allocate it inline. */
 struct neap_box {

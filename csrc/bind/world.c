@@ -307,7 +307,8 @@ static int world_real(lua_State *L)
   if (!seed && getrandom(&seed, sizeof seed, 0) != (ssize_t)sizeof seed)
     return luaL_error(L, "cannot seed the random generator: getrandom: %s", strerror(errno));
   struct neap_bind *bind = world_push(L);
-  bind->pid = getpid();
+  bind->is_real = true;
+  bind->fork_depth = neap_real_fork_depth;
   bind->world = neap_real_new(seed, &err);
   if (!bind->world) return luaL_error(L, "cannot create the event loop: %s", err.text);
   bind->world->host = bind;
@@ -384,9 +385,7 @@ static int world_step(lua_State *L)
 static int world_close(lua_State *L)
 {
   struct neap_bind *bind = luaL_checkudata(L, 1, "neap.world");
-  if (!bind->world) return 0;
-  /* A forked child shares the sockets and the epoll set with its parent. */
-  if (bind->pid && bind->pid != getpid()) return 0;
+  if (!bind->world || neap_bind_is_inherited(bind->world)) return 0;
   lua_settop(L, 1);
   neap_bind_enter(L);
   neap_bind_watchdog_forget(bind->world);

@@ -8,6 +8,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <sched.h>
+#include <pthread.h>
 #include <sodium.h>
 #include <stdlib.h>
 #include <sys/timerfd.h>
@@ -382,6 +383,18 @@ static const struct neap_world_class real_class = {
   .step = real_step,
   .wake = real_wake,
 };
+
+unsigned neap_real_fork_depth;
+
+static void on_fork_in_child(void)
+{
+  neap_real_fork_depth++;
+}
+
+__attribute__((constructor)) static void watch_forks(void)
+{
+  NEAP_ASSERT(pthread_atfork(NULL, NULL, on_fork_in_child) == 0);
+}
 
 bool neap_real_reserve_stdio(void)
 {

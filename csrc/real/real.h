@@ -25,6 +25,9 @@ bool neap_real_reserve_stdio(void);
  * failure. */
 struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err);
 
+/* Increases in the child of each fork(). Comparing it is cheaper than calling getpid(). */
+extern unsigned neap_real_fork_depth;
+
 struct neap_watch;
 
 /* Called from the event loop when a watched descriptor is readable. */

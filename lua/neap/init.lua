@@ -86,7 +86,7 @@ end
 --- after neap.stop(). An error in the function ends the run and is raised again. Unhandled errors
 --- of callbacks and other coroutines are logged at once, and the first is raised at the end. In
 --- every case, the shutdown hooks are called and open channels leave. Calls cannot be nested.
---- A forked child may exit without affecting its parent's members, but gets an error if it waits.
+--- A forked child may exit without affecting its parent's members, but cannot use them.
 ---@api neap.run
 ---@param f function
 ---@param options? neap.RunOptions

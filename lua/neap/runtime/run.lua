@@ -56,7 +56,9 @@ local owns_process = false -- See Run.own_process.
 ---@param f function
 function Run.add_hook(f) table.insert(hooks, f) end
 
-local function is_inherited(self) return self.pid ~= core.pid() end
+local function is_inherited(self)
+  return self.world.pointer and C.neap_bind_is_inherited(self.world.pointer)
+end
 
 local function close_world(world)
   if world.repl_server then world.repl_server:close() end
@@ -76,7 +78,6 @@ function Run.new(main, options)
   local self = setmetatable({
     world = world, phase = "running", timeout = options.shutdown_timeout, reload = options.reload,
     catches_signals = options.signals or options.signals == nil and owns_process,
-    pid = core.pid(),
     started = false, -- the main function has been called
     returned = false, -- the main function has returned
     failure = nil, -- `{ value }` if the main function has raised an error or is deadlocked

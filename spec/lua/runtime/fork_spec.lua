@@ -37,6 +37,8 @@ describe("a forked child #real #slow #once", function()
     { "os.exit(3)", "status\t3" },
     { "return", "status\t0" },
     { "error 'failed'", "status\t1", "failed" },
+    { "bob.channel:close()", "status\t1", "a forked child cannot use the event loop" },
+    { "bob:leave()", "status\t1", "a forked child cannot use the event loop" },
     { "neap.sleep '1s'", "status\t1", "a forked child cannot use the event loop" },
   } do
     it("leaves the members of its parent alone after " .. case[1], function()
