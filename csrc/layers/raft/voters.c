@@ -4,7 +4,7 @@
  * durably accepts that set, once, and its hash is the id of the cluster. It joins the cluster when
  * all have accepted the same set, or another member has joined. A voter that has joined never
  * accepts a set again, so voters that have lost their disks cannot found a second cluster while one
- * of the list has not. Nor do they if any other member of their cluster answers their HELLO.
+ * of the list has not. Nor do they if another member answers their HELLO within FOUNDING_TICKS.
  *
  * Joining. A cluster answers the HELLO of any other member with CLUSTER, which says whether it has
  * ever had the voters that the member lists. Only then does the member follow its leader.
@@ -438,11 +438,9 @@ int raft_op_add_voter(struct neap_layer *layer, const char *name, struct neap_re
       "no learner called '%s' is responding; start it first, with the present voters in "
       "NEAP_VOTERS",
       name);
-  if (raft_member_health(r, learner) != RAFT_HEALTHY)
+  if (raft_member_health(r, learner) != RAFT_HEALTHY || learner->progress.has_minority_state)
     return refuse(result, "'%s' %s; it has %" PRIu64 " of %" PRIu64 " entries", name,
       describe_unfit(r, learner), learner->progress.match, r->commit);
-  if (learner->progress.has_minority_state)
-    return refuse(result, "'%s' %s", name, describe_unfit(r, learner));
   if (!raft_voters_add(&voters, name, learner->storage))
     return refuse(result, "a cluster has at most %d voters", RAFT_MAX_VOTERS);
   append_voters(r, &voters);
@@ -454,7 +452,7 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
   struct raft *r = (struct raft *)layer;
   struct raft_voters voters = {0};
   const struct raft_member *useless = NULL, *differing = NULL;
-  uint32_t useful_count = 0, differing_count = 0;
+  uint32_t useful_count = 0, agreeing_count = 0;
   if (check_can_change(r, result)) return NEAP_REFUSED;
   const struct raft_voter *voter = raft_voters_find(&r->voters, name);
   if (!voter) return refuse(result, "'%s' is not a voter", name);
@@ -467,9 +465,10 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
       continue;
     }
     useful_count++;
-    if (!member->progress.has_minority_state) continue;
-    differing = member;
-    differing_count++;
+    if (member->progress.has_minority_state)
+      differing = member;
+    else
+      agreeing_count++;
   }
   if (!voters.count) return refuse(result, "'%s' is the only voter; add another first", name);
   if (useful_count <= voters.count / 2)
@@ -477,11 +476,10 @@ int raft_op_remove_voter(struct neap_layer *layer, const char *name, struct neap
       "without '%s', no majority of the voters would be useful; first repair or remove '%s', "
       "which %s",
       name, useless->name, describe_unfit(r, useless));
-  /* A state that differs must not become the majority's. Nor may the right one lose its majority,
-   * unless the removed voter does not contribute to that anyway. */
+  /* The right state must keep a majority. If the removed voter does not contribute to that anyway,
+   * half is enough, which still keeps any other state from becoming the majority's. */
   bool contributes = raft_member_is_useful(r, removed) && !removed->progress.has_minority_state;
-  bool loses_majority = contributes && useful_count - differing_count <= voters.count / 2;
-  if (differing_count > voters.count / 2 || loses_majority)
+  if (agreeing_count < (contributes ? voters.count / 2 + 1 : (voters.count + 1) / 2))
     return refuse(result,
       "without '%s', no majority of the voters would have the right state; first add a voter, or "
       "remove '%s', which %s",

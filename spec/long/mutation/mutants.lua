@@ -3030,8 +3030,8 @@ return {
     { name = "raft-promotes-lagging-learner",
       specs = { "layers/raft/voters_spec" },
       doc = "A learner becomes a voter before it has caught up.",
-      from = "if (raft_member_health(r, learner) != RAFT_HEALTHY)",
-      to = "if (false)" },
+      from = "if (raft_member_health(r, learner) != RAFT_HEALTHY ||",
+      to = "if (false ||" },
   },
   ["lua/neap/blocks/replica_lock.lua"] = {
     { name = "lock-renews-too-rarely",

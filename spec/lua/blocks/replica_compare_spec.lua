@@ -119,10 +119,13 @@ describe("an outvoted replica", function()
   it("does not become the majority by removals", test(5, function(c, leader, a, b, d, e)
     c.states[a].extra, c.states[b].extra = "wrong", "wrong"
     fill(c, leader)
-    c.sim:kill(d)
     c.sim:kill(e)
-    assert(c:run "2s"[leader].raft:remove_voter(d))
-    assert.matches("right state", select(3, c:run "2s"[leader].raft:remove_voter(e)))
+    assert(c:run "2s"[leader].raft:remove_voter(e))
+    c:run "1s":set_sync_time(d, "1h")
+    fill(c, leader, 1)
+    assert.matches("right state", select(3, c:run "2s"[leader].raft:remove_voter(d)))
+    c:split { b } -- Its state would count again when it returns.
+    assert.matches("right state", select(3, c:run "2s"[leader].raft:remove_voter(d)))
     c.errors = {}
   end))
 
