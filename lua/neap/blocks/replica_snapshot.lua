@@ -21,6 +21,7 @@
 
 local C = require "neap.base.cdef"
 local buffer = require "string.buffer"
+local clear_table = require "table.clear"
 local ffi = require "ffi"
 local keys = require "neap.base.keys"
 local serialize = require "neap.base.serialize"
@@ -185,16 +186,18 @@ end
 -- Each round mixes the hashes of the targets into those of the sources, until that tells no further
 -- tables apart (Moore, "Gedanken-experiments on sequential machines", 1956). The result covers the
 -- outermost table and the set of distinct hashes, neither of which depends on sharing. MAX_ROUNDS
--- can only hide a difference in the length of a long run of equal tables.
+-- hides the length, order and number of runs of equal tables that are longer than that.
 local function hash_cyclic_tables(hashes, sources, targets, pause)
-  local previous_count, count, sum
+  local mixed, seen, count, sum = {}, {}, nil, nil
   for _ = 1, MAX_ROUNDS do
-    local mixed, seen = {}, {}
+    for id = 1, #hashes do mixed[id] = hashes[id] end
     for n, id in ipairs(sources) do
-      mixed[id] = C.neap_bind_hash(mixed[id] or hashes[id], hashes[targets[n]], "", 0)
+      mixed[id] = C.neap_bind_hash(mixed[id], hashes[targets[n]], "", 0)
       if n % CHUNK_KEYS == 0 then pause() end
     end
-    hashes, previous_count, count, sum = mixed, count, 0, 0
+    local previous_count = count
+    hashes, mixed, count, sum = mixed, hashes, 0, 0
+    clear_table(seen)
     for n, id in ipairs(sources) do
       local hash = hashes[id]
       if not seen[hash] then seen[hash], count, sum = true, count + 1, (sum + hash) % 2 ^ 52 end
@@ -246,7 +249,7 @@ function Writer:put(value, ...)
     else
       count = count + 1
       frame = begin_table(self, frame, value, count)
-      ids[value], graph.hashes[count] = count, false
+      ids[value], graph.hashes[count], graph.is_cyclic[count] = count, false, false
     end
     while frame and frame.at == frame.length do frame = end_table(self, graph, frame) end
     if not frame then return end
