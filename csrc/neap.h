@@ -39,9 +39,13 @@
  * **Memory.** Arguments are copied before a function returns. Strings, arrays and messages that are
  * passed to a callback are valid until the callback returns.
  *
- * **Compatibility.** Initialize the structs that you pass in with `{0}` or designated initializers.
- * Zero selects the default of each field. Later versions put new fields in place of `reserved`,
- * and append fields to the structs that the library passes to you.
+ * **Compatibility.** Structs can gain fields without breaking compiled programs:
+ * - A struct that you pass in keeps its size. Initialize it with `{0}` or designated initializers;
+ *   zero selects the default of each field. New fields take whole slots from the start of
+ *   `reserved`. The last slot is kept for a pointer to further fields, so the space cannot run out.
+ *   A library that is too old for a field that you have set fails with `NEAP_E_INVALID`.
+ * - A struct that the library passes to you grows at its end. It is always reached through a
+ *   pointer, never embedded in another struct or in an array.
  *
  * **Lua.** The library uses LuaJIT to read stack files and to run the REPL and layers written in
  * Lua. Messages do not pass through it otherwise. It loads LuaJIT privately, so the program may use
@@ -139,25 +143,41 @@ struct neap_member_set {
   unsigned count;
 };
 
-/** The membership of a group at one point in time; see neap_member_view(). */
+/** The membership of a group at one point in time; see neap_member_view(). No set is NULL. */
 struct neap_view_info {
-  const char *id;                 /**< The coordinator and the number, for example "ann|3". */
-  uint64_t number;                /**< Sequence number of the view. */
-  struct neap_member_set members; /**< All members, starting with the coordinator. */
-  struct neap_member_set joined;  /**< Members that were not in the previous view. */
-  struct neap_member_set left;    /**< Members of the previous view that are not in this one. */
+  const char *id;  /**< The coordinator and the number, for example "ann|3". */
+  uint64_t number; /**< Sequence number of the view. */
+  const struct neap_member_set *members; /**< All members, starting with the coordinator. */
+  const struct neap_member_set *joined;  /**< Members that were not in the previous view. */
+  const struct neap_member_set *left;    /**< Members of the previous view, but not of this one. */
   /** Members from which this one was separated until this merge. Their multicasts from that time
    * are not delivered. */
-  struct neap_member_set reunited;
+  const struct neap_member_set *reunited;
   /** The `part_count` subgroups that merged. All members see the same list, in which the subgroup
    * whose state should prevail is first. */
-  const struct neap_member_set *parts;
+  const struct neap_member_set *const *parts;
   unsigned part_count;
   int merged; /**< Non-zero if the view is the result of a merge. */
   /** With virtual synchrony, the members that come from this member's previous view and have
    * delivered the same multicasts in it, including this one. Otherwise empty. A recent joiner is
    * among them even if it has not fetched the application state yet. */
-  struct neap_member_set transitional;
+  const struct neap_member_set *transitional;
+};
+
+/** The outcome of a request; see the `done` callback. */
+struct neap_done_info {
+  int id;   /**< The request id that the function has returned. */
+  int code; /**< 0 or an enum neap_status. */
+  /** Lists the members that did not respond, separated by newlines, or explains a failure, or is
+   * empty. For a send and neap_flush_sent(), it also lists the members that left or were cut off
+   * before they acknowledged, even if `code` is 0. Never NULL. */
+  const char *detail;
+  /** On a `raft` stack, the index of the entry for which a send or a barrier has waited. 0 on other
+   * stacks, and after a failure. */
+  uint64_t index;
+  /** Non-zero if a send on a `raft` stack has timed out before it left this member, and so is never
+   * delivered. Any other failed send may be committed, even later. */
+  int withdrawn;
 };
 
 /** Whether a member has executed the request of a call. */
@@ -212,14 +232,10 @@ struct neap_callbacks {
    * again, for example if it has another destination. */
   void (*writable)(struct neap_member *member, void *context);
 
-  /** Reports the outcome of a request: neap_set_all(), neap_flush_group(), neap_flush_sent(),
-   * neap_get_state(), or a send with NEAP_SEND_RSVP. It is called once for each `request_id` that
-   * these have returned, at the latest before `closed`. `code` is 0 or an enum neap_status.
-   * `detail` is never NULL: it lists the members that did not respond, separated by newlines, or
-   * explains a failure, or is empty. For a send and neap_flush_sent(), it also lists the members
-   * that left or were cut off before they acknowledged, even if `code` is 0. */
-  void (*done)(
-    struct neap_member *member, int request_id, int code, const char *detail, void *context);
+  /** Reports the outcome of a request: neap_set_all(), neap_apply_all(), neap_flush_group(),
+   * neap_flush_sent(), neap_get_state(), neap_read_barrier(), or a send with NEAP_SEND_RSVP. It is
+   * called once for each request id that these have returned, at the latest before `closed`. */
+  void (*done)(struct neap_member *member, const struct neap_done_info *done, void *context);
 
   /** Reports that the member is closed. `reason` is the error message if the join or a Lua layer
    * failed, "left" after neap_leave(), and otherwise "closed". This is the last callback; `member`
@@ -280,7 +296,7 @@ struct neap_callbacks {
   /** On a `raft` stack, reports a new leader, or with NULL that this member knows of none. */
   void (*leader)(struct neap_member *member, uint64_t term, const char *leader, void *context);
 
-  void *reserved[3]; /**< Must be zero. */
+  void *reserved[32]; /**< Must be zero. */
 };
 
 /** Flags for neap_send(). */
@@ -304,7 +320,7 @@ struct neap_options {
   /** Non-zero to accept connections from `neap repl --attach`. Setting the environment variable
    * `NEAP_REPL=1` has the same effect. */
   int repl;
-  void *reserved[8]; /**< Must be zero. */
+  void *reserved[16]; /**< Must be zero. */
 };
 
 /** Options of neap_join_with(). Exactly one of `stack` and `stack_text` is required. */
@@ -317,7 +333,7 @@ struct neap_join_options {
   const char *name;                /**< Name of the member, or NULL to generate one. */
   const struct neap_callbacks *on; /**< The callbacks, or NULL for none. */
   void *context;                   /**< Passed to every callback. */
-  void *reserved[8];               /**< Must be zero. */
+  void *reserved[16];              /**< Must be zero. */
 };
 
 /** Options of neap_send_with(). */
@@ -328,7 +344,7 @@ struct neap_send_options {
   /** Deadline, NEAP_NO_TIMEOUT, or 0 for rsvp.timeout (on `raft`, raft.timeout) without
    * progress. Requires NEAP_SEND_RSVP. A message that has timed out may still be delivered. */
   int timeout_ms;
-  void *reserved[2]; /**< Must be zero. */
+  void *reserved[8]; /**< Must be zero. */
 };
 
 /** For how many answers a call waits. An error is not an answer. */
@@ -345,7 +361,7 @@ struct neap_call_options {
   enum neap_wait_mode mode; /**< When the call ends. */
   int no_loopback;          /**< Non-zero to omit the caller from a call to all members. */
   int timeout_ms;           /**< Deadline, NEAP_NO_TIMEOUT, or 0 for 5 s without progress. */
-  void *reserved[4];        /**< Must be zero. */
+  void *reserved[8];        /**< Must be zero. */
 };
 
 /** The value of neap_log_options.rate_limit that turns the limit off. */
@@ -377,8 +393,8 @@ struct neap_log_options {
    * member callback for the same event, even after `closed`, so keep `context` valid until
    * neap_free() has returned. */
   void (*callback)(const struct neap_log_entry *entry, void *context);
-  void *context;     /**< Passed to `callback`. */
-  void *reserved[8]; /**< Must be zero. */
+  void *context;      /**< Passed to `callback`. */
+  void *reserved[16]; /**< Must be zero. */
 };
 
 /** A counter or gauge; see neap_each_metric(). */
@@ -584,14 +600,6 @@ NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int tim
  * @return A positive request id that is later passed to `done`. `NEAP_E_REFUSED` on other stacks,
  *   `NEAP_E_WOULD_BLOCK` if 4096 requests are in progress, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
 NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);
-
-/** Returns the index of the entry for which a send with NEAP_SEND_RSVP or a barrier has waited on a
- * `raft` stack. Call it in `done`; elsewhere, and after a failure, it returns 0. */
-NEAP_API uint64_t neap_done_index(const struct neap_member *member);
-
-/** Returns 1 in `done` for a send on a `raft` stack that has timed out before it left this member,
- * and so is never delivered. Otherwise returns 0: a failed send may be committed, even later. */
-NEAP_API int neap_done_withdrawn(const struct neap_member *member);
 
 /** Runs an operation of a layer, and discards its value.
  * @param member    The member.

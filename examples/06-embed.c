@@ -34,16 +34,15 @@ static void on_message(struct neap_member *m, const struct neap_message *message
 }
 
 /* Called when a synchronous send or a group-wide parameter change has completed. */
-static void on_done(
-  struct neap_member *m, int request_id, int code, const char *missing, void *context)
+static void on_done(struct neap_member *m, const struct neap_done_info *done, void *context)
 {
   (void)context;
   char interval[32];
-  if (code == 0)
-    printf("request %d: acknowledged\n", request_id);
+  if (done->code == 0)
+    printf("request %d: acknowledged\n", done->id);
   else
-    printf("request %d: %s, missing %s\n", request_id, neap_strerror(code), missing);
-  if (request_id == greeting_id) {
+    printf("request %d: %s, missing %s\n", done->id, neap_strerror(done->code), done->detail);
+  if (done->id == greeting_id) {
     if (neap_set_all(m, "stable.interval", "5s") < 0) printf("refused: %s\n", neap_last_error());
     return;
   }

@@ -68,11 +68,12 @@ static void deliver_waiting(struct neap_member *member)
 
 /* The unused space in the allocation of a struct neap_view_info. */
 struct view_space {
+  struct neap_member_set *sets;
   const char **pointers;
   char (*texts)[NEAP_ADDR_TEXT];
 };
 
-static struct neap_member_set copy_members(
+static const struct neap_member_set *copy_members(
   struct view_space *space, struct neap_peer *const *peers, uint32_t count)
 {
   const char **names = space->pointers, **addresses = names + count;
@@ -81,21 +82,25 @@ static struct neap_member_set copy_members(
     names[i] = neap_peer_text(peers[i], *space->texts++);
     addresses[i] = neap_addr_text(&peers[i]->addr, *space->texts++);
   }
-  return (struct neap_member_set){names, addresses, count};
+  *space->sets = (struct neap_member_set){.names = names, .addresses = addresses, .count = count};
+  return space->sets++;
 }
 
 /* Returns a copy that does not refer to the stack, in one allocation. */
 static struct neap_view_info *copy_view(const struct neap_view *view)
 {
-  enum { ID_SIZE = NEAP_NAME_MAX + 24 };
+  enum { ID_SIZE = NEAP_NAME_MAX + 24, NAMED_SETS = 5 };
+  size_t set_count = NAMED_SETS + view->part_count;
   size_t count = view->count + view->joined_count + view->left_count + view->reunited_count +
                  view->transitional_count;
   for (uint32_t i = 0; i < view->part_count; i++) count += view->parts[i].count;
-  struct neap_view_info *info = malloc(sizeof *info + view->part_count * sizeof *info->parts +
+  struct neap_view_info *info = malloc(sizeof *info + set_count * sizeof(struct neap_member_set) +
+                                       view->part_count * sizeof(void *) +
                                        2 * count * (sizeof(char *) + NEAP_ADDR_TEXT) + ID_SIZE);
   NEAP_ASSERT(info);
-  struct neap_member_set *parts = (struct neap_member_set *)(info + 1);
-  struct view_space space = {.pointers = (const char **)(parts + view->part_count)};
+  struct view_space space = {.sets = (struct neap_member_set *)(info + 1)};
+  const struct neap_member_set **parts = (const struct neap_member_set **)(space.sets + set_count);
+  space.pointers = (const char **)(parts + view->part_count);
   space.texts = (char(*)[NEAP_ADDR_TEXT])(space.pointers + 2 * count);
   *info = (struct neap_view_info){
     .number = view->number, .parts = parts, .part_count = view->part_count, .merged = view->merged};
@@ -148,7 +153,7 @@ static void on_view(struct neap_member *member, struct neap_event *event)
   member->was_blocked = false;
   member->neap->should_return = true;
   if (member->on.view)
-    member->on.view(member, info->id, info->members.names, info->members.count, member->context);
+    member->on.view(member, info->id, info->members->names, info->members->count, member->context);
   if (was_blocked) report_writable(member); /* The destination of that send may have left. */
 }
 
@@ -183,7 +188,7 @@ static void on_leader(struct neap_member *member, struct neap_event *event)
 
 /* Handles an event that ends the request `id`. `list` may be NULL. */
 static void on_request_done(struct neap_member *member, struct neap_event *event, uint32_t id,
-  int code, const struct neap_member_list *list)
+  struct neap_done_info info, const struct neap_member_list *list)
 {
   char *missing = NULL, name[NEAP_ADDR_TEXT];
   if (list && list->count) {
@@ -195,11 +200,20 @@ static void on_request_done(struct neap_member *member, struct neap_event *event
       if (!at->ignored_ack_on)
         neap_text_add(&text, "%s%s", text.len ? "\n" : "", neap_peer_text(at->peer, name));
   }
-  if (neap_api_finish_request(member, id, code, missing ? missing : ""))
+  info.detail = missing;
+  if (neap_api_finish_request(member, id, info))
     neap_channel_free_event(event);
   else
     pass_to_lua_sender(member, event);
   free(missing);
+}
+
+static void on_rsvp_done(struct neap_member *member, struct neap_event *event)
+{
+  struct neap_done_info info = {.code = event->rsvp_done.code,
+    .index = event->rsvp_done.index,
+    .withdrawn = event->rsvp_done.withdrawn};
+  on_request_done(member, event, event->rsvp_done.request_id, info, event->rsvp_done.members);
 }
 
 static void on_settings_done(struct neap_member *member, struct neap_event *event)
@@ -213,7 +227,7 @@ static void on_settings_done(struct neap_member *member, struct neap_event *even
   char *end = strrchr(detail, '\n');
   if (end && !end[1]) *end = 0;
   pass_to_lua(member->neap, member->channel, event);
-  neap_api_finish_request(member, id, code, detail);
+  neap_api_finish_request(member, id, (struct neap_done_info){.code = code, .detail = detail});
   free(detail);
 }
 
@@ -223,7 +237,8 @@ static void fail_requests(struct neap_member *member, int code)
   bool is_fetching = member->fetch.id && !member->fetch.is_snapshot;
   uint32_t count = member->request_count - is_fetching; /* A fetch ends first. */
   neap_api_end_state_transfers(member, code);
-  for (; count; count--) neap_api_finish_request(member, member->requests[0], code, "");
+  for (; count; count--)
+    neap_api_finish_request(member, member->requests[0], (struct neap_done_info){.code = code});
 }
 
 static void on_closed(struct neap_member *member, struct neap_event *event)
@@ -267,16 +282,11 @@ static void deliver_event(struct neap_member *member, struct neap_event *event)
     on_leader(member, event);
     break;
   case NEAP_EVENT_RSVP_DONE:
-    member->done_index = event->rsvp_done.index;
-    member->done_withdrawn = event->rsvp_done.withdrawn;
-    on_request_done(
-      member, event, event->rsvp_done.request_id, event->rsvp_done.code, event->rsvp_done.members);
-    member->done_index = 0;
-    member->done_withdrawn = false;
+    on_rsvp_done(member, event);
     break;
   case NEAP_EVENT_FLUSH_DONE:
-    on_request_done(member, event, event->flush_done.request_id, event->flush_done.code,
-      event->flush_done.missing);
+    on_request_done(member, event, event->flush_done.request_id,
+      (struct neap_done_info){.code = event->flush_done.code}, event->flush_done.missing);
     break;
   case NEAP_EVENT_SETTINGS_DONE:
     on_settings_done(member, event);

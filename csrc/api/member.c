@@ -147,7 +147,7 @@ int neap_api_add_request(struct neap_member *member, uint32_t id)
   return public_id(id);
 }
 
-bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, const char *detail)
+bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct neap_done_info info)
 {
   uint32_t at = 0;
   while (at < member->request_count && member->requests[at] != id) at++;
@@ -156,7 +156,9 @@ bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, 
   memmove(&member->requests[at], &member->requests[at + 1],
     (member->request_count - at) * sizeof *member->requests);
   member->neap->should_return = true;
-  if (member->on.done) member->on.done(member, public_id(id), code, detail, member->context);
+  info.id = public_id(id);
+  if (!info.detail) info.detail = "";
+  if (member->on.done) member->on.done(member, &info, member->context);
   return true;
 }
 
@@ -278,16 +280,6 @@ int neap_read_barrier(struct neap_member *member, int timeout_ms)
   if (result == NEAP_WOULD_BLOCK) member->was_blocked = true;
   const char *reason = result == NEAP_REFUSED ? "the stack has no raft layer" : NULL;
   return neap_api_fail_code((int)result, __func__, reason);
-}
-
-uint64_t neap_done_index(const struct neap_member *member)
-{
-  return neap_api_check_member(member, __func__) < 0 ? 0 : member->done_index;
-}
-
-int neap_done_withdrawn(const struct neap_member *member)
-{
-  return neap_api_check_member(member, __func__) < 0 ? 0 : member->done_withdrawn;
 }
 
 int neap_flush_group(struct neap_member *member, int timeout_ms)

@@ -82,9 +82,7 @@ struct neap_member {
   uint32_t request_count, requests_capacity;
   struct neap_api_fetch fetch;
   struct neap_api_provide provide;
-  uint64_t done_index; /* See neap_done_index(). */
-  bool done_withdrawn; /* See neap_done_withdrawn(). */
-  bool was_blocked;    /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
+  bool was_blocked; /* A send has failed with NEAP_WOULD_BLOCK since the last view. */
 };
 
 /* The directory that contains neap/init.lua, unless NEAP_ROOT is set. */
@@ -182,8 +180,9 @@ int neap_api_find_peer(
 /* Registers the channel's request `id` for the `done` callback. Returns the id for the API. */
 int neap_api_add_request(struct neap_member *member, uint32_t id);
 
-/* Calls `done` for the channel's request `id`. Returns false if that request is not registered. */
-bool neap_api_finish_request(struct neap_member *member, uint32_t id, int code, const char *detail);
+/* Calls `done` for the channel's request `id`, with `info` and the id for the API. Its `detail` may
+ * be NULL. Returns false if that request is not registered. */
+bool neap_api_finish_request(struct neap_member *member, uint32_t id, struct neap_done_info info);
 
 /* Runs the callbacks for the delivery queues of all channels, for at most one time slice. */
 void neap_api_deliver(struct neap *neap);

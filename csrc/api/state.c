@@ -61,7 +61,8 @@ static void finish_fetch(struct neap_member *member, int code, const char *detai
   uint32_t id = member->fetch.id;
   abort_fetch(member, detail);
   member->fetch.id = 0;
-  if (!member->fetch.is_snapshot) neap_api_finish_request(member, id, code, detail);
+  if (member->fetch.is_snapshot) return;
+  neap_api_finish_request(member, id, (struct neap_done_info){.code = code, .detail = detail});
 }
 
 static int reply_as_requester(struct neap_member *member, unsigned kind)

@@ -153,9 +153,9 @@ static void on_view(struct neap_member *member, const char *id, const char *cons
   view_size = count;
 }
 
-static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
+static void on_done(struct neap_member *member, const struct neap_done_info *done, void *unused)
 {
-  if (code < 0) harness_fail("rsvp", detail);
+  if (done->code < 0) harness_fail("rsvp", done->detail);
   is_answered = true;
 }
 

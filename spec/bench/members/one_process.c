@@ -50,9 +50,9 @@ static void on_unblock(struct neap_member *member, void *unused)
   blocked--;
 }
 
-static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
+static void on_done(struct neap_member *member, const struct neap_done_info *done, void *unused)
 {
-  if (code < 0) harness_fail("request", neap_strerror(code));
+  if (done->code < 0) harness_fail("request", neap_strerror(done->code));
   completed++;
 }
 

@@ -83,9 +83,9 @@ static void on_leader(struct neap_member *member, uint64_t term, const char *lea
   if (leader) printf("leader %s\n", leader);
 }
 
-static void on_done(struct neap_member *member, int id, int code, const char *detail, void *unused)
+static void on_done(struct neap_member *member, const struct neap_done_info *done, void *unused)
 {
-  if (code < 0) harness_fail("barrier", neap_strerror(code));
+  if (done->code < 0) harness_fail("barrier", neap_strerror(done->code));
   is_ready = true;
 }
 

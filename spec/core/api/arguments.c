@@ -98,14 +98,14 @@ CASE(rejects_other_null_arguments)
 CASE(rejects_reserved_fields_that_are_not_zero)
 {
   struct spy ann = {0};
-  struct neap_callbacks on = {.reserved[0] = &ann};
-  REJECTS_NULL(neap_new_with(&(struct neap_options){.reserved[7] = &ann}), "neap_new_with: 'res");
+  struct neap_callbacks on = {.reserved[31] = &ann};
+  REJECTS_NULL(neap_new_with(&(struct neap_options){.reserved[15] = &ann}), "neap_new_with: 'res");
   REJECTS_NULL(neap_join(neap, group, "bare", NULL, &on, NULL), "neap_join: 'reserved'");
   REJECTS(neap_log_configure(neap, &(struct neap_log_options){.reserved = {&ann}}), "neap_log_");
   struct neap_join_options options = {.stack = "bare", .reserved = {&ann}};
   REJECTS_NULL(neap_join_with(neap, group, &options), "neap_join: 'reserved'");
   join(&ann, "ann", "bare");
-  struct neap_send_options send = {.reserved[1] = &ann};
+  struct neap_send_options send = {.reserved[7] = &ann};
   REJECTS(neap_send_with(ann.member, "x", 1, &send), "neap_send: 'reserved' must be zero");
 }
 

@@ -64,8 +64,8 @@ CASE(flushes_the_group)
   join_bob("vsync");
   RUN_UNTIL(strstr(events, "unblock"));
   SAME_TEXT(events, "block view unblock");
-  EQUAL(neap_member_view(bob.member)->transitional.count, 1);
-  SAME_TEXT(neap_member_view(bob.member)->transitional.names[0], "bob");
+  EQUAL(neap_member_view(bob.member)->transitional->count, 1);
+  SAME_TEXT(neap_member_view(bob.member)->transitional->names[0], "bob");
   *events = 0;
   bob.hook = send_in_view;
   EQUAL(send_text(&bob, "1", 0), 0);
@@ -73,7 +73,7 @@ CASE(flushes_the_group)
   RUN_UNTIL(bob.calls[ON_MESSAGE] == 2);
   CHECK(!strcmp(events, "1 block view unblock 2") || !strcmp(events, "block 1 view unblock 2"));
   CHECK(bob.calls[ON_WRITABLE]);
-  EQUAL(neap_member_view(bob.member)->transitional.count, 2);
+  EQUAL(neap_member_view(bob.member)->transitional->count, 2);
   bob.hook = NULL;
 }
 
@@ -104,7 +104,7 @@ CASE(refuses_a_flush_without_the_layer)
   FAILS(neap_flush_group(ann.member, 0), NEAP_E_REFUSED, "the stack has no flush layer");
   FAILS(neap_flush_group(ann.member, -2), NEAP_E_INVALID, "invalid timeout");
   FAILS(neap_flush_group(NULL, 0), NEAP_E_INVALID, "member");
-  EQUAL(neap_member_view(ann.member)->transitional.count, 0);
+  EQUAL(neap_member_view(ann.member)->transitional->count, 0);
 }
 
 CASE(refuses_multicasts_that_cannot_be_totally_ordered)

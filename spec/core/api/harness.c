@@ -86,14 +86,16 @@ static void on_writable(struct neap_member *member, void *context)
   called(context, member, ON_WRITABLE);
 }
 
-static void on_done(struct neap_member *member, int id, int code, const char *detail, void *context)
+static void on_done(struct neap_member *member, const struct neap_done_info *done, void *context)
 {
   struct spy *spy = context;
-  spy->request_id = id;
-  spy->code = code;
-  CHECK(COPY(spy->detail, detail));
+  spy->request_id = done->id;
+  spy->code = done->code;
+  spy->done_index = done->index;
+  spy->is_withdrawn = done->withdrawn;
+  CHECK(COPY(spy->detail, done->detail));
   called(spy, member, ON_DONE);
-  SAME_TEXT(detail, spy->detail);
+  SAME_TEXT(done->detail, spy->detail);
 }
 
 static void on_closed(struct neap_member *member, const char *reason, void *context)

@@ -86,6 +86,8 @@ struct spy {
   struct neap_message message; /* Its pointers refer to the next fields. */
   char body[256], from[64], from_address[64], to[64], to_address[64];
   int request_id, code;
+  uint64_t done_index;
+  bool is_withdrawn;
   char detail[256], reason[512], warning[256], warning_peer[64];
 
   /* State transfer. Byte i of the state has the value i % 251, which the requester checks. */

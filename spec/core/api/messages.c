@@ -240,18 +240,18 @@ CASE(describes_joins_and_departures)
   strcpy(address, neap_member_address(bob.member));
   const struct neap_view_info *view = neap_member_view(ann.member);
   SAME_TEXT(view->id, "ann|1");
-  CHECK(view->number == 1 && view->members.count == 2 && view->joined.count == 1);
-  CHECK(!view->merged && !view->part_count && !view->left.count && !view->reunited.count);
-  SAME_TEXT(view->members.addresses[1], address);
-  SAME_TEXT(view->joined.names[0], "bob");
+  CHECK(view->number == 1 && view->members->count == 2 && view->joined->count == 1);
+  CHECK(!view->merged && !view->part_count && !view->left->count && !view->reunited->count);
+  SAME_TEXT(view->members->addresses[1], address);
+  SAME_TEXT(view->joined->names[0], "bob");
   EQUAL(neap_leave(bob.member), 0);
   EQUAL(neap_leave(bob.member), 0);
   RUN_UNTIL(ann.view_size == 1 && !bob.member);
   SAME_TEXT(bob.reason, "left");
   view = neap_member_view(ann.member);
-  CHECK(view->left.count == 1 && !view->joined.count);
-  SAME_TEXT(view->left.names[0], "bob");
-  SAME_TEXT(view->left.addresses[0], address);
+  CHECK(view->left->count == 1 && !view->joined->count);
+  SAME_TEXT(view->left->names[0], "bob");
+  SAME_TEXT(view->left->addresses[0], address);
 }
 
 CASE(describes_a_merge_and_fails_a_send_across_it)
@@ -271,10 +271,10 @@ CASE(describes_a_merge_and_fails_a_send_across_it)
   EQUAL(neap_set(bob.member, "discard.down", "0"), 0);
   RUN_UNTIL(bob.view_size == 2);
   const struct neap_view_info *view = neap_member_view(bob.member);
-  CHECK(view->merged && view->part_count == 2 && view->reunited.count == 1);
-  SAME_TEXT(view->reunited.names[0], "ann");
-  CHECK(view->parts[0].count == 1 && view->parts[1].count == 1);
-  CHECK(strcmp(view->parts[0].addresses[0], view->parts[1].addresses[0]));
+  CHECK(view->merged && view->part_count == 2 && view->reunited->count == 1);
+  SAME_TEXT(view->reunited->names[0], "ann");
+  CHECK(view->parts[0]->count == 1 && view->parts[1]->count == 1);
+  CHECK(strcmp(view->parts[0]->addresses[0], view->parts[1]->addresses[0]));
   EQUAL(outcome(&ann, id), NEAP_E_SPLIT);
 }
 

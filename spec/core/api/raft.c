@@ -3,15 +3,8 @@
 #include "harness.h"
 
 static struct spy ann, bob, twin;
-static uint64_t done_index, leader_term;
+static uint64_t leader_term;
 static char leader[64];
-static int is_withdrawn;
-
-static void on_done(struct spy *spy, enum callback callback)
-{
-  if (callback == ON_DONE) done_index = neap_done_index(spy->member);
-  if (callback == ON_DONE) is_withdrawn = neap_done_withdrawn(spy->member);
-}
 
 static void on_leader(struct neap_member *member, uint64_t term, const char *name, void *context)
 {
@@ -30,7 +23,6 @@ static struct neap_member *join_raft(struct spy *spy, const char *name, const ch
   on.leader = on_leader;
   struct neap_join_options options = {
     .name = name, .stack = "raft", .overrides = overrides, .on = &on, .context = spy};
-  spy->hook = on_done;
   return spy->member = neap_join_with(neap, group, &options);
 }
 
@@ -38,13 +30,12 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
 {
   CHECK(join_raft(&ann, "ann", "a") && join_raft(&bob, "bob", "b"));
   EQUAL(outcome(&bob, send_text(&bob, "entry", NEAP_SEND_RSVP)), 0);
-  uint64_t index = done_index;
+  uint64_t index = bob.done_index;
   CHECK(index && bob.message.index == index && leader_term);
   SAME_TEXT(leader, "ann");
-  EQUAL(neap_done_index(bob.member), 0);
 
   EQUAL(outcome(&ann, neap_read_barrier(ann.member, 0)), 0);
-  CHECK(done_index >= index && ann.message.index == index);
+  CHECK(ann.done_index >= index && ann.message.index == index);
   SAME_TEXT(ann.body, "entry");
 
   FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_REFUSED, "only a multicast");
@@ -59,10 +50,10 @@ CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)
   CHECK(join_raft(&bob, "bob", "b"));
   struct neap_send_options options = {.flags = NEAP_SEND_RSVP, .timeout_ms = 10};
   EQUAL(outcome(&bob, neap_send_with(bob.member, "old", 3, &options)), NEAP_E_TIMEOUT);
-  CHECK(is_withdrawn && !neap_done_withdrawn(bob.member));
+  CHECK(bob.is_withdrawn && !bob.done_index);
   CHECK(join_raft(&ann, "ann", "a"));
   EQUAL(outcome(&bob, send_text(&bob, "new", NEAP_SEND_RSVP)), 0);
-  CHECK(!is_withdrawn);
+  CHECK(!bob.is_withdrawn);
   EQUAL(bob.calls[ON_MESSAGE], 1);
 }
 
