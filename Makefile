@@ -81,11 +81,20 @@ $(BUILD)/lib/neap/core.so: $(OBJ)
 SONAME = libneap.so.$(basename $(VERSION))
 LIBNEAP = libneap.so.$(VERSION)
 
+# The linker's version script. The other exported functions are for plug-ins and the FFI.
+SYMBOL_MAP = $(BUILD)/libneap.map
+$(SYMBOL_MAP): csrc/neap.h
+	@mkdir -p $(@D)
+	@{ echo 'NEAP_$(basename $(VERSION)) { global:'; \
+	  sed -n 's/^NEAP_API [^(]*\(neap_[a-z0-9_]*\)(.*/  \1;/p' $<; \
+	  echo '};'; echo 'NEAP_PRIVATE { global: neap_*; local: *; };'; } >$@
+
 # libneap contains the objects of the Lua module, and loads LuaJIT at run time. Only api/root.c
 # depends on where the Lua modules are.
 # Takes the output directory, and the directory that contains neap/init.lua.
 build_libneap = $(COMPILE) $(LDFLAGS) -DNEAP_DEFAULT_ROOT='"$(2)"' $(SHARED) \
-  -Wl,-soname,$(SONAME) -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
+  -Wl,-soname,$(SONAME),--version-script,$(SYMBOL_MAP) \
+  -o "$(1)/$(LIBNEAP).new" csrc/api/root.c $(API_OBJ) $(OBJ) \
   $(if $(SAN),,-z defs) $(LIBS) && cd "$(1)" && chmod 755 $(LIBNEAP).new \
   && mv $(LIBNEAP).new $(LIBNEAP) && ln -sf $(LIBNEAP) $(SONAME) && ln -sf $(SONAME) libneap.so
 
@@ -99,7 +108,7 @@ $(BUILD)/source-dir: FORCE
 	@mkdir -p $(@D)
 	@echo "$(CURDIR)" | cmp -s - $@ || echo "$(CURDIR)" >$@
 
-$(BUILD)/lib/libneap.so: csrc/api/root.c $(API_OBJ) $(OBJ) $(BUILD)/source-dir
+$(BUILD)/lib/libneap.so: csrc/api/root.c $(API_OBJ) $(OBJ) $(SYMBOL_MAP) $(BUILD)/source-dir
 	@mkdir -p $(@D)
 	$(call brief,LD $@)$(call build_libneap,$(@D),$(CURDIR)/lua)
 
