@@ -20,11 +20,24 @@
  * To use your own event loop, see neap_fd().
  *
  * **Threads.** Use a `struct neap` and its members from one thread at a time; neap_wakeup() is the
- * only exception. Callbacks run inside neap_step(). They may call any function except neap_step()
- * and neap_free(), unless their description says otherwise. The library installs no signal
- * handlers. It starts short-lived threads, with all signals blocked, only to look up host names and
- * for the files of `file_ping`. neap_free() waits for file operations, but not for name servers.
+ * only exception. Instances are independent, so each thread or plug-in of a program can have its
+ * own. The library starts threads, with all signals blocked: one for each open store, such as that
+ * of a `raft` member, and short-lived ones to look up host names and for the files of `file_ping`.
  * A lookup reads the environment, so do not call setenv() once a member has joined.
+ *
+ * **Blocking.** neap_join() reads and verifies the member's whole store before it returns. Closing
+ * a store waits for its writes, and a step waits for the disk to read what is not cached.
+ * neap_free() also waits for file operations, but not for name servers.
+ *
+ * **Callbacks** run inside neap_step(). They may call any function except neap_step() and
+ * neap_free(), unless their description says otherwise. A callback must return: catch C++
+ * exceptions in it, and do not leave it with longjmp(). Otherwise the instance stays in that
+ * callback for good, so neap_step() and neap_free() fail with `NEAP_E_INVALID`, and its memory,
+ * sockets and stores are never released. Other instances keep working.
+ *
+ * **Signals and exit.** The library changes no signal's disposition, and its sockets and log raise
+ * no SIGPIPE. It never calls exit(), and `os.exit` is an error in stack files and Lua layers.
+ * A failed assertion, which means a bug or exhausted memory, calls abort().
  *
  * **Processes.** An instance belongs to the process that created it, so a daemon must fork first.
  * In a child, neap_free() of an inherited instance does nothing, and other calls on it or its
@@ -37,7 +50,10 @@
  * `NEAP_E_INVALID`.
  *
  * **Memory.** Arguments are copied before a function returns. Strings, arrays and messages that are
- * passed to a callback are valid until the callback returns.
+ * passed to a callback are valid until the callback returns. If an allocation fails, the library
+ * nearly always aborts the process. neap_new() and neap_reload_keys() may return `NEAP_E_MEMORY`
+ * instead, and a function that runs Lua, such as neap_join(), may fail with "not enough memory" and
+ * another code. In calls and replies, `NEAP_E_MEMORY` means that the queue of replies is full.
  *
  * **Compatibility.** Structs can gain fields without breaking compiled programs:
  * - A struct that you pass in keeps its size. Initialize it with `{0}` or designated initializers;
@@ -47,9 +63,16 @@
  * - A struct that the library passes to you grows at its end. It is always reached through a
  *   pointer, never embedded in another struct or in an array.
  *
+ * The functions of this header have the symbol version `NEAP_MAJOR.MINOR`. Before version 1, each
+ * minor version may change the ABI. Symbols with the version `NEAP_PRIVATE` are not for programs.
+ *
  * **Lua.** The library uses LuaJIT to read stack files and to run the REPL and layers written in
  * Lua. Messages do not pass through it otherwise. It loads LuaJIT privately, so the program may use
  * any version of Lua itself. Layers written in Lua cannot load modules that are written in C.
+ *
+ * Only the Lua API has named services, membership policies, decisions, batches, stores, the
+ * building blocks (replicas, maps and locks), `diff`, `undo`, `effect`, `why`, traces and the
+ * simulator. The REPL can inspect a member of a C program; see `neap_options.repl`.
  *
  * **Plug-ins.** To write a protocol layer instead of an application, define `NEAP_LAYER` before
  * including this header. It then provides the layer API described in `plugin/plugin.h`. */
@@ -114,7 +137,7 @@ enum neap_status {
   NEAP_E_NO_ANSWER = -11,   /**< The other member did not answer. */
   NEAP_E_ADDRESS = -12,     /**< A network address or interface cannot be used. */
   NEAP_E_SYSTEM = -13,      /**< A system call failed, or the library cannot start. */
-  NEAP_E_MEMORY = -14,      /**< Memory is exhausted. */
+  NEAP_E_MEMORY = -14,      /**< A memory limit is reached; see "Memory" above. */
   NEAP_E_CONFIG = -15,      /**< A layer or the metrics endpoint rejected a setting. */
   NEAP_E_RAISED = -16,      /**< The handler of a call reported an error or threw an exception. */
   NEAP_E_SKIPPED = -17,     /**< A transferred state already includes the request of a call. */
@@ -601,14 +624,28 @@ NEAP_API int neap_flush_sent(struct neap_member *member, const char *to, int tim
  *   `NEAP_E_WOULD_BLOCK` if 4096 requests are in progress, `NEAP_E_CLOSED` or `NEAP_E_INVALID`. */
 NEAP_API int neap_read_barrier(struct neap_member *member, int timeout_ms);
 
-/** Runs an operation of a layer, and discards its value.
+/** Runs an operation of a layer, such as "raft.status"; `neap help LAYER.all` lists them.
+ *
+ * @code
+ * char *json;
+ * if (neap_run_operation(member, "fd_all.last_heard", NULL, &json) >= 0) puts(json);
+ * free(json);
+ * @endcode
+ *
+ * The value is one line of ASCII, with the fields that Lua gets. Durations are numbers of seconds,
+ * and sizes of bytes. Integers are exact up to 64 bits, which a parser that uses doubles may round.
+ * Bytes that are not UTF-8 become U+FFFD. An empty list or record is `[]`. NaN, infinities and a
+ * false element of a list are `null`. An operation without a value gives `true`.
  * @param member    The member.
  * @param operation The layer and the operation, for example "raft.add_voter".
  * @param argument  Its argument, or NULL.
- * @return 0, the operation's error, such as `NEAP_E_REFUSED`, `NEAP_E_CLOSED` or
- *   `NEAP_E_INVALID`. */
+ * @param json      Receives the value as JSON text that the caller frees with free(), or NULL after
+ *   an error. Pass NULL to discard the value.
+ * @return 0, or 1 if the text is valid but lacks the last elements of a value that took more than
+ *   640 kB in the layer. Otherwise the operation's error, such as `NEAP_E_REFUSED`, `NEAP_E_CLOSED`
+ *   or `NEAP_E_INVALID`. */
 NEAP_API int neap_run_operation(
-  struct neap_member *member, const char *operation, const char *argument);
+  struct neap_member *member, const char *operation, const char *argument, char **json);
 
 /** Starts a flush: the group installs a new view, even if its members are the same. All of them
  * have then received every multicast that any of them sent in the old view, which includes those
@@ -806,7 +843,7 @@ NEAP_API int neap_close(struct neap_member *member);
 /** Runs the event loop until the timeout expires, neap_wakeup() is called, or a member has events,
  * such as messages or a view. Runs the callbacks for those events. Must not be called from a
  * callback. Once the callbacks have taken about 5 ms, the remaining events are left for the next
- * call, and neap_wait() returns 0.
+ * call, and neap_fd() is readable.
  * @param neap       The instance.
  * @param timeout_ms Maximum time to wait, in milliseconds, or NEAP_NO_TIMEOUT. 0 does the pending
  *   work without waiting.
@@ -821,22 +858,26 @@ NEAP_API int neap_step(struct neap *neap, int timeout_ms);
  * @return 0, or `NEAP_E_INVALID` if `neap` is NULL or belongs to the parent process. */
 NEAP_API int neap_wakeup(struct neap *neap);
 
-/** Returns a file descriptor for running Neap inside another event loop.
+/** Returns a file descriptor for running Neap inside another event loop. Watch it for reading,
+ * level-triggered, and call neap_step() with a timeout of 0 when it is readable. The host needs
+ * no timer.
  *
  * @code
  * struct pollfd fd = {.fd = neap_fd(neap), .events = POLLIN};
- * while (neap_step(neap, 0) > 0) poll(&fd, 1, neap_wait(neap));
+ * while (neap_step(neap, 0) > 0) poll(&fd, 1, -1);
  * @endcode
+ *
+ * The descriptor becomes readable when there is I/O, when a timer is due, and when a step or any
+ * other call, such as neap_send(), has left work. It may also be readable once without a reason.
  * @param neap The instance.
- * @return A descriptor that is readable when neap_step() has I/O to process. Do not read from it or
- *   close it. */
+ * @return The descriptor, which stays the same until neap_free(). Do not read from it or close it.
+ */
 NEAP_API int neap_fd(struct neap *neap);
 
-/** Returns the timeout to use when polling neap_fd(). Does not itself wait. The value changes, so
- * call this function before every poll.
+/** Returns the time until neap_step() has work even without I/O. Does not itself wait. This is
+ * optional, because neap_fd() becomes readable at that time. Any other call may change the value.
  * @param neap The instance.
- * @return Milliseconds until neap_step() must be called, 0 if work is pending, or -1 if no timer is
- *   running. */
+ * @return Milliseconds, 0 if work is pending, or -1 if no timer is running. */
 NEAP_API int neap_wait(struct neap *neap);
 
 #ifdef __cplusplus

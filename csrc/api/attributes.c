@@ -82,12 +82,29 @@ static int call_with_strings(struct neap_member *member, const char *operation, 
   return code;
 }
 
-int neap_run_operation(struct neap_member *member, const char *operation, const char *argument)
+int neap_run_operation(
+  struct neap_member *member, const char *operation, const char *argument, char **json)
 {
+  if (json) *json = NULL;
   int code = check_open(member, __func__);
   if (code < 0) return code;
   if (!operation) return neap_api_fail_null(__func__, "operation");
-  return call_with_strings(member, "run_operation", operation, argument, __func__);
+  lua_State *L = member->neap->L;
+  lua_pushinteger(L, member->channel->id);
+  lua_pushstring(L, operation);
+  lua_pushstring(L, argument);
+  lua_pushboolean(L, json != NULL);
+  if ((code = neap_api_call(member->neap, "run_operation", 4, 3, __func__)) < 0) return code;
+  const char *error_name = lua_tostring(L, -3), *text = lua_tostring(L, -2);
+  if (error_name) {
+    code = neap_api_fail(code_of(error_name), "%s: %s", __func__, text);
+  } else if (json) {
+    *json = strdup(text);
+    NEAP_ASSERT(*json);
+    code = lua_toboolean(L, -1);
+  }
+  lua_pop(L, 3);
+  return code;
 }
 
 int neap_insert_layer(struct neap_member *member, const char *layer, const char *above)
@@ -168,6 +185,7 @@ int neap_reload_keys(struct neap_member *member)
     return neap_api_fail(NEAP_E_INVALID, "%s: the stack has no encrypt layer", __func__);
   struct neap_result result = {0};
   code = op->run(stack->layers[index], "", &result);
+  neap_api_notify_host(member->neap);
   if (code < 0) neap_api_fail(code, "%s: %s", __func__, result.error);
   neap_result_clear(&result);
   return code;
@@ -277,6 +295,7 @@ int neap_prometheus_serve(struct neap *neap, const char *address, int port)
   struct neap_metrics_server *server;
   struct neap_error error = {""};
   code = neap_metrics_server_open(neap->world, address, (uint16_t)port, &server, &error);
+  neap_api_notify_host(neap);
   if (code < 0) return neap_api_fail(code, "%s: %s", __func__, error.text);
   return neap_metrics_server_port(server);
 }

@@ -82,7 +82,9 @@ int neap_call(
     .no_loopback = args.no_loopback,
     .correlator = args.correlator,
     .call_id = call->id};
-  if (call->code != NEAP_CALL_PENDING || send_request(call, &send)) return public_id(call);
+  bool has_started = call->code != NEAP_CALL_PENDING || send_request(call, &send);
+  neap_api_notify_host(member->neap);
+  if (has_started) return public_id(call);
   neap_call_free(call);
   member->was_blocked = true;
   return neap_api_fail_code(NEAP_E_WOULD_BLOCK, __func__, NULL);
@@ -144,6 +146,7 @@ static int reply(struct neap_member *member, int request_id, int code, const voi
   const char *function)
 {
   code = neap_channel_reply(member->channel, request_id, code, body, len);
+  neap_api_notify_host(member->neap);
   if (code == NEAP_CLOSED)
     return neap_api_fail(code, "%s: request %d is not in progress", function, request_id);
   return code < 0 ? neap_api_fail_code(code, function, NULL) : 0;

@@ -73,8 +73,8 @@ int neap_api_check(const struct neap *neap, const char *function)
     return neap_api_fail(NEAP_E_INVALID,
       "%s: the instance belongs to the parent process; call neap_new after fork", function);
   if (!neap->in_engine) return 0;
-  return neap_api_fail(
-    NEAP_E_INVALID, "%s: cannot be called from a log or metric callback", function);
+  return neap_api_fail(NEAP_E_INVALID,
+    "%s: cannot be called from a log or metric callback" NEAP_API_OR_ABANDONED, function);
 }
 
 int neap_api_check_reserved(void *const *reserved, size_t count, const char *function)

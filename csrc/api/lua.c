@@ -3,6 +3,7 @@
 #include "api/private.h"
 
 #include <lualib.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -24,6 +25,16 @@ static int pop_error(lua_State *L, int code, const char *function)
   return code;
 }
 
+/* Replaces the guess that Lua has work, which would wake the host after every call. */
+static void update_lua_due(struct neap *neap)
+{
+  lua_State *L = neap->L;
+  lua_getfield(L, 1, "next_due");
+  if (lua_pcall(L, 0, 1, 0) == 0)
+    neap->lua_due = lua_isnil(L, -1) ? UINT64_MAX : (uint64_t)lua_tonumber(L, -1);
+  lua_pop(L, 1);
+}
+
 /* Returns the result of lua_pcall. */
 static int call(struct neap *neap, const char *name, int arguments, int results)
 {
@@ -34,6 +45,8 @@ static int call(struct neap *neap, const char *name, int arguments, int results)
   neap->in_engine = true;
   int status = lua_pcall(L, arguments, results, 0);
   neap->in_engine = false;
+  if (neap_api_host_may_wait(neap)) update_lua_due(neap);
+  neap_api_notify_host(neap);
   return status;
 }
 
@@ -52,6 +65,14 @@ void neap_api_call_or_log(struct neap *neap, const char *name, int arguments)
 }
 
 /* ---- Lifecycle ---- */
+
+/* Handles an error outside lua_pcall, such as exhausted memory. If this returned, LuaJIT would call
+ * exit(), which runs the application's exit handlers. */
+static int on_panic(lua_State *L)
+{
+  fprintf(stderr, "neap: unprotected Lua error: %s\n", error_text(L));
+  abort();
+}
 
 static void set_module_paths(lua_State *L)
 {
@@ -76,6 +97,7 @@ int neap_api_open_lua(struct neap *neap, bool repl)
   if (code < 0) return code;
   lua_State *L = neap->L = luaL_newstate();
   if (!L) return neap_api_fail(NEAP_E_MEMORY, "neap_new: out of memory");
+  lua_atpanic(L, on_panic);
   luaL_openlibs(L);
   set_module_paths(L);
   lua_getglobal(L, "require");

@@ -220,6 +220,7 @@ static inline int send_message(struct neap_member *member, const char *to, const
   }
   if (to && (code = neap_api_find_peer(member, to, &send.to, "neap_send")) < 0) return code;
   int64_t result = neap_channel_send(member->channel, &send);
+  neap_api_notify_host(member->neap);
   if (result == 0) return 0;
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
   code = fail_send(member, (int)result, len, &send, "neap_send");
@@ -264,6 +265,7 @@ int neap_flush_sent(struct neap_member *member, const char *to, int timeout_ms)
   neap_real_update_time(member->neap->world);
   int64_t result = peer ? neap_channel_flush_sent(member->channel, peer, timeout)
                         : neap_channel_flush_sent_all(member->channel, timeout);
+  neap_api_notify_host(member->neap);
   if (result < 0)
     return fail_send(
       member, (int)result, 0, &(struct neap_send){.to = peer, .rsvp = true}, __func__);
@@ -276,6 +278,7 @@ int neap_read_barrier(struct neap_member *member, int timeout_ms)
   if (code < 0) return code;
   if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   int64_t result = neap_channel_read_barrier(member->channel, request_timeout(timeout_ms));
+  neap_api_notify_host(member->neap);
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
   if (result == NEAP_WOULD_BLOCK) member->was_blocked = true;
   const char *reason = result == NEAP_REFUSED ? "the stack has no raft layer" : NULL;
@@ -290,6 +293,7 @@ int neap_flush_group(struct neap_member *member, int timeout_ms)
   if (neap_api_check_timeout(timeout_ms, __func__) < 0) return NEAP_E_INVALID;
   neap_real_update_time(member->neap->world);
   int64_t result = neap_channel_flush(member->channel, request_timeout(timeout_ms), &reason);
+  neap_api_notify_host(member->neap);
   if (result > 0) return neap_api_add_request(member, (uint32_t)result);
   return neap_api_fail_code((int)result, __func__, reason);
 }

@@ -41,6 +41,11 @@ int neap_wakeup(struct neap *neap)
   return 0;
 }
 
+void neap_api_arm(struct neap *neap)
+{
+  if (neap_real_arm(neap->world, neap->lua_due) == NEAP_STEP_WORK) neap_real_signal(neap->world);
+}
+
 /* Runs the Lua coroutines that are due and serves the REPL. */
 static void run_lua(struct neap *neap)
 {
@@ -66,13 +71,15 @@ static void run(struct neap *neap, uint64_t until)
     if (neap->logger->first) neap_api_flush_log(neap);
   } while (!neap->should_return && world->now < until);
   neap->in_step = false;
+  neap_api_notify_host(neap);
 }
 
 static int check_outside_callback(const struct neap *neap, const char *function)
 {
   int code = neap_api_check(neap, function);
   if (code < 0 || !neap->in_step) return code;
-  return neap_api_fail(NEAP_E_INVALID, "%s: cannot be called from a callback", function);
+  return neap_api_fail(
+    NEAP_E_INVALID, "%s: cannot be called from a callback" NEAP_API_OR_ABANDONED, function);
 }
 
 int neap_step(struct neap *neap, int timeout_ms)
@@ -89,7 +96,10 @@ int neap_step(struct neap *neap, int timeout_ms)
 int neap_fd(struct neap *neap)
 {
   int code = neap_api_check(neap, __func__);
-  return code < 0 ? code : neap_real_fd(neap->world);
+  if (code < 0) return code;
+  neap->has_host_loop = true;
+  neap_api_notify_host(neap);
+  return neap_real_fd(neap->world);
 }
 
 int neap_wait(struct neap *neap)
@@ -155,6 +165,7 @@ int neap_free(struct neap *neap)
   int code = check_outside_callback(neap, __func__);
   if (code < 0) return code;
   neap->is_freeing = true;
+  neap->has_host_loop = false;
   for (struct neap_member *member = neap->members; member; member = member->next) {
     member->on = (struct neap_callbacks){0};
     neap_leave(member);

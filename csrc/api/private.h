@@ -32,6 +32,7 @@ struct neap {
   void *log_context;
   unsigned fork_depth; /* neap_real_fork_depth in the process that created the instance. */
   bool has_repl;
+  bool has_host_loop; /* neap_fd() has been called, so another event loop may wait for it. */
   int wakeup_fd;      /* An eventfd that the event loop watches. */
   bool should_return; /* A wakeup or an event for the application ends the current step. */
   bool in_step;       /* neap_step() or neap_free() is running, so callbacks may run. */
@@ -109,6 +110,9 @@ static inline bool neap_api_is_inherited(const struct neap *neap)
   return neap->fork_depth != neap_real_fork_depth;
 }
 
+/* Ends the error for a call from a callback. The library cannot tell the two cases apart. */
+#define NEAP_API_OR_ABANDONED ", or after an exception or longjmp() has left one"
+
 /* Returns 0 if `neap` can be used now. Otherwise fails with NEAP_E_INVALID. */
 int neap_api_check(const struct neap *neap, const char *function);
 
@@ -127,6 +131,25 @@ static inline int neap_api_check_member(const struct neap_member *member, const 
 #define NEAP_API_CHECK_RESERVED(object, function)                                                  \
   neap_api_check_reserved((object)->reserved, sizeof(object)->reserved / sizeof(void *), function)
 int neap_api_check_reserved(void *const *reserved, size_t count, const char *function);
+
+/* ---- The host's event loop (neap.c) ---- */
+
+/* Makes neap_fd() readable now if a step has work, and otherwise when the next timer is due. */
+void neap_api_arm(struct neap *neap);
+
+/* Tests whether a host's event loop may block before the next step. */
+static inline bool neap_api_host_may_wait(const struct neap *neap)
+{
+  return neap->has_host_loop && !neap->in_step;
+}
+
+/* Must follow anything that may leave work or start a timer. neap_api_call() and
+ * neap_api_exit_engine() include it. A call that has left no work does not wake the host, which
+ * would spin if it made that call after every step. */
+static inline void neap_api_notify_host(struct neap *neap)
+{
+  if (neap_api_host_may_wait(neap)) neap_api_arm(neap);
+}
 
 /* ---- The Lua state (luajit.c, lua.c) ---- */
 
@@ -161,6 +184,7 @@ static inline void neap_api_exit_engine(struct neap *neap)
 {
   neap->bind->L = NULL;
   neap->in_engine = false;
+  neap_api_notify_host(neap);
 }
 
 /* ---- The log (log.c) ---- */

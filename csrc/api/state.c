@@ -42,6 +42,7 @@ int neap_get_state(struct neap_member *member, const char *from, int timeout_ms)
   int64_t id = member->fetch.id
                  ? NEAP_REFUSED
                  : neap_channel_get_state(member->channel, provider, timeout, &reason);
+  neap_api_notify_host(member->neap);
   if (id < 0) return neap_api_fail_code((int)id, __func__, reason);
   if (id == 0) return 0;
   member->fetch = (struct neap_api_fetch){.id = (uint32_t)id};
@@ -162,6 +163,7 @@ int64_t neap_state_write(
   if (!data && len) return neap_api_fail_null(__func__, "data");
   int64_t accepted =
     neap_channel_write_state(member->channel, member->provide.id, data, len, total_bytes);
+  neap_api_notify_host(member->neap);
   if (accepted < 0) return fail_ended(__func__);
   member->provide.is_blocked = (size_t)accepted < len;
   return accepted;

@@ -303,14 +303,18 @@ int neap_real_arm(struct neap_world *world, uint64_t until)
   return next == UINT64_MAX && nothing_open(real) ? NEAP_STEP_IDLE : NEAP_STEP_TIME;
 }
 
+void neap_real_signal(struct neap_world *world)
+{
+  struct real *real = (struct real *)world;
+  real->armed = false;
+  arm_timerfd(real, 1); /* A time in the past. 0 would disarm the timerfd. */
+}
+
 /* Only the loop's own thread can create work, so a wakeup is needed only if that thread is about
  * to block in another event loop. */
 static void real_wake(struct neap_world *world)
 {
-  struct real *real = (struct real *)world;
-  if (!real->armed) return;
-  real->armed = false;
-  arm_timerfd(real, 1); /* A time in the past. 0 would disarm the timerfd. */
+  if (((struct real *)world)->armed) neap_real_signal(world);
 }
 
 int neap_real_fd(struct neap_world *world)
@@ -438,6 +442,7 @@ struct neap_world *neap_real_new(uint64_t seed, struct neap_error *err)
   real->clock.data = real;
   real->spin_limit = SHORT_SPIN;
   uv_poll_start(&real->clock, UV_READABLE, on_timerfd);
+  poll_all(real); /* Adds the timerfd to the epoll set, for neap_real_signal() before a step. */
   real->world.now = neap_real_clock();
   return &real->world;
 }

@@ -73,6 +73,9 @@ uint64_t neap_real_next(struct neap_world *world);
  * if there is nothing to wait for, or else NEAP_STEP_TIME. */
 int neap_real_arm(struct neap_world *world, uint64_t until);
 
+/* Makes neap_real_fd() readable, until a step has polled it. */
+void neap_real_signal(struct neap_world *world);
+
 struct neap_real_counts {
   uint64_t rounds;  /* Loop iterations. */
   uint64_t blocked; /* Iterations that blocked in the kernel. */

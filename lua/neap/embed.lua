@@ -6,11 +6,15 @@
 
 local Channel = require "neap.channel"
 local PRIVATE = require "neap.runtime.private"
+local core = require "neap.core"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local introspect = require "neap.runtime.introspect"
+local json = require "neap.base.json"
+local keys = require "neap.base.keys"
 local log = require "neap.runtime.log"
 local metrics = require "neap.runtime.metrics"
+local quantity = require "neap.base.quantity"
 local real = require "neap.runtime.real"
 
 require "neap.debug" -- Adds channel methods, and lets other members inspect this process.
@@ -21,11 +25,23 @@ local world
 
 -- ---- Lifecycle ----------------------------------------------------------------------------------
 
+-- Keeps Lua layers and the REPL from ending the process or catching its signals.
+local function protect_host()
+  local function refused(action)
+    return function() errors.raise("cannot %s in a program that uses libneap", action) end
+  end
+  os.exit = refused "call os.exit" -- luacheck: ignore 122
+  core.signal_catch = refused "catch signals"
+  core.watchdog_call = refused "run a scenario, which catches signals,"
+  package.loaded["neap.repl.here"] = refused "open a REPL on the terminal"
+end
+
 --- Creates the event loop. Must be called once, before any other function.
 ---@param repl boolean whether to start the REPL server even if NEAP_REPL is not set
 ---@return userdata world
 ---@return boolean has_repl
 function embed.start(repl)
+  protect_host()
   repl = repl or real.is_repl_requested()
   world = real.new()
   metrics.serve_if_requested(world)
@@ -189,20 +205,43 @@ end
 ---@param name string
 function embed.remove_layer(id, name) return edit_failure(world.channels[id].stack:remove(name)) end
 
---- Runs an operation of a layer. The results are those of embed.insert_layer. Raises an error if
---- there is no such operation.
+-- Enough for the nanoseconds of a duration of days, without showing binary rounding errors.
+local JSON_DIGITS = 15
+
+-- Returns a copy in which durations are numbers of seconds, and sizes numbers of bytes.
+local function without_units(value)
+  if quantity.is(value) then
+    return quantity.unit(value) == "ns" and tonumber(value.number) / 1e9 or value.number
+  end
+  if type(value) ~= "table" then return value end
+  local copy = {}
+  for key, field in keys.each(value) do copy[key] = without_units(field) end -- any order
+  return copy
+end
+
+--- Runs an operation of a layer. Raises an error if there is no such operation.
 ---@param id integer
 ---@param path string such as "raft.add_voter"
 ---@param argument? string
-function embed.run_operation(id, path, argument)
+---@param wants_value boolean
+---@return neap.ErrorCode? code
+---@return string|nil text the error, or else the value as JSON if it is wanted
+---@return boolean|nil is_truncated
+function embed.run_operation(id, path, argument, wants_value)
   local layer_name, name = path:match "^([^.]+)%.(.+)$"
   if not name then error(("expected LAYER.OPERATION, got '%s'"):format(path), 0) end
   local layer = world.channels[id].stack[layer_name]
   if type(layer and layer[name]) ~= "function" then
     error(("'%s' is not an operation"):format(path), 0)
   end
-  local _, code, detail = layer[name](layer, argument)
-  return edit_failure(not code, code, detail)
+  local value, code, detail = layer[name](layer, argument)
+  if not value and code then return tostring(code), tostring(detail or code) end
+  if not wants_value then return nil end
+  if value == nil then value = true end
+  value = without_units(value)
+  local is_truncated = type(value) == "table" and value.truncated == true
+  if is_truncated then value.truncated = nil end
+  return nil, json.encode(value, JSON_DIGITS), is_truncated
 end
 
 -- ---- Stack files --------------------------------------------------------------------------------
@@ -276,13 +315,24 @@ local function run()
   end
 end
 
+local function coroutines_due()
+  if world.first <= world.last then return 0 end
+  return world.sleepers[1] and world.sleepers[1].at
+end
+
+--- Returns when embed.run has work, after a call of another function.
+---@return number|nil due as from embed.run
+function embed.next_due()
+  if world.has_failed_layer or world.layer_failures[1] then return 0 end
+  return coroutines_due()
+end
+
 --- Runs the coroutines that are due and serves the REPL. Never raises an error.
 ---@return number|nil due when to call this function again, in nanoseconds; nil if there is no need
 function embed.run()
   local ok, problem = errors.pcall(run)
   if not ok then world:report_error(problem) end
-  if world.first <= world.last then return 0 end
-  return world.sleepers[1] and world.sleepers[1].at
+  return coroutines_due()
 end
 
 return embed

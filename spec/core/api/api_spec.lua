@@ -6,7 +6,7 @@ local namespace = require "support.namespace"
 local source = require "project.source"
 
 local FILES = { "arguments", "messages", "callbacks", "loop", "management", "state", "flush",
-  "calls", "raft" }
+  "calls", "raft", "guest" }
 local IS_QUICK = { arguments = true, callbacks = true, calls = true, state = true, raft = true }
 local HEADER = source.code "csrc/neap.h"
 local LIBNEAP = ("-L%s -lneap -Wl,-rpath,\"$PWD\"/%s"):format(build.lib, build.lib)
@@ -69,6 +69,22 @@ describe("the C API #real", function()
     for code in HEADER:gmatch "(NEAP_E_[%w_]+) =" do
       assert(cases:find(code .. "[,)]"), code .. " is never expected")
     end
+  end)
+end)
+
+describe("libneap", function()
+  it("exports the functions of neap.h with its version, and the others as private", function()
+    local version = ("NEAP_%s.%s"):format(HEADER:match "NEAP_VERSION_MAJOR (%d+)",
+      HEADER:match "NEAP_VERSION_MINOR (%d+)")
+    local expected, public = {}, {}
+    for name in HEADER:gmatch "\nNEAP_API [^(]-([%w_]+)%(" do expected[name] = version end
+    local symbols = run(("nm -DP --defined-only %s/libneap.so"):format(build.lib))
+    for symbol in ("\n" .. symbols):gmatch "\n(%S+) [^A]" do -- The type A marks a version.
+      local name, found = symbol:match "^(neap_[%w_]+)@@(.+)$"
+      assert(name, symbol .. " is exported")
+      if found ~= "NEAP_PRIVATE" then public[name] = found end
+    end
+    assert.same(expected, public)
   end)
 end)
 

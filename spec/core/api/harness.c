@@ -274,7 +274,7 @@ void await_exit(pid_t pid)
 static struct {
   const char *name;
   void (*run)(void);
-} cases[128];
+} cases[256];
 static size_t case_count;
 
 void register_case(const char *name, void (*run)(void))

@@ -39,10 +39,24 @@ CASE(a_raft_member_proposes_reads_and_changes_the_voters)
   SAME_TEXT(ann.body, "entry");
 
   FAILS(neap_flush_sent(ann.member, "ann", 0), NEAP_E_REFUSED, "only a multicast");
-  FAILS(neap_run_operation(bob.member, "raft.add_voter", "bob"), NEAP_E_REFUSED, "only the leader");
+  FAILS(neap_run_operation(bob.member, "raft.add_voter", "bob", NULL), NEAP_E_REFUSED,
+    "only the leader");
   RUN_UNTIL(number(&bob, "raft.ready") == 1);
-  RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob"));
-  RUN_UNTIL(!strcmp(leader, "bob") || (neap_run_operation(ann.member, "raft.transfer", "bob"), 0));
+  RUN_UNTIL(!neap_run_operation(ann.member, "raft.add_voter", "bob", NULL));
+  RUN_UNTIL(
+    !strcmp(leader, "bob") || (neap_run_operation(ann.member, "raft.transfer", "bob", NULL), 0));
+}
+
+CASE(an_operation_gives_its_value_as_json)
+{
+  char *json;
+  CHECK(join_raft(&ann, "ann", "a"));
+  EQUAL(outcome(&ann, send_text(&ann, "entry", NEAP_SEND_RSVP)), 0);
+  EQUAL(neap_run_operation(ann.member, "raft.status", NULL, &json), 0);
+  CONTAINS(json, "\"leader\":\"ann\"");
+  free(json);
+  FAILS(neap_run_operation(ann.member, "raft.none", NULL, &json), NEAP_E_INVALID, "none");
+  CHECK(!json);
 }
 
 CASE(a_raft_send_that_times_out_without_a_leader_is_withdrawn)

@@ -1,0 +1,2 @@
+-- luacheck: globals extend before probe
+return extend("bare", { before("udp", probe {}) })
