@@ -1,4 +1,5 @@
-/* Detects whether the garbage collector is running a finalizer, for which LuaJIT has no API. */
+/* Detects whether the caller can yield, and whether the garbage collector is running a finalizer,
+ * for which LuaJIT has no API. */
 
 #include "bind/bind.h"
 
@@ -26,7 +27,15 @@ static int in_finalizer(lua_State *L)
   return 1;
 }
 
+/* core.is_yieldable() -> boolean: coroutine.isyieldable, which nginx removes. */
+static int is_yieldable(lua_State *L)
+{
+  lua_pushboolean(L, lua_isyieldable(L));
+  return 1;
+}
+
 const luaL_Reg neap_bind_luajit_functions[] = {
   {"in_finalizer", in_finalizer},
+  {"is_yieldable", is_yieldable},
   {NULL, NULL},
 };

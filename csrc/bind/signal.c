@@ -1,4 +1,4 @@
-/* Catches SIGTERM and SIGINT so that lua/neap/runtime/run.lua can shut down gracefully.
+/* Catches SIGTERM and SIGINT so that lua/neap/runtime/loop.lua can shut down gracefully.
  *
  * The first signal is recorded and wakes the event loop through an eventfd. The second ends the
  * process from within the handler, so it works even if Lua is busy or blocked.

@@ -19,6 +19,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/epoll.h>
 #include <sys/random.h>
 #include <unistd.h>
 #include <math.h>
@@ -478,9 +479,30 @@ static int loop_fd(lua_State *L)
   return 1;
 }
 
-/* Calls neap_real_arm(). `deadline` may be infinite. */
+/* core.epoll_create() -> fd: creates an epoll instance. Raises on failure. */
+static int create_epoll(lua_State *L)
+{
+  int fd = epoll_create1(EPOLL_CLOEXEC);
+  if (fd < 0) return luaL_error(L, "cannot create the event loop: epoll: %s", strerror(errno));
+  lua_pushinteger(L, fd);
+  return 1;
+}
+
+/* core.epoll_watch(epoll_fd, fd, is_watched)
+ * Starts or stops making `epoll_fd` readable while `fd` is. Raises on failure. */
+static int watch_in_epoll(lua_State *L)
+{
+  struct epoll_event event = {.events = EPOLLIN};
+  int operation = lua_toboolean(L, 3) ? EPOLL_CTL_ADD : EPOLL_CTL_DEL;
+  if (epoll_ctl(luaL_checkint(L, 1), operation, luaL_checkint(L, 2), &event) == 0) return 0;
+  return luaL_error(L, "cannot use the descriptor of neap.fd: %s", strerror(errno));
+}
+
+/* Calls neap_real_arm(). `deadline` may be infinite. A forked child shares the timerfd with its
+ * parent, so here and below it does nothing. */
 NEAP_EXPORT int neap_bind_loop_arm(struct neap_world *world, double deadline)
 {
+  if (neap_bind_is_inherited(world)) return NEAP_STEP_WORK;
   return neap_real_arm(world, isinf(deadline) ? UINT64_MAX : (uint64_t)deadline);
 }
 
@@ -488,10 +510,18 @@ NEAP_EXPORT int neap_bind_loop_arm(struct neap_world *world, double deadline)
  * step. */
 NEAP_EXPORT void neap_bind_loop_wake(struct neap_world *world)
 {
-  world->class->wake(world);
+  if (!neap_bind_is_inherited(world)) world->class->wake(world);
+}
+
+/* Makes the descriptor of core.loop_fd readable. */
+NEAP_EXPORT void neap_bind_loop_signal(struct neap_world *world)
+{
+  if (!neap_bind_is_inherited(world)) neap_real_signal(world);
 }
 
 const luaL_Reg neap_bind_loop_functions[] = {
   {"loop_fd", loop_fd},
+  {"epoll_create", create_epoll},
+  {"epoll_watch", watch_in_epoll},
   {NULL, NULL},
 };

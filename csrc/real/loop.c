@@ -141,6 +141,7 @@ struct neap_watch *neap_real_watch(
   } else {
     uv_poll_start(&watch->poll, UV_READABLE, watch_ready);
   }
+  world->class->wake(world); /* libuv adds the descriptor to its epoll set in the next step. */
   return watch;
 }
 

@@ -274,6 +274,7 @@ int neap_metrics_server_open(struct neap_world *world, const char *address, uint
   neap_link_insert_before(&s->real->metrics_servers, &s->link);
   s->poll.data = s;
   uv_poll_start(&s->poll, UV_READABLE, on_ready);
+  world->class->wake(world); /* libuv adds the descriptor to its epoll set in the next step. */
   uv_unref((uv_handle_t *)&s->poll);
   *server = s;
   return 0;

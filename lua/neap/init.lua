@@ -7,18 +7,18 @@
 --       ann:send "hello"
 --     end)
 --
--- Most functions of the module are defined in api.lua. This file adds those that depend on the
--- REPL, which is loaded on demand.
+-- Most functions of the module are defined in api.lua. This file adds those that start and
+-- drive the event loop, because they depend on the REPL, which is loaded on demand.
 
 if not package.loaded.jit then
   error("neap needs LuaJIT, but this is " .. _VERSION .. "; use luajit or busted --lua=luajit", 0)
 end
 
 local Options = require "neap.base.options"
-local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
 local keys = require "neap.base.keys"
+local loop = require "neap.runtime.loop"
 ---@class Neap
 local neap = require "neap.api"
 local public = require "neap.base.public"
@@ -40,7 +40,7 @@ function neap.repl(sim) return require "neap.repl.here"(sim) end
 -- connections. If the option is a duration, returns it in nanoseconds: connections are accepted,
 -- and one REPL input may block the process for that long.
 local function repl_setting(options)
-  local is_requested = real.is_repl_requested() or Run.repl_by_default
+  local is_requested = real.is_repl_requested() or loop.repl_by_default
   if is_requested and options.repl == false then
     io.stderr:write "neap: --repl and NEAP_REPL have no effect: the program sets repl = false\n"
   end
@@ -63,21 +63,21 @@ end
 ---  for leaving the groups (default "5s"; 0 for none). If it expires, the remaining hooks are
 ---  skipped or the channels are closed, and neap.run raises an error.
 ---@field done? function Only for neap.start: called at the end, with the error that neap.run would
----  raise, or nil. Without it, an error is printed and the process exits with status 1.
+---  raise, or nil. Without it, the error is logged; only `neap run` then exits, with status 1.
 
-local function new_run(operation, f, options, schema)
+local NGINX_ADVICE = "in nginx, call require(\"neap.nginx\").start from init_worker_by_lua instead"
+
+-- Checks the arguments of neap.run or neap.start, and returns its LoopOptions.
+local function check_arguments(operation, f, options, schema)
   if type(f) ~= "function" then
     errors.raise("%s: expected a function, got %s", operation, type(f))
   end
   options = Options.check(operation, options, schema)
   local repl = repl_setting(options)
   local timeout = math.min(quantity.limit(options.shutdown_timeout or "5s"), quantity.LONGEST)
-  if World.current() or Run.active then
-    errors.raise("%s: cannot be called inside neap.run, neap.start or a simulation", operation)
-  end
-  return Run.new(f, { signals = options.signals, shutdown_timeout = timeout,
+  return { signals = options.signals, shutdown_timeout = timeout, done = options.done,
     reload = function(channel) return require("neap.channel.apply").reload(channel) end,
-    open_server = repl and function(world) require("neap.repl.server").open(world, repl) end })
+    open_server = repl and function(world) require("neap.repl.server").open(world, repl) end }
 end
 
 --- Runs a function in a coroutine, with the real network and clock. Also runs luv's event loop, if
@@ -92,26 +92,83 @@ end
 ---@param options? neap.RunOptions
 ---@return true ok
 function neap.run(f, options)
-  new_run("run", f, options, RUN_OPTIONS):wait()
+  options = check_arguments("run", f, options, RUN_OPTIONS)
+  if package.loaded.ngx then errors.raise("run: this would block the worker; %s", NGINX_ADVICE) end
+  loop.drop_inherited()
+  if World.current() or loop.active then
+    errors.raise "run: cannot be called inside neap.run, neap.start or a simulation"
+  end
+  loop.run(f, options)
   return true
 end
 
---- Like neap.run, but returns at once. Neap then runs inside luv's event loop, when the program
---- calls `uv.run()`. Raises an error if luv is not installed.
+--- One call of neap.start. It owns the channels, coroutines and hooks that its code creates.
+---@class neap.Run
+local RunHandle = {}
+RunHandle.__index = RunHandle
+local RUN = {} -- The key of its Run.
+
+--- Like neap.spawn, for a coroutine of this run. Use it in a callback of the host.
+---@api run:spawn
+---@param f function
+---@param ... any arguments for `f`
+---@return true|nil ok
+---@return neap.ErrorCode? code "closed" if the run is leaving its groups or has ended
+---@return string? detail
+function RunHandle:spawn(f, ...)
+  if type(f) ~= "function" then
+    errors.raise("spawn: the first argument must be a function, got %s", type(f))
+  end
+  if self[RUN].cancelled then return nil, "closed", "the run has ended" end
+  self[RUN]:spawn(f, nil, ...)
+  return true
+end
+
+--- Starts the shutdown of this run, unless it has started. Other runs continue. Does not yield; the
+--- option `done` of neap.start reports the end.
+---@api run:stop
+function RunHandle:stop() self[RUN]:stop() end
+
+public.class(RunHandle, "run")
+
+--- Like neap.run, but returns at once, for a program that has its own event loop.
+--- If the program loads luv, as Neovim does, luv's loop drives Neap. Any other loop uses neap.fd
+--- and neap.step. Several plug-ins may each call this function: they share the event loop, and an
+--- error or neap.stop ends only the run in which it occurs. A forked child gets its own loop.
 ---@api neap.start
 ---@param f function
 ---@param options? neap.RunOptions
----@return true ok
+---@return neap.Run run
 function neap.start(f, options)
-  local found, problem = require("neap.runtime.luv").load()
-  if not found then
-    errors.raise("start: cannot load luv (Debian: lua-luv): %s", problem:match "[^\n]*")
+  options = check_arguments("start", f, options, START_OPTIONS)
+  if package.loaded.ngx and not loop.has_host() then errors.raise("start: %s", NGINX_ADVICE) end
+  loop.drop_inherited()
+  local world, active = World.current(), loop.active
+  if active and active.is_blocking or world and not world.runs[1] then
+    errors.raise "start: cannot be called inside neap.run or a simulation"
   end
-  new_run("start", f, options, START_OPTIONS):start(options and options.done)
-  return true
+  return setmetatable({ [RUN] = loop.start(f, options) }, RunHandle)
 end
 
-for _, name in ipairs { "repl", "run", "start" } do
+--- Returns a descriptor that is readable whenever neap.step has work, including timers. Watch it
+--- level-triggered, and never read or close it. It is the same for all runs of the process, and
+--- may be obtained before the first. A forked child must call this function again.
+---
+---     neap.start(main)
+---     while neap.step() do wait_until_readable(neap.fd()) end
+---@api neap.fd
+---@return integer fd
+function neap.fd() return loop.fd() end
+
+--- Does the pending work of the runs of neap.start, and calls their handlers. Never blocks, and
+--- leaves the rest for the next call once handlers have taken about 5 ms. A program that does not
+--- watch neap.fd, such as a game, can call it in each frame. Raises an error inside Neap's own
+--- coroutines and handlers.
+---@api neap.step
+---@return boolean is_active false if no run is left
+function neap.step() return loop.step() end
+
+for _, name in ipairs { "fd", "repl", "run", "start", "step" } do
   neap[name] = public.wrap("neap." .. name, neap[name], neap)
 end
 

@@ -148,6 +148,12 @@ describe("the benchmark driver #once #slow", function()
     assert.matches("raft failover, leave +gap_ms .*restart_s", text)
   end)
 
+  it("measures nginx", function()
+    local row = require("bench.nginx")[1]
+    if row.unavailable() then return pending(row.unavailable()) end
+    for _, figure in ipairs(row.measure(0.01)) do assert.is_true(figure[2] >= 0, figure[1]) end
+  end)
+
   it("fails if no row matches", function()
     local text, code = drive "rsvp Fortran"
     assert.equal(1, code)

@@ -148,7 +148,8 @@ local function main(args)
     if not flags[word] then table.insert(words, word) end
   end
   for _, list in ipairs { require "bench.comparison", require "bench.api", engine.rows,
-    require "bench.raft", require "bench.report", (require "bench.network") } do
+    require "bench.raft", require "bench.report", require "bench.nginx",
+    (require "bench.network") } do
     for _, row in ipairs(list) do
       if is_selected(row, words) then table.insert(rows, row) end
     end

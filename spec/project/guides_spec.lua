@@ -50,7 +50,8 @@ local IS_QUICK = { ["README.md"] = true, ["01-tutorial.md"] = true, ["03-stacks.
 
 local paths = { "README.md" }
 for _, path in ipairs(fs.find("examples/guides", "%.md$")) do
-  if not path:find "README" then table.insert(paths, path) end
+  -- system/embedding_spec.lua runs the guide that needs an installation and other programs.
+  if not path:find "README" and not path:find "embedding" then table.insert(paths, path) end
 end
 
 describe("the guides #once", function()

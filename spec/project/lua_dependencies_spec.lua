@@ -6,8 +6,8 @@ local lfs = require "lfs"
 -- The files and directories in lua/neap, lowest level first. A module may require only modules from
 -- its own item of this list or from an earlier one.
 local ORDER = { "base", "wire", "runtime", "stack", "layer", "jgroups", "doc", "channel", "blocks",
-  "why", "history", "report", "debug", "sim", "scenario", "api", "repl", "init", "embed", "layers",
-  "doctor", "import", "cli" }
+  "why", "history", "report", "debug", "sim", "scenario", "api", "repl", "init", "nginx", "embed",
+  "layers", "doctor", "import", "cli" }
 
 local function rank(module)
   local entry = module:match "^neap%.([^.]+)" or "init"

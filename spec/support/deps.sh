@@ -89,6 +89,12 @@ wirefilter program:vde_switch -     vde-switch - vde2 vde2
 systemd    program:systemd-analyze - systemd = - =
 prometheus program:promtool -       prometheus = = =
 libfuzzer  fuzzer:libFuzzer -       libclang-rt-dev compiler-rt compiler-rt compiler-rt
+nginx      program:nginx -          nginx = = =
+nginx      file:/usr/lib/nginx/modules/ngx_http_lua_module.so - libnginx-mod-http-lua - - -
+nginx      program:wrk -            wrk - = -
+hosts      program:nvim -           neovim = = =
+hosts      module:cqueues -         lua-cqueues @cqueues lua5.1-cqueues @cqueues
+hosts      program:python3 -        python3 = = python
 chromium   program:chromium -       chromium = = =
 clang      program:clang -          clang = = =
 iperf3     program:iperf3 -         iperf3 = = =
@@ -107,6 +113,7 @@ expand_groups() {
     test) expand_groups xml network ;;
     test-full) expand_groups test ;;
     lint) expand_groups format ;;
+    hosts) expand_groups nginx ;;
     libfuzzer) expand_groups clang ;;
     network)
       expand_groups json
@@ -123,6 +130,7 @@ expand_groups() {
 
 # A trial fails if the dependency is missing. It prints the version if the table has a minimum.
 trial_program() { (PATH=$PATH:/usr/sbin:/sbin && command -v "$1"); }
+trial_file() { test -e "$1"; }
 trial_compiler() { echo '#include <stdio.h>' | $CC -E - >/dev/null && $CC -dumpversion; }
 trial_cross() { echo '#include <gnu/stubs.h>' | "$1-linux-gnu-gcc" -E -; }
 trial_coreutils() { realpath -m --relative-to=/ /; }

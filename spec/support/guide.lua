@@ -8,7 +8,8 @@
 --                  runs until the end of the guide, or until `kill %N` names it by its number.
 --                  A block with prompts such as `ann$ ` runs on hosts; see guide.run.
 --
--- Blocks in other languages are not run. The directory has links to examples/ and build/.
+-- A block in another language is saved if its first line is a comment with only a file name, and is
+-- otherwise ignored. The directory has links to examples/ and build/.
 
 local build = require "support.build"
 local fs = require "neap.base.fs"
@@ -49,7 +50,8 @@ end
 -- Runs a shell command in the guide's directory, with the `neap` under test in PATH.
 local function shell(run, line)
   return build.run(("export PATH=\"$(realpath %s):$PATH\" XDG_RUNTIME_DIR=%s; "
-    .. "unset NEAP_LIB NEAP_SEED; cd %s; %s"):format(build.dir, run.dir, run.dir, line))
+    .. "unset NEAP_LIB NEAP_SEED; cd %s; %s\n%s")
+    :format(build.dir, run.dir, run.dir, run.setup or "", line))
 end
 
 -- Starts a background command and returns its output once it is as expected, or after the timeout.
@@ -96,7 +98,9 @@ local function run_lua(run, body, rest)
   if name then
     local is_argument = rest:find("\n%l*%$ [^\n]* " .. name .. "%.lua")
     local is_layer = rest:find(name .. " {", 1, true)
-    assert(is_argument or is_layer, name .. ".lua is not used by a later command or stack")
+    local is_module = rest:find('require%(? ?"' .. name .. '"')
+    assert(is_argument or is_layer or is_module,
+      name .. ".lua is not used by a later command or stack")
   elseif not run.hosts then
     local output, status = shell(run, "$LIMIT neap run block.lua")
     assert(status == 0, body .. "\nfailed with:\n" .. output)
@@ -112,10 +116,11 @@ end
 ---@param hosts? table If given, only the blocks for hosts run, instead of all others. The function
 ---  `prefix(name)` returns the prefix of a command for that host, and `normalize(text)` removes
 ---  what varies between runs from output.
-function guide.run(path, check, hosts)
+---@param setup? string a shell command that precedes each one of the guide
+function guide.run(path, check, hosts, setup)
   local text = assert(fs.read_file(path))
   local run = { dir = assert(build.run("mktemp -d"):match "^/%S+"), pids = {}, hosts = hosts,
-    lua_blocks = 0, commands = 0, sessions = 0, output = "" }
+    lua_blocks = 0, commands = 0, sessions = 0, output = "", setup = setup }
   build.run(('ln -s "$PWD/examples" %s/examples'):format(run.dir))
   build.run(('ln -s "$(realpath %s)" %s/build'):format(build.dir, run.dir))
   local ok, err = pcall(function()
@@ -128,6 +133,8 @@ function guide.run(path, check, hosts)
         end
       else
         assert(not body:find "neap> ", "a REPL session must be in a console block:\n" .. body)
+        local name = body:match "^[#/*]+ (%w+%.%l+)[ */]*\n"
+        if name then assert(fs.write_file(run.dir .. "/" .. name, body .. "\n")) end
       end
     end
     check(run)

@@ -202,12 +202,12 @@ describe("luv #real #slow", function()
     expect.has(run "neap.start(function() end) neap.run(print)", "run: cannot be called inside")
   end)
 
-  it("is needed only by neap.start", function()
-    local output = run [[
+  it("is not needed", function()
+    assert.same({ "false\nstarted\n", 0 }, { run [[
       package.cpath = ""
       neap.run(function() print((pcall(require, "luv"))) neap.sleep "1ms" end)
-      neap.start(print)]]
-    assert.truthy(output:find "^false\n.*start: cannot load luv", output)
+      neap.start(function() print "started" end)
+      repeat until not neap.step()]] })
   end)
 end)
 
@@ -233,7 +233,7 @@ describe("a run that fails #real #slow", function()
   it("still exits with the status that os.exit was given", function()
     assert.same({ "neap: cannot leave: boom\n", 7 }, { run [[
       neap.run(function()
-        require("neap.runtime.run").active.world.drive = function() error("boom", 0) end
+        require("neap.runtime.loop").active.world.drive = function() error("boom", 0) end
         pcall(os.exit, 7, true) -- Closes the Lua state, for LeakSanitizer.
       end)]] })
   end)

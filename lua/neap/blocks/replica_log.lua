@@ -45,7 +45,7 @@ function Log.new(channel, compares)
   end
   return setmetatable({
     channel = channel, world = private.world, dispatcher = private.dispatcher,
-    process = private.world.owners[channel], -- in a simulation
+    owner = private.world.owners[channel],
     id = channel.address:sub(-17), -- Random, so it differs from that of this member's past lives.
     machines = {}, -- by name
     request_count = 0,
@@ -62,19 +62,19 @@ end
 -- ---- Time and coroutines ------------------------------------------------------------------------
 
 --- Returns the time in nanoseconds on a clock that also runs while the host is suspended.
-function Log:now() return self.process and self.process:now() or core.boot_clock() end
+function Log:now() return self.world.is_sim and self.owner:now() or core.boot_clock() end
 
 --- Yields for `length` nanoseconds, if that is positive.
 function Log:sleep(length)
   if length > 0 then self.world:wait(self.world:waiter(), math.ceil(length)) end
 end
 
--- In a simulation, the caller may be the test, but the coroutine must stop with the member.
+-- The caller may be a test or another run, but the coroutine must stop with the member.
 local function as_member(self, method, ...)
-  local world, caller = self.world, self.world.process
-  world.process = self.process
+  local world, caller = self.world, self.world.owner
+  world.owner = self.owner
   method(world, ...)
-  world.process = caller
+  world.owner = caller
 end
 
 --- Calls f(...) in a coroutine of the member, after the caller has yielded.

@@ -1,7 +1,7 @@
 -- neap recover: makes one member's raft storage, or a backup of it, the start of a new cluster.
 
 local C = require "neap.base.cdef"
-local Run = require "neap.runtime.run"
+local World = require "neap.runtime.world"
 local ffi = require "ffi"
 local fs = require "neap.base.fs"
 local neap = require "neap"
@@ -24,7 +24,7 @@ never start them again.
 
 -- Returns the summary of the old log, or nil and a message.
 local function run(directory, force)
-  local store, code, detail = open_store(Run.active.world, nil, "raft", { directory = directory },
+  local store, code, detail = open_store(World.current(), "raft", { directory = directory },
     not force)
   if code == "refused" then return nil, directory .. " is in use; stop its member first" end
   if not store then return nil, detail end

@@ -101,7 +101,7 @@ local function run_live(options)
   if watch then core.line_unwatch(watch) end
   if interrupts then core.line_unwatch(interrupts) end
   channel:leave { wait = false }
-  world:drive(math.huge, false, function() return world.open_channels == 0 end)
+  world:drive(math.huge, false, function() return not world.open_channels[1] end)
   world:finish()
   return result
 end

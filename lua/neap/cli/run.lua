@@ -1,8 +1,8 @@
 -- neap run: runs a script as `luajit FILE` would, with Neap on the module path.
 
-local Run = require "neap.runtime.run"
 local World = require "neap.runtime.world"
 local errors = require "neap.base.errors"
+local loop = require "neap.runtime.loop"
 
 local run = {}
 
@@ -54,14 +54,14 @@ function run.main(args)
   require("neap.runtime.metrics").endpoint_flag = args.metrics
   local valid, problem = pcall(require("neap.runtime.logger").configure, { default_level = "info" })
   if not valid then return 2, problem end
-  Run.repl_by_default = args.repl or false
+  loop.repl_by_default = args.repl or false
   io.stdout:setvbuf "line" -- A log file or the journal gets each line when it is printed.
-  Run.own_process()
+  loop.own_process()
   run.seed_random()
   local ok = run_script(args.file, args.args)
-  local has_left = Run.leave_before_exit() -- After neap.start, channels can outlive the script.
+  local has_left = loop.leave_before_exit() -- After neap.start, channels can outlive the script.
   local option = args.repl and "--repl" or args.metrics and "--metrics"
-  if ok and option and not Run.has_existed then
+  if ok and option and not loop.has_existed then
     return 2, ("option '%s' had no effect: %s called neither neap.run nor neap.start%s"):format(
       option, args.file, args.repl and "; in a simulation, call neap.repl(sim)" or "")
   end

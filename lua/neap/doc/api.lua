@@ -15,6 +15,7 @@ local api = {}
 -- such as "sim" for sim:run.
 local SECTIONS = {
   { title = "The neap module", "neap" },
+  { title = "Inside another program", "run", "nginx", "member" },
   { title = "Channels", "channel", "handle" },
   { title = "Inspecting and reconfiguring a stack", "stack" },
   { title = "Replicated maps", "map" },

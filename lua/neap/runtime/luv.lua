@@ -11,6 +11,7 @@
 -- Every iteration of either loop is bounded, so neither starves the other.
 
 local core = require "neap.core"
+local coroutine = require "neap.base.coroutine"
 
 local luv = {}
 
@@ -19,9 +20,12 @@ local function ignore() end
 --- Makes it safe to load luv in one of Neap's coroutines. Under LuaJIT, luv runs its callbacks on
 --- the thread that loaded it, even when that is suspended or has been freed. Until the returned
 --- function is called, `require "luv"` makes luv use the caller's thread instead.
+---@param on_load? function Called once luv is loaded. The caller's thread may have been suspended
+---  by then, so if it is a coroutine, luv gets a thread of its own.
 ---@return function restore
-function luv.intercept_require()
+function luv.intercept_require(on_load)
   local thread, previous = core.current_thread(), package.preload.luv
+  if on_load and coroutine.running() then thread = coroutine.create(pcall) end
   local function restore() package.preload.luv = previous end
   function package.preload.luv()
     restore()
@@ -29,19 +33,10 @@ function luv.intercept_require()
     local uv = require "luv"
     luv.thread = thread -- Keeps it alive.
     core.luv_set_thread(uv.run, thread)
+    if on_load then on_load() end
     return uv
   end
   return restore
-end
-
---- Like pcall(require, "luv"). In a coroutine, which may be suspended or freed later, this gives
---- luv a thread of its own for its callbacks.
----@return boolean found
----@return any module or the error
-function luv.load()
-  if package.loaded.luv or not coroutine.running() then return pcall(require, "luv") end
-  luv.thread = coroutine.create(pcall)
-  return select(2, coroutine.resume(luv.thread, require, "luv"))
 end
 
 local own_handles = setmetatable({}, { __mode = "k" }) -- A set.
@@ -65,14 +60,15 @@ end
 ---@param is_finished function Called after each iteration as `is_finished(is_luv_idle, is_idle)`.
 ---  `is_luv_idle()` tests whether the program has no active luv handle or request, and `is_idle` is
 ---  true if the world has nothing to wait for. A true result removes the world from luv's loop.
----@param on_finished function called after that
 ---@return function detach removes the world from luv's loop, unless that has been done
 ---@return function is_closed tests whether the handles have been closed, here or by the program
-function luv.attach(world, is_finished, on_finished)
+function luv.attach(world, is_finished)
   local uv = package.loaded.luv
-  world.uses_luv = true
+  world.wait_advice = "cannot be called directly in a luv callback or the main chunk; "
+    .. "call it inside neap.spawn(function() ... end)"
   local poll = hide(uv, assert(uv.new_poll(core.loop_fd(world.handle))))
   local prepare, idle = hide(uv, uv.new_prepare()), hide(uv, uv.new_idle())
+  local is_checking = false
 
   local function is_closed() return poll:is_closing() end
 
@@ -83,23 +79,22 @@ function luv.attach(world, is_finished, on_finished)
     return not alive
   end
 
-  -- This only stops the handles. The loop may never run again, and luv crashes at exit if a close
-  -- is still pending.
+  -- Outside `check`, this only stops the handles. The loop may never run again, and luv crashes at
+  -- exit if a close is still pending.
   local function detach()
     if is_closed() then return end
-    poll:stop()
-    prepare:stop()
-    idle:stop()
+    for _, handle in ipairs { poll, prepare, idle } do
+      if is_checking then handle:close() else handle:stop() end
+    end
   end
 
   local function check(is_idle)
     if is_closed() then return true end
-    if not is_finished(is_luv_idle, is_idle) then return false end
-    poll:close()
-    prepare:close()
-    idle:close()
-    on_finished()
-    return true
+    is_checking = true
+    local finished = is_finished(is_luv_idle, is_idle)
+    if finished then detach() end
+    is_checking = false
+    return finished
   end
 
   -- world.driving is set if one of the world's own coroutines has called uv.run.

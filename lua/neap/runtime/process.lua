@@ -1,11 +1,11 @@
 -- A simulated process: the coroutines and stores of one member, from its start to its crash.
 --
--- A coroutine belongs to the process that was running when it was created, world.process. That is
+-- A coroutine belongs to the process that was running when it was created, world.owner. That is
 -- the member's process while a channel's messages and events are handled, and while one of its
 -- coroutines runs. Coroutines of sim:spawn belong to no process; see also World:adopt.
 --
 -- The scheduler (world.lua) sets aside the coroutines of a paused process when they become ready,
--- and never resumes those of a dead one. A real world has no such objects.
+-- and never resumes those of a dead one. A real world has runs (run.lua) instead.
 
 local C = require "neap.base.cdef"
 local require_lazily = require "neap.base.lazy"

@@ -195,9 +195,9 @@ end
 
 --- Implements neap.open_store.
 ---@param world World
----@param process Process|nil the owner; nil on a real network
-function store.open_for_application(world, process, name, options, is_read_only)
+function store.open_for_application(world, name, options, is_read_only)
   options = Options.check("open_store", options, { directory = "string" })
+  local process = world.is_sim and world.owner
   if world.is_sim and not process then
     errors.raise "open_store: must be called in a member's handler or program; see sim:start"
   end
@@ -205,7 +205,7 @@ function store.open_for_application(world, process, name, options, is_read_only)
     return C.neap_store_open_for_application(world.pointer, process and process.name or "", ...)
   end, (process or world).stores, name, options, is_read_only)
   if not self then return nil, code, detail end
-  self.world = world
+  self.world, world.owners[self] = world, world.owner
   ffi.gc(self.c, C.neap_store_close) -- For a world that is garbage collected.
   return self
 end

@@ -21,6 +21,7 @@ local C = require "neap.base.cdef"
 local Logger = require "neap.runtime.logger"
 local capture = require "neap.runtime.capture"
 local core = require "neap.core"
+local coroutine = require "neap.base.coroutine"
 local errors = require "neap.base.errors"
 local ffi = require "ffi"
 local heap = require "neap.base.heap"
@@ -44,11 +45,13 @@ local store = require_lazily "neap.runtime.store"
 ---@field default_name fun(self: World): string names a member; set by real.lua and sim/init.lua
 ---@field generated_names? integer the number of results of default_name
 ---@field wall_clock? fun(): number real worlds: the time of day
----@field uses_luv? boolean real worlds: luv runs the event loop (luv.lua)
+---@field wait_advice? string real worlds in another event loop: how its callbacks can wait
+---@field voter_refusal? string real worlds: why a member cannot be a raft voter here
 ---@field stdin? table real worlds: buffered standard input (stdin.lua)
 ---@field is_sim? boolean
 ---@field sim? neap.Sim
----@field process? Process simulations: the owner of the code that is running (process.lua)
+---@field owner? Process|Run The owner of the code that is running, which also owns what that code
+---  creates: a process in a simulation (process.lua), and otherwise a run (run.lua).
 ---@field seed? integer simulations
 ---@field log_size? integer simulations: the capacity of the packet log
 ---@field in_turn? boolean simulations: a breakpoint's condition is running (debug/breakpoint.lua)
@@ -171,15 +174,16 @@ function World.new(handle, env, is_sim)
     -- True if application calls such as sends must be reported to World:input. That is the case
     -- while a simulation is recorded or replayed, and while a breakpoint condition runs.
     tracks_input = false,
-    open_channels = 0,
+    open_channels = {}, -- in order of creation
     max_leave_extension = 0, -- during a shutdown, the longest second wait of a leave, in ns
     ready = {}, first = 1, last = 0, -- queue of coroutines to resume and functions to call
-    cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see World:cancel
+    cancellable = setmetatable({}, { __mode = "k" }), -- set of coroutines; see spawn_cancellable
     processes = {}, -- in a simulation, the live processes by member name (process.lua)
-    owners = setmetatable({}, { __mode = "k" }), -- by coroutine or channel, its process
+    runs = {}, -- on a real network, the runs that are not closed, oldest first (run.lua)
+    owners = setmetatable({}, { __mode = "k" }), -- by coroutine, channel or store; see `owner`
     adopted = setmetatable({}, { __mode = "k" }), -- see World:adopt; false if it was disowned
     stores = {}, -- on a real network, the application's open stores
-    cancelled = false,
+    cancelled = false, -- stands in for the field of an owner, for coroutines that have none
     armed = false, -- another event loop may be about to block; see World:arm
     sleepers = heap(), -- waiters that have a deadline, earliest first
     layer_failures = {}, -- errors raised by Lua layers and not yet reported
@@ -244,6 +248,12 @@ function World:finish()
   core.finish(self.handle)
   self.pointer, self.armed = nil, false
   self.logger:flush()
+end
+
+--- Tests whether this is a real world that the process has inherited through a fork.
+---@return boolean
+function World:is_inherited()
+  return self.pointer ~= nil and C.neap_bind_is_inherited(self.pointer)
 end
 
 --- Returns the world's time, which stops advancing when the world is finished. On a real network,
@@ -318,22 +328,22 @@ World.enqueue = push
 ---@param co thread
 ---@param ... any passed to the coroutine
 function World:resume(co, ...)
-  if self.cancelled and self.cancellable[co] then return end
-  local owner, outer_process = self.owners[co], self.process
+  local owner, outer_owner = self.owners[co], self.owner
+  if (owner or self).cancelled and self.cancellable[co] then return end
   if owner and owner.dead then return end
   local outer_world, outer_coroutine, recorder = current, current_coroutine, self.recorder
   local delivery = recorder and recorder.delivery
-  current, current_coroutine, self.process = self, co, owner
+  current, current_coroutine, self.owner = self, co, owner
   local guard = self.guards[co]
   local ok, problem
   if guard then ok, problem = guard(co, ...) else ok, problem = coroutine.resume(co, ...) end
-  current, current_coroutine, self.process = outer_world, outer_coroutine, outer_process
+  current, current_coroutine, self.owner = outer_world, outer_coroutine, outer_owner
   if recorder then recorder:after_resume(delivery) end
   if ok then return end
   local text = errors.traceback(problem):match "^(.-)\nstack traceback:"
   text = debug.traceback(co, text or errors.text(problem))
   local on_failure = failure_handlers[co]
-  if on_failure then on_failure(problem, text) else self:report_error(text) end
+  if on_failure then on_failure(problem, text) else self:report_error(text, nil, owner) end
 end
 
 --- Creates a coroutine and queues it to run.
@@ -344,22 +354,17 @@ end
 function World:spawn(f, on_failure, ...)
   local co = coroutine.create(f)
   if on_failure then failure_handlers[co] = on_failure end
-  if self.process then self.owners[co] = self.process end
+  if self.owner then self.owners[co] = self.owner end
   push(self, { co = co, n = select("#", ...), ... })
   return co
 end
 
---- Like World:spawn, for a coroutine that World:cancel stops.
+--- Like World:spawn, for a coroutine that is not resumed once its owner's `cancelled` is set.
 ---@return thread co
 function World:spawn_cancellable(f, on_failure, ...)
   local co = self:spawn(f, on_failure, ...)
   self.cancellable[co] = true
   return co
-end
-
---- Never resumes a coroutine of World:spawn_cancellable again, including those created later.
-function World:cancel()
-  self.cancelled = true
 end
 
 --- Creates a coroutine and runs it immediately, until it first yields.
@@ -368,7 +373,7 @@ end
 ---@return thread co
 function World:start(f, ...)
   local co = coroutine.create(f)
-  if self.process then self.owners[co] = self.process end
+  if self.owner then self.owners[co] = self.owner end
   self:resume(co, ...)
   return co
 end
@@ -378,16 +383,16 @@ end
 ---@param process Process
 function World:adopt(process)
   local co = current_coroutine
-  if self.process ~= process then self:disown() end
-  if self.process or self.adopted[co] == false then return end
-  self.adopted[co], self.owners[co], self.process = true, process, process
+  if self.owner ~= process then self:disown() end
+  if self.owner or self.adopted[co] == false then return end
+  self.adopted[co], self.owners[co], self.owner = true, process, process
 end
 
 --- Undoes World:adopt for good, because the calling coroutine acts as a test.
 function World:disown()
   local co = current == self and current_coroutine
   if not (co and self.adopted[co]) then return end
-  self.adopted[co], self.owners[co], self.process = false, nil, nil
+  self.adopted[co], self.owners[co], self.owner = false, nil, nil
 end
 
 --- Queues a function for the event loop to call, in order with the coroutines that are ready.
@@ -460,9 +465,8 @@ local function raise_cannot_wait(world, operation)
     errors.raise("%s may yield and cannot be called from a C function or a finalizer", operation)
   elseif current then
     errors.raise("%s: called from a coroutine of another world", operation)
-  elseif world.uses_luv then
-    errors.raise("%s may yield and cannot be called directly in a luv callback or the main chunk; "
-      .. "call it inside neap.spawn(function() ... end)", operation)
+  elseif world.wait_advice then
+    errors.raise("%s may yield and %s", operation, world.wait_advice)
   end
   local where = world.is_sim and "sim:spawn(function() ... end)" or "neap.run or neap.spawn"
   errors.raise("%s may yield and must be called inside %s", operation, where)
@@ -504,7 +508,7 @@ end
 function World:wait(w, limit, extend)
   if not w.done then
     w.co = current_coroutine
-    if limit and limit < FOREVER and not (self.process and self.process.dead) then
+    if limit and limit < FOREVER and not (self.owner and self.owner.dead) then
       w.at = self:now() + limit
       if extend then w.extend = extend end
       self.sleepers:add(w)
@@ -539,11 +543,14 @@ end
 --- Logs an unhandled error and stores it for World:raise_errors.
 ---@param text string
 ---@param channel? neap.Channel the channel whose callback or layer raised the error
-function World:report_error(text, channel)
+---@param owner? Process|Run the owner of the code that raised it, if that is no longer running
+function World:report_error(text, channel, owner)
   if self.is_sim and core.guard_interrupted() then return end -- World:drive reports Ctrl-C itself.
-  self.unhandled_count = self.unhandled_count + 1
-  if self.unhandled_count == 1 then self.first_error_time = self:now() end
-  if #self.unhandled < UNHANDLED_MAX then self.unhandled[#self.unhandled + 1] = text end
+  local run = not self.is_sim and (self.owners[channel] or owner or self.owner)
+  local holder = run or self
+  holder.unhandled_count = holder.unhandled_count + 1
+  if holder.unhandled_count == 1 then holder.first_error_time = self:now() end
+  if #holder.unhandled < UNHANDLED_MAX then table.insert(holder.unhandled, text) end
   self.logger:write("error", "unhandled_error", errors.trimmed(text), channel)
   self.logger:flush()
 end
@@ -563,16 +570,17 @@ function World:report_layer_failures()
   end
 end
 
---- Raises the first of the unhandled errors collected in self.unhandled, with a count of the
---- others, and forgets them all. Does nothing if there are none.
-function World:raise_errors()
+--- Raises the first of the unhandled errors, with a count of the others, and forgets them all. Does
+--- nothing if there are none.
+---@param run? Run selects the errors of its code, instead of those that belong to no run
+function World:raise_errors(run)
   -- A Lua layer may have raised an error while closing, after World:drain last checked.
   self:report_layer_failures()
-  local unhandled = self.unhandled
-  if #unhandled == 0 then return end
-  local more = self.unhandled_count > 1 and ("\n(and %d more)"):format(self.unhandled_count - 1)
-    or ""
-  self.unhandled, self.unhandled_count = {}, 0
+  local holder = run or self
+  local unhandled, count = holder.unhandled, holder.unhandled_count
+  if count == 0 then return end
+  local more = count > 1 and ("\n(and %d more)"):format(count - 1) or ""
+  holder.unhandled, holder.unhandled_count = {}, 0
   if self.recorder and not self.player then
     self.recorder:add_error(unhandled[1] .. more, self.first_error_time)
   end
@@ -590,7 +598,7 @@ function World:drain()
     if pointer == nil then break end
     self.items_taken, self.quiet = self.items_taken + 1, false
     local channel = self.channels[pointer.id]
-    self.process = self.is_sim and self.owners[channel] or nil
+    self.owner = self.owners[channel]
     if self.next_item.event ~= nil then
       channel:on_event(self.next_item.event)
     elseif self.next_item.inbox ~= nil then
@@ -598,7 +606,7 @@ function World:drain()
     else
       channel:on_call_entry(self.next_item)
     end
-    self.process = nil
+    self.owner = nil
     if self.first <= self.last then self:run_ready() end
     if self.player then self.player:play_due() end
   end
@@ -706,7 +714,7 @@ function World:drive(goal, settle, finished, stepping)
   -- Remember whether the run stopped early, so that a replay of its recording can stop at the same
   -- point. between_steps is still set if the stepping.again callback ended the run with an error.
   self.halted = result == "halt" or self.between_steps == true
-  self.driving, self.between_steps, self.process = false, false, nil
+  self.driving, self.between_steps, self.owner = false, false, nil
   if self.halted and recorder then recorder:halt(core.sim_position(self.handle)) end
   if not ok then error(result, 0) end
   if core.guard_interrupted() then error("interrupted", 0) end
@@ -793,6 +801,7 @@ end
 
 --- Runs one iteration of a real event loop without blocking, on behalf of another event loop.
 function World:poll()
+  if self:is_inherited() then return end
   self.driving, self.armed = true, false
   local ok, problem = pcall(poll, self)
   self.driving = false
@@ -808,6 +817,11 @@ function World:arm()
   local state = C.neap_bind_loop_arm(self.pointer, due)
   self.armed = state ~= C.NEAP_STEP_WORK
   return not self.armed and "work" or state == C.NEAP_STEP_IDLE and "idle" or "waiting"
+end
+
+--- Like World:arm, but the descriptor also becomes readable if there is work already.
+function World:arm_for_host()
+  if self:arm() == "work" then C.neap_bind_loop_signal(self.pointer) end
 end
 
 --- Makes the running event loop (World:drive) return before its next iteration.

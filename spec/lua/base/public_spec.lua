@@ -16,8 +16,9 @@ local replicas = require "support.replicas"
 local fails = expect.fails
 local function nothing() end
 
--- Callbacks are called by Neap, and the functions of stack files have their own specs.
-local NOT_CALLABLE = keys.set { "layer", "stackfile" }
+-- Callbacks are called by Neap, the functions of stack files have their own specs, and a `member`
+-- exists only in nginx.
+local NOT_CALLABLE = keys.set { "layer", "stackfile", "member" }
 
 local functions, types = {}, {}
 for _, entry in ipairs(api.entries()) do
@@ -44,7 +45,10 @@ describe("every public function", function()
   setup(function()
     objects = {}
     modules = { neap = neap, history = history, replay = replay, why = require "neap.why",
-      scenario = require "neap.scenario", remote = require "neap.debug.remote" }
+      scenario = require "neap.scenario", remote = require "neap.debug.remote",
+      nginx = require "neap.nginx" }
+    objects.run = neap.start(nothing)
+    repeat until not neap.step()
     local stub = neap.layer "public_stub" {
       doc = "Hands its objects to the spec.",
       down = function(self, batch)

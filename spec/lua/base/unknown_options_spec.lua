@@ -99,6 +99,7 @@ local MAIN_CALLS = {
   ["neap.run"] = function() neap.run(nothing, with {}) end,
   ["neap.sim"] = function() neap.sim(with {}) end,
   ["neap.start"] = function() neap.start(nothing, with {}) end,
+  ["nginx.start"] = function() require("neap.nginx").start(nothing, with {}) end,
   ["scenario"] = function() scenario(with { "title", stack = "lan", members = { "ann" } }) end,
   ["scenario.try"] = function() scenario.try(with { "t", stack = "lan", members = { "ann" } }) end,
   ["scenario.conformance"] = function() scenario.conformance(with { "fifo" }) end,
@@ -165,7 +166,9 @@ describe("an unknown option", function()
     local text = assert(fs.read_file "lua/API.md"):gsub("\n## Writing a layer\n.-\n## ", "\n")
     local count = 0
     for name in text:gmatch "\n### `([%w_.:]+)%([^)]*options" do
-      assert(CALLS[name] or MAIN_CALLS[name] or REAL_CALLS[name], name .. " is not tried")
+      local is_in_nginx = name:find "^member:" -- See system/nginx_spec.lua.
+      assert(CALLS[name] or MAIN_CALLS[name] or REAL_CALLS[name] or is_in_nginx,
+        name .. " is not tried")
       count = count + 1
     end
     assert.is_true(count > 0)

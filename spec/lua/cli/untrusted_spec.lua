@@ -66,8 +66,8 @@ describe("a hostile working directory #once", function()
 
   it("supplies no dependency that is not installed, even to a script in it", function()
     plant "lxp.lua luv.lua"
-    write("app.lua", 'require("neap").start(function() end)')
-    has(neap("run app.lua", "LUA_CPATH=./?.so"), "cannot load luv")
+    write("app.lua", 'require("neap").start(function() end) require "luv"')
+    has(neap("run app.lua", "LUA_CPATH=./?.so"), "module 'luv' not found")
     has(neap("import in.xml", "LUA_CPATH=./?.so"), "cannot load the Lua module lxp")
     assert.is_nil(ran())
   end)

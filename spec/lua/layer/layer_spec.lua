@@ -467,9 +467,9 @@ describe("an error in a Lua layer", function()
     assert.is_false(m.bob:is_open())
     assert.equal("layer error", require "neap.why"(m.bob).cause)
     assert.matches("neap_udp_", neap.metrics.text(m.bob))
-    local open_channels = sim.world.open_channels
+    local open_channels = #sim.world.open_channels
     m.bob:close()
-    assert.equal(open_channels - 1, sim.world.open_channels)
+    assert.equal(open_channels - 1, #sim.world.open_channels)
     fails("bob is closed", neap.metrics.text, m.bob)
     sim:close()
   end)
@@ -491,7 +491,7 @@ describe("an error in a Lua layer", function()
     ann.fuse:light()
     sim:run "1s"
     assert.equal("closed", result[2])
-    assert.equal(1, sim.world.open_channels)
+    assert.equal(1, #sim.world.open_channels)
     sim:close()
   end)
 
@@ -511,7 +511,7 @@ describe("an error in a Lua layer", function()
       is_armed = true
       sim:spawn(function() ann:leave { wait = wait } end)
       sim:run "10ms"
-      assert.same({ 1, 1 }, { errors, sim.world.open_channels })
+      assert.same({ 1, 1 }, { errors, #sim.world.open_channels })
       fails("ann is closed", neap.metrics.text, ann)
       is_armed = false
       sim:close()

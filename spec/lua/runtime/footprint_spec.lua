@@ -13,7 +13,7 @@ neap.run(function()
   channel:send "hello"
   neap.sleep "1ms"
   channel:close()
-  require("neap.runtime.run").active.heap_ballast = nil -- The collector never reads it.
+  require("neap.runtime.loop").active.heap_ballast = nil -- The collector never reads it.
   for _ = 1, 4 do collectgarbage() end -- Each cycle halves LuaJIT's scratch buffer.
   print("kB " .. math.floor(collectgarbage "count"))
   for name in pairs(package.loaded) do print("loaded " .. name) end

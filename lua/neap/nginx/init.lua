@@ -1,0 +1,274 @@
+-- Runs Neap in a worker of nginx, with its module for Lua.
+--
+-- nginx cannot watch a foreign descriptor for Lua code. A timer therefore alternates between
+-- neap.step and a wait for neap.fd in a thread pool. A request hands its work to a coroutine of
+-- Neap and waits on a semaphore, so a request that is aborted leaves nothing half done.
+--
+-- A worker that was told to quit exits once it has no timer left. A light thread keeps one running,
+-- and stops the runs when it is the only one: the worker stays a member while it serves requests.
+
+local Options = require "neap.base.options"
+local World = require "neap.runtime.world"
+local errors = require "neap.base.errors"
+local ffi = require "ffi"
+local keys = require "neap.base.keys"
+local loop = require "neap.runtime.loop"
+local neap = require "neap"
+local public = require "neap.base.public"
+
+-- nginx exports these for its dynamic modules. The aliases avoid conflicts with other libraries.
+ffi.cdef [[
+intptr_t neap_ngx_no_timers_left(void) asm("ngx_event_no_timers_left");
+extern int neap_ngx_argc asm("ngx_argc");
+extern char **neap_ngx_os_argv asm("ngx_os_argv");
+]]
+
+local ngx = package.loaded.ngx
+local has_exdata, exdata = pcall(require, "thread.exdata") -- The request of a Lua thread.
+local NO_REQUEST = ffi.cast("void *", 0)
+
+local STATE = {} -- The key of the fields of a member.
+local OPTIONS = { repl = "any", shutdown_timeout = "any", done = "function" }
+local THREAD_POOL = "neap"
+-- How often the timer and the waiting thread look up. It bounds the delay of a worker's exit.
+local TICK_MS = 200
+-- How long a request waits for the start function, in seconds. A guess: several times the time that
+-- the first member needs to found a group.
+local START_TIMEOUT = 5
+local LONG_WAIT = 60 -- A semaphore needs a time limit, in seconds.
+
+local WAIT_ADVICE = "cannot be called directly in a request; "
+  .. "use the methods of the result of neap.nginx.start"
+local VOTER_REFUSAL = "an nginx worker cannot be a raft voter: at a reload, the old worker still "
+  .. "has the store open when the new one starts; run the voters in processes of their own, and "
+  .. "list only those in raft.voters (NEAP_VOTERS)"
+
+---@class NeapNginx
+local nginx = {}
+
+local is_driving = false -- The timer has been started and has not ended.
+local has_checked_environment = false
+
+-- Unlike the other functions of ngx, these two crash the worker if the caller has no request.
+local function require_request(functions, name)
+  local f = functions[name]
+  functions[name] = f and function(...)
+    if exdata() == nil then error("no request found", 2) end
+    return f(...)
+  end
+end
+
+if ngx and has_exdata then
+  require_request(ngx, "flush")
+  require_request(ngx.req, "socket")
+end
+
+-- ---- The event loop -----------------------------------------------------------------------------
+
+-- Lua layers and log sinks run on the calling thread; see base/coroutine.lua.
+local function step_without_request()
+  local request = exdata()
+  exdata(NO_REQUEST)
+  local ok, is_active = errors.pcall(neap.step)
+  exdata(request)
+  if not ok then neap.log.error(is_active) end
+  return is_active
+end
+
+local function stop_runs(problem)
+  for _, run in ipairs(loop.active and loop.active.world.runs or {}) do
+    run.failure = run.failure or problem and { value = problem }
+    run:stop(problem and "error" or "exit")
+  end
+end
+
+local function stop_at_exit()
+  while true do
+    ngx.sleep(TICK_MS / 1000)
+    if ngx.worker.exiting() and ffi.C.neap_ngx_no_timers_left() == ngx.OK then stop_runs() end
+  end
+end
+
+-- Returns the reason if the thread pool cannot be used. The caller then polls.
+local function wait_for_work(timeout_ms)
+  local ok, problem = ngx.run_worker_thread(THREAD_POOL, "neap.nginx.poll", "wait", neap.fd(),
+    timeout_ms)
+  if ok then return nil end
+  ngx.sleep(0.001)
+  return problem
+end
+
+local function drive()
+  local exit_watcher = ngx.thread.spawn(stop_at_exit)
+  local problem = wait_for_work(0)
+  if problem then
+    stop_runs(("nginx.start: %s; nginx.conf needs `thread_pool %s threads=1;`")
+      :format(problem, THREAD_POOL))
+  end
+  while step_without_request() do wait_for_work(TICK_MS) end
+  is_driving = false
+  ngx.thread.kill(exit_watcher)
+end
+
+-- nginx empties the environment of its workers, except for the variables of `env` directives. The
+-- original one still follows the arguments of the process (System V ABI).
+local function warn_of_removed_variables()
+  local entry = ffi.C.neap_ngx_os_argv + ffi.C.neap_ngx_argc + 1
+  while entry[0] ~= nil do
+    local name = ffi.string(entry[0]):match "^(NEAP_[%w_]+)=."
+    if name and not os.getenv(name) then
+      neap.log.warning(("%s has no effect, because nginx has removed it; add `env %s;` to "
+        .. "nginx.conf"):format(name, name), { event = "environment" })
+    end
+    entry = entry + 1
+  end
+end
+
+-- ---- Requests -----------------------------------------------------------------------------------
+
+--- The result of nginx.start, through which requests use Neap. Its methods suspend the request, but
+--- not the worker, so they raise an error in a phase that cannot wait, such as log_by_lua.
+--- They first wait up to 5 s for the start function to return, and then fail with "not joined".
+--- Once the run has ended, they fail with "closed".
+---@class neap.NginxMember
+local Member = {}
+Member.__index = Member
+
+local function pack(...) return { n = select("#", ...), ... } end
+
+local function new_semaphore() return require("ngx.semaphore").new() end
+
+local function check_can_wait(semaphore)
+  local ok, _, problem = pcall(semaphore.wait, semaphore, 0)
+  if ok and problem == "timeout" then return end
+  errors.raise("cannot wait for Neap in the phase '%s' of nginx; a request can, and so can a "
+    .. "function of ngx.timer.at", ngx.get_phase())
+end
+
+local function release_starters(state)
+  local waiting = -state.started:count()
+  if waiting > 0 then state.started:post(waiting) end
+end
+
+--- Calls a function in a coroutine of Neap, where it may wait, and returns its results. An error is
+--- raised again in the request. The function has no access to the request.
+---
+---     local value = member:await(function(map) return map:get "tea" end)
+---@api member:await
+---@param f function called with the result of the start function
+---@return any ... the results of `f`, or `nil, code, detail`
+function Member:await(f)
+  if type(f) ~= "function" then errors.raise("await: expected a function, got %s", type(f)) end
+  local state = self[STATE]
+  if World.current() then
+    errors.raise "await: this is a coroutine of Neap already; use the channel directly"
+  end
+  local finished, results = new_semaphore(), nil
+  check_can_wait(finished)
+  if not (state.is_started or state.end_reason or state.started:wait(START_TIMEOUT)) then
+    return nil, "not joined", "the function of nginx.start has not returned yet"
+  end
+  local is_running = state.run:spawn(function()
+    results = pack(pcall(f, state.value))
+    state.pending[finished] = nil
+    finished:post()
+  end)
+  if is_running then
+    state.pending[finished] = true
+    repeat until finished:wait(LONG_WAIT)
+  end
+  if not results then return nil, "closed", state.end_reason or "the member is leaving" end
+  if results[1] then return unpack(results, 2, results.n) end
+  local unlocated = type(results[2]) == "string" and results[2]:match "^%?: (.*)"
+  if unlocated then errors.raise("%s", unlocated) end -- Only the request has the caller's frame.
+  error(results[2], 0)
+end
+
+local function forward(self, method, ...)
+  local arguments = pack(...)
+  return self:await(function(channel)
+    if type(channel) ~= "table" or not channel[method] then
+      errors.raise("%s: the function of nginx.start must return a channel", method)
+    end
+    return channel[method](channel, unpack(arguments, 1, arguments.n))
+  end)
+end
+
+--- Like channel:send, for the channel that the start function has returned.
+---@api member:send
+---@param body string|number|nil
+---@param options? neap.SendOptions
+---@return any ... the results of channel:send
+function Member:send(body, options) return forward(self, "send", body, options) end
+
+--- Like channel:call, for the channel that the start function has returned.
+---@api member:call
+---@param to string|string[]|nil
+---@param name string|nil
+---@param args any
+---@param options? neap.CallOptions
+---@return any ... the results of channel:call
+function Member:call(to, name, args, options)
+  return forward(self, "call", to, name, args, options)
+end
+
+public.class(Member, "member")
+
+-- ---- Starting -----------------------------------------------------------------------------------
+
+local function check_worker()
+  if not ngx then errors.raise "nginx.start: this is not nginx; use neap.run or neap.start" end
+  if not (has_exdata and ngx.run_worker_thread) then
+    errors.raise("nginx.start: needs OpenResty's LuaJIT, lua-nginx-module 0.10.21 or later, and "
+      .. "an nginx that was built with threads")
+  end
+  if ngx.get_phase() == "init" then
+    errors.raise "nginx.start: must be called in a worker, from init_worker_by_lua"
+  end
+end
+
+local function on_end(state, problem)
+  state.end_reason = problem and errors.text(problem):match "[^\n]*" or "the run has ended"
+  release_starters(state)
+  for finished in keys.each(state.pending) do finished:post() end -- any order: independent
+end
+
+local function log_failure(problem)
+  if problem then neap.log.error(errors.text(problem), { event = "run_failed" }) end
+end
+
+--- Like neap.start, in a worker of nginx. Call it from init_worker_by_lua; nginx.conf needs
+--- `thread_pool neap threads=1;`. The module is `neap.nginx`.
+--- When nginx reloads or quits, the run stops with the reason "exit" after the worker's last
+--- request. In `f` and in handlers, a function of `ngx` that needs a request raises an error.
+---@api nginx.start
+---@param f function Joins, and returns what requests need, such as a channel or a map. The run
+---  fails if it returns `nil, code, detail`.
+---@param options? neap.RunOptions except `signals`
+---@return neap.NginxMember member
+function nginx.start(f, options)
+  if type(f) ~= "function" then
+    errors.raise("nginx.start: expected a function, got %s", type(f))
+  end
+  options = keys.copy(Options.check("nginx.start", options, OPTIONS))
+  check_worker()
+  local state, done = { started = new_semaphore(), pending = {} }, options.done or log_failure
+  function options.done(problem)
+    on_end(state, problem)
+    done(problem)
+  end
+  if not has_checked_environment then warn_of_removed_variables() end
+  has_checked_environment = true
+  neap.fd() -- Tells neap.start that it has a host.
+  state.run = neap.start(function()
+    local value, code, detail = f()
+    if not value and code then neap.assert(value, code, detail) end
+    state.value, state.is_started = value, true
+    release_starters(state)
+  end, options)
+  loop.active.world.wait_advice, loop.active.world.voter_refusal = WAIT_ADVICE, VOTER_REFUSAL
+  is_driving = is_driving or neap.assert(ngx.timer.at(0, drive))
+  return setmetatable({ [STATE] = state }, Member)
+end
+
+return public.module(nginx, "nginx")

@@ -1,0 +1,334 @@
+-- The real event loop that all runs (run.lua) of a Lua state share: who drives it, signals, and the
+-- exit of the process.
+--
+-- The first run creates the loop, and the last one closes it. One of these drives it:
+--
+--   neap.run   blocks in the world's own loop, or in luv's if the program has loaded luv.
+--   luv        drives the runs of neap.start, once the program has loaded it (luv.lua).
+--   a host     watches the descriptor of loop.fd, and calls loop.step.
+--
+-- Only under `neap run`, or with the option `signals`, does this file end the process.
+
+local C = require "neap.base.cdef"
+local Logger = require "neap.runtime.logger"
+local Run = require "neap.runtime.run"
+local core = require "neap.core"
+local errors = require "neap.base.errors"
+local luv = require "neap.runtime.luv"
+local metrics = require "neap.runtime.metrics"
+local real = require "neap.runtime.real"
+local stdin = require "neap.runtime.stdin"
+
+local has_buffer, buffer = pcall(require, "string.buffer") -- LuaJIT has had it since 2021.
+
+local loop = {}
+
+--- The loop that has runs, or nil. Its field `world` is the World.
+loop.active = nil
+
+--- Set by `neap run --repl`, to make a run accept REPL connections by default.
+loop.repl_by_default = false
+
+--- Whether this process has had a run.
+loop.has_existed = false
+
+-- LuaJIT collects garbage whenever the heap has doubled, and each collection visits all live
+-- objects. With a small heap, that would be after every thousand 1 kB bodies. An unused buffer of
+-- this size makes collections less frequent. A larger one gains nothing, because the garbage then
+-- no longer fits in the CPU cache.
+local HEAP_BALLAST_BYTES = 2 * 2 ^ 20
+
+local owns_process = false -- See loop.own_process.
+local host -- `{ fd, pid }`: the result of loop.fd, and the process that has created it.
+
+local function log(self, level, event, text)
+  self.world.logger:write(level, event, text)
+  self.world.logger:flush()
+end
+
+--- Tests whether this process has called loop.fd.
+---@return boolean
+function loop.has_host() return host ~= nil and host.pid == core.pid() end
+
+local function add_to_host(self)
+  core.epoll_watch(host.fd, core.loop_fd(self.world.handle), true)
+  self.has_host = true
+  self.world:arm_for_host()
+end
+
+-- ---- Signals ------------------------------------------------------------------------------------
+
+local function caught_signal(self)
+  local number = self.catches_signals and C.neap_bind_signal_caught() or 0
+  return number ~= 0 and (number == C.NEAP_BIND_SIGINT and "SIGINT" or "SIGTERM")
+end
+
+-- Applies each channel's stack file again, at this member, and logs the outcome.
+local function reload_stacks(self)
+  local world = self.world
+  for _, channel in ipairs(world:list_channels()) do
+    world:spawn(function()
+      local level, text = self.reload(channel)
+      world.logger:write(level, "reload", ("SIGHUP: %s: %s"):format(channel.name, text))
+    end)
+  end
+end
+
+local function handle_signals(self)
+  local signal = caught_signal(self)
+  for _, run in ipairs(self.world.runs) do
+    if signal and run.phase == "running" then
+      log(self, "info", "shutdown", "shutting down on " .. signal)
+      run:stop(signal)
+    end
+  end
+  if not self.world.cancelled and C.neap_bind_signal_take_hangup() then reload_stacks(self) end
+end
+
+local function exit_if_signalled(self)
+  local signal = self.is_closed and caught_signal(self)
+  -- A shell stops a script after Ctrl-C only if the command was ended by the signal.
+  if signal == "SIGINT" then core.signal_die(C.NEAP_BIND_SIGINT) end
+  if signal then os.exit(0) end
+end
+
+-- ---- Opening and closing ------------------------------------------------------------------------
+
+local function open_loop()
+  Logger.warn_of_luajit()
+  local world = real.new()
+  metrics.serve_if_requested(world)
+  return { world = world, heap_ballast = has_buffer and buffer.new(HEAP_BALLAST_BYTES) }
+end
+
+local function close_loop(self)
+  local world = self.world
+  loop.active, self.is_closed = nil, true
+  if self.restore_require then self.restore_require() end
+  if self.detach_luv then self.detach_luv() end
+  if not world:is_inherited() then
+    if self.has_host then core.epoll_watch(host.fd, core.loop_fd(world.handle), false) end
+    if world.repl_server then world.repl_server:close() end
+    world:finish()
+  end
+  if self.catches_signals then core.signal_release() end
+end
+
+local function apply_options(self, options)
+  if options.open_server and not self.world.repl_server then options.open_server(self.world) end
+  local wants_signals = options.signals or options.signals == nil and owns_process
+  if wants_signals and not self.catches_signals then
+    core.signal_catch(self.world.handle)
+    self.catches_signals, self.reload = true, options.reload
+  end
+end
+
+--- The options of a run.
+---@class LoopOptions
+---@field signals? boolean
+---@field shutdown_timeout number in nanoseconds
+---@field open_server? fun(world: World) opens the REPL server
+---@field reload fun(channel: neap.Channel): string, string Called for each channel on SIGHUP.
+---  Returns the level and text of a log record.
+---@field done? function see neap.RunOptions
+
+local function add_run(main, options)
+  local self = loop.active or open_loop()
+  local ok, problem = pcall(apply_options, self, options)
+  if not ok then
+    if not loop.active then close_loop(self) end
+    error(problem, 0)
+  end
+  local run = Run.new(self.world, main, options.shutdown_timeout)
+  run.done = options.done
+  loop.active, loop.has_existed = self, true
+  return self, run
+end
+
+local function close_run(self, run)
+  run:close()
+  if not self.world.runs[1] then close_loop(self) end
+end
+
+-- Reports an error of a run of neap.start that no function has handled.
+local function report_failure(self, problem, traceback)
+  local text = errors.trimmed(traceback or errors.text(problem))
+  if not owns_process then return log(self, "error", "run_failed", text) end
+  io.stderr:write("neap: ", text, "\n")
+  os.exit(1)
+end
+
+-- Raises nothing, because luv exits the process after an error in a callback.
+local function report_end(self, run)
+  local ok, problem = pcall(run.raise_error, run)
+  if ok then exit_if_signalled(self) elseif problem == nil then problem = "nil" end
+  if run.done then
+    ok, problem = errors.pcall(run.done, problem)
+    if not ok then report_failure(self, problem) end
+  elseif not ok then
+    report_failure(self, problem, run.failure and run.failure.traceback)
+  end
+end
+
+-- ---- Driving ------------------------------------------------------------------------------------
+
+-- Does what is due between two iterations, and returns a run that has finished, if any. The other
+-- parameters are those of Run:advance.
+local function advance(self, is_luv_idle, is_idle)
+  if not self.world:is_inherited() then
+    stdin.poll(self.world)
+    if self.catches_signals then handle_signals(self) end
+  end
+  for _, run in ipairs(self.world.runs) do
+    if run:advance(is_luv_idle, is_idle) then return run end
+  end
+end
+
+-- Like `advance`, but also ends the runs that have finished. Returns true once none is left.
+local function advance_guests(self, is_luv_idle, is_idle)
+  while not self.is_closed do
+    local run = advance(self, is_luv_idle, is_idle)
+    if not run then return false end
+    close_run(self, run)
+    report_end(self, run)
+    is_idle = false -- The function `done` may have created work.
+  end
+  return true
+end
+
+local function attach_to_luv(self, is_finished)
+  if owns_process then core.luv_set_exit(package.loaded.luv.run, os.exit) end
+  self.detach_luv, self.is_luv_closed = luv.attach(self.world, is_finished)
+end
+
+local function drive(self)
+  local world, loaded, finished = self.world, package.loaded, false
+  local function is_finished(is_luv_idle, is_idle)
+    finished = advance(self, is_luv_idle, is_idle) ~= nil
+    return finished
+  end
+  local function must_return() return loaded.luv or is_finished() end
+  while not finished and not loaded.luv do
+    if world:drive(math.huge, false, must_return) == "idle" then advance(self, nil, true) end
+  end
+  if finished then return end
+  attach_to_luv(self, is_finished)
+  repeat loaded.luv.run "once" until self.is_luv_closed()
+  if finished then return end
+  -- The program may have saved uv.walk before it was made to skip these handles.
+  loaded.luv.run "nowait" -- luv crashes at exit if a close is still pending.
+  error("neap.run: the program has closed Neap's luv handles", 0)
+end
+
+-- Makes a run leave its groups without calling the hooks or running luv.
+local function leave_now(self, run)
+  run:start_leaving()
+  self.world.driving = false
+  self.world:drive(math.huge, false, function() return run:advance() end)
+end
+
+--- Implements neap.run. There must be no other run.
+---@param main function
+---@param options LoopOptions
+function loop.run(main, options)
+  local self, run = add_run(main, options)
+  self.is_blocking, self.restore_require = true, luv.intercept_require()
+  local ok, problem = pcall(drive, self)
+  if not ok then -- For example, the luajit command raises "interrupted!" on Ctrl-C.
+    run.failure = { value = problem }
+    pcall(leave_now, self, run)
+  end
+  close_run(self, run)
+  run:raise_error()
+  exit_if_signalled(self)
+end
+
+--- In a forked child, ends the runs that it has inherited, so that it can start its own.
+function loop.drop_inherited()
+  local self = loop.active
+  if self and not self.is_blocking and self.world:is_inherited() then advance_guests(self) end
+end
+
+--- Implements neap.start.
+---@param main function
+---@param options LoopOptions
+---@return Run run
+function loop.start(main, options)
+  local is_first = not loop.active
+  local self, run = add_run(main, options)
+  if not is_first then return run end
+  self.world.wait_advice = "must be called in a coroutine of Neap; use neap.spawn or run:spawn"
+  local function attach()
+    attach_to_luv(self, function(is_luv_idle, is_idle)
+      return advance_guests(self, is_luv_idle, is_idle)
+    end)
+  end
+  if package.loaded.luv then attach() else self.restore_require = luv.intercept_require(attach) end
+  if loop.has_host() then add_to_host(self) end
+  return run
+end
+
+--- Implements neap.fd.
+---@return integer fd
+function loop.fd()
+  if loop.has_host() then return host.fd end
+  loop.drop_inherited()
+  -- Unlike a world's own descriptor, this one stays the same while runs come and go.
+  host = { fd = core.epoll_create(), pid = core.pid() }
+  if loop.active then add_to_host(loop.active) end
+  return host.fd
+end
+
+--- Implements neap.step.
+---@return boolean is_active
+function loop.step()
+  local self = loop.active
+  if not self then return false end
+  if self.is_blocking or self.world.driving then
+    errors.raise "step: cannot be called inside neap.run, or in a coroutine or handler of Neap"
+  end
+  self.world:poll()
+  if not advance_guests(self) then self.world:arm_for_host() end
+  return loop.active ~= nil
+end
+
+-- ---- Exiting ------------------------------------------------------------------------------------
+
+--- Leaves all groups without calling the hooks or luv, and frees the world. The process must exit
+--- next: the caller may be anywhere inside the event loop, which is run again here, on top of it.
+--- Does nothing if there is no run, in a forked child, or in a layer callback, where the engine
+--- cannot be entered.
+---@return boolean ok false if the shutdown has timed out
+function loop.leave_before_exit()
+  local self, is_complete = loop.active, true
+  if not self or self.world:is_inherited() or core.in_layer() then return true end
+  for _, run in ipairs(self.world.runs) do
+    if not run.started then
+      log(self, "warning", "shutdown",
+        "the main function has not run; call uv.run() or neap.step() after neap.start")
+    end
+    run:start_leaving()
+  end
+  while not self.is_closed do
+    local run = self.world.runs[1]
+    leave_now(self, run)
+    close_run(self, run)
+    is_complete = is_complete and not run.timeout_error
+  end
+  return is_complete
+end
+
+--- Declares that the process exists to run this program, as under `neap run`. Signals are then
+--- caught by default, and os.exit and uncaught errors in luv callbacks leave all groups.
+function loop.own_process()
+  local exit, arguments = os.exit, nil
+  owns_process = true
+  function os.exit(...) -- luacheck: ignore 122
+    arguments = arguments or { ... } -- A callback may call os.exit again while the channels leave.
+    local ok, problem = pcall(loop.leave_before_exit)
+    if not ok then io.stderr:write("neap: cannot leave: ", errors.text(problem), "\n") end
+    exit(unpack(arguments, 1, 2))
+  end
+end
+
+return loop
