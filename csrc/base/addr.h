@@ -4,7 +4,8 @@
  * each other by its layout: the four bytes "neap", one byte for the generation (the version of the
  * protocol extensions that the member supports), and eleven random bytes. The top bit of the
  * generation byte is set if the member's stack has the flush layer. Every packet thus tells whether
- * its sender can be admitted, without a header that a JGroups member could not parse.
+ * its sender can be admitted, without a header that a JGroups member could not parse. The next bit
+ * is set if the member has metadata, so that no message is needed to learn that it has none.
  *
  * A physical address is an IP address and a port.
  *
@@ -92,8 +93,11 @@ static inline bool neap_addr_is_loopback(const struct neap_addr *a)
 NEAP_EXPORT int neap_addr_compare(const struct neap_addr *a, const struct neap_addr *b);
 
 /* Returns a new random member address that identifies its owner as a Neap member with protocol
- * extension version NEAP_GENERATION, and records whether its stack has the flush layer. */
-struct neap_addr neap_addr_new(struct neap_random *random, bool has_flush);
+ * extension version NEAP_GENERATION, and records whether it has the flush layer and metadata. */
+struct neap_addr neap_addr_new(struct neap_random *random, bool has_flush, bool has_metadata);
+
+/* Returns true if `a` is the address of a Neap member that has joined with metadata. */
+bool neap_addr_has_metadata(const struct neap_addr *a);
 
 /* Returns true if `a` is the address of a Neap member whose stack has the flush layer. */
 bool neap_addr_has_flush(const struct neap_addr *a);

@@ -54,16 +54,20 @@ static void channel_free(struct neap_bind *bind, struct neap_bind_channel *c)
   free(c);
 }
 
-/* core.open(world, spec, cluster, name) -> pointer, channel_id | nil, error
+/* core.open(world, spec, cluster, name, metadata?) -> pointer, channel_id | nil, error
  * Opens a channel. `spec` is a cdata struct neap_stack_spec. `pointer` is the struct neap_channel,
  * which is valid until core.free. */
 static int channel_open(lua_State *L)
 {
   const struct neap_stack_spec *spec = lua_topointer(L, 2);
   const char *cluster = luaL_checkstring(L, 3), *name = luaL_checkstring(L, 4);
+  size_t len;
+  const char *bytes = luaL_optlstring(L, 5, "", &len);
+  struct neap_slice metadata = {(const uint8_t *)bytes, (uint32_t)len};
   struct neap_bind *bind = neap_bind_enter(L);
   struct neap_error err = {""};
-  struct neap_channel *channel = neap_channel_open(bind->world, spec, cluster, name, &err);
+  struct neap_channel *channel =
+    neap_channel_open(bind->world, spec, cluster, name, metadata, &err);
   neap_bind_leave(bind);
   if (!channel) return neap_bind_fail(L, err.text);
   struct neap_bind_channel *c = calloc(1, sizeof *c);

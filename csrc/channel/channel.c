@@ -254,12 +254,14 @@ static bool is_instance_taken(const struct neap_channel *channel)
 }
 
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  const char *cluster, const char *name, struct neap_error *error)
+  const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error)
 {
   struct neap_channel *channel = calloc(1, sizeof *channel);
-  NEAP_ASSERT(channel);
+  NEAP_ASSERT(channel && metadata.len <= sizeof channel->metadata);
   channel->owner = (struct neap_stack_owner){
     &owner_ops, &channel->journal, channel->name, &channel->layouts, &channel->origins};
+  if (metadata.len) memcpy(channel->metadata, metadata.at, metadata.len);
+  channel->owner.metadata = (struct neap_slice){channel->metadata, metadata.len};
   channel->origins =
     (struct neap_origins){&channel->spec, .incarnation = world->now / NEAP_US(1) + 1};
   channel->world = world;

@@ -127,6 +127,7 @@ struct neap_channel {
   struct neap_stack *stack; /* Owned. NULL when closed, and between attempts to rejoin. */
   uint8_t state;            /* enum neap_channel_state */
   char name[NEAP_NAME_MAX], cluster[NEAP_NAME_MAX];
+  uint8_t metadata[NEAP_METADATA_LEN_MAX]; /* The bytes of owner.metadata. */
   /* Distinguishes the metrics of open channels that have the same world, cluster and name. It is
    * the lowest number that was free when the channel opened, and thus normally 0. */
   uint32_t instance;
@@ -201,9 +202,10 @@ struct neap_channel {
 /* ---- Lifecycle ---- */
 
 /* Opens a stack and starts to join `cluster`. A view or connect_failed event reports the outcome.
- * Copies `spec` and the names. Returns NULL with a message in `error` if a layer cannot open. */
+ * Copies `spec`, the names and `metadata`, which has at most NEAP_METADATA_LEN_MAX bytes. Returns
+ * NULL with a message in `error` if a layer cannot open. */
 struct neap_channel *neap_channel_open(struct neap_world *world, const struct neap_stack_spec *spec,
-  const char *cluster, const char *name, struct neap_error *error);
+  const char *cluster, const char *name, struct neap_slice metadata, struct neap_error *error);
 
 /* Recomputes the cached facts about the open stack. Call it after a change of layers.
  * Callbacks may be running. Entries that are already queued keep their mode of delivery. */

@@ -226,6 +226,31 @@ void neap_peer_set_name(struct neap_peer *peer, const char *name, uint32_t len)
   peer->name[len] = 0;
 }
 
+const char *neap_peer_ip(const struct neap_peer *peer, char *text)
+{
+  char with_port[NEAP_ADDR_TEXT];
+  if (!peer->physical_addr.size) return NULL;
+  neap_addr_text(&peer->physical_addr, with_port);
+  int brackets = with_port[0] == '[';
+  int len = (int)(strrchr(with_port, ':') - with_port) - 2 * brackets;
+  snprintf(text, NEAP_ADDR_TEXT, "%.*s", len, with_port + brackets);
+  return text;
+}
+
+const char *neap_peer_metadata(const struct neap_peer *peer)
+{
+  return neap_addr_has_metadata(&peer->addr) ? peer->metadata : "";
+}
+
+void neap_peer_set_metadata(struct neap_peer *peer, struct neap_slice metadata)
+{
+  NEAP_ASSERT(!peer->metadata && metadata.len && metadata.len <= NEAP_METADATA_LEN_MAX);
+  peer->metadata = calloc(1, metadata.len + 1);
+  NEAP_ASSERT(peer->metadata);
+  memcpy(peer->metadata, metadata.at, metadata.len);
+  peer->metadata_len = (uint16_t)metadata.len;
+}
+
 void neap_peer_set_departure(struct neap_peer *peer, const char *reason)
 {
   free(peer->departure);
@@ -330,6 +355,7 @@ static void peer_free(struct neap_stack *stack, struct entry *entry)
   }
   if (stack->owner) stack->owner->ops->peer_freed(stack->owner, &entry->peer);
   free(entry->peer.departure);
+  free(entry->peer.metadata);
   free(entry);
   index_build(peers, peers->index_size);
 }
@@ -386,7 +412,9 @@ void neap_peers_free(struct neap_stack *stack)
 {
   struct neap_peers *peers = stack->peers;
   for (uint32_t s = 0; s < peers->used; s++) {
-    if (peers->slots[s]) free(peers->slots[s]->peer.departure);
+    if (!peers->slots[s]) continue;
+    free(peers->slots[s]->peer.departure);
+    free(peers->slots[s]->peer.metadata);
     free(peers->slots[s]);
   }
   free(peers->slots);

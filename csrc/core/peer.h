@@ -22,6 +22,9 @@
  * address. NEAP_NAME_MAX is the size of a member name including the NUL. */
 enum { NEAP_MEMBERS_MAX = 1024, NEAP_NONMEMBERS_MAX = 1024, NEAP_NAME_MAX = 64 };
 
+/* The maximum length of a member's metadata, in bytes. */
+enum { NEAP_METADATA_LEN_MAX = 512 };
+
 /* The rank of a peer that is not in the view. */
 enum { NEAP_NO_RANK = -1 };
 
@@ -73,6 +76,10 @@ struct neap_peer {
    * caused a warning, and the id of one that rules out a common group, or 0. */
   uint64_t protocols_seen, protocols_reported;
   uint16_t mismatch;
+  uint16_t metadata_len;
+  char *metadata; /* Owned; NULL if there is none or it is unknown. See neap_peer_metadata(). */
+  /* The last known one, or zeroed; for views. The transport sends to the address in its cache. */
+  struct neap_addr physical_addr;
 
   /* The remaining fields belong to the channel. */
   /* A reply to the peer may be waiting at the gate, and another unicast has passed it; see
@@ -184,6 +191,17 @@ NEAP_EXPORT void neap_peer_release(struct neap_layer *layer, struct neap_peer *p
 /* Writes the peer's name, or its address if the name is unknown, to `text` and returns `text`. The
  * buffer must hold NEAP_ADDR_TEXT bytes. */
 NEAP_EXPORT const char *neap_peer_text(const struct neap_peer *peer, char *text);
+
+/* Writes the peer's IP address, without port or brackets, to `text` and returns `text`. Returns
+ * NULL if it is unknown. The buffer must hold NEAP_ADDR_TEXT bytes. */
+NEAP_EXPORT const char *neap_peer_ip(const struct neap_peer *peer, char *text);
+
+/* Returns the peer's metadata (borrowed): peer->metadata_len bytes, followed by a NUL. It is empty
+ * if the peer has none. Returns NULL if it is unknown. */
+NEAP_EXPORT const char *neap_peer_metadata(const struct neap_peer *peer);
+
+/* Stores a copy of `metadata`, which must have 1 to NEAP_METADATA_LEN_MAX bytes. Call it once. */
+void neap_peer_set_metadata(struct neap_peer *peer, struct neap_slice metadata);
 
 /* Returns true if `name` is the name of `peer`, or its address as text. */
 bool neap_peer_has_name(const struct neap_peer *peer, const char *name);

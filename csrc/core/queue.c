@@ -89,6 +89,14 @@ void neap_queue_pass_first(
   free(item);
 }
 
+struct neap_event neap_queue_take_event(struct neap_queue *q)
+{
+  struct neap_queue_item *item = pop(q);
+  struct neap_event event = item->event;
+  free(item);
+  return event;
+}
+
 void neap_queue_pass_all(
   struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver)
 {

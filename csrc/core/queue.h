@@ -47,6 +47,9 @@ bool neap_queue_defer(struct neap_queue *q, const struct neap_event *event);
 void neap_queue_pass_first(
   struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver);
 
+/* Removes the first item, which must be an event. The caller owns the references of the result. */
+struct neap_event neap_queue_take_event(struct neap_queue *q);
+
 /* Calls neap_queue_pass_first() until the queue is empty. */
 void neap_queue_pass_all(
   struct neap_queue *q, struct neap_layer *layer, neap_queue_deliver_fn *deliver);

@@ -153,10 +153,12 @@ struct neap_stack *neap_stack_open(struct neap_world *world, const struct neap_s
   neap_peers_open(stack);
   create_layers(stack, spec);
   bool has_sync = neap_find_provider(stack->layers, stack->count, "sync") >= 0;
-  struct neap_addr address = neap_addr_new(&stack->random, has_sync);
+  bool has_metadata = owner && owner->metadata.len;
+  struct neap_addr address = neap_addr_new(&stack->random, has_sync, has_metadata);
   stack->self = neap_peer_ref(neap_peer_intern(stack, &address));
   stack->self->self = true;
   neap_peer_set_name(stack->self, name, (uint32_t)strlen(name));
+  if (has_metadata) neap_peer_set_metadata(stack->self, owner->metadata);
   for (uint32_t i = spec->count; i--;) { /* Bottom up, because a layer may send from `open`. */
     if (neap_layer_open(layer_in_close_order(stack, i), err) == 0) continue;
     neap_stack_close(stack);

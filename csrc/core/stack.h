@@ -134,6 +134,7 @@ struct neap_stack_owner {
   struct neap_origins *origins; /* Borrowed; where the values come from (config/origin.h). */
   /* Owned, and released with free(); NULL while it is off. See debug/packet_buffer.h. */
   struct neap_packet_buffer *packet_buffer;
+  struct neap_slice metadata; /* Borrowed; what this member tells the others about itself. */
   /* What the membership layer keeps of an unfinished join when it takes a new address. */
   struct {
     uint64_t attempts;                   /* 0 if the next join is a new one. */

@@ -47,8 +47,8 @@ static const char *const verify[] = {"are_you_dead", "not_dead", NULL};
 static const char *const gms[] = {"join_req", "join_rsp", "leave_req", "leave_rsp", "view",
   "merge_req", "merge_rsp", "install_merge", "cancel_merge", "view_ack", "join_state", "",
   "get_digest", "digest_rsp", "install_digest", "get_view", NULL};
-static const char *const gms_ext[] = {
-  "epochs", "installed", "excluded", "merge", "lineage", "lineage_req", "names", NULL};
+static const char *const gms_ext[] = {"epochs", "installed", "excluded", "merge", "lineage",
+  "lineage_req", "names", "details", "details_req", NULL};
 static const char *const merge[] = {"info", "view_req", "view_rsp", NULL};
 static const char *const merge_ext[] = {"ack", "links", NULL};
 static const char *const fd_all_ext[] = {"link_ping", "reply", "report", "vouch", "tcp_ping", NULL};

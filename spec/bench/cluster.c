@@ -67,7 +67,8 @@ bool bench_cluster_join(struct bench_cluster *c)
   char name[16];
   if (c->count == BENCH_MAX_CLUSTER) return false;
   snprintf(name, sizeof name, "m%u", c->count);
-  c->channels[c->count] = neap_channel_open(c->world, c->plan, "bench", name, &err);
+  c->channels[c->count] =
+    neap_channel_open(c->world, c->plan, "bench", name, (struct neap_slice){0}, &err);
   if (!c->channels[c->count]) {
     fprintf(stderr, "bench: cannot open channel: %s\n", err.text);
     return false;

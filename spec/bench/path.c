@@ -234,9 +234,11 @@ uint64_t bench_path(const struct bench_load *load, unsigned batch, unsigned roun
     .body = body, .len = load->size, .timeout = UINT64_MAX, .no_loopback = true};
   const struct neap_stack_spec *spec = bench_stack_spec(load);
   neap_world_init(&wire.world, &wire_class, &neap_debug_observer, 1);
-  sender.channel = neap_channel_open(&wire.world, spec, "bench", "ann", &err);
+  sender.channel =
+    neap_channel_open(&wire.world, spec, "bench", "ann", (struct neap_slice){0}, &err);
   form_group(&wire, &sender, NULL);
-  receiver.channel = neap_channel_open(&wire.world, spec, "bench", "bob", &err);
+  receiver.channel =
+    neap_channel_open(&wire.world, spec, "bench", "bob", (struct neap_slice){0}, &err);
   form_group(&wire, &sender, &receiver);
   if (load->traced) bench_trace(&wire.world);
 

@@ -63,7 +63,8 @@ static bool form_group(struct group *g, const struct bench_load *load, unsigned 
   for (unsigned i = 0; i < members; i++) {
     char name[16];
     snprintf(name, sizeof name, "m%u", i);
-    g->channels[i] = neap_channel_open(g->world, bench_stack_spec(load), "bench", name, &err);
+    g->channels[i] = neap_channel_open(
+      g->world, bench_stack_spec(load), "bench", name, (struct neap_slice){0}, &err);
     if (!g->channels[i]) return false;
     run(g, NEAP_MS(i ? 100 : 1500));
   }

@@ -199,8 +199,8 @@ end
 
 --- Opens a channel as self[name]. The join completes as the simulation runs. Returns the group, as
 --- do the other methods without a result.
----@param options? table `stack`, `with`, and `message(g, name, msg)` to replace the handler that
----  records messages
+---@param options? table `stack`, `with`, `metadata`, and `message(g, name, msg)` to replace the
+---  handler that records messages
 function Group:join(name, options)
   options = options or {}
   local bodies, views, with, on = {}, {}, options.with or self.with, {}
@@ -220,7 +220,8 @@ function Group:join(name, options)
   end
   function on.warning(warning) table.insert(self.warnings, warning.text) end
   self[name] = assert(self.sim:join("chat", { stack = options.stack or self.stack, name = name,
-    with = current.mode and in_mode(current.mode, with) or with, on = on }))
+    with = current.mode and in_mode(current.mode, with) or with, on = on,
+    metadata = options.metadata }))
   return self
 end
 

@@ -347,6 +347,8 @@ void gms_on_join_req(struct gms *g, struct neap_msg *m, const struct neap_gms_hd
    * will time out and repeat discovery. */
   if (g->state != GMS_MEMBER || !gms_is_acting_coordinator(g)) return;
   g->metrics.join_requests++;
+  const struct neap_gms_ext_hdr *ext = neap_gms_ext_hdr_get(m, &g->layer);
+  if (ext && ext->type == NEAP_GMS_DETAILS) gms_on_details(g, m, ext);
   struct gms_peer *p = gms_peer_state(g, m->from);
   char reason[NEAP_EVENT_TEXT];
   if (neap_in_view(gms_view(g), m->from)) {
@@ -620,7 +622,10 @@ static void multicast_view(struct gms *g, const struct neap_view *previous)
   m->marks |= NEAP_NO_LOOPBACK;
   neap_msg_init_body(m, bytes, (uint32_t)(w.at - bytes));
   if (!previous) gms_put_lineage(g, m);
-  if (!neap_peers_heard_jgroups(g->layer.stack) && neap_view_all_neap(view)) gms_put_names(g, m);
+  if (!neap_peers_heard_jgroups(g->layer.stack) && neap_view_all_neap(view)) {
+    gms_announce_details(g, NULL, view->joined, view->joined_count);
+    gms_put_names(g, m);
+  }
   g->metrics.views_sent++;
   gms_send(g, m);
 }
@@ -632,6 +637,7 @@ static void answer_joiners(struct gms *g, const struct neap_digest *digest)
   for (uint32_t i = 0; i < view->count; i++) {
     struct gms_peer *p = neap_peer_state_find(&g->layer, view->members[i]);
     if (!p || !p->joining) continue;
+    if (neap_peer_is_neap(p->peer)) gms_announce_details(g, p->peer, view->members, view->count);
     send_join_rsp(g, p->peer, 0, ordered);
     p->joined_in = view->number;
     g->metrics.joins++;

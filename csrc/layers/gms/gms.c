@@ -30,7 +30,7 @@
  * Invariants:
  *
  *   - The installed view includes this member, and its number only increases.
- *   - The last view passed up is the installed view, unless that is waiting for member names.
+ *   - The last view passed up is the installed view, unless that is deferred (see names.c).
  *   - A timer is running whenever a join, leave, view change, merge or hold waits for another
  *     member. */
 
@@ -88,9 +88,10 @@ static const struct neap_attr gms_attrs[] = {
     .doc = "Time a view change waits for the application's membership policy, a callback that "
            "orders the members of a new view. On timeout, the existing member order is kept."},
   {NEAP_PARAM, "name_timeout", AT(params.name_timeout), "ns", NEAP_MS(200), 0, NEAP_S(60),
-    .live = NEAP_NOW, .visibility = NEAP_HIDDEN,
-    .doc = "Maximum time that a new view is withheld from the application while the names and "
-           "physical addresses of its new members are looked up. 0 delivers the view "
+    .live = NEAP_NOW,
+    .doc = "Time that a new view is withheld from the application while the names, physical "
+           "addresses and metadata of its new members are looked up. Missing metadata is "
+           "awaited for ten times as long, counted from the last that arrived. 0 delivers the view "
            "immediately."},
   {NEAP_PARAM, "merge_timeout", AT(params.merge_timeout), "ns", NEAP_S(5), NEAP_MS(10), NEAP_S(600),
     .live = NEAP_NOW,
@@ -196,6 +197,9 @@ static const struct neap_attr gms_attrs[] = {
   {NEAP_COUNTER, "name_timeouts", AT(metrics.name_timeouts), "members",
     .doc = "Number of new members reported to the application by address because their name was "
            "not resolved in time."},
+  {NEAP_COUNTER, "detail_timeouts", AT(metrics.detail_timeouts), "members",
+    .doc = "Number of new members reported to the application without their IP address or "
+           "metadata, because that was not found in time (see `name_timeout`)."},
   {NEAP_COUNTER, "dropped_sender_left", AT(metrics.dropped_sender_left), "messages",
     .doc = "Number of multicasts dropped because their sender was not in the view, usually "
            "because it had just been removed."},
@@ -270,7 +274,7 @@ void gms_send(struct gms *g, struct neap_msg *m)
 void gms_stop(struct gms *g)
 {
   struct neap_timer *timers[] = {&g->join.timer, &g->last_merge.timer, &g->leave.timer,
-    &g->view_poll.timer, &g->deferred.timer, &g->digest_poll.timer};
+    &g->view_poll.timer, &g->deferred.timer, &g->deferred.retry_timer, &g->digest_poll.timer};
   for (size_t i = 0; i < sizeof timers / sizeof *timers; i++) neap_timer_stop(timers[i]);
   gms_clear_exclusion(g);
   if (g->join.response) neap_msg_free(g->join.response);
@@ -552,6 +556,7 @@ static int gms_open(struct neap_layer *layer, struct neap_error *err)
   neap_timer_init_background(layer, &g->digest_poll.timer, gms_on_digest_poll_timer);
   neap_timer_init(layer, &g->exclusion.timer, gms_on_exclusion_timer);
   neap_timer_init(layer, &g->deferred.timer, gms_on_name_timer);
+  neap_timer_init_background(layer, &g->deferred.retry_timer, gms_on_retry_timer);
   return 0;
 }
 
@@ -635,6 +640,10 @@ static void gms_up(struct neap_layer *layer, struct neap_batch *batch)
       gms_on_excluded(g, m, ext);
     else if (ext->type == NEAP_GMS_LINEAGE || ext->type == NEAP_GMS_LINEAGE_REQ)
       gms_on_lineage(g, m, ext);
+    else if (ext->type == NEAP_GMS_DETAILS)
+      gms_on_details(g, m, ext);
+    else if (ext->type == NEAP_GMS_DETAILS_REQ)
+      gms_on_details_req(g, m, ext);
     neap_msg_free(m);
   }
   gms_deliver_messages(g, &out);
@@ -718,7 +727,7 @@ static enum neap_verdict gms_event(struct neap_layer *layer, struct neap_event *
     gms_on_silent_links(g, &event->silent_links);
     return NEAP_PASS;
   case NEAP_EVENT_PEER_RESOLVED:
-    gms_on_peer_resolved(g, event->peer_resolved.peer);
+    gms_on_peer_resolved(g, &event->peer_resolved);
     return NEAP_PASS;
   case NEAP_EVENT_CONNECTION_RESET:
     gms_on_connection_reset(g, event->connection_reset.peer);
@@ -798,7 +807,7 @@ static void gms_check(const struct neap_layer *layer)
   NEAP_ASSERT((g->policy.proposal && !g->policy.decided) == g->policy.timer.armed);
   NEAP_ASSERT(!g->deferred.queue.first || g->deferred.view || !g->has_delivered_view);
   NEAP_ASSERT(g->layer.bypass_disabled == (g->deferred.view || !g->has_delivered_view));
-  NEAP_ASSERT(!g->deferred.view || g->deferred.view == gms_view(g));
+  NEAP_ASSERT(!g->deferred.later_views == (!g->deferred.view || g->deferred.view == gms_view(g)));
   if (g->state == GMS_MEMBER || g->state == GMS_LEAVING) {
     check_member(g);
     /* While multicasts are retained for a joiner, the timer for hold_timeout must be running. */

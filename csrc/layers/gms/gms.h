@@ -10,6 +10,7 @@
  *   merge_leader.c leading a merge: dividing the members into parts and ranking these
  *   links.c        removing one end of each bad link
  *   names.c        passing on names; delaying a view until those of its new members are known
+ *   details.c      spreading the physical addresses and metadata of members
  *   jgroups.c      workarounds for JGroups members
  *
  * Pointer arguments, including messages, are borrowed unless a function says otherwise. Times and
@@ -109,7 +110,8 @@ struct gms_peer {
   /* The peer is already in the view but has repeated its JOIN_REQ, so it may have lost the
    * JOIN_RSP. The coordinator will resend the response unless the peer has acked a view. */
   bool needs_join_rsp;
-  bool resolved; /* Discovery has reported the peer's name or physical address. */
+  bool resolved;            /* Discovery has reported the peer's name or physical address. */
+  uint32_t detail_requests; /* Requests sent for the peer's physical address and metadata. */
 
   /* Reasons to remove the peer from the next view. */
   bool leaving;   /* A LEAVE_REQ for the peer arrived, directly or forwarded. */
@@ -176,7 +178,7 @@ struct gms_metrics {
 
   /* Counters. */
   uint64_t views, views_sent, delta_views_sent, views_acked, acks_received, acks_missing;
-  uint64_t joins, join_requests, join_retries, hold_timeouts, name_timeouts;
+  uint64_t joins, join_requests, join_retries, hold_timeouts, name_timeouts, detail_timeouts;
   uint64_t leaves, exclusions, exclusion_notices_sent, takeovers, conflicts, delta_view_misses;
   uint64_t stale, malformed, replayed, dropped_non_member, dropped_sender_left, dropped_early;
   uint64_t policy_successes, policy_failures, decisions_logged;
@@ -294,14 +296,16 @@ struct gms_exclusion {
   struct neap_timer timer;
 };
 
-/* A new view is passed up only after its new members' names and physical addresses have been
+/* A new view is passed up only after its new members' names and details have been
  * looked up. Meanwhile, incoming messages are queued here so that they do not overtake it. */
 struct gms_deferred {
   /* The view to pass up when the name lookups end (owned), or NULL if no view is waiting. */
   struct neap_view *view;
-  struct neap_queue queue; /* The messages and events that must follow the view. */
-  unsigned lookups_left;   /* Name lookups left before the view is delivered anyway. */
+  struct neap_queue queue;   /* The messages and events that must follow the view. */
+  unsigned later_views;      /* Number of view events in the queue. */
+  unsigned step, idle_steps; /* Steps of the wait: all, and those since the last progress. */
   struct neap_timer timer;
+  struct neap_timer retry_timer; /* Runs while details are missing from a delivered view. */
 };
 
 /* The polling of JGroups members for their highest seqno. */
@@ -349,6 +353,7 @@ struct gms {
   struct gms_exclusion exclusion;     /* view.c */
   struct gms_deferred deferred;       /* names.c */
   struct gms_digest_poll digest_poll; /* jgroups.c */
+  uint32_t next_details_rank; /* details.c; modulo the size of the view, where requests resume. */
 
   uint64_t holds_taken; /* Number of holds for joins and merges so far; makes their ids unique. */
 };
@@ -513,8 +518,20 @@ void gms_read_names(struct neap_slice names, const struct neap_view *view);
 bool gms_defer_event(struct gms *g, const struct neap_event *event);
 void gms_flush_deferred(struct gms *g);
 void gms_update_bypass(struct gms *g);
-void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer);
+void gms_on_peer_resolved(struct gms *g, const struct neap_peer_resolved_event *event);
+void gms_on_details_stored(struct gms *g, const struct neap_peer *peer, bool is_progress);
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer);
+void gms_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer);
+
+/* ---- details.c ---- */
+
+bool gms_has_details(const struct neap_peer *peer);
+void gms_put_details(struct gms *g, struct neap_msg *m, const struct neap_peer *peer);
+void gms_announce_details(
+  struct gms *g, struct neap_peer *to, struct neap_peer *const *peers, uint32_t count);
+void gms_request_details(struct gms *g, const struct neap_view *view, bool only_metadata);
+void gms_on_details_req(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
+void gms_on_details(struct gms *g, struct neap_msg *m, const struct neap_gms_ext_hdr *hdr);
 
 /* ---- jgroups.c ---- */
 

@@ -247,6 +247,7 @@ static void send_join_req(struct gms *g, struct neap_peer *coordinator)
   /* JGroups sends JOIN_REQ as a bytes message with a null payload, not as an empty message. */
   m->type = NEAP_TYPE_BYTES;
   m->marks |= NEAP_NULL_BODY;
+  if (gms_self(g)->metadata && neap_peer_is_neap(coordinator)) gms_put_details(g, m, gms_self(g));
   set_target(g, coordinator);
   g->state = GMS_JOINING;
   g->join.missing_since = 0;

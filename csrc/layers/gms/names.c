@@ -1,23 +1,35 @@
-/* Defers a view until the names and physical addresses of its new members are known.
+/* Defers a view until the names, physical addresses and metadata of its new members are known.
  *
  * They usually are: among Neap members, a join response or a view carries the names, and the
  * members have seen the joiner's discovery request. Otherwise the discovery layer looks them up,
  * for at most name_timeout. After that the member's address is shown instead of its name, and the
- * transport looks up the physical address when it first needs it.
+ * transport looks up the physical address when it first needs it. details.c supplies the
+ * metadata, and the physical addresses of members that do not answer. If that times out too, the
+ * requests continue in the background.
  *
  * While a view is deferred, and before the first view, incoming messages are queued so that they do
- * not overtake the view. So are the events that must stay in order with them. Queued
- * reliable messages have not been acked, so the senders' windows limit their number. Unreliable
- * messages are dropped when the queue is full. */
+ * not overtake the view. So are the events that must stay in order with them, and later
+ * views, which then wait in their turn. Queued reliable messages have not been acked, so the
+ * senders' windows limit their number. Unreliable messages are dropped when the queue is full. */
 
 #include "layers/gms/gms.h"
 
 #include <string.h>
 
+/* Interval between requests for details that a delivered view lacks. The value is a guess. */
+#define RETRY_INTERVAL NEAP_S(1)
+
 enum {
-  /* Number of attempts to look up a new member's name. Requests can be lost, so the attempts are
-   * spread evenly over name_timeout. */
-  MAX_LOOKUPS = 4,
+  /* Requests can be lost, so name_timeout is divided into steps, each of which repeats those for
+   * details. At 20 % loss, all 16 fail about once in ten million times. */
+  WAIT_STEPS = 16,
+  /* Lookups of names are multicasts, and are repeated less often. */
+  STEPS_PER_LOOKUP = 4,
+  /* Unlike a name, metadata has no substitute, so a view waits this many timeouts for it. By
+   * default that covers a satellite link, or three retransmission timeouts of TCP. */
+  METADATA_TIMEOUTS = 10,
+  /* Number of views that can queue behind a deferred one before its wait is cut short. A guess. */
+  MAX_LATER_VIEWS = 8,
   /* Incoming messages are queued while a view waits for member names. Once this many are queued,
    * further unreliable messages are dropped. */
   MAX_DEFERRED = 1024,
@@ -77,13 +89,28 @@ static bool is_resolved(const struct gms *g, const struct neap_peer *peer)
   return peer->self || (peer->name[0] && p && p->resolved);
 }
 
-/* Returns true if the names and physical addresses of all new members of `view` are known. Older
- * members are not checked, so that one failed lookup does not delay every later view. */
-static bool all_resolved(const struct gms *g, const struct neap_view *view)
+/* Returns true if the deferred view need not wait any longer. If a later view is queued, it waits
+ * only for details. Older members are not checked, so that one failed lookup does not delay every
+ * later view. */
+static bool is_ready(const struct gms *g)
 {
-  for (uint32_t i = 0; i < view->joined_count; i++)
-    if (!is_resolved(g, view->joined[i])) return false;
+  const struct neap_view *view = g->deferred.view;
+  for (uint32_t i = 0; i < view->joined_count; i++) {
+    if (!gms_has_details(view->joined[i])) return false;
+    if (!g->deferred.later_views && !is_resolved(g, view->joined[i])) return false;
+  }
   return true;
+}
+
+/* Returns the number of steps without progress after which the deferred view is passed up. */
+static unsigned max_idle_steps(const struct gms *g)
+{
+  const struct neap_view *view = g->deferred.view;
+  if (!g->params.name_timeout) return 0;
+  for (uint32_t i = 0; i < view->joined_count; i++)
+    if (!neap_peer_metadata(view->joined[i]) && neap_in_view(gms_view(g), view->joined[i]))
+      return METADATA_TIMEOUTS * WAIT_STEPS;
+  return WAIT_STEPS;
 }
 
 static bool is_deferring(const struct gms *g)
@@ -111,66 +138,133 @@ void gms_update_bypass(struct gms *g)
   g->layer.bypass_disabled = is_deferring(g);
 }
 
-/* Passes up the view that was waiting for its new members' names. Then passes up the events and
- * messages that arrived during the wait. */
+/* Counts and logs the new members of `view` whose lookups have failed. */
+static void report_timeouts(struct gms *g, const struct neap_view *view)
+{
+  char name[NEAP_ADDR_TEXT];
+  for (uint32_t i = 0; i < view->joined_count; i++) {
+    const struct neap_peer *peer = view->joined[i];
+    g->metrics.name_timeouts += !peer->name[0];
+    if (gms_has_details(peer)) continue;
+    g->metrics.detail_timeouts++;
+    neap_layer_log(
+      &g->layer, &(struct neap_record){NEAP_LEVEL_WARNING, "incomplete_view",
+                   "the view lacks a member's IP address or metadata; see gms.name_timeout",
+                   .fields = {{"peer", neap_peer_text(peer, name)}}});
+    neap_timer_reduce(&g->layer, &g->deferred.retry_timer, RETRY_INTERVAL);
+  }
+}
+
+/* Makes `view` the one that waits, and passes it up if it need not. Takes ownership of it. */
+static void start_wait(struct gms *g, struct neap_view *view)
+{
+  g->deferred.view = view;
+  g->deferred.step = g->deferred.idle_steps = 0;
+  gms_update_bypass(g);
+  gms_on_name_timer(&g->layer, &g->deferred.timer);
+}
+
+/* Passes up the events and messages that arrived during the wait, up to the next view, if any. */
+static void pass_queued(struct gms *g)
+{
+  struct neap_queue *queue = &g->deferred.queue;
+  while (queue->first) {
+    if (!queue->first->batch.first && queue->first->event.kind == NEAP_EVENT_VIEW) {
+      g->deferred.later_views--;
+      start_wait(g, neap_queue_take_event(queue).view.view);
+      return;
+    }
+    neap_queue_pass_first(queue, &g->layer, neap_pass_up);
+  }
+}
+
+/* Passes up the view that was waiting, and what is queued behind it. */
 static void deliver_deferred(struct gms *g)
 {
   struct neap_event event = NEAP_EVENT(view, .view = g->deferred.view);
   neap_timer_stop(&g->deferred.timer);
-  for (uint32_t i = 0; i < g->deferred.view->joined_count; i++)
-    g->metrics.name_timeouts += !g->deferred.view->joined[i]->name[0];
+  report_timeouts(g, g->deferred.view);
   g->deferred.view = NULL;
   g->has_delivered_view = true;
   gms_update_bypass(g);
   neap_event_up(&g->layer, &event);
-  neap_queue_pass_all(&g->deferred.queue, &g->layer, neap_pass_up);
+  pass_queued(g);
 }
 
-/* Runs while a view waits for the names or physical addresses of its new members. Asks discovery
- * for those that are still unknown. After the last attempt, passes the view up without them. */
+static void look_up(struct gms *g, struct neap_peer *peer)
+{
+  neap_event_down(&g->layer, &NEAP_EVENT(resolve_peer, .peer = neap_peer_ref(peer)));
+}
+
+/* Runs while a view waits for the names or details of its new members. Asks for those that are
+ * still unknown. After the last attempt, passes the view up without them. */
 void gms_on_name_timer(struct neap_layer *layer, struct neap_timer *timer)
 {
   struct gms *g = (struct gms *)layer;
-  if (!g->deferred.lookups_left) {
+  const struct neap_view *view = g->deferred.view;
+  unsigned step = g->deferred.step++;
+  unsigned idle_steps = g->deferred.idle_steps++;
+  if (is_ready(g) || idle_steps >= max_idle_steps(g)) {
     deliver_deferred(g);
     return;
   }
-  g->deferred.lookups_left--;
-  for (uint32_t i = 0; i < g->deferred.view->joined_count; i++) {
-    struct neap_event event = NEAP_EVENT(resolve_peer);
-    if (is_resolved(g, g->deferred.view->joined[i])) continue;
-    event.resolve_peer.peer = neap_peer_ref(g->deferred.view->joined[i]);
-    neap_event_down(layer, &event);
-  }
-  neap_timer_start(layer, timer, g->params.name_timeout / MAX_LOOKUPS);
+  bool is_lookup_due = step % STEPS_PER_LOOKUP == 0;
+  for (uint32_t i = 0; is_lookup_due && i < view->joined_count; i++)
+    if (!is_resolved(g, view->joined[i])) look_up(g, view->joined[i]);
+  /* The first lookup usually finds the physical addresses. */
+  if (is_lookup_due || idle_steps < WAIT_STEPS)
+    gms_request_details(g, view, step < STEPS_PER_LOOKUP);
+  neap_timer_start(layer, timer, g->params.name_timeout / WAIT_STEPS);
 }
 
-/* A view is deferred while the names of its new members are being looked up. This passes such a
- * view up at once, followed by the events and messages queued behind it. */
+/* Keeps asking for the details that the current view lacks, after its wait has timed out. */
+void gms_on_retry_timer(struct neap_layer *layer, struct neap_timer *timer)
+{
+  struct gms *g = (struct gms *)layer;
+  const struct neap_view *view = gms_view(g);
+  for (uint32_t i = 0; i < view->count; i++) {
+    if (!view->members[i]->physical_addr.kind) look_up(g, view->members[i]);
+    if (!gms_has_details(view->members[i])) neap_timer_reduce(layer, timer, RETRY_INTERVAL);
+  }
+  gms_request_details(g, view, false);
+}
+
+/* Passes up all deferred views at once, with the events and messages queued behind them. */
 void gms_flush_deferred(struct gms *g)
 {
-  if (g->deferred.view) deliver_deferred(g);
+  while (g->deferred.view) deliver_deferred(g);
 }
 
-/* Passes `view` up the stack once the names and physical addresses of its new members are known,
- * or after name_timeout at the latest. */
+/* Passes `view` up the stack after the earlier ones, once the names and details of its new members
+ * are known or their lookup has timed out. */
 void gms_deliver_view(struct gms *g, struct neap_view *view)
 {
-  /* Only one view can wait for name lookups. If an earlier view is waiting, pass it up now. */
-  gms_flush_deferred(g);
-  g->deferred.view = neap_view_ref(view);
-  gms_update_bypass(g);
-  g->deferred.lookups_left = g->params.name_timeout && !all_resolved(g, view) ? MAX_LOOKUPS : 0;
-  gms_on_name_timer(&g->layer, &g->deferred.timer);
+  if (!g->deferred.view) {
+    start_wait(g, neap_view_ref(view));
+    return;
+  }
+  neap_queue_push_event(&g->deferred.queue, &NEAP_EVENT(view, .view = view));
+  g->deferred.later_views++;
+  if (is_ready(g) || g->deferred.later_views > MAX_LATER_VIEWS) deliver_deferred(g);
 }
 
-/* Records that discovery has found the name or physical address of `peer`. If a view was waiting
+/* Records that discovery has found the name or physical address of a peer. If a view was waiting
  * only for this lookup, passes that view up. */
-void gms_on_peer_resolved(struct gms *g, struct neap_peer *peer)
+void gms_on_peer_resolved(struct gms *g, const struct neap_peer_resolved_event *event)
 {
-  gms_peer_state(g, peer)->resolved = true;
+  gms_peer_state(g, event->peer)->resolved = true;
+  if (event->addr.kind == NEAP_ADDR_IP) event->peer->physical_addr = event->addr;
   if (gms_view(g)) gms_update_view_gauges(g);
-  if (g->deferred.view && all_resolved(g, g->deferred.view)) deliver_deferred(g);
+  if (g->deferred.view && is_ready(g)) deliver_deferred(g);
+}
+
+/* Like gms_on_peer_resolved(), for the details of `peer`. Progress restarts the timeout, because
+ * the metadata of a large group can take longer to fetch. */
+void gms_on_details_stored(struct gms *g, const struct neap_peer *peer, bool is_progress)
+{
+  if (!neap_in_view(g->deferred.view, peer)) return;
+  if (is_progress) g->deferred.idle_steps = 0;
+  if (is_ready(g)) deliver_deferred(g);
 }
 
 /* Passes the messages in `batch` up the stack. Messages must not overtake a view, so they are

@@ -51,7 +51,7 @@ static void add_address(
   if (!neap_addr_equal(&p->physical_addr, addr)) report_reuse(t, peer, addr);
   if (!p->known) t->metrics.cached_addresses++;
   p->peer = peer;
-  p->physical_addr = *addr;
+  p->physical_addr = peer->physical_addr = *addr;
   p->known = true;
   p->last_used = neap_now(&t->layer);
   neap_peer_hold(&t->layer, peer);

@@ -83,6 +83,7 @@ void neap_transport_set_local_addr(struct neap_transport *t, const struct neap_a
   t->metrics.local_port = addr->port;
   if (*t->external_addr) neap_addr_parse_host(t->external_addr, &t->physical_addr);
   t->physical_addr.port = t->external_port ? (uint16_t)t->external_port : addr->port;
+  neap_self(&t->layer)->physical_addr = t->physical_addr;
 }
 
 /* Replaces *port and returns true if `event` is an add_seed that asks for the other IP version, the

@@ -196,7 +196,7 @@ function Replica.__tostring(replica) return "replica at " .. tostring(replica.ch
 local MACHINE_OPTIONS = { apply = "function", snapshot = "function", restore = "function",
   compare = "boolean" }
 local OPTIONS = { apply = "function", snapshot = "function", restore = "function", stack = "any",
-  name = "string", with = "any", on = "table", compare = "boolean" }
+  name = "string", metadata = "string", with = "any", on = "table", compare = "boolean" }
 
 local function open_channel(join, group, options)
   for _, event in ipairs(Log.RESERVED) do
@@ -204,8 +204,8 @@ local function open_channel(join, group, options)
       errors.raise("replicate: the '%s' handler is reserved", event)
     end
   end
-  return join(group,
-    { stack = options.stack or "raft", name = options.name, with = options.with, on = options.on })
+  return join(group, { stack = options.stack or "raft", name = options.name,
+    metadata = options.metadata, with = options.with, on = options.on })
 end
 
 --- Implements neap.replicate, which documents the other parameters and the results.

@@ -36,6 +36,21 @@ function message.name(peer)
   return ffi.string(peer.name)
 end
 
+--- Returns the IP address of a peer as text, or false if it is unknown.
+---@param peer ffi.cdata* struct neap_peer
+---@return string|false ip
+function message.ip(peer)
+  return C.neap_peer_ip(peer, text) ~= nil and ffi.string(text)
+end
+
+--- Returns the metadata of a peer, or false if it is unknown.
+---@param peer ffi.cdata* struct neap_peer
+---@return string|false metadata
+function message.metadata(peer)
+  local bytes = C.neap_peer_metadata(peer)
+  return bytes ~= nil and ffi.string(bytes, peer.metadata_len)
+end
+
 --- Returns the newest incarnation among members that have the same name.
 ---@param peers ffi.cdata*[] at least one struct neap_peer
 ---@return ffi.cdata* peer

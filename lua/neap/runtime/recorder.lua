@@ -203,11 +203,11 @@ end
 
 -- Builds the recording entry for a join. It assigns the label by which later entries refer to the
 -- channel: the member's name, or "bob#2" for the second channel named bob.
-local function join_entry(self, name, group, description)
+local function join_entry(self, name, group, description, metadata)
   local number = stack_number(self, description)
   self.names[name] = (self.names[name] or 0) + 1
   local label = self.names[name] == 1 and name or ("%s#%d"):format(name, self.names[name])
-  return { "join", label, name = name, group = group, stack = number }
+  return { "join", label, name = name, group = group, stack = number, metadata = metadata }
 end
 
 -- Records a call, such as a send, that a sim:run_until predicate made between two simulator steps.

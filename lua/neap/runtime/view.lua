@@ -21,6 +21,18 @@ local function addresses(peers, count)
   return list
 end
 
+local function ips(peers, count)
+  local list = {}
+  for index = 1, count do list[index] = message.ip(peers[index - 1]) end
+  return list
+end
+
+local function metadata(peers, count)
+  local list = {}
+  for index = 1, count do list[index] = message.metadata(peers[index - 1]) end
+  return list
+end
+
 --- Members of a merged view that were together before the merge.
 ---@class neap.ViewPart
 ---@field members string[] Member names, in view order.
@@ -33,6 +45,10 @@ end
 ---@field creator string Address of the member that created the view.
 ---@field members string[] Member names, coordinator first.
 ---@field addresses string[] Member addresses, in the same order.
+---@field ips (string|false)[] The IP address that each member advertises, without a port, in the
+---  same order. An entry is false if its lookup timed out (gms.name_timeout).
+---@field metadata (string|false)[] Each member's join option `metadata`, in the same order; "" if
+---  it gave none or runs JGroups. An entry is false if its lookup timed out (gms.name_timeout).
 ---@field coordinator string Name of the first member.
 ---@field joined string[] Members that were not in the previous view.
 ---@field left string[] Members of the previous view that are not in this one.
@@ -59,6 +75,8 @@ return function(pointer)
     parts = {},
     reunited = names(pointer.reunited, pointer.reunited_count),
     addresses = addresses(pointer.members, pointer.count),
+    ips = ips(pointer.members, pointer.count),
+    metadata = metadata(pointer.members, pointer.count),
     number = quantity.exact(pointer.number),
   }
   C.neap_addr_text(pointer.creator, text)

@@ -142,7 +142,7 @@ end
 
 function actions.join(self, entry)
   local channel = self.sim:join(entry.group, { stack = self.stacks[entry.stack],
-    name = entry.name })
+    name = entry.name, metadata = entry.metadata })
   if not channel then return end
   self.channels[entry[2]] = channel
   channel[PRIVATE].label = entry[2]

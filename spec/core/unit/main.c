@@ -50,7 +50,8 @@ void fixture_open(struct fixture *fixture, uint64_t seed)
   struct neap_error err = {""};
   *fixture = (struct fixture){.applied = 0};
   neap_world_init(&fixture->world, &fixture_world, &neap_debug_observer, seed);
-  fixture->channel = neap_channel_open(&fixture->world, &spec, "fixture", "ann", &err);
+  fixture->channel =
+    neap_channel_open(&fixture->world, &spec, "fixture", "ann", (struct neap_slice){0}, &err);
   NEAP_ASSERT(fixture->channel);
   fixture->stack = fixture->channel->stack;
   fixture->layer = fixture->stack->layers[0];

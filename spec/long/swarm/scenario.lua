@@ -482,6 +482,20 @@ function Scenario:check_final_transfers()
   end
 end
 
+-- About half of the members have metadata.
+local function metadata_of(name) return name:byte() % 2 == 1 and name:rep(100) or "" end
+
+-- Checks the metadata in a view. Entries may be unknown, except after recovery.
+local function check_metadata(self, name, view, is_final)
+  for index, address in ipairs(view.addresses) do
+    local owner, metadata = self.name_of[address], view.metadata[index]
+    if is_final and not (metadata and view.ips[index])
+      or metadata and owner and metadata ~= metadata_of(owner) then
+      self.oracle:fail("view: %s has wrong details of %s in %s", name, view.members[index], view.id)
+    end
+  end
+end
+
 --- The view callback of member `name`. Checks that the member has kept its address, and that no
 --- live member is excluded unless a fault may have kept it from answering.
 function Scenario:on_view(name, address, view)
@@ -501,6 +515,7 @@ function Scenario:on_view(name, address, view)
       self.oracle:fail("view: %s excluded %s, which was always reachable", name, member.name)
     end
   end
+  check_metadata(self, name, view)
   self.oracle:on_view(address, name, view)
   if self.gone[name] then self.oracle:gone(address) end
   if view.merged and self.rng:chance(0.5) then self:send_burst(name) end
@@ -512,6 +527,7 @@ function Scenario:join(name)
   local channel
   channel = self.sim:join("swarm", {
     stack = self.describe_stack(self.plan.stack), name = name, with = self.plan.with_of[name],
+    metadata = metadata_of(name),
     on = {
       state_request = self.plan.has.states and function(out) return self:provide_state(name,
         out) end or nil,
@@ -623,6 +639,8 @@ function Scenario:check_end()
   local alive = {}
   for _, name in ipairs(self:alive()) do
     alive[#alive + 1] = self.channels[name].address
+    local view = self.channels[name]:view()
+    if view then check_metadata(self, name, view, true) end
     if not self.finished[name] then
       self.oracle:fail("liveness: %s has not finished sending", name)
     end

@@ -196,7 +196,7 @@ end
 function Member:try_connect()
   local result, problem = self:request("connect", { config = self.config, uuid = self.options.uuid,
     extended = self.options.extended, fork = self.options.fork,
-    view_delay_ms = self.options.view_delay_ms,
+    view_delay_ms = self.options.view_delay_ms, metadata = self.options.metadata,
     cluster = self.options.cluster or "interop" })(2 * PATIENCE)
   if not result then return nil, problem end
   self.address, self.active = result.address, true
@@ -337,7 +337,7 @@ end
 ---  fork channel, and `view_delay_ms` delays each view.
 ---  For Neap, `stack` is another name or path,
 ---  `edits` is Lua source for `extend`, such as 'before("frag", rsvp {})', `log` is NEAP_LOG, and
----  `env` sets more variables, as in "A=1 B=2".
+---  `env` sets more variables, as in "A=1 B=2". `metadata` is the join option, without spaces.
 function Cluster:start(name, options)
   options = setmetatable(options or {}, { __index = self.options })
   local is_java = name:find "^j" ~= nil

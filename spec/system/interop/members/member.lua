@@ -93,7 +93,7 @@ function handlers.view(view)
   local parts = {}
   for index, part in ipairs(view.parts) do parts[index] = part.members end
   emit { event = "view", number = view.number, members = view.members, merged = view.merged,
-    parts = parts }
+    parts = parts, ips = view.ips, metadata = view.metadata }
 end
 
 local EVENTS = { suspected = "suspect", excluded = "failed" } -- By the action of a decision.
@@ -139,7 +139,7 @@ local commands = {}
 
 function commands.connect(args)
   channel = neap.assert(neap.join(args.cluster,
-    { stack = args.config, name = name, on = handlers }))
+    { stack = args.config, name = name, metadata = args.metadata, on = handlers }))
   return { address = channel.address }
 end
 
